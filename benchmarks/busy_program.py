@@ -61,7 +61,7 @@ async def measure(seconds: float) -> None:
                 "| the loop is blocked by | for | late, median | late, at most |\n|---|---|---|---|"
             )
             for name, work in WORK.items():
-                measuring = asyncio.create_task(node._in_thread(lambda: _late(seconds)))
+                measuring = asyncio.create_task(node._run_in_node_thread(lambda: _late(seconds)))
                 await asyncio.sleep(5 * TICK_S)
                 began = time.monotonic()
                 work(seconds * 0.8)

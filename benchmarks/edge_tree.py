@@ -28,7 +28,7 @@ from paxos.core.state_machine import Stamp
 from paxos.edge import follower as edge_follower
 from paxos.edge.conflicts import Rules
 from paxos.edge.follower import Follower
-from paxos.edge.staleness import CopyStaleness
+from paxos.edge.staleness import EdgeStalenessTracker
 from paxos.edge.uplink import Uplink
 from paxos.logging import setup as log_setup
 from statemachines.config_copy.machine import ConfigCopy
@@ -165,7 +165,7 @@ def follower(edge: Host, cluster: Host, relay: Host | None, rng: random.Random) 
         name="edge",
         local=local,
         rate=256 * 1024,
-        staleness=CopyStaleness(""),
+        staleness=EdgeStalenessTracker(""),
         uplink=Uplink(log_setup.logger(node="edge")),
         log=log_setup.logger(node="edge"),
         rng=rng,

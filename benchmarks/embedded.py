@@ -37,7 +37,7 @@ DURABILITY = (
 
 async def _ask(processes: ReplicaProcesses, node: int, **request: float) -> dict[str, float]:
     with trio.fail_after(TIMEOUT_S + request.get("seconds", 0)):
-        answer = await processes.enqueue(node, request)
+        answer = await processes.send_request(node, request)
     if answer is None:
         raise ClusterFailed(f"node {node} exited: {processes.log_tail(node)}")
     return answer

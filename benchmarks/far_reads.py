@@ -38,7 +38,7 @@ async def _read(url: str, in_flight: int, rounds: int, seconds: float) -> list[f
 
 
 async def _write(cluster: LiveCluster) -> None:
-    async with paxos.open_client(cluster.urls[await cluster.wait_leader(30)]) as client:
+    async with paxos.open_client(cluster.urls[await cluster.wait_for_leader(30)]) as client:
         for value in itertools.count():
             await client.config.put(KEY, value)
             await trio.sleep(0.1)
@@ -58,7 +58,7 @@ async def _measure(
         print_header("one-way delay, ms")
         for delay_ms, tasks in itertools.product(options.delays_ms, options.in_flight):
             cluster.network.set_conditions(links, LinkConditions(delay_s=delay_ms / 1e3))
-            leader = await cluster.wait_leader(30)
+            leader = await cluster.wait_for_leader(30)
             url = next(url for node, url in cluster.urls.items() if node != leader)
             work = reader.submit(trio.run, _read, url, tasks, options.rounds, options.seconds)
             print_row(f"{delay_ms:g}", tasks, await trio.to_thread.run_sync(work.result))

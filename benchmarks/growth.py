@@ -153,7 +153,7 @@ class WorkerProcess:
                 f"{shape.part} {shape.size:,}, {shape.machine}: {answer['written']:.0%} filled"
             )
 
-    def enqueue(self, what: str) -> dict[str, Any]:
+    def request(self, what: str) -> dict[str, Any]:
         """Send a command, and wait for its result."""
         assert self._process.stdin is not None
         self._process.stdin.write(f"{what}\n")
@@ -181,10 +181,10 @@ def in_one_process(
         for number in range(0 if counters else rounds):
             log_progress(f"{shapes[0].part}, {shapes[0].machine}: round {number + 1} of {rounds}")
             for at, worker in enumerate(workers):
-                answer = worker.enqueue("round")
+                answer = worker.request("round")
                 times[at].append(round(answer["us"], 3))
                 snapshots[at] = answer["snapshots"]
-        counts = [worker.enqueue("count") for worker in workers]
+        counts = [worker.request("count") for worker in workers]
     costs = [
         Cost(
             shape.part,

@@ -23,7 +23,7 @@ from paxos.core.errors import ensure
 from paxos.core.state_machine import Stamp
 from statemachines.edge_config import client as config
 from statemachines.edge_config.format import EdgeConfigLimits
-from statemachines.edge_config.lease_requests import end_command, grant_command, renew_command
+from statemachines.edge_config.lease_requests import grant_command, renew_command, revoke_command
 from statemachines.edge_config.machine import EdgeConfig
 
 GROWTH_MAX = 15.0
@@ -114,7 +114,7 @@ def deletions(count: int) -> None:
     for number in range(count):
         put = config.Put(f"site-{number}/up", b"", lease=1)
         machine.apply(config.transaction_command([], [put]), at)
-    machine.apply(end_command(1), at)
+    machine.apply(revoke_command(1), at)
     EdgeConfig(limits).restore(machine.snapshot())
 
 

@@ -33,12 +33,12 @@ from paxos.net.poller import Poller
 from paxos.runtime.connections import (
     ClientUp,
     ConnectionEvent,
-    Connections,
+    ConnectionManager,
     Member,
     PeerUp,
     ReceivedFrames,
 )
-from paxos.runtime.disk_space import RESERVE_EVERY_BYTES
+from paxos.runtime.disk_space import RESERVE_INTERVAL_BYTES
 from paxos.runtime.node import Node, NodeSetup
 from paxos.runtime.recovery import recover
 from paxos.runtime.snapshots.store import EmitEvent
@@ -75,7 +75,7 @@ _NO_CHANNEL = cast("Channel", None)
 """A placeholder, because frames arrive without a channel."""
 
 
-class _FakeConnections(Connections):
+class _FakeConnections(ConnectionManager):
     """Connections without sockets. The caller supplies the input, and the output is recorded."""
 
     def __init__(self, **settings: Any) -> None:
@@ -108,7 +108,11 @@ class _Snapshots(SnapshotTasks):
     """Saves one snapshot chunk per call of ``step``, without a task."""
 
     def __init__(
-        self, setup: NodeSetup, connections: Connections, emit: EmitEvent, wake: Callable[[], None]
+        self,
+        setup: NodeSetup,
+        connections: ConnectionManager,
+        emit: EmitEvent,
+        wake: Callable[[], None],
     ) -> None:
         node = setup.identity.node
         super().__init__(
@@ -209,7 +213,7 @@ class SteppedNode(Node):
             election_timeout_s=self._setup.timing.election_timeout_s,
         )
 
-    def _make_snapshots(self) -> _Snapshots:
+    def _make_snapshot_tasks(self) -> _Snapshots:
         return _Snapshots(self._setup, self._connections, self._queue_event, self._poller.wake)
 
     def _read_clocks(self) -> Instant:
@@ -254,12 +258,12 @@ class SteppedNode(Node):
             if client not in self._known_clients:
                 self._known_clients.add(client)
                 connections.events.append(ClientUp(client))
-        self._due = self._replica.next_deadline()
-        self._iterate(cast("list[Channel]", arrived))
+        self._wait_deadline = self._replica.next_deadline()
+        self._run_once(cast("list[Channel]", arrived))
         self._snapshots.step()
         # What the node's other tasks would do by now.
         written = self._writer.written_bytes
-        if written - self._reserved_at >= RESERVE_EVERY_BYTES:
+        if written - self._reserved_at >= RESERVE_INTERVAL_BYTES:
             self._reserved_at = written
             self._storage.reserve()
 

@@ -28,7 +28,7 @@ from paxos.core.state_machine import Stamp
 from statemachines.placement import POLICIES, UNIT, Curve, Job, Node, place_one
 from statemachines.placement.batch import place_many
 from statemachines.task_log.client import TaskLogClient
-from statemachines.task_log.format import DEFAULT_LIMITS, STATES
+from statemachines.task_log.format import DEFAULT_LIMITS, STATE_NAMES
 from statemachines.task_log.machine import TaskLog
 from statemachines.task_log.requests import (
     claim_command,
@@ -153,7 +153,7 @@ async def _live(log: TaskLogClient) -> int:
 
 async def _finished(log: TaskLogClient) -> int:
     states = (await log.stats("local")).states
-    by_name = dict(zip(STATES.values(), states, strict=True))
+    by_name = dict(zip(STATE_NAMES.values(), states, strict=True))
     if by_name["dead"] or by_name["cancelled"]:
         raise RuntimeError(f"a task failed that does nothing: {by_name}")
     return by_name["done"]

@@ -12,7 +12,7 @@ import re
 from decimal import Decimal
 from typing import Any, Final
 
-TOKEN: Final = re.compile(
+TOKEN_PATTERN: Final = re.compile(
     r"""[\s,]*(?:;[^\n]*[\s,]*)*(?:
         (?P<word>[^\s,\[\](){}"\\\#;][^\s,\[\](){}"]*)
         | (?P<open>\#\{|[\[({]) | (?P<close>[\])}])
@@ -23,9 +23,9 @@ TOKEN: Final = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 Token = re.Match[str]
-WHITESPACE: Final = re.compile(r"[\s,]*(?:;[^\n]*[\s,]*)*")
-NUMBER: Final = re.compile(r"([+-]?\d+)N?|[+-]?\d+(?:\.\d*)?(?:[eE][+-]?\d+)?M?", re.ASCII)
-CLOSING: Final = {"[": "]", "(": ")", "{": "}", "#{": "}"}
+WHITESPACE_PATTERN: Final = re.compile(r"[\s,]*(?:;[^\n]*[\s,]*)*")
+NUMBER_PATTERN: Final = re.compile(r"([+-]?\d+)N?|[+-]?\d+(?:\.\d*)?(?:[eE][+-]?\d+)?M?", re.ASCII)
+CLOSING_BRACKETS: Final = {"[": "]", "(": ")", "{": "}", "#{": "}"}
 LITERALS: Final = {"nil": None, "true": True, "false": False}
 NAMED_CHARACTERS: Final = {
     "newline": "\n",
@@ -57,8 +57,8 @@ def parse_edn(text: str) -> Any:
 
 def skip_whitespace(text: str, start: int) -> int:
     """Skip whitespace and comments; return the offset of the next value, or ``len(text)``."""
-    blank = WHITESPACE.match(text, start)
-    return start if blank is None else blank.end()
+    whitespace = WHITESPACE_PATTERN.match(text, start)
+    return start if whitespace is None else whitespace.end()
 
 
 def read_value(text: str, start: int) -> tuple[Any, int]:
@@ -68,7 +68,7 @@ def read_value(text: str, start: int) -> tuple[Any, int]:
         UnterminatedValue: If the input ends in the middle of the value.
         ValueError: If there is no value at ``start``, or its syntax is invalid.
     """
-    return _parse_value(text, TOKEN.match(text, start), 0)
+    return _parse_value(text, TOKEN_PATTERN.match(text, start), 0)
 
 
 def _parse_value(text: str, token: Token | None, depth: int) -> tuple[Any, int]:
@@ -95,7 +95,7 @@ def _parse_word(word: str, depth: int) -> Any:
         return word
     if word in LITERALS:
         return LITERALS[word]
-    number = NUMBER.fullmatch(word)
+    number = NUMBER_PATTERN.fullmatch(word)
     if number is None:
         if depth == 0:
             raise ValueError(f"invalid value {word!r}")
@@ -117,7 +117,7 @@ def _parse_character(name: str) -> str:
 
 
 def _parse_tagged(text: str, tag: str, start: int, depth: int) -> tuple[Any, int]:
-    value, end = _parse_value(text, TOKEN.match(text, start), depth)
+    value, end = _parse_value(text, TOKEN_PATTERN.match(text, start), depth)
     if tag.startswith("#:") and isinstance(value, dict):  # a namespaced map
         value = {
             f"{tag[1:]}/{name[1:]}" if _is_unqualified(name) else name: value[name]
@@ -130,12 +130,12 @@ def _is_unqualified(name: Any) -> bool:
     return isinstance(name, str) and name.startswith(":") and "/" not in name
 
 
-def _parse_collection(text: str, opening: str, start: int, depth: int) -> tuple[Any, int]:
+def _parse_collection(text: str, open_bracket: str, start: int, depth: int) -> tuple[Any, int]:
     values = []
     while True:
-        token = TOKEN.match(text, start)
+        token = TOKEN_PATTERN.match(text, start)
         if token is None:
-            raise UnterminatedValue(f"{opening!r} is not closed")
+            raise UnterminatedValue(f"{open_bracket!r} is not closed")
         kind = token.lastgroup
         if kind == "word":  # fast path: most tokens are words
             values.append(_parse_word(token[1], depth))
@@ -145,28 +145,30 @@ def _parse_collection(text: str, opening: str, start: int, depth: int) -> tuple[
             break
         value, start = _parse_value(text, token, depth)
         values.append(value)
-    if token["close"] != CLOSING[opening]:
-        raise ValueError(f"{opening!r} is closed by {token['close']!r}")
-    if opening == "#{":  # sort, so that equal sets compare equal
-        values.sort(key=_as_text)
-    if opening != "{":
+    if token["close"] != CLOSING_BRACKETS[open_bracket]:
+        raise ValueError(f"{open_bracket!r} is closed by {token['close']!r}")
+    if open_bracket == "#{":  # sort, so that equal sets compare equal
+        values.sort(key=_canonical_text)
+    if open_bracket != "{":
         return values, token.end()
     if len(values) % 2:
         raise ValueError("map has a key without a value")
     names = values[::2]
     if any(type(name) is not str for name in names):
-        names = [_as_text(name) if isinstance(name, list | dict) else name for name in names]
+        names = [_canonical_text(name) if isinstance(name, list | dict) else name for name in names]
     fields = dict(zip(names, values[1::2], strict=True))
     if len(fields) < len(names):
         raise ValueError("map has a duplicate key")
     return fields, token.end()
 
 
-def _as_text(value: Any) -> str:
+def _canonical_text(value: Any) -> str:
     """Return a canonical string for a value. Map keys may have mixed types."""
     if isinstance(value, dict):
-        pairs = sorted(f"{_as_text(name)}: {_as_text(inner)}" for name, inner in value.items())
+        pairs = sorted(
+            f"{_canonical_text(name)}: {_canonical_text(inner)}" for name, inner in value.items()
+        )
         return f"{{{', '.join(pairs)}}}"
     if isinstance(value, list):
-        return f"[{', '.join(map(_as_text, value))}]"
+        return f"[{', '.join(map(_canonical_text, value))}]"
     return json.dumps(value, ensure_ascii=False)

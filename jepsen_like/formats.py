@@ -23,10 +23,15 @@ from jepsen_like.history import (
     collect,
     json_entries,
 )
-from jepsen_like.jepsen_files import column_entries, edn_entries, log_entries, map_entries
+from jepsen_like.jepsen_files import (
+    parse_edn_history,
+    parse_jepsen_log,
+    parse_kv_log,
+    parse_text_history,
+)
 from paxos.input.text import InputInvalid, read_lines
 
-STANDARD_INPUT: Final = Path("-")
+STDIN_PATH: Final = Path("-")
 GZIP_SUFFIX: Final = ".gz"
 
 
@@ -48,10 +53,10 @@ class Format(NamedTuple):
 
 FORMATS: Mapping[str, Format] = {
     "jsonl": Format(json_entries, ".jsonl", re.compile(r'\{\s*["}]'), process_reused=False),
-    "jepsen-edn": Format(edn_entries, ".edn", re.compile(r"[\[(]|#|\{(?!.*:key\b)")),
-    "jepsen-log": Format(log_entries, ".log", re.compile(r"[A-Z]+\s|\d{4}-")),
-    "jepsen-txt": Format(column_entries, ".txt", re.compile(r"[^{\s]+\s+:\w+\s")),
-    "kv-log": Format(map_entries, ".txt", re.compile(r"\{")),
+    "jepsen-edn": Format(parse_edn_history, ".edn", re.compile(r"[\[(]|#|\{(?!.*:key\b)")),
+    "jepsen-log": Format(parse_jepsen_log, ".log", re.compile(r"[A-Z]+\s|\d{4}-")),
+    "jepsen-txt": Format(parse_text_history, ".txt", re.compile(r"[^{\s]+\s+:\w+\s")),
+    "kv-log": Format(parse_kv_log, ".txt", re.compile(r"\{")),
 }
 
 
@@ -70,9 +75,9 @@ def read_file(path: Path, format_name: str | None = None) -> HistoryFile:
             file name and, if known, the line number.
         OSError: If the file cannot be read.
     """
-    name = "standard input" if path == STANDARD_INPUT else str(path)
+    name = "standard input" if path == STDIN_PATH else str(path)
     candidates = [format_name] if format_name is not None else _formats_for_suffix(path)
-    lines = read_lines(sys.stdin.buffer if path == STANDARD_INPUT else path)
+    lines = read_lines(sys.stdin.buffer if path == STDIN_PATH else path)
     try:
         first = next((line for line in lines if line[1].strip()), None)
     except InputInvalid as error:
@@ -89,14 +94,14 @@ def read_file(path: Path, format_name: str | None = None) -> HistoryFile:
 
 def _formats_for_suffix(path: Path) -> list[str]:
     """Return the names of the formats that match the file name extension."""
-    if path == STANDARD_INPUT:
+    if path == STDIN_PATH:
         return list(FORMATS)
-    plain = path.with_suffix("") if path.suffix.lower() == GZIP_SUFFIX else path
-    suffix = plain.suffix.lower()
+    uncompressed_path = path.with_suffix("") if path.suffix.lower() == GZIP_SUFFIX else path
+    suffix = uncompressed_path.suffix.lower()
     found = [name for name, each in FORMATS.items() if each.suffix == suffix]
     if not found:
         known = ", ".join(f"{each.suffix} ({name})" for name, each in FORMATS.items())
         raise HistoryError(
-            f"{path}: unknown file extension {plain.suffix!r}; supported: {known}", 0
+            f"{path}: unknown file extension {uncompressed_path.suffix!r}; supported: {known}", 0
         )
     return found

@@ -195,7 +195,7 @@ def parse_line(text: str) -> Entry:
     if not isinstance(fields, dict):
         raise ValueError(f"not an object: {text[:40]}")
     if fields.get("process") == NEMESIS:
-        return _nemesis_entry(fields)
+        return _parse_nemesis_entry(fields)
     for name in FIELDS:
         if name not in fields:
             raise ValueError(f"field {name!r} is missing")
@@ -226,7 +226,7 @@ def _field_validity(entry: Entry) -> Iterator[tuple[str, bool]]:
     yield "error", entry.error is None or isinstance(entry.error, str)
 
 
-def _nemesis_entry(fields: dict[str, Any]) -> Entry:
+def _parse_nemesis_entry(fields: dict[str, Any]) -> Entry:
     """Parse a nemesis entry leniently, because checkers skip it anyway.
 
     A field with an unexpected type or value is replaced by its default.
@@ -239,7 +239,7 @@ def _nemesis_entry(fields: dict[str, Any]) -> Entry:
     return parsed._replace(**{name: getattr(entry, name) for name in invalid})
 
 
-def _refuse_constant(name: str) -> Any:
+def _reject_json_constant(name: str) -> Any:
     raise ValueError(f"{name} is not a valid JSON number")
 
 
@@ -253,7 +253,7 @@ def _reject_duplicate_keys(members: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 _DECODER: Final = json.JSONDecoder(
-    object_pairs_hook=_reject_duplicate_keys, parse_constant=_refuse_constant
+    object_pairs_hook=_reject_duplicate_keys, parse_constant=_reject_json_constant
 )
 
 
@@ -268,20 +268,20 @@ def _sort_by_time(file: HistoryFile) -> HistoryFile:
         InputInvalid: If there are several clients and the timestamps of one of them decrease.
     """
     entries, lines, _ = file
-    now, first_unsorted = 0, None
+    now, first_unsorted_index = 0, None
     for position, entry in enumerate(entries):
         if entry[5] < now and entry[0] != NEMESIS:
-            first_unsorted = position
+            first_unsorted_index = position
             break
         if entry[0] != NEMESIS:
             now = entry[5]
-    if first_unsorted is None:
+    if first_unsorted_index is None:
         return file
     if len({entry.process for entry in entries} - {NEMESIS}) == 1:
         return file
-    by_process: dict[int | str, list[int]] = {}
+    positions_by_process: dict[int | str, list[int]] = {}
     for position, entry in enumerate(entries):
-        positions = by_process.setdefault(entry.process, [])
+        positions = positions_by_process.setdefault(entry.process, [])
         if positions and entry.time < entries[positions[-1]].time and entry.process != NEMESIS:
             before = entries[positions[-1]].time
             raise InputInvalid(
@@ -291,15 +291,15 @@ def _sort_by_time(file: HistoryFile) -> HistoryFile:
                 lines[position],
             )
         positions.append(position)
-    by_process.get(NEMESIS, []).sort(key=lambda position: entries[position].time)
+    positions_by_process.get(NEMESIS, []).sort(key=lambda position: entries[position].time)
     order = list(
         heapq.merge(
-            *by_process.values(),
+            *positions_by_process.values(),
             key=lambda position: (entries[position].time, entries[position].type != "invoke"),
         )
     )
     return HistoryFile(
-        [entries[at] for at in order], [lines[at] for at in order], lines[first_unsorted]
+        [entries[at] for at in order], [lines[at] for at in order], lines[first_unsorted_index]
     )
 
 
@@ -308,8 +308,8 @@ class _OrderValidator:
 
     def __init__(self, process_reused: bool) -> None:
         self._pending: dict[int | str, tuple[str, str | None]] = {}
-        self._retired: set[int | str] = set()
-        self._process_reused = process_reused
+        self._retired_processes: set[int | str] = set()
+        self._allows_process_reuse = process_reused
 
     def add(self, entry: Entry) -> None:
         """Add the next entry. Raises ValueError if it cannot follow the previous entries."""
@@ -319,7 +319,7 @@ class _OrderValidator:
         if type_ == "invoke":
             if process in self._pending:
                 raise ValueError(f"process {process} invokes while it has a pending operation")
-            if process in self._retired:
+            if process in self._retired_processes:
                 raise ValueError(f"process {process} invokes after info; use a new process ID")
             self._pending[process] = (f, key)
             return
@@ -328,8 +328,8 @@ class _OrderValidator:
             raise ValueError(f"{type_} of process {process} has no matching invoke")
         if invocation != (f, key):
             raise ValueError(f"{type_} of process {process} is for {(f, key)}, not {invocation}")
-        if type_ == "info" and not self._process_reused:
-            self._retired.add(process)
+        if type_ == "info" and not self._allows_process_reuse:
+            self._retired_processes.add(process)
 
 
 def answers(history: Sequence[Entry], *names: str) -> Iterator[tuple[int, Entry, Entry]]:

@@ -22,25 +22,25 @@ Entries = Iterator[tuple[int, Entry]]
 OPERATION_CHARACTERS_MAX: Final = 16 * 1024 * 1024
 """Maximum size of an operation that spans several lines. A single line has the same limit."""
 
-LOG_LINE: Final = re.compile(
+LOG_LINE_PATTERN: Final = re.compile(
     r"(?P<date>\d{4}-\d\d-\d\d\S* [\d:,.]+\S*\s+)?[A-Z]+\s+(?:\[[^\]]*\]\s+)?"
     r"(?P<logger>[\w.$-]+)(?:\s+-|:)\s?(?P<text>.*)",
     re.DOTALL,
 )
 JEPSEN_LOGGER: Final = "jepsen.util"
 COLUMNS: Final = (":process", ":type", ":f", ":value")
-COLUMNS_BEGIN: Final = re.compile(r"\s*\S+\s+:(?:invoke|ok|fail|info)\s")
+ENTRY_START_PATTERN: Final = re.compile(r"\s*\S+\s+:(?:invoke|ok|fail|info)\s")
 
 
 # --- history.edn ----------------------------------------------------------------------------------
 
 
-def edn_entries(lines: Lines) -> Entries:
+def parse_edn_history(lines: Lines) -> Entries:
     """Parse operation maps: one per line, spanning several lines, or all in one vector."""
-    return _with_keys(_edn_entries(lines))
+    return _extract_keys(_iter_edn_entries(lines))
 
 
-def _edn_entries(lines: Lines) -> Entries:
+def _iter_edn_entries(lines: Lines) -> Entries:
     operations = _OperationParser()
     for number, line in lines:
         if operations.add(number, line):
@@ -53,24 +53,24 @@ class _OperationParser:
     """An incremental parser for operations that may span line boundaries."""
 
     def __init__(self) -> None:
-        self._clock = _EntryConverter()
+        self._converter = _EntryConverter()
         self._lines: list[str] = []
-        self._first = 1  # line number of the first buffered line
-        self._characters = 0
+        self._first_line_number = 1  # line number of the first buffered line
+        self._buffered_chars = 0
         self._retry_size = 0  # retry an incomplete parse at this buffer size
         self._in_vector = False
 
     def add(self, number: int, line: str) -> bool:
         """Buffer a line. Return True if it is time to call ``read``."""
         if not self._lines:
-            self._first = number
+            self._first_line_number = number
         self._lines.append(line)
-        self._characters += len(line)
-        return self._characters >= self._retry_size
+        self._buffered_chars += len(line)
+        return self._buffered_chars >= self._retry_size
 
     def read(self) -> Entries:
         """Yield the complete operations, and keep the remainder in the buffer."""
-        text, at, start = "\n".join(self._lines), self._first, 0
+        text, at, start = "\n".join(self._lines), self._first_line_number, 0
         while True:
             begin = skip_whitespace(text, start)
             at, start = at + text.count("\n", start, begin), begin
@@ -81,7 +81,7 @@ class _OperationParser:
                 continue
             try:
                 fields, end = read_value(text, start)
-                entry = self._clock.read(fields)
+                entry = self._converter.read(fields)
             except UnterminatedValue:
                 if len(text) - start > OPERATION_CHARACTERS_MAX:
                     raise InputInvalid("unterminated operation starts here", at) from None
@@ -90,15 +90,15 @@ class _OperationParser:
                 raise InputInvalid(str(error), at) from None
             yield at, entry
             at, start = at + text.count("\n", start, end), end
-        self._first, self._characters = at, len(text) - start
-        self._lines = [text[start:]] if self._characters else []
-        self._retry_size = self._characters * 5 // 4
+        self._first_line_number, self._buffered_chars = at, len(text) - start
+        self._lines = [text[start:]] if self._buffered_chars else []
+        self._retry_size = self._buffered_chars * 5 // 4
 
     def end(self) -> None:
         """Raise ``InputInvalid`` if the input ended in the middle of a value."""
         if self._lines or self._in_vector:
             text = "the file is truncated: the value that starts here is not closed"
-            raise InputInvalid(text, self._first)
+            raise InputInvalid(text, self._first_line_number)
 
 
 class _EntryConverter:
@@ -126,7 +126,7 @@ class _EntryConverter:
         return entry._replace(time=self._time)
 
 
-def map_entries(lines: Lines) -> Entries:
+def parse_kv_log(lines: Lines) -> Entries:
     """Parse one ``{:process P, :type TYPE, :f F, :key "K", :value V}`` map per line."""
     for number, line in lines:
         if not line or line.isspace():
@@ -144,31 +144,31 @@ def map_entries(lines: Lines) -> Entries:
 # --- history.txt and jepsen.log -------------------------------------------------------------------
 
 
-def column_entries(lines: Lines) -> Entries:
+def parse_text_history(lines: Lines) -> Entries:
     """Parse whitespace-separated columns: process, type, function, value and optional error."""
-    return _with_keys(_column_entries(lines))
+    return _extract_keys(_iter_column_entries(lines))
 
 
-def _column_entries(lines: Lines) -> Entries:
+def _iter_column_entries(lines: Lines) -> Entries:
     failed = False
     for number, line in lines:
         # Jepsen writes error messages verbatim, so they may span several lines.
-        if not line or line.isspace() or (failed and not COLUMNS_BEGIN.match(line)):
+        if not line or line.isspace() or (failed and not ENTRY_START_PATTERN.match(line)):
             continue
-        entry = _columns(line, number)
+        entry = _parse_columns(line, number)
         failed = entry.error is not None
         yield number, entry
 
 
-def log_entries(lines: Lines) -> Entries:
+def parse_jepsen_log(lines: Lines) -> Entries:
     """Parse the lines logged by ``jepsen.util``, and skip those of other loggers."""
-    return _with_keys(_log_entries(lines))
+    return _extract_keys(_iter_log_entries(lines))
 
 
-def _log_entries(lines: Lines) -> Entries:
+def _iter_log_entries(lines: Lines) -> Entries:
     has_timestamps = False
     for number, text in lines:
-        line = LOG_LINE.fullmatch(text)
+        line = LOG_LINE_PATTERN.fullmatch(text)
         if line is None:
             # Only logs with timestamps contain multi-line messages.
             if has_timestamps or not text or text.isspace():
@@ -176,12 +176,12 @@ def _log_entries(lines: Lines) -> Entries:
             raise InputInvalid(f"not a log line: {text[:40]!r}", number)
         has_timestamps = has_timestamps or line["date"] is not None
         if line["logger"] == JEPSEN_LOGGER and (
-            not has_timestamps or COLUMNS_BEGIN.match(line["text"])
+            not has_timestamps or ENTRY_START_PATTERN.match(line["text"])
         ):
-            yield number, _columns(line["text"], number)
+            yield number, _parse_columns(line["text"], number)
 
 
-def _columns(text: str, number: int) -> Entry:
+def _parse_columns(text: str, number: int) -> Entry:
     fields: dict[str, Any] = {}
     end = 0
     try:
@@ -226,10 +226,10 @@ def parse_entry(fields: Any) -> Entry:
     if error is None and type_ in (":fail", ":info") and isinstance(value, str):
         error = value  # older logs put the error in :value
     kind: Any = type_[1:]
-    return Entry(process, kind, f[1:], _text(key), value, 0, _text(error))
+    return Entry(process, kind, f[1:], _to_text(key), value, 0, _to_text(error))
 
 
-def _text(value: Any) -> str | None:
+def _to_text(value: Any) -> str | None:
     if value is None or isinstance(value, str):
         return value
     if type(value) is int:
@@ -237,7 +237,7 @@ def _text(value: Any) -> str | None:
     return json.dumps(value, ensure_ascii=False)
 
 
-def _with_keys(entries: Entries) -> Entries:
+def _extract_keys(entries: Entries) -> Entries:
     """Split ``[key value]`` pairs into key and value, if every invocation has such a pair."""
     read = list(entries)
     if not all(_has_key(entry) for _, entry in read if entry.type == "invoke"):
@@ -249,7 +249,7 @@ def _with_keys(entries: Entries) -> Entries:
         if entry.process == NEMESIS:
             yield number, entry
         elif entry.type == "invoke" or _is_pair(value):
-            key = keys[entry.process] = _text(value[0])
+            key = keys[entry.process] = _to_text(value[0])
             yield number, entry._replace(key=key, value=value[1])
         else:  # the value was replaced by an error
             yield number, entry._replace(key=keys.get(entry.process))

@@ -11,12 +11,12 @@ SEED_CPU_S = 120.0
 """A hundred times what a seed usually takes. CPU time does not depend on the machine's load."""
 
 
-class _Expired(BaseException):
+class _CpuLimitExceeded(BaseException):
     """Not an ``Exception``, which the simulator would report as the crash of a node."""
 
 
-def _expire(*_: object) -> None:
-    raise _Expired
+def _on_cpu_limit(*_: object) -> None:
+    raise _CpuLimitExceeded
 
 
 @contextmanager
@@ -25,11 +25,11 @@ def time_limit(profile: str, seed: int) -> Iterator[None]:
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    previous = signal.signal(signal.SIGVTALRM, _expire)
+    previous = signal.signal(signal.SIGVTALRM, _on_cpu_limit)
     signal.setitimer(signal.ITIMER_VIRTUAL, SEED_CPU_S)
     try:
         yield
-    except _Expired as error:
+    except _CpuLimitExceeded as error:
         raise TimeoutError(
             f"seed {seed} did not end within {SEED_CPU_S:g} s of CPU time; see why with"
             f" --profile {profile} --seeds {seed}:{seed + 1} --trace FILE"

@@ -9,7 +9,7 @@ Verdict = Literal["yes", "no", "unknown"]
 """``yes``: the property holds. ``no``: it is violated. ``unknown``: the check was inconclusive."""
 
 
-def worst(verdicts: Iterable[Verdict]) -> Verdict:
+def worst_verdict(verdicts: Iterable[Verdict]) -> Verdict:
     """Combine verdicts: ``no`` overrides ``unknown``, which overrides ``yes``.
 
     An empty input gives ``unknown``.

@@ -11,15 +11,15 @@ _SUSPEND_CLOCK_NAMES = (
 """Pairs of clocks: the first includes time in suspend, and the second does not."""
 
 
-def _suspend_clocks() -> tuple[int, int] | None:
+def _find_suspend_clocks() -> tuple[int, int] | None:
     for names in _SUSPEND_CLOCK_NAMES:
-        with_suspend, without_suspend = (getattr(time, name, None) for name in names)
-        if with_suspend is not None and without_suspend is not None:
-            return with_suspend, without_suspend
+        boottime_clock, uptime_clock = (getattr(time, name, None) for name in names)
+        if boottime_clock is not None and uptime_clock is not None:
+            return boottime_clock, uptime_clock
     return None
 
 
-_CLOCKS = _suspend_clocks()
+_SUSPEND_CLOCK_IDS = _find_suspend_clocks()
 
 
 def read_suspended_us() -> int:
@@ -30,10 +30,10 @@ def read_suspended_us() -> int:
     lack a pair of clocks from ``_SUSPEND_CLOCK_NAMES``, trio's clock is assumed to keep running,
     and this function returns 0.
     """
-    if _CLOCKS is None:
+    if _SUSPEND_CLOCK_IDS is None:
         return 0
-    with_suspend, without_suspend = _CLOCKS
-    return (time.clock_gettime_ns(with_suspend) - time.clock_gettime_ns(without_suspend)) // 1000
+    boottime_clock, uptime_clock = _SUSPEND_CLOCK_IDS
+    return (time.clock_gettime_ns(boottime_clock) - time.clock_gettime_ns(uptime_clock)) // 1000
 
 
 def read_elapsed_s() -> float:
@@ -41,4 +41,8 @@ def read_elapsed_s() -> float:
 
     The value is consistent across threads, and independent of any event loop's clock.
     """
-    return time.monotonic() if _CLOCKS is None else time.clock_gettime(_CLOCKS[0])
+    return (
+        time.monotonic()
+        if _SUSPEND_CLOCK_IDS is None
+        else time.clock_gettime(_SUSPEND_CLOCK_IDS[0])
+    )

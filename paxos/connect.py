@@ -19,7 +19,7 @@ from paxos.client.admin import discovery as survey
 from paxos.client.admin import requests as admin
 from paxos.client.admin.methods import ADMIN_TIMEOUT_S
 from paxos.client.entry_points import async_entry_point
-from paxos.client.event_loops import in_any_loop
+from paxos.client.event_loops import asyncio_compatible
 from paxos.client.event_loops import in_trio as in_trio
 from paxos.client.follower_reads import open_with_follower_reads
 from paxos.cluster import ClusterFile
@@ -30,7 +30,7 @@ from paxos.core.messages import SnapshotName
 from paxos.security.options import TlsOptions, read_options
 from paxos.transport import Transport, TransportError
 from statemachines.common.requests import check_seconds
-from transports.tls_only import is_encrypted, tls_only
+from transports.tls_only import enforce_tls, is_encrypted
 
 if TYPE_CHECKING:
     from paxos.client.bridge.thread import ClientFactory
@@ -92,7 +92,7 @@ async def open_client(
     if not in_trio():
         client_factory = partial(
             open_client,
-            for_threads(target),
+            load_thread_target(target),
             cluster=cluster,
             timeout=timeout,
             watch_silence=watch_silence,
@@ -110,14 +110,18 @@ async def open_client(
             raise ConfigurationInvalid("pass either transport_for or the TLS options, not both")
         transport_for = tls_factory
     transport_for = transports_for(target, transport_for)
-    endpoints, cluster_id, options = _resolve(target)
+    endpoints, cluster_id, options = _resolve_target(target)
     if watch_silence is not None:
         options = replace(options, watch_silence_timeout_s=watch_silence)
-    near_url = _url_of(near, target)
-    for url in (near_url, *endpoints):
+    read_replica_url = _resolve_node_url(near, target)
+    for url in (read_replica_url, *endpoints):
         if url is not None:
             transport_for(url)
-    run = trio_client.running if near_url is None else partial(open_with_follower_reads, near_url)
+    run = (
+        trio_client.running
+        if read_replica_url is None
+        else partial(open_with_follower_reads, read_replica_url)
+    )
     async with run(
         endpoints,
         transport_for,
@@ -147,9 +151,9 @@ def transports_for(
     if not isinstance(target, ClusterFile):
         if is_default and (tls_factory := _transports_from_options(target, {})):
             return tls_factory
-        return tls_only(factory) if is_default and all(map(is_encrypted, target)) else factory
+        return enforce_tls(factory) if is_default and all(map(is_encrypted, target)) else factory
     file_factory = _transports_from_file(target, node) if is_default else factory
-    return tls_only(file_factory) if target.requires_tls else file_factory
+    return enforce_tls(file_factory) if target.requires_tls else file_factory
 
 
 def with_tls_options(target: ClusterFile | Sequence[str], tls: TlsOptions) -> ClusterFile | None:
@@ -187,7 +191,7 @@ def _transports_from_file(target: ClusterFile, node: NodeId | None) -> Transport
     )
 
 
-def _url_of(near: str | NodeId | None, target: Target) -> str | None:
+def _resolve_node_url(near: str | NodeId | None, target: Target) -> str | None:
     """Resolve ``near``, which is a URL or a node ID, to a URL."""
     if near is None or isinstance(near, str):
         return near
@@ -209,7 +213,7 @@ def open_in_asyncio(
     return asyncio_client.open_asyncio_client(client_factory, standalone=standalone)
 
 
-def for_threads(target: Target) -> Target:
+def load_thread_target(target: Target) -> Target:
     """Load and validate ``target`` for a client that will run in a background thread.
 
     Raises:
@@ -217,7 +221,7 @@ def for_threads(target: Target) -> Target:
         TransportError: The cluster uses ``memory://`` URLs, which work within one trio run only.
     """
     target = read_target(target)
-    for url in _resolve(target)[0]:
+    for url in _resolve_target(target)[0]:
         if url.startswith("memory://"):
             raise TransportError(
                 f"{url} works within one trio run only, but this client runs in another:"
@@ -226,7 +230,7 @@ def for_threads(target: Target) -> Target:
     return target
 
 
-@in_any_loop
+@asyncio_compatible
 async def node_status(
     url: str,
     *,
@@ -262,7 +266,7 @@ def read_target(target: Target) -> ClusterFile | Sequence[str]:
     return target
 
 
-def _resolve(
+def _resolve_target(
     target: ClusterFile | Sequence[str],
 ) -> tuple[tuple[str, ...], str, ClientOptions]:
     """Return the URLs, the cluster ID (empty if unknown) and the client options."""
@@ -309,7 +313,7 @@ async def transfer_leader(
         return await client.transfer_leader(to, timeout=timeout)
 
 
-@in_any_loop
+@asyncio_compatible
 async def take_snapshot(
     url: str,
     *,
@@ -323,7 +327,7 @@ async def take_snapshot(
     )
 
 
-@in_any_loop
+@asyncio_compatible
 async def fetch_snapshot(
     url: str,
     name: SnapshotName,

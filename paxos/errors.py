@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
-from paxos.core.state_machine import CRASHED, CommandFailed
+from paxos.core.state_machine import CRASH_PREFIX, CommandFailed
 
-RESULT_TOO_LARGE = "result too large to send: "
+RESULT_TOO_LARGE_PREFIX = "result too large to send: "
 """The prefix of the error that a replica sends for an oversized result. Clients match on it."""
 
 
@@ -67,16 +67,18 @@ class ResultTooLarge(RequestFailed):
     """
 
 
-def decode_failed(text: str, slot: Slot) -> RequestFailed:
+def decode_request_error(text: str, slot: Slot) -> RequestFailed:
     """Return the exception for the text of a failed request, as a replica sent it."""
-    if text.startswith(CRASHED):
-        return CommandCrashed(text.removeprefix(CRASHED), slot)
-    return (ResultTooLarge if text.startswith(RESULT_TOO_LARGE) else RequestFailed)(text, slot)
+    if text.startswith(CRASH_PREFIX):
+        return CommandCrashed(text.removeprefix(CRASH_PREFIX), slot)
+    return (ResultTooLarge if text.startswith(RESULT_TOO_LARGE_PREFIX) else RequestFailed)(
+        text, slot
+    )
 
 
-def encode_failed(error: RequestFailed) -> str:
-    """Return the text that a replica sent for ``error``; the inverse of ``decode_failed``."""
-    return CRASHED + error.reason if isinstance(error, CommandCrashed) else error.reason
+def encode_request_error(error: RequestFailed) -> str:
+    """Return the text that a replica sent for ``error``. Inverts ``decode_request_error``."""
+    return CRASH_PREFIX + error.reason if isinstance(error, CommandCrashed) else error.reason
 
 
 class RequestRefused(PaxosError):

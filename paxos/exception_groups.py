@@ -19,7 +19,7 @@ def unwrap_groups() -> Iterator[None]:
     try:
         yield
     except BaseExceptionGroup as group:
-        error, *others = _leaves(group)
+        error, *others = _leaf_exceptions(group)
         if not all(_is_duplicate(other, error) for other in others):
             raise
         cause, context, suppress_context = (
@@ -39,9 +39,9 @@ def _is_duplicate(other: BaseException, error: BaseException) -> bool:
     return isinstance(error, ConfigurationInvalid) and repr(other) == repr(error)
 
 
-def _leaves(group: BaseExceptionGroup[BaseException]) -> Iterator[BaseException]:
+def _leaf_exceptions(group: BaseExceptionGroup[BaseException]) -> Iterator[BaseException]:
     for error in group.exceptions:
         if isinstance(error, BaseExceptionGroup):
-            yield from _leaves(error)
+            yield from _leaf_exceptions(error)
         else:
             yield error

@@ -24,8 +24,8 @@ from paxos.core.state_machine import StateMachine
 from paxos.exception_groups import unwrap_groups
 from paxos.formation import probes
 from paxos.formation.directory import NodeDirectory
-from paxos.formation.driver import Driver
-from paxos.formation.files import locked_files
+from paxos.formation.driver import FormationDriver
+from paxos.formation.files import open_locked_directory
 from paxos.formation.rules import Bind, Done, Install, Replaced, address
 from paxos.formation.settings import NodeSettings
 from paxos.logging.setup import logger
@@ -71,7 +71,7 @@ async def open_node(
     for name, machine in (machines or {}).items():
         check_machine(name, machine)
     defaults = ClusterFile(settings.data / FILE_NAME, "", (), DEFAULT_MACHINES, tls=settings.tls)
-    with locked_files(settings.data) as files, unwrap_groups():
+    with open_locked_directory(settings.data) as files, unwrap_groups():
         # Never the caller's generator: with a fixed seed, a wiped node would repeat its
         # incarnation, and vote again without its promises.
         directory = NodeDirectory(files, settings.placement, defaults, SystemRandom())
@@ -84,7 +84,7 @@ async def open_node(
         if directory.node is None:
             directory.file = replace(directory.file, machines=classes)
         rng = rng or Random(secrets.randbits(128))
-        member = _Member(settings, directory, transport_for)
+        member = _MemberSupervisor(settings, directory, transport_for)
         node = None
         try:
             async with AsyncExitStack() as stack:
@@ -102,7 +102,7 @@ async def open_node(
             member.abandon_log(error)
 
 
-class _Member:
+class _MemberSupervisor:
     """Takes a node from its directory to a place in the cluster, and keeps it there."""
 
     def __init__(
@@ -111,7 +111,7 @@ class _Member:
         self._settings = settings
         self._directory = directory
         self._base_transport = transport_for
-        self._driver: Driver
+        self._driver: FormationDriver
         self._log = logger()
         self.has_started = False
         """Whether the state machines may have left their initial state."""
@@ -141,7 +141,7 @@ class _Member:
             if directory.node is None:
                 await self._wait_for_log()
             assert directory.node is not None
-            self._driver = Driver(self._transports())
+            self._driver = FormationDriver(self._transports())
             node_context = service.open_node(
                 self.file,
                 directory.node,
@@ -165,7 +165,7 @@ class _Member:
 
     async def _wait_for_log(self) -> None:
         directory, file, transport_for = self._directory, self.file, self._transports()
-        driver, formation = Driver(transport_for), directory.formation()
+        driver, formation = FormationDriver(transport_for), directory.formation()
         async with AsyncExitStack() as stack:
             stack.enter_context(unwrap_groups())
             if file.serving.http:
@@ -210,13 +210,13 @@ class _Member:
         if directory.is_joining:
             await self._resolve_membership(node)
             directory.finish_joining()
-        self._warn_if_moved(node)
+        self._warn_if_url_changed(node)
         self._record_machines(node, classes)
         task_status.started()
         while not self.removed.is_set():
             await trio.sleep(CHECK_INTERVAL_S)
             self._record_machines(node, classes)
-            view = probes.view_of(node)
+            view = probes.build_view(node)
             member = view.configuration.member(node.id)
             if not (view.leader and member and member.url):
                 await self._resolve_membership(node)
@@ -231,9 +231,9 @@ class _Member:
             }
             self._directory.record_machines(active)
 
-    def _warn_if_moved(self, node: Node) -> None:
+    def _warn_if_url_changed(self, node: Node) -> None:
         url = self._settings.placement.url
-        member = probes.view_of(node).configuration.member(node.id)
+        member = probes.build_view(node).configuration.member(node.id)
         if member is not None and member.url and address(member.url) != address(url):
             self._log.warning(
                 "the cluster may know this node under another URL",
@@ -243,7 +243,7 @@ class _Member:
 
     async def _resolve_membership(self, node: Node) -> None:
         formation, cluster = self._directory.formation(), self._directory.file.cluster
-        step = await self._driver.next_step(formation, cluster, lambda: probes.view_of(node))
+        step = await self._driver.next_step(formation, cluster, lambda: probes.build_view(node))
         if isinstance(step, Replaced):
             self.abandon_log(StorageError(f"node {node.id} was replaced while its disk was away"))
         if not isinstance(step, Done):
@@ -262,10 +262,10 @@ async def serve(settings: NodeSettings, ready: Callable[[Node], None]) -> tuple[
         The node's ID and its removal, once a leader has confirmed that it is safe to stop.
     """
     while True:
-        service.prepare_process()
+        service.tune_gc()
         try:
             async with open_node(settings) as handle:
-                with service.as_main_task(handle.node, ready):
+                with service.dedicate_process(handle.node, ready):
                     await handle.removed.wait()
                     return handle.node.id, await handle.node.released()
         except RestartNeeded as error:

@@ -29,8 +29,8 @@ from paxos.connect import (
     Target,
     TransportFor,
     fetch_snapshot,
-    for_threads,
     in_trio,
+    load_thread_target,
     node_status,
     open_client,
     open_in_asyncio,
@@ -59,8 +59,8 @@ __all__ = [
     "TransportFor",
     "check_machine",
     "fetch_snapshot",
-    "for_threads",
     "load_machines",
+    "load_thread_target",
     "memory_cluster",
     "node_status",
     "open_client",
@@ -132,7 +132,7 @@ async def open_node(
     from paxos.cluster.replay_check import record_schemas
     from paxos.cluster.startup import open_validated_storage
     from paxos.formation import probes
-    from paxos.formation.records import record_of
+    from paxos.formation.records import record_from_file
     from paxos.logging.flight_recorder import FlightRecorder
     from paxos.runtime import node as node_runtime
     from paxos.runtime.connections import Member
@@ -152,11 +152,11 @@ async def open_node(
     transport_for = transports_for(cluster, transport_for, node)
     directory = cluster.data_directory(node)
     members = {entry.id: Member(entry.url, entry.incarnation) for entry in cluster.entries}
-    answer_probe = partial(probes.probe_response, record_of(cluster), *members[node])
+    handle_probe = partial(probes.probe_response, record_from_file(cluster), *members[node])
     members[node] = members[node]._replace(url=url)
 
     def after_replay(replica: node_runtime.Node) -> None:
-        if recording is not None and recording.observed:
+        if recording is not None and recording.observed_machines:
             record_schemas(directory, machines)
         prepare(replica)
 
@@ -177,11 +177,11 @@ async def open_node(
         recording=recording,
         prepare=after_replay,
         on_loaded=on_loaded,
-        answer_probe=answer_probe,
+        handle_probe=handle_probe,
         node_status=discovery.node_status,
     )
     async with (
-        node_runtime.running(setup) as replica,
+        node_runtime.run_node(setup) as replica,
         _serve_monitoring(replica, cluster, machines, transport_for, why_waiting),
     ):
         yield replica
@@ -245,20 +245,20 @@ async def serve(
         ConfigurationInvalid, StorageError, TransportError: As for ``open_node``.
         InvariantBroken: The node detected a violation of its own invariants and stopped.
     """
-    prepare_process()
+    tune_gc()
     async with open_node(cluster, node, url=url) as replica:
-        with as_main_task(replica, ready):
+        with dedicate_process(replica, ready):
             return await replica.released()
 
 
-def prepare_process() -> None:
+def tune_gc() -> None:
     """Tune the garbage collector before the node loads its state, which creates many objects."""
     gc.collect()
     gc.set_threshold(*GC_THRESHOLDS)
 
 
 @contextmanager
-def as_main_task(
+def dedicate_process(
     replica: node_runtime.Node, ready: Callable[[node_runtime.Node], None]
 ) -> Iterator[None]:
     """Tune this process for one node, and report the node's start and stop to systemd."""

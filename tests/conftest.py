@@ -56,8 +56,8 @@ def other_workers_take_other_ports() -> None:
     from paxos.testing import processes  # not before coverage starts
 
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-    first = processes.PORTS[worker * PORTS_PER_WORKER % len(processes.PORTS)]
-    processes.PORTS = range(first, first + PORTS_PER_WORKER)
+    first = processes.TEST_PORT_RANGE[worker * PORTS_PER_WORKER % len(processes.TEST_PORT_RANGE)]
+    processes.TEST_PORT_RANGE = range(first, first + PORTS_PER_WORKER)
 
 
 @pytest.fixture(autouse=True)

@@ -40,7 +40,7 @@ ENCRYPTED = tuple(ENCRYPTED_AS.values())
 
 _factories: dict[str, Callable[[], Transport]] = {}
 _default_credentials: Callable[[], Credentials] | None = None
-_proxy = ""
+_default_proxy = ""
 
 
 def register(make: Callable[[], Transport], *schemes: str) -> None:
@@ -70,8 +70,8 @@ def default_credentials() -> Credentials | None:
 
 def set_default_proxy(proxy: str) -> None:
     """Set the default HTTP proxy for outbound connections. An empty string clears it."""
-    global _proxy
-    _proxy = proxy
+    global _default_proxy
+    _default_proxy = proxy
 
 
 def schemes() -> tuple[str, ...]:
@@ -112,9 +112,9 @@ def transport_for(
     if factory is not None:
         return factory()
     if scheme not in (*ENCRYPTED_AS, *ENCRYPTED):
-        supported = ", ".join(f"{name}://" for name in schemes())
+        supported_schemes = ", ".join(f"{name}://" for name in schemes())
         raise TransportError(
-            f"{url!r}: no transport for {scheme!r}; a url starts with one of {supported}"
+            f"{url!r}: no transport for {scheme!r}; a url starts with one of {supported_schemes}"
         )
     # The imports below are lazy, because most processes use only TCP.
     dial = dial or dialler_for(scheme, proxy)
@@ -156,11 +156,11 @@ def dialler_for(scheme: str, proxy: str = "") -> address.Dial:
     Raises:
         TransportError: The proxy URL is invalid.
     """
-    if not (proxy or _proxy or scheme in ENCRYPTED):
+    if not (proxy or _default_proxy or scheme in ENCRYPTED):
         return address.dial
     from transports.http_proxy import make_dialer  # most processes dial directly
 
-    return make_dialer(proxy or _proxy)
+    return make_dialer(proxy or _default_proxy)
 
 
 register(MemoryTransport, *MemoryTransport.schemes)

@@ -27,7 +27,7 @@ _KEEPALIVE_OPTIONS = (
     # connection to a peer that never reads.
     ("TCP_USER_TIMEOUT", 60_000),
 )
-_OPTIONS = (
+_SOCKET_OPTIONS = (
     (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
     *(
@@ -38,7 +38,7 @@ _OPTIONS = (
 )
 
 
-WEB_PORTS = {"ws": 80, "wss": 443}
+DEFAULT_WEBSOCKET_PORTS = {"ws": 80, "wss": 443}
 """The default port of each WebSocket scheme."""
 
 
@@ -59,24 +59,24 @@ def parse(url: str, *schemes: str) -> Address:
         TransportError: The URL has another scheme, lacks a host or port, or has extra parts.
     """
     expected = f"a url like {schemes[0]}://host:7001"
-    is_web = schemes[0] in WEB_PORTS
+    is_websocket = schemes[0] in DEFAULT_WEBSOCKET_PORTS
     try:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port
     except ValueError as error:
         raise TransportError(f"{url!r} is not {expected}: {error}") from error
-    if port is None and is_web and not parts.netloc.endswith(":"):
-        port = WEB_PORTS[schemes[0]]
+    if port is None and is_websocket and not parts.netloc.endswith(":"):
+        port = DEFAULT_WEBSOCKET_PORTS[schemes[0]]
     if parts.scheme not in schemes or not host or port is None:
         raise TransportError(f"{url!r} is not {expected}")
-    has_path = parts.path not in ("", "/") and not is_web
+    has_path = parts.path not in ("", "/") and not is_websocket
     if has_path or parts.query or parts.fragment or parts.username:
-        allowed = "a host, a port and a path" if is_web else "a host and a port"
-        raise TransportError(f"{url!r} has more than {allowed}; it must be {expected}")
+        allowed_parts = "a host, a port and a path" if is_websocket else "a host and a port"
+        raise TransportError(f"{url!r} has more than {allowed_parts}; it must be {expected}")
     return Address(host, port)
 
 
-def path_of(url: str) -> str:
+def request_path(url: str) -> str:
     """Return the HTTP request path of a WebSocket URL.
 
     Raises:
@@ -90,7 +90,7 @@ def path_of(url: str) -> str:
 
 def host_header(url: str, target: Address) -> str:
     """Return the HTTP Host header for ``url``, which omits a default port."""
-    if target.port != WEB_PORTS[urlsplit(url).scheme]:
+    if target.port != DEFAULT_WEBSOCKET_PORTS[urlsplit(url).scheme]:
         return str(target)
     return f"[{target.host}]" if ":" in target.host else target.host
 
@@ -111,7 +111,7 @@ async def dial(url: str, target: Address, timeout_s: float) -> trio.SocketStream
     except trio.TooSlowError:
         raise TransportError(f"{url}: no answer within {timeout_s:g} s") from None
     except OSError as error:
-        raise TransportError(f"{url}: cannot connect: {_first_cause(error)}") from error
+        raise TransportError(f"{url}: cannot connect: {_describe_root_cause(error)}") from error
     except ValueError as error:  # from IDNA encoding, before any lookup
         raise TransportError(f"{url}: {target.host!r} is not a valid host name") from error
 
@@ -168,14 +168,14 @@ def configure_socket(sock: socket.socket | trio.socket.SocketType) -> None:
     if sock.family == socket.AF_UNIX:
         return
     try:
-        for level, option, value in _OPTIONS:
+        for level, option, value in _SOCKET_OPTIONS:
             sock.setsockopt(level, option, value)
     except OSError:
         # Some platforms fail here if the connection was already reset. The next read reports it.
         return
 
 
-def _first_cause(error: OSError) -> str:
+def _describe_root_cause(error: OSError) -> str:
     # trio tries every address of a host, and wraps the errors in "all attempts failed".
     cause: BaseException | None = error.__cause__
     while isinstance(cause, BaseExceptionGroup):

@@ -16,16 +16,16 @@ from collections.abc import Iterator
 _sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet()
 
 
-def drop_in_children(sock: socket.socket) -> socket.socket:
+def close_on_fork(sock: socket.socket) -> socket.socket:
     """Make every forked child drop its copy of ``sock``. Return ``sock``."""
     _sockets.add(sock)
     return sock
 
 
 @contextlib.contextmanager
-def owned_listener(sock: socket.socket) -> Iterator[None]:
+def shutdown_on_exit(sock: socket.socket) -> Iterator[None]:
     """Stop listening on exit, even if a child has not yet dropped its copy of ``sock``."""
-    drop_in_children(sock)
+    close_on_fork(sock)
     try:
         yield
     finally:
@@ -33,14 +33,14 @@ def owned_listener(sock: socket.socket) -> Iterator[None]:
             sock.shutdown(socket.SHUT_RDWR)
 
 
-def _drop_inherited() -> None:
+def _close_inherited_sockets() -> None:
     """Replace each socket by /dev/null, so that its descriptor number stays reserved."""
-    if inherited := [each.fileno() for each in _sockets if each.fileno() >= 0]:
-        null = os.open(os.devnull, os.O_RDONLY)
-        for descriptor in inherited:
-            os.dup2(null, descriptor, inheritable=False)
-        os.close(null)
+    if inherited_fds := [each.fileno() for each in _sockets if each.fileno() >= 0]:
+        devnull_fd = os.open(os.devnull, os.O_RDONLY)
+        for descriptor in inherited_fds:
+            os.dup2(devnull_fd, descriptor, inheritable=False)
+        os.close(devnull_fd)
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_drop_inherited)
+    os.register_at_fork(after_in_child=_close_inherited_sockets)

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 
 from transports.address import Address
 
-_Ip = ipaddress.IPv4Address | ipaddress.IPv6Address
+_IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 _Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
@@ -40,20 +40,20 @@ class Forwarders:
                 identifies the connection in the proxy's log.
         """
         peer, _, port = remote.rpartition(":")
-        last = _parse(peer.strip("[]"))
+        last = _parse_ip(peer.strip("[]"))
         if last is None:
             return remote
         for text in reversed([each for header in forwarded for each in header.split(",")]):
             # Each proxy appends the address that connected to it, so an entry is reliable only if
             # the proxy that appended it is trusted.
-            previous = _parse(text.strip())
+            previous = _parse_ip(text.strip())
             if previous is None or not any(last in each for each in self._networks):
                 break
             last = previous
         return str(Address(str(last), int(port)))
 
 
-def _parse(text: str) -> _Ip | None:
+def _parse_ip(text: str) -> _IpAddress | None:
     try:
         return ipaddress.ip_address(text)
     except ValueError:

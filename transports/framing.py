@@ -20,7 +20,7 @@ import msgpack
 
 from paxos.transport import FRAME_BYTES_MAX
 
-READ_BYTES = 256 * 1024
+READ_BUFFER_BYTES = 256 * 1024
 """The size of one socket read, and thus of the largest piece passed to ``FrameDecoder.feed``."""
 
 HEADER_BYTES_MAX = 5
@@ -36,17 +36,17 @@ A connection switches to an ``Unpacker`` at the first piece that is larger, or t
 anything but whole frames. Quiet connections thus avoid its fixed memory cost, about 40 KB.
 """
 
-SHORT_BYTES_MAX = 0xFFFF
+SHORT_FRAME_BYTES_MAX = 0xFFFF
 """The largest frame whose length fits in a two-byte header field."""
 
-UNEXPECTED_TLS = "TLS connection to a plaintext port: its URL is not tls:// or wss://"
+UNEXPECTED_TLS_ERROR = "TLS connection to a plaintext port: its URL is not tls:// or wss://"
 _TLS_PREFIX = [0x16, 0x03]
 _HTTP_PREFIXES = (list(b"HTTP"), list(b"GET "))
 
-_BYTES_ONLY = frozenset({bytes})
-_HEADERS_SHORT = tuple(bytes((0xC4, length)) for length in range(256))
-_HEADER_16 = struct.Struct(">BH")
-_HEADER_32 = struct.Struct(">BI")
+_VALID_FRAME_TYPES = frozenset({bytes})
+_BIN8_HEADERS = tuple(bytes((0xC4, length)) for length in range(256))
+_BIN16_HEADER = struct.Struct(">BH")
+_BIN32_HEADER = struct.Struct(">BI")
 
 
 def encode_frames(frames: Iterable[bytes], frame_bytes_max: int = FRAME_BYTES_MAX) -> bytes:
@@ -61,11 +61,11 @@ def encode_frames(frames: Iterable[bytes], frame_bytes_max: int = FRAME_BYTES_MA
         if length > frame_bytes_max:
             raise ValueError(f"a frame of {length} bytes; the limit is {frame_bytes_max}")
         if length < 256:
-            parts.append(_HEADERS_SHORT[length])
+            parts.append(_BIN8_HEADERS[length])
         elif length < 65536:
-            parts.append(_HEADER_16.pack(0xC5, length))
+            parts.append(_BIN16_HEADER.pack(0xC5, length))
         else:
-            parts.append(_HEADER_32.pack(0xC6, length))
+            parts.append(_BIN32_HEADER.pack(0xC6, length))
         parts.append(frame)
     return b"".join(parts)
 
@@ -91,7 +91,7 @@ class FrameDecoder:
     """
 
     def __init__(
-        self, frame_bytes_max: int = FRAME_BYTES_MAX, chunk_bytes_max: int = READ_BYTES
+        self, frame_bytes_max: int = FRAME_BYTES_MAX, chunk_bytes_max: int = READ_BUFFER_BYTES
     ) -> None:
         self.error = ""
         """Why the stream is invalid, or empty while it is valid."""
@@ -105,8 +105,8 @@ class FrameDecoder:
         """Whether a frame is partially received."""
         self._frame_bytes_max = frame_bytes_max
         self._buffer_bytes_max = frame_bytes_max + HEADER_BYTES_MAX + chunk_bytes_max
-        self._parses_inline = frame_bytes_max >= SMALL_CHUNK_BYTES_MAX
-        if not self._parses_inline:
+        self._uses_inline_parser = frame_bytes_max >= SMALL_CHUNK_BYTES_MAX
+        if not self._uses_inline_parser:
             self._reset_unpacker()
 
     def _reset_unpacker(self) -> None:
@@ -130,15 +130,15 @@ class FrameDecoder:
 
         If invalid data follows those frames, ``error`` is set and later calls return nothing.
         """
-        if self._parses_inline:
-            complete = (
+        if self._uses_inline_parser:
+            complete_frames = (
                 _split_complete_frames(bytes(chunk))
                 if len(chunk) <= SMALL_CHUNK_BYTES_MAX
                 else None
             )
-            if complete is not None:
-                return complete
-            self._parses_inline = False
+            if complete_frames is not None:
+                return complete_frames
+            self._uses_inline_parser = False
             self._reset_unpacker()
         frames: list[Any] = []
         if self.error:
@@ -146,8 +146,8 @@ class FrameDecoder:
         self._bytes_fed += len(chunk)
         try:
             self._unpacker.feed(chunk)
-            if self.held_bytes > SHORT_BYTES_MAX:
-                self._parse_large(frames, len(chunk))
+            if self.held_bytes > SHORT_FRAME_BYTES_MAX:
+                self._parse_large_buffer(frames, len(chunk))
             else:
                 # Unlike list(unpacker), this keeps the frames before an error.
                 frames.extend(self._unpacker)
@@ -161,10 +161,12 @@ class FrameDecoder:
         except (ValueError, msgpack.UnpackException) as error:
             self.error = f"not a frame, or one over the limit: {error or type(error).__name__}"
         return (
-            frames if set(map(type, frames)) <= _BYTES_ONLY else self._frames_before_invalid(frames)
+            frames
+            if set(map(type, frames)) <= _VALID_FRAME_TYPES
+            else self._take_valid_frames(frames)
         )
 
-    def _parse_large(self, frames: list[Any], length: int) -> None:
+    def _parse_large_buffer(self, frames: list[Any], length: int) -> None:
         """Parse an enlarged buffer frame by frame, to see whether it ends on a frame boundary."""
         end = -1
         for frame in self._unpacker:
@@ -173,7 +175,7 @@ class FrameDecoder:
         was_partial, self.is_amid_frame = self.is_amid_frame, end != self._bytes_fed
         if self.is_amid_frame:
             self.held_bytes = max(self.held_bytes, self._bytes_fed - self._unpacker.tell())
-        elif not was_partial and length <= SHORT_BYTES_MAX:
+        elif not was_partial and length <= SHORT_FRAME_BYTES_MAX:
             # Shrink only after a short frame: regrowing for consecutive large frames is costly.
             self.held_bytes = 0
             self._reset_unpacker()
@@ -182,29 +184,29 @@ class FrameDecoder:
         """Reject a frame early if its header declares a length over the limit.
 
         msgpack checks the length only after the whole frame has arrived, and has already consumed
-        the header when this method runs. If more than ``SHORT_BYTES_MAX`` bytes are buffered, the
-        frame must have a five-byte header, which immediately precedes the buffered bytes.
+        the header when this method runs. If more than ``SHORT_FRAME_BYTES_MAX`` bytes are buffered,
+        the frame must have a five-byte header, which immediately precedes the buffered bytes.
         """
-        buffered = self._bytes_fed - self._unpacker.tell()
-        start = len(chunk) - buffered
+        buffered_bytes = self._bytes_fed - self._unpacker.tell()
+        start = len(chunk) - buffered_bytes
         if start >= HEADER_BYTES_MAX:
             self._header = bytes(chunk[start - HEADER_BYTES_MAX : start])
         elif start >= 0:
             self._header = b""  # the header was split, so rely on the buffer's size limit
-        if buffered > SHORT_BYTES_MAX and self._header:
-            _, length = _HEADER_32.unpack(self._header)
+        if buffered_bytes > SHORT_FRAME_BYTES_MAX and self._header:
+            _, length = _BIN32_HEADER.unpack(self._header)
             if length > self._frame_bytes_max:
                 limit = self._frame_bytes_max
                 self.error = f"a frame of {length} bytes, over the limit of {limit}"
 
-    def _frames_before_invalid(self, objects: list[object]) -> list[bytes]:
+    def _take_valid_frames(self, objects: list[object]) -> list[bytes]:
         """Return the frames before the first object that is not a frame, and set ``error``."""
         frames: list[bytes] = []
         for each in objects:
             if not isinstance(each, bytes):
                 self.error = f"expected a frame, got {type(each).__name__}"
                 if objects[:2] == _TLS_PREFIX:
-                    self.error = UNEXPECTED_TLS
+                    self.error = UNEXPECTED_TLS_ERROR
                 elif objects[:4] in _HTTP_PREFIXES:
                     self.error = "peer uses HTTP (ws:// or wss://), but this side does not"
                 break

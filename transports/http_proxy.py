@@ -20,12 +20,12 @@ from paxos.transport import TransportError
 from transports import address
 from transports.address import Address
 
-ENVIRONMENT = ("https_proxy", "HTTPS_PROXY")
+PROXY_ENV_VARS = ("https_proxy", "HTTPS_PROXY")
 """The environment variables that name a proxy. They apply to TLS connections to other machines."""
 
-_BYPASS_ENVIRONMENT = ("no_proxy", "NO_PROXY")
-_WITH_PORT = re.compile(r"(\[.*\]|[^:]*):([0-9]+)").fullmatch
-_LOOPBACK = re.compile(r"(.*\.)?localhost|127(\.[0-9]+){1,3}").fullmatch
+_NO_PROXY_ENV_VARS = ("no_proxy", "NO_PROXY")
+_match_host_port = re.compile(r"(\[.*\]|[^:]*):([0-9]+)").fullmatch
+_match_loopback = re.compile(r"(.*\.)?localhost|127(\.[0-9]+){1,3}").fullmatch
 
 RESPONSE_BYTES_MAX = 16 * 1024
 """Maximum size of the response to a CONNECT request."""
@@ -40,11 +40,11 @@ class Proxy:
 
     Attributes:
         endpoint: Its host and port.
-        login: The Base64 credentials for Basic authentication, or empty.
+        basic_auth: The Base64 credentials for Basic authentication, or empty.
     """
 
     endpoint: Address
-    login: str = field(default="", repr=False)
+    basic_auth: str = field(default="", repr=False)
 
 
 def parse_proxy(text: str) -> Proxy:
@@ -60,11 +60,11 @@ def parse_proxy(text: str) -> Proxy:
         raise ValueError(_URL_HINT) from None
     if parts.scheme != "http" or not host or parts.path not in ("", "/") or parts.query:
         raise ValueError(_URL_HINT)
-    login = ""
+    basic_auth = ""
     if parts.username is not None:
-        plain = f"{unquote(parts.username)}:{unquote(parts.password or '')}"
-        login = base64.b64encode(plain.encode()).decode()
-    return Proxy(Address(host, port or _DEFAULT_PORT), login)
+        userinfo = f"{unquote(parts.username)}:{unquote(parts.password or '')}"
+        basic_auth = base64.b64encode(userinfo.encode()).decode()
+    return Proxy(Address(host, port or _DEFAULT_PORT), basic_auth)
 
 
 def make_dialer(proxy_url: str) -> address.Dial:
@@ -83,7 +83,7 @@ def make_dialer(proxy_url: str) -> address.Dial:
             raise TransportError(
                 f"connect_proxy is not the URL of an HTTP proxy: {error}"
             ) from None
-    variable = next(filter(os.environ.get, ENVIRONMENT), "")
+    variable = next(filter(os.environ.get, PROXY_ENV_VARS), "")
     if not variable:
         return address.dial
     try:
@@ -110,17 +110,17 @@ async def _dial_if_bypassed(
 def _is_bypassed(target: Address) -> bool:
     """Return whether to dial directly. NO_PROXY is read as curl reads it, plus ``host:port``."""
     host = target.host.lower().removesuffix(".")
-    no_proxy = next(filter(None, map(os.environ.get, _BYPASS_ENVIRONMENT)), "")
-    if _LOOPBACK(host) or no_proxy.strip() == "*":
+    no_proxy = next(filter(None, map(os.environ.get, _NO_PROXY_ENV_VARS)), "")
+    if _match_loopback(host) or no_proxy.strip() == "*":
         return True
     for entry in ("::1", *no_proxy.lower().replace(",", " ").split()):
-        pattern, port = match.groups() if (match := _WITH_PORT(entry)) else (entry, None)
-        if port in (None, str(target.port)) and _matches(pattern, host):
+        pattern, port = match.groups() if (match := _match_host_port(entry)) else (entry, None)
+        if port in (None, str(target.port)) and _matches_host(pattern, host):
             return True
     return False
 
 
-def _matches(pattern: str, host: str) -> bool:
+def _matches_host(pattern: str, host: str) -> bool:
     """Match an address against a network, or a name against a domain. Nothing is resolved."""
     try:
         ip = ipaddress.ip_address(host)
@@ -170,8 +170,8 @@ async def _open_tunnel(stream: trio.SocketStream, proxy: Proxy, target: Address)
 
     connection = h11.Connection(h11.CLIENT, max_incomplete_event_size=RESPONSE_BYTES_MAX)
     headers = [("Host", str(target))]
-    if proxy.login:
-        headers.append(("Proxy-Authorization", f"Basic {proxy.login}"))
+    if proxy.basic_auth:
+        headers.append(("Proxy-Authorization", f"Basic {proxy.basic_auth}"))
     try:
         request = h11.Request(method="CONNECT", target=str(target), headers=headers)
     except (h11.LocalProtocolError, UnicodeEncodeError):
@@ -190,7 +190,9 @@ async def _open_tunnel(stream: trio.SocketStream, proxy: Proxy, target: Address)
         elif isinstance(event, h11.Response):
             break
     if event.status_code == 407:
-        detail = "credentials were rejected" if proxy.login else "no credentials are configured"
+        detail = (
+            "credentials were rejected" if proxy.basic_auth else "no credentials are configured"
+        )
         raise _TunnelError(f"proxy authentication failed: {detail} (HTTP status 407)")
     if not 200 <= event.status_code < 300:
         reason = ascii(event.reason.decode("latin-1"))[1:-1]

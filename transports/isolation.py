@@ -16,7 +16,7 @@ from typing import NoReturn
 import trio
 
 from transports.address import remote_address
-from transports.forks import owned_listener
+from transports.forks import shutdown_on_exit
 
 
 @contextmanager
@@ -43,5 +43,5 @@ async def serve_isolated(
             await handle(stream)
 
     async with trio.SocketListener(trio.socket.from_stdlib_socket(sock)) as listener:
-        with owned_listener(sock):
+        with shutdown_on_exit(sock):
             await trio.serve_listeners(serve, [listener])

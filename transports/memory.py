@@ -46,10 +46,10 @@ class MemoryNetwork:
 
     def __init__(self) -> None:
         self._listeners: dict[str, Listener] = {}
-        self._open: dict[MemoryChannel, frozenset[str]] = {}
+        self._open_channels: dict[MemoryChannel, frozenset[str]] = {}
         """The dialing end of each open connection, and the names of both ends."""
         self._partitions: set[frozenset[str]] = set()
-        self._unnamed_count = 0
+        self._auto_name_counter = 0
 
     def transport(self, name: str, frame_bytes_max: int = FRAME_BYTES_MAX) -> MemoryTransport:
         """Return a transport whose connections come from ``name``, for use with ``cut``."""
@@ -59,7 +59,7 @@ class MemoryNetwork:
         """Close every channel between two names, and refuse new ones until ``heal``."""
         pair = frozenset((one, other))
         self._partitions.add(pair)
-        for channel, names in list(self._open.items()):
+        for channel, names in list(self._open_channels.items()):
             if names == pair:
                 channel.sever("the link was cut")
 
@@ -84,8 +84,10 @@ class MemoryNetwork:
         incoming = Direction(doorbell.wake, frame_bytes_max)
         client = MemoryChannel(f"memory://{name}", outgoing, incoming, frame_bytes_max)
         server = MemoryChannel(f"memory://{dialler}", incoming, outgoing, listener.frame_bytes_max)
-        self._open = {end: names for end, names in self._open.items() if not end.closed}
-        self._open[client] = pair
+        self._open_channels = {
+            end: names for end, names in self._open_channels.items() if not end.closed
+        }
+        self._open_channels[client] = pair
         listener.accept(server)
         return client
 
@@ -96,8 +98,8 @@ class MemoryNetwork:
             TransportError: The name is in use.
         """
         if name == "0":
-            self._unnamed_count += 1
-            name = f"unnamed-{self._unnamed_count}"
+            self._auto_name_counter += 1
+            name = f"unnamed-{self._auto_name_counter}"
         if name in self._listeners:
             raise TransportError(
                 f"memory://{name} is in use: something in this process listens there already; "
@@ -128,9 +130,9 @@ class Direction:
         """The receiving channel, which sets this when it is created."""
         self._wake = wake
         self._frame_bytes_max = frame_bytes_max
-        self._received: list[bytes] = []
+        self._received_frames: list[bytes] = []
         self._received_bytes = 0
-        self._unsent: deque[bytes] = deque()
+        self._unsent_frames: deque[bytes] = deque()
         """Frames that were sent but do not fit in the receive window yet."""
         self.unsent_bytes = 0
         self.invalid = False
@@ -138,26 +140,26 @@ class Direction:
 
     def put(self, frames: list[bytes]) -> None:
         """Send frames."""
-        self._unsent.extend(frames)
+        self._unsent_frames.extend(frames)
         self.unsent_bytes += sum(map(len, frames))
         self._deliver()
 
     def take(self) -> list[bytes]:
         """Return the delivered frames."""
-        frames = self._received
-        self._received = []
+        frames = self._received_frames
+        self._received_frames = []
         self._received_bytes = 0
         self._deliver()
         return frames
 
     def stop(self) -> None:
         """Drop the undelivered frames. Delivered frames can still be read."""
-        self._unsent.clear()
+        self._unsent_frames.clear()
         self.unsent_bytes = 0
 
     def discard(self) -> None:
         """Drop all frames, because the receiver has closed."""
-        self._received.clear()
+        self._received_frames.clear()
         self.stop()
 
     def wake_receiver(self) -> None:
@@ -165,17 +167,17 @@ class Direction:
         self._wake(self.receiver)
 
     def _deliver(self) -> None:
-        while self._unsent and self._received_bytes < WINDOW_BYTES:
-            frame = self._unsent.popleft()
+        while self._unsent_frames and self._received_bytes < WINDOW_BYTES:
+            frame = self._unsent_frames.popleft()
             self.unsent_bytes -= len(frame)
             if len(frame) > self._frame_bytes_max:
                 self.invalid = True
                 self.stop()
                 self.wake_receiver()
                 return
-            if not self._received:
+            if not self._received_frames:
                 self.wake_receiver()
-            self._received.append(frame)
+            self._received_frames.append(frame)
             self._received_bytes += len(frame)
 
 
@@ -288,7 +290,7 @@ class MemoryTransport:
 
     async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
         """See ``Transport.connect``."""
-        name = _name(url)
+        name = _parse_name(url)
         await trio.lowlevel.checkpoint()
         return self._network.connect(name, self._name, doorbell, self._frame_bytes_max)
 
@@ -302,16 +304,16 @@ class MemoryTransport:
     async def _listen(
         self, url: str, poller: Poller, accept: Callable[[Channel], None]
     ) -> AsyncGenerator[str, None]:
-        requested = _name(url)
+        requested_name = _parse_name(url)
         await trio.lowlevel.checkpoint()
-        name = self._network.bind(requested, Listener(poller, accept, self._frame_bytes_max))
+        name = self._network.bind(requested_name, Listener(poller, accept, self._frame_bytes_max))
         try:
             yield f"memory://{name}"
         finally:
             self._network.release(name)
 
 
-def _name(url: str) -> str:
+def _parse_name(url: str) -> str:
     parts = urlsplit(url)
     if parts.scheme != "memory" or not parts.netloc or parts.path not in ("", "/"):
         raise TransportError(f"{url!r} is not a url like memory://name")

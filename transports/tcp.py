@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING
 
 from paxos.transport import FRAME_BYTES_MAX, Channel, ChannelClosed, FrameInvalid
 from transports import address
-from transports.forks import drop_in_children, owned_listener
-from transports.framing import READ_BYTES, UNEXPECTED_TLS, FrameDecoder, encode_frames
+from transports.forks import close_on_fork, shutdown_on_exit
+from transports.framing import READ_BUFFER_BYTES, UNEXPECTED_TLS_ERROR, FrameDecoder, encode_frames
 from transports.rejection_log import log_rejection
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ ACCEPTS_MAX = 64
 BUFFERS_MAX = 64
 """Maximum number of buffers per ``sendmsg`` call, well below the kernel's limit."""
 
-_OUT_OF_DESCRIPTORS = (errno.EMFILE, errno.ENFILE)
+_FD_LIMIT_ERRNOS = (errno.EMFILE, errno.ENFILE)
 
 
 class TcpChannel:
@@ -56,7 +56,7 @@ class TcpChannel:
     ) -> None:
         sock.setblocking(False)
         address.configure_socket(sock)
-        self._sock = drop_in_children(sock)
+        self._sock = close_on_fork(sock)
         self._poller = doorbell
         self._buffer = memoryview(buffer)
         self._frame_bytes_max = frame_bytes_max
@@ -64,11 +64,11 @@ class TcpChannel:
         self._encode: Callable[[Iterable[bytes], int], bytes] = encode_frames
         self._remote = address.remote_address(sock)
         self._send_buffer: deque[memoryview] = deque()
-        """The send buffer. Its total length is ``_unsent``."""
-        self._unsent = 0
+        """The send buffer. Its total length is ``_unsent_bytes``."""
+        self._unsent_bytes = 0
         self._close_reason = ""
         """Why the channel is closed for sending. Received data can still be read."""
-        self._open = True
+        self._is_open = True
         """Whether the socket is open and registered with the poller."""
         doorbell.watch_channel(sock, self, self._flush)
 
@@ -80,7 +80,7 @@ class TcpChannel:
     @property
     def unsent_bytes(self) -> int:
         """Bytes in the send buffer."""
-        return self._unsent
+        return self._unsent_bytes
 
     @property
     def closed(self) -> bool:
@@ -102,9 +102,9 @@ class TcpChannel:
         if self._close_reason:
             raise ChannelClosed(f"{self._remote}: {self._close_reason}")
         data = self._encode(frames, self._frame_bytes_max)
-        if self._unsent:
+        if self._unsent_bytes:
             self._send_buffer.append(memoryview(data))
-            self._unsent += len(data)
+            self._unsent_bytes += len(data)
             return
         try:
             sent = self._sock.send(data)
@@ -115,12 +115,12 @@ class TcpChannel:
             raise ChannelClosed(f"{self._remote}: {self._close_reason}") from error
         if sent < len(data):
             self._send_buffer.append(memoryview(data)[sent:])
-            self._unsent = len(data) - sent
+            self._unsent_bytes = len(data) - sent
             self._poller.want_writable(self._sock, True)
 
     def receive_nowait(self) -> list[bytes]:
         """See ``Channel.receive_nowait``. Reads once; remaining data wakes the poller again."""
-        if not self._open:
+        if not self._is_open:
             raise ChannelClosed(f"{self._remote}: {self._close_reason}")
         if self._decoder.error:
             self._raise_if_invalid()
@@ -149,7 +149,7 @@ class TcpChannel:
     def _raise_if_invalid(self) -> None:
         error = self._decoder.error
         if error:
-            if error == UNEXPECTED_TLS:
+            if error == UNEXPECTED_TLS_ERROR:
                 log_rejection(self._remote, error)
             self._close(error)
             raise FrameInvalid(f"{self._remote}: {error}")
@@ -163,29 +163,29 @@ class TcpChannel:
         except OSError as error:
             self._stop_sending(error)
             return
-        self._unsent -= sent
+        self._unsent_bytes -= sent
         while self._send_buffer and sent >= len(self._send_buffer[0]):
             sent -= len(self._send_buffer.popleft())
         if sent:
             self._send_buffer[0] = self._send_buffer[0][sent:]
-        if not self._unsent:
+        if not self._unsent_bytes:
             self._poller.want_writable(self._sock, False)
 
     def _stop_sending(self, error: OSError) -> None:
         """Close the channel for sending after an error. Received data can still be read."""
         self._close_reason = _describe_error(error)
         self._send_buffer.clear()
-        self._unsent = 0
+        self._unsent_bytes = 0
         self._poller.want_writable(self._sock, False)
         self._poller.wake(self)
 
     def _close(self, reason: str) -> None:
-        if not self._open:
+        if not self._is_open:
             return
-        self._open = False
+        self._is_open = False
         self._close_reason = reason
         self._send_buffer.clear()
-        self._unsent = 0
+        self._unsent_bytes = 0
         self._poller.forget(self._sock)
         self._sock.close()
 
@@ -205,7 +205,7 @@ class TcpTransport:
     ) -> None:
         self._dial = dial
         self._frame_bytes_max = frame_bytes_max
-        self._buffer = bytearray(READ_BYTES)
+        self._buffer = bytearray(READ_BUFFER_BYTES)
 
     async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
         """See ``Transport.connect``."""
@@ -248,8 +248,8 @@ class SocketAcceptor:
     def __init__(self, listener: socket.socket, on_accept: Callable[[socket.socket], None]) -> None:
         self._listener = listener
         self._on_accept = on_accept
-        self._spare = drop_in_children(listener.dup())
-        self._exit = contextlib.ExitStack()
+        self._spare_socket = close_on_fork(listener.dup())
+        self._exit_stack = contextlib.ExitStack()
 
     def accept_pending(self) -> None:
         """Accept the pending connections. Call this when the listening socket is readable."""
@@ -259,28 +259,28 @@ class SocketAcceptor:
             except BlockingIOError:
                 return
             except OSError as error:
-                if error.errno not in _OUT_OF_DESCRIPTORS:
+                if error.errno not in _FD_LIMIT_ERRNOS:
                     # This connection failed while queued, which does not affect the next one.
                     continue
-                self._reject_one()
+                self._reject_next_connection()
                 return
-            self._on_accept(drop_in_children(sock))
+            self._on_accept(close_on_fork(sock))
 
-    def _reject_one(self) -> None:
-        self._spare.close()
+    def _reject_next_connection(self) -> None:
+        self._spare_socket.close()
         with contextlib.suppress(OSError):
             self._listener.accept()[0].close()
         with contextlib.suppress(OSError):
             # If another thread took the descriptor, there is no spare until the next attempt.
-            self._spare = drop_in_children(self._listener.dup())
+            self._spare_socket = close_on_fork(self._listener.dup())
 
     def __enter__(self) -> SocketAcceptor:
-        self._exit.enter_context(owned_listener(self._listener))
+        self._exit_stack.enter_context(shutdown_on_exit(self._listener))
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._spare.close()
-        self._exit.close()
+        self._spare_socket.close()
+        self._exit_stack.close()
 
 
 def _describe_error(error: OSError) -> str:

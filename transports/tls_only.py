@@ -31,14 +31,14 @@ def is_encrypted(url: str) -> bool:
     return _normalize_scheme(url.partition("://")[0]) in ENCRYPTED
 
 
-def tls_only(transport_for: Callable[..., Transport]) -> Callable[..., Transport]:
+def enforce_tls(transport_for: Callable[..., Transport]) -> Callable[..., Transport]:
     """Wrap ``transport_for`` so that its transports dial and listen with TLS."""
 
-    def tls_transport_for(url: str, **options: Any) -> Transport:
+    def create_tls_transport(url: str, **options: Any) -> Transport:
         transport = transport_for(to_tls_url(url), **options)
         return transport if to_tls_url(url) == url else _UpgradingTransport(transport)
 
-    return tls_transport_for
+    return create_tls_transport
 
 
 def _normalize_scheme(scheme: str) -> str:

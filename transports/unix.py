@@ -17,7 +17,7 @@ import trio
 
 from paxos.net.poller import Poller
 from paxos.transport import FRAME_BYTES_MAX, Channel, TransportError
-from transports.framing import READ_BYTES
+from transports.framing import READ_BUFFER_BYTES
 from transports.tcp import BACKLOG, SocketAcceptor, TcpChannel
 
 
@@ -32,7 +32,7 @@ class UnixTransport:
 
     def __init__(self, frame_bytes_max: int = FRAME_BYTES_MAX) -> None:
         self._frame_bytes_max = frame_bytes_max
-        self._buffer = bytearray(READ_BYTES)
+        self._buffer = bytearray(READ_BUFFER_BYTES)
 
     async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
         """See ``Transport.connect``."""

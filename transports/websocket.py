@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import trio
 import trio_websocket
 
-from paxos.security.anonymous_credentials import NO_CERTIFICATES, AnonymousCredentials
+from paxos.security.anonymous_credentials import NO_CERTIFICATE_MESSAGE, AnonymousCredentials
 from paxos.transport import (
     FRAME_BYTES_MAX,
     AuthenticationFailed,
@@ -60,17 +60,21 @@ WINDOW_BYTES = 256 * 1024
 READ_BYTES = 64 * 1024
 """The size of one socket read."""
 
-_TOO_BIG = 1009
-_FORBIDDEN = 403
+_CLOSE_MESSAGE_TOO_BIG = 1009
+_HTTP_FORBIDDEN = 403
 _FORBIDDEN_TEXT = b"this node lets in no page of that Origin; [serving] origins names those it does"
-_UPGRADE_REQUIRED = 426
-_BAD_REQUEST = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
+_HTTP_UPGRADE_REQUIRED = 426
+_BAD_REQUEST_RESPONSE = (
+    b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
+)
 _TLS_REQUIRED_RESPONSE = (
     b"HTTP/1.1 426 Upgrade Required\r\nUpgrade: TLS/1.3\r\nConnection: Upgrade, close\r\n"
     b"Content-Length: 0\r\n\r\n"
 )
 
-_Upgrade = Callable[[trio.Nursery, trio.abc.Stream], Awaitable[trio_websocket.WebSocketConnection]]
+_UpgradeFunction = Callable[
+    [trio.Nursery, trio.abc.Stream], Awaitable[trio_websocket.WebSocketConnection]
+]
 
 
 class WebSocketChannel:
@@ -88,20 +92,20 @@ class WebSocketChannel:
         self._poller = doorbell
         self._frame_bytes_max = frame_bytes_max
         self._decoder = FrameDecoder(frame_bytes_max, message_bytes_max(frame_bytes_max))
-        self._received: list[bytes] = []
+        self._received_frames: list[bytes] = []
         self._received_bytes = 0
         self._send_queue: deque[bytes] = deque()
         """Frames accepted by ``send_nowait`` and not yet put into a message."""
-        self._unsent = 0
+        self._unsent_bytes = 0
         self._partial_bytes = 0
         """Bytes received since the last complete message."""
         self._close_reason = ""
         """Why the channel was closed, or empty while it is open."""
-        self._invalid = False
+        self._has_invalid_frame = False
         """Whether the channel was closed because of an invalid frame."""
         self._send_ready = trio.Event()
         """Wakes the sender task when there are frames to send or the channel closes."""
-        self._consumed = trio.Event()
+        self._consumed_event = trio.Event()
         """Wakes the receiver task when the received frames have been consumed."""
         self._scope = trio.CancelScope()
         """The cancel scope of both tasks. ``close`` sets its deadline."""
@@ -109,7 +113,7 @@ class WebSocketChannel:
     @property
     def unsent_bytes(self) -> int:
         """Bytes of frames that are not yet sent."""
-        return self._unsent
+        return self._unsent_bytes
 
     @property
     def closed(self) -> bool:
@@ -143,27 +147,27 @@ class WebSocketChannel:
                     f"a frame of {len(frame)} bytes; the limit is {self._frame_bytes_max}"
                 )
         self._send_queue.extend(frames)
-        self._unsent += sum(map(len, frames))
+        self._unsent_bytes += sum(map(len, frames))
         self._send_ready.set()
 
     def receive_nowait(self) -> list[bytes]:
         """See ``Channel.receive_nowait``."""
-        frames = self._received
+        frames = self._received_frames
         if not self._close_reason:
-            self._received = []
+            self._received_frames = []
             self._received_bytes = 0
-            self._consumed.set()
+            self._consumed_event.set()
             return frames
         if not frames:
-            kind = FrameInvalid if self._invalid else ChannelClosed
+            kind = FrameInvalid if self._has_invalid_frame else ChannelClosed
             raise kind(f"{self.remote}: {self._close_reason}")
-        self._received = []
+        self._received_frames = []
         self._poller.wake(self)
         return frames
 
     def close(self) -> None:
         """See ``Channel.close``. Pending frames are flushed for up to ``CLOSE_TIMEOUT_S``."""
-        self._received = []
+        self._received_frames = []
         if not self._close_reason:
             self._close_reason = "closed by this side"
             self._scope.deadline = trio.current_time() + CLOSE_TIMEOUT_S
@@ -197,7 +201,7 @@ class WebSocketChannel:
             except trio_websocket.ConnectionClosed as error:
                 self._close(_describe_error(error))
                 return
-            self._unsent -= sum(map(len, frames))
+            self._unsent_bytes -= sum(map(len, frames))
 
     def _next_message(self) -> list[bytes]:
         frames = [self._send_queue.popleft()]
@@ -216,7 +220,7 @@ class WebSocketChannel:
 
         When the connection ends, cancel ``scope``, the scope of the sender and receiver tasks.
         """
-        while not self._invalid:
+        while not self._has_invalid_frame:
             try:
                 message = await connection.get_message()
             except trio_websocket.ConnectionClosed as error:
@@ -225,15 +229,17 @@ class WebSocketChannel:
                 # message queue, so ClosedResourceError identifies that side.
                 is_local = isinstance(error.__context__, trio.ClosedResourceError)
                 reason = error.reason
-                self._invalid = is_local and reason is not None and reason.code == _TOO_BIG
+                self._has_invalid_frame = (
+                    is_local and reason is not None and reason.code == _CLOSE_MESSAGE_TOO_BIG
+                )
                 self._close(_describe_error(error))
                 scope.cancel()
                 return
             self._partial_bytes = 0
             self._decode_message(message)
             while self._received_bytes >= WINDOW_BYTES:
-                self._consumed = trio.Event()
-                await self._consumed.wait()
+                self._consumed_event = trio.Event()
+                await self._consumed_event.wait()
         scope.cancel()
 
     def _decode_message(self, message: str | bytes) -> None:
@@ -242,16 +248,16 @@ class WebSocketChannel:
             frames = self._decoder.feed(message)
             problem = self._decoder.error
             if frames and not self._close_reason:
-                self._received.extend(frames)
+                self._received_frames.extend(frames)
                 self._received_bytes += sum(map(len, frames))
                 self._poller.wake(self)
         if problem:
-            self._invalid = True
+            self._has_invalid_frame = True
             self._close(problem)
 
     def _close(self, reason: str) -> None:
         self._send_queue.clear()
-        self._unsent = 0
+        self._unsent_bytes = 0
         if not self._close_reason:
             self._close_reason = reason
             self._poller.wake(self)
@@ -317,15 +323,15 @@ class WebSocketTransport:
         self._credentials = credentials
         if credentials is not None:
             self.schemes = ("wss",)
-        allowed = frozenset(_origin(each) for each in origins)
-        rules = _ListenerPolicy(
-            message_bytes_max(frame_bytes_max), allowed, forwarders or Forwarders()
+        allowed_origins = frozenset(_normalize_origin(each) for each in origins)
+        policy = _ListenerPolicy(
+            message_bytes_max(frame_bytes_max), allowed_origins, forwarders or Forwarders()
         )
-        self._accept_upgrade = partial(_accept, rules)
+        self._accept_upgrade = partial(_accept, policy)
 
     async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
         """See ``Transport.connect``. The channel's tasks run in ``nursery``."""
-        target, path = address.parse(url, *self.schemes), address.path_of(url)
+        target, path = address.parse(url, *self.schemes), address.request_path(url)
         tcp_stream = await self._dial(url, target, CONNECT_TIMEOUT_S)
         stream: trio.abc.Stream = tcp_stream
         session = None
@@ -338,10 +344,10 @@ class WebSocketTransport:
                 if isinstance(self._credentials, AnonymousCredentials) and isinstance(
                     error, TransportError
                 ):
-                    raise TransportError(f"{error}; {NO_CERTIFICATES}") from error
+                    raise TransportError(f"{error}; {NO_CERTIFICATE_MESSAGE}") from error
                 raise
             stream = TlsStream(tcp_stream, session)
-        channel = self._channel(tcp_stream, doorbell, session)
+        channel = self._create_channel(tcp_stream, doorbell, session)
         host = address.host_header(url, target)
         upgrade = partial(_dial, host, path, message_bytes_max(self._frame_bytes_max))
         problem: str = await nursery.start(
@@ -362,8 +368,8 @@ class WebSocketTransport:
         self, url: str, poller: Poller, accept: Callable[[Channel], None]
     ) -> AsyncGenerator[str, None]:
         if isinstance(self._credentials, AnonymousCredentials):
-            raise TransportError(f"{url}: cannot listen: {NO_CERTIFICATES}")
-        path = address.path_of(url)
+            raise TransportError(f"{url}: cannot listen: {NO_CERTIFICATE_MESSAGE}")
+        path = address.request_path(url)
         listener = await address.bind(url, address.parse(url, *self.schemes), BACKLOG)
         bound_url = address.bound_url(self.schemes[0], listener) + path.removesuffix("/")
 
@@ -372,7 +378,7 @@ class WebSocketTransport:
         ) -> None:
             stream = tcp_stream if session is None else TlsStream(tcp_stream, session)
             async with trio.open_nursery() as nursery:
-                channel = self._channel(tcp_stream, poller, session)
+                channel = self._create_channel(tcp_stream, poller, session)
                 # Cancel the upgrade at EOF. Otherwise trio-websocket would keep waiting for the
                 # HTTP request of a client that has disconnected.
                 upgrade_scope = trio.CancelScope()
@@ -385,7 +391,7 @@ class WebSocketTransport:
                 if not problem:
                     accept(channel)
 
-        rejection = _BAD_REQUEST if self._credentials is None else _TLS_REQUIRED_RESPONSE
+        rejection = _BAD_REQUEST_RESPONSE if self._credentials is None else _TLS_REQUIRED_RESPONSE
         accept_queue = AcceptQueue(self._credentials, rejection, on_accept)
         async with accept_queue.open(listener), trio.open_nursery() as nursery:
             if self._credentials is not None:
@@ -393,7 +399,7 @@ class WebSocketTransport:
             yield bound_url
             nursery.cancel_scope.cancel()
 
-    def _channel(
+    def _create_channel(
         self, stream: trio.SocketStream, poller: Poller, session: Session | None = None
     ) -> WebSocketChannel:
         address.configure_socket(stream.socket)
@@ -448,7 +454,7 @@ def message_bytes_max(frame_bytes_max: int) -> int:
 async def _run_connection(
     channel: WebSocketChannel,
     stream: trio.abc.Stream,
-    upgrade: _Upgrade,
+    upgrade: _UpgradeFunction,
     upgrade_scope: trio.CancelScope,
     *,
     task_status: trio.TaskStatus[str],
@@ -504,7 +510,7 @@ async def _isolate_reader(
 async def _try_upgrade(
     reader_nursery: trio.Nursery,
     stream: trio.abc.Stream,
-    upgrade: _Upgrade,
+    upgrade: _UpgradeFunction,
     errors: list[str],
     scope: trio.CancelScope,
 ) -> trio_websocket.WebSocketConnection | None:
@@ -543,7 +549,7 @@ class _ListenerPolicy(NamedTuple):
 
 
 async def _accept(
-    rules: _ListenerPolicy,
+    policy: _ListenerPolicy,
     channel: WebSocketChannel,
     reader_nursery: trio.Nursery,
     stream: trio.abc.Stream,
@@ -552,29 +558,29 @@ async def _accept(
         reader_nursery,
         stream,
         message_queue_size=1,
-        max_message_size=rules.message_bytes_max,
+        max_message_size=policy.message_bytes_max,
         receive_buffer_size=READ_BYTES,
     )
     headers = [(name.lower(), value.decode("latin-1")) for name, value in request.headers]
     for name, value in headers:
-        if name == b"origin" and _origin(value) not in rules.origins:
-            await request.reject(_FORBIDDEN, body=_FORBIDDEN_TEXT)
-            raise trio_websocket.ConnectionRejected(_FORBIDDEN, (), _FORBIDDEN_TEXT)
-    forwarded = [value for name, value in headers if name == b"x-forwarded-for"]
-    channel.remote = rules.trusted_proxies.origin(channel.remote, forwarded)
+        if name == b"origin" and _normalize_origin(value) not in policy.origins:
+            await request.reject(_HTTP_FORBIDDEN, body=_FORBIDDEN_TEXT)
+            raise trio_websocket.ConnectionRejected(_HTTP_FORBIDDEN, (), _FORBIDDEN_TEXT)
+    forwarded_hosts = [value for name, value in headers if name == b"x-forwarded-for"]
+    channel.remote = policy.trusted_proxies.origin(channel.remote, forwarded_hosts)
     return await request.accept()
 
 
-def _origin(text: str) -> str:
+def _normalize_origin(text: str) -> str:
     return text.strip().rstrip("/").lower()
 
 
 def _describe_error(error: Exception) -> str:
     if isinstance(error, trio_websocket.ConnectionRejected):
         hint = "no paxos node listens there"
-        if error.status_code == _UPGRADE_REQUIRED:
+        if error.status_code == _HTTP_UPGRADE_REQUIRED:
             hint = "the server may require TLS; try wss://"
-        if error.status_code == _FORBIDDEN and error.body == _FORBIDDEN_TEXT:
+        if error.status_code == _HTTP_FORBIDDEN and error.body == _FORBIDDEN_TEXT:
             hint = _FORBIDDEN_TEXT.decode()
         return f"refused with HTTP status {error.status_code}: {hint}"
     if isinstance(error, trio_websocket.ConnectionClosed):

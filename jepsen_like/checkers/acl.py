@@ -59,20 +59,20 @@ class AclChecker:
             unknown = {is_grant for is_grant, each in self.unknown_changes if each == target}
             grants.setdefault(target.who, []).append(_GrantHistory(target, known, unknown))
         first_slot = min((at for at, _, _ in self.changes), default=math.inf)
-        for slot, needed, was_allowed in sorted(self.attempts):
-            principal, permission, path = needed
-            covering = [
-                each for each in grants.get(principal, ()) if covers(each.permission, needed)
+        for slot, required, was_allowed in sorted(self.attempts):
+            principal, permission, path = required
+            covering_grants = [
+                each for each in grants.get(principal, ()) if covers(each.permission, required)
             ]
             if (
                 was_allowed
                 and slot > first_slot
-                and not any(each.may_be_granted(slot) for each in covering)
+                and not any(each.may_be_granted(slot) for each in covering_grants)
             ):
                 return f"{principal} did {permission} {path!r} in slot {slot}, without permission"
             if was_allowed:
                 continue
-            for each in covering:
+            for each in covering_grants:
                 if each.must_be_granted(slot):
                     return (
                         f"{principal} was refused {permission} {path!r} in slot {slot},"
@@ -113,13 +113,13 @@ class _GrantHistory(NamedTuple):
         return {is_grant for at, is_grant in [(0, False), *self.known] if last <= at <= slot}
 
 
-def covers(granted: Permission, needed: Permission) -> bool:
+def covers(granted: Permission, required: Permission) -> bool:
     """Return whether the granted permission includes the needed one."""
-    if granted.who != needed.who:
+    if granted.who != required.who:
         return False
     if granted.action == ADMINISTER:
         return True
-    prefix, segments = granted.path.split("/"), needed.path.split("/")
-    return granted.action == needed.action and (
+    prefix, segments = granted.path.split("/"), required.path.split("/")
+    return granted.action == required.action and (
         not granted.path or segments[: len(prefix)] == prefix
     )

@@ -13,7 +13,7 @@ from jepsen_like.checkers.models import (
     Kind,
     read_action,
 )
-from jepsen_like.checkers.values import key_of
+from jepsen_like.checkers.values import hashable_key
 
 
 class InternedList:
@@ -58,7 +58,7 @@ class AppendList:
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
         """Return the action for an operation; see ``Model.action``."""
         if f == "append":
-            element = key_of(argument)
+            element = hashable_key(argument)
             return Action(lambda state: state.with_element(element), Kind.BLIND)
         if not known:
             return None
@@ -66,7 +66,7 @@ class AppendList:
             return NEVER
         seen = self.initial
         for each in result:
-            seen = seen.with_element(key_of(each))
+            seen = seen.with_element(hashable_key(each))
         return Action(read_action(seen).step, Kind.READ, lambda state: state.is_prefix_of(seen))
 
 
@@ -82,13 +82,13 @@ class GrowOnlySet:
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
         """Return the action for an operation. A read that contains duplicates is impossible."""
         if f == "add":
-            added = frozenset({key_of(argument)})
+            added = frozenset({hashable_key(argument)})
             return Action(lambda state: state | added, Kind.BLIND)
         if not known:
             return None
         if not isinstance(result, list | tuple):
             return NEVER
-        seen = frozenset(map(key_of, result))
+        seen = frozenset(map(hashable_key, result))
         if len(seen) < len(result):
             return NEVER
         return Action(read_action(seen).step, Kind.READ, seen.issuperset)
@@ -110,11 +110,11 @@ class Queue:
                 raise BadOperation(
                     "null cannot be enqueued: dequeue returns null for an empty queue"
                 )
-            last = (key_of(argument),)
+            last = (hashable_key(argument),)
             return Action(lambda state: state + last, Kind.BLIND)
         if not known:
             return Action(lambda state: state[1:] if state else IMPOSSIBLE)
         if result is None:
             return read_action(())
-        first = key_of(result)
+        first = hashable_key(result)
         return Action(lambda state: state[1:] if state and state[0] == first else IMPOSSIBLE)

@@ -15,7 +15,7 @@ from jepsen_like.checkers.memory_limit import MemoryAccount
 from jepsen_like.checkers.models import Kind
 from jepsen_like.checkers.search_frames import Frame, SearchSpace
 
-QUANTUM = 100
+STATES_PER_QUANTUM = 100
 """The number of search states explored between two checks of the time and memory limits."""
 
 SEARCH_STATE_BYTES = 240
@@ -39,17 +39,17 @@ Search = Generator[None, None, SearchResult]
 """A search in progress, which yields after each quantum of work."""
 
 
-def depth_first(
+def search_depth_first(
     space: SearchSpace, account: MemoryAccount
 ) -> Search:  # one loop, kept flat for speed
     """Search for a linearization of one key's operations."""
     table, classes = space.table, space.operations.classes
     steps, step = table.steps, table.step
     frames, isolated, count = space.frames, space.isolated, len(classes)
-    undo: list[tuple[int, int, int]] = []
+    backtrack_stack: list[tuple[int, int, int]] = []
     seen: set[tuple[int, int, int]] = set()
-    response = state = mask = deepest = work = 0
-    is_entering = True  # whether operations invoked before this response are yet to be opened
+    response = state = mask = deepest_response = states_explored = 0
+    is_new_response = True  # whether operations invoked before this response are yet to be opened
     while True:
         while response < count:
             if isolated[response]:
@@ -65,23 +65,23 @@ def depth_first(
             frame = frames[response]
             if frame is None:
                 frame = space.build(response)
-            if is_entering:
+            if is_new_response:
                 state, mask = space.enter(response, frame, state, mask)
                 if state < 0:
                     break
             else:
-                is_entering = True
-            if mask & frame.taken or not (frame.mutates or mask & frame.owed):
-                mask &= ~frame.taken
+                is_new_response = True
+            if mask & frame.taken_bit or not (frame.mutates or mask & frame.owed_bits):
+                mask &= ~frame.taken_bit
                 response += 1
                 continue
             search_state = (response, state, mask)
             if search_state in seen:
                 break
             seen.add(search_state)
-            work += 1
-            if work % QUANTUM == 0:
-                account.add(QUANTUM * SEARCH_STATE_BYTES)
+            states_explored += 1
+            if states_explored % STATES_PER_QUANTUM == 0:
+                account.add(STATES_PER_QUANTUM * SEARCH_STATE_BYTES)
                 yield
             choices = space.choices(response, frame, state, mask)
             if not choices:
@@ -89,16 +89,16 @@ def depth_first(
             if len(choices) > 1:
                 order = _ChoicePriority(space, response, frame)
                 choices.sort(key=order, reverse=True)
-                undo += [(response, *choice) for choice in choices[:-1]]
+                backtrack_stack += [(response, *choice) for choice in choices[:-1]]
             state, mask = choices[-1]
-            is_entering = False
+            is_new_response = False
         else:
             return SearchResult(True, count)
-        deepest = max(deepest, response)
-        if not undo:
-            return SearchResult(False, deepest)
-        response, state, mask = undo.pop()
-        is_entering = False
+        deepest_response = max(deepest_response, response)
+        if not backtrack_stack:
+            return SearchResult(False, deepest_response)
+        response, state, mask = backtrack_stack.pop()
+        is_new_response = False
 
 
 class _ChoicePriority:
@@ -115,7 +115,7 @@ class _ChoicePriority:
 
     def __call__(self, choice: tuple[int, int]) -> int:
         state, mask = choice
-        if mask & self._frame.owed and not mask & self._frame.taken:
+        if mask & self._frame.owed_bits and not mask & self._frame.taken_bit:
             return 2
         space = self._space
         table, classes, kinds = space.table, space.operations.classes, space.table.kinds

@@ -8,10 +8,10 @@ of small histories.
 Positions in the history serve as times. Operation A *precedes* B if A completed before B was
 invoked. This is the only real-time constraint on a linearization.
 
-Several checks share ``ranks_agree``. The data type assigns each operation a rank, such that an
-order is valid if and only if ranks never decrease along it. Such an order exists if no operation
-precedes one of lower rank: sort by rank, and by time within a rank. Any real-time violation in that
-order would be exactly such a pair.
+Several checks share ``ranks_respect_real_time``. The data type assigns each operation a rank, such
+that an order is valid if and only if ranks never decrease along it. Such an order exists if no
+operation precedes one of lower rank: sort by rank, and by time within a rank. Any real-time
+violation in that order would be exactly such a pair.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from jepsen_like.checkers.models import Kind
 from jepsen_like.checkers.operations import Operations
 from jepsen_like.checkers.registers import CasRegister, KeyValue
 from jepsen_like.checkers.transition_cache import Signature, TransitionTable
-from jepsen_like.checkers.values import key_of
+from jepsen_like.checkers.values import hashable_key
 
 
 class Span(NamedTuple):
@@ -45,7 +45,7 @@ class Span(NamedTuple):
     signature: Signature
 
 
-def may_decide(operations: Operations, table: TransitionTable) -> bool:
+def can_use_fast_path(operations: Operations, table: TransitionTable) -> bool:
     """Quickly rule out register histories that contain a cas or write a value twice."""
     counts = Counter(operations.classes)
     return not any(
@@ -57,21 +57,21 @@ def may_decide(operations: Operations, table: TransitionTable) -> bool:
 class RankedOperation(NamedTuple):
     """An operation with its rank in the order that the results require.
 
-    ``is_binding`` is False for an operation that changes nothing at this rank, and so may also be
-    linearized later. Such an operation must come after those of lower rank, but need not come
+    ``has_fixed_rank`` is False for an operation that changes nothing at this rank, and so may also
+    be linearized later. Such an operation must come after those of lower rank, but need not come
     before those of higher rank.
     """
 
     rank: float
     invoked: int
     completed: float
-    is_binding: bool = True
+    has_fixed_rank: bool = True
 
 
 FastPath = Callable[[list[Span]], bool | None]
 
 
-def spans_of(operations: Operations, table: TransitionTable) -> list[Span]:
+def build_spans(operations: Operations, table: TransitionTable) -> list[Span]:
     """Return the operations of one key as spans, those with a known outcome first."""
     signatures = table.signatures
     known = zip(operations.invoked, operations.completed, operations.classes, strict=True)
@@ -80,27 +80,27 @@ def spans_of(operations: Operations, table: TransitionTable) -> list[Span]:
     return spans
 
 
-def find_rank_inversion(ranked: Iterable[RankedOperation]) -> RankedOperation | None:
+def find_rank_inversion(ranked_ops: Iterable[RankedOperation]) -> RankedOperation | None:
     """Return an operation that completed before one of lower rank was invoked, or None."""
-    latest: float = -1  # the latest invocation among lower ranks
-    latest_inclusive: float = -1  # the latest invocation up to and including this rank
+    lower_rank_invocation: float = -1  # the latest invocation among lower ranks
+    latest_invocation: float = -1  # the latest invocation up to and including this rank
     rank: float = -inf
-    for each in sorted(ranked):
+    for each in sorted(ranked_ops):
         if each.rank > rank:
-            rank, latest = each.rank, latest_inclusive
-        if each.completed < latest:
+            rank, lower_rank_invocation = each.rank, latest_invocation
+        if each.completed < lower_rank_invocation:
             return each
-        if each.is_binding and each.invoked > latest_inclusive:
-            latest_inclusive = each.invoked
+        if each.has_fixed_rank and each.invoked > latest_invocation:
+            latest_invocation = each.invoked
     return None
 
 
-def ranks_agree(ranked: Iterable[RankedOperation]) -> bool:
+def ranks_respect_real_time(ranked_ops: Iterable[RankedOperation]) -> bool:
     """Return whether no operation precedes one of lower rank."""
-    return find_rank_inversion(ranked) is None
+    return find_rank_inversion(ranked_ops) is None
 
 
-def decide_list(spans: list[Span]) -> bool | None:
+def check_list_history(spans: list[Span]) -> bool | None:
     """Check an append-only list. Returns None if an element was appended twice.
 
     Every read must be a prefix of the longest read, which determines the order of the elements. An
@@ -111,30 +111,36 @@ def decide_list(spans: list[Span]) -> bool | None:
     reads: list[tuple[Span, list[Hashable]]] = []
     for span in spans:
         if span.signature.f == "append":
-            element = key_of(span.signature.argument)
+            element = hashable_key(span.signature.argument)
             if element in appends:
                 return None
             appends[element] = span
         elif not isinstance(span.signature.result, list | tuple):
             return False
         else:
-            reads.append((span, [key_of(each) for each in span.signature.result]))
-    longest = max((seen for _, seen in reads), key=len, default=[])
-    if any(seen != longest[: len(seen)] for _, seen in reads):
+            reads.append((span, [hashable_key(each) for each in span.signature.result]))
+    longest_read = max((seen for _, seen in reads), key=len, default=[])
+    if any(seen != longest_read[: len(seen)] for _, seen in reads):
         return False
-    if len(set(longest)) < len(longest) or not appends.keys() >= set(longest):
+    if len(set(longest_read)) < len(longest_read) or not appends.keys() >= set(longest_read):
         return False
-    ranked = [RankedOperation(2 * len(seen), span.invoked, span.completed) for span, seen in reads]
-    position = {element: index for index, element in enumerate(longest)}
+    ranked_ops = [
+        RankedOperation(2 * len(seen), span.invoked, span.completed) for span, seen in reads
+    ]
+    position = {element: index for index, element in enumerate(longest_read)}
     for element, span in appends.items():
         if element in position:
-            ranked.append(RankedOperation(2 * position[element] + 1, span.invoked, span.completed))
+            ranked_ops.append(
+                RankedOperation(2 * position[element] + 1, span.invoked, span.completed)
+            )
         elif span.completed < inf:
-            ranked.append(RankedOperation(2 * len(longest) + 1, span.invoked, span.completed))
-    return ranks_agree(ranked)
+            ranked_ops.append(
+                RankedOperation(2 * len(longest_read) + 1, span.invoked, span.completed)
+            )
+    return ranks_respect_real_time(ranked_ops)
 
 
-def decide_set(spans: list[Span]) -> bool | None:
+def check_set_history(spans: list[Span]) -> bool | None:
     """Check a grow-only set. Always returns a result.
 
     The reads must form a chain of subsets, so the size of a read is its rank. An add ranks just
@@ -146,39 +152,39 @@ def decide_set(spans: list[Span]) -> bool | None:
     reads: list[tuple[Span, frozenset[Hashable]]] = []
     for span in spans:
         if span.signature.f == "add":
-            adds.setdefault(key_of(span.signature.argument), []).append(span)
+            adds.setdefault(hashable_key(span.signature.argument), []).append(span)
             continue
         if not isinstance(span.signature.result, list | tuple):
             return False
-        seen = frozenset(map(key_of, span.signature.result))
+        seen = frozenset(map(hashable_key, span.signature.result))
         if len(seen) < len(span.signature.result):
             return False  # a duplicate element
         reads.append((span, seen))
     reads.sort(key=lambda read: len(read[1]))
-    ranked = []
-    rank_of: dict[Hashable, int] = {}
+    ranked_ops = []
+    rank_by_element: dict[Hashable, int] = {}
     before: frozenset[Hashable] = frozenset()
     for span, seen in reads:
         if not before <= seen:
             return False
         for element in seen - before:
-            rank_of[element] = 2 * len(seen) - 1
+            rank_by_element[element] = 2 * len(seen) - 1
         before = seen
-        ranked.append(RankedOperation(2 * len(seen), span.invoked, span.completed))
+        ranked_ops.append(RankedOperation(2 * len(seen), span.invoked, span.completed))
     if not before <= adds.keys():
         return False
     for element, group in adds.items():
-        rank = rank_of.get(element, inf)
+        rank = rank_by_element.get(element, inf)
         first = min(group)
-        ranked += [
+        ranked_ops += [
             RankedOperation(rank, span.invoked, span.completed, span is first)
             for span in group
             if span.completed < inf or (span is first and rank < inf)
         ]
-    return ranks_agree(ranked)
+    return ranks_respect_real_time(ranked_ops)
 
 
-def decide_counter(spans: list[Span]) -> bool | None:
+def check_counter_history(spans: list[Span]) -> bool | None:
     """Check a counter whose increments are all the same positive integer; else return None.
 
     The value of a read is its rank, and fixes the number of adds in each gap between reads. Real
@@ -199,22 +205,22 @@ def decide_counter(spans: list[Span]) -> bool | None:
         if not is_number(value) or value < 0 or value % size:
             return False
         counts.append(int(value // size))
-    ranked = zip(counts, reads, strict=True)
-    if not ranks_agree(
-        RankedOperation(count, span.invoked, span.completed) for count, span in ranked
+    ranked_ops = zip(counts, reads, strict=True)
+    if not ranks_respect_real_time(
+        RankedOperation(count, span.invoked, span.completed) for count, span in ranked_ops
     ):
         return False
-    return _gaps_can_be_filled(adds, counts, reads)
+    return _adds_fit_between_reads(adds, counts, reads)
 
 
-def _gaps_can_be_filled(adds: list[Span], counts: list[int], reads: list[Span]) -> bool:
+def _adds_fit_between_reads(adds: list[Span], counts: list[int], reads: list[Span]) -> bool:
     """Return whether the adds fit between the reads. Gap i precedes the i-th distinct count."""
     levels = sorted(set(counts))
-    level_of = {count: level for level, count in enumerate(levels)}
+    level_by_count = {count: level for level, count in enumerate(levels)}
     first_response: list[float] = [inf] * len(levels)
     last_invoke: list[float] = [-1] * len(levels)
     for count, span in zip(counts, reads, strict=True):
-        level = level_of[count]
+        level = level_by_count[count]
         first_response[level] = min(first_response[level], span.completed)
         last_invoke[level] = max(last_invoke[level], span.invoked)
     # A level is a distinct count that was read. For each level, compute the earliest response of a
@@ -247,7 +253,7 @@ def _can_meet_demands(jobs: list[tuple[int, float]], demands: list[int]) -> bool
     return earliest_deadline >= len(demands)
 
 
-def decide_register(spans: list[Span]) -> bool | None:
+def check_register_history(spans: list[Span]) -> bool | None:
     """Check a read/write register. Returns None if there is a cas or a value is written twice.
 
     This follows Gibbons and Korach, "Testing shared memories" (1997), section 4. A write and the
@@ -258,12 +264,12 @@ def decide_register(spans: list[Span]) -> bool | None:
     """
     writes = [span for span in spans if span.signature.f == "write"]
     reads = [span for span in spans if span.signature.f == "read"]
-    groups = {key_of(span.signature.argument): [span] for span in writes}
+    groups = {hashable_key(span.signature.argument): [span] for span in writes}
     if len(groups) < len(writes) or len(writes) + len(reads) < len(spans) or None in groups:
         return None
     groups[None] = [Span(-1, -1, Signature("write", None, None))]  # the initial value
     for span in reads:
-        group = groups.get(key_of(span.signature.result))
+        group = groups.get(hashable_key(span.signature.result))
         if group is None or span.completed < group[0].invoked:
             return False
         group.append(span)
@@ -291,7 +297,7 @@ def _groups_can_be_ordered(groups: Iterable[list[Span]]) -> bool:
     return True
 
 
-def decide_queue(spans: list[Span]) -> bool | None:
+def check_queue_history(spans: list[Span]) -> bool | None:
     """Check a FIFO queue. Returns None if a value was enqueued twice.
 
     This follows Henzinger, Sezgin and Vafeiadis, "Aspect-oriented linearizability proofs" (2013).
@@ -308,7 +314,7 @@ def decide_queue(spans: list[Span]) -> bool | None:
     with those values, in the order in which their enqueues completed.
     """
     puts = [span for span in spans if span.signature.f == "enqueue"]
-    put = {key_of(span.signature.argument): span for span in puts}
+    put = {hashable_key(span.signature.argument): span for span in puts}
     if len(put) < len(puts):
         return None
     dequeued: dict[Hashable, Span] = {}
@@ -320,7 +326,7 @@ def decide_queue(spans: list[Span]) -> bool | None:
             unknown.append(span)
         elif span.signature.result is None:
             empty_dequeues.append(span)
-        elif dequeued.setdefault(key_of(span.signature.result), span) is not span:
+        elif dequeued.setdefault(hashable_key(span.signature.result), span) is not span:
             return False  # enqueued once, dequeued twice
     for value, span in dequeued.items():
         if value not in put or span.completed < put[value].invoked:
@@ -331,51 +337,53 @@ def decide_queue(spans: list[Span]) -> bool | None:
     remaining.sort(key=lambda value: put[value].completed)
     dequeued.update(zip(remaining, unknown, strict=False))  # spare is in invocation order
     put = {value: span for value, span in put.items() if span.completed < inf or value in dequeued}
-    return _is_fifo(put, dequeued) and _was_empty(put, dequeued, empty_dequeues)
+    return _is_fifo(put, dequeued) and _empty_dequeues_are_valid(put, dequeued, empty_dequeues)
 
 
 def _is_fifo(put: dict[Hashable, Span], dequeued: dict[Hashable, Span]) -> bool:
     """Return whether values were dequeued in an order consistent with their enqueues."""
-    by_invoke = sorted(put, key=lambda value: put[value].invoked)
-    starts = [put[value].invoked for value in by_invoke]
+    values_by_invocation = sorted(put, key=lambda value: put[value].invoked)
+    starts = [put[value].invoked for value in values_by_invocation]
     # For each index, the earliest dequeue completion among the values from that index on.
-    completions = [dequeued[value].completed if value in dequeued else inf for value in by_invoke]
+    completions = [
+        dequeued[value].completed if value in dequeued else inf for value in values_by_invocation
+    ]
     completions = [*list(accumulate(reversed(completions), min))[::-1], inf]
     for value, span in put.items():
-        later = completions[bisect_right(starts, span.completed)]
-        if later < (dequeued[value].invoked if value in dequeued else inf):
+        next_completion = completions[bisect_right(starts, span.completed)]
+        if next_completion < (dequeued[value].invoked if value in dequeued else inf):
             return False
     return True
 
 
-def _was_empty(
+def _empty_dequeues_are_valid(
     put: dict[Hashable, Span], dequeued: dict[Hashable, Span], empty_dequeues: list[Span]
 ) -> bool:
     """Return whether the queue could have been empty during each dequeue that returned null."""
-    covered: list[list[float]] = []
+    merged_intervals: list[list[float]] = []
     nonempty_intervals = (
         (span.completed, dequeued[value].invoked if value in dequeued else inf)
         for value, span in put.items()
     )
     for start, stop in sorted(each for each in nonempty_intervals if each[0] < each[1]):
-        if covered and start < covered[-1][1]:
-            covered[-1][1] = max(covered[-1][1], stop)
+        if merged_intervals and start < merged_intervals[-1][1]:
+            merged_intervals[-1][1] = max(merged_intervals[-1][1], stop)
         else:
-            covered.append([start, stop])
-    starts = [start for start, _ in covered]
+            merged_intervals.append([start, stop])
+    starts = [start for start, _ in merged_intervals]
     for span in empty_dequeues:
         index = bisect_left(starts, span.invoked) - 1
-        if index >= 0 and covered[index][1] > span.completed:
+        if index >= 0 and merged_intervals[index][1] > span.completed:
             return False
     return True
 
 
 FAST_PATHS: Mapping[type, FastPath] = {
-    CasRegister: decide_register,
-    KeyValue: decide_register,
-    AppendList: decide_list,
-    GrowOnlySet: decide_set,
-    CounterModel: decide_counter,
-    Queue: decide_queue,
+    CasRegister: check_register_history,
+    KeyValue: check_register_history,
+    AppendList: check_list_history,
+    GrowOnlySet: check_set_history,
+    CounterModel: check_counter_history,
+    Queue: check_queue_history,
 }
 """The fast path for each model, by exact type: a subclass may have different semantics."""

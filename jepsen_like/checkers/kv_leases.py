@@ -2,16 +2,17 @@
 
 A native lease expires exactly one TTL after its last renewal. A lease granted through etcd's API
 gets its full TTL again after an outage. An outage shows in the log as a gap between timestamps. The
-store samples the time, so a gap between ``GAP_IGNORED`` and ``GAP_NOTICED`` may or may not count.
+store samples the time, so a gap between ``IGNORED_GAP_MAX_US`` and ``OUTAGE_GAP_MIN_US`` may or may
+not count.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-SECOND = 1_000_000
-GAP_IGNORED = SECOND // 2
-GAP_NOTICED = SECOND
+SECOND_US = 1_000_000
+IGNORED_GAP_MAX_US = SECOND_US // 2
+OUTAGE_GAP_MIN_US = SECOND_US
 TTL_RESETS_MAX = 3
 """After this many outages without a renewal, a lease is extended only by the time that it lost."""
 
@@ -45,12 +46,16 @@ class LeaseTerm:
 
     def apply_gap(self, before: int, now: int) -> None:
         """Account for two consecutive timestamps of the log."""
-        gap, full = now - before, now + self.ttl
-        if not self.survives_outages or gap <= GAP_IGNORED:
+        gap, reset_expiry = now - before, now + self.ttl
+        if not self.survives_outages or gap <= IGNORED_GAP_MAX_US:
             return
-        self.latest = full if self.outages_min < TTL_RESETS_MAX else min(full, self.latest + gap)
-        if gap > GAP_NOTICED:
-            extended = min(full, self.earliest + gap - GAP_IGNORED)
-            self.earliest = full if self.outages_max < TTL_RESETS_MAX else extended
+        self.latest = (
+            reset_expiry
+            if self.outages_min < TTL_RESETS_MAX
+            else min(reset_expiry, self.latest + gap)
+        )
+        if gap > OUTAGE_GAP_MIN_US:
+            extended_expiry = min(reset_expiry, self.earliest + gap - IGNORED_GAP_MAX_US)
+            self.earliest = reset_expiry if self.outages_max < TTL_RESETS_MAX else extended_expiry
             self.outages_min += 1
         self.outages_max += 1

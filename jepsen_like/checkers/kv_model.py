@@ -23,9 +23,9 @@ SORT_FIELDS = ("key", "version", "create_revision", "mod_revision", "value")
 COMPARE_FIELDS = ("version", "create_revision", "mod_revision", "value", "lease")
 COMPARISONS = (operator.eq, operator.gt, operator.lt, operator.ne)
 """These three are indexed by the numbers of etcd's enums."""
-DESCEND = 2
+SORT_DESCENDING = 2
 
-ABSENT = kv.KeyValue(b"", b"", 0, 0, 0, 0)
+ABSENT_ENTRY = kv.KeyValue(b"", b"", 0, 0, 0, 0)
 
 
 class Rejected(Exception):
@@ -36,7 +36,7 @@ class Rejected(Exception):
         self.errors = errors
 
 
-def covers(start: bytes, end: bytes, key: bytes) -> bool:
+def range_contains(start: bytes, end: bytes, key: bytes) -> bool:
     """Return whether a range contains ``key``. No end means one key, and a zero byte no bound."""
     return start <= key and (end == b"\0" or key < end) if end else key == start
 
@@ -81,23 +81,25 @@ class KvModel:
             Rejected: The request must fail. Nothing has changed.
         """
         errors = [*_static_errors(request)]
-        errors += [error for leaf in self._leaf_operations(request) for error in self._errors(leaf)]
+        errors += [
+            error for leaf in self._leaf_operations(request) for error in self._state_errors(leaf)
+        ]
         if errors:
             raise Rejected(*errors)
         pending = _PendingState(self, len(self.states) if is_native else self.revision + 1)
         result = pending.run(request)
         if pending.changed:
             if not is_native:
-                self.begin()
+                self.reserve_first_revision()
             self._commit(pending.state, pending.changed)
         return result
 
-    def begin(self) -> None:
+    def reserve_first_revision(self) -> None:
         """Leave revision 1 empty, unless a native write has taken it."""
         if len(self.states) == 1:
             self._commit({}, [])
 
-    def end_lease(self, lease: int) -> None:
+    def revoke_lease(self, lease: int) -> None:
         """End a lease, and delete its keys at one revision."""
         self.leases.remove(lease)
         if keys := self.attached_keys(lease):
@@ -122,35 +124,37 @@ class KvModel:
             kv.Event(each, self.states[revision - 1].get(each.key), not each.version)
             for revision in range(after + 1, min(through + 1, len(self.states)))
             for each in self.changed[revision]
-            if covers(start, end, each.key)
+            if range_contains(start, end, each.key)
         ]
 
-    def branch(self, txn: kv.Txn) -> tuple[bool, Iterable[Operation]]:
+    def select_branch(self, txn: kv.Txn) -> tuple[bool, Iterable[Operation]]:
         """Evaluate the comparisons. Nested ones also see the state before the transaction."""
-        succeeded = all(map(self._evaluate, txn.compare))
+        succeeded = all(map(self._evaluate_compare, txn.compare))
         return succeeded, txn.success if succeeded else txn.failure
 
     def _commit(self, state: Keyspace, changed: list[kv.KeyValue]) -> None:
         self.states.append(state)
         self.changed.append(changed)
 
-    def _evaluate(self, compare: kv.Compare) -> bool:
+    def _evaluate_compare(self, compare: kv.Compare) -> bool:
         field = COMPARE_FIELDS[compare.target]
         found = _entries_in_range(self.states[-1], compare.key, compare.end)
         if not found and field == "value":
             return False
         comparator = COMPARISONS[compare.result]
-        return all(comparator(getattr(each, field), compare.operand) for each in found or [ABSENT])
+        return all(
+            comparator(getattr(each, field), compare.operand) for each in found or [ABSENT_ENTRY]
+        )
 
     def _leaf_operations(self, request: Operation) -> Iterator[Operation]:
         """Yield the operations that a request would execute."""
         if isinstance(request, kv.Txn):
-            for operation in self.branch(request)[1]:
+            for operation in self.select_branch(request)[1]:
                 yield from self._leaf_operations(operation)
         else:
             yield request
 
-    def _errors(self, leaf: Operation) -> Iterator[type[kv.KvError]]:
+    def _state_errors(self, leaf: Operation) -> Iterator[type[kv.KvError]]:
         if isinstance(leaf, kv.Put):
             if leaf.lease and leaf.lease not in self.leases:
                 yield kv.LeaseNotFound
@@ -178,17 +182,19 @@ class _PendingState:
 
     def run(self, request: Operation) -> Result:
         if isinstance(request, kv.Txn):
-            succeeded, operations = self._model.branch(request)
+            succeeded, operations = self._model.select_branch(request)
             results = tuple(map(self.run, operations))
             return kv.TxnResult(self._revision, succeeded, results)
         if isinstance(request, kv.Range):
             states = self._model.states
-            past = states[min(request.revision, len(states) - 1)]
-            return read(past if request.revision > 0 else self.state, request, self._revision)
+            historical_state = states[min(request.revision, len(states) - 1)]
+            return read(
+                historical_state if request.revision > 0 else self.state, request, self._revision
+            )
         return self._put(request) if isinstance(request, kv.Put) else self._delete(request)
 
     def _put(self, put: kv.Put) -> kv.PutResult:
-        before = self.state.get(put.key, ABSENT)
+        before = self.state.get(put.key, ABSENT_ENTRY)
         self.state[put.key] = kv.KeyValue(
             put.key,
             before.value if put.ignore_value else put.value,
@@ -216,22 +222,24 @@ def read(state: Keyspace, request: kv.Range, revision: int) -> kv.RangeResult:
     kept = [
         each
         for each in found
-        if _between(request.min_mod_revision, each.mod_revision, request.max_mod_revision)
-        and _between(request.min_create_revision, each.create_revision, request.max_create_revision)
+        if _is_in_range(request.min_mod_revision, each.mod_revision, request.max_mod_revision)
+        and _is_in_range(
+            request.min_create_revision, each.create_revision, request.max_create_revision
+        )
     ]
     field = operator.attrgetter(SORT_FIELDS[request.sort_target])
-    kept.sort(key=field, reverse=request.sort_order == DESCEND)  # ties stay in key order
+    kept.sort(key=field, reverse=request.sort_order == SORT_DESCENDING)  # ties stay in key order
     page = kept[: request.limit] if request.limit > 0 else kept
     kvs = tuple(replace(each, value=b"") if request.keys_only else each for each in page)
     return kv.RangeResult(revision, kvs, len(page) < len(kept), len(found))
 
 
-def _between(low: int, revision: int, high: int) -> bool:
+def _is_in_range(low: int, revision: int, high: int) -> bool:
     return low <= revision <= (high or revision)
 
 
 def _entries_in_range(state: Keyspace, start: bytes, end: bytes) -> list[kv.KeyValue]:
-    return [state[key] for key in sorted(state) if covers(start, end, key)]
+    return [state[key] for key in sorted(state) if range_contains(start, end, key)]
 
 
 def _static_errors(request: Operation) -> Iterator[type[kv.KvError]]:
@@ -244,7 +252,7 @@ def _static_errors(request: Operation) -> Iterator[type[kv.KvError]]:
             for first, second in combinations(operations, 2):
                 # etcd lets a nested transaction delete what an earlier nested one has put.
                 are_nested = isinstance(first, kv.Txn) and isinstance(second, kv.Txn)
-                for a, b in product(_writes(first), _writes(second)):
+                for a, b in product(_collect_writes(first), _collect_writes(second)):
                     if _conflicts(b, a) or (_conflicts(a, b) and not are_nested):
                         yield kv.DuplicateKey
         return
@@ -256,13 +264,17 @@ def _static_errors(request: Operation) -> Iterator[type[kv.KvError]]:
         yield kv.LeaseProvided
 
 
-def _writes(request: Operation) -> list[kv.Put | kv.DeleteRange]:
+def _collect_writes(request: Operation) -> list[kv.Put | kv.DeleteRange]:
     if isinstance(request, kv.Txn):
-        return [write for each in (*request.success, *request.failure) for write in _writes(each)]
+        return [
+            write
+            for each in (*request.success, *request.failure)
+            for write in _collect_writes(each)
+        ]
     return [] if isinstance(request, kv.Range) else [request]
 
 
 def _conflicts(write: kv.Put | kv.DeleteRange, other: kv.Put | kv.DeleteRange) -> bool:
     """Return whether ``write`` is a put of a key that ``other`` changes. Deletions may overlap."""
     end = other.end if isinstance(other, kv.DeleteRange) else b""
-    return isinstance(write, kv.Put) and covers(other.key, end, write.key)
+    return isinstance(write, kv.Put) and range_contains(other.key, end, write.key)

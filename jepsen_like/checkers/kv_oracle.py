@@ -20,7 +20,7 @@ from jepsen_like.checkers.kv_commands import (
     NativeCommand,
     NativeWrite,
 )
-from jepsen_like.checkers.kv_leases import SECOND, LeaseTerm
+from jepsen_like.checkers.kv_leases import SECOND_US, LeaseTerm
 from jepsen_like.checkers.kv_model import KvModel, Rejected
 from paxos.core.config import FEATURE_KV
 from paxos.core.state_machine import CommandFailed, Stamp
@@ -34,7 +34,7 @@ TTL_MIN_S = 2
 COUNTER_ID_MAX = 2**20
 """Workloads choose lease IDs well below this number, or far out of the counter's way."""
 
-UNKNOWN_FORMAT = "malformed: unknown format; this node knows format 1"
+UNKNOWN_FORMAT_ERROR = "malformed: unknown format; this node knows format 1"
 """The result of every format 2 command on release 0.5.0, and so at every level below 7."""
 
 Response = bytes | CommandFailed
@@ -98,9 +98,13 @@ class KvOracle:
         self.model = KvModel()
         self.terms: dict[int, LeaseTerm] = {}
         self.now = 0
-        self._issued: set[int] = set()  # every lease ID so far
-        self._reused: set[int] = set()  # live IDs that a native client may hold from the past
-        self._legacy_leased: list[kv.KeyValue] = []  # leased keys from before ``_has_etcd_command``
+        self._issued_lease_ids: set[int] = set()  # every lease ID so far
+        self._reused_lease_ids: set[int] = (
+            set()
+        )  # live IDs that a native client may hold from the past
+        self._legacy_leased_keys: list[
+            kv.KeyValue
+        ] = []  # leased keys from before ``_has_etcd_command``
         self._has_etcd_command = False  # whether one of etcd's commands has succeeded
 
     # --- time ---
@@ -126,11 +130,11 @@ class KvOracle:
                 raise Mismatch(f"lease {lease} expired early, at {self.now}: {term}")
         expired = [lease for lease in self.terms if lease not in live]
         if len(expired) > 1 and store is not None:
-            order = self._next_deletions(store)
+            order = self._lease_deletion_order(store)
             expired.sort(key=lambda lease: order.index(lease) if lease in order else -1)
-        return [self._end_lease(lease) for lease in expired]
+        return [self._revoke_lease(lease) for lease in expired]
 
-    def _next_deletions(self, store: EdgeConfig) -> list[int]:
+    def _lease_deletion_order(self, store: EdgeConfig) -> list[int]:
         """Return the lease of each key that the store has changed and the model has not."""
         state, through = self.model.states[-1], len(self.model.states) - 1
         order: list[int] = []
@@ -152,15 +156,17 @@ class KvOracle:
             Mismatch: The response is wrong.
         """
         if at.feature < FEATURE_KV and not is_native(command):
-            expect(command, repr(response), repr(CommandFailed(UNKNOWN_FORMAT)))
+            expect(command, repr(response), repr(CommandFailed(UNKNOWN_FORMAT_ERROR)))
             return
         check_response(command, response, lambda data: self._check(command, data))
         self._strip_superseded_leases()
         if isinstance(response, bytes) and not isinstance(command, NativeCommand | NativeWrite):
             self._has_etcd_command = True
-            self.model.begin()
+            self.model.reserve_first_revision()
         if not self._has_etcd_command:
-            self._legacy_leased = [each for each in self.model.states[-1].values() if each.lease]
+            self._legacy_leased_keys = [
+                each for each in self.model.states[-1].values() if each.lease
+            ]
 
     def _check(self, command: Command, data: bytes) -> None:
         if isinstance(command, kv.Operation):
@@ -172,107 +178,114 @@ class KvOracle:
         match command:
             case Grant(seconds, requested_id):
                 seconds = max(seconds, TTL_MIN_S)
-                lease = self._grant(requested_id, found, seconds * SECOND, survives_outages=True)
+                lease = self._grant_lease(
+                    requested_id, found, seconds * SECOND_US, survives_outages=True
+                )
                 expected = [self.model.revision, lease, seconds]
             case LeaseCommand():
-                expected = self._lease_command(command, found)
+                expected = self._apply_lease_command(command, found)
             case Compact(revision):
                 self.model.compact(revision)
                 expected = [self.model.revision]
             case NativeWrite():
-                expected = self._native_write(command)
+                expected = self._apply_native_write(command)
             case NativeCommand():
-                expected = self._native_command(command, found)
+                expected = self._apply_native_command(command, found)
         expect(command, found, expected)
 
-    def _grant(
+    def _grant_lease(
         self, requested_id: int, found: list[Any], ttl: int, *, survives_outages: bool
     ) -> int:
         if requested_id in self.terms:
             raise Rejected(kv.LeaseExists)
         lease: int = requested_id or (found[1] if found else 0)
-        if not requested_id and (lease <= 0 or lease in self._issued):
+        if not requested_id and (lease <= 0 or lease in self._issued_lease_ids):
             raise Mismatch(f"the store assigned the lease ID {lease}, which is not a new one")
-        if any(0 < requested_id <= each < COUNTER_ID_MAX for each in self._issued):
-            self._reused.add(lease)
-        self._issued.add(lease)
+        if any(0 < requested_id <= each < COUNTER_ID_MAX for each in self._issued_lease_ids):
+            self._reused_lease_ids.add(lease)
+        self._issued_lease_ids.add(lease)
         self.model.leases.add(lease)
         self.terms[lease] = LeaseTerm.start(self.now, ttl, survives_outages)
         return lease
 
-    def _lease_command(self, command: LeaseCommand, found: list[Any]) -> list[Any]:
+    def _apply_lease_command(self, command: LeaseCommand, found: list[Any]) -> list[Any]:
         lease, model = command.lease, self.model
         term = self.terms.get(lease)
         if command.kind == requests.REVOKE:
             if term is None:
                 raise Rejected(kv.LeaseNotFound)
-            self._end_lease(lease)
+            self._revoke_lease(lease)
             return [model.revision]
-        granted = 0 if term is None else -(-term.ttl // SECOND)
+        granted_ttl_s = 0 if term is None else -(-term.ttl // SECOND_US)
         if command.kind == requests.KEEP_ALIVE:
             if term is not None:
-                self._renew(lease)
-            return [model.revision, granted]
+                self._renew_lease(lease)
+            return [model.revision, granted_ttl_s]
         if term is None or not found:
             return [model.revision, -1, 0, []]
-        low, high = ((end - self.now) // SECOND for end in (term.earliest, term.latest))
+        low, high = ((end - self.now) // SECOND_US for end in (term.earliest, term.latest))
         found[3] = list(map(text_to_key, found[3]))
         return [
             model.revision,
             max(low, min(found[1], high), 0),
-            granted,
+            granted_ttl_s,
             model.attached_keys(lease),
         ]
 
-    def _native_write(self, write: NativeWrite) -> list[Any]:
+    def _apply_native_write(self, write: NativeWrite) -> list[Any]:
         if write.value is None:
             existed = write.key in self.model.states[-1]
             self.model.run(kv.DeleteRange(write.key), is_native=True)
             return [self._native_revision, existed]
-        if write.lease in self._reused:
+        if write.lease in self._reused_lease_ids:
             raise Rejected(kv.LeaseNotFound)
         self.model.run(kv.Put(write.key, write.value, write.lease), is_native=True)
         return [True, self._native_revision, [True]] if write.lease else [self._native_revision]
 
-    def _native_command(self, command: NativeCommand, found: list[Any]) -> list[Any]:
+    def _apply_native_command(self, command: NativeCommand, found: list[Any]) -> list[Any]:
         number = command.argument
         if command.kind == form.GRANT:
-            return [self._native_revision, self._grant(0, found, number, survives_outages=False)]
+            return [
+                self._native_revision,
+                self._grant_lease(0, found, number, survives_outages=False),
+            ]
         if command.kind == form.COMPACT:
             if number > self._native_revision:
                 raise Rejected(kv.FutureRevision)
             self.model.oldest = max(self.model.oldest, number)
             return [self.model.oldest]
-        is_held = number in self.terms and number not in self._reused
+        is_held = number in self.terms and number not in self._reused_lease_ids
         if command.kind == form.RENEW:
             if not is_held:
                 raise Rejected(kv.LeaseNotFound)
-            self._renew(number)
+            self._renew_lease(number)
             return [self._native_revision]
         count = len(self.model.attached_keys(number)) if is_held else 0
         if is_held:
-            self._end_lease(number)
+            self._revoke_lease(number)
         return [self._native_revision, count]
 
     @property
     def _native_revision(self) -> int:
         return len(self.model.states) - 1
 
-    def _renew(self, lease: int) -> None:
+    def _renew_lease(self, lease: int) -> None:
         term = self.terms[lease]
         self.terms[lease] = LeaseTerm.start(self.now, term.ttl, term.survives_outages)
 
-    def _end_lease(self, lease: int) -> LeaseTerm:
-        self.model.end_lease(lease)
-        self._reused.discard(lease)
+    def _revoke_lease(self, lease: int) -> LeaseTerm:
+        self.model.revoke_lease(lease)
+        self._reused_lease_ids.discard(lease)
         self._strip_superseded_leases()
         return self.terms.pop(lease)
 
     def _strip_superseded_leases(self) -> None:
         """Versions from before etcd's first command lose their lease when they are superseded."""
         states, changed = self.model.states, self.model.changed
-        for old in [each for each in self._legacy_leased if states[-1].get(each.key) != each]:
-            self._legacy_leased.remove(old)
-            plain, at = {old.key: replace(old, lease=0)}, old.mod_revision
-            states[:] = [each | plain if each.get(old.key) == old else each for each in states]
-            changed[at] = [plain[old.key] if each == old else each for each in changed[at]]
+        for old in [each for each in self._legacy_leased_keys if states[-1].get(each.key) != each]:
+            self._legacy_leased_keys.remove(old)
+            unleased_entry, at = {old.key: replace(old, lease=0)}, old.mod_revision
+            states[:] = [
+                each | unleased_entry if each.get(old.key) == old else each for each in states
+            ]
+            changed[at] = [unleased_entry[old.key] if each == old else each for each in changed[at]]

@@ -21,19 +21,19 @@ This time is measured from when the holder sent the grant or renewal request.
 def check_leases(history: Sequence[Entry]) -> CheckResult:
     """Check that no lease expires early, and that no expired lease is renewed."""
     released_at = {e.value["lease"]: e.time for e in reversed(history) if _is_release(e)}
-    trusted_ns: dict[int, float] = {}
+    trusted_ttl_ns: dict[int, float] = {}
     renewed_at: dict[int, int] = {}
     expired_at: dict[int, int] = {}
     for position, invocation, response in answers(history, "grant", "renew", "take"):
         lease = (response if invocation.f == "grant" else invocation).value["lease"]
         if invocation.f == "grant":
-            trusted_ns[lease], renewed_at[lease] = (
+            trusted_ttl_ns[lease], renewed_at[lease] = (
                 TRUSTED_TTL_FRACTION * invocation.value["seconds"] * 1e9,
                 invocation.time,
             )
         elif "over" in response.value:
             expired_at.setdefault(lease, response.time)
-            due = renewed_at[lease] + trusted_ns[lease]
+            due = renewed_at[lease] + trusted_ttl_ns[lease]
             if response.time < min(due, released_at.get(lease, due)):
                 early_s = (due - response.time) / 1e9
                 return CheckResult("no", f"lease {lease} expired {early_s:.3f} s early", position)
@@ -66,8 +66,10 @@ def check_elections(history: Sequence[Entry]) -> CheckResult:
             return CheckResult(
                 "no", f"both {leaders[term]} and {leader} lead in term {term}", position
             )
-        if term < (later := terms.before(invocation.time)):
-            return CheckResult("no", f"{leader} leads in term {term}, after term {later}", position)
+        if term < (latest_term := terms.before(invocation.time)):
+            return CheckResult(
+                "no", f"{leader} leads in term {term}, after term {latest_term}", position
+            )
         terms.record(response.time, term)
     if len(leaders) < 2 or not observations:
         return CheckResult("unknown", "no leader change was observed")

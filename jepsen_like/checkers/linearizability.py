@@ -23,7 +23,7 @@ from time import perf_counter
 
 from jepsen_like.checkers.containers import AppendList, GrowOnlySet, Queue
 from jepsen_like.checkers.counter import Counter
-from jepsen_like.checkers.fast_paths import FAST_PATHS, FastPath, may_decide, spans_of
+from jepsen_like.checkers.fast_paths import FAST_PATHS, FastPath, build_spans, can_use_fast_path
 from jepsen_like.checkers.memory_limit import MemoryMeter
 from jepsen_like.checkers.models import Model
 from jepsen_like.checkers.mutex import Mutex
@@ -165,21 +165,21 @@ def _check_keys(
         return _Outcome("unknown", "the history is empty")
     if not parsed.completed:
         return _Outcome("unknown", "the history has no successful operation")
-    decide = FAST_PATHS.get(type(table.model))
+    fast_path = FAST_PATHS.get(type(table.model))
     searches = []
     for key, operations in parsed.keys.items():
-        decided = None
-        if decide is not None and may_decide(operations, table):
-            decided = decide(spans_of(operations, table))
-        if decided is False and decide is not None:
-            response = _first_invalid_response(operations, table, decide, limits)
-            return _violation(parsed.history, key, operations.completed[response])
-        if decided is None:
+        is_valid = None
+        if fast_path is not None and can_use_fast_path(operations, table):
+            is_valid = fast_path(build_spans(operations, table))
+        if is_valid is False and fast_path is not None:
+            response = _first_invalid_response(operations, table, fast_path, limits)
+            return _violation_outcome(parsed.history, key, operations.completed[response])
+        if is_valid is None:
             searches.append(KeySearch(key, operations, table, meter))
     return _search_round_robin(parsed.history, searches, limits)
 
 
-def _violation(history: Sequence[Entry], key: str | None, entry: int) -> _Outcome:
+def _violation_outcome(history: Sequence[Entry], key: str | None, entry: int) -> _Outcome:
     process, _, f, _, value, _, _ = history[entry]
     where = "" if key is None else f"key {key!r}: "
     response = f"the {f} of process {process} returned {json.dumps(value)[:80]}"
@@ -188,7 +188,7 @@ def _violation(history: Sequence[Entry], key: str | None, entry: int) -> _Outcom
 
 
 def _first_invalid_response(
-    operations: Operations, table: TransitionTable, decide: FastPath, limits: Limits
+    operations: Operations, table: TransitionTable, fast_path: FastPath, limits: Limits
 ) -> int:
     """Return the index of the first response that makes the history non-linearizable.
 
@@ -196,21 +196,21 @@ def _first_invalid_response(
     unknown outcome, so bisection works. The fast path may be unable to decide a prefix, in which
     case a limited search is used.
     """
-    possible, impossible = 0, len(operations.completed)
-    while impossible - possible > 1:
-        middle = (possible + impossible) // 2
+    valid_length, invalid_length = 0, len(operations.completed)
+    while invalid_length - valid_length > 1:
+        middle = (valid_length + invalid_length) // 2
         prefix = history_prefix(operations, middle, table)
-        is_valid = decide(spans_of(prefix, table))
+        is_valid = fast_path(build_spans(prefix, table))
         if is_valid is None:
             result = KeySearch(None, prefix, table, MemoryMeter(LOCATE_BYTES)).run(
                 LOCATE_QUANTA, limits
             )
             is_valid = None if result is None else result.linearizable
         if is_valid is False:
-            impossible = middle
+            invalid_length = middle
         else:
-            possible = middle
-    return impossible - 1
+            valid_length = middle
+    return invalid_length - 1
 
 
 def _search_round_robin(
@@ -224,20 +224,22 @@ def _search_round_robin(
         if result is None:
             waiting.append(search)
         elif not result.linearizable:
-            response = search.locate(result.response, limits)
+            response = search.locate_violation(result.response, limits)
             entry = search.operations.completed[response]
-            return _violation(history, search.key, entry)
+            return _violation_outcome(history, search.key, entry)
         if waiting and limits.is_memory_exceeded:
-            return _inconclusive("memory", waiting)
+            return _inconclusive_outcome("memory", waiting)
         if waiting and limits.is_time_exceeded:
-            return _inconclusive("time", waiting)
+            return _inconclusive_outcome("time", waiting)
     return _Outcome("yes", "a valid order of all operations exists")
 
 
-def _inconclusive(resource: str, waiting: Collection[KeySearch]) -> _Outcome:
-    hardest = max(waiting, key=lambda search: len(search.operations.completed))
+def _inconclusive_outcome(resource: str, waiting: Collection[KeySearch]) -> _Outcome:
+    largest_search = max(waiting, key=lambda search: len(search.operations.completed))
     keys = (
-        "the history" if hardest.key is None else f"{len(waiting)} keys, including {hardest.key!r},"
+        "the history"
+        if largest_search.key is None
+        else f"{len(waiting)} keys, including {largest_search.key!r},"
     )
     reason = f"the {resource} limit was reached before {keys} could be checked"
     return _Outcome("unknown", reason)

@@ -38,17 +38,17 @@ class Mutex:
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
         """Return the action for an operation; see ``Model.action``."""
         if f == "acquire":
-            return _acquire(result) if known else Action(_acquire_unknown_token)
+            return _acquire_action(result) if known else Action(_acquire_unknown_token)
         if not _is_token(argument):
             raise BadOperation(f"release takes the token of its acquire, not {argument!r}")
-        return _release(argument)
+        return _release_action(argument)
 
 
 def _is_token(value: Any) -> bool:
     return isinstance(value, int) and not isinstance(value, bool)
 
 
-def _acquire(token: Any) -> Action:
+def _acquire_action(token: Any) -> Action:
     if not _is_token(token):
         return NEVER
 
@@ -67,14 +67,14 @@ def _acquire_unknown_token(lock: Lock) -> Any:
     return Lock(True, None, None if lock.floor is None else lock.floor + 1)
 
 
-def _release(token: int) -> Action:
+def _release_action(token: int) -> Action:
     def step(lock: Lock) -> Any:
         if not lock.held:
             return IMPOSSIBLE
         if lock.token is None:
-            possible = lock.floor is None or token >= lock.floor
+            is_valid = lock.floor is None or token >= lock.floor
         else:
-            possible = token == lock.token
-        return Lock(False, None, token) if possible else IMPOSSIBLE
+            is_valid = token == lock.token
+        return Lock(False, None, token) if is_valid else IMPOSSIBLE
 
     return Action(step)

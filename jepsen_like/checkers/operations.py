@@ -25,7 +25,7 @@ class Operations(NamedTuple):
     Attributes:
         invoked: The history position of each completed operation's invocation.
         completed: The history position of each completed operation's response.
-        classes: The class of each completed operation; see ``TransitionTable.class_of``.
+        classes: The class of each completed operation; see ``TransitionTable.classify``.
         unknown: (invocation position, class) for each operation with an unknown outcome, in
             invocation order.
     """
@@ -56,13 +56,13 @@ class ParsedHistory:
         self._model = model
         self._table = table
         self.history = history
-        self._pair()
+        self._pair_entries()
 
-    def _pair(self) -> None:
+    def _pair_entries(self) -> None:
         """Match each completion with its invocation. This is a hot loop, so it is kept flat."""
         pending: dict[int | str, PendingInvocation] = {}
         unknown: list[PendingInvocation] = []
-        functions, class_of, keys = self._model.functions, self._table.class_of, self.keys
+        functions, classify, keys = self._model.functions, self._table.classify, self.keys
         split = self._model.split_by_key
         invocations = completed = position = -1
         try:
@@ -90,7 +90,7 @@ class ParsedHistory:
                             found = keys[group_key] = Operations([], [], [], [])
                         found[0].append(invoked)
                         found[1].append(position)
-                        found[2].append(class_of(function, argument, value, True))
+                        found[2].append(classify(function, argument, value, True))
                     elif type_ == "info":
                         unknown.append(invocation)
                     else:
@@ -106,7 +106,7 @@ class ParsedHistory:
         self.unknown_outcome = len(unknown)
         for position, f, key, argument in unknown:
             try:
-                class_ = self._table.class_of(f, argument, None, False)
+                class_ = self._table.classify(f, argument, None, False)
             except BadOperation as error:
                 raise HistoryError(str(error), position) from None
             operations = self.keys.setdefault(key, Operations([], [], [], []))
@@ -128,7 +128,7 @@ def history_prefix(operations: Operations, responses: int, table: TransitionTabl
     for number in range(responses, len(operations.completed)):
         if operations.invoked[number] < end:
             f, argument, _ = table.signatures[operations.classes[number]]
-            class_ = table.class_of(f, argument, None, False)
+            class_ = table.classify(f, argument, None, False)
             if class_ >= 0:
                 unknown.append((operations.invoked[number], class_))
     return Operations(
@@ -139,7 +139,7 @@ def history_prefix(operations: Operations, responses: int, table: TransitionTabl
     )
 
 
-def is_exact(operations: Operations, table: TransitionTable) -> bool:
+def stops_at_first_violation(operations: Operations, table: TransitionTable) -> bool:
     """Return whether a failed search stops exactly at the first invalid response.
 
     The search can stop earlier if it looks ahead, either by pruning on later reads or by using the

@@ -23,7 +23,7 @@ from collections.abc import Callable
 
 from jepsen_like.checkers.models import Kind
 from jepsen_like.checkers.operations import Operations
-from jepsen_like.checkers.transition_cache import NO_STATE, UNSEEN, TransitionTable
+from jepsen_like.checkers.transition_cache import NO_STATE, UNSEEN_STATE, TransitionTable
 
 
 class Lookahead:
@@ -36,28 +36,32 @@ class Lookahead:
         self.is_active = any(table.is_constraining(class_) for class_ in classes)
         """Whether any read of this key constrains earlier states."""
         all_classes = classes.union(class_ for _, class_ in operations.unknown)
-        self._may_be_unseen = all(
+        self._can_merge_states = all(
             table.is_constraining(class_) if table.reads[class_] else table.blind[class_]
             for class_ in all_classes
         )
         if self.is_active:
-            self._prepare()
+            self._build_index()
 
-    def _prepare(self) -> None:
+    def _build_index(self) -> None:
         invoked, completed, classes, unknown = self._operations
         table, count = self._table, len(completed)
-        self._next = [count] * (count + 1)  # by response: the next constraining read
+        self._next_read = [count] * (count + 1)  # by response: the next constraining read
         for number in range(count - 1, -1, -1):
-            bounds = table.is_constraining(classes[number])
-            self._next[number] = number if bounds else self._next[number + 1]
+            is_constraining = table.is_constraining(classes[number])
+            self._next_read[number] = number if is_constraining else self._next_read[number + 1]
         kinds = table.kinds
         self._overwrites = [n for n in range(count) if kinds[classes[n]] is Kind.OVERWRITE]
         # The overwrites, last invoked first, as (invocation position, response index, class). The
         # response index is ``count`` if the outcome is unknown.
-        future = [(invoked[n], n, classes[n]) for n in self._overwrites]
-        future += [(at, count, cls) for at, cls in unknown if kinds[cls] is Kind.OVERWRITE]
-        future.sort(reverse=True)
-        self._open: dict[int, set[int]] = {}  # by read: overwrite classes open at its response
+        future_overwrites = [(invoked[n], n, classes[n]) for n in self._overwrites]
+        future_overwrites += [
+            (at, count, cls) for at, cls in unknown if kinds[cls] is Kind.OVERWRITE
+        ]
+        future_overwrites.sort(reverse=True)
+        self._open_overwrites: dict[
+            int, set[int]
+        ] = {}  # by read: overwrite classes open at its response
         self._concurrent_reads: dict[
             int, list[int]
         ] = {}  # by read: other reads open at its response
@@ -66,21 +70,21 @@ class Lookahead:
         open_overwrites: list[tuple[int, int]] = []
         open_reads: list[int] = []
         for number in range(count):
-            while future and future[-1][0] < completed[number]:
-                open_overwrites.append(future.pop()[1:])
+            while future_overwrites and future_overwrites[-1][0] < completed[number]:
+                open_overwrites.append(future_overwrites.pop()[1:])
             while reads and invoked[reads[-1]] < completed[number]:
                 open_reads.append(reads.pop())
             open_overwrites = [each for each in open_overwrites if each[0] > number]
             open_reads = [each for each in open_reads if each > number]
             if table.is_constraining(classes[number]):
-                self._open[number] = {class_ for _, class_ in open_overwrites}
+                self._open_overwrites[number] = {class_ for _, class_ in open_overwrites}
                 self._concurrent_reads[number] = open_reads
         self._overwrite_cache: dict[
             int, tuple[int, int]
         ] = {}  # by read: (last useful overwrite, scanned to)
 
     def prune(self, response: int, state: int, is_pending: Callable[[int], bool]) -> int:
-        """Return the state to continue with: ``state``, ``UNSEEN``, or ``NO_STATE`` if pruned.
+        """Return the next state: ``state``, ``UNSEEN_STATE``, or ``NO_STATE`` if pruned.
 
         Args:
             response: The index of the current response.
@@ -88,42 +92,42 @@ class Lookahead:
             is_pending: Returns whether a read has yet to be linearized.
         """
         count = len(self._operations.completed)
-        read = self._next[response]
+        read = self._next_read[response]
         while read < count and not is_pending(read):
-            read = self._next[read + 1]
+            read = self._next_read[read + 1]
         if read == count:
-            return UNSEEN if self._may_be_unseen else state
-        classes, within = self._operations.classes, self._table.can_reach
-        if state != UNSEEN and within(classes[read], state):
+            return UNSEEN_STATE if self._can_merge_states else state
+        classes, can_reach = self._operations.classes, self._table.can_reach
+        if state != UNSEEN_STATE and can_reach(classes[read], state):
             return state
         if self._last_useful_overwrite(read, response) < response:
             return NO_STATE
-        if state == UNSEEN or not self._may_be_unseen:
+        if state == UNSEEN_STATE or not self._can_merge_states:
             return state
         for other in self._concurrent_reads[read]:
-            if is_pending(other) and within(classes[other], state):
+            if is_pending(other) and can_reach(classes[other], state):
                 return state
-        return UNSEEN
+        return UNSEEN_STATE
 
     def _last_useful_overwrite(self, read: int, response: int) -> int:
         """Return the index of the last overwrite that can lead to the value that ``read`` saw.
 
         Only overwrites from response index ``response`` on are considered.
         """
-        found, scanned_to = self._overwrite_cache.get(read, (-1, read))
+        found, scan_position = self._overwrite_cache.get(read, (-1, read))
         if read not in self._overwrite_cache and any(
-            map(self._overwrite_filter(read), self._open[read])
+            map(self._overwrite_filter(read), self._open_overwrites[read])
         ):
             found = len(self._operations.completed)
-        if found < response < scanned_to:
+        if found < response < scan_position:
             is_useful, classes = self._overwrite_filter(read), self._operations.classes
             first = bisect_left(self._overwrites, response)
-            for at in range(bisect_left(self._overwrites, scanned_to) - 1, first - 1, -1):
+            for at in range(bisect_left(self._overwrites, scan_position) - 1, first - 1, -1):
                 if is_useful(classes[self._overwrites[at]]):
                     found = self._overwrites[at]
                     break
-            scanned_to = response
-        self._overwrite_cache[read] = (found, scanned_to)
+            scan_position = response
+        self._overwrite_cache[read] = (found, scan_position)
         return found
 
     def _overwrite_filter(self, read: int) -> Callable[[int], bool]:

@@ -13,7 +13,7 @@ from jepsen_like.checkers.models import (
     overwrite_action,
     read_action,
 )
-from jepsen_like.checkers.values import key_of
+from jepsen_like.checkers.values import hashable_key
 
 
 class CasRegister:
@@ -28,9 +28,9 @@ class CasRegister:
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
         """Return the action for an operation; see ``Model.action``."""
         if f == "read":
-            return read_action(key_of(result)) if known else None
+            return read_action(hashable_key(result)) if known else None
         if f == "write":
-            return overwrite_action(key_of(argument))
+            return overwrite_action(hashable_key(argument))
         return cas_action(argument)
 
 
@@ -51,7 +51,7 @@ def cas_action(argument: Any) -> Action:
     """Return the action of a successful compare-and-set. Failed ones are dropped earlier."""
     if not isinstance(argument, list | tuple) or len(argument) != 2:
         raise BadOperation(f"cas takes [old, new], not {argument!r}")
-    old, new = map(key_of, argument)
+    old, new = map(hashable_key, argument)
     return Action(lambda state: new if state == old else IMPOSSIBLE)
 
 

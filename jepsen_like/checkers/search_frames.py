@@ -51,10 +51,10 @@ from jepsen_like.checkers.memory_limit import MemoryAccount
 from jepsen_like.checkers.models import Kind
 from jepsen_like.checkers.operations import Operations
 from jepsen_like.checkers.pruning import Lookahead
-from jepsen_like.checkers.transition_cache import STEP_BYTES, UNSEEN, TransitionTable
+from jepsen_like.checkers.transition_cache import TRANSITION_BYTES, UNSEEN_STATE, TransitionTable
 
 FRAME_BYTES = 500
-OPEN_BYTES = 220
+OPEN_OPERATION_BYTES = 220
 """The estimated size of a frame, and of each open operation in it."""
 
 
@@ -62,29 +62,29 @@ class Frame(NamedTuple):
     """The operations that are open at one response.
 
     Attributes:
-        taken: The taken bit of the operation that completes.
-        owed: Its owed bit.
+        taken_bit: The taken bit of the operation that completes.
+        owed_bits: Its owed bit.
         mutates: Whether it can change the state.
         new_bits: The owed bits of the operations invoked since the previous response.
         mutators: For each class that can change the state: the class, whether it overwrites, and
             the taken bits of its open operations in completion order, unknown outcomes last.
-        hidden: The owed bits of the open operations that are possible in every state.
+        hidden_bits: The owed bits of the open operations that are possible in every state.
         known: For each class, the owed bits of its open operations with a known outcome.
         noop_cache: A cache, filled by ``SearchSpace.noop_bits``, that maps a state to the owed bits
             of the open operations that leave it unchanged.
     """
 
-    taken: int
-    owed: int
+    taken_bit: int
+    owed_bits: int
     mutates: bool
     new_bits: int
     mutators: list[Mutator]
-    hidden: int
+    hidden_bits: int
     known: list[tuple[int, int]]
     noop_cache: dict[int, int]
 
 
-def _find_isolated(operations: Operations) -> list[bool]:
+def _find_isolated_ops(operations: Operations) -> list[bool]:
     """Return, for each response, whether its operation overlaps no other operation.
 
     This holds if nothing is open after the previous response or after this one. Nothing is open
@@ -115,18 +115,20 @@ class SearchSpace:
         self._account = account
         known = len(operations.completed)
         self._order = sorted(range(known), key=operations.invoked.__getitem__)
-        self._opened = 0  # number of operations in _order opened so far
-        self._open: dict[int, int] = {}  # taken bit of each open operation with a known outcome
-        self._unknown_opened = 0  # number of unknown-outcome operations opened so far
+        self._opened_count = 0  # number of operations in _order opened so far
+        self._open_bits: dict[
+            int, int
+        ] = {}  # taken bit of each open operation with a known outcome
+        self._opened_unknown_count = 0  # number of unknown-outcome operations opened so far
         self._unknown_bits: dict[int, list[int]] = {}  # taken bits by class
         self._unknown_mutators: dict[int, Mutator] = {}
-        self._free: list[int] = []  # taken bits available for reuse
-        self._bit_pairs = 0  # number of bit pairs allocated
-        self.owed = [0] * known
+        self._free_bits: list[int] = []  # taken bits available for reuse
+        self._bit_pair_count = 0  # number of bit pairs allocated
+        self.owed_bits = [0] * known
         """The owed bit of each operation with a known outcome, once it has been opened."""
         self.frames: list[Frame | None] = [None] * known
         """The frame of each response, or None if it is not built yet or not needed."""
-        self.isolated = _find_isolated(operations)
+        self.isolated = _find_isolated_ops(operations)
         """For each response, whether its operation overlaps no other."""
         self._lookahead = Lookahead(operations, table)
         self._has_lookahead = self._lookahead.is_active
@@ -136,31 +138,31 @@ class SearchSpace:
 
         Each earlier response must already have a frame, or be flagged in ``isolated``.
         """
-        if not self._open:
-            self._opened = response
-        new_bits = self._open_known(response)
-        if self._unknown_opened < len(self.operations.unknown):
-            self._open_unknown(response)
-        frame = self.frames[response] = self._frame(response, new_bits)
-        self._free.append(self._open.pop(response))
+        if not self._open_bits:
+            self._opened_count = response
+        new_bits = self._open_completed_ops(response)
+        if self._opened_unknown_count < len(self.operations.unknown):
+            self._open_unknown_ops(response)
+        frame = self.frames[response] = self._make_frame(response, new_bits)
+        self._free_bits.append(self._open_bits.pop(response))
         return frame
 
-    def _open_known(self, response: int) -> int:
+    def _open_completed_ops(self, response: int) -> int:
         order, invoked = self._order, self.operations.invoked
         before = self.operations.completed[response]
-        new_bits, position = 0, self._opened
+        new_bits, position = 0, self._opened_count
         while position < len(order) and invoked[order[position]] < before:
-            taken = self._allocate_bit()
-            self._open[order[position]] = taken
-            self.owed[order[position]] = taken << 1
-            new_bits |= taken << 1
+            taken_bit = self._allocate_bit()
+            self._open_bits[order[position]] = taken_bit
+            self.owed_bits[order[position]] = taken_bit << 1
+            new_bits |= taken_bit << 1
             position += 1
-        self._opened = position
+        self._opened_count = position
         return new_bits
 
-    def _open_unknown(self, response: int) -> None:
+    def _open_unknown_ops(self, response: int) -> None:
         before = self.operations.completed[response]
-        unknown, position = self.operations.unknown, self._unknown_opened
+        unknown, position = self.operations.unknown, self._opened_unknown_count
         while position < len(unknown) and unknown[position][0] < before:
             class_ = unknown[position][1]
             bits = self._unknown_bits.setdefault(class_, [])
@@ -168,48 +170,57 @@ class SearchSpace:
             overwrites = self.table.kinds[class_] is Kind.OVERWRITE
             self._unknown_mutators[class_] = (class_, overwrites, tuple(bits))
             position += 1
-        self._unknown_opened = position
+        self._opened_unknown_count = position
 
     def _allocate_bit(self) -> int:
-        if self._free:
-            return self._free.pop()
-        self._bit_pairs += 1
-        return 1 << (2 * self._bit_pairs - 2)
+        if self._free_bits:
+            return self._free_bits.pop()
+        self._bit_pair_count += 1
+        return 1 << (2 * self._bit_pair_count - 2)
 
-    def _frame(self, response: int, new_bits: int) -> Frame:
-        table, opened = self.table, self._open
+    def _make_frame(self, response: int, new_bits: int) -> Frame:
+        table, open_bits = self.table, self._open_bits
         reads, blind, overwrites = table.reads, table.blind, table.overwrites
         by_class: dict[int, tuple[int, ...]] = {}
         known: dict[int, int] = {}
-        hidden = 0
+        hidden_bits = 0
         classes = self.operations.classes
-        for number in sorted(opened):  # in completion order
-            taken, class_ = opened[number], classes[number]
-            known[class_] = known.get(class_, 0) | taken << 1
+        for number in sorted(open_bits):  # in completion order
+            taken_bit, class_ = open_bits[number], classes[number]
+            known[class_] = known.get(class_, 0) | taken_bit << 1
             if not reads[class_]:
-                by_class[class_] = (*by_class.get(class_, ()), taken)
+                by_class[class_] = (*by_class.get(class_, ()), taken_bit)
                 if blind[class_]:
-                    hidden |= taken << 1
+                    hidden_bits |= taken_bit << 1
         for class_, (_, _, bits) in self._unknown_mutators.items():
             by_class[class_] = by_class.get(class_, ()) + bits
-        self._account.add(FRAME_BYTES + OPEN_BYTES * (len(known) + len(by_class)))
-        taken = opened[response]
+        self._account.add(FRAME_BYTES + OPEN_OPERATION_BYTES * (len(known) + len(by_class)))
+        taken_bit = open_bits[response]
         mutators = [(class_, overwrites[class_], bits) for class_, bits in by_class.items()]
         mutates = not reads[classes[response]]
-        return Frame(taken, taken << 1, mutates, new_bits, mutators, hidden, [*known.items()], {})
+        return Frame(
+            taken_bit,
+            taken_bit << 1,
+            mutates,
+            new_bits,
+            mutators,
+            hidden_bits,
+            [*known.items()],
+            {},
+        )
 
     def noop_bits(self, frame: Frame, state: int) -> int:
         """Compute and cache the owed bits of the operations that leave ``state`` unchanged."""
         steps, step = self.table.steps, self.table.step
         mask = 0
-        for class_, owed in frame.known:
+        for class_, owed_bits in frame.known:
             after = steps[class_].get(state)
             if after is None:
                 after = step(class_, state)
             if after == state:
-                mask |= owed
+                mask |= owed_bits
         frame.noop_cache[state] = mask
-        self._account.add(STEP_BYTES)
+        self._account.add(TRANSITION_BYTES)
         return mask
 
     def is_pending(self, number: int, response: int, mask: int) -> bool:
@@ -217,7 +228,7 @@ class SearchSpace:
         operations = self.operations
         if operations.invoked[number] > operations.completed[response]:
             return True
-        return bool(mask & self.owed[number])
+        return bool(mask & self.owed_bits[number])
 
     def choices(self, response: int, frame: Frame, state: int, mask: int) -> list[tuple[int, int]]:
         """Return the possible next (state, marks) pairs at a response that is not yet settled.
@@ -237,24 +248,24 @@ class SearchSpace:
             if cleared_bits is None:
                 cleared_bits = self.noop_bits(frame, after)
             if overwrites:
-                cleared_bits |= frame.hidden
-            tried = 0
-            for taken in bits:
-                if mask & taken:
+                cleared_bits |= frame.hidden_bits
+            tried_statuses = 0
+            for taken_bit in bits:
+                if mask & taken_bit:
                     continue
-                owed = taken << 1
-                status = 2 if mask & owed else 1
-                if tried & status:
+                owed_bits = taken_bit << 1
+                status = 2 if mask & owed_bits else 1
+                if tried_statuses & status:
                     continue
-                tried |= status
-                next_mask = (mask & ~owed & ~cleared_bits) | taken
+                tried_statuses |= status
+                next_mask = (mask & ~owed_bits & ~cleared_bits) | taken_bit
                 next_state, next_mask = self._prune(response, frame, after, next_mask)
                 if next_state >= 0:
                     found.append((next_state, next_mask))
-                if overwrites or tried == 3:
+                if overwrites or tried_statuses == 3:
                     break
-        if not mask & frame.owed:
-            found.append((state, mask | frame.taken))
+        if not mask & frame.owed_bits:
+            found.append((state, mask | frame.taken_bit))
         return found
 
     def enter(self, response: int, frame: Frame, state: int, mask: int) -> tuple[int, int]:
@@ -271,7 +282,7 @@ class SearchSpace:
         next_state = self._lookahead.prune(
             response, state, lambda read: self.is_pending(read, response, mask)
         )
-        if next_state == UNSEEN != state:
-            noop_bits = frame.noop_cache.get(UNSEEN)
-            mask &= ~(self.noop_bits(frame, UNSEEN) if noop_bits is None else noop_bits)
+        if next_state == UNSEEN_STATE != state:
+            noop_bits = frame.noop_cache.get(UNSEEN_STATE)
+            mask &= ~(self.noop_bits(frame, UNSEEN_STATE) if noop_bits is None else noop_bits)
         return next_state, mask

@@ -7,17 +7,22 @@ from __future__ import annotations
 
 from time import perf_counter
 
-from jepsen_like.checkers.depth_first import QUANTUM, Search, SearchResult, depth_first
+from jepsen_like.checkers.depth_first import (
+    STATES_PER_QUANTUM,
+    Search,
+    SearchResult,
+    search_depth_first,
+)
 from jepsen_like.checkers.memory_limit import MemoryAccount, MemoryMeter
-from jepsen_like.checkers.operations import Operations, history_prefix, is_exact
+from jepsen_like.checkers.operations import Operations, history_prefix, stops_at_first_violation
 from jepsen_like.checkers.search_frames import SearchSpace
 from jepsen_like.checkers.transition_cache import TransitionTable
 
-SLICE_GROWTH = 2
+SLICE_GROWTH_FACTOR = 2
 """The factor by which a key's time slice grows after each turn."""
 
 
-LOCATE_FACTOR = 4
+LOCATE_BUDGET_FACTOR = 4
 LOCATE_QUANTA_MIN = 20
 """The work limit for locating a violation.
 
@@ -62,15 +67,15 @@ class KeySearch:
         self._search: Search | None = None
         self._quanta_used = 0  # in quanta
         # An easy history needs about one search state per response.
-        self._quanta = 1 + len(operations.completed) // QUANTUM
+        self._quanta_per_slice = 1 + len(operations.completed) // STATES_PER_QUANTUM
 
     def run_slice(self, limits: Limits) -> SearchResult | None:
         """Run the search for one time slice. Return its result, or None if it is unfinished."""
         if self._search is None:
             self._accounts = MemoryAccount(self._meter), MemoryAccount(self._meter)
             space = SearchSpace(self.operations, self._table, self._accounts[0])
-            self._search = depth_first(space, self._accounts[1])
-        for _ in range(self._quanta):
+            self._search = search_depth_first(space, self._accounts[1])
+        for _ in range(self._quanta_per_slice):
             self._quanta_used += 1
             try:
                 next(self._search)
@@ -81,10 +86,10 @@ class KeySearch:
                 return result
             if limits.is_exceeded:
                 return None
-        self._quanta *= SLICE_GROWTH
+        self._quanta_per_slice *= SLICE_GROWTH_FACTOR
         return None
 
-    def locate(self, response: int, limits: Limits) -> int:
+    def locate_violation(self, response: int, limits: Limits) -> int:
         """Return the first response that cannot be linearized, given where the search stopped.
 
         Lookahead can make a search fail before it reaches the offending response. This method
@@ -93,9 +98,9 @@ class KeySearch:
         times the work of the original search, or a limit is reached, the method returns the
         response that it has reached.
         """
-        if is_exact(self.operations, self._table):
+        if stops_at_first_violation(self.operations, self._table):
             return response
-        remaining = LOCATE_FACTOR * self._quanta_used + LOCATE_QUANTA_MIN
+        remaining = LOCATE_BUDGET_FACTOR * self._quanta_used + LOCATE_QUANTA_MIN
         for candidate in range(response, len(self.operations.completed) - 1):
             prefix = history_prefix(self.operations, candidate + 1, self._table)
             search = KeySearch(self.key, prefix, self._table, self._meter)

@@ -17,7 +17,7 @@ from operator import itemgetter
 from jepsen_like.checkers.watches import CheckResult
 from jepsen_like.history import NEMESIS, Entry, answers
 
-UPLOADS_ENTRY = "arrived"
+UPLOADS_ENTRY_NAME = "arrived"
 """The name of the nemesis entry that lists which edge writes reached the cluster.
 
 The entry is recorded once no edge has pending writes.
@@ -45,35 +45,35 @@ def check_staleness(history: Sequence[Entry]) -> CheckResult:
     A read must return a value that was written, and be no staler than it requested or reported. The
     revisions that one edge returns must never decrease.
     """
-    written = {each.value for each in history if (each.type, each.f) == ("invoke", "write")}
-    written -= {each.value for each in history if (each.type, each.f) == ("fail", "write")}
+    written_values = {each.value for each in history if (each.type, each.f) == ("invoke", "write")}
+    written_values -= {each.value for each in history if (each.type, each.f) == ("fail", "write")}
     values: dict[int, int | None] = {0: None}
     revisions: dict[int | None, int] = {None: 0}
-    acknowledged, bounded_reads = RevisionWatermark(), 0
-    by_edge: dict[int, RevisionWatermark] = defaultdict(RevisionWatermark)
+    acked_watermark, bounded_reads = RevisionWatermark(), 0
+    watermark_by_edge: dict[int, RevisionWatermark] = defaultdict(RevisionWatermark)
     for position, invocation, response in answers(history, "write", "read"):
         revision = response.value["revision"]
         value = invocation.value if invocation.f == "write" else response.value["value"]
         pair = (values.setdefault(revision, value), revisions.setdefault(value, revision))
-        if pair != (value, revision) or not (value is None or value in written):
+        if pair != (value, revision) or not (value is None or value in written_values):
             return CheckResult("no", f"revision {revision} never had the value {value}", position)
         if invocation.f == "write":
-            acknowledged.record(response.time, revision)
+            acked_watermark.record(response.time, revision)
             continue
         if invocation.value["max_age"] is not None:
             bounded_reads += 1
             age = min(invocation.value["max_age"], response.value["age"])
-            if revision < (required := acknowledged.before(invocation.time - age * 1e9)):
+            if revision < (required := acked_watermark.before(invocation.time - age * 1e9)):
                 reason = (
                     f"a read with age {age:.3f} s misses revision {required}, which"
                     " is older than that"
                 )
                 return CheckResult("no", reason, position)
         if (edge := invocation.value["edge"]) is not None:
-            if revision < (previous := by_edge[edge].before(invocation.time)):
+            if revision < (previous := watermark_by_edge[edge].before(invocation.time)):
                 reason = f"edge {edge} went back from revision {previous} to {revision}"
                 return CheckResult("no", reason, position)
-            by_edge[edge].record(response.time, revision)
+            watermark_by_edge[edge].record(response.time, revision)
     if not bounded_reads:
         return CheckResult("unknown", "no read reported its age")
     return CheckResult("yes", f"none of {bounded_reads} reads is staler than its reported age")
@@ -81,7 +81,9 @@ def check_staleness(history: Sequence[Entry]) -> CheckResult:
 
 def check_outboxes(history: Sequence[Entry]) -> CheckResult:
     """Check that each accepted edge write was applied or saved as a conflict, exactly once."""
-    found = next((e.value for e in history if (e.process, e.f) == (NEMESIS, UPLOADS_ENTRY)), None)
+    found = next(
+        (e.value for e in history if (e.process, e.f) == (NEMESIS, UPLOADS_ENTRY_NAME)), None
+    )
     if found is None:
         return CheckResult("unknown", "the edges did not upload all their pending writes")
     counts = Counter(found["applied"] + found["kept"])

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from jepsen_like.checkers.models import IMPOSSIBLE, Action, BadOperation, Kind
-from jepsen_like.checkers.values import key_of
+from jepsen_like.checkers.values import hashable_key
 from paxos.core.state_machine import Stamp, StateMachine
 
 ORIGIN = Stamp(slot=1, position=0, time=0)
@@ -83,13 +83,17 @@ class StateMachineModel:
             ) from error
         if verb.is_query and not known:
             return None
-        expected = key_of(result)
+        expected = hashable_key(result)
 
         def step(state: tuple[bytes, ...]) -> Any:
-            answer = self._run(request, verb.is_query, state)
-            if answer is None:
+            response = self._run(request, verb.is_query, state)
+            if response is None:
                 return IMPOSSIBLE  # the state machine rejected it
-            if known and verb.decode is not None and key_of(verb.decode(answer)) != expected:
+            if (
+                known
+                and verb.decode is not None
+                and hashable_key(verb.decode(response)) != expected
+            ):
                 return IMPOSSIBLE
             return state if verb.is_query else self._capture_state()
 
@@ -102,9 +106,9 @@ class StateMachineModel:
         self._current_state = None
         try:
             if is_query:
-                answer = self._machine.query(request)
+                response = self._machine.query(request)
                 self._current_state = state
-                return answer
+                return response
             return self._machine.apply(request, self._stamp)
         except Exception:  # noqa: BLE001 - the interface treats any exception as a rejection
             return None

@@ -12,10 +12,10 @@ from collections.abc import Iterator, Sequence
 from math import inf
 from typing import NamedTuple
 
-from jepsen_like.checkers.task_records import Interval, Records, Task, TaskOutcome
-from jepsen_like.checkers.values import key_of
+from jepsen_like.checkers.task_records import Interval, Task, TaskHistory, TaskOutcome
+from jepsen_like.checkers.values import hashable_key
 
-OPEN = frozenset({"blocked", "waiting", "ready"})
+OPEN_STATES = frozenset({"blocked", "waiting", "ready"})
 """The states of a task that is neither claimed nor finished."""
 
 
@@ -37,20 +37,22 @@ class Change(NamedTuple):
     interval: Interval
 
 
-def changes(records: Records) -> list[Change]:
+def collect_changes(records: TaskHistory) -> list[Change]:
     """Return the known changes, ordered by revision."""
     found = [
         Change(revision, id_, states, token, interval)
         for id_, task in records.tasks.items()
-        for revision, states, token, interval in _changes_of(task)
+        for revision, states, token, interval in _iter_task_changes(task)
         if revision is not None
     ]
     return sorted(found, key=lambda change: change.revision)
 
 
-def _changes_of(task: Task) -> Iterator[tuple[int | None, frozenset[str], int | None, Interval]]:
+def _iter_task_changes(
+    task: Task,
+) -> Iterator[tuple[int | None, frozenset[str], int | None, Interval]]:
     created = next((each.created for each in task.submissions if each.created is not None), None)
-    yield created, OPEN, 0, _earliest_interval([each.interval for each in task.submissions])
+    yield created, OPEN_STATES, 0, _earliest_interval([each.interval for each in task.submissions])
     for claim in task.claims:
         yield claim.token, frozenset({"claimed"}), claim.token, claim.interval
     for outcome in [each for each in task.completions if each.accepted][:1]:
@@ -63,11 +65,11 @@ def _changes_of(task: Task) -> Iterator[tuple[int | None, frozenset[str], int | 
         yield outcome.revision, frozenset({"done"}), outcome.token, interval
     for outcome in task.failures:
         if outcome.accepted:
-            yield outcome.revision, OPEN | {"dead"}, outcome.token, outcome.interval
+            yield outcome.revision, OPEN_STATES | {"dead"}, outcome.token, outcome.interval
 
 
 def _is_duplicate(one: TaskOutcome, other: TaskOutcome) -> bool:
-    return one.token == other.token and key_of(one.result) == key_of(other.result)
+    return one.token == other.token and hashable_key(one.result) == hashable_key(other.result)
 
 
 def _earliest_interval(intervals: Sequence[Interval]) -> Interval:

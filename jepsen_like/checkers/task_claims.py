@@ -13,15 +13,15 @@ from math import inf
 from jepsen_like.checkers.task_records import (
     Claim,
     Interval,
-    Records,
     Submission,
     Task,
+    TaskHistory,
     TaskOutcome,
     Violation,
 )
 
 
-def check_submitted_first(records: Records) -> Violation | None:
+def check_submit_before_use(records: TaskHistory) -> Violation | None:
     """Check that no task is observed before its submission was invoked."""
     for id_, task in records.tasks.items():
         submitted_at = min((each.interval.invoked for each in task.submissions), default=inf)
@@ -33,7 +33,7 @@ def check_submitted_first(records: Records) -> Violation | None:
     return None
 
 
-def check_dependencies(records: Records) -> Violation | None:
+def check_dependencies(records: TaskHistory) -> Violation | None:
     """Check that a task is claimed only after all its dependencies may have completed."""
     for id_, task in records.tasks.items():
         if not task.claims:
@@ -62,7 +62,7 @@ def _may_be_done(task: Task, claim: Claim) -> bool:
     )
 
 
-def check_lease_expiry(records: Records) -> Violation | None:
+def check_lease_expiry(records: TaskHistory) -> Violation | None:
     """Check that a task is claimed again only after its lease, or its node's lease, has expired.
 
     The later claim took effect at its expiry time minus its lease duration (``until - lease``), on
@@ -71,20 +71,22 @@ def check_lease_expiry(records: Records) -> Violation | None:
     """
     for id_, task in records.tasks.items():
         claims = sorted(task.claims, key=lambda each: each.token)
-        for first, later in pairwise(claims):
-            if later.until is None or _earliest_expiry(task, first, later) <= _claim_time(later):
+        for first, next_claim in pairwise(claims):
+            if next_claim.until is None or _earliest_expiry(task, first, next_claim) <= _claim_time(
+                next_claim
+            ):
                 continue
             if first.node not in records.draining_nodes and not _may_be_released(
-                records, task, first, later
+                records, task, first, next_claim
             ):
                 reason = (
                     f"{id_!r} was claimed again before the lease of token {first.token} expired"
                 )
-                return reason, later.interval
+                return reason, next_claim.interval
     return None
 
 
-def _earliest_expiry(task: Task, first: Claim, later: Claim) -> int:
+def _earliest_expiry(task: Task, first: Claim, next_claim: Claim) -> int:
     """Return the earliest possible expiry time of a claim's lease, or 0 if it is unknown.
 
     The last extension determines the expiry. Among concurrent extensions, any may be the last.
@@ -94,15 +96,19 @@ def _earliest_expiry(task: Task, first: Claim, later: Claim) -> int:
         for outcome in task.extensions
         if outcome.token == first.token and outcome.accepted is not False
     ]
-    confirmed = [
-        outcome for outcome in extensions if outcome.interval.completed < later.interval.invoked
+    confirmed_extensions = [
+        outcome
+        for outcome in extensions
+        if outcome.interval.completed < next_claim.interval.invoked
     ]
-    last = max((outcome.interval.invoked for outcome in confirmed), default=-1)
-    ends = [outcome.until for outcome in confirmed if outcome.interval.completed > last]
-    ends += [outcome.until for outcome in extensions if outcome not in confirmed]
-    if not confirmed:
-        ends.append(first.until)
-    return min(end or 0 for end in ends)
+    last = max((outcome.interval.invoked for outcome in confirmed_extensions), default=-1)
+    expiry_times = [
+        outcome.until for outcome in confirmed_extensions if outcome.interval.completed > last
+    ]
+    expiry_times += [outcome.until for outcome in extensions if outcome not in confirmed_extensions]
+    if not confirmed_extensions:
+        expiry_times.append(first.until)
+    return min(end or 0 for end in expiry_times)
 
 
 def _claim_time(claim: Claim) -> int:
@@ -111,7 +117,7 @@ def _claim_time(claim: Claim) -> int:
     return claim.until - claim.lease
 
 
-def _may_be_released(records: Records, task: Task, first: Claim, later: Claim) -> bool:
+def _may_be_released(records: TaskHistory, task: Task, first: Claim, next_claim: Claim) -> bool:
     """Return whether something other than lease expiry may have released the first claim."""
     releases = [outcome.interval for outcome in task.failures if outcome.accepted is not False]
     releases += [
@@ -121,10 +127,10 @@ def _may_be_released(records: Records, task: Task, first: Claim, later: Claim) -
     ]
     until = -1  # lower bound on the expiry of the node's registration
     for each in records.registrations:
-        if each.node != first.node or each.interval.invoked > later.interval.completed:
+        if each.node != first.node or each.interval.invoked > next_claim.interval.completed:
             continue
         if each.registration == first.registration:
-            known = each.interval.completed < later.interval.invoked and each.until is not None
+            known = each.interval.completed < next_claim.interval.invoked and each.until is not None
             until = max(until, each.until or 0) if known else until
         elif not each.is_renewal:
             releases.append(each.interval)
@@ -132,12 +138,12 @@ def _may_be_released(records: Records, task: Task, first: Claim, later: Claim) -
         interval
         for interval in releases
         if interval.completed > first.interval.invoked
-        and interval.invoked < later.interval.completed
+        and interval.invoked < next_claim.interval.completed
     ]
-    return bool(releases) or until <= _claim_time(later)
+    return bool(releases) or until <= _claim_time(next_claim)
 
 
-def check_claim_constraints(records: Records) -> Violation | None:
+def check_claim_constraints(records: TaskHistory) -> Violation | None:
     """Check that claims respect the recorded constraints: node, attempts, start and deadline."""
     times = _TimeBounds(records)
     for id_, task in records.tasks.items():
@@ -152,29 +158,33 @@ def check_claim_constraints(records: Records) -> Violation | None:
 class _TimeBounds:
     """Bounds on the replicated time of an operation, from the claims before and after it."""
 
-    def __init__(self, records: Records) -> None:
+    def __init__(self, records: TaskHistory) -> None:
         claims = {
             claim.interval: _claim_time(claim)
             for task in records.tasks.values()
             for claim in task.claims
             if claim.until is not None
         }
-        self._completed = sorted((interval.completed, time) for interval, time in claims.items())
-        self._invoked = sorted((interval.invoked, time) for interval, time in claims.items())
+        self._times_by_completion = sorted(
+            (interval.completed, time) for interval, time in claims.items()
+        )
+        self._times_by_invocation = sorted(
+            (interval.invoked, time) for interval, time in claims.items()
+        )
         # The replicated clock is monotonic, so it agrees with the real-time order.
-        self._earliest = list(accumulate((time for _, time in self._completed), max))
-        latest = accumulate((time for _, time in reversed(self._invoked)), min)
-        self._latest = list(latest)[::-1]
+        self._lower_bounds = list(accumulate((time for _, time in self._times_by_completion), max))
+        latest = accumulate((time for _, time in reversed(self._times_by_invocation)), min)
+        self._upper_bounds = list(latest)[::-1]
 
     def earliest(self, interval: Interval) -> float:
         """Return a lower bound on the replicated time of an operation."""
-        before = bisect_left(self._completed, (interval.invoked, -inf))
-        return self._earliest[before - 1] if before else -inf
+        before = bisect_left(self._times_by_completion, (interval.invoked, -inf))
+        return self._lower_bounds[before - 1] if before else -inf
 
     def latest(self, interval: Interval) -> float:
         """Return an upper bound on the replicated time of an operation."""
-        after = bisect_right(self._invoked, (interval.completed, inf))
-        return self._latest[after] if after < len(self._latest) else inf
+        after = bisect_right(self._times_by_invocation, (interval.completed, inf))
+        return self._upper_bounds[after] if after < len(self._upper_bounds) else inf
 
 
 def _violated_constraint(submission: Submission, claim: Claim, times: _TimeBounds) -> str:
@@ -195,7 +205,7 @@ def _violated_constraint(submission: Submission, claim: Claim, times: _TimeBound
     return "after its deadline" if deadline <= _claim_time(claim) else ""
 
 
-def check_registration_fencing(records: Records) -> Violation | None:
+def check_registration_fencing(records: TaskHistory) -> Violation | None:
     """Check that a superseded node registration can neither claim nor keep tasks."""
     known: dict[str, list[tuple[int, float]]] = {}  # by node: (registration, response position)
     for each in records.registrations:
@@ -209,14 +219,14 @@ def check_registration_fencing(records: Records) -> Violation | None:
             at = bisect_right(node, (claim.registration, inf))
             if at == len(node):
                 continue
-            later, completed = node[at]
-            if claim.token > later:
+            next_registration, completed = node[at]
+            if claim.token > next_registration:
                 return f"{id_!r} was claimed with a superseded registration", claim.interval
             for outcome in (*task.extensions, *task.completions, *task.failures):
-                first = outcome.revision is not None and outcome.revision > later
-                outlived = outcome.token == claim.token and outcome.accepted
-                outlived = outlived and (first or outcome.interval.invoked > completed)
-                if outlived and not _may_be_duplicate(task, outcome):
+                first = outcome.revision is not None and outcome.revision > next_registration
+                is_stale = outcome.token == claim.token and outcome.accepted
+                is_stale = is_stale and (first or outcome.interval.invoked > completed)
+                if is_stale and not _may_be_duplicate(task, outcome):
                     text = f"{id_!r}: token {outcome.token} outlived its node's registration"
                     return text, outcome.interval
     return None

@@ -20,25 +20,31 @@ from math import inf
 from typing import Any, NamedTuple
 
 from jepsen_like.checkers.models import IMPOSSIBLE, Action, BadOperation, Kind
-from jepsen_like.checkers.task_records import RESULT_OMITTED, Interval, Records, Task, TaskOutcome
-from jepsen_like.checkers.values import key_of
+from jepsen_like.checkers.task_records import (
+    RESULT_OMITTED,
+    Interval,
+    Task,
+    TaskHistory,
+    TaskOutcome,
+)
+from jepsen_like.checkers.values import hashable_key
 from jepsen_like.history import Entry
 
-ABSENT, OPEN, HELD, EXPIRED = "absent", "open", "held", "over"
+ABSENT, OPEN, CLAIMED, EXPIRED = "absent", "open", "held", "over"
 DONE, DEAD, CANCELLED = "done", "dead", "cancelled"
 
-PHASE_OF = {
+PHASE_BY_STATE = {
     "blocked": OPEN,
     "waiting": OPEN,
     "ready": OPEN,
-    "claimed": HELD,
+    "claimed": CLAIMED,
     "done": DONE,
     "dead": DEAD,
     "cancelled": CANCELLED,
 }
 """Maps each task state that a query returns to a phase of the model."""
 
-ALIVE = (OPEN, HELD, EXPIRED)
+ACTIVE_PHASES = (OPEN, CLAIMED, EXPIRED)
 
 
 class Phase(NamedTuple):
@@ -51,7 +57,7 @@ class Phase(NamedTuple):
         token: The token of the last claim, or 0 before the first. Tokens strictly increase.
         attempt: The number of known claims since the task was submitted or retried.
         result: The result, if the task is done.
-        retried: Whether the task was retried after its token was last observed. A claim with an
+        was_retried: Whether the task was retried after its token was last observed. A claim with an
             unknown outcome may have raised the token before the retry reset the attempts.
     """
 
@@ -59,7 +65,7 @@ class Phase(NamedTuple):
     token: int = 0
     attempt: int = 0
     result: Hashable = None
-    retried: bool = False
+    was_retried: bool = False
 
 
 class TaskModel:
@@ -75,29 +81,29 @@ class TaskModel:
 
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
         """Return the action for an operation. Its argument also contains the observed result."""
-        make = _ACTIONS.get(f)
+        make = _ACTION_FACTORIES.get(f)
         if make is None or not isinstance(argument, list):
             raise BadOperation(f"{f} of a task takes a list, not {argument!r}")
         return make(*argument)
 
 
-def _submit() -> Action:
+def _submit_action() -> Action:
     def step(task: Phase) -> Any:
         return Phase(OPEN) if task.name == ABSENT else task
 
     return Action(step, Kind.BLIND)
 
 
-def _claim(token: int, attempt: int) -> Action:
+def _claim_action(token: int, attempt: int) -> Action:
     def step(task: Phase) -> Any:
-        if task.name not in ALIVE or token <= task.token or attempt <= task.attempt:
+        if task.name not in ACTIVE_PHASES or token <= task.token or attempt <= task.attempt:
             return IMPOSSIBLE
-        return Phase(HELD, token, attempt)
+        return Phase(CLAIMED, token, attempt)
 
     return Action(step)
 
 
-def _extend(token: int) -> Action:
+def _extend_action(token: int) -> Action:
     return Action(lambda task: task if _is_held_by(task, token) else IMPOSSIBLE, Kind.READ)
 
 
@@ -110,8 +116,8 @@ def _reject_token(token: int) -> Action:
     return Action(step)
 
 
-def _complete(token: int, result: Any) -> Action:
-    value = key_of(result)
+def _complete_action(token: int, result: Any) -> Action:
+    value = hashable_key(result)
 
     def step(task: Phase) -> Any:
         if _is_held_by(task, token):
@@ -123,7 +129,7 @@ def _complete(token: int, result: Any) -> Action:
 
 def _reject_completion(token: int, result: Any) -> Action:
     """Return the action for a rejected completion. Repeats of an accepted one are not rejected."""
-    value = key_of(result)
+    value = hashable_key(result)
     reject_token = _reject_token(token).step
 
     def step(task: Phase) -> Any:
@@ -134,66 +140,68 @@ def _reject_completion(token: int, result: Any) -> Action:
     return Action(step)
 
 
-def _fail(token: int) -> Action:
+def _fail_action(token: int) -> Action:
     def step(task: Phase) -> Any:
         return task._replace(name=OPEN) if _is_held_by(task, token) else IMPOSSIBLE
 
     return Action(step)
 
 
-def _cancel() -> Action:
+def _cancel_action() -> Action:
     def step(task: Phase) -> Any:
         return IMPOSSIBLE if task.name in (ABSENT, DONE) else task._replace(name=CANCELLED)
 
     return Action(step)
 
 
-def _retry() -> Action:
+def _retry_action() -> Action:
     """Return the action for a retry. The task may have died without any client observing it."""
 
     def step(task: Phase) -> Any:
-        return IMPOSSIBLE if task.name in (ABSENT, DONE) else Phase(OPEN, task.token, retried=True)
+        return (
+            IMPOSSIBLE if task.name in (ABSENT, DONE) else Phase(OPEN, task.token, was_retried=True)
+        )
 
     return Action(step)
 
 
-def _show(state: str | None, token: int, attempt: int, *result: Any) -> Action:
-    name = ABSENT if state is None else PHASE_OF.get(state, "")
-    values = tuple(map(key_of, result))  # empty for a list query, which omits results
+def _show_action(state: str | None, token: int, attempt: int, *result: Any) -> Action:
+    name = ABSENT if state is None else PHASE_BY_STATE.get(state, "")
+    values = tuple(map(hashable_key, result))  # empty for a list query, which omits results
 
     def step(task: Phase) -> Any:
         if token > task.token and attempt > task.attempt and task.name not in (ABSENT, DONE):
             # Assume that a claim with an unknown outcome took the task before it finished.
-            phase = HELD if task.name in ALIVE else task.name
+            phase = CLAIMED if task.name in ACTIVE_PHASES else task.name
             task = Phase(phase, token, attempt)
-        elif task.retried:
+        elif task.was_retried:
             task = Phase(task.name, max(token, task.token))
         if (token, attempt) != (task.token, task.attempt):
             return IMPOSSIBLE
-        if name == task.name or (name == HELD and task.name == EXPIRED):
+        if name == task.name or (name == CLAIMED and task.name == EXPIRED):
             return task if name != DONE or values in ((), (task.result,)) else IMPOSSIBLE
-        may_reopen = name == OPEN and task.name in (HELD, EXPIRED)
-        may_die = name == DEAD and task.name in ALIVE
-        return task._replace(name=name) if may_reopen or may_die else IMPOSSIBLE
+        may_reopen = name == OPEN and task.name in (CLAIMED, EXPIRED)
+        may_become_dead = name == DEAD and task.name in ACTIVE_PHASES
+        return task._replace(name=name) if may_reopen or may_become_dead else IMPOSSIBLE
 
     return Action(step)
 
 
 def _is_held_by(task: Phase, token: int) -> bool:
-    return task.name == HELD and task.token == token
+    return task.name == CLAIMED and task.token == token
 
 
-_ACTIONS: dict[str, Callable[..., Action]] = {
-    "submit": _submit,
-    "claim": _claim,
-    "hold": _extend,
+_ACTION_FACTORIES: dict[str, Callable[..., Action]] = {
+    "submit": _submit_action,
+    "claim": _claim_action,
+    "hold": _extend_action,
     "lose": _reject_token,
-    "complete": _complete,
+    "complete": _complete_action,
     "refuse": _reject_completion,
-    "fail": _fail,
-    "cancel": _cancel,
-    "retry": _retry,
-    "show": _show,
+    "fail": _fail_action,
+    "cancel": _cancel_action,
+    "retry": _retry_action,
+    "show": _show_action,
 }
 
 
@@ -205,30 +213,30 @@ class TaskProjection(NamedTuple):
 
     Attributes:
         entries: The entries in real-time order, with the task ID as the key.
-        origins: The position of each entry in the original history.
+        source_positions: The position of each entry in the original history.
     """
 
     entries: list[Entry]
-    origins: list[int]
+    source_positions: list[int]
 
 
-def project_tasks(records: Records) -> TaskProjection:
+def project_tasks(records: TaskHistory) -> TaskProjection:
     """Project a history onto each task, omitting operations irrelevant to its state."""
     found = [
         (interval, id_, f, argument)
         for id_, task in records.tasks.items()
-        for interval, f, argument in _operations(task)
+        for interval, f, argument in _iter_operations(task)
     ]
-    ends: list[tuple[float, int, Entry]] = []
+    events: list[tuple[float, int, Entry]] = []
     for process, (interval, id_, f, argument) in enumerate(found):
-        ends.append((interval.invoked, process, Entry(process, "invoke", f, id_, argument, 0)))
+        events.append((interval.invoked, process, Entry(process, "invoke", f, id_, argument, 0)))
         if interval.completed != inf:
-            ends.append((interval.completed, process, Entry(process, "ok", f, id_, None, 0)))
-    ends.sort(key=lambda end: end[0])
-    return TaskProjection([end[2] for end in ends], [int(end[0]) for end in ends])
+            events.append((interval.completed, process, Entry(process, "ok", f, id_, None, 0)))
+    events.sort(key=lambda end: end[0])
+    return TaskProjection([end[2] for end in events], [int(end[0]) for end in events])
 
 
-def _operations(task: Task) -> Iterator[tuple[Interval, str, list[Any]]]:
+def _iter_operations(task: Task) -> Iterator[tuple[Interval, str, list[Any]]]:
     for submission in task.submissions:
         yield submission.interval, "submit", []
     for claim in task.claims:
@@ -248,14 +256,16 @@ def _operations(task: Task) -> Iterator[tuple[Interval, str, list[Any]]]:
         )
     for outcome in task.failures:
         yield outcome.interval, "lose" if outcome.accepted is False else "fail", [outcome.token]
-    yield from _changes(task.cancels, "cancel")
-    yield from _changes(task.retries, "retry")
+    yield from _iter_change_operations(task.cancels, "cancel")
+    yield from _iter_change_operations(task.retries, "retry")
     for read in task.reads:
         result = () if read.result is RESULT_OMITTED else (read.result,)
         yield read.interval, "show", [read.state, read.token, read.attempt, *result]
 
 
-def _changes(changes: list[TaskOutcome], f: str) -> Iterator[tuple[Interval, str, list[Any]]]:
+def _iter_change_operations(
+    changes: list[TaskOutcome], f: str
+) -> Iterator[tuple[Interval, str, list[Any]]]:
     for outcome in changes:
         if outcome.accepted is not False:
             yield outcome.interval, f, []

@@ -20,7 +20,7 @@ from heapq import heappop, heappush
 from math import inf
 from typing import NamedTuple
 
-from jepsen_like.checkers.task_records import Claim, Interval, Records, Submission, Task
+from jepsen_like.checkers.task_records import Claim, Interval, Submission, Task, TaskHistory
 
 
 class _SortKey(NamedTuple):
@@ -45,7 +45,7 @@ class _Queue:
         self.arrivals: list[_QueuedTask] = []  # sorted by creation before the replay
         self.claims: list[tuple[int, str, _SortKey, Interval]] = []  # (token, ID, sort key, claim)
 
-    def find_skipped(self) -> tuple[str, Interval] | None:
+    def find_skipped_task(self) -> tuple[str, Interval] | None:
         """Return the first claim that skipped a task ahead of it in the queue, or None."""
         self.arrivals.sort(key=lambda queued: queued.sort_key.created)
         self.claims.sort()
@@ -68,7 +68,7 @@ class _Queue:
         return None
 
 
-def check_claim_order(records: Records) -> tuple[str, Interval] | None:
+def check_claim_order(records: TaskHistory) -> tuple[str, Interval] | None:
     """Return a violation of the claim order, or None."""
     queues: dict[tuple[str, int], _Queue] = {}
     registrations: dict[str, list[int]] = {}
@@ -78,7 +78,7 @@ def check_claim_order(records: Records) -> tuple[str, Interval] | None:
     for node, registration in sorted(queues):
         registrations.setdefault(node, []).append(registration)
     for id_, task in records.tasks.items():
-        submission = _creating_submission(task)
+        submission = _find_original_submission(task)
         if submission is None or submission.created is None:
             continue
         sort_key = _SortKey(-submission.priority, submission.created)
@@ -94,18 +94,18 @@ def check_claim_order(records: Records) -> tuple[str, Interval] | None:
             queue = queues[submission.node, known[at]]
             queue.arrivals.append(_QueuedTask(sort_key, id_, first))
     for _, queue in sorted(queues.items()):
-        violation = queue.find_skipped()
+        violation = queue.find_skipped_task()
         if violation is not None:
             return violation
     return None
 
 
-def _creating_submission(task: Task) -> Submission | None:
+def _find_original_submission(task: Task) -> Submission | None:
     """Return the submission that created the task, if it is known."""
     return next((each for each in task.submissions if each.created is not None), None)
 
 
-def _first_claim_token(task: Task, records: Records) -> float | None:
+def _first_claim_token(task: Task, records: TaskHistory) -> float | None:
     """Return the token of the task's first claim, or None if the order rule does not apply."""
     if task.cancels or task.retries:
         return None

@@ -185,7 +185,7 @@ class Registration(NamedTuple):
     is_renewal: bool
 
 
-class Delivery(NamedTuple):
+class WatchResponse(NamedTuple):
     """One response of an unfiltered watch: all changes with ``after`` < revision <= ``through``.
 
     Each event is (revision, ID, state, token). The ID and state are None for a change to a node.
@@ -222,7 +222,7 @@ class Task:
         self.reads: list[TaskRead] = []
 
 
-class Records:
+class TaskHistory:
     """The parsed operations of a task log history.
 
     Attributes:
@@ -247,7 +247,7 @@ class Records:
         self.registrations: list[Registration] = []
         self.draining_nodes: set[str] = set()
         self.pages: list[Page] = []
-        self.deliveries: list[Delivery] = []
+        self.deliveries: list[WatchResponse] = []
         self.unknown_claims: list[Interval] = []
         self.completed = 0
         pending: dict[int | str, tuple[int, Entry]] = {}
@@ -266,11 +266,11 @@ class Records:
                 )
             if entry.type == "ok":
                 self.completed += 1
-                self._read(Interval(invocation[0], position), invocation[1], entry.value)
+                self._parse_operation(Interval(invocation[0], position), invocation[1], entry.value)
             elif entry.type == "info":
-                self._read(Interval(invocation[0], inf), invocation[1], None)
+                self._parse_operation(Interval(invocation[0], inf), invocation[1], None)
         for invocation in pending.values():
-            self._read(Interval(invocation[0], inf), invocation[1], None)
+            self._parse_operation(Interval(invocation[0], inf), invocation[1], None)
 
     def task(self, id_: str) -> Task:
         """Return the records of a task, creating them if necessary."""
@@ -281,16 +281,18 @@ class Records:
             found = self.tasks[id_] = Task()
         return found
 
-    def _read(self, interval: Interval, request: Entry, answer: Mapping[str, Any] | None) -> None:
-        read = _READERS.get(request.f)
+    def _parse_operation(
+        self, interval: Interval, request: Entry, response: Mapping[str, Any] | None
+    ) -> None:
+        read = _OPERATION_PARSERS.get(request.f)
         try:
             if read is None:
                 raise ValueError(f"unknown operation {request.f!r}")
-            read(self, interval, request.value, answer)
+            read(self, interval, request.value, response)
         except (KeyError, TypeError, ValueError, AttributeError) as error:
             text = (
                 f"invalid {request.f} with argument {request.value!r} and result"
-                f" {answer!r}: {error!r}"
+                f" {response!r}: {error!r}"
             )
             raise HistoryError(text, interval.invoked) from None
 
@@ -298,36 +300,46 @@ class Records:
 # --- one parser per operation; the answer is None if the outcome is unknown -----------------------
 
 Argument = Mapping[str, Any]
-Answer = Mapping[str, Any] | None
+Response = Mapping[str, Any] | None
 
 
-def _was_accepted(answer: Answer) -> bool | None:
-    return None if answer is None else "refused" not in answer
+def _was_accepted(response: Response) -> bool | None:
+    return None if response is None else "refused" not in response
 
 
-def _register(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
-    accepted = _was_accepted(answer)
+def _parse_register(
+    records: TaskHistory, interval: Interval, request: Argument, response: Response
+) -> None:
+    accepted = _was_accepted(response)
     if accepted is False:
         return
-    token, until = (None, None) if answer is None else (answer["registration"], answer.get("until"))
+    token, until = (
+        (None, None) if response is None else (response["registration"], response.get("until"))
+    )
     is_renewal = bool(request.get("registration"))
     records.registrations.append(Registration(interval, request["node"], token, until, is_renewal))
 
 
-def _report(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
-    if answer is not None and "refused" not in answer:
-        fields = (request["node"], request["registration"], answer.get("until"))
+def _parse_report(
+    records: TaskHistory, interval: Interval, request: Argument, response: Response
+) -> None:
+    if response is not None and "refused" not in response:
+        fields = (request["node"], request["registration"], response.get("until"))
         records.registrations.append(Registration(interval, *fields, is_renewal=True))
 
 
-def _drain(records: Records, _interval: Interval, request: Argument, _answer: Answer) -> None:
+def _parse_drain(
+    records: TaskHistory, _interval: Interval, request: Argument, _response: Response
+) -> None:
     records.draining_nodes.add(request["node"])
 
 
-def _submit(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
-    if _was_accepted(answer) is False:
+def _parse_submit(
+    records: TaskHistory, interval: Interval, request: Argument, response: Response
+) -> None:
+    if _was_accepted(response) is False:
         return
-    created = {} if answer is None else answer.get("created", {})
+    created = {} if response is None else response.get("created", {})
     for position, each in enumerate(request["tasks"]):
         task = Submission(
             interval=interval,
@@ -345,25 +357,29 @@ def _submit(records: Records, interval: Interval, request: Argument, answer: Ans
         records.task(each["id"]).submissions.append(task)
 
 
-def _claim(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
-    if answer is None:
+def _parse_claim(
+    records: TaskHistory, interval: Interval, request: Argument, response: Response
+) -> None:
+    if response is None:
         records.unknown_claims.append(interval)
-    elif "refused" not in answer:
-        common = (request["node"], request["registration"], request["lease"])
-        for id_, token, attempt, *until in answer["claims"]:
-            claim = Claim(interval, token, attempt, *common, *(until or [None]))
+    elif "refused" not in response:
+        common_fields = (request["node"], request["registration"], request["lease"])
+        for id_, token, attempt, *until in response["claims"]:
+            claim = Claim(interval, token, attempt, *common_fields, *(until or [None]))
             records.task(id_).claims.append(claim)
 
 
-def _extend(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
-    if answer is None:
+def _parse_extend(
+    records: TaskHistory, interval: Interval, request: Argument, response: Response
+) -> None:
+    if response is None:
         for id_, token in request["claims"]:
             records.task(id_).extensions.append(
                 TaskOutcome(interval, token, None, node=request["node"])
             )
-    if answer is None or "refused" in answer:
+    if response is None or "refused" in response:
         return
-    kept, lost, until = answer["kept"], answer["lost"], answer.get("until")
+    kept, lost, until = response["kept"], response["lost"], response.get("until")
     for id_, token in request["claims"]:
         if id_ not in kept and id_ not in lost:
             raise ValueError(f"{id_!r} is in neither kept nor lost")
@@ -371,71 +387,91 @@ def _extend(records: Records, interval: Interval, request: Argument, answer: Ans
         records.task(id_).extensions.append(extension)
 
 
-def _complete(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
-    outcome = TaskOutcome(interval, request["token"], _was_accepted(answer), request["result"])
-    records.task(request["id"]).completions.append(_with_revision(outcome, answer))
+def _parse_complete(
+    records: TaskHistory, interval: Interval, request: Argument, response: Response
+) -> None:
+    outcome = TaskOutcome(interval, request["token"], _was_accepted(response), request["result"])
+    records.task(request["id"]).completions.append(_with_revision(outcome, response))
 
 
-def _fail(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
-    outcome = TaskOutcome(interval, request["token"], _was_accepted(answer))
-    records.task(request["id"]).failures.append(_with_revision(outcome, answer))
+def _parse_fail(
+    records: TaskHistory, interval: Interval, request: Argument, response: Response
+) -> None:
+    outcome = TaskOutcome(interval, request["token"], _was_accepted(response))
+    records.task(request["id"]).failures.append(_with_revision(outcome, response))
 
 
-def _with_revision(outcome: TaskOutcome, answer: Answer) -> TaskOutcome:
-    return outcome if answer is None else outcome._replace(revision=answer.get("revision"))
+def _with_revision(outcome: TaskOutcome, response: Response) -> TaskOutcome:
+    return outcome if response is None else outcome._replace(revision=response.get("revision"))
 
 
-def _cancel(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
-    records.task(request["id"]).cancels.append(TaskOutcome(interval, 0, _was_accepted(answer)))
+def _parse_cancel(
+    records: TaskHistory, interval: Interval, request: Argument, response: Response
+) -> None:
+    records.task(request["id"]).cancels.append(TaskOutcome(interval, 0, _was_accepted(response)))
 
 
-def _retry(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
-    records.task(request["id"]).retries.append(TaskOutcome(interval, 0, _was_accepted(answer)))
+def _parse_retry(
+    records: TaskHistory, interval: Interval, request: Argument, response: Response
+) -> None:
+    records.task(request["id"]).retries.append(TaskOutcome(interval, 0, _was_accepted(response)))
 
 
-def _show(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
-    if answer is not None:
-        state, token, attempt, result = answer["task"] or (None, 0, 0, None)
-        read = TaskRead(interval, state, token, attempt, result, answer.get("revision"))
+def _parse_show(
+    records: TaskHistory, interval: Interval, request: Argument, response: Response
+) -> None:
+    if response is not None:
+        state, token, attempt, result = response["task"] or (None, 0, 0, None)
+        read = TaskRead(interval, state, token, attempt, result, response.get("revision"))
         records.task(request["id"]).reads.append(read)
 
 
-def _list(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
-    if answer is None:
+def _parse_list(
+    records: TaskHistory, interval: Interval, request: Argument, response: Response
+) -> None:
+    if response is None:
         return
-    revision = answer.get("revision")
-    for id_, _, state, token, attempt in answer["tasks"]:
+    revision = response.get("revision")
+    for id_, _, state, token, attempt in response["tasks"]:
         records.task(id_).reads.append(
             TaskRead(interval, state, token, attempt, RESULT_OMITTED, revision)
         )
-    ids = {id_: created for id_, created, *_ in answer["tasks"]}
-    records.pages.append(Page(interval, request["after"], answer["next"], ids, revision))
+    ids = {id_: created for id_, created, *_ in response["tasks"]}
+    records.pages.append(Page(interval, request["after"], response["next"], ids, revision))
 
 
-def _watch(records: Records, interval: Interval, request: Argument, answer: Answer) -> None:
-    if answer is not None and "refused" not in answer:
-        events = [(revision, id_, state, token) for revision, id_, state, token in answer["events"]]
-        records.deliveries.append(Delivery(interval, request["from"], answer["through"], events))
+def _parse_watch(
+    records: TaskHistory, interval: Interval, request: Argument, response: Response
+) -> None:
+    if response is not None and "refused" not in response:
+        events = [
+            (revision, id_, state, token) for revision, id_, state, token in response["events"]
+        ]
+        records.deliveries.append(
+            WatchResponse(interval, request["from"], response["through"], events)
+        )
 
 
-def _ignore(_records: Records, _interval: Interval, _request: Argument, _answer: Answer) -> None:
+def _ignore_operation(
+    _records: TaskHistory, _interval: Interval, _request: Argument, _response: Response
+) -> None:
     pass
 
 
-_READERS = {
-    "register": _register,
-    "report": _report,
-    "leave": _drain,
-    "drain": _drain,
-    "submit": _submit,
-    "claim": _claim,
-    "extend": _extend,
-    "complete": _complete,
-    "fail": _fail,
-    "cancel": _cancel,
-    "retry": _retry,
-    "show": _show,
-    "list": _list,
-    "watch": _watch,
-    "tick": _ignore,
+_OPERATION_PARSERS = {
+    "register": _parse_register,
+    "report": _parse_report,
+    "leave": _parse_drain,
+    "drain": _parse_drain,
+    "submit": _parse_submit,
+    "claim": _parse_claim,
+    "extend": _parse_extend,
+    "complete": _parse_complete,
+    "fail": _parse_fail,
+    "cancel": _parse_cancel,
+    "retry": _parse_retry,
+    "show": _parse_show,
+    "list": _parse_list,
+    "watch": _parse_watch,
+    "tick": _ignore_operation,
 }

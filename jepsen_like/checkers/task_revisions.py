@@ -11,27 +11,27 @@ from itertools import pairwise
 from math import inf
 
 from jepsen_like.checkers.fast_paths import RankedOperation, find_rank_inversion
-from jepsen_like.checkers.task_changes import OPEN, Change, changes
+from jepsen_like.checkers.task_changes import OPEN_STATES, Change, collect_changes
 from jepsen_like.checkers.task_records import (
     RESULT_OMITTED,
     Interval,
-    Records,
     Task,
+    TaskHistory,
     TaskRead,
     Violation,
 )
 
 
-def _created_revisions(records: Records) -> Iterator[tuple[int, Interval]]:
+def _created_revisions(records: TaskHistory) -> Iterator[tuple[int, Interval]]:
     """Yield (revision, interval) for each operation that is known to have created a revision."""
-    for change in changes(records):
+    for change in collect_changes(records):
         yield change.revision, change.interval
     for each in records.registrations:
         if each.registration is not None and not each.is_renewal:
             yield each.registration, each.interval
 
 
-def _observed_revisions(records: Records) -> Iterator[tuple[int, Interval]]:
+def _observed_revisions(records: TaskHistory) -> Iterator[tuple[int, Interval]]:
     for page in records.pages:
         if page.revision is not None:
             yield page.revision, page.interval
@@ -41,7 +41,7 @@ def _observed_revisions(records: Records) -> Iterator[tuple[int, Interval]]:
                 yield read.revision, read.interval
 
 
-def check_revision_order(records: Records) -> Violation | None:
+def check_revision_order(records: TaskHistory) -> Violation | None:
     """Check that revisions are unique and increase in real-time order."""
     created = sorted(_created_revisions(records))
     for (revision, _), (other, interval) in pairwise(created):
@@ -59,12 +59,14 @@ def check_revision_order(records: Records) -> Violation | None:
     return reason, Interval(inversion.invoked, inversion.completed)
 
 
-def check_token_origin(records: Records) -> Violation | None:
+def check_token_origin(records: TaskHistory) -> Violation | None:
     """Check that each accepted token came from a claim, possibly one with an unknown outcome."""
     for id_, task in records.tasks.items():
-        issued = {claim.token for claim in task.claims}
-        used = [outcome for outcome in _accepted_tokens(task) if outcome[0] not in issued]
-        for token, interval in used:
+        issued_tokens = {claim.token for claim in task.claims}
+        unissued_tokens = [
+            outcome for outcome in _accepted_tokens(task) if outcome[0] not in issued_tokens
+        ]
+        for token, interval in unissued_tokens:
             if not any(lost.invoked < interval.completed for lost in records.unknown_claims):
                 return f"{id_!r} has token {token}, which no claim returned", interval
     return None
@@ -79,10 +81,10 @@ def _accepted_tokens(task: Task) -> Iterator[tuple[int, Interval]]:
             yield read.token, read.interval
 
 
-def check_read_consistency(records: Records) -> Violation | None:
+def check_read_consistency(records: TaskHistory) -> Violation | None:
     """Check that a read at a revision reflects all changes up to it, and no later ones."""
     by_task: dict[str, list[Change]] = {}
-    for change in changes(records):
+    for change in collect_changes(records):
         by_task.setdefault(change.id, []).append(change)
     for id_, known in by_task.items():
         created = next(
@@ -91,13 +93,17 @@ def check_read_consistency(records: Records) -> Violation | None:
         if created is not None and known[0].revision < created:
             return f"{id_!r} was changed before it was created", known[0].interval
         for read in records.tasks[id_].reads:
-            if read.revision is not None and _contradicts(known, created, read, read.revision):
+            if read.revision is not None and _read_contradicts_changes(
+                known, created, read, read.revision
+            ):
                 text = f"{id_!r} cannot have been {read.state} at revision {read.revision}"
                 return text, read.interval
     return None
 
 
-def _contradicts(known: list[Change], created: int | None, read: TaskRead, revision: int) -> bool:
+def _read_contradicts_changes(
+    known: list[Change], created: int | None, read: TaskRead, revision: int
+) -> bool:
     """Return whether a read contradicts the known changes at its revision."""
     at = bisect_right(known, revision, key=lambda change: change.revision)
     tokens = [change.token for change in known[:at] if change.token is not None]
@@ -111,7 +117,7 @@ def _contradicts(known: list[Change], created: int | None, read: TaskRead, revis
     return done is not None and (read.state == "done") != (done <= revision)
 
 
-def check_claim_atomicity(records: Records) -> Violation | None:
+def check_claim_atomicity(records: TaskHistory) -> Violation | None:
     """Check that a claim of several tasks is atomic: no other operation sees part of it."""
     spans: dict[Interval, list[int]] = {}
     for task in records.tasks.values():
@@ -131,7 +137,7 @@ def check_claim_atomicity(records: Records) -> Violation | None:
 # --- lists ----------------------------------------------------------------------------------------
 
 
-def check_list_completeness(records: Records) -> Violation | None:
+def check_list_completeness(records: TaskHistory) -> Violation | None:
     """Check that list queries omit no task.
 
     A list must include every task that was acknowledged before the query started, or created at or
@@ -139,15 +145,15 @@ def check_list_completeness(records: Records) -> Violation | None:
     """
     known = sorted(
         (change.revision, change.id, change.interval)
-        for change in changes(records)
-        if change.states is OPEN
+        for change in collect_changes(records)
+        if change.states is OPEN_STATES
     )
     for page in records.pages:
         for id_, at in page.ids.items():
             if not page.after < at <= (inf if page.through is None else page.through):
                 return f"a list contains {id_!r}, which is outside the page's range", page.interval
         revision = -1 if page.revision is None else page.revision
-        for created, id_, interval in known[bisect_right(known, page.after, key=_revision) :]:
+        for created, id_, interval in known[bisect_right(known, page.after, key=_revision_key) :]:
             if page.through is not None and created > page.through:
                 break
             is_required = interval.completed < page.interval.invoked or created <= revision
@@ -156,5 +162,5 @@ def check_list_completeness(records: Records) -> Violation | None:
     return None
 
 
-def _revision(known: tuple[int, str, Interval]) -> int:
+def _revision_key(known: tuple[int, str, Interval]) -> int:
     return known[0]

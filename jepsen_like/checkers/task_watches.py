@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from jepsen_like.checkers.task_changes import Change, changes
-from jepsen_like.checkers.task_records import Delivery, Interval, Records
+from jepsen_like.checkers.task_changes import Change, collect_changes
+from jepsen_like.checkers.task_records import Interval, TaskHistory, WatchResponse
 
 Event = tuple[str | None, str | None, int]
 """A task's ID, state and token."""
@@ -22,10 +22,10 @@ NEXT_STATES["cancelled"] = NEXT_STATES["dead"] - {"cancelled"}
 Violation = tuple[str, Interval]
 
 
-def check_task_watches(records: Records) -> Violation | None:
+def check_task_watches(records: TaskHistory) -> Violation | None:
     """Return a violation of the watch rules, or None."""
     events: dict[int, Event] = {}
-    known = {change.revision: change for change in changes(records)}
+    known = {change.revision: change for change in collect_changes(records)}
     for delivery in records.deliveries:
         violation = (
             _find_gap(delivery)
@@ -44,7 +44,7 @@ def check_task_watches(records: Records) -> Violation | None:
     return text, interval
 
 
-def _find_gap(delivery: Delivery) -> str | None:
+def _find_gap(delivery: WatchResponse) -> str | None:
     revisions = [event[0] for event in delivery.events]
     if revisions == list(range(delivery.after + 1, delivery.through + 1)):
         return None
@@ -54,7 +54,7 @@ def _find_gap(delivery: Delivery) -> str | None:
     return f"a watch of {delivery.after + 1} to {delivery.through} repeats or adds a revision"
 
 
-def _merge_events(delivery: Delivery, events: dict[int, Event]) -> str | None:
+def _merge_events(delivery: WatchResponse, events: dict[int, Event]) -> str | None:
     for revision, id_, state, token in delivery.events:
         event = (id_, state, token)
         if events.setdefault(revision, event) != event:
@@ -62,13 +62,13 @@ def _merge_events(delivery: Delivery, events: dict[int, Event]) -> str | None:
     return None
 
 
-def _find_contradiction(delivery: Delivery, known: Mapping[int, Change]) -> str | None:
+def _find_contradiction(delivery: WatchResponse, known: Mapping[int, Change]) -> str | None:
     for revision, id_, state, token in delivery.events:
         change = known.get(revision)
         if change is None:
             continue
-        same = id_ == change.id and state in change.states
-        if not same or (change.token is not None and token != change.token):
+        is_match = id_ == change.id and state in change.states
+        if not is_match or (change.token is not None and token != change.token):
             return f"a watch saw {id_!r} {state} at revision {revision}, which was {change.id!r}"
     return None
 
@@ -90,7 +90,9 @@ def _find_invalid_transition(events: Mapping[int, Event]) -> tuple[int, str] | N
         before = last.get(id_)
         last[id_] = (revision, event, segment)
         if before is not None:
-            violation = _check_transition(before[1], event, revision, gapless=before[2] == segment)
+            violation = _check_transition(
+                before[1], event, revision, is_contiguous=before[2] == segment
+            )
             if violation:
                 return (
                     revision,
@@ -99,14 +101,14 @@ def _find_invalid_transition(events: Mapping[int, Event]) -> tuple[int, str] | N
     return None
 
 
-def _check_transition(before: Event, event: Event, revision: int, *, gapless: bool) -> str:
+def _check_transition(before: Event, event: Event, revision: int, *, is_contiguous: bool) -> str:
     (_, old_state, old_token), (_, state, token) = before, event
     if token < old_token:
         return f"has token {token} after {old_token}"
-    if token > old_token and gapless and (state != "claimed" or token != revision):
+    if token > old_token and is_contiguous and (state != "claimed" or token != revision):
         return f"has token {token} without a claim at that revision"
     if old_state == "done" or (
-        gapless and old_state in NEXT_STATES and state not in NEXT_STATES[old_state]
+        is_contiguous and old_state in NEXT_STATES and state not in NEXT_STATES[old_state]
     ):
         return f"is {state} after it was {old_state}"
     return ""

@@ -35,11 +35,11 @@ from jepsen_like.checkers.task_claims import (
     check_dependencies,
     check_lease_expiry,
     check_registration_fencing,
-    check_submitted_first,
+    check_submit_before_use,
 )
 from jepsen_like.checkers.task_model import TaskModel, project_tasks
 from jepsen_like.checkers.task_order import check_claim_order
-from jepsen_like.checkers.task_records import Interval, Records, Task, Violation
+from jepsen_like.checkers.task_records import Interval, Task, TaskHistory, Violation
 from jepsen_like.checkers.task_revisions import (
     check_claim_atomicity,
     check_list_completeness,
@@ -48,7 +48,7 @@ from jepsen_like.checkers.task_revisions import (
     check_token_origin,
 )
 from jepsen_like.checkers.task_watches import check_task_watches
-from jepsen_like.checkers.values import key_of
+from jepsen_like.checkers.values import hashable_key
 from jepsen_like.checkers.watches import CheckResult
 from jepsen_like.history import NEMESIS, Entry
 
@@ -84,7 +84,7 @@ def check_task_history(history: Sequence[Entry], budget: Budget | None = None) -
         model="tasks",
         operations=types["invoke"],
         unknown_outcome=types["invoke"] - types["ok"] - types["fail"],
-        keys=len(Records(history).tasks),
+        keys=len(TaskHistory(history).tasks),
         seconds=perf_counter() - started_at,
         reason=outcome.reason,
         entry=outcome.entry,
@@ -93,13 +93,13 @@ def check_task_history(history: Sequence[Entry], budget: Budget | None = None) -
 
 def check_queue(history: Sequence[Entry]) -> CheckResult:
     """Check all rules except per-task linearizability, in near-linear time."""
-    records = Records(history)
+    records = TaskHistory(history)
     if not records.completed:
         return CheckResult("unknown", "the history has no successful operation")
     for rule in _RULES:
         violation = rule(records)
         if violation is not None:
-            return _failure(*violation)
+            return _failure_result(*violation)
     return CheckResult(
         "yes", "no task was lost, none has two results, no stale token had an effect"
     )
@@ -107,12 +107,12 @@ def check_queue(history: Sequence[Entry]) -> CheckResult:
 
 def check_each_task(history: Sequence[Entry], budget: Budget | None = None) -> CheckResult:
     """Check that the history of each individual task is linearizable."""
-    entries, origins = project_tasks(Records(history))
+    entries, source_positions = project_tasks(TaskHistory(history))
     if not entries:
         return CheckResult("unknown", "the history contains no task")
     found = check(entries, TaskModel(), budget)
     if found.verdict == "no" and found.entry is not None:
-        position = origins[found.entry]
+        position = source_positions[found.entry]
         f = entries[found.entry].f
         reason = f"task {found.key!r}: this {history[position].f} ({f})"
         return CheckResult("no", f"{reason} cannot be linearized", position)
@@ -121,7 +121,7 @@ def check_each_task(history: Sequence[Entry], budget: Budget | None = None) -> C
     return CheckResult("yes", "the history of each task is linearizable")
 
 
-def _failure(reason: str, interval: Interval) -> CheckResult:
+def _failure_result(reason: str, interval: Interval) -> CheckResult:
     entry = interval.invoked if interval.completed == inf else int(interval.completed)
     return CheckResult("no", reason, entry)
 
@@ -129,21 +129,24 @@ def _failure(reason: str, interval: Interval) -> CheckResult:
 # --- single result and fencing --------------------------------------------------------------------
 
 
-def _check_single_result(records: Records) -> Violation | None:
+def _check_single_result(records: TaskHistory) -> Violation | None:
     for id_, task in records.tasks.items():
         accepted = [outcome for outcome in task.completions if outcome.accepted]
         for first, other in pairwise(accepted):
-            if (first.token, key_of(first.result)) != (other.token, key_of(other.result)):
+            if (first.token, hashable_key(first.result)) != (
+                other.token,
+                hashable_key(other.result),
+            ):
                 return f"{id_!r} has two results", other.interval
         if not accepted:
             continue
-        later = [each for each in task.claims if each.token > accepted[0].token]
-        if later:
-            return f"{id_!r} was claimed again after it was done", later[0].interval
+        later_claims = [each for each in task.claims if each.token > accepted[0].token]
+        if later_claims:
+            return f"{id_!r} was claimed again after it was done", later_claims[0].interval
     return None
 
 
-def _check_fencing(records: Records) -> Violation | None:
+def _check_fencing(records: TaskHistory) -> Violation | None:
     """Check that, for each task, operations with one token precede those with the next."""
     for id_, task in records.tasks.items():
         inversion = find_rank_inversion(_rank_by_token(task))
@@ -173,15 +176,17 @@ def _rank_by_token(task: Task) -> Iterator[RankedOperation]:
         if outcome.accepted:
             # A repeated completion is accepted at any later time, so it constrains nothing.
             first.setdefault(outcome.token, outcome.interval.completed)
-            repeated = outcome.interval.completed > first[outcome.token]
-            yield RankedOperation(3 * outcome.token + 2, *outcome.interval, is_binding=not repeated)
+            is_duplicate = outcome.interval.completed > first[outcome.token]
+            yield RankedOperation(
+                3 * outcome.token + 2, *outcome.interval, has_fixed_rank=not is_duplicate
+            )
 
 
-_RULES: tuple[Callable[[Records], Violation | None], ...] = (
+_RULES: tuple[Callable[[TaskHistory], Violation | None], ...] = (
     check_revision_order,
     check_read_consistency,
     check_claim_atomicity,
-    check_submitted_first,
+    check_submit_before_use,
     _check_single_result,
     _check_fencing,
     check_token_origin,

@@ -30,10 +30,10 @@ from math import inf
 from typing import Any, NamedTuple
 
 from jepsen_like.checkers.fast_paths import RankedOperation, find_rank_inversion
-from jepsen_like.checkers.values import key_of
+from jepsen_like.checkers.values import hashable_key
 from jepsen_like.checkers.watches import (
     CheckResult,
-    Delivery,
+    WatchResponse,
     Write,
     check_watches,
     delivered_changes,
@@ -79,7 +79,7 @@ class ParsedHistory:
         self.writes: dict[int, Write] = {}
         self.unknown: list[Write] = []
         self.reads: list[Observation] = []
-        self.deliveries: list[Delivery] = []
+        self.deliveries: list[WatchResponse] = []
         self.duplicate_position: int | None = None
         pending: dict[int | str, PendingInvocation] = {}
         for position, entry in enumerate(history):
@@ -127,7 +127,7 @@ class ParsedHistory:
             events = [(revision, key, each) for revision, key, each in value["events"]]
             watched_keys = None if keys is None else frozenset(keys)
             self.deliveries.append(
-                Delivery(position, argument["from"], through, watched_keys, events)
+                WatchResponse(position, argument["from"], through, watched_keys, events)
             )
         elif f != "transact":
             raise ValueError(f"unknown operation {f!r}")
@@ -162,21 +162,25 @@ def check_transactions(history: Sequence[Entry]) -> CheckResult:
     if parsed.duplicate_position is not None:
         return CheckResult("no", "two writes have the same revision", parsed.duplicate_position)
     if parsed.deliveries:
-        watched = check_watches(parsed.deliveries, parsed.writes, parsed.unknown)
-        if watched.verdict == "no":
-            return watched
-    placed, unplaced = _place_watched(parsed)
-    inversion = find_rank_inversion(_rank(placed, parsed.reads))
+        watch_result = check_watches(parsed.deliveries, parsed.writes, parsed.unknown)
+        if watch_result.verdict == "no":
+            return watch_result
+    ordered_writes, unordered_writes = _order_watched_writes(parsed)
+    inversion = find_rank_inversion(_rank_operations(ordered_writes, parsed.reads))
     if inversion is not None:
         reason = "an operation completed before one with a lower revision was invoked"
         return CheckResult("no", reason, int(inversion.completed))
-    guessed, unplaced = _place_observed(parsed, placed, unplaced)
-    if find_rank_inversion(_rank(guessed, parsed.reads)) is not None:
-        guessed, unplaced = placed, parsed.unknown
-    return _replay(guessed, unplaced, parsed.reads)
+    inferred_writes, unordered_writes = _order_observed_writes(
+        parsed, ordered_writes, unordered_writes
+    )
+    if find_rank_inversion(_rank_operations(inferred_writes, parsed.reads)) is not None:
+        inferred_writes, unordered_writes = ordered_writes, parsed.unknown
+    return _replay(inferred_writes, unordered_writes, parsed.reads)
 
 
-def _rank(writes: Mapping[int, Write], reads: Sequence[Observation]) -> list[RankedOperation]:
+def _rank_operations(
+    writes: Mapping[int, Write], reads: Sequence[Observation]
+) -> list[RankedOperation]:
     """Rank operations by revision, with each write before the reads at its revision."""
     ranked = [
         RankedOperation(2 * at, write.invoked, write.completed) for at, write in writes.items()
@@ -186,75 +190,82 @@ def _rank(writes: Mapping[int, Write], reads: Sequence[Observation]) -> list[Ran
     ]
 
 
-def _place_watched(parsed: ParsedHistory) -> tuple[dict[int, Write], list[Write]]:
+def _order_watched_writes(parsed: ParsedHistory) -> tuple[dict[int, Write], list[Write]]:
     """Assign revisions to the unknown-outcome writes that a watch observed."""
-    placed = dict(parsed.writes)
-    unplaced = list(parsed.unknown)
+    ordered_writes = dict(parsed.writes)
+    unordered_writes = list(parsed.unknown)
     for revision, changes in sorted(delivered_changes(parsed.deliveries).items()):
-        write = None if revision in placed else find_write(changes, unplaced)
+        write = None if revision in ordered_writes else find_write(changes, unordered_writes)
         if write is not None:
-            placed[revision] = write
-            unplaced.remove(write)
-    return placed, unplaced
+            ordered_writes[revision] = write
+            unordered_writes.remove(write)
+    return ordered_writes, unordered_writes
 
 
-def _place_observed(
-    parsed: ParsedHistory, placed: Mapping[int, Write], unplaced: Sequence[Write]
+def _order_observed_writes(
+    parsed: ParsedHistory, ordered_writes: Mapping[int, Write], unordered_writes: Sequence[Write]
 ) -> tuple[dict[int, Write], list[Write]]:
     """Guess revisions for the remaining unknown-outcome writes that a read observed.
 
     The guess is the highest unused revision at or below the revision of the first read that
     observed the write. ``_replay`` takes into account that the guess may be wrong.
     """
-    guessed = dict(placed)
-    unseen = []
-    watched = max((each.through or 0 for each in parsed.deliveries), default=0)
-    for write in unplaced:
+    inferred_writes = dict(ordered_writes)
+    unobserved_writes = []
+    watched_revision = max((each.through or 0 for each in parsed.deliveries), default=0)
+    for write in unordered_writes:
         revision = min(
-            (each.revision for each in parsed.reads if _observes(each, write)), default=0
+            (each.revision for each in parsed.reads if _read_observes_write(each, write)), default=0
         )
-        while revision in guessed:
+        while revision in inferred_writes:
             revision -= 1
-        if revision > watched:
-            guessed[revision] = write
+        if revision > watched_revision:
+            inferred_writes[revision] = write
         else:
-            unseen.append(write)
-    return guessed, unseen
+            unobserved_writes.append(write)
+    return inferred_writes, unobserved_writes
 
 
-def _observes(read: Observation, write: Write) -> bool:
+def _read_observes_write(read: Observation, write: Write) -> bool:
     return not read.guard_failed and any(
-        value is not None and key in read.values and key_of(read.values[key]) == key_of(value)
+        value is not None
+        and key in read.values
+        and hashable_key(read.values[key]) == hashable_key(value)
         for key, value in write.puts.items()
     )
 
 
 def _replay(
-    placed: Mapping[int, Write], unplaced: Sequence[Write], reads: Sequence[Observation]
+    ordered_writes: Mapping[int, Write],
+    unordered_writes: Sequence[Write],
+    reads: Sequence[Observation],
 ) -> CheckResult:
     """Replay the writes in revision order, and compare each observation with the state."""
     state: dict[str, Any] = {}
-    uncertain = [*unplaced, *(write for write in placed.values() if write.completed == inf)]
-    upcoming = sorted(reads, key=lambda read: (read.revision, read.completed))
+    unknown_writes = [
+        *unordered_writes,
+        *(write for write in ordered_writes.values() if write.completed == inf),
+    ]
+    sorted_reads = sorted(reads, key=lambda read: (read.revision, read.completed))
     position = 0
     is_inconclusive = False
-    for revision, write in [*sorted(placed.items()), (None, None)]:
-        while position < len(upcoming) and (
-            revision is None or upcoming[position].revision < revision
+    for revision, write in [*sorted(ordered_writes.items()), (None, None)]:
+        while position < len(sorted_reads) and (
+            revision is None or sorted_reads[position].revision < revision
         ):
-            read = upcoming[position]
+            read = sorted_reads[position]
             position += 1
             mismatch = _find_mismatch(read, state)
             if mismatch is None:
                 continue
-            if not _could_differ(read, mismatch, uncertain):
-                return _contradiction(read, mismatch, state)
+            if not _may_explain_mismatch(read, mismatch, unknown_writes):
+                return _mismatch_result(read, mismatch, state)
             is_inconclusive = True
         if revision is None or write is None:
             break
         for key, value in write.guards.items():
-            if key_of(state.get(key)) != key_of(value):
-                if write.completed == inf or _may_write(uncertain, key, value):
+            if hashable_key(state.get(key)) != hashable_key(value):
+                if write.completed == inf or _may_write(unknown_writes, key, value):
                     is_inconclusive = True
                     continue
                 reason = f"revision {revision} was written when {key!r} was {state.get(key)!r}"
@@ -272,24 +283,29 @@ def _find_mismatch(read: Observation, state: Mapping[str, Any]) -> str | None:
     keys is then returned.
     """
     mismatch = [
-        key for key, value in read.values.items() if key_of(state.get(key)) != key_of(value)
+        key
+        for key, value in read.values.items()
+        if hashable_key(state.get(key)) != hashable_key(value)
     ]
     if read.guard_failed:
         return None if mismatch else next(iter(read.values), "")
     return mismatch[0] if mismatch else None
 
 
-def _could_differ(read: Observation, key: str, uncertain: Sequence[Write]) -> bool:
+def _may_explain_mismatch(read: Observation, key: str, unknown_writes: Sequence[Write]) -> bool:
     if read.guard_failed:
-        return any(name in write.puts for write in uncertain for name in read.values)
-    return _may_write(uncertain, key, read.values[key])
+        return any(name in write.puts for write in unknown_writes for name in read.values)
+    return _may_write(unknown_writes, key, read.values[key])
 
 
-def _may_write(uncertain: Sequence[Write], key: str, value: Any) -> bool:
-    return any(key in each.puts and key_of(each.puts[key]) == key_of(value) for each in uncertain)
+def _may_write(unknown_writes: Sequence[Write], key: str, value: Any) -> bool:
+    return any(
+        key in each.puts and hashable_key(each.puts[key]) == hashable_key(value)
+        for each in unknown_writes
+    )
 
 
-def _contradiction(read: Observation, key: str, state: Mapping[str, Any]) -> CheckResult:
+def _mismatch_result(read: Observation, key: str, state: Mapping[str, Any]) -> CheckResult:
     if read.guard_failed:
         reason = f"a write was refused at revision {read.revision}, but all its guards held"
     else:

@@ -13,18 +13,18 @@ from typing import Any, Final, NamedTuple
 
 from jepsen_like.checkers.memory_limit import MemoryMeter
 from jepsen_like.checkers.models import IMPOSSIBLE, Action, Kind, Model
-from jepsen_like.checkers.values import SCALAR_TYPES, key_of
+from jepsen_like.checkers.values import SCALAR_TYPES, hashable_key
 
 NO_STATE: Final = -1
 """The state number that results from an impossible operation."""
 
-UNSEEN: Final = 1
+UNSEEN_STATE: Final = 1
 """The state number that stands for every state that is overwritten before a read observes it.
 
 Such states are equivalent, so the search merges them; see ``pruning``.
 """
 
-STEP_BYTES = 100
+TRANSITION_BYTES = 100
 """The estimated size of one memoized transition: a dict entry, including spare capacity."""
 
 
@@ -36,7 +36,7 @@ class Signature(NamedTuple):
     result: Any
 
 
-def size_of(state: Hashable) -> int:
+def estimate_size(state: Hashable) -> int:
     """Return a conservative estimate of a state's size in bytes.
 
     If the state is a tuple, its ``bytes`` elements (snapshot chunks) are included. Elements of
@@ -55,7 +55,7 @@ class TransitionTable:
         self.model = model
         self._checked_functions = model.told
         self._states: list[Hashable] = [model.initial, None]  # index 1 is UNSEEN
-        self._numbers: dict[Hashable, int] = {model.initial: 0}
+        self._state_ids: dict[Hashable, int] = {model.initial: 0}
         self._actions: list[Action] = []
         self._classes: dict[Hashable, int] = {}
         self.steps: list[dict[int, int]] = []
@@ -74,7 +74,7 @@ class TransitionTable:
         """The signature of each class."""
         self._meter = meter
 
-    def class_of(self, f: str, argument: Any, result: Any, known: bool) -> int:
+    def classify(self, f: str, argument: Any, result: Any, known: bool) -> int:
         """Return the class number of an operation, or -1 if the operation can be ignored.
 
         Raises:
@@ -82,18 +82,22 @@ class TransitionTable:
         """
         if f not in self._checked_functions:
             result = None
-        plain = type(argument) in SCALAR_TYPES and type(result) in SCALAR_TYPES
+        is_scalar = type(argument) in SCALAR_TYPES and type(result) in SCALAR_TYPES
         key = (
-            (f, argument, result, known) if plain else (f, key_of(argument), key_of(result), known)
+            (f, argument, result, known)
+            if is_scalar
+            else (f, hashable_key(argument), hashable_key(result), known)
         )
         found = self._classes.get(key)
         if found is None:
             action = self.model.action(f, argument, result, known)
-            found = -1 if action is None else self._add(action, Signature(f, argument, result))
+            found = (
+                -1 if action is None else self._add_class(action, Signature(f, argument, result))
+            )
             self._classes[key] = found
         return found
 
-    def _add(self, action: Action, signature: Signature) -> int:
+    def _add_class(self, action: Action, signature: Signature) -> int:
         self._actions.append(action)
         self.signatures.append(signature)
         self.steps.append({})
@@ -106,28 +110,28 @@ class TransitionTable:
 
     def step(self, class_: int, state: int) -> int:
         """Compute and memoize a transition. Return the next state, or ``NO_STATE``."""
-        if state == UNSEEN:
-            return self._step_unseen(class_)
+        if state == UNSEEN_STATE:
+            return self._step_from_unseen_state(class_)
         after = self._actions[class_].step(self._states[state])
         number = NO_STATE if after is IMPOSSIBLE else self._intern(after)
         self.steps[class_][state] = number
-        self._meter.add(STEP_BYTES)
+        self._meter.add(TRANSITION_BYTES)
         return number
 
-    def _step_unseen(self, class_: int) -> int:
+    def _step_from_unseen_state(self, class_: int) -> int:
         if self.overwrites[class_]:
             number = self.step(class_, 0)
         else:
-            number = UNSEEN if self.blind[class_] else NO_STATE
-        self.steps[class_][UNSEEN] = number
+            number = UNSEEN_STATE if self.blind[class_] else NO_STATE
+        self.steps[class_][UNSEEN_STATE] = number
         return number
 
     def _intern(self, state: Hashable) -> int:
-        number = self._numbers.get(state)
+        number = self._state_ids.get(state)
         if number is None:
-            number = self._numbers[state] = len(self._states)
+            number = self._state_ids[state] = len(self._states)
             self._states.append(state)
-            self._meter.add(STEP_BYTES + size_of(state))
+            self._meter.add(TRANSITION_BYTES + estimate_size(state))
         return number
 
     def is_constraining(self, class_: int) -> bool:

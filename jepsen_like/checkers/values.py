@@ -13,14 +13,14 @@ SCALAR_TYPES = frozenset({int, str, type(None), float})
 """The types whose values are their own keys."""
 
 
-def key_of(value: Any) -> Hashable:
+def hashable_key(value: Any) -> Hashable:
     """Return a hashable key. Two keys are equal if and only if the JSON values are equal."""
     if type(value) in SCALAR_TYPES:
         return value  # type: ignore[no-any-return]
     if isinstance(value, bool):
         return ("bool", value is True)
     if isinstance(value, list | tuple):
-        return ("list", *map(key_of, value))
+        return ("list", *map(hashable_key, value))
     if isinstance(value, dict):
-        return ("dict", frozenset((str(name), key_of(each)) for name, each in value.items()))
+        return ("dict", frozenset((str(name), hashable_key(each)) for name, each in value.items()))
     raise TypeError(f"{value!r} is not a JSON value")

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from jepsen_like.checkers.values import key_of
+from jepsen_like.checkers.values import hashable_key
 from jepsen_like.verdict import Verdict
 
 
@@ -53,7 +53,7 @@ class Write(NamedTuple):
     guards: Mapping[str, Any]
 
 
-class Delivery(NamedTuple):
+class WatchResponse(NamedTuple):
     """One response of a watch.
 
     Attributes:
@@ -76,7 +76,7 @@ ChangesByRevision = dict[int, dict[str, Any]]
 
 
 def check_watches(
-    deliveries: Sequence[Delivery], writes: Mapping[int, Write], unknown: Iterable[Write] = ()
+    deliveries: Sequence[WatchResponse], writes: Mapping[int, Write], unknown: Iterable[Write] = ()
 ) -> CheckResult:
     """Check watch responses against each other and against the writes.
 
@@ -109,7 +109,7 @@ def check_watches(
     return CheckResult("yes", "every watch delivered every change once, in order")
 
 
-def delivered_changes(deliveries: Iterable[Delivery]) -> ChangesByRevision:
+def delivered_changes(deliveries: Iterable[WatchResponse]) -> ChangesByRevision:
     """Return the changes that all watches delivered, by revision."""
     delivered: ChangesByRevision = {}
     for delivery in deliveries:
@@ -120,12 +120,12 @@ def delivered_changes(deliveries: Iterable[Delivery]) -> ChangesByRevision:
 def find_write(changes: Mapping[str, Any], unknown: Iterable[Write]) -> Write | None:
     """Return the first unknown-outcome write that includes these changes, or None."""
     for write in unknown:
-        if _explains(write, changes, frozenset(changes)):
+        if _write_matches_changes(write, changes, frozenset(changes)):
             return write
     return None
 
 
-def _check_order(delivery: Delivery) -> str | None:
+def _check_order(delivery: WatchResponse) -> str | None:
     """Check the order, range and keys of the events within one response."""
     if delivery.through is None:
         return "a compacted watch delivered events" if delivery.events else None
@@ -147,36 +147,36 @@ def _check_order(delivery: Delivery) -> str | None:
     return None
 
 
-def _merge_events(delivery: Delivery, delivered: ChangesByRevision) -> str | None:
+def _merge_events(delivery: WatchResponse, delivered: ChangesByRevision) -> str | None:
     """Merge a response into ``delivered``, and report any conflict with an earlier response."""
     for revision, key, value in delivery.events:
         changes = delivered.setdefault(revision, {})
-        if key_of(changes.setdefault(key, value)) != key_of(value):
+        if hashable_key(changes.setdefault(key, value)) != hashable_key(value):
             return f"watches saw {key!r} as {changes[key]!r} and {value!r} at revision {revision}"
     return None
 
 
-def _events_by_revision(delivery: Delivery) -> ChangesByRevision:
+def _events_by_revision(delivery: WatchResponse) -> ChangesByRevision:
     changes: ChangesByRevision = {}
     for revision, key, value in delivery.events:
         changes.setdefault(revision, {})[key] = value
     return changes
 
 
-def _covers(delivery: Delivery, revision: int) -> bool:
+def _covers_revision(delivery: WatchResponse, revision: int) -> bool:
     return delivery.through is not None and delivery.after < revision <= delivery.through
 
 
-def _check_known_writes(delivery: Delivery, writes: Mapping[int, Write]) -> str | None:
+def _check_known_writes(delivery: WatchResponse, writes: Mapping[int, Write]) -> str | None:
     """Report a known write that the response omits, misreports or delivers too early."""
     changes = _events_by_revision(delivery)
     for revision, write in writes.items():
-        if not _covers(delivery, revision):
+        if not _covers_revision(delivery, revision):
             continue
         delivered = changes.get(revision, {})
         if delivered and write.invoked > delivery.entry:
             return f"a watch delivered revision {revision} before that write was invoked"
-        if not _explains(write, delivered, delivery.keys):
+        if not _write_matches_changes(write, delivered, delivery.keys):
             return (
                 f"a watch saw {delivered} at revision {revision}, but"
                 f" {dict(write.puts)} was written"
@@ -185,36 +185,38 @@ def _check_known_writes(delivery: Delivery, writes: Mapping[int, Write]) -> str 
 
 
 def _find_phantom_event(
-    delivery: Delivery, writes: Mapping[int, Write], unknown: Sequence[Write]
+    delivery: WatchResponse, writes: Mapping[int, Write], unknown: Sequence[Write]
 ) -> str | None:
     """Report an event that no write could have produced."""
     for revision, changes in _events_by_revision(delivery).items():
         if revision in writes:
             continue
         candidates = (w for w in unknown if w.invoked < delivery.entry)
-        if not any(_explains(write, changes, delivery.keys) for write in candidates):
+        if not any(_write_matches_changes(write, changes, delivery.keys) for write in candidates):
             return f"a watch delivered {changes} at revision {revision}, which was never written"
     return None
 
 
-def _find_omitted_event(delivery: Delivery, delivered: ChangesByRevision) -> str | None:
+def _find_omitted_event(delivery: WatchResponse, delivered: ChangesByRevision) -> str | None:
     """Report an event that this response omits but another response delivered."""
-    own = _events_by_revision(delivery)
+    own_events = _events_by_revision(delivery)
     for revision, changes in delivered.items():
-        if not _covers(delivery, revision):
+        if not _covers_revision(delivery, revision):
             continue
         expected = {k: v for k, v in changes.items() if delivery.keys is None or k in delivery.keys}
-        if expected.keys() - own.get(revision, {}).keys():
+        if expected.keys() - own_events.get(revision, {}).keys():
             return f"a watch omitted {expected} at revision {revision}, which another delivered"
     return None
 
 
-def _explains(write: Write, changes: Mapping[str, Any], keys: frozenset[str] | None) -> bool:
+def _write_matches_changes(
+    write: Write, changes: Mapping[str, Any], keys: frozenset[str] | None
+) -> bool:
     """Return whether a write explains these changes. Deleting an absent key yields no event."""
     if any(key not in write.puts for key in changes):
         return False
     return all(
-        key_of(changes[key]) == key_of(value) if key in changes else value is None
+        hashable_key(changes[key]) == hashable_key(value) if key in changes else value is None
         for key, value in write.puts.items()
         if keys is None or key in keys
     )

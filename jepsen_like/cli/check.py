@@ -16,21 +16,21 @@ import click
 
 from jepsen_like.checkers.linearizability import MODELS, Budget, check
 from jepsen_like.checkers.tasks import check_task_history
-from jepsen_like.cli.exits import Exit
+from jepsen_like.cli.exits import ExitCode
 from jepsen_like.cli.finite import Duration
 from jepsen_like.formats import FORMATS, read_file
 from jepsen_like.history import HistoryError
 
 MEGABYTE = 1_000_000
 
-TASKS = "tasks"
+TASKS_MODEL = "tasks"
 """The task log model. Unlike the others, it has no keys and combines several checkers."""
 
 
 @click.command("check")
 @click.option(
     "--model",
-    type=click.Choice(sorted([*MODELS, TASKS])),
+    type=click.Choice(sorted([*MODELS, TASKS_MODEL])),
     required=True,
     help="The model to check against; see Models above.",
 )
@@ -104,11 +104,11 @@ def check_command(
     """  # noqa: D301 - \b stops click from rewrapping the next paragraph
     budget = Budget(seconds, megabytes * MEGABYTE)
     statuses = {_check_file(path, model, format_name, budget) for path in files}
-    worst_first = (Exit.BAD_INPUT, Exit.NO, Exit.UNKNOWN, Exit.YES)
-    return next(status for status in worst_first if status in statuses)
+    severity_order = (ExitCode.BAD_INPUT, ExitCode.NO, ExitCode.UNKNOWN, ExitCode.YES)
+    return next(status for status in severity_order if status in statuses)
 
 
-def _check_file(path: Path, model: str, format_name: str | None, budget: Budget) -> Exit:
+def _check_file(path: Path, model: str, format_name: str | None, budget: Budget) -> ExitCode:
     """Check one file, print the result, and return its exit status."""
     try:
         file = read_file(path, format_name)
@@ -116,7 +116,7 @@ def _check_file(path: Path, model: str, format_name: str | None, budget: Budget)
         text = str(error) if isinstance(error, HistoryError) else f"{path}: {error.strerror}"
         return _report_bad_input(path, model, text)
     try:
-        checker = check_task_history if model == TASKS else partial(check, model=model)
+        checker = check_task_history if model == TASKS_MODEL else partial(check, model=model)
         result = checker(file.entries, budget=budget)
     except HistoryError as error:
         return _report_bad_input(path, model, f"{path}:{file.lines[error.position]}: {error}")
@@ -125,7 +125,7 @@ def _check_file(path: Path, model: str, format_name: str | None, budget: Budget)
         reason = f"line {file.lines[result.entry]}: {reason}"
     if file.unsorted_line is not None:
         reason += f" (line {file.unsorted_line} is out of order, so entries were sorted by time)"
-    _print(
+    _print_json(
         file=str(path),
         model=model,
         linearizable=result.verdict,
@@ -135,13 +135,13 @@ def _check_file(path: Path, model: str, format_name: str | None, budget: Budget)
         seconds=round(result.seconds, 6),
         reason=reason,
     )
-    return {"yes": Exit.YES, "no": Exit.NO, "unknown": Exit.UNKNOWN}[result.verdict]
+    return {"yes": ExitCode.YES, "no": ExitCode.NO, "unknown": ExitCode.UNKNOWN}[result.verdict]
 
 
-def _report_bad_input(path: Path, model: str, text: str) -> Exit:
+def _report_bad_input(path: Path, model: str, text: str) -> ExitCode:
     """Report an invalid file on stderr, and also as JSON so that every file has an output line."""
     click.echo(f"error: {text}", err=True)
-    _print(
+    _print_json(
         file=str(path),
         model=model,
         linearizable="unknown",
@@ -151,8 +151,8 @@ def _report_bad_input(path: Path, model: str, text: str) -> Exit:
         seconds=0.0,
         reason=f"bad input: {text}",
     )
-    return Exit.BAD_INPUT
+    return ExitCode.BAD_INPUT
 
 
-def _print(**fields: Any) -> None:
+def _print_json(**fields: Any) -> None:
     click.echo(json.dumps(fields, ensure_ascii=False))

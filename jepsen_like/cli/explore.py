@@ -10,7 +10,7 @@ import time
 
 import click
 
-from jepsen_like.cli.exits import Exit
+from jepsen_like.cli.exits import ExitCode
 from jepsen_like.cli.finite import Duration
 from jepsen_like.explore.bounds import Bounds
 from jepsen_like.explore.search import search
@@ -24,7 +24,7 @@ CRASHES_MAX = 9
 """The initial states, one per distribution of the crashes, are built before any limit applies."""
 
 
-def _node_ids(_: click.Context, __: click.Parameter, text: str | None) -> tuple[int, ...]:
+def _parse_node_ids(_: click.Context, __: click.Parameter, text: str | None) -> tuple[int, ...]:
     if text is None:
         return ()
     if not re.fullmatch(f"[1-{NODES_MAX}](,[1-{NODES_MAX}])*", text):
@@ -74,7 +74,7 @@ def _node_ids(_: click.Context, __: click.Parameter, text: str | None) -> tuple[
 )
 @click.option(
     "--change-to",
-    callback=_node_ids,
+    callback=_parse_node_ids,
     metavar="IDS",
     help="Let leaders propose a membership change to these voters, such as 2,3,4.",
 )
@@ -130,12 +130,12 @@ def explore_command(
         for line in result.trace:
             click.echo(line)
         click.echo(f"no: violation of {result.violation} ({counts})")
-        return Exit.NO
-    if result.exceeded is not None:
+        return ExitCode.NO
+    if result.exceeded_limit is not None:
         click.echo(
-            f"unknown: no violation so far, but the {result.exceeded} limit ended the search"
-            f" ({counts}); raise --{result.exceeded} or lower the bounds"
+            f"unknown: no violation so far, but the {result.exceeded_limit} limit ended the search"
+            f" ({counts}); raise --{result.exceeded_limit} or lower the bounds"
         )
-        return Exit.UNKNOWN
+        return ExitCode.UNKNOWN
     click.echo(f"yes: no violation in any reachable state ({counts})")
-    return Exit.YES
+    return ExitCode.YES

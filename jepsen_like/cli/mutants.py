@@ -13,10 +13,10 @@ import click
 
 from paxos.core.errors import PaxosError
 
-CHECKOUT = Path(__file__).parents[2]
+CHECKOUT_DIR = Path(__file__).parents[2]
 
 
-class NoCheckout(PaxosError):
+class CheckoutNotFound(PaxosError):
     """The package is not running from a source checkout, so the mutation tests are missing."""
 
 
@@ -29,13 +29,14 @@ class NoCheckout(PaxosError):
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def mutants_command(arguments: tuple[str, ...]) -> int:
     """Apply each mutant (a known bug) to a copy of the source, and check that a test fails."""
-    if not (CHECKOUT / "tests" / "mutation" / "command.py").is_file():
-        raise NoCheckout(
+    if not (CHECKOUT_DIR / "tests" / "mutation" / "command.py").is_file():
+        raise CheckoutNotFound(
             "mutants needs a source checkout that includes the tests, but there is none at"
-            f" {CHECKOUT}; clone the repository and run this command in its root after `make test`"
+            f" {CHECKOUT_DIR}; clone the repository and run this command in its root after"
+            " `make test`"
         )
-    if str(CHECKOUT) not in sys.path:
-        sys.path.insert(0, str(CHECKOUT))
+    if str(CHECKOUT_DIR) not in sys.path:
+        sys.path.insert(0, str(CHECKOUT_DIR))
     command: click.Command = importlib.import_module("tests.mutation.command").mutants_command
     status: int = command.main(list(arguments), "mutants", standalone_mode=False)
     return status

@@ -11,7 +11,7 @@ import traceback
 import click
 
 from jepsen_like.cli.check import check_command
-from jepsen_like.cli.exits import Exit
+from jepsen_like.cli.exits import ExitCode
 from jepsen_like.cli.explore import explore_command
 from jepsen_like.cli.mutants import mutants_command
 from jepsen_like.cli.report import report_command
@@ -36,16 +36,16 @@ cli.add_command(mutants_command)
 def main() -> None:
     """Run the command line and exit with the command's status."""
     try:
-        status = int(cli.main(standalone_mode=False) or Exit.YES)
+        status = int(cli.main(standalone_mode=False) or ExitCode.YES)
     except click.exceptions.Abort:
-        status = Exit.BAD_INPUT
+        status = ExitCode.BAD_INPUT
     except click.ClickException as error:
         error.show()
-        status = Exit.BAD_INPUT
+        status = ExitCode.BAD_INPUT
     except (PaxosError, OSError) as error:
         click.echo(f"error: {error}", err=True)
-        status = Exit.BAD_INPUT
+        status = ExitCode.BAD_INPUT
     except Exception:  # noqa: BLE001 - a crash must not exit with the status of a verdict
         traceback.print_exc()
-        status = Exit.BAD_INPUT
+        status = ExitCode.BAD_INPUT
     sys.exit(status)

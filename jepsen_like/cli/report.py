@@ -13,11 +13,11 @@ import click
 
 from jepsen_like import report
 from jepsen_like.checkers.linearizability import MODELS, Result, check
-from jepsen_like.cli.exits import Exit
+from jepsen_like.cli.exits import ExitCode
 from jepsen_like.formats import FORMATS, read_file
 from jepsen_like.history import Entry
 from jepsen_like.report.facts import ReportData
-from jepsen_like.report.operations import bands, phases
+from jepsen_like.report.operations import extract_faults, extract_phases
 from jepsen_like.verdict import Verdict
 from paxos.input.json_document import parse_json
 from paxos.input.text import read_text
@@ -27,7 +27,7 @@ VERDICT_LABELS: dict[Verdict, str] = {
     "no": "Not linearizable",
     "unknown": "Unknown",
 }
-HISTORY, RESULT, PAGE = "history.jsonl", "result.json", "report.html"
+HISTORY_FILE, RESULT_FILE, REPORT_FILE = "history.jsonl", "result.json", "report.html"
 
 
 @click.command("report")
@@ -66,21 +66,23 @@ def report_command(
     problem = report.available()
     if problem is not None:
         raise click.ClickException(problem)
-    recorded: dict[str, Any] = {}
+    saved_result: dict[str, Any] = {}
     path = source
     if source.is_dir():
-        path = source / HISTORY
-        recorded = _read_result(source / RESULT)
-        model = model or recorded.get("model")
+        path = source / HISTORY_FILE
+        saved_result = _read_result(source / RESULT_FILE)
+        model = model or saved_result.get("model")
     if model is None or model not in MODELS:
         raise click.UsageError(f"no model is known for {path}; specify one with --model")
-    page = out or (source / PAGE if source.is_dir() else source.with_name(f"{source.name}.html"))
+    page = out or (
+        source / REPORT_FILE if source.is_dir() else source.with_name(f"{source.name}.html")
+    )
     entries = read_file(path, format_name).entries
-    facts = build_report_data(path, entries, check(entries, model), recorded)
-    report.write(facts, page)
-    click.echo(f"{facts.verdict}: {facts.sentence}")
+    data = build_report_data(path, entries, check(entries, model), saved_result)
+    report.write(data, page)
+    click.echo(f"{data.verdict}: {data.sentence}")
     click.echo(f"wrote {page}")
-    return {"yes": Exit.YES, "no": Exit.NO, "unknown": Exit.UNKNOWN}[facts.verdict]
+    return {"yes": ExitCode.YES, "no": ExitCode.NO, "unknown": ExitCode.UNKNOWN}[data.verdict]
 
 
 def _read_result(path: Path) -> dict[str, Any]:
@@ -95,7 +97,7 @@ def _read_result(path: Path) -> dict[str, Any]:
 
 
 def build_report_data(
-    path: Path, entries: list[Entry], result: Result, recorded: dict[str, Any]
+    path: Path, entries: list[Entry], result: Result, saved_result: dict[str, Any]
 ) -> ReportData:
     """Build the report data for a history.
 
@@ -103,29 +105,29 @@ def build_report_data(
         path: The file that the history was read from.
         entries: The history.
         result: The checker's result.
-        recorded: The contents of the run's ``result.json``, or an empty dict. A recorded "no" or
-            "unknown" overrides the checker's "yes", because a run checks more than this history.
+        saved_result: The contents of the run's ``result.json``, or an empty dict. A recorded "no"
+            or "unknown" overrides the checker's "yes", because a run checks more than this history.
     """
-    facts = ReportData(
+    data = ReportData(
         title=f"{path}, as {result.model}",
         verdict=result.verdict,
         sentence=f"{VERDICT_LABELS[result.verdict]}: {result.reason}",
         replay=f"python -m jepsen_like check --model {result.model} {path}",
         history=entries,
         impossible={} if result.entry is None else {result.key: result.entry},
-        bands=bands(entries),
-        phases=phases(entries),
+        bands=extract_faults(entries),
+        phases=extract_phases(entries),
         counts={"keys": result.keys, "seconds to check": round(result.seconds, 3)},
     )
-    if not recorded:
-        return facts
-    seed, faults = recorded.get("seed"), recorded.get("faults")
+    if not saved_result:
+        return data
+    seed, faults = saved_result.get("seed"), saved_result.get("faults")
     if seed is not None:
-        facts = replace(facts, counts={"seed": str(seed), **facts.counts})
+        data = replace(data, counts={"seed": str(seed), **data.counts})
     if isinstance(faults, dict):
-        facts = replace(facts, effects={str(kind): int(count) for kind, count in faults.items()})
-    if result.verdict == "yes" and recorded.get("verdict") in ("no", "unknown"):
-        facts = replace(
-            facts, verdict=recorded["verdict"], sentence=str(recorded.get("reason", ""))
+        data = replace(data, effects={str(kind): int(count) for kind, count in faults.items()})
+    if result.verdict == "yes" and saved_result.get("verdict") in ("no", "unknown"):
+        data = replace(
+            data, verdict=saved_result["verdict"], sentence=str(saved_result.get("reason", ""))
         )
-    return replace(facts, warnings=[str(each) for each in recorded.get("not_proved") or ()])
+    return replace(data, warnings=[str(each) for each in saved_result.get("not_proved") or ()])

@@ -21,7 +21,7 @@ from click.core import ParameterSource
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 
-from jepsen_like.cli.exits import Exit
+from jepsen_like.cli.exits import ExitCode
 from jepsen_like.cli.finite import Duration, FiniteRange
 from jepsen_like.cli.typed import ParamType
 from jepsen_like.verdict import Verdict
@@ -33,11 +33,15 @@ if TYPE_CHECKING:
     from jepsen_like.live.plan import Plan
     from jepsen_like.live.run import Run
 
-EXIT_BY_VERDICT: dict[Verdict, Exit] = {"yes": Exit.YES, "no": Exit.NO, "unknown": Exit.UNKNOWN}
+EXIT_BY_VERDICT: dict[Verdict, ExitCode] = {
+    "yes": ExitCode.YES,
+    "no": ExitCode.NO,
+    "unknown": ExitCode.UNKNOWN,
+}
 
 NO_FAULTS = "none"
 
-DEFAULT_KINDS = "kill,pause,partition"
+DEFAULT_FAULT_KINDS = "kill,pause,partition"
 
 EXAMPLES = """\b
 Examples:
@@ -61,7 +65,7 @@ insufficient or the run ended early; 3 bad input.
 """
 
 
-class WorkloadName(ParamType[Workload]):
+class WorkloadParam(ParamType[Workload]):
     """The name of a built-in workload, or ``module:NAME`` for a custom one."""
 
     name = "WORKLOAD"
@@ -76,7 +80,7 @@ class WorkloadName(ParamType[Workload]):
             self.fail(str(error), param, ctx)
 
 
-class FaultKinds(ParamType[tuple[str, ...]]):
+class FaultKindsParam(ParamType[tuple[str, ...]]):
     """A comma-separated list of fault types, or ``none``."""
 
     name = "KIND,..."
@@ -104,7 +108,7 @@ class FaultKinds(ParamType[tuple[str, ...]]):
 @click.command("run", epilog=EXAMPLES)
 @click.option(
     "--workload",
-    type=WorkloadName(),
+    type=WorkloadParam(),
     required=True,
     metavar="NAME",
     help="The workload: "
@@ -114,8 +118,8 @@ class FaultKinds(ParamType[tuple[str, ...]]):
 @click.option(
     "--nemesis",
     "kinds",
-    type=FaultKinds(),
-    default=DEFAULT_KINDS,
+    type=FaultKindsParam(),
+    default=DEFAULT_FAULT_KINDS,
     show_default=True,
     metavar="KIND,...",
     help="The faults to inject, or none: kill, kill-all, restart-storm, pause, partition, delay,"
@@ -249,16 +253,16 @@ def run_command(
     The verdict is "yes" only if the history is linearizable and the run met its coverage
     requirements.
     """
-    from jepsen_like.live.fault_catalog import network_for, validate_faults, validate_workload
+    from jepsen_like.live.fault_catalog import select_network, validate_faults, validate_workload
     from jepsen_like.live.plan import Plan
 
-    _preflight(workload, machine, out, no_report)
+    _run_preflight_checks(workload, machine, out, no_report)
     if options["gateways"]:
-        workload = _for_gateways(workload)
+        workload = _adapt_for_gateways(workload)
         if click.get_current_context().get_parameter_source("kinds") is ParameterSource.DEFAULT:
             options["kinds"] += ("kill-gateway",)
     kinds = options["kinds"]
-    network = network_for(kinds, options["network"])
+    network = select_network(kinds, options["network"])
     problem = validate_faults(kinds, network, nodes) or validate_workload(
         workload, kinds, network, options["gateways"]
     )
@@ -276,7 +280,7 @@ def run_command(
     return _report_results(run, out, not no_report, as_json)
 
 
-def _for_gateways(workload: Workload) -> Workload:
+def _adapt_for_gateways(workload: Workload) -> Workload:
     """Return the workload with the state machine that gateways use, or reject it."""
     from jepsen_like.live import etcd_operations
 
@@ -289,7 +293,9 @@ def _for_gateways(workload: Workload) -> Workload:
     return replace(workload, machine=etcd_operations.MACHINE)
 
 
-def _preflight(workload: Workload, machine: str | None, out: Path, no_report: bool) -> None:
+def _run_preflight_checks(
+    workload: Workload, machine: str | None, out: Path, no_report: bool
+) -> None:
     """Fail early on problems that would otherwise appear only at the end of the run."""
     from jepsen_like import report
     from paxos import service
@@ -312,7 +318,7 @@ def _execute(plan: Plan, out: Path, as_json: bool) -> Run:
     from jepsen_like.live.run import Run
     from paxos.testing.processes import ReplicaProcessFailed
 
-    with _progress(plan.seconds, as_json) as progress:
+    with _progress_bar(plan.seconds, as_json) as progress:
         run = Run(plan, out, progress)
         try:
             trio.run(run.execute, strict_exception_groups=True)
@@ -322,12 +328,12 @@ def _execute(plan: Plan, out: Path, as_json: bool) -> Run:
 
 
 @contextmanager
-def _progress(total: float, as_json: bool) -> Iterator[Callable[[str, float], None]]:
+def _progress_bar(total: float, as_json: bool) -> Iterator[Callable[[str, float], None]]:
     """Show a progress bar if stderr is a terminal."""
     console = Console(stderr=True)
-    hidden = as_json or not console.is_terminal
+    is_hidden = as_json or not console.is_terminal
     columns = (TextColumn("{task.description}"), BarColumn(), TimeRemainingColumn())
-    with Progress(*columns, console=console, transient=True, disable=hidden) as progress:
+    with Progress(*columns, console=console, transient=True, disable=is_hidden) as progress:
         task = progress.add_task("start", total=total)
         yield lambda phase, done: progress.update(task, description=phase, completed=done)
 
@@ -337,14 +343,14 @@ def _progress(total: float, as_json: bool) -> Iterator[Callable[[str, float], No
 
 def _report_results(run: Run, out: Path, with_report: bool, as_json: bool) -> int:
     """Check the run, then write and print the results. The histories are already on disk."""
-    from jepsen_like.live.analysis import analyze, result_document
+    from jepsen_like.live.analysis import analyze, build_result_json
 
     try:
         analysis = analyze(run)
     except KeyboardInterrupt:
         run.abort_reason = run.abort_reason or "interrupted during the check"
         analysis = analyze(run, check_seconds=0.0)
-    document = result_document(run, analysis)
+    document = build_result_json(run, analysis)
     (out / "result.json").write_text(json.dumps(document, indent=2) + "\n", encoding="utf-8")
     if with_report:
         from jepsen_like import report
@@ -384,10 +390,10 @@ def _print_summary(run: Run, analysis: Analysis, out: Path, with_report: bool) -
         details = run.details.get(kind)
         if details:
             click.echo("    " + ", ".join(f"{count} {name}" for name, count in details.items()))
-    if analysis.fault_free is not None:
+    if analysis.fault_free_counts is not None:
         click.echo(
-            f"  calm phases: {analysis.fault_free.completed} of"
-            f" {analysis.fault_free.operations} done"
+            f"  calm phases: {analysis.fault_free_counts.completed} of"
+            f" {analysis.fault_free_counts.operations} done"
         )
     for text in analysis.warnings:
         click.echo(f"  not covered: {text}")

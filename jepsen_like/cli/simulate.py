@@ -19,28 +19,32 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeRemainingColumn
 
 from jepsen_like import report
-from jepsen_like.cli.exits import Exit
+from jepsen_like.cli.exits import ExitCode
 from jepsen_like.cli.typed import ParamType
 from jepsen_like.sim import replay
 from jepsen_like.sim.failure_text import format_step
-from jepsen_like.sim.invariants import NAMES
+from jepsen_like.sim.invariants import INVARIANT_NAMES
 from jepsen_like.sim.plan import PROFILES
 from jepsen_like.sim.replay import Case
 from jepsen_like.sim.report_data import case_report, sweep_report
 from jepsen_like.sim.setup import ReplicaFactory
 from jepsen_like.sim.shrink import RUNS_DEFAULT, ShrinkResult, generate_case, run_case, shrink
 from jepsen_like.sim.simulation import Outcome
-from jepsen_like.sim.sweep import PRODUCTION, Summary, load_factory, sweep
+from jepsen_like.sim.sweep import DEFAULT_REPLICA_FACTORY, Summary, load_factory, sweep
 from jepsen_like.time_limit import time_limit
 from jepsen_like.verdict import Verdict
 
 TRACE_TAIL_LINES = 40
 """The number of trailing trace lines printed for a violation that is not shrunk."""
 
-MODELS = ("edges", "formation")
+STANDALONE_PROFILES = ("edges", "formation")
 """The profiles that run a separate simulator instead of the protocol simulator."""
 
-VERDICTS: dict[int, Verdict] = {Exit.YES: "yes", Exit.NO: "no", Exit.UNKNOWN: "unknown"}
+VERDICT_BY_EXIT_CODE: dict[int, Verdict] = {
+    ExitCode.YES: "yes",
+    ExitCode.NO: "no",
+    ExitCode.UNKNOWN: "unknown",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +76,11 @@ class Settings:
     @property
     def replica(self) -> str:
         """The ``--replica`` option for a replay command, or "" for the default."""
-        return "" if self.factory_name == PRODUCTION else f" --replica {self.factory_name}"
+        return (
+            ""
+            if self.factory_name == DEFAULT_REPLICA_FACTORY
+            else f" --replica {self.factory_name}"
+        )
 
     @property
     def rerun_options(self) -> str:
@@ -101,7 +109,7 @@ class SeedRange(ParamType[range]):
         return seeds
 
 
-OUTPUT_FILE = click.Path(dir_okay=False, writable=True, path_type=Path)
+OUTPUT_PATH_TYPE = click.Path(dir_okay=False, writable=True, path_type=Path)
 
 
 @click.command("simulate")
@@ -114,7 +122,7 @@ OUTPUT_FILE = click.Path(dir_okay=False, writable=True, path_type=Path)
 )
 @click.option(
     "--profile",
-    type=click.Choice((*PROFILES, *MODELS)),
+    type=click.Choice((*PROFILES, *STANDALONE_PROFILES)),
     default=PROFILES[0],
     show_default=True,
     help="The focus of the runs: swarm (a random mix), churn (continuous membership changes), tasks"
@@ -125,8 +133,10 @@ OUTPUT_FILE = click.Path(dir_okay=False, writable=True, path_type=Path)
     "--jobs", type=click.IntRange(min=1), help="Number of processes. Defaults to the CPU count."
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
-@click.option("--trace", type=OUTPUT_FILE, help="Write the complete trace of one run to this file.")
-@click.option("--report", "page", type=OUTPUT_FILE, help="Write an HTML report to this file.")
+@click.option(
+    "--trace", type=OUTPUT_PATH_TYPE, help="Write the complete trace of one run to this file."
+)
+@click.option("--report", "page", type=OUTPUT_PATH_TYPE, help="Write an HTML report to this file.")
 @click.option(
     "--shrink",
     "shrink_runs",
@@ -137,7 +147,7 @@ OUTPUT_FILE = click.Path(dir_okay=False, writable=True, path_type=Path)
 )
 @click.option("--no-shrink", is_flag=True, help="Report the first violation without shrinking it.")
 @click.option(
-    "--save", type=OUTPUT_FILE, help="Save the shrunk violation to this file, for --replay."
+    "--save", type=OUTPUT_PATH_TYPE, help="Save the shrunk violation to this file, for --replay."
 )
 @click.option(
     "--replay",
@@ -149,7 +159,7 @@ OUTPUT_FILE = click.Path(dir_okay=False, writable=True, path_type=Path)
     "--replica",
     "factory_name",
     metavar="MODULE:CLASS",
-    default=PRODUCTION,
+    default=DEFAULT_REPLICA_FACTORY,
     show_default=True,
     help="The replica class to simulate: the production replica or your own variant.",
 )
@@ -181,7 +191,9 @@ def simulate_command(
     A single seed has no coverage target.
     """
     settings = Settings(factory_name, as_json, 0 if no_shrink else shrink_runs, page, save, profile)
-    if profile in MODELS and (page or save or case_file or factory_name != PRODUCTION):
+    if profile in STANDALONE_PROFILES and (
+        page or save or case_file or factory_name != DEFAULT_REPLICA_FACTORY
+    ):
         raise click.UsageError(
             f"--profile {profile} supports no --report, --save, --replay or --replica"
         )
@@ -191,13 +203,13 @@ def simulate_command(
         return _replay(replay.load(case_file), case_file, settings, trace)
     if trace is not None and len(seeds) != 1:
         raise click.UsageError("--trace takes one seed: --seeds N:N+1")
-    if profile in MODELS:
+    if profile in STANDALONE_PROFILES:
         return _simulate_model(profile, seeds, jobs or os.cpu_count() or 1, as_json, trace)
     if trace is not None:
-        with _sink(trace) as sink, time_limit(profile, seeds[0]):
+        with _open_trace_sink(trace) as sink, time_limit(profile, seeds[0]):
             run_case(generate_case(seeds[0], profile), settings.factory, sink)
     started_at = time.perf_counter()
-    with _progress(len(seeds), as_json) as advance:
+    with _progress_bar(len(seeds), as_json) as advance:
         summary = sweep(seeds, jobs or os.cpu_count() or 1, factory_name, advance, profile)
     return _report_results(seeds, summary, time.perf_counter() - started_at, settings)
 
@@ -209,16 +221,16 @@ def _simulate_model(
     from jepsen_like.cli.simulate_models import SIMULATORS, simulate_model
 
     if trace is not None:
-        with _sink(trace) as sink, time_limit(profile, seeds[0]):
+        with _open_trace_sink(trace) as sink, time_limit(profile, seeds[0]):
             SIMULATORS[profile].simulate(seeds[0], sink)
-    with _progress(len(seeds), as_json) as advance:
+    with _progress_bar(len(seeds), as_json) as advance:
         return simulate_model(profile, seeds, jobs, as_json, advance)
 
 
 def _report_results(seeds: range, summary: Summary, seconds: float, settings: Settings) -> int:
     """Print the results for a range of seeds, and return the exit status."""
     gaps = summary.coverage_gaps()
-    status = Exit.NO if summary.violations else Exit.UNKNOWN if gaps else Exit.YES
+    status = ExitCode.NO if summary.violations else ExitCode.UNKNOWN if gaps else ExitCode.YES
     if summary.violations:
         _print_violations(summary.violations, settings)
     elif settings.report_path is not None:
@@ -226,7 +238,7 @@ def _report_results(seeds: range, summary: Summary, seconds: float, settings: Se
             "python -m jepsen_like simulate --seeds"
             f" {seeds.start}:{seeds.stop}{settings.rerun_options}"
         )
-        _write_passing_report(seeds, summary, VERDICTS[status], line, settings)
+        _write_passing_report(seeds, summary, VERDICT_BY_EXIT_CODE[status], line, settings)
     if not settings.as_json:
         if not summary.violations:
             for text in gaps:
@@ -239,23 +251,23 @@ def _report_results(seeds: range, summary: Summary, seconds: float, settings: Se
 
 def _replay(case: Case, path: Path, settings: Settings, trace: Path | None) -> int:
     """Replay a saved case."""
-    with _sink(trace) as sink:
+    with _open_trace_sink(trace) as sink:
         outcome = run_case(case, settings.factory, sink)
     line = f"python -m jepsen_like simulate --replay {path}{settings.replica}"
     if settings.report_path is not None:
         report.write(case_report(case, settings.factory, line), settings.report_path)
     if outcome.number is None:
-        click.echo(_format_pass(outcome, settings.as_json))
-        return Exit.YES
+        click.echo(_format_success(outcome, settings.as_json))
+        return ExitCode.YES
     if settings.as_json:
         click.echo(json.dumps(_violation_fields(outcome, line)))
     else:
         _print_trace_tail(case, outcome, line, settings)
-    return Exit.NO
+    return ExitCode.NO
 
 
 @contextmanager
-def _sink(path: Path | None) -> Iterator[Callable[[str], None] | None]:
+def _open_trace_sink(path: Path | None) -> Iterator[Callable[[str], None] | None]:
     """Yield a function that writes trace lines to ``path``, or None if there is no path."""
     if path is None:
         yield None
@@ -265,12 +277,12 @@ def _sink(path: Path | None) -> Iterator[Callable[[str], None] | None]:
 
 
 @contextmanager
-def _progress(total: int, as_json: bool) -> Iterator[Callable[[object], None]]:
+def _progress_bar(total: int, as_json: bool) -> Iterator[Callable[[object], None]]:
     """Show a progress bar if stderr is a terminal."""
     console = Console(stderr=True)
-    hidden = as_json or not console.is_terminal
+    is_hidden = as_json or not console.is_terminal
     columns = ("seeds", BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
-    with Progress(*columns, console=console, transient=True, disable=hidden) as progress:
+    with Progress(*columns, console=console, transient=True, disable=is_hidden) as progress:
         task = progress.add_task("seeds", total=total)
         yield lambda _: progress.advance(task)
 
@@ -283,19 +295,19 @@ def _print_violations(violations: list[Outcome], settings: Settings) -> None:
     first, *others = violations
     line = _replay_command(first.seed, settings)
     case = generate_case(first.seed, settings.profile)
-    shrunk = shrink(case, settings.factory, settings.shrink) if settings.shrink else None
-    if shrunk is not None:
-        case = shrunk.case
+    shrink_result = shrink(case, settings.factory, settings.shrink) if settings.shrink else None
+    if shrink_result is not None:
+        case = shrink_result.case
         if settings.save_path is not None:
             replay.save(case, settings.save_path)
     if settings.as_json:
-        click.echo(json.dumps(_violation_fields(first, line, shrunk)))
-    elif shrunk is not None:
-        _print_shrunk(first, shrunk, line, settings)
+        click.echo(json.dumps(_violation_fields(first, line, shrink_result)))
+    elif shrink_result is not None:
+        _print_shrink_result(first, shrink_result, line, settings)
     else:
         _print_trace_tail(case, first, line, settings)
     if settings.report_path is not None:
-        steps = () if shrunk is None else shrunk.explanation
+        steps = () if shrink_result is None else shrink_result.explanation
         report.write(case_report(case, settings.factory, line, steps), settings.report_path)
     for outcome in others:
         if settings.as_json:
@@ -306,15 +318,19 @@ def _print_violations(violations: list[Outcome], settings: Settings) -> None:
             click.echo(f"seed {outcome.seed}: I{outcome.number} {outcome.text}")
 
 
-def _print_shrunk(first: Outcome, shrunk: ShrinkResult, line: str, settings: Settings) -> None:
-    click.echo(f"seed {first.seed} violates I{first.number}: {_name(first)}")
+def _print_shrink_result(
+    first: Outcome, shrink_result: ShrinkResult, line: str, settings: Settings
+) -> None:
+    click.echo(f"seed {first.seed} violates I{first.number}: {_invariant_name(first)}")
     click.echo(f"  {first.text}")
-    case = shrunk.case
+    case = shrink_result.case
     click.echo(
-        f"shrunk to {shrunk.steps} steps in {shrunk.runs} runs: {case.plan.nodes} nodes,"
-        f" {len(case.schedule.spells)} faults, {shrunk.outcome.operations} operations. Steps:"
+        f"shrunk to {shrink_result.steps} steps in {shrink_result.runs} runs:"
+        f" {case.plan.nodes} nodes,"
+        f" {len(case.schedule.spells)} faults, {shrink_result.outcome.operations} operations."
+        " Steps:"
     )
-    for step in shrunk.explanation:
+    for step in shrink_result.explanation:
         click.echo(f"  {format_step(step)}")
     if settings.save_path is not None:
         click.echo(
@@ -330,7 +346,7 @@ def _print_trace_tail(case: Case, outcome: Outcome, line: str, settings: Setting
     rerun = run_case(case, settings.factory, trace.append)
     if (rerun.number, rerun.text) != (outcome.number, outcome.text):
         raise RuntimeError(f"seed {outcome.seed} ran differently the second time: {rerun}")
-    click.echo(f"seed {outcome.seed} violates I{outcome.number}: {_name(outcome)}")
+    click.echo(f"seed {outcome.seed} violates I{outcome.number}: {_invariant_name(outcome)}")
     click.echo(f"  {outcome.text}")
     click.echo("end of the trace (time, node or client, then | for input or . for output):")
     for trace_line in trace[-TRACE_TAIL_LINES:]:
@@ -342,29 +358,29 @@ def _replay_command(seed: int, settings: Settings) -> str:
     return f"python -m jepsen_like simulate --seeds {seed}:{seed + 1}{settings.rerun_options}"
 
 
-def _name(outcome: Outcome) -> str:
-    return "" if outcome.number is None else NAMES[outcome.number]
+def _invariant_name(outcome: Outcome) -> str:
+    return "" if outcome.number is None else INVARIANT_NAMES[outcome.number]
 
 
 def _violation_fields(
-    outcome: Outcome, line: str, shrunk: ShrinkResult | None = None
+    outcome: Outcome, line: str, shrink_result: ShrinkResult | None = None
 ) -> dict[str, object]:
     fields: dict[str, object] = {
         "event": "violation",
         "seed": outcome.seed,
         "invariant": outcome.number,
-        "name": _name(outcome),
+        "name": _invariant_name(outcome),
         "text": outcome.text,
         "seconds": outcome.seconds,
         "replay": f"{line} --trace FILE",
     }
-    if shrunk is not None:
+    if shrink_result is not None:
         fields["shrunk"] = {
-            "steps": shrunk.steps,
-            "runs": shrunk.runs,
-            "text": shrunk.outcome.text,
-            "story": [format_step(step).strip() for step in shrunk.explanation],
-            "case": replay.to_fields(shrunk.case),
+            "steps": shrink_result.steps,
+            "runs": shrink_result.runs,
+            "text": shrink_result.outcome.text,
+            "story": [format_step(step).strip() for step in shrink_result.explanation],
+            "case": replay.to_fields(shrink_result.case),
         }
     return fields
 
@@ -375,21 +391,21 @@ def _write_passing_report(
     """Write the report if there is no violation: details for one seed, totals for several."""
     assert settings.report_path is not None  # checked by the caller
     if len(seeds) == 1:
-        facts = case_report(generate_case(seeds[0], settings.profile), settings.factory, line)
+        data = case_report(generate_case(seeds[0], settings.profile), settings.factory, line)
     else:
         sentence = f"{summary.seeds} seeds violate no invariant."
         if verdict == "unknown":
             sentence += " Coverage was insufficient, so the result is inconclusive."
-        facts = sweep_report(summary, verdict, sentence, line)
-    report.write(facts, settings.report_path)
+        data = sweep_report(summary, verdict, sentence, line)
+    report.write(data, settings.report_path)
 
 
 # --- totals --------------------------------------------------------------------------------------
 
 
-def _format_pass(outcome: Outcome, as_json: bool) -> str:
+def _format_success(outcome: Outcome, as_json: bool) -> str:
     if as_json:
-        return json.dumps({"event": "summary", "status": int(Exit.YES), "seed": outcome.seed})
+        return json.dumps({"event": "summary", "status": int(ExitCode.YES), "seed": outcome.seed})
     return f"no violation: {outcome.deliveries} deliveries, {outcome.commands} commands"
 
 

@@ -11,7 +11,7 @@ from functools import partial
 
 import click
 
-from jepsen_like.cli.exits import Exit
+from jepsen_like.cli.exits import ExitCode
 from jepsen_like.edge_sim import simulation as edges
 from jepsen_like.formation_sim import simulation as formation
 from jepsen_like.outcome import Outcome
@@ -20,7 +20,7 @@ from jepsen_like.time_limit import time_limit
 SIMULATORS = {"edges": edges, "formation": formation}
 """Each has ``simulate``, ``summary`` and ``EXPECTED``."""
 
-CHUNK = 5
+SEEDS_PER_CHUNK = 5
 """Seeds per work item."""
 
 
@@ -32,7 +32,7 @@ def simulate_model(
     started_at = time.perf_counter()
     hits: Counter[str] = Counter()
     violations = 0
-    for outcome in _outcomes(partial(_run_seed, profile), seeds, jobs):
+    for outcome in _run_seeds(partial(_run_seed, profile), seeds, jobs):
         advance(outcome)
         hits.update(outcome.hits)
         if outcome.name:
@@ -40,7 +40,7 @@ def simulate_model(
             _print_violation(profile, outcome, as_json)
     expected = simulator.EXPECTED if len(seeds) > 1 else ()
     gaps = [f"never reached: {event}" for event in expected if not hits[event]]
-    status = Exit.NO if violations else Exit.UNKNOWN if gaps else Exit.YES
+    status = ExitCode.NO if violations else ExitCode.UNKNOWN if gaps else ExitCode.YES
     seconds = round(time.perf_counter() - started_at, 1)
     if as_json:
         totals = {"seeds": len(seeds), "violations": violations, "seconds": seconds}
@@ -60,13 +60,13 @@ def _run_seed(profile: str, seed: int) -> Outcome:
     return outcome
 
 
-def _outcomes(simulate: Callable[[int], Outcome], seeds: range, jobs: int) -> Iterator[Outcome]:
-    if jobs == 1 or len(seeds) <= CHUNK:
+def _run_seeds(simulate: Callable[[int], Outcome], seeds: range, jobs: int) -> Iterator[Outcome]:
+    if jobs == 1 or len(seeds) <= SEEDS_PER_CHUNK:
         yield from map(simulate, seeds)
         return
     with ProcessPoolExecutor(jobs) as pool:
         try:
-            yield from pool.map(simulate, seeds, chunksize=CHUNK)
+            yield from pool.map(simulate, seeds, chunksize=SEEDS_PER_CHUNK)
         except BaseException:
             pool.shutdown(wait=False, cancel_futures=True)
             raise

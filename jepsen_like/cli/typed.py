@@ -17,7 +17,7 @@ else:
     class ParamType(click.ParamType):
         """A parameter type that accepts a type argument and ignores it."""
 
-        def __class_getitem__(cls, converted: Any) -> type[click.ParamType]:
+        def __class_getitem__(cls, item: Any) -> type[click.ParamType]:
             """Return the class unchanged; only type checkers use the type argument."""
             return cls
 

@@ -11,15 +11,21 @@ from typing import Final, cast
 import trio
 
 from jepsen_like.edge_sim.program import Violation
-from jepsen_like.edge_sim.world import Cluster, Edge, Host, Run
+from jepsen_like.edge_sim.world import Cluster, Edge, Run, StateMachineHost
 from paxos.core.state_machine import CommandFailed
 from statemachines.edge_config.kv import calls, requests
 from statemachines.edge_config.kv.types import DeleteRange, Put, Range, RangeResult, Txn, TxnResult
 
-KEYS: Final = (b"defaults/", b"defaults//a", b"defaults/a/", b"defaults/\0", b"defaults/\xff\xfe")
-LEASE: Final = -7
-BULK: Final = b"defaults/b/"
-BULK_TRANSACTIONS: Final = 9
+NON_PATH_KEYS: Final = (
+    b"defaults/",
+    b"defaults//a",
+    b"defaults/a/",
+    b"defaults/\0",
+    b"defaults/\xff\xfe",
+)
+LEASE_ID: Final = -7
+BULK_PREFIX: Final = b"defaults/b/"
+BULK_TRANSACTION_COUNT: Final = 9
 """With 128 keys each, their deletion exceeds the 1,024 items of one response or command."""
 
 
@@ -38,26 +44,26 @@ async def write(run: Run, cluster: Cluster, rng: random.Random, with_bulk_keys: 
         await trio.sleep(rng.random() * 10)
         if with_bulk_keys and rng.random() < 0.3:
             with_bulk_keys = False
-            for number in range(BULK_TRANSACTIONS):
-                puts = [Put(BULK + bytes((number, each))) for each in range(128)]
+            for number in range(BULK_TRANSACTION_COUNT):
+                puts = [Put(BULK_PREFIX + bytes((number, each))) for each in range(128)]
                 apply(calls.write_command(Txn(success=puts)), "odd key written")
             await trio.sleep(rng.choice([0, 30]))
-            apply(calls.write_command(DeleteRange(BULK, b"defaults/b0")), "large revision")
-        key, value = rng.choice(KEYS), rng.randbytes(2)
-        apply(calls.write_command(Put(key, value, rng.choice([0, LEASE]))), "odd key written")
+            apply(calls.write_command(DeleteRange(BULK_PREFIX, b"defaults/b0")), "large revision")
+        key, value = rng.choice(NON_PATH_KEYS), rng.randbytes(2)
+        apply(calls.write_command(Put(key, value, rng.choice([0, LEASE_ID]))), "odd key written")
         others = [
-            *[calls.encode(requests.GRANT, 3600, LEASE)] * 3,
-            calls.encode(requests.REVOKE, LEASE),
-            calls.write_command(DeleteRange(rng.choice(KEYS))),
+            *[calls.encode(requests.GRANT, 3600, LEASE_ID)] * 3,
+            calls.encode(requests.REVOKE, LEASE_ID),
+            calls.write_command(DeleteRange(rng.choice(NON_PATH_KEYS))),
         ]
         apply(rng.choice(others), "etcd request applied")
 
 
 def check_reads(edge: Edge) -> None:
     """Check that an etcd client reads the same keys, values and leases at a settled edge."""
-    query = calls.read_query(Txn(success=[Range(key) for key in KEYS]))
+    query = calls.read_query(Txn(success=[Range(key) for key in NON_PATH_KEYS]))
 
-    def read(host: Host) -> object:
+    def read(host: StateMachineHost) -> object:
         try:
             result = calls.decode_result(host.machine.query(query))
         except CommandFailed as failure:

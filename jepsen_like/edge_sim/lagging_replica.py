@@ -19,21 +19,21 @@ class LaggingReplica:
         self._lag_s = lag_s
         self._slot = 0
         self._backlog: deque[tuple[float, bytes, Stamp]] = deque()
-        self._appended = trio.Event()
+        self._append_event = trio.Event()
 
     def append(self, command: bytes, at: Stamp) -> None:
         """Queue a command that the leader has just applied."""
         self._backlog.append((trio.current_time(), command, at))
-        self._appended.set()
-        self._appended = trio.Event()
+        self._append_event.set()
+        self._append_event = trio.Event()
 
     def read(self, query: bytes, max_age: float, slot_min: int) -> Answer:
         """Run a query on the oldest state that the client accepts, and report its age."""
         age = min(self._lag_s, max_age)
         self._catch_up(age, slot_min)
-        answer = Answer(self._slot, self._machine.query(query))
-        answer.age = age
-        return answer
+        response = Answer(self._slot, self._machine.query(query))
+        response.age = age
+        return response
 
     async def watch(self, query: bytes, slot_min: int) -> Answer:
         """Wait until a watch has a response."""
@@ -44,7 +44,7 @@ class LaggingReplica:
             if self._backlog:
                 await trio.sleep_until(self._backlog[0][0] + self._lag_s)
             else:
-                await self._appended.wait()
+                await self._append_event.wait()
 
     def _catch_up(self, age: float, slot_min: int) -> None:
         while self._backlog:

@@ -18,13 +18,13 @@ from paxos.client.freshness import Answer
 from paxos.client.sync.wrappers import run_sync
 from paxos.core.state_machine import CommandFailed
 from paxos.edge.saved_conflicts import read_conflict
-from paxos.edge.staleness import elapsed
+from paxos.edge.staleness import elapsed_us
 from paxos.fleet.key_layout import is_setting
 from statemachines.config_copy.requests import (
     CopyStatus,
-    decode_names,
+    decode_key_infos,
     decode_status,
-    names_query,
+    key_info_query,
     status_query,
 )
 from statemachines.edge_config import client
@@ -32,9 +32,9 @@ from statemachines.edge_config.format import FORMAT_WITH_LEASES
 from statemachines.edge_config.json_client import ConfigStore
 from statemachines.edge_config.mvcc import KEY, REVISION, VALUE
 
-OWN_KEYS: Final = 8
-OWN_VALUES: Final = (b"open", b"open", b"shut", None)
-ROUNDING_US: Final = 10
+SITE_KEY_COUNT: Final = 8
+SITE_VALUES: Final = (b"open", b"open", b"shut", None)
+AGE_TOLERANCE_US: Final = 10
 SHARED_KEYS: Final = ("shared/a", "shared/b")
 
 
@@ -54,9 +54,11 @@ class SiteWorkload:
         self.is_writing = True
         self._rng = edge.run.rng
         self._device = f"{edge.site}/cam"
-        self._own_writes: list[dict[str, bytes | None]] = []  # the acknowledged changes, in order
-        self._expected: dict[str, bytes] = {}  # their result
-        self._shared: dict[bytes, str] = {}  # the key of each acknowledged shared value
+        self._site_writes: list[dict[str, bytes | None]] = []  # the acknowledged changes, in order
+        self._expected_values: dict[str, bytes] = {}  # their result
+        self._shared_key_by_value: dict[
+            bytes, str
+        ] = {}  # the key of each acknowledged shared value
         self._revision = 0
         edge.check = self._check_revision
         edge.check_age = self._check_age
@@ -71,15 +73,17 @@ class SiteWorkload:
                 self._copy_status().position.cluster_id
             ):  # an edge accepts no clients before its first copy
                 if "disk full" not in self.edge.faults:
-                    self._rng.choice([self._write_own, self._write_own, self._write_shared])()
+                    self._rng.choice(
+                        [self._write_site_keys, self._write_site_keys, self._write_shared_key]
+                    )()
                 await self._read()
             await trio.sleep(self._rng.random() * self._rng.choice([0.1, 2, 20]))
 
-    def _write_own(self) -> None:
+    def _write_site_keys(self) -> None:
         rng = self._rng
-        keys = [f"{self._device}/{number}" for number in range(rng.choice([1, OWN_KEYS]))]
+        keys = [f"{self._device}/{number}" for number in range(rng.choice([1, SITE_KEY_COUNT]))]
         batch = [
-            {key: rng.choice(OWN_VALUES) for key in rng.choices(keys, k=rng.choice([1, 1, 4]))}
+            {key: rng.choice(SITE_VALUES) for key in rng.choices(keys, k=rng.choice([1, 1, 4]))}
             for _ in range(rng.choice([1, 5]))
         ]
         commands = [
@@ -92,19 +96,21 @@ class SiteWorkload:
             self.edge.run.record(self.edge.site, "equal writes in one batch")
         self._submit(commands)
         for write in batch:
-            changes = {key: value for key, value in write.items() if value or key in self._expected}
-            self._expected = {
-                key: value for key, value in (self._expected | changes).items() if value
+            changes = {
+                key: value for key, value in write.items() if value or key in self._expected_values
+            }
+            self._expected_values = {
+                key: value for key, value in (self._expected_values | changes).items() if value
             }
             if changes:
-                self._own_writes.append(changes)
+                self._site_writes.append(changes)
 
-    def _write_shared(self) -> None:
+    def _write_shared_key(self) -> None:
         rng = self._rng
         size = rng.choice([0, 0, 0, COMMAND_BYTES_MAX - rng.randrange(300), 2 * COMMAND_BYTES_MAX])
-        value = f"{self.edge.site} {len(self._shared)} ".encode().ljust(size, b"x")
-        self._shared[value] = rng.choice(SHARED_KEYS)
-        self._submit([client.put_command(self._shared[value], value)])
+        value = f"{self.edge.site} {len(self._shared_key_by_value)} ".encode().ljust(size, b"x")
+        self._shared_key_by_value[value] = rng.choice(SHARED_KEYS)
+        self._submit([client.put_command(self._shared_key_by_value[value], value)])
 
     def _submit(self, commands: list[bytes]) -> None:
         for result in self.edge.apply(commands):
@@ -115,9 +121,9 @@ class SiteWorkload:
     async def _read(self) -> None:
         local: Any = LocalClient(self.edge)
         config, method = ConfigStore(local), self._rng.choice(["get", "list", "effective"])
-        expected = self._expected
+        expected = self._expected_values
         if method == "get":
-            key = f"{self._device}/{self._rng.randrange(OWN_KEYS)}"
+            key = f"{self._device}/{self._rng.randrange(SITE_KEY_COUNT)}"
             entries = [entry] if (entry := await config.get(key)) else []
             expected = {key: expected[key]} if key in expected else {}
         elif method == "list":
@@ -153,8 +159,8 @@ class SiteWorkload:
         for revision in range(metadata.revision + 1, len(cluster.revisions)):
             keys = [item[KEY] for item in cluster.revisions[revision]]
             if any(key.startswith(metadata.scope) and is_setting(key) for key in keys):
-                actual = elapsed() - cluster.acknowledged_at[revision]
-                if actual > age + ROUNDING_US:
+                actual = elapsed_us() - cluster.acknowledged_at[revision]
+                if actual > age + AGE_TOLERANCE_US:
                     text = f"{site} reports an age of {age} us, but lacks revision {revision}"
                     raise Violation("bounded staleness", f"{text}, written {actual} us ago")
                 self.edge.run.record(site, "age checked while behind")
@@ -164,8 +170,8 @@ class SiteWorkload:
         found: dict[str, int] = {}
         start: str | None = ""
         while start is not None:
-            query = names_query(prefix, start, 1000, None, FORMAT_WITH_LEASES)
-            _, names, start = decode_names(self.edge.machine.query(query))
+            query = key_info_query(prefix, start, 1000, None, FORMAT_WITH_LEASES)
+            _, names, start = decode_key_infos(self.edge.machine.query(query))
             found |= {name.key: name.revision for name in names}
         return found
 
@@ -186,19 +192,23 @@ class SiteWorkload:
         """Check that every acknowledged write was applied once and in order, or else saved."""
         site, cluster = self.edge.site, self.edge.cluster
         applied = [
-            own
+            site_changes
             for changes in cluster.revisions
-            if (own := {c[KEY]: c[VALUE] for c in changes if c[KEY].startswith(self._device)})
+            if (
+                site_changes := {
+                    c[KEY]: c[VALUE] for c in changes if c[KEY].startswith(self._device)
+                }
+            )
         ]
-        if applied != self._own_writes:
+        if applied != self._site_writes:
             text = (
-                f"{site} acknowledged {len(self._own_writes)} writes; the cluster"
+                f"{site} acknowledged {len(self._site_writes)} writes; the cluster"
                 f" applied {len(applied)}"
             )
             raise Violation("exactly-once upload", f"{text}, or in another order")
         counts = Counter(item[VALUE] for item in cluster.changes["shared/"])
         reader: Any = SimpleNamespace(query=self._query_cluster)
-        for value, key in self._shared.items():
+        for value, key in self._shared_key_by_value.items():
             conflict_keys = {
                 each.kept_as for each in self.edge.results if each.wanted == {key: value}
             }

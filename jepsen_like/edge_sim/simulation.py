@@ -25,11 +25,11 @@ from statemachines.edge_config.client import compact_command, delete_command, pu
 
 EDGE_FAULTS: Final = ("link down", "lossy link", "lossy link", "disk full", "bad certificate")
 
-ETCD_SHARE: Final = 0.3
-BULK_SHARE: Final = 0.04
+ETCD_SEED_FRACTION: Final = 0.3
+BULK_SEED_FRACTION: Final = 0.04
 """The fractions of seeds with an etcd client, and with a large revision from that client."""
 
-SETTLE_S: Final = 600.0
+SETTLE_TIMEOUT_S: Final = 600.0
 """How long edges may take after the last fault, while unrelated keys keep being written."""
 
 EXPECTED: Final = (
@@ -55,7 +55,7 @@ def simulate(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
     """Run one seed. The same seed gives the same run."""
     run, name, text = Run(seed, trace), "", ""
     try:
-        with _deterministic(seed):
+        with _deterministic_scheduler(seed):
             trio.run(
                 _run_scenario, run, stream(seed, "etcd"), clock=MockClock(autojump_threshold=0)
             )
@@ -68,7 +68,7 @@ def simulate(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
 
 
 @contextmanager
-def _deterministic(seed: int) -> Iterator[None]:
+def _deterministic_scheduler(seed: int) -> Iterator[None]:
     """Seed trio's scheduler, through the hook that it has for Hypothesis, and hide suspensions."""
     with (
         mock.patch("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", True),
@@ -84,41 +84,43 @@ async def _run_scenario(run: Run, etcd_rng: random.Random) -> None:
     cluster.apply(put_command("elsewhere/key", b""))
     for number in range(rng.choice([1, 25])):
         cluster.apply(put_command(f"defaults/{number}", b"x" * 1000))
-    programs = [
+    workloads = [
         SiteWorkload(Edge(run, cluster, f"site-{number}", rng.choice(sorted(RULES))))
         for number in range(rng.choice([1, 1, 2]))
     ]
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_write_unrelated_keys, run, cluster)
-        for program in programs:
+        for program in workloads:
             nursery.start_soon(_serve, program)
         async with trio.open_nursery() as etcd:
-            if (sample := etcd_rng.random()) < ETCD_SHARE:
-                etcd.start_soon(etcd_writer.write, run, cluster, etcd_rng, sample < BULK_SHARE)
-            await _inject_faults(run, cluster, programs)
+            if (sample := etcd_rng.random()) < ETCD_SEED_FRACTION:
+                etcd.start_soon(
+                    etcd_writer.write, run, cluster, etcd_rng, sample < BULK_SEED_FRACTION
+                )
+            await _inject_faults(run, cluster, workloads)
             etcd.cancel_scope.cancel()
-        for program in programs:
+        for program in workloads:
             program.is_writing = False
-        with trio.move_on_after(SETTLE_S) as timeout:
-            while not all(program.has_converged() for program in programs):  # noqa: ASYNC110
+        with trio.move_on_after(SETTLE_TIMEOUT_S) as timeout:
+            while not all(program.has_converged() for program in workloads):  # noqa: ASYNC110
                 await trio.sleep(2)
         if timeout.cancelled_caught:
             raise Violation(
-                "progress", f"an edge has not caught up {SETTLE_S:.0f} s after all faults"
+                "progress", f"an edge has not caught up {SETTLE_TIMEOUT_S:.0f} s after all faults"
             )
         await trio.sleep(30)  # commands that are still in flight must have no effect
-        for program in programs:
+        for program in workloads:
             program.check_uploads()
             etcd_writer.check_reads(program.edge)
         nursery.cancel_scope.cancel()
 
 
-async def _inject_faults(run: Run, cluster: Cluster, programs: list[SiteWorkload]) -> None:
+async def _inject_faults(run: Run, cluster: Cluster, workloads: list[SiteWorkload]) -> None:
     rng = run.rng
     async with trio.open_nursery() as faults:
         for _ in range(rng.randint(5, 25)):
             await trio.sleep(rng.random() * rng.choice([1, 20]))
-            faults.start_soon(_inject_fault, run, cluster, rng.choice(programs).edge)
+            faults.start_soon(_inject_fault, run, cluster, rng.choice(workloads).edge)
 
 
 async def _serve(program: SiteWorkload) -> None:

@@ -20,13 +20,13 @@ from paxos.core.config import FEATURE
 from paxos.core.state_machine import CommandFailed, Stamp
 from paxos.edge.conflicts import Rules, UploadResult
 from paxos.edge.follower import Follower
-from paxos.edge.staleness import CopyStaleness, elapsed
+from paxos.edge.staleness import EdgeStalenessTracker, elapsed_us
 from paxos.edge.uplink import Uplink
 from paxos.errors import OutcomeUnknown, RequestRefused
 from paxos.security.settings import CredentialsInvalid
 from statemachines.common.reader_history import ReaderHistory
 from statemachines.config_copy.machine import ConfigCopy
-from statemachines.config_copy.requests import Item, decode_since_part, since_query
+from statemachines.config_copy.requests import Item, changes_since_query, decode_changes_part
 from statemachines.edge_config.format import FORMAT_WITH_LEASES, EdgeConfigLimits
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.edge_config.mvcc import KEY
@@ -35,10 +35,10 @@ TIMEOUT_S: Final = 10.0
 COMMAND_BYTES_MAX: Final = 4096
 """The cluster's command limit. It is small, so that oversized writes are cheap to simulate."""
 
-RATE: Final = 2000
+DOWNLOAD_BYTES_PER_S: Final = 2000
 """An edge's download rate in bytes per second, at which a download can outlast the history."""
 
-LAGS_S: Final = (0.0, 0.0, 0.3, 0.9, 3.0)
+LAG_CHOICES_S: Final = (0.0, 0.0, 0.3, 0.9, 3.0)
 """Choices for the replication lag of the replica that edges follow. 0 means the leader."""
 
 EDGE_LIMITS: Final = EdgeConfigLimits(answer_items_max=3, keep_revisions=200)
@@ -49,31 +49,31 @@ class Run:
 
     def __init__(self, seed: int, trace: Callable[[str], None] | None) -> None:
         self.rng = random.Random(seed)
-        self.lag_s = stream(seed, "lag").choice(LAGS_S)
+        self.lag_s = stream(seed, "lag").choice(LAG_CHOICES_S)
         self.hits: Counter[str] = Counter()
         self._trace = trace
 
-    def record(self, who: str, event: str, **fields: object) -> None:
+    def record(self, actor: str, event: str, **fields: object) -> None:
         """Count an event, and add it to the trace."""
         self.hits[event] += 1
         if self._trace is not None:
             details = "".join(f" {name}={value}" for name, value in fields.items())
-            self._trace(f"{trio.current_time():9.3f} {who}: {event}{details}")
+            self._trace(f"{trio.current_time():9.3f} {actor}: {event}{details}")
 
 
-class Host:
+class StateMachineHost:
     """A state machine behind a log that is assumed to be correct."""
 
     def __init__(self, machine: EdgeConfig) -> None:
         self.machine = machine
         self.slot = 0
-        self._changed = trio.Event()
+        self._change_event = trio.Event()
 
     def stamp(self) -> Stamp:
         """Start the next slot, and wake the watches."""
         self.slot += 1
-        self._changed.set()
-        self._changed = trio.Event()
+        self._change_event.set()
+        self._change_event = trio.Event()
         now = int(trio.current_time() * 1e6)
         at = Stamp(self.slot, 0, now, now)
         at.feature = FEATURE
@@ -82,11 +82,11 @@ class Host:
     async def watch(self, query: bytes) -> Answer:
         """Wait until a watch has a response."""
         while (data := self.machine.watch(query)) is None:
-            await self._changed.wait()
+            await self._change_event.wait()
         return Answer(self.slot, data)
 
 
-class Cluster(Host):
+class Cluster(StateMachineHost):
     """The cluster's configuration store.
 
     Attributes:
@@ -115,21 +115,23 @@ class Cluster(Host):
         store = self.machine._store
         readers, store.readers = store.readers, ReaderHistory()
         while True:
-            query = since_query([""], len(self.revisions) - 1, FORMAT_WITH_LEASES, len(changes))
-            _, part, has_more = decode_since_part(self.machine.query(query))
+            query = changes_since_query(
+                [""], len(self.revisions) - 1, FORMAT_WITH_LEASES, len(changes)
+            )
+            _, part, has_more = decode_changes_part(self.machine.query(query))
             changes += part
             if not has_more:
                 break
         store.readers = readers
         if changes:
             self.revisions.append(changes)
-            self.acknowledged_at.append(elapsed())
+            self.acknowledged_at.append(elapsed_us())
         for item in changes:
             self.changes[f"{item[KEY].partition('/')[0]}/"].append(item)
         return Answer(self.slot, data)
 
 
-class _CheckedStaleness(CopyStaleness):
+class _StalenessChecker(EdgeStalenessTracker):
     """A staleness tracker that runs an edge's checks whenever the reported age drops."""
 
     def __init__(self, edge: Edge) -> None:
@@ -138,10 +140,10 @@ class _CheckedStaleness(CopyStaleness):
 
     def mark_synced(self, timestamp: int) -> None:
         super().mark_synced(timestamp)
-        self._edge.check_age(self.age(elapsed(), 0))
+        self._edge.check_age(self.age(elapsed_us(), 0))
 
 
-class Edge(Host):
+class Edge(StateMachineHost):
     """An edge, whose snapshot and log survive a crash of its process.
 
     Attributes:
@@ -162,7 +164,7 @@ class Edge(Host):
         self._rules = Rules({"shared/": rule})
         self._snapshot = list(self.machine.snapshot())
         self._log: list[tuple[bytes, Stamp]] = []
-        self._process = trio.CancelScope()
+        self._process_scope = trio.CancelScope()
 
     def apply(self, commands: Sequence[bytes]) -> list[bytes | CommandFailed]:
         """Durably log commands as one batch, and apply them."""
@@ -183,14 +185,14 @@ class Edge(Host):
 
     def crash(self) -> None:
         """Kill the process."""
-        self._process.cancel()
+        self._process_scope.cancel()
 
     async def serve(self, program: Callable[[], Any]) -> None:
         """Run the edge and a program at its site, and restart both after each crash."""
         while True:
-            with trio.CancelScope() as self._process:
+            with trio.CancelScope() as self._process_scope:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._follower().run)
+                    nursery.start_soon(self._make_follower().run)
                     nursery.start_soon(program)
             self.machine = ConfigCopy(EDGE_LIMITS)
             self.machine.restore(self._snapshot)
@@ -198,7 +200,7 @@ class Edge(Host):
                 self._apply(*entry)
             await trio.sleep(self.run.rng.random() * 5)
 
-    def _follower(self) -> Follower:
+    def _make_follower(self) -> Follower:
         record = partial(self.run.record, self.site)
         log: Any = SimpleNamespace(info=record, warning=record, error=record)
         local: Any = LocalClient(self)
@@ -209,8 +211,8 @@ class Edge(Host):
             site=self.site,
             name="edge",
             local=local,
-            rate=RATE,
-            staleness=_CheckedStaleness(self),
+            rate=DOWNLOAD_BYTES_PER_S,
+            staleness=_StalenessChecker(self),
             uplink=Uplink(log),
             log=log,
             rng=self.run.rng,
@@ -313,15 +315,15 @@ class ClusterClient:
             )
         if not await self._try_deliver():
             if self._run.rng.random() < 0.5:
-                trio.lowlevel.spawn_system_task(self._apply_late, command)
+                trio.lowlevel.spawn_system_task(self._apply_after_delay, command)
             raise OutcomeUnknown("no answer before the deadline")
-        answer = self._cluster.apply(command)
+        response = self._cluster.apply(command)
         if not await self._try_deliver():
             self._run.record(self._edge.site, "answer lost")
             raise OutcomeUnknown("no answer before the deadline")
-        return answer
+        return response
 
-    async def _apply_late(self, command: bytes) -> None:
+    async def _apply_after_delay(self, command: bytes) -> None:
         await trio.sleep(self._run.rng.random() * 30)
         try:
             self._cluster.apply(command)

@@ -18,7 +18,7 @@ def voter(node: NodeId) -> Voter:
 
 
 # From that level on, batches differ in a field that consensus ignores, which multiplies the states.
-_FEATURE = FEATURE_CHAINED_TIME - 1
+_FEATURE_LEVEL = FEATURE_CHAINED_TIME - 1
 
 
 @dataclass(frozen=True)
@@ -65,13 +65,13 @@ class Bounds:
         """The bootstrap configuration. Raises ``ConfigurationInvalid`` for unsafe quorums."""
         voters = frozenset(self.nodes[: self.voters])
         quorums = Quorums(voters, *self.quorums) if self.quorums else Quorums.majority(voters)
-        return Configuration(1, quorums, feature=_FEATURE)
+        return Configuration(1, quorums, feature=_FEATURE_LEVEL)
 
     @cached_property
     def next_configuration(self) -> Configuration:
         """The configuration with the voters ``change_to``."""
         quorums = Quorums.majority(set(map(voter, self.change_to)))
-        return Configuration(2, quorums, next_node=len(self.nodes) + 1, feature=_FEATURE)
+        return Configuration(2, quorums, next_node=len(self.nodes) + 1, feature=_FEATURE_LEVEL)
 
     def symmetries(self) -> Iterable[dict[Voter, Voter]]:
         """Yield every permutation of interchangeable nodes, except the identity.
@@ -81,10 +81,10 @@ class Bounds:
         """
         classes: dict[object, list[Voter]] = {}
         for each in self.nodes:
-            votes_in = (each.node <= self.voters, each.node in self.change_to)
-            classes.setdefault(each.node if each.node <= self.proposers else votes_in, []).append(
-                each
-            )
+            memberships = (each.node <= self.voters, each.node in self.change_to)
+            classes.setdefault(
+                each.node if each.node <= self.proposers else memberships, []
+            ).append(each)
         before = list(chain(*classes.values()))
         for orders in product(*map(permutations, classes.values())):
             after = list(chain(*orders))

@@ -27,12 +27,12 @@ from paxos.core.limits import Limits, Timing
 
 Fingerprint = int
 
-_PACKAGES = ("paxos.core.", "jepsen_like.explore.")
-_ATOMS = (type(None), bool, int, float, str, bytes)
+_SUPPORTED_PACKAGES = ("paxos.core.", "jepsen_like.explore.")
+_ATOMIC_TYPES = (type(None), bool, int, float, str, bytes)
 _IMMUTABLE_TYPES = (Value, Configuration, Quorums, Limits, Timing, records.Record)
 
 
-class Unordered(tuple[Any, ...]):
+class UnorderedTuple(tuple[Any, ...]):
     """A set of unhashable items. Its fingerprint ignores their order and any duplicates."""
 
 
@@ -53,15 +53,15 @@ class _Shape(Enum):
 @cache
 def _classify(kind: type) -> tuple[_Shape, bool, tuple[str, ...]]:
     """Return a type's shape, whether it is mutable, and its slots."""
-    if kind in _ATOMS or issubclass(kind, Enum):
+    if kind in _ATOMIC_TYPES or issubclass(kind, Enum):
         return _Shape.ATOM, False, ()
-    if kind in (set, frozenset, Unordered):
+    if kind in (set, frozenset, UnorderedTuple):
         return _Shape.SET, kind is set, ()
     if kind in (dict, Counter):
         return _Shape.MAPPING, True, ()
     if kind in (tuple, list, deque):
         return _Shape.SEQUENCE, kind is not tuple, ()
-    if kind.__module__.startswith(_PACKAGES):
+    if kind.__module__.startswith(_SUPPORTED_PACKAGES):
         if kind.__bases__ == (tuple,) and hasattr(kind, "_fields"):
             return _Shape.SEQUENCE, False, ()
         if kind.__bases__ == (object,):
@@ -75,7 +75,7 @@ def _classify(kind: type) -> tuple[_Shape, bool, tuple[str, ...]]:
     )
 
 
-class Fingerprints:
+class FingerprintTable:
     """The table of terms. Fingerprints from different tables are not comparable."""
 
     def __init__(self) -> None:
@@ -83,8 +83,8 @@ class Fingerprints:
         self._index: dict[tuple[type, Any, tuple[Fingerprint, ...]], Fingerprint] = {}
         # One instance of each deeply immutable term is shared by all rebuilt objects. The table
         # keeps it alive, so its ``id`` identifies it, and it is never traversed again.
-        self._shared: dict[Fingerprint, Any] = {}
-        self._by_id: dict[int, Fingerprint] = {}
+        self._shared_instances: dict[Fingerprint, Any] = {}
+        self._fingerprint_by_id: dict[int, Fingerprint] = {}
 
     def fingerprint(self, value: object) -> Fingerprint:
         """Return the fingerprint of ``value`` and everything that it references.
@@ -96,11 +96,11 @@ class Fingerprints:
 
     def rebuild(self, fingerprint: Fingerprint) -> Any:
         """Return an object with this fingerprint. Its mutable parts are new."""
-        if fingerprint in self._shared:
-            return self._shared[fingerprint]
+        if fingerprint in self._shared_instances:
+            return self._shared_instances[fingerprint]
         return self._build(self._terms[fingerprint], [])
 
-    def renamed(
+    def permute_voters(
         self,
         fingerprint: Fingerprint,
         names: Mapping[Voter, Voter],
@@ -117,20 +117,20 @@ class Fingerprints:
         if fingerprint not in memo:
             kind, label, children = self._terms[fingerprint]
             if kind is Voter:
-                memo[fingerprint] = self.fingerprint(names[self._shared[fingerprint]])
+                memo[fingerprint] = self.fingerprint(names[self._shared_instances[fingerprint]])
             elif kind is Configuration or not children:
                 memo[fingerprint] = fingerprint
             else:
-                renamed = [self.renamed(child, names, memo) for child in children]
-                memo[fingerprint] = self._intern(kind, label, renamed)
+                permuted_children = [self.permute_voters(child, names, memo) for child in children]
+                memo[fingerprint] = self._intern(kind, label, permuted_children)
         return memo[fingerprint]
 
     def _visit(self, value: Any, visits: dict[int, int]) -> Fingerprint:
         kind: type = type(value)
-        shape, mutable, slots = _classify(kind)
+        shape, is_mutable, slots = _classify(kind)
         if shape is _Shape.ATOM:
             return self._intern(kind, repr(value), [], value)
-        if mutable:
+        if is_mutable:
             if id(value) in visits:
                 return self._intern(_Alias, visits[id(value)], [])
             visits[id(value)] = len(visits)
@@ -143,14 +143,14 @@ class Fingerprints:
             items = [each for pair in value.items() for each in pair]
         else:
             items, label = value, value.maxlen if kind is deque else None
-        by_id = self._by_id
-        children = [by_id.get(id(item)) or self._visit(item, visits) for item in items]
+        fingerprint_by_id = self._fingerprint_by_id
+        children = [fingerprint_by_id.get(id(item)) or self._visit(item, visits) for item in items]
         return self._intern(kind, label, children)
 
     def _intern(
         self, kind: type, label: Any, children: list[Fingerprint], atom: object = None
     ) -> Fingerprint:
-        if kind is set or kind is frozenset or kind is Unordered:
+        if kind is set or kind is frozenset or kind is UnorderedTuple:
             children = sorted(set(children))
         key = (kind, label, tuple(children))
         fingerprint = self._index.get(key)
@@ -158,31 +158,34 @@ class Fingerprints:
             term = _Term(*key)
             fingerprint = self._index[term] = len(self._terms)
             self._terms.append(term)
-            shape, mutable, _ = _classify(kind)
-            if not mutable and all(child in self._shared for child in children):
+            shape, is_mutable, _ = _classify(kind)
+            if not is_mutable and all(child in self._shared_instances for child in children):
                 shared = atom if shape is _Shape.ATOM else self._build(term, [])
-                self._shared[fingerprint] = shared
-                self._by_id[id(shared)] = fingerprint
+                self._shared_instances[fingerprint] = shared
+                self._fingerprint_by_id[id(shared)] = fingerprint
         return fingerprint
 
-    def _build(self, term: _Term, built: list[Any]) -> Any:
+    def _build(self, term: _Term, built_objects: list[Any]) -> Any:
         kind: Any = term.kind
         if kind is _Alias:
-            return built[term.label]
-        shape, mutable, _ = _classify(kind)
+            return built_objects[term.label]
+        shape, is_mutable, _ = _classify(kind)
         value: Any = None
         if shape is _Shape.OBJECT:
             value = object.__new__(kind)
-        elif mutable:
+        elif is_mutable:
             value = deque(maxlen=term.label) if kind is deque else kind()
-        if mutable:
-            built.append(value)  # before its children, in the order of ``_visit``
-        shared, terms = self._shared, self._terms
-        items = [shared[c] if c in shared else self._build(terms[c], built) for c in term.children]
+        if is_mutable:
+            built_objects.append(value)  # before its children, in the order of ``_visit``
+        shared, terms = self._shared_instances, self._terms
+        items = [
+            shared[c] if c in shared else self._build(terms[c], built_objects)
+            for c in term.children
+        ]
         if shape is _Shape.OBJECT:
             for name, item in zip(term.label, items, strict=True):
                 object.__setattr__(value, name, item)
-        elif not mutable:
+        elif not is_mutable:
             return frozenset(items) if kind is frozenset else tuple.__new__(kind, items)
         elif shape is _Shape.MAPPING:
             dict.update(value, zip(items[::2], items[1::2], strict=True))

@@ -12,9 +12,9 @@ from typing import Any, NamedTuple
 
 from jepsen_like.explore.bounds import Bounds
 from jepsen_like.sim.coverage import CoverageCounters
-from jepsen_like.sim.invariants import NodeFacts, require, votes
+from jepsen_like.sim.invariants import ObservedNodeState, require, votes
 from jepsen_like.sim.invariants.ledger import Ledger
-from jepsen_like.sim.invariants.timeline import Timeline
+from jepsen_like.sim.invariants.timeline import ConfigurationTimeline
 from paxos.core.consensus.agreement import Agreement
 from paxos.core.consensus.records import (
     AcceptedRecord,
@@ -27,9 +27,11 @@ from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot, Voter
 from paxos.core.messages import Accept, Accepted, Decided, PeerMessage, Prepare, Promise
 
-_COVERAGE = CoverageCounters()  # the checkers count coverage points, which the search does not read
+_COVERAGE_COUNTERS = (
+    CoverageCounters()
+)  # the checkers count coverage points, which the search does not read
 
-UNUSED_PROGRESS: Any = "?"
+PROGRESS_PLACEHOLDER: Any = "?"
 """Replaces the sender's progress in responses, which only catch-up scheduling reads.
 
 Responses that differ only in that field become one. If ``Agreement`` used it as a slot, it would
@@ -52,18 +54,21 @@ class Fact(NamedTuple):
     content: Any
 
 
-def check_ledger(facts: Iterable[Fact], bounds: Bounds, latest: Voter) -> None:
-    """Check the proposals, votes and decisions of all nodes. ``latest`` took the last step."""
+def check_ledger(facts: Iterable[Fact], bounds: Bounds, last_node: Voter) -> None:
+    """Check the proposals, votes and decisions of all nodes. ``last_node`` took the last step."""
 
     def order(fact: Fact) -> tuple[object, ...]:
         # Slots come first, because the values chosen earlier determine the voters of a slot.
         entry = fact.content
         stage = (Accept, AcceptedRecord, DecidedRecord).index(type(entry))
-        return entry.slot, stage, getattr(entry, "ballot", ()), fact.sender or latest
+        return entry.slot, stage, getattr(entry, "ballot", ()), fact.sender or last_node
 
-    ledger = Ledger(Timeline(bounds.initial_configuration, bounds.alpha, _COVERAGE), _COVERAGE)
+    ledger = Ledger(
+        ConfigurationTimeline(bounds.initial_configuration, bounds.alpha, _COVERAGE_COUNTERS),
+        _COVERAGE_COUNTERS,
+    )
     for sender, _, entry in sorted(facts, key=order):
-        node = sender or latest
+        node = sender or last_node
         if isinstance(entry, Accept):
             ledger.on_proposal(node.node, entry)
         elif isinstance(entry, AcceptedRecord):
@@ -72,7 +77,7 @@ def check_ledger(facts: Iterable[Fact], bounds: Bounds, latest: Voter) -> None:
             ledger.check_decided(node.node, entry.slot, entry.value)
 
 
-class Observer:
+class StepChecker:
     """Checks one step of one node, and collects its facts.
 
     Args:
@@ -88,14 +93,14 @@ class Observer:
         self._me = me
         self._agreement = agreement
         self._facts: list[Fact] = []
-        self._decided_before = self._applied = agreement.learner.decided_through
-        self._history = NodeFacts(me, promised=agreement.acceptor.promised)
+        self._prev_decided_through = self._applied_through = agreement.learner.decided_through
+        self._history = ObservedNodeState(me, promised=agreement.acceptor.promised)
         for record in log[:durable]:
             self._record_durable(record)
 
     def on_restart(self) -> None:
         """Check that the node recovered its ballots. ``on_send`` checks its accepted values."""
-        self._decided_before = self._applied = 0
+        self._prev_decided_through = self._applied_through = 0
         votes.check_recovered(self._history, self._agreement)
 
     def on_append(self, record: Record) -> None:
@@ -105,7 +110,7 @@ class Observer:
         elif isinstance(record, PromisedRecord):
             votes.check_promise(self._history, record, self._agreement)
         elif isinstance(record, IssuedRecord):
-            votes.check_issue(self._history, record, self._agreement)
+            votes.check_issued_ballot(self._history, record, self._agreement)
 
     def on_sync(self, record: Record) -> None:
         """Note that a record has become durable."""
@@ -124,30 +129,34 @@ class Observer:
         elif isinstance(message, Accept):
             self._add_entry(Accept(message.ballot, message.slot, message.value, 0))
         if isinstance(message, Promise | Accepted | Decided):
-            message = replace(message, decided_through=UNUSED_PROGRESS)
+            message = replace(message, decided_through=PROGRESS_PLACEHOLDER)
         self._facts.append(Fact(None if isinstance(message, Decided) else self._me, to, message))
 
     def on_learn(self, ready: Iterable[tuple[Slot, Value]]) -> None:
         """Check the values that the node would apply."""
         for slot, value in ready:
             text = "{} applies slot {} after slot {}"
-            require(slot == self._applied + 1, 5, text, self._me, slot, self._applied)
-            self._applied = slot
+            require(
+                slot == self._applied_through + 1, 5, text, self._me, slot, self._applied_through
+            )
+            self._applied_through = slot
             self._add_entry(DecidedRecord(slot, value))
 
     def finish(self, bounds: Bounds) -> list[Fact]:
         """Check the node's state after the step, and return the facts of the step."""
         acceptor, through = self._agreement.acceptor, self._agreement.learner.decided_through
-        votes.check_memory_promise(self._history, acceptor.promised)
+        votes.check_in_memory_promise(self._history, acceptor.promised)
         text = "{} has decided through slot {}, but has values only through slot {}"
-        require(through == self._applied, 5, text, self._me, through, self._applied)
+        require(through == self._applied_through, 5, text, self._me, through, self._applied_through)
         decided = {}
         for slot in acceptor.slots_above(0):
             if (stored := acceptor.held(slot)) is not None and stored.decided:
                 decided[slot] = stored.value
                 self._add_entry(DecidedRecord(slot, stored.value))
-        if through != self._decided_before:
-            timeline = Timeline(bounds.initial_configuration, bounds.alpha, _COVERAGE)
+        if through != self._prev_decided_through:
+            timeline = ConfigurationTimeline(
+                bounds.initial_configuration, bounds.alpha, _COVERAGE_COUNTERS
+            )
             for slot in range(1, through + 1):
                 require(slot in decided, 5, "{} has no value in decided slot {}", self._me, slot)
                 timeline.on_chosen(slot, decided[slot])
@@ -174,11 +183,11 @@ class Observer:
     def _record_durable(self, record: Record) -> None:
         history = self._history
         if isinstance(record, IssuedRecord):
-            history.durable_issued.add(record.ballot)
+            history.durable_ballots.add(record.ballot)
             history.issued = max(history.issued, record.ballot)
         elif isinstance(record, PromisedRecord | AcceptedRecord):
             history.durable_promised = max(history.durable_promised, record.ballot)
         if isinstance(record, AcceptedRecord):
             history.durable_votes.add((record.ballot, record.slot))
             history.accepted[record.slot] = (record.ballot, record.value)
-            history.highest = max(history.highest, record.slot)
+            history.highest_slot = max(history.highest_slot, record.slot)

@@ -11,8 +11,8 @@ from collections import Counter
 from enum import Enum
 
 from jepsen_like.explore.bounds import Bounds, voter
-from jepsen_like.explore.fingerprints import Unordered
-from jepsen_like.explore.invariants import Fact, Observer
+from jepsen_like.explore.fingerprints import UnorderedTuple
+from jepsen_like.explore.invariants import Fact, StepChecker
 from paxos.core.config import Change, Configurations
 from paxos.core.consensus.agreement import Agreement, Decisions
 from paxos.core.consensus.ballot import BALLOT_ZERO
@@ -32,13 +32,13 @@ from paxos.core.messages import Accept, Accepted, Decided, Heartbeat, Nack, Prep
 
 # The clock is frozen, and the resend interval rounds to zero when it is added to the time. Every
 # retransmission is therefore always due, and no timestamp distinguishes two states.
-NOW = Instant(1.0, 0)
+FROZEN_INSTANT = Instant(1.0, 0)
 TIMING = Timing(resend_interval_s=1e-30)
 # Promises arrive too late for their clock readings to be stored, which would record their order.
 LATE_INSTANT = Instant(60.0, 0)
 # Every slot gets its own part of a Promise.
 LIMITS = Limits(promise_bytes_max=1)
-CLIENT = 1
+CLIENT_ID = 1
 
 
 class Action(Enum):
@@ -62,9 +62,10 @@ class Node:
             Without a crash, a slow write only delays messages, which the network does anyway.
         campaigns: How often it has campaigned.
         log: Its records, of which the first ``durable`` survive a crash.
-        waiting: Messages that wait for an fsync, each with the value of ``durable`` that it needs.
-        stalled: Whether nothing more becomes durable before the next crash. A step that writes
-            behind an unfinished write stalls the disk. If that write is to survive, it can
+        deferred_messages: Messages that wait for an fsync, each with the value of ``durable`` that
+            it needs.
+        is_disk_stalled: Whether nothing more becomes durable before the next crash. A step that
+            writes behind an unfinished write stalls the disk. If that write is to survive, it can
             complete before the step instead.
     """
 
@@ -78,13 +79,13 @@ class Node:
 
     def _start(self, bounds: Bounds) -> Decisions:
         self.log = self.log[: self.durable]
-        self.waiting = Unordered()
-        self.stalled = False
-        self._dropped: Counter[str] = Counter()
+        self.deferred_messages = UnorderedTuple()
+        self.is_disk_stalled = False
+        self._drop_counts: Counter[str] = Counter()
         recovered = replay(self.log)
         configurations = Configurations(bounds.initial_configuration, bounds.alpha)
         self.agreement = Agreement(
-            self.me, True, configurations, recovered, LIMITS, TIMING, self._dropped
+            self.me, True, configurations, recovered, LIMITS, TIMING, self._drop_counts
         )
         return self.agreement.recover_decisions(recovered.held)
 
@@ -92,20 +93,22 @@ class Node:
         """Return the possible actions. The caller limits the total number of campaigns."""
         agreement, proposer = self.agreement, self.agreement.proposer
         is_proposer = self.me.node <= bounds.proposers
-        unchanged = agreement.configurations.latest.version == 1 and not proposer.is_changing
-        possible = {
+        has_initial_config = (
+            agreement.configurations.latest.version == 1 and not proposer.is_changing
+        )
+        enabled_by_action = {
             Action.CAMPAIGN: is_proposer and agreement.may_campaign,
             Action.SUBMIT: proposer.leading,
-            Action.CHANGE: proposer.leading and unchanged and bool(bounds.change_to),
+            Action.CHANGE: proposer.leading and has_initial_config and bool(bounds.change_to),
             Action.RESEND: is_proposer,
             Action.RECONNECT: is_proposer,
             Action.ANNOUNCE: agreement.acceptor.highest > 0,
             Action.SYNC: self.durable < len(self.log),
             Action.CRASH: self.crashes > 0,
         }
-        return [action for action in Action if possible[action]]
+        return [action for action in Action if enabled_by_action[action]]
 
-    def is_awaiting(self, fact: Fact) -> bool:
+    def is_relevant(self, fact: Fact) -> bool:
         """Return False for a promise that should never affect this node again."""
         proposer = self.agreement.proposer
         if not isinstance(fact.content, Promise):
@@ -113,7 +116,7 @@ class Node:
         active = proposer.phase is not Phase.IDLE and proposer.ballot == fact.content.ballot
         return active and fact.sender not in proposer.promised
 
-    def is_within(self, bounds: Bounds) -> bool:
+    def is_within_bounds(self, bounds: Bounds) -> bool:
         """Return whether all proposals, and the first slots of changes, are within the bounds."""
         return all(
             slot + (0 if proposal.value.change is None else bounds.alpha) <= bounds.slots
@@ -127,30 +130,34 @@ class Node:
             Violation: The step violates an invariant that concerns only this node.
         """
         out: list[Effect] = []
-        learned = None
+        decisions = None
         if event is Action.CRASH:
             self.crashes -= 1
-            learned = self._start(bounds)
-        observer = Observer(self.me, self.agreement, self.log, self.durable)
+            decisions = self._start(bounds)
+        observer = StepChecker(self.me, self.agreement, self.log, self.durable)
         if event is Action.CRASH:
             observer.on_restart()
         elif event is Action.SYNC:
             self._sync(observer)
         elif isinstance(event, Action):
-            self._perform(event, bounds, out)
+            self._perform_action(event, bounds, out)
         else:
-            learned = self._receive(event.sender or self.me, event.content, out)
-        if learned is not None:
-            observer.on_learn(learned.ready)
-            out += learned.writes
-        self.agreement.start_leading(Moment(0, 0), NOW)
-        self.agreement.propose(0, NOW, out)
+            decisions = self._receive(event.sender or self.me, event.content, out)
+        if decisions is not None:
+            observer.on_learn(decisions.ready)
+            out += decisions.writes
+        self.agreement.start_leading(Moment(0, 0), FROZEN_INSTANT)
+        self.agreement.propose(0, FROZEN_INSTANT, out)
         # A request that got no slot is withdrawn. It can be submitted again in any later state.
-        self.agreement.proposer.forget(CLIENT)
+        self.agreement.proposer.forget(CLIENT_ID)
         self.agreement.proposer.submit_change(None)
-        self._dropped.clear()  # statistics, which the core never reads
+        self._drop_counts.clear()  # statistics, which the core never reads
         if self.durable < len(self.log) and any(isinstance(e, Persist) and e.records for e in out):
-            self.stalled, self.log, self.waiting = True, self.log[: self.durable], Unordered()
+            self.is_disk_stalled, self.log, self.deferred_messages = (
+                True,
+                self.log[: self.durable],
+                UnorderedTuple(),
+            )
         for effect in out:
             self._execute(effect, observer)
         while not self.crashes and self.durable < len(self.log):
@@ -163,20 +170,20 @@ class Node:
             self.durable = len(self.log)
         return facts
 
-    def _perform(self, action: Action, bounds: Bounds, out: list[Effect]) -> None:
+    def _perform_action(self, action: Action, bounds: Bounds, out: list[Effect]) -> None:
         agreement, proposer = self.agreement, self.agreement.proposer
         all_nodes = bounds.nodes
         peers = [each for each in all_nodes if each != self.me]
         if action is Action.CAMPAIGN:
             self.campaigns += 1
-            out += agreement.campaign(BALLOT_ZERO, NOW)
+            out += agreement.campaign(BALLOT_ZERO, FROZEN_INSTANT)
         elif action is Action.SUBMIT:
             last = max([agreement.learner.decided_through, *proposer.in_flight])
-            proposer.submit(CLIENT, f"{proposer.ballot} after {last}".encode())
+            proposer.submit(CLIENT_ID, f"{proposer.ballot} after {last}".encode())
         elif action is Action.CHANGE:
             proposer.submit_change(Change(bounds.next_configuration))
         elif action is Action.RESEND:
-            out += agreement.resend(NOW)
+            out += agreement.resend(FROZEN_INSTANT)
         elif action is Action.RECONNECT:
             out += [effect for peer in peers for effect in agreement.resend_to(peer)]
         else:
@@ -184,14 +191,14 @@ class Node:
             if proposer.leading and through:
                 out += [Send(p.node, Heartbeat(0, proposer.ballot, True, through)) for p in peers]
             for after in range(bounds.slots):
-                if values := agreement.decided_above(after):
+                if values := agreement.decided_values_after(after):
                     out += [Send(p.node, Decided(after + 1, values, through)) for p in all_nodes]
 
     def _receive(self, sender: Voter, message: object, out: list[Effect]) -> Decisions | None:
         agreement = self.agreement
         match message:
             case Prepare():
-                agreement.on_prepare(sender, message, BALLOT_ZERO, NOW.wall, out)
+                agreement.on_prepare(sender, message, BALLOT_ZERO, FROZEN_INSTANT.wall, out)
                 self._stop_if_preempted()
                 return None
             case Promise():
@@ -213,29 +220,31 @@ class Node:
         if self.agreement.proposer.is_outbid_by(self.agreement.acceptor.promised):
             self.agreement.stop()
 
-    def _execute(self, effect: Effect, observer: Observer) -> None:
+    def _execute(self, effect: Effect, observer: StepChecker) -> None:
         if isinstance(effect, Persist):
             for record in effect.records:
                 observer.on_append(record)
-            if self.stalled:
+            if self.is_disk_stalled:
                 return
             self.log += effect.records
-            deferred = [(len(self.log), voter(send.to), send.message) for send in effect.then]
-            self.waiting = Unordered((*self.waiting, *deferred))
-            self._release(observer)
+            deferred_sends = [(len(self.log), voter(send.to), send.message) for send in effect.then]
+            self.deferred_messages = UnorderedTuple((*self.deferred_messages, *deferred_sends))
+            self._send_deferred_messages(observer)
         elif not isinstance(effect, Send):
             raise NotImplementedError(f"the model checker cannot execute {effect}")
         elif not isinstance(effect.message, Nack):  # only leader election reads a Nack
             observer.on_send(voter(effect.to), effect.message)
 
-    def _sync(self, observer: Observer) -> None:
+    def _sync(self, observer: StepChecker) -> None:
         """Make one more record durable, so that a crash can keep any prefix of the log."""
         self.durable += 1
         observer.on_sync(self.log[self.durable - 1])
-        self._release(observer)
+        self._send_deferred_messages(observer)
 
-    def _release(self, observer: Observer) -> None:
-        for required, to, message in self.waiting:
+    def _send_deferred_messages(self, observer: StepChecker) -> None:
+        for required, to, message in self.deferred_messages:
             if required <= self.durable:
                 observer.on_send(to, message)
-        self.waiting = Unordered(each for each in self.waiting if each[0] > self.durable)
+        self.deferred_messages = UnorderedTuple(
+            each for each in self.deferred_messages if each[0] > self.durable
+        )

@@ -27,14 +27,14 @@ class Result:
         depth: The number of steps that the search reached. Silent steps do not count.
         violation: The first violation found, if any.
         trace: The lines that describe the steps to the violation.
-        exceeded: "time" or "memory" if that limit ended the search.
+        exceeded_limit: "time" or "memory" if that limit ended the search.
     """
 
     states: int
     depth: int
     violation: Violation | None = None
     trace: tuple[str, ...] = ()
-    exceeded: str | None = None
+    exceeded_limit: str | None = None
 
 
 class _PathNode(NamedTuple):
@@ -55,51 +55,51 @@ def search(bounds: Bounds, seconds: float, memory_bytes: float) -> Result:
         seconds: The limit on elapsed time.
         memory_bytes: The limit on the peak resident memory of this process.
     """
-    exceeded = partial(_exceeded_limit, time.monotonic() + seconds, memory_bytes)
+    check_limits = partial(_exceeded_limit, time.monotonic() + seconds, memory_bytes)
     space = StateSpace(bounds)
-    result = visit(space, exceeded)
-    if result.violation is not None or result.exceeded is not None:
+    result = visit(space, check_limits)
+    if result.violation is not None or result.exceeded_limit is not None:
         return result
     for had_effect in space.stale_deliveries():
         if had_effect:
-            return visit(StateSpace(bounds, discard_stale=False), exceeded)
-        if limit := exceeded():
-            return replace(result, exceeded=limit)
+            return visit(StateSpace(bounds, discard_stale=False), check_limits)
+        if limit := check_limits():
+            return replace(result, exceeded_limit=limit)
     return result
 
 
-def visit(space: StateSpace, exceeded: Callable[[], str | None]) -> Result:
-    """Visit the states in the order of their depth, until ``exceeded`` names a limit."""
+def visit(space: StateSpace, check_limits: Callable[[], str | None]) -> Result:
+    """Visit the states in the order of their depth, until ``check_limits`` names a limit."""
     # Only the keys are canonical. Each link holds states that were really reached, so a trace needs
     # no renaming.
-    shortest: dict[State, _PathNode] = {}
+    shortest_paths: dict[State, _PathNode] = {}
     queues: defaultdict[int, list[_PathNode]] = defaultdict(list)  # by depth
     for state in space.initial():
         link = _PathNode(0, state, None, 0, Move((), 0, 0))
-        if shortest.setdefault(space.canonical(state), link) is link:
+        if shortest_paths.setdefault(space.canonical(state), link) is link:
             queues[0].append(link)
     depth = 0
     while queues:
         depth = min(queues)
         for link in queues.pop(depth):
-            if limit := exceeded():
-                return Result(len(shortest), depth, exceeded=limit)
+            if limit := check_limits():
+                return Result(len(shortest_paths), depth, exceeded_limit=limit)
             violation = link.move.violation or space.violation(link.state, link.node_index)
             if violation is not None:
-                return Result(len(shortest), depth, violation, _trace(space, link))
-            if shortest[space.canonical(link.state)] is not link:
+                return Result(len(shortest_paths), depth, violation, _format_trace(space, link))
+            if shortest_paths[space.canonical(link.state)] is not link:
                 continue  # a shorter path was found after this one
             for node_index, move, state in space.successors(link.state):
                 next_depth = depth + len(move.events)
                 if move.violation is not None:
                     queues[next_depth].append(_PathNode(next_depth, state, link, node_index, move))
-                elif (known := shortest.get(state)) is None or next_depth < known.depth:
-                    state = space.saturate(state)
+                elif (known := shortest_paths.get(state)) is None or next_depth < known.depth:
+                    state = space.apply_silent_steps(state)
                     key = space.canonical(state)
-                    if (known := shortest.get(key)) is None or next_depth < known.depth:
-                        shortest[key] = _PathNode(next_depth, state, link, node_index, move)
-                        queues[next_depth].append(shortest[key])
-    return Result(len(shortest), depth)
+                    if (known := shortest_paths.get(key)) is None or next_depth < known.depth:
+                        shortest_paths[key] = _PathNode(next_depth, state, link, node_index, move)
+                        queues[next_depth].append(shortest_paths[key])
+    return Result(len(shortest_paths), depth)
 
 
 def _exceeded_limit(deadline: float, memory_bytes: float) -> str | None:
@@ -110,19 +110,19 @@ def _exceeded_limit(deadline: float, memory_bytes: float) -> str | None:
     return "memory" if peak >= memory_bytes else None
 
 
-def _trace(space: StateSpace, link: _PathNode) -> tuple[str, ...]:
+def _format_trace(space: StateSpace, link: _PathNode) -> tuple[str, ...]:
     """Describe the steps that lead to ``link``, and the silent steps that they need."""
     steps: list[tuple[int, Bits]] = []
     while link.parent is not None:
         steps[:0] = [(link.node_index, event) for event in link.move.events]
         link = link.parent
     *nodes, facts = link.state
-    executed: list[
+    executed_steps: list[
         tuple[int, Bits, Bits, bool]
     ] = []  # node index, event, new facts, whether silent
     for node_index, event in steps:
         step = space.step(nodes[node_index], event)
-        executed.append((node_index, event, step.facts & ~facts, False))
+        executed_steps.append((node_index, event, step.facts & ~facts, False))
         nodes[node_index], facts = step.node, facts | step.facts
         before = None
         while facts != before:
@@ -131,22 +131,22 @@ def _trace(space: StateSpace, link: _PathNode) -> tuple[str, ...]:
                 for each in space.events(node, space.inbox((facts,), index)):
                     step = space.step(node, each)
                     if step.node == node and step.facts & ~facts:
-                        executed.append((index, each, step.facts & ~facts, True))
+                        executed_steps.append((index, each, step.facts & ~facts, True))
                         facts |= step.facts
-    needed, kept = space.ledger, []
-    for node_index, event, new, silent in reversed(executed):
-        if not silent or new & needed:
+    required_facts, kept = space.ledger, []
+    for node_index, event, new, is_silent in reversed(executed_steps):
+        if not is_silent or new & required_facts:
             kept.append((node_index, event, new))
-            needed |= event
+            required_facts |= event
     lines = []
     for number, (node_index, event, new) in enumerate(reversed(kept), 1):
-        cause = space.by_bit[event]
+        cause = space.item_by_bit[event]
         if isinstance(cause, Fact):
             text = f"receives {cause.content} from {cause.sender or 'a peer'}"
         else:
             text = cause.value
         lines.append(f"{number:3}. {space.bounds.nodes[node_index]} {text}")
-        results = (space.by_bit[bit] for bit in iter_bits(new & needed))
+        results = (space.item_by_bit[bit] for bit in iter_bits(new & required_facts))
         lines += [f"       {_describe(each)}" for each in results if isinstance(each, Fact)]
     return tuple(lines)
 

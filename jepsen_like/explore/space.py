@@ -29,14 +29,14 @@ from itertools import combinations_with_replacement
 from typing import NamedTuple
 
 from jepsen_like.explore.bounds import Bounds
-from jepsen_like.explore.fingerprints import Fingerprint, Fingerprints
+from jepsen_like.explore.fingerprints import Fingerprint, FingerprintTable
 from jepsen_like.explore.invariants import Fact, check_ledger
 from jepsen_like.explore.node import Action, Node
 from jepsen_like.sim.invariants import Violation
 
 State = tuple[int, ...]
 Bits = int
-"""A set of actions and facts. Each has one bit, which ``StateSpace.by_bit`` maps back to it."""
+"""A set of actions and facts. Each has one bit; see ``StateSpace.item_by_bit``."""
 
 
 class Step(NamedTuple):
@@ -60,9 +60,9 @@ class Move(NamedTuple):
 def iter_bits(bits: Bits) -> Iterator[Bits]:
     """Yield the bits of a set, lowest first."""
     while bits:
-        lowest = bits & -bits
-        yield lowest
-        bits ^= lowest
+        lowest_bit = bits & -bits
+        yield lowest_bit
+        bits ^= lowest_bit
 
 
 class StateSpace:
@@ -73,33 +73,35 @@ class StateSpace:
         discard_stale: Whether to discard stale promises.
 
     Attributes:
-        by_bit: The action or fact that each bit stands for.
+        item_by_bit: The action or fact that each bit stands for.
         ledger: The facts that are not messages.
     """
 
     def __init__(self, bounds: Bounds, discard_stale: bool = True) -> None:
         self.bounds = bounds
-        self.table = Fingerprints()
-        self.by_bit: dict[Bits, Action | Fact] = {}
+        self.table = FingerprintTable()
+        self.item_by_bit: dict[Bits, Action | Fact] = {}
         self.ledger: Bits = 0
         self._bits: dict[Fingerprint, Bits] = {}
         self._inbox_masks = [0] * len(bounds.nodes)  # the messages to each node
         self._outbox_masks = [0] * len(bounds.nodes)  # the facts that each node may add
-        self._campaign = self._bit(self.table.fingerprint(Action.CAMPAIGN))
+        self._campaign_bit = self._get_bit(self.table.fingerprint(Action.CAMPAIGN))
         self._discard_stale = discard_stale
-        self._stale: dict[tuple[Fingerprint, Bits], Bits] = {}  # by node and inbox
+        self._stale_promises: dict[tuple[Fingerprint, Bits], Bits] = {}  # by node and inbox
         self._successors: defaultdict[Fingerprint, set[Fingerprint]] = defaultdict(set)
         self._symmetries = list(bounds.symmetries())
-        self._renamed: list[dict[Fingerprint, Fingerprint]] = [{} for _ in self._symmetries]
+        self._permutation_caches: list[dict[Fingerprint, Fingerprint]] = [
+            {} for _ in self._symmetries
+        ]
         # The caches belong to the instance, so that they are freed with it.
         self.step = cache(self._step)
-        self._inspect: Callable[[Fingerprint], Node] = lru_cache(1024)(self.table.rebuild)
-        self._summary = cache(self._summarize)
-        self._silent = cache(self._find_silent)
-        self._steps = cache(self._find_steps)
-        self._moves = cache(self._find_moves)
-        self._verdict = cache(self._check_ledger)
-        self._rename_facts = cache(self._renamed_facts)
+        self._cached_node: Callable[[Fingerprint], Node] = lru_cache(1024)(self.table.rebuild)
+        self._cached_summary = cache(self._summarize)
+        self._cached_silent_facts = cache(self._find_silent_facts)
+        self._cached_steps = cache(self._find_steps)
+        self._cached_moves = cache(self._find_moves)
+        self._cached_verdict = cache(self._check_ledger)
+        self._cached_permute_facts = cache(self._permute_facts)
 
     def initial(self) -> Iterator[State]:
         """Yield one state for each way to distribute the crashes among the nodes."""
@@ -119,32 +121,34 @@ class StateSpace:
 
     def events(self, node: Fingerprint, inbox: Bits) -> Iterator[Bits]:
         """Yield the actions and messages that a node can handle, whatever the campaign limit."""
-        return iter_bits(self._summary(node)[0] | inbox)
+        return iter_bits(self._cached_summary(node)[0] | inbox)
 
     def successors(self, state: State) -> Iterator[tuple[int, Move, State]]:
         """Yield each move, with its node's index and the resulting state, not yet saturated."""
         *nodes, facts = state
-        exhausted = sum([self._summary(node)[1] for node in nodes]) >= self.bounds.ballots
+        ballots_exhausted = (
+            sum([self._cached_summary(node)[1] for node in nodes]) >= self.bounds.ballots
+        )
         for node_index, node in enumerate(nodes):
             before, after = nodes[:node_index], nodes[node_index + 1 :]
             inbox, known = (
                 facts & self._inbox_masks[node_index],
                 facts & self._outbox_masks[node_index],
             )
-            for move in self._moves(node, inbox, known, exhausted):
+            for move in self._cached_moves(node, inbox, known, ballots_exhausted):
                 yield node_index, move, (*before, move.node, *after, facts | move.facts)
 
-    def saturate(self, state: State) -> State:
+    def apply_silent_steps(self, state: State) -> State:
         """Take silent steps until none adds a fact, and discard the stale promises."""
         *nodes, facts = state
         before = None
         while facts != before:
             before = facts
             for node_index, node in enumerate(nodes):
-                facts |= self._silent(node, facts & self._inbox_masks[node_index])
+                facts |= self._cached_silent_facts(node, facts & self._inbox_masks[node_index])
         if self._discard_stale:
             for node_index, node in enumerate(nodes[: self.bounds.proposers]):
-                facts &= ~self._find_stale(node, facts & self._inbox_masks[node_index])
+                facts &= ~self._find_stale_promises(node, facts & self._inbox_masks[node_index])
         return state if facts == state[-1] else (*nodes, facts)
 
     def stale_deliveries(self) -> Iterator[bool]:
@@ -153,61 +157,67 @@ class StateSpace:
         Yields:
             Whether the delivery had an effect. If any had, the search may have missed states.
         """
-        seen = {(node, bit) for (node, _), stale in self._stale.items() for bit in iter_bits(stale)}
+        seen = {
+            (node, bit)
+            for (node, _), stale in self._stale_promises.items()
+            for bit in iter_bits(stale)
+        }
         pending = sorted(seen)
         while pending:
             node, promise = pending.pop()
             step = self.step(node, promise)
             yield step.node != node or step.violation is not None or step.facts & ~self.ledger != 0
             # The search may have continued from a symmetric state instead of this one.
-            later = {(each, promise) for each in self._successors[node]} | {
-                (self._rename(node, number), self._rename_facts(promise, number))
+            successors = {(each, promise) for each in self._successors[node]} | {
+                (self._permute(node, number), self._cached_permute_facts(promise, number))
                 for number in range(len(self._symmetries))
             }
-            pending += later - seen
-            seen |= later
+            pending += successors - seen
+            seen |= successors
 
     def violation(self, state: State, node_index: int) -> Violation | None:
         """Check the invariants that concern several nodes, after one node has moved."""
-        return self._verdict(state[-1] & self.ledger, node_index)
+        return self._cached_verdict(state[-1] & self.ledger, node_index)
 
     def canonical(self, state: State) -> State:
         """Return the least of the states that differ from this one only by a symmetry."""
-        smallest = state
+        min_state = state
         for number, names in enumerate(self._symmetries):
             nodes = [0] * len(names)
             for old, node in zip(self.bounds.nodes, state, strict=False):
-                nodes[names[old].node - 1] = self._rename(node, number)
-            if tuple(nodes) <= smallest[:-1]:
-                smallest = min(smallest, (*nodes, self._rename_facts(state[-1], number)))
-        return smallest
+                nodes[names[old].node - 1] = self._permute(node, number)
+            if tuple(nodes) <= min_state[:-1]:
+                min_state = min(min_state, (*nodes, self._cached_permute_facts(state[-1], number)))
+        return min_state
 
-    def _renamed_facts(self, facts: Bits, number: int) -> Bits:
+    def _permute_facts(self, facts: Bits, number: int) -> Bits:
         if facts & (facts - 1):
-            return sum([self._rename_facts(bit, number) for bit in iter_bits(facts)])
+            return sum([self._cached_permute_facts(bit, number) for bit in iter_bits(facts)])
         if not facts:
             return 0
-        fact = self.table.fingerprint(self.by_bit[facts])
-        return self._bit(self._rename(fact, number))
+        fact = self.table.fingerprint(self.item_by_bit[facts])
+        return self._get_bit(self._permute(fact, number))
 
-    def _rename(self, fingerprint: Fingerprint, number: int) -> Fingerprint:
-        return self.table.renamed(fingerprint, self._symmetries[number], self._renamed[number])
+    def _permute(self, fingerprint: Fingerprint, number: int) -> Fingerprint:
+        return self.table.permute_voters(
+            fingerprint, self._symmetries[number], self._permutation_caches[number]
+        )
 
-    def _find_stale(self, fingerprint: Fingerprint, inbox: Bits) -> Bits:
-        if (fingerprint, inbox) not in self._stale:
-            node = self._inspect(fingerprint)
-            facts = {bit: self.by_bit[bit] for bit in iter_bits(inbox)}
-            self._stale[fingerprint, inbox] = sum(
+    def _find_stale_promises(self, fingerprint: Fingerprint, inbox: Bits) -> Bits:
+        if (fingerprint, inbox) not in self._stale_promises:
+            node = self._cached_node(fingerprint)
+            facts = {bit: self.item_by_bit[bit] for bit in iter_bits(inbox)}
+            self._stale_promises[fingerprint, inbox] = sum(
                 bit
                 for bit, fact in facts.items()
-                if isinstance(fact, Fact) and not node.is_awaiting(fact)
+                if isinstance(fact, Fact) and not node.is_relevant(fact)
             )
-        return self._stale[fingerprint, inbox]
+        return self._stale_promises[fingerprint, inbox]
 
-    def _bit(self, fingerprint: Fingerprint) -> Bits:
+    def _get_bit(self, fingerprint: Fingerprint) -> Bits:
         if fingerprint not in self._bits:
             bit = self._bits[fingerprint] = 1 << len(self._bits)
-            item = self.by_bit[bit] = self.table.rebuild(fingerprint)
+            item = self.item_by_bit[bit] = self.table.rebuild(fingerprint)
             if isinstance(item, Fact):
                 self.ledger |= bit if item.to is None else 0
                 for node_index, node in enumerate(self.bounds.nodes):
@@ -217,51 +227,53 @@ class StateSpace:
 
     def _summarize(self, fingerprint: Fingerprint) -> tuple[Bits, int]:
         """Return a node's possible actions, and how often it has campaigned."""
-        node = self._inspect(fingerprint)
+        node = self._cached_node(fingerprint)
         actions = sum(
-            self._bit(self.table.fingerprint(action)) for action in node.actions(self.bounds)
+            self._get_bit(self.table.fingerprint(action)) for action in node.actions(self.bounds)
         )
         return actions, node.campaigns
 
     def _step(self, fingerprint: Fingerprint, event: Bits) -> Step:
         node: Node = self.table.rebuild(fingerprint)
         try:
-            facts = node.step(self.by_bit[event], self.bounds)
+            facts = node.step(self.item_by_bit[event], self.bounds)
         except Violation as violation:
             return Step(event, fingerprint, 0, violation)
         except NotImplementedError:
             raise  # a gap in the model checker, not a bug in the core
         except Exception as error:  # noqa: BLE001 - reported as a violation of invariant 0
             return Step(event, fingerprint, 0, Violation(0, f"{node.me} raises {error!r}"))
-        if not node.is_within(self.bounds):
+        if not node.is_within_bounds(self.bounds):
             return Step(event, fingerprint, 0)
-        bits = {self._bit(self.table.fingerprint(fact)) for fact in facts}
+        bits = {self._get_bit(self.table.fingerprint(fact)) for fact in facts}
         result = self.table.fingerprint(node)
         self._successors[fingerprint].add(result)
         return Step(event, result, sum(bits))
 
-    def _find_silent(self, node: Fingerprint, inbox: Bits) -> Bits:
+    def _find_silent_facts(self, node: Fingerprint, inbox: Bits) -> Bits:
         facts = 0
         for event in self.events(node, inbox):
-            if event != self._campaign and (step := self.step(node, event)).node == node:
+            if event != self._campaign_bit and (step := self.step(node, event)).node == node:
                 facts |= step.facts
         return facts
 
-    def _find_steps(self, node: Fingerprint, inbox: Bits, exhausted: bool) -> list[Step]:
+    def _find_steps(self, node: Fingerprint, inbox: Bits, ballots_exhausted: bool) -> list[Step]:
         """Return the steps that are not silent, each with the facts of the silent ones after it."""
         steps = []
         for event in self.events(node, inbox):
-            if exhausted and event == self._campaign:
+            if ballots_exhausted and event == self._campaign_bit:
                 continue
             step = self.step(node, event)
             if step.violation is not None:
                 steps.append(step)
             elif step.node != node:
-                steps.append(Step(event, step.node, step.facts | self._silent(step.node, inbox)))
+                steps.append(
+                    Step(event, step.node, step.facts | self._cached_silent_facts(step.node, inbox))
+                )
         return steps
 
     def _find_moves(
-        self, start: Fingerprint, inbox: Bits, known: Bits, exhausted: bool
+        self, start: Fingerprint, inbox: Bits, known: Bits, ballots_exhausted: bool
     ) -> list[Move]:
         """Search one node's private steps breadth-first.
 
@@ -269,15 +281,19 @@ class StateSpace:
         no move of its own, because those steps can be postponed.
         """
         moves: list[Move] = []
-        known |= self._silent(start, inbox)  # including promises that were discarded as stale
+        known |= self._cached_silent_facts(
+            start, inbox
+        )  # including promises that were discarded as stale
         seen = {(start, 0)}
-        unfinished, finished = [Move((), start, 0)], list[Move]()
-        while unfinished:
-            level, unfinished, finished = finished + unfinished, [], []
+        partial_moves, complete_moves = [Move((), start, 0)], list[Move]()
+        while partial_moves:
+            level, partial_moves, complete_moves = complete_moves + partial_moves, [], []
             for events, node, added, _ in level:
-                for event, result, facts, violation in self._steps(node, inbox, exhausted):
+                for event, result, facts, violation in self._cached_steps(
+                    node, inbox, ballots_exhausted
+                ):
                     new = facts & ~(known | added)
-                    if event == self._campaign:
+                    if event == self._campaign_bit:
                         new |= event  # never private: it uses up a ballot that all nodes share
                     if added and (new or violation is not None):
                         continue
@@ -286,13 +302,13 @@ class StateSpace:
                     if (result, added | new) not in seen:
                         seen.add((result, added | new))
                         move = Move((*events, event), result, added | new)
-                        (finished if move.facts else unfinished).append(move)
+                        (complete_moves if move.facts else partial_moves).append(move)
                         if new:
-                            moves.append(move._replace(facts=new & ~self._campaign))
+                            moves.append(move._replace(facts=new & ~self._campaign_bit))
         return moves
 
     def _check_ledger(self, ledger: Bits, node_index: int) -> Violation | None:
-        entries = [self.by_bit[bit] for bit in iter_bits(ledger)]
+        entries = [self.item_by_bit[bit] for bit in iter_bits(ledger)]
         try:
             facts = [each for each in entries if isinstance(each, Fact)]
             check_ledger(facts, self.bounds, self.bounds.nodes[node_index])

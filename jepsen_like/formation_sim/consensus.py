@@ -15,7 +15,7 @@ from paxos.core.consensus.membership import change_error
 from paxos.core.ids import Voter
 from paxos.formation.messages import View
 
-RunningLogs = Mapping[Voter, Log]
+LogsByVoter = Mapping[Voter, Log]
 """The open logs of a cluster's nodes that can reach each other."""
 
 
@@ -50,7 +50,7 @@ class Cluster:
         """Return whether these nodes include a majority of the voters."""
         return self.latest.quorums.is_phase2(set(voters) & self.latest.quorums.voters)
 
-    def view(self, me: Voter, log: Log, running: RunningLogs) -> View:
+    def view(self, me: Voter, log: Log, running: LogsByVoter) -> View:
         """Return what a node knows. One that is cut off, or not a member, knows no leader."""
         configuration = self.history[log.length]
         has_leader = self.leader in running and me in running and me in self.latest.everyone
@@ -58,26 +58,27 @@ class Cluster:
         peers = [each.node for each in running if each != me and each in configuration.everyone]
         return View(me.node, configuration, leader, True, tuple(peers), log.length)
 
-    def advance(self, running: RunningLogs, rng: Random) -> bool:
+    def advance(self, running: LogsByVoter, rng: Random) -> bool:
         """Elect a leader if needed, and let the members catch up. Return whether there is one."""
         if not self.has_quorum(running):
             self.leader = None
             return False
         if self.leader not in running or self.leader not in self.latest.voters:
-            electors = _quorum(self.latest, running, rng)
-            known = max(running[each].length for each in electors)
+            election_quorum = _sample_quorum(self.latest, running, rng)
+            known = max(running[each].length for each in election_quorum)
             if known < len(self.history) - 1:
                 raise Violation(
                     "no lost write",
-                    f"the quorum {electors} holds {known} of {len(self.history) - 1} decisions",
+                    f"the quorum {election_quorum} holds {known} of {len(self.history) - 1}"
+                    " decisions",
                 )
-            self.leader = rng.choice(electors)
+            self.leader = rng.choice(election_quorum)
         for voter, log in running.items():
             if voter == self.leader or (voter in self.latest.everyone and rng.random() < 0.5):
                 log.length = len(self.history) - 1
         return True
 
-    def write(self, running: RunningLogs, rng: Random) -> bool:
+    def write(self, running: LogsByVoter, rng: Random) -> bool:
         """Acknowledge a write, if there is a quorum."""
         if not self.advance(running, rng):
             return False
@@ -85,7 +86,7 @@ class Cluster:
         self.writes += 1
         return True
 
-    def reconfigure(self, target: Configuration, running: RunningLogs, rng: Random) -> bool:
+    def reconfigure(self, target: Configuration, running: LogsByVoter, rng: Random) -> bool:
         """Decide a membership change, if it is valid and its new voters are ready."""
         if not self.advance(running, rng) or change_error(target, self.latest, {}):
             return False
@@ -96,16 +97,16 @@ class Cluster:
         self._decide(target, running, rng)
         return True
 
-    def _decide(self, target: Configuration, running: RunningLogs, rng: Random) -> None:
+    def _decide(self, target: Configuration, running: LogsByVoter, rng: Random) -> None:
         assert self.leader is not None
-        holders = [self.leader, *_quorum(self.latest, running, rng)]
+        holders = [self.leader, *_sample_quorum(self.latest, running, rng)]
         if target is not self.latest:
-            holders += _quorum(target, running, rng)  # these settle the change
+            holders += _sample_quorum(target, running, rng)  # these settle the change
         self.history.append(target)
         for voter in holders:
             running[voter].length = len(self.history) - 1
 
 
-def _quorum(configuration: Configuration, running: RunningLogs, rng: Random) -> list[Voter]:
+def _sample_quorum(configuration: Configuration, running: LogsByVoter, rng: Random) -> list[Voter]:
     voters = configuration.voters
     return rng.sample([each for each in voters if each in running], len(voters) // 2 + 1)

@@ -12,7 +12,7 @@ from paxos.cluster import FILE_NAME, ClusterFile, parse
 from paxos.core.ids import NodeId
 from paxos.storage.base import Identity
 
-PATH = Path("data", FILE_NAME)
+CLUSTER_FILE_PATH = Path("data", FILE_NAME)
 
 
 class Crash(Exception):
@@ -35,7 +35,7 @@ class Log:
 
 
 class Disk:
-    """Implements ``paxos.formation.files.Files``.
+    """Implements ``paxos.formation.files.NodeFileSystem``.
 
     Args:
         mounted_at: The step at which it was put in place.
@@ -53,31 +53,31 @@ class Disk:
         self.clusters: set[str] = set()
 
     def names(self) -> list[str]:
-        """See ``Files``."""
+        """See ``NodeFileSystem``."""
         return sorted([*self.texts, *self.logs])
 
     def exists(self, name: str) -> bool:
-        """See ``Files``."""
+        """See ``NodeFileSystem``."""
         directory, _, child = name.partition("/")
         if child:
             return directory in self.logs and self.logs[directory].identity is not None
         return name in self.texts or name in self.logs
 
     def read(self, name: str) -> str:
-        """See ``Files``."""
+        """See ``NodeFileSystem``."""
         return self.texts[name]
 
     def load(self) -> ClusterFile:
-        """See ``Files``."""
+        """See ``NodeFileSystem``."""
         return _parse(self.texts[FILE_NAME])
 
     def write(self, name: str, text: str) -> None:
-        """See ``Files``."""
+        """See ``NodeFileSystem``."""
         with self._durable_write(f"writing {name}"):
             self.texts[name] = text
 
     def rename(self, old: str, new: str) -> None:
-        """See ``Files``."""
+        """See ``NodeFileSystem``."""
         with self._durable_write(f"renaming {old if old in self.texts else 'a log'}"):
             if old in self.texts:
                 self.texts[new] = self.texts.pop(old)
@@ -85,12 +85,12 @@ class Disk:
                 self.logs[new] = self.logs.pop(old)
 
     def remove(self, name: str) -> None:
-        """See ``Files``."""
+        """See ``NodeFileSystem``."""
         with self._durable_write(f"removing {name if name in self.texts else 'a log'}"):
             del (self.texts if name in self.texts else self.logs)[name]
 
     def create_log(self, file: ClusterFile, node: NodeId) -> None:
-        """See ``Files``."""
+        """See ``NodeFileSystem``."""
         with self._durable_write("creating a log"):
             log = self.logs[file.node(node).data] = Log()
             self._crash_point("while creating a log")
@@ -105,4 +105,4 @@ class Disk:
 
 @lru_cache(maxsize=64)
 def _parse(text: str) -> ClusterFile:
-    return parse(text, PATH)
+    return parse(text, CLUSTER_FILE_PATH)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from random import Random
 
-from jepsen_like.formation_sim.disk import PATH, Disk, Log
+from jepsen_like.formation_sim.disk import CLUSTER_FILE_PATH, Disk, Log
 from paxos.cluster import ClusterFile
 from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.core.ids import Voter
@@ -13,7 +13,7 @@ from paxos.formation.directory import NodeDirectory
 from paxos.formation.rules import Bind, Done, Install, Placement, Removed, Replaced, Step
 from paxos.storage.base import DataDamaged, StorageError
 
-_DEFAULTS = ClusterFile(PATH, "", (), DEFAULT_MACHINES)
+_DEFAULT_CLUSTER_FILE = ClusterFile(CLUSTER_FILE_PATH, "", (), DEFAULT_MACHINES)
 
 
 class Process:
@@ -27,7 +27,7 @@ class Process:
 
     def __init__(self, disk: Disk, placement: Placement, rng: Random) -> None:
         self._disk = disk
-        self.directory = NodeDirectory(disk, placement, _DEFAULTS, rng)
+        self.directory = NodeDirectory(disk, placement, _DEFAULT_CLUSTER_FILE, rng)
         self.log: Log | None = None
         self.has_exited = False
         self._open()
@@ -83,7 +83,7 @@ class Host:
         placement: Its command line.
         disk: The mounted disk.
         process: The running process, if any.
-        unmounted: A disk that may come back.
+        unmounted_disk: A disk that may come back.
         is_partitioned: Whether it is partitioned from all others.
         speed: Its share of the steps. A slow host's messages are late.
     """
@@ -91,7 +91,7 @@ class Host:
     placement: Placement
     disk: Disk
     process: Process | None = None
-    unmounted: Disk | None = None
+    unmounted_disk: Disk | None = None
     is_partitioned: bool = False
     speed: float = 1.0
 

@@ -13,19 +13,19 @@ from jepsen_like.formation_sim.world import World
 from jepsen_like.outcome import Outcome
 from paxos.operations import membership_plans as plans
 
-SIZES = (1, 2, 3, 3, 3, 5)
+CLUSTER_SIZES = (1, 2, 3, 3, 3, 5)
 STEPS_PER_HOST = 120
 HEALING_ROUNDS_MAX = 100
-CRASHING_ROUNDS = 15
+CRASH_ROUND_COUNT = 15
 
-_WRITES = (
+_DURABLE_WRITE_NAMES = (
     *("writing candidate", "creating a log", "writing cluster.toml", "renaming candidate"),
     *("removing joining", "removing a log", "renaming a log"),
 )
 
 EXPECTED: Final = (
-    *(f"{size} nodes" for size in SIZES),
-    *(f"crash {when} {what}" for what in _WRITES for when in ("before", "after")),
+    *(f"{size} nodes" for size in CLUSTER_SIZES),
+    *(f"crash {when} {what}" for what in _DURABLE_WRITE_NAMES for when in ("before", "after")),
     *("crash while creating a log", "outdated answer", "write acknowledged", "healed"),
     *("wipe", "unmount", "remount", "corruption", "lost log", "growth", "removal"),
     *("take over the", "promote this node", "restore its URL", "replaced", "removed"),
@@ -58,18 +58,18 @@ class _Run:
     def __init__(self, world: World) -> None:
         self.world, rng = world, world.rng
         self._rng = rng
-        self._size = rng.choice(SIZES)
-        self._faults = 0
+        self._size = rng.choice(CLUSTER_SIZES)
+        self._fault_count = 0
         self._faults_max = rng.choice((0, 1, 1, 2, 3, 5, 8))
         # Disk faults do the most harm just after a durable step, which random timing rarely hits.
         self._fault_after_write_rate = rng.choice((0.0, 0.1, 0.5, 0.5))
         self._may_reconfigure = rng.random() < 0.4
         # Unrestricted faults usually destroy the quorum before anything is replaced.
         focus = rng.choice(("any", "any", "first record", "straggler", *["one at a time"] * 4))
-        self._is_one_at_a_time = focus == "one at a time"  # after the cluster has formed
+        self._has_single_victim = focus == "one at a time"  # after the cluster has formed
         self._victim: Host | None = None
         self._has_straggler = focus == "straggler"
-        self._has_bursts = self._is_one_at_a_time or self._has_straggler  # of fair rounds
+        self._has_fair_rounds = self._has_single_victim or self._has_straggler  # of fair rounds
         if focus == "straggler":
             self._faults_max, self._fault_after_write_rate = 8, 0.0
         elif focus == "first record":
@@ -83,8 +83,8 @@ class _Run:
 
     def inject_faults(self) -> None:
         world, rng = self.world, self._rng
-        for _ in range(CRASHING_ROUNDS * self._is_one_at_a_time):
-            self._fair_round()
+        for _ in range(CRASH_ROUND_COUNT * self._has_single_victim):
+            self._run_fair_round()
         for _ in range(STEPS_PER_HOST * self._size):
             world.now += 1
             hosts, sample = list(world.hosts.values()), rng.random()
@@ -99,35 +99,35 @@ class _Run:
             elif sample < 0.97 and world.clusters:
                 self._write(rng.choice(list(world.clusters)))
             elif sample >= 0.97:
-                self._fault(rng.choice(hosts))
-                for _ in range(rng.randrange(5) * self._has_bursts):
-                    self._fair_round()
+                self._inject_fault(rng.choice(hosts))
+                for _ in range(rng.randrange(5) * self._has_fair_rounds):
+                    self._run_fair_round()
 
     def _write(self, name: str) -> None:
         """Let a client write. Sometimes, only a host that is cut off keeps its disk afterwards."""
         world, hosts = self.world, self.world.hosts.values()
         world.write(name)
-        is_split = any(each.is_partitioned for each in hosts) and world.clusters[name].writes
-        if is_split and not self._is_one_at_a_time and self._rng.random() < 0.2:
+        is_partitioned = any(each.is_partitioned for each in hosts) and world.clusters[name].writes
+        if is_partitioned and not self._has_single_victim and self._rng.random() < 0.2:
             for each in hosts:
                 if not each.is_partitioned:
-                    self._disk_fault(each, "wipe")
+                    self._inject_disk_fault(each, "wipe")
                 each.is_partitioned = False
 
     def _after_write(self, host: Host) -> None:
-        unbound = [each for each in self.world.hosts.values() if not each.disk.clusters]
-        if self._has_straggler and unbound:
+        unbound_hosts = [each for each in self.world.hosts.values() if not each.disk.clusters]
+        if self._has_straggler and unbound_hosts:
             # It has told the first peer that it is empty, and has yet to store the record.
-            self._rng.choice(unbound).is_partitioned, self._has_straggler = True, False
+            self._rng.choice(unbound_hosts).is_partitioned, self._has_straggler = True, False
         if self._rng.random() < self._fault_after_write_rate:
             # Answers that have left the host outlive its disk.
             for probe in self.world.probes:
-                if probe.url == host.placement.url and probe.answer is None:
+                if probe.url == host.placement.url and probe.response is None:
                     self.world.deliver(probe)
                     probe.sender.speed = self._rng.choice((0.02, 0.02, 0.02, 1.0))
-            self._disk_fault(host)
+            self._inject_disk_fault(host)
 
-    def _fault(self, host: Host) -> None:
+    def _inject_fault(self, host: Host) -> None:
         world, rng = self.world, self._rng
         kind = rng.choice(("crash", "network", "speed", "disk", "disk", "operator"))
         if kind == "crash":
@@ -139,15 +139,15 @@ class _Run:
             for each in world.hosts.values():
                 each.speed = rng.choice((0.02, 1.0, 1.0))
         elif kind == "disk":
-            self._disk_fault(rng.choice((host, self._victim or host)))
+            self._inject_disk_fault(rng.choice((host, self._victim or host)))
         elif kind == "operator" and self._may_reconfigure and len(world.clusters) == 1:
             self._change_membership(host, *next(iter(world.clusters.items())))
 
-    def _disk_fault(self, host: Host, kind: str = "") -> None:
+    def _inject_disk_fault(self, host: Host, kind: str = "") -> None:
         world = self.world
-        if self._faults >= self._faults_max and not host.unmounted:
+        if self._fault_count >= self._faults_max and not host.unmounted_disk:
             return
-        if self._is_one_at_a_time and host is not self._victim:
+        if self._has_single_victim and host is not self._victim:
             if not any(map(self._is_healthy, world.clusters)):
                 return
             self._victim = host
@@ -157,20 +157,20 @@ class _Run:
             "wipe",
             *(("unmount", "unmount", "corruption", "corruption", "lost log") if log else ()),
         ]
-        kind = kind or ("remount" if host.unmounted else self._rng.choice(kinds))
+        kind = kind or ("remount" if host.unmounted_disk else self._rng.choice(kinds))
         if kind == "corruption" and log:
             log.is_corrupt = True
         elif kind == "lost log":
             host.disk.logs = {n: each for n, each in host.disk.logs.items() if each is not log}
-        elif kind == "remount" and host.unmounted:
-            host.disk, host.unmounted = host.unmounted, None
+        elif kind == "remount" and host.unmounted_disk:
+            host.disk, host.unmounted_disk = host.unmounted_disk, None
             host.disk.mounted_at = world.now
         else:
-            host.unmounted = host.disk if kind == "unmount" else None
+            host.unmounted_disk = host.disk if kind == "unmount" else None
             host.disk = world.new_disk()
         host.process = None
-        self._faults += 1
-        world.ids_allowed += 1
+        self._fault_count += 1
+        world.new_ids_max += 1
         world.record(kind, host)
 
     def _change_membership(self, host: Host, name: str, cluster: Cluster) -> None:
@@ -180,7 +180,7 @@ class _Run:
             return
         if self._size in (1, 3) and self._rng.random() < 0.5:
             world.add_hosts(self._size + 2)
-            world.ids_allowed += 2
+            world.new_ids_max += 2
             world.record("growth")
         elif self._size > 1 and host.process:
             target = plans.without_members(cluster.latest, [host.process.voter.node])
@@ -198,22 +198,22 @@ class _Run:
         for host in world.hosts.values():
             host.is_partitioned = False
         for rounds in range(HEALING_ROUNDS_MAX):
-            if rounds == CRASHING_ROUNDS:
+            if rounds == CRASH_ROUND_COUNT:
                 world.crash_rate = 0.0
-            self._fair_round()
+            self._run_fair_round()
             # Earlier, the requests of a node that has since been wiped may still be in flight.
             if rounds > 2 and any(map(self._is_healthy, world.clusters)):
                 world.record("healed")
                 return
-            if rounds > CRASHING_ROUNDS + 5 and not self._must_heal():
+            if rounds > CRASH_ROUND_COUNT + 5 and not self._is_recovery_required():
                 return
         states = {
             url: host.process and host.process.formation.decide()
             for url, host in world.hosts.items()
         }
-        raise Violation("healing", f"after {self._faults} disk faults: {states}")
+        raise Violation("healing", f"after {self._fault_count} disk faults: {states}")
 
-    def _fair_round(self) -> None:
+    def _run_fair_round(self) -> None:
         world = self.world
         world.now += 1
         for host in world.hosts.values():
@@ -226,11 +226,11 @@ class _Run:
         for name in world.clusters:
             world.write(name)
 
-    def _must_heal(self) -> bool:
+    def _is_recovery_required(self) -> bool:
         """Whether progress is promised: a quorum survives, or the faults were tolerable."""
         world = self.world
         processes = [host.process for host in world.hosts.values()]
-        if self._faults <= (self._size >= 3) and world.removed is None:
+        if self._fault_count <= (self._size >= 3) and world.removed is None:
             return True
         if None in processes or len({each.cluster for each in processes if each} - {""}) > 1:
             return False  # these are left to the operator

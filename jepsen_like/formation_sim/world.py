@@ -7,11 +7,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
 
-from jepsen_like.formation_sim.consensus import Cluster, RunningLogs, Violation
+from jepsen_like.formation_sim.consensus import Cluster, LogsByVoter, Violation
 from jepsen_like.formation_sim.disk import Crash, Disk, Log
 from jepsen_like.formation_sim.host import Host, Process
 from paxos.core.ids import Voter
-from paxos.formation.messages import Answer, View, decode_answer, encode_answer
+from paxos.formation.messages import Answer, View, decode_response, encode_response
 from paxos.formation.rules import Bind, Formation, Placement, Propose, Wait
 from paxos.storage.base import StorageError
 
@@ -25,7 +25,7 @@ class Probe:
     url: str
     epoch: int
     may_form: bool
-    answer: bytes | str | None = None
+    response: bytes | str | None = None
 
 
 class World:
@@ -33,7 +33,7 @@ class World:
 
     Attributes:
         crash_rate: The probability of a crash at each crash point of a durable write.
-        ids_allowed: How many node IDs the faults and new hosts so far justify.
+        new_ids_max: How many node IDs the faults and new hosts so far justify.
         removed: The URL and disk of the node that an operator has removed, if any.
         after_write: Called after a host has made a durable step.
     """
@@ -48,7 +48,7 @@ class World:
         self.probes: list[Probe] = []
         self.proposals: list[tuple[str, Propose]] = []
         self.crash_rate = 0.0
-        self.ids_allowed = 0
+        self.new_ids_max = 0
         self.removed: tuple[str, Disk] | None = None
         self.after_write: Callable[[Host], None] = lambda _: None
         self._created_at: dict[str, int] = {}  # when each cluster's record was written
@@ -56,11 +56,11 @@ class World:
         self._has_rejoined = False  # whether another disk has joined at the removed URL
         self._open_logs: dict[tuple[str, Voter], Log] = {}
 
-    def record(self, event: str, who: object = "") -> None:
+    def record(self, event: str, actor: object = "") -> None:
         """Count an event, and add it to the trace."""
         self.hits[event] += 1
         if self._trace is not None:
-            self._trace(f"{self.now:5} {who} {event}")
+            self._trace(f"{self.now:5} {actor} {event}")
 
     def add_hosts(self, count: int) -> None:
         """Grow the deployment. The hosts that are already there keep their peer list."""
@@ -70,9 +70,9 @@ class World:
 
     def new_disk(self) -> Disk:
         """Return an empty disk."""
-        return Disk(self.now, self._crash_point)
+        return Disk(self.now, self._maybe_crash)
 
-    def _crash_point(self, point: str) -> None:
+    def _maybe_crash(self, point: str) -> None:
         is_rare = point.endswith("renaming a log")
         if self.rng.random() < self.crash_rate * (4 if is_rare else 1):
             raise Crash(point)
@@ -106,9 +106,9 @@ class World:
                 self._disks[process.voter.incarnation] = host.disk
                 self.proposals.append((process.cluster, step))
                 formation.forget_leader()
-            busy = [each.url for each in self.probes if each.formation is formation]
+            probed_urls = [each.url for each in self.probes if each.formation is formation]
             for url in formation.targets(view):
-                if url not in busy:
+                if url not in probed_urls:
                     probe = Probe(host, formation, url, formation.epoch, formation.may_form)
                     self.probes.append(probe)
             return
@@ -119,7 +119,7 @@ class World:
         self._check_open_log(process)
         self.after_write(host)
 
-    def running(self, cluster: str) -> RunningLogs:
+    def running(self, cluster: str) -> LogsByVoter:
         """Return the open logs of a cluster's nodes that are not cut off."""
         processes = (host.process for host in self.hosts.values() if not host.is_partitioned)
         return {
@@ -138,17 +138,17 @@ class World:
 
     def deliver(self, probe: Probe) -> None:
         """Let a probe arrive, or its answer."""
-        if probe.answer is None:
-            probe.answer = self._answer(probe)
+        if probe.response is None:
+            probe.response = self._respond_to_probe(probe)
             return
         self.probes = [each for each in self.probes if each is not probe]
-        body = probe.answer
+        body = probe.response
         if probe.epoch != probe.formation.epoch:
             self.hits["outdated answer"] += 1
-        answer = body if isinstance(body, str) else decode_answer(body)
-        probe.formation.record_answer(probe.url, probe.epoch, answer)
+        response = body if isinstance(body, str) else decode_response(body)
+        probe.formation.record_response(probe.url, probe.epoch, response)
 
-    def _answer(self, probe: Probe) -> bytes | str:
+    def _respond_to_probe(self, probe: Probe) -> bytes | str:
         host = self.hosts[probe.url]
         process = host.process
         if process is None or process.has_exited:
@@ -156,9 +156,9 @@ class World:
         if host is not probe.sender and (host.is_partitioned or probe.sender.is_partitioned):
             return "timed out"
         if process.log is None:
-            return encode_answer(process.formation.answer(may_form=probe.may_form))
+            return encode_response(process.formation.answer(may_form=probe.may_form))
         incarnation, record, _ = process.directory.me
-        return encode_answer(Answer(probe.url, incarnation, (), record, self._view(process)))
+        return encode_response(Answer(probe.url, incarnation, (), record, self._view(process)))
 
     def propose(self, name: str, step: Propose) -> None:
         """Let a request for a membership change reach the leader."""
@@ -167,8 +167,8 @@ class World:
             return
         self.record(" ".join(step.text.split()[:3]), f"{name} ({step.text})")
         used = cluster.latest.next_node - cluster.history[0].next_node
-        if used > self.ids_allowed:
-            raise Violation("one ID per lost disk", f"{used} IDs for {self.ids_allowed} disks")
+        if used > self.new_ids_max:
+            raise Violation("one ID per lost disk", f"{used} IDs for {self.new_ids_max} disks")
         if self.removed is not None and not self._has_rejoined:
             url, disk = self.removed
             for member in (each for each in step.configuration.members if each.url == url):
@@ -181,7 +181,7 @@ class World:
         """Let a client write to a cluster."""
         if self.clusters[name].write(self.running(name), self.rng):
             self.record("write acknowledged", name)
-            self._check_one_cluster(name)
+            self._check_no_split_brain(name)
 
     # --- safety -----------------------------------------------------------------------------------
 
@@ -195,7 +195,7 @@ class World:
             # The loss itself is found at an election, but only if the wrong quorum elects.
             raise Violation("no lost write", f"{process.voter} runs without its earlier votes")
 
-    def _check_one_cluster(self, name: str) -> None:
+    def _check_no_split_brain(self, name: str) -> None:
         for other, old in self.clusters.items():
             if other == name or not old.writes:
                 continue

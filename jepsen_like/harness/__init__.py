@@ -41,7 +41,7 @@ __all__ = [
 # Names from earlier releases.
 __all__ += ["PromiseBroken", "ProvedNothing"]
 
-_MODULES = {
+_MODULE_BY_EXPORT = {
     "ClusterTest": "clustertest",
     "FAULTS": "strategies",
     "InsufficientCoverage": "verdicts",
@@ -56,7 +56,7 @@ _MODULES = {
 
 
 def __getattr__(name: str) -> Any:
-    module = _MODULES.get(name)
+    module = _MODULE_BY_EXPORT.get(name)
     if module is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return getattr(importlib.import_module(f"{__name__}.{module}"), name)

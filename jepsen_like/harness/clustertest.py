@@ -41,26 +41,26 @@ from jepsen_like.harness.scenario import (
 )
 from jepsen_like.harness.search import SmallestFailure, Stage, search
 from jepsen_like.harness.standalone_checks import (
+    insert_midpoint_restore,
+    iter_restore_variants,
     run_standalone,
     split_requests,
-    with_each_restore,
-    with_restore_halfway,
-    without_cluster,
+    to_standalone_scenario,
 )
 from jepsen_like.harness.strategies import FAULTS, scenarios
-from jepsen_like.harness.subject import Subject
-from jepsen_like.harness.typed_strategies import derived_sources, outdated_commands
+from jepsen_like.harness.subject import MachineUnderTest
+from jepsen_like.harness.typed_strategies import derive_strategies, legacy_command_strategy
 from jepsen_like.harness.verdicts import InsufficientCoverage, PropertyViolated
 from paxos.core.state_machine import StateMachine, Watchable, supported_versions
-from paxos.testing.display import make_display
+from paxos.testing.display import make_formatter
 from paxos.testing.state_machine_suite import at_newest
 from paxos.testing.typed_requests import Request, encode_request, has_timers
 from statemachines import typed
 
-ATTRIBUTE = "paxos_cluster_test"
+TEST_ATTRIBUTE_NAME = "paxos_cluster_test"
 """The attribute of a generated test function that holds its ``ClusterTest``, for the plugin."""
 
-WARM_UP_COMMANDS = 12
+WARM_UP_COMMAND_COUNT = 12
 """The number of commands at the start of each scenario, if the strategy is derived.
 
 Many derived commands are rejected, so it takes several to reach a state such as a reservation.
@@ -142,7 +142,7 @@ def cluster_test(
         test.run()
 
     function.__doc__ = f"{test.name} satisfies all properties under random faults."
-    setattr(function, ATTRIBUTE, test)
+    setattr(function, TEST_ATTRIBUTE_NAME, test)
     frame = inspect.currentframe()
     if frame is not None and frame.f_back is not None:
         _set_source_location(function, frame.f_back)
@@ -209,7 +209,7 @@ class ClusterTest:
         self._nodes_max = nodes_max
         self._clients_max = clients_max
         self._examples = examples
-        self._cross_process = elsewhere
+        self._use_subprocesses = elsewhere
         self._invariant = None if invariant is None else Invariant(invariant)
         self._describe = describe
         self._fail_on_exception = fail_on_exception
@@ -224,7 +224,7 @@ class ClusterTest:
         """
         __tracebackhide__ = True
         releases = filter(None, (self._machine, self._upgrade_from))
-        with properties.use_formatters(self._describe, make_display(*releases)):
+        with properties.use_formatters(self._describe, make_formatter(*releases)):
             self._run()
 
     def _run(self) -> None:
@@ -234,10 +234,10 @@ class ClusterTest:
         if isinstance(sample, typed.Machine):
             self.name = type(sample.state).__name__  # its factory is often named "machine"
         strict = is_typed if self._fail_on_exception is None else self._fail_on_exception
-        subject = Subject(self._machine, self._invariant, strict, self._upgrade_from)
-        sources = self._sources(sample)
+        subject = MachineUnderTest(self._machine, self._invariant, strict, self._upgrade_from)
+        sources = self._build_strategies(sample)
         location = self._factory_location()
-        stages = self._stages(subject, location)
+        stages = self._build_stages(subject, location)
         if self.options.replay:
             self._replay(subject, stages, location)
             return
@@ -252,16 +252,16 @@ class ClusterTest:
             timers=has_timers(sample)
             or (self._upgrade_from is not None and has_timers(self._upgrade_from())),
             upgrade=upgrade,
-            warm_up=WARM_UP_COMMANDS if self._strategies[Ask] is None else 0,
+            warm_up=WARM_UP_COMMAND_COUNT if self._strategies[Ask] is None else 0,
         )
         name = f"{self.options.test or self._machine.__module__} {self.name}"
         failure, self.tally = search(
-            name, strategy, sources, stages, with_each_restore, self._examples, self.options
+            name, strategy, sources, stages, iter_restore_variants, self._examples, self.options
         )
         crashes.warn(self.name, self.tally.crashes.values())
         if failure is not None:
             self._add_cause(failure.run, location)
-            raise self._failure_error(subject, failure.run, _format_search(failure))
+            raise self._failure_error(subject, failure.run, _format_search_summary(failure))
         gaps = failure_text.coverage_gaps(
             self.tally,
             has_queries=sources[Read] is not None,
@@ -273,21 +273,23 @@ class ClusterTest:
                 failure_text.format_inconclusive(self.name, gaps, self.tally)
             )
 
-    def _sources(self, sample: StateMachine) -> dict[type[Step], Any]:
+    def _build_strategies(self, sample: StateMachine) -> dict[type[Step], Any]:
         """Return the strategy for the encoded requests of each type of step, or None."""
         sources: dict[type[Step], Any] = {
-            kind: None if given is None else given.map(encode_request)
-            for kind, given in self._strategies.items()
+            kind: None if strategy is None else strategy.map(encode_request)
+            for kind, strategy in self._strategies.items()
         }
         if sources[Watch] is not None and not isinstance(sample, Watchable):
             raise TypeError(f"{self.name} has no watch method, but watches were given")
         if isinstance(sample, typed.Machine):
             if sources[Ask] is None:
-                sources |= derived_sources(sample, [k for k in sources if sources[k] is None])
+                sources |= derive_strategies(sample, [k for k in sources if sources[k] is None])
             old = None if self._upgrade_from is None else self._upgrade_from()
-            outdated = outdated_commands(old, sample) if isinstance(old, typed.Machine) else None
-            if outdated is not None and sources[Ask] is not None:
-                sources[Ask] |= outdated
+            legacy_commands = (
+                legacy_command_strategy(old, sample) if isinstance(old, typed.Machine) else None
+            )
+            if legacy_commands is not None and sources[Ask] is not None:
+                sources[Ask] |= legacy_commands
         if sources[Ask] is None:
             raise TypeError(
                 f"{self.name} has no typed commands to derive a strategy from; pass commands= to"
@@ -296,7 +298,7 @@ class ClusterTest:
         return sources
 
     def _factory_location(self) -> other_processes.FactoryLocation | None:
-        if not self._cross_process:
+        if not self._use_subprocesses:
             return None
         location = other_processes.locate_factory(self._machine)
         if self._upgrade_from is not None:
@@ -309,18 +311,18 @@ class ClusterTest:
             pass  # it loads; the stages will find and report the difference
         return location
 
-    def _stages(
-        self, subject: Subject, location: other_processes.FactoryLocation | None
+    def _build_stages(
+        self, subject: MachineUnderTest, location: other_processes.FactoryLocation | None
     ) -> list[Stage]:
         history_check = HistoryCheck(subject)
-        on_cluster = partial(run_scenario, subject=subject)
+        run_on_cluster = partial(run_scenario, subject=subject)
         standalone = partial(run_standalone, factory=at_newest(self._machine), location=location)
         determinism = DeterminismCheck(at_newest(self._machine))
         return [
-            Stage(_unchanged, determinism.wrap(history_check.run)),
-            Stage(with_restore_halfway, determinism.wrap(on_cluster)),
-            Stage(without_cluster, determinism.wrap(standalone)),
-            Stage(_unchanged, history_check.check_history),
+            Stage(_identity, determinism.wrap(history_check.run)),
+            Stage(insert_midpoint_restore, determinism.wrap(run_on_cluster)),
+            Stage(to_standalone_scenario, determinism.wrap(standalone)),
+            Stage(_identity, history_check.check_history),
         ]
 
     def _add_cause(self, run: Run, location: other_processes.FactoryLocation | None) -> None:
@@ -331,7 +333,7 @@ class ClusterTest:
 
     def _replay(
         self,
-        subject: Subject,
+        subject: MachineUnderTest,
         stages: Sequence[Stage],
         location: other_processes.FactoryLocation | None,
     ) -> None:
@@ -345,9 +347,11 @@ class ClusterTest:
                 raise self._failure_error(subject, runs[-1], "")
         self.tally = runs[0].tally
         crashes.warn(self.name, self.tally.crashes.values())
-        sys.stdout.write(failure_text.format_pass(self.name, runs[0]) + "\n")
+        sys.stdout.write(failure_text.format_success(self.name, runs[0]) + "\n")
 
-    def _failure_error(self, subject: Subject, run: Run, search_summary: str) -> PropertyViolated:
+    def _failure_error(
+        self, subject: MachineUnderTest, run: Run, search_summary: str
+    ) -> PropertyViolated:
         # pytest sets this variable to the current test ID, followed by the phase.
         current = os.environ.get("PYTEST_CURRENT_TEST", "TEST").rpartition(" (")[0]
         test = self.options.test or current or "TEST"
@@ -364,9 +368,9 @@ class ClusterTest:
         return PropertyViolated("\n\n".join(parts), run)
 
 
-def _unchanged(scenario: Scenario) -> Scenario:
+def _identity(scenario: Scenario) -> Scenario:
     return scenario
 
 
-def _format_search(failure: SmallestFailure) -> str:
+def _format_search_summary(failure: SmallestFailure) -> str:
     return f"(found in {failure.search_runs} runs, shrunk in {failure.shrink_runs} more)"

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from jepsen_like.harness import properties
-from jepsen_like.harness.properties import PropertyViolation, RequestText, display, side_by_side
+from jepsen_like.harness.properties import PropertyViolation, RequestText, diff_snapshots, display
 from paxos.core.errors import PaxosError
 
 _EXIT_TIMEOUT_S = 5.0
@@ -44,29 +44,31 @@ class ProcessSettings:
     Attributes:
         difference: How it differs from the baseline, for failure reports.
         environment: The environment variables to set.
-        clock_s: The clock offset, in seconds.
+        clock_offset_s: The clock offset, in seconds.
     """
 
     difference: str
     environment: Mapping[str, str] = field(default_factory=dict)
-    clock_s: float = 0.0
+    clock_offset_s: float = 0.0
 
 
 _BASE_ENV = {"PYTHONHASHSEED": "1", "TZ": "UTC", "LC_ALL": "C", "LANG": "C"}
-_TZ = {"TZ": "Pacific/Kiritimati"}
-_LOCALE = {"LC_ALL": "C.UTF-8", "LANG": "C.UTF-8"}
-BASELINE = ProcessSettings("nothing", _BASE_ENV)
-VARIANT = ProcessSettings(
-    "everything", {**_BASE_ENV, "PYTHONHASHSEED": "2", **_TZ, **_LOCALE}, _CLOCK_OFFSET_S
+_TIME_ZONE_ENV = {"TZ": "Pacific/Kiritimati"}
+_LOCALE_ENV = {"LC_ALL": "C.UTF-8", "LANG": "C.UTF-8"}
+BASELINE_SETTINGS = ProcessSettings("nothing", _BASE_ENV)
+VARIANT_SETTINGS = ProcessSettings(
+    "everything",
+    {**_BASE_ENV, "PYTHONHASHSEED": "2", **_TIME_ZONE_ENV, **_LOCALE_ENV},
+    _CLOCK_OFFSET_S,
 )
-SINGLE_VARIANTS = (
+SINGLE_CHANGE_SETTINGS = (
     ProcessSettings("no setting (does it use random numbers, the time or id()?)", _BASE_ENV),
     ProcessSettings(
         "PYTHONHASHSEED (does it use set order or hash()?)", {**_BASE_ENV, "PYTHONHASHSEED": "2"}
     ),
     ProcessSettings("the clock", _BASE_ENV, _CLOCK_OFFSET_S),
-    ProcessSettings("the time zone", {**_BASE_ENV, **_TZ}),
-    ProcessSettings("the locale", {**_BASE_ENV, **_LOCALE}),
+    ProcessSettings("the time zone", {**_BASE_ENV, **_TIME_ZONE_ENV}),
+    ProcessSettings("the locale", {**_BASE_ENV, **_LOCALE_ENV}),
 )
 
 
@@ -110,23 +112,28 @@ class Process:
         self.settings = settings
         path = os.pathsep.join(entry or os.getcwd() for entry in sys.path)
         self._child = subprocess.Popen(
-            [sys.executable, "-m", "jepsen_like.harness.cross_process_main", str(settings.clock_s)],
+            [
+                sys.executable,
+                "-m",
+                "jepsen_like.harness.cross_process_main",
+                str(settings.clock_offset_s),
+            ],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
             env={**os.environ, **settings.environment, "PYTHONPATH": path},
         )
 
-    def enqueue(self, line: bytes) -> None:
-        """Send a request. Call ``answer`` to get the response."""
+    def send_request(self, line: bytes) -> None:
+        """Send a request. Call ``read_response`` to get the response."""
         assert self._child.stdin is not None
         try:
             self._child.stdin.write(line)
             self._child.stdin.flush()
         except BrokenPipeError:
-            self._raise_exited()
+            self._raise_exit_error()
 
-    def answer(self) -> list[bytes]:
+    def read_response(self) -> list[bytes]:
         """Read the response: the results, the snapshot, and the snapshot after an upgrade.
 
         Raises:
@@ -135,7 +142,7 @@ class Process:
         assert self._child.stdout is not None
         line = self._child.stdout.readline()
         if not line:
-            self._raise_exited()
+            self._raise_exit_error()
         reply: dict[str, Any] = json.loads(line)
         if "error" in reply:
             raise SubprocessLoadError(
@@ -144,7 +151,7 @@ class Process:
             )
         return [text.encode("latin-1") for text in reply["texts"]]
 
-    def _raise_exited(self) -> None:
+    def _raise_exit_error(self) -> None:
         status = self._child.wait()
         raise SubprocessExited(f"the process that ran the commands exited with status {status}")
 
@@ -165,7 +172,7 @@ class Process:
 
 @functools.cache
 def _process_pair() -> tuple[Process, Process]:
-    pair = Process(BASELINE), Process(VARIANT)
+    pair = Process(BASELINE_SETTINGS), Process(VARIANT_SETTINGS)
     for process in pair:
         atexit.register(process.close)
     return pair
@@ -180,11 +187,11 @@ def check_across_processes(
         PropertyViolation: The results or the final snapshots differ.
         SubprocessLoadError: A subprocess cannot run the state machine.
     """
-    line = _request(location, commands, queries)
-    baseline, variant = _run_pair(line)
+    line = _encode_request(location, commands, queries)
+    baseline, variant = _run_in_both_processes(line)
     index = _first_difference(baseline, variant)
     if index is not None:
-        text = _describe(index, commands, queries, baseline[index], variant[index])
+        text = _describe_difference(index, commands, queries, baseline[index], variant[index])
         raise PropertyViolation(properties.SAME_ACROSS_PROCESSES, text)
 
 
@@ -195,9 +202,9 @@ def find_cause(
 
     This starts one subprocess per candidate setting, so call it only after a failure was found.
     """
-    line = _request(location, commands, queries)
-    baseline = _run_pair(line)[0]
-    for settings in SINGLE_VARIANTS:
+    line = _encode_request(location, commands, queries)
+    baseline = _run_in_both_processes(line)[0]
+    for settings in SINGLE_CHANGE_SETTINGS:
         process = Process(settings)
         try:
             other = _run([process], line)[0]
@@ -208,7 +215,7 @@ def find_cause(
     return "more than one of hash seed, clock, time zone and locale"
 
 
-def _request(
+def _encode_request(
     location: FactoryLocation, commands: Sequence[bytes], queries: Sequence[bytes]
 ) -> bytes:
     request = {
@@ -222,7 +229,7 @@ def _request(
     return json.dumps(request).encode() + b"\n"
 
 
-def _run_pair(line: bytes) -> list[list[bytes]]:
+def _run_in_both_processes(line: bytes) -> list[list[bytes]]:
     try:
         return _run(_process_pair(), line)
     except BaseException as error:
@@ -236,17 +243,17 @@ def _run_pair(line: bytes) -> list[list[bytes]]:
 
 def _run(processes: Sequence[Process], line: bytes) -> list[list[bytes]]:
     for process in processes:
-        process.enqueue(line)
-    answers: list[list[bytes]] = []
+        process.send_request(line)
+    responses: list[list[bytes]] = []
     failure: SubprocessLoadError | None = None
     for process in processes:  # read every response, or the next request would receive it
         try:
-            answers.append(process.answer())
+            responses.append(process.read_response())
         except SubprocessLoadError as error:
             failure = error
     if failure is not None:
         raise failure
-    return answers
+    return responses
 
 
 def _first_difference(baseline: Sequence[bytes], variant: Sequence[bytes]) -> int | None:
@@ -254,7 +261,7 @@ def _first_difference(baseline: Sequence[bytes], variant: Sequence[bytes]) -> in
     return next((index for index, (one, other) in enumerate(pairs) if one != other), None)
 
 
-def _describe(
+def _describe_difference(
     index: int, commands: Sequence[bytes], queries: Sequence[bytes], baseline: bytes, variant: bytes
 ) -> str:
     if index < len(commands):
@@ -265,7 +272,9 @@ def _describe(
         what = f"the query {RequestText(request)}"
     else:
         when = "" if index == len(commands) + len(queries) else " after the migration"
-        one_state, other_state = side_by_side(baseline, variant)
-        return f"the snapshot{when} is {one_state} in one process and {other_state} in another"
+        baseline_state, variant_state = diff_snapshots(baseline, variant)
+        return (
+            f"the snapshot{when} is {baseline_state} in one process and {variant_state} in another"
+        )
     one, other = display().outcome(request, baseline), display().outcome(request, variant)
     return f"{what} gives {one} in one process and {other} in another"

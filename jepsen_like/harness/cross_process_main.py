@@ -30,9 +30,9 @@ def shift_clocks(offset_s: float) -> None:
     """Shift the clocks of the ``time`` and ``datetime`` modules by ``offset_s``."""
     nanoseconds = int(offset_s * 1e9)
     for name in ("time", "monotonic", "perf_counter"):
-        setattr(time, name, _shifted(getattr(time, name), offset_s))
+        setattr(time, name, _offset_clock(getattr(time, name), offset_s))
         ns_name = f"{name}_ns"
-        setattr(time, ns_name, _shifted(getattr(time, ns_name), nanoseconds))
+        setattr(time, ns_name, _offset_clock(getattr(time, ns_name), nanoseconds))
     for name in ("localtime", "gmtime", "ctime"):
         setattr(time, name, _default_to_now(getattr(time, name), time.time))
     for name in ("strftime", "asctime"):
@@ -40,7 +40,7 @@ def shift_clocks(offset_s: float) -> None:
     _patch_datetime()
 
 
-def _shifted(clock: Callable[[], Any], offset: float) -> Callable[[], Any]:
+def _offset_clock(clock: Callable[[], Any], offset: float) -> Callable[[], Any]:
     return lambda: clock() + offset
 
 
@@ -54,8 +54,8 @@ def _default_to_localtime(
     convert: Callable[..., str], now: Callable[[], Any]
 ) -> Callable[..., str]:
     # strftime(format[, t]) and asctime([t]) use the current time if t is omitted.
-    formats = 1 if convert.__name__ == "strftime" else 0
-    return lambda *args: convert(*args) if len(args) > formats else convert(*args, now())
+    format_arg_count = 1 if convert.__name__ == "strftime" else 0
+    return lambda *args: convert(*args) if len(args) > format_arg_count else convert(*args, now())
 
 
 def _now(cls: type[dt.datetime], tz: dt.tzinfo | None = None) -> dt.datetime:
@@ -122,10 +122,10 @@ def handle_request(request: dict[str, Any]) -> dict[str, Any]:
     at = next(stamps())
     query_results = [run(_QueryAdapter(machine), query, at) for query in queries]
     fire_timers(machine)
-    upgraded = _migrated_snapshot(factory(), request["old_version"], commands)
+    migrated_snapshot = _migrated_snapshot(factory(), request["old_version"], commands)
     texts = [
         result.decode("latin-1")
-        for result in (*results, *query_results, state_of(machine), upgraded)
+        for result in (*results, *query_results, state_of(machine), migrated_snapshot)
     ]
     return {"texts": texts}
 
@@ -158,25 +158,25 @@ class _QueryAdapter:
         self.query, self.snapshot, self.restore = machine.query, machine.snapshot, machine.restore
 
 
-def serve(requests: BinaryIO, answers: BinaryIO) -> None:
+def serve(requests: BinaryIO, responses: BinaryIO) -> None:
     """Handle one request per line until the end of the input."""
     for line in requests:
         try:
             reply = handle_request(json.loads(line))
         except Exception as error:  # noqa: BLE001 - sent to the parent, which raises it
             reply = {"error": f"{type(error).__qualname__}: {error}"}
-        answers.write(json.dumps(reply).encode() + b"\n")
-        answers.flush()
+        responses.write(json.dumps(reply).encode() + b"\n")
+        responses.flush()
 
 
 def main() -> None:
     """Serve on stdin and stdout. The only argument is the clock offset in seconds."""
-    answers = os.fdopen(os.dup(1), "wb")
+    responses = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)
     offset_s = float(sys.argv[1])
     if offset_s:
         shift_clocks(offset_s)
-    serve(sys.stdin.buffer, answers)
+    serve(sys.stdin.buffer, responses)
 
 
 if __name__ == "__main__":

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any, cast
 
 from jepsen_like.harness.instrumented_machine import (
-    MACHINE,
+    MACHINE_NAME,
     InstrumentedMachine,
     LogModel,
     Position,
@@ -21,7 +21,7 @@ from paxos.core.ids import Voter
 from paxos.core.replica import Replica
 from paxos.core.state_machine import StateMachine
 
-JUMP_US_MAX = 20 * 365 * 86_400 * 1_000_000
+TIME_JUMP_US_MAX = 20 * 365 * 86_400 * 1_000_000
 """A timer that is further away is taken to mean "never"; its date may not be representable."""
 
 
@@ -35,13 +35,13 @@ class Deployment:
     def __init__(self, world: World, oracle: Oracle) -> None:
         self._oracle = oracle
         model = cast("StateMachine", LogModel(oracle))  # a model only applies commands
-        self.cluster = Cluster(world, self._new_replica, lambda: {MACHINE: model})
-        self.cluster.invariants.machines.canonical = LogModel.canonical
-        self._release = dict.fromkeys(self.cluster.nodes, oracle.old)
+        self.cluster = Cluster(world, self._new_replica, lambda: {MACHINE_NAME: model})
+        self.cluster.invariants.machines.normalize_error = LogModel.canonical
+        self._release_by_node = dict.fromkeys(self.cluster.nodes, oracle.old)
         self._replicas: dict[Voter, Replica] = {}
-        self._instrumented: dict[SimNode, InstrumentedMachine] = {}
+        self._machine_by_node: dict[SimNode, InstrumentedMachine] = {}
         for node in self.cluster.nodes:
-            node.machines = partial(self._machines, node)
+            node.machines = partial(self._create_machines, node)
 
     def _new_replica(self, me: Voter, *arguments: Any, **options: Any) -> Replica:
         # The constructor replays the log, and the wrappers need the replica's slot during that.
@@ -49,38 +49,42 @@ class Deployment:
         Replica.__init__(replica, me, *arguments, **options)
         return replica
 
-    def _machines(self, node: SimNode) -> dict[str, StateMachine]:
-        self._instrumented[node] = instrument(
+    def _create_machines(self, node: SimNode) -> dict[str, StateMachine]:
+        self._machine_by_node[node] = instrument(
             str(node.voter),
             self._oracle,
-            self._release[node],
+            self._release_by_node[node],
             partial(self._position, node),
         )
-        return {MACHINE: self._instrumented[node]}
+        return {MACHINE_NAME: self._machine_by_node[node]}
 
     def _position(self, node: SimNode) -> Position:
-        applied, restoring = (
+        applied, restoring_through = (
             self._replicas[node.voter].executor.applied_through,
             node.facts.restoring_through,
         )
-        return Position(max(applied, restoring), restoring > applied)
+        return Position(max(applied, restoring_through), restoring_through > applied)
 
-    def machine_on(self, node: SimNode) -> InstrumentedMachine:
+    def get_machine(self, node: SimNode) -> InstrumentedMachine:
         """Return the state machine of a node's latest process."""
-        return self._instrumented[node]
+        return self._machine_by_node[node]
 
     def deploy(self, node: SimNode) -> None:
         """Give a node the new code, which it runs from its next start."""
-        self._release[node] = self._oracle.new
+        self._release_by_node[node] = self._oracle.new
 
     def outdated_nodes(self) -> list[SimNode]:
         """Return the nodes that have the old code."""
-        return [node for node, release in self._release.items() if release is not self._oracle.new]
+        return [
+            node
+            for node, release in self._release_by_node.items()
+            if release is not self._oracle.new
+        ]
 
     def pending_activation(self) -> str:
         """Describe the part of the new code that has not taken effect, or return "" if none."""
         for node in self.cluster.nodes:
-            status = node.replica.activation.status().get(MACHINE)
+            status = node.replica.activation.status().get(MACHINE_NAME)
             if status is not None and status.version != status.newest:
                 reason = status.migration_error and f": {status.migration_error}"
                 return (
@@ -95,7 +99,9 @@ class Deployment:
         nodes = self.cluster.nodes
         up = [node for node in nodes if node.up]
         acceptors = [node.replica.acceptor for node in up]
-        last = max((logged.entry.at.slot for logged in self._oracle.most_advanced.log), default=0)
+        last = max(
+            (logged.entry.at.slot for logged in self._oracle.latest_reference.log), default=0
+        )
         rows = []
         for slot in range(1, last + 1):
             entries = {
@@ -117,8 +123,8 @@ class Deployment:
 
     def next_timer_us(self) -> int | None:
         """Return the time from the last command or timer to the next timer, or None."""
-        steps = self._oracle.most_advanced.steps
-        due = max(self._instrumented.values(), key=lambda machine: machine.applied).next_timer()
-        if due is None or not steps or due - steps[-1].entry.at.time > JUMP_US_MAX:
+        steps = self._oracle.latest_reference.steps
+        due = max(self._machine_by_node.values(), key=lambda machine: machine.applied).next_timer()
+        if due is None or not steps or due - steps[-1].entry.at.time > TIME_JUMP_US_MAX:
             return None
         return max(0, due - steps[-1].entry.at.time)

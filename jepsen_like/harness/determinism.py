@@ -14,17 +14,17 @@ from collections.abc import Callable
 
 from jepsen_like.harness import properties
 from jepsen_like.harness.machine_calls import Answer, Factory, call, snapshot_bytes
-from jepsen_like.harness.properties import PropertyViolation, RequestText, side_by_side
+from jepsen_like.harness.properties import PropertyViolation, RequestText, diff_snapshots
 from jepsen_like.harness.run import Line, Run
 from jepsen_like.harness.scenario import Ask, Scenario
-from jepsen_like.harness.shared_state import SharedState, find_shared_attribute
+from jepsen_like.harness.shared_state import SharedStateDetector, find_shared_attribute
 from paxos.core.state_machine import Stamp, StateMachine
 from paxos.testing.state_machine_suite import stamp_for, stamps
 
 _FIX_HINT = "; create it per instance in __init__"
 
 
-ROUNDS = 30
+REPETITIONS_MAX = 30
 """The number of repetitions used to catch intermittent nondeterminism."""
 
 
@@ -37,8 +37,8 @@ class DeterminismCheck:
 
     def __init__(self, factory: Factory) -> None:
         self._factory = factory
-        self._shared_state = SharedState(factory())
-        self._last_passed: list[Ask] | None = None  # the last commands that passed
+        self._shared_state = SharedStateDetector(factory())
+        self._verified_commands: list[Ask] | None = None  # the last commands that passed
 
     def wrap(self, run: Callable[[Scenario], Run]) -> Callable[[Scenario], Run]:
         """Wrap the function ``run``: check determinism first, and again after any violation.
@@ -47,17 +47,17 @@ class DeterminismCheck:
         of any other property.
         """
 
-        def run_both(scenario: Scenario) -> Run:
-            if submit_steps(scenario) != self._last_passed:
+        def run_with_check(scenario: Scenario) -> Run:
+            if command_steps(scenario) != self._verified_commands:
                 first = self.run(scenario)
                 if first.promise:
                     return first
-                self._last_passed = submit_steps(scenario)
+                self._verified_commands = command_steps(scenario)
             found = run(scenario)
-            rerun = self.run(scenario, ROUNDS) if found.promise else found
+            rerun = self.run(scenario, REPETITIONS_MAX) if found.promise else found
             return rerun if rerun.promise else found
 
-        return run_both
+        return run_with_check
 
     def run(self, scenario: Scenario, rounds: int = 1) -> Run:
         """Apply the commands of a scenario until one violates a property.
@@ -65,9 +65,9 @@ class DeterminismCheck:
         Args:
             scenario: The scenario. Only its commands are used.
             rounds: The maximum number of repetitions. Commands that use ``random`` are always
-                repeated up to ``ROUNDS`` times.
+                repeated up to ``REPETITIONS_MAX`` times.
         """
-        for number in range(ROUNDS):
+        for number in range(REPETITIONS_MAX):
             run, uses_random = self._run_once(scenario, number)
             if run.promise or (number + 1 >= rounds and not uses_random):
                 break
@@ -75,29 +75,29 @@ class DeterminismCheck:
 
     def _run_once(self, scenario: Scenario, round_: int) -> tuple[Run, bool]:
         """Return the run, and whether the state machine used ``random``."""
-        submits = submit_steps(scenario)
+        commands = command_steps(scenario)
         run = Run(scenario, [Line(0, 0.0, "machine", "two state machines are created")])
-        seeder = _Seeder(round_)
+        seeder = _RandomSeeder(round_)
         with seeder:
             try:
                 pair = _MachinePair(self._factory, self._shared_state, seeder)
-                for number, (submit, at) in enumerate(zip(submits, stamps(), strict=False), 1):
+                for number, (submit, at) in enumerate(zip(commands, stamps(), strict=False), 1):
                     text = f"two machines in the same state apply {RequestText(submit.command)}"
                     run.lines.append(Line(number, 0.0, "machine", text))
                     pair.run(submit.command, at, run.lines[-1].results)
             except PropertyViolation as violation:
                 run.promise, run.text = violation.property_name, violation.text
-                run.scenario = Scenario(1, 1, tuple(submits[: len(run.lines) - 1]))
+                run.scenario = Scenario(1, 1, tuple(commands[: len(run.lines) - 1]))
                 run.lines[-1].wrong = True
         return run, seeder.was_used
 
 
-def submit_steps(scenario: Scenario) -> list[Ask]:
+def command_steps(scenario: Scenario) -> list[Ask]:
     """Return the commands of a scenario, all assigned to client 1."""
     return [Ask(1, step.command) for step in scenario.steps if isinstance(step, Ask)]
 
 
-class _Seeder:
+class _RandomSeeder:
     """Seeds the ``random`` module differently for each state machine, but reproducibly.
 
     A state machine that uses ``random`` therefore diverges, and does so again on replay.
@@ -108,7 +108,7 @@ class _Seeder:
 
     def __init__(self, round_: int) -> None:
         self.was_used = False
-        self._next = round_ << 32
+        self._next_seed = round_ << 32
         self._seeded_state: object = None
 
     def __enter__(self) -> None:
@@ -119,12 +119,12 @@ class _Seeder:
 
     def reseed(self) -> None:
         """Reseed ``random`` with a new seed."""
-        self.detect_use()
-        self._next += 1
-        random.seed(self._next)
+        self.detect_random_use()
+        self._next_seed += 1
+        random.seed(self._next_seed)
         self._seeded_state = random.getstate()
 
-    def detect_use(self) -> None:
+    def detect_random_use(self) -> None:
         """Record whether ``random`` was used since it was last seeded."""
         self.was_used |= self._seeded_state is not None and random.getstate() != self._seeded_state
 
@@ -132,7 +132,9 @@ class _Seeder:
 class _MachinePair:
     """Two state machines in the same state."""
 
-    def __init__(self, factory: Factory, shared_state: SharedState, seeder: _Seeder) -> None:
+    def __init__(
+        self, factory: Factory, shared_state: SharedStateDetector, seeder: _RandomSeeder
+    ) -> None:
         self._seeder = seeder
         seeder.reseed()
         self._first = factory()
@@ -153,7 +155,7 @@ class _MachinePair:
         self._check_isolation(command)
         self._seeder.reseed()
         second = _apply(self._second, command, at, results)
-        self._seeder.detect_use()
+        self._seeder.detect_random_use()
         self._state = snapshot_bytes(self._second)
         what = f"apply is not deterministic: on the same state {RequestText(command)}"
         if first != second:
@@ -173,7 +175,7 @@ class _MachinePair:
         shared = self._shared_state.find_change() or find_shared_attribute(
             self._first, self._second
         )
-        one, two = side_by_side(before, after)
+        one, two = diff_snapshots(before, after)
         text = (
             f"{RequestText(command)} changed a machine that did not run it: its snapshot went"
             f" from {one}"
@@ -185,7 +187,7 @@ class _MachinePair:
         state = snapshot_bytes(self._first)
         if state != self._state:
             self._check_snapshot_stable(self._state)
-            one, two = side_by_side(state, self._state)
+            one, two = diff_snapshots(state, self._state)
             text = f"{what} different snapshots, {one} and {two}"
             raise PropertyViolation(properties.DETERMINISTIC, text)
 
@@ -193,7 +195,7 @@ class _MachinePair:
         """Check that a second snapshot of the unchanged state machine still equals ``state``."""
         rerun = snapshot_bytes(self._second)
         if rerun != state:
-            one, two = side_by_side(state, rerun)
+            one, two = diff_snapshots(state, rerun)
             text = (
                 f"snapshot is not deterministic: for the same state it returned {one}, then {two}"
             )
@@ -201,6 +203,6 @@ class _MachinePair:
 
 
 def _apply(machine: StateMachine, command: bytes, at: Stamp, results: list[str]) -> Answer | None:
-    answer = call(machine.apply, command, stamp_for(machine, at))
-    results.append(str(answer))
-    return answer
+    response = call(machine.apply, command, stamp_for(machine, at))
+    results.append(str(response))
+    return response

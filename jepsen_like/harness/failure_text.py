@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from jepsen_like.harness.run import Line, Run, Tally
 
-WIDTH = 100
+LINE_WIDTH = 100
 
 
 def format_failure(title: str, run: Run, replay: str) -> str:
@@ -34,7 +34,7 @@ def format_failure(title: str, run: Run, replay: str) -> str:
     return "\n".join(parts)
 
 
-def format_pass(title: str, run: Run) -> str:
+def format_success(title: str, run: Run) -> str:
     """Return the report for a replay that passed."""
     setup = _format_setup(run)
     return f"{title} satisfies all properties in this scenario ({setup}):\n{format_steps(run)}"
@@ -71,7 +71,7 @@ def _pluralize(number: int, noun: str) -> str:
 def _wrap(text: str, first: str, others: str) -> str:
     return textwrap.fill(
         text,
-        WIDTH,
+        LINE_WIDTH,
         initial_indent=first,
         subsequent_indent=others,
         break_long_words=False,

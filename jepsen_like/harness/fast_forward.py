@@ -11,7 +11,7 @@ from paxos.core.ids import Slot
 from paxos.core.state_machine import Stamp
 
 
-class FastForward:
+class TimeOffsetTracker:
     """The offset between replicated time and the state machine's time, by slot."""
 
     def __init__(self) -> None:
@@ -26,13 +26,13 @@ class FastForward:
         """Advance the time of all slots above ``after``, none of which may be applied yet."""
         self._jumps.append((after, microseconds))
 
-    def shifted(self, at: Stamp) -> Stamp:
+    def shift_stamp(self, at: Stamp) -> Stamp:
         """Return the stamp that the state machine sees."""
         offset = sum(jump for after, jump in self._jumps if at.slot > after)
         if not offset:
             return at
-        shifted = Stamp(at.slot, at.position, at.time + offset)
-        vars(shifted).update(vars(at))
+        shifted_stamp = Stamp(at.slot, at.position, at.time + offset)
+        vars(shifted_stamp).update(vars(at))
         if at.has_calendar:
-            shifted.calendar = at.calendar + offset
-        return shifted
+            shifted_stamp.calendar = at.calendar + offset
+        return shifted_stamp

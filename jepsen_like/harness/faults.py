@@ -31,7 +31,7 @@ Link = tuple[int, int]
 """A directed link: (sender, receiver)."""
 FaultStep = Restart | Kill | PowerCut | Cut | Mend | Pause | Resume | ClockJump
 
-_SHAPES: dict[Shape, str] = {
+_SHAPE_DESCRIPTIONS: dict[Shape, str] = {
     "isolate": "{0} is cut off from the others",
     "mute": "{0} can receive but not send",
     "deaf": "{0} can send but not receive",
@@ -39,7 +39,7 @@ _SHAPES: dict[Shape, str] = {
     "bridge": "the nodes below {0} and those above reach only {0}, not each other",
     "ring": "each node reaches only its two neighbors",
 }
-_MODES = {
+_MODE_DESCRIPTIONS = {
     "drop": "messages are lost",
     "hold": "messages are held until the partition heals",
     "break": "connections are closed",
@@ -54,10 +54,10 @@ class FaultInjector:
     """
 
     def __init__(self, cluster: Cluster) -> None:
-        self.injected: Counter[str] = Counter()
+        self.injected_counts: Counter[str] = Counter()
         self.bands: list[Band] = []
         self._cluster = cluster
-        self._cuts: list[tuple[list[Link], network.Cut]] = []
+        self._partitions: list[tuple[list[Link], network.LinkCut]] = []
         self._started_at: dict[tuple[str, int], float] = {}  # start time by (fault type, node)
 
     def leader(self) -> SimNode | None:
@@ -79,9 +79,9 @@ class FaultInjector:
             case Kill():
                 return self._kill(self.node(step.node))
             case PowerCut():
-                return self._power_cut()
+                return self._inject_power_loss()
             case Cut():
-                return self._cut(step)
+                return self._inject_partition(step)
             case Mend():
                 return self._heal_partitions()
             case Pause():
@@ -119,72 +119,76 @@ class FaultInjector:
         self._started_at["kill", node.voter.node] = self._cluster.world.now
         return f"{node.voter}{suffix} is killed"
 
-    def _power_cut(self) -> str:
+    def _inject_power_loss(self) -> str:
         up = [node for node in self._cluster.nodes if node.up]
         for node in up:
             self._crash("power cut", node, power_cut=True)
         for node in up:
             self._start_node(node)
-        who = "all nodes lose power and" if len(up) > 1 else "the power fails; all nodes"
-        return f"{who} restart"
+        subject = "all nodes lose power and" if len(up) > 1 else "the power fails; all nodes"
+        return f"{subject} restart"
 
     def _crash(self, kind: str, node: SimNode, *, power_cut: bool) -> None:
-        self._end("pause", node)
+        self._end_fault("pause", node)
         node.crash(power_cut=power_cut)
-        self.injected[kind] += 1
+        self.injected_counts[kind] += 1
 
     def _start_node(self, node: SimNode) -> None:
-        self._end("kill", node)
+        self._end_fault("kill", node)
         node.start()
 
     def _pause(self, node: SimNode) -> str:
         if not node.up or node.paused:
             return f"{node.voter} is paused, but it was already {'paused' if node.up else 'down'}"
         node.pause()
-        self.injected["pause"] += 1
+        self.injected_counts["pause"] += 1
         self._started_at["pause", node.voter.node] = self._cluster.world.now
         return f"{node.voter}{' (the leader)' if node.leading else ''} is paused"
 
     def _resume(self, node: SimNode) -> str:
         if not node.paused:
             return f"{node.voter} is resumed, but it was not paused"
-        self._end("pause", node)
+        self._end_fault("pause", node)
         node.resume()
         return f"{node.voter} resumes"
 
-    def _end(self, kind: str, node: SimNode) -> None:
+    def _end_fault(self, kind: str, node: SimNode) -> None:
         started_at = self._started_at.pop((kind, node.voter.node), None)
         if started_at is not None:
             self.bands.append(Band(kind, str(node.voter), started_at, self._cluster.world.now, 1))
 
     def _jump_clock(self, node: SimNode, seconds: int) -> str:
         node.clock.wall_error_us += seconds * 1_000_000
-        self.injected["clock jump"] += 1
+        self.injected_counts["clock jump"] += 1
         return f"{node.voter}'s clock jumps by {seconds} s"
 
     # --- links ---
 
-    def _cut(self, step: Cut) -> str:
+    def _inject_partition(self, step: Cut) -> str:
         node = self.node(step.node)
         cut_links = partition_links(step.shape, node.voter.node, len(self._cluster.nodes))
         if not cut_links:
             return "the partition cuts no links in this cluster"
         now = self._cluster.world.now
-        episode = FaultRecord(FaultInterval(len(self._cuts) + 1, now, "partition", 0.0, 0), now)
-        cut = network.Cut(step.mode, episode)
+        record = FaultRecord(
+            FaultInterval(len(self._partitions) + 1, now, "partition", 0.0, 0), now
+        )
+        cut = network.LinkCut(step.mode, record)
         self._cluster.network.cut(cut_links, cut)
-        self._cuts.append((cut_links, cut))
-        return f"{_SHAPES[step.shape].format(node.voter)}: {_MODES[step.mode]}"
+        self._partitions.append((cut_links, cut))
+        return (
+            f"{_SHAPE_DESCRIPTIONS[step.shape].format(node.voter)}: {_MODE_DESCRIPTIONS[step.mode]}"
+        )
 
     def _heal_partitions(self) -> str:
-        cuts, self._cuts = self._cuts, []
-        for cut_links, cut in cuts:
+        partitions, self._partitions = self._partitions, []
+        for cut_links, cut in partitions:
             self._cluster.network.repair(cut_links, cut)
-            self.injected["partition"] += cut.episode.effects > 0
+            self.injected_counts["partition"] += cut.episode.effects > 0
             start, stop = cut.episode.start_s, self._cluster.world.now
             target = " ".join(f"n{sender}->n{to}" for sender, to in cut_links)
             self.bands.append(Band("partition", target, start, stop, cut.episode.effects))
-        return "all partitions heal" if cuts else "there is no partition to heal"
+        return "all partitions heal" if partitions else "there is no partition to heal"
 
 
 def partition_links(shape: Shape, node: int, nodes: int) -> list[Link]:

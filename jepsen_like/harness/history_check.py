@@ -16,11 +16,11 @@ from jepsen_like.harness.machine_calls import Factory, snapshot_bytes
 from jepsen_like.harness.run import APPLY, QUERY, Run
 from jepsen_like.harness.runner import run_scenario
 from jepsen_like.harness.scenario import Scenario
-from jepsen_like.harness.subject import Subject
+from jepsen_like.harness.subject import MachineUnderTest
 from jepsen_like.history import Entry
 from paxos.testing.state_machine_suite import at_newest, stamp_for
 
-BUDGET = Budget(seconds=1.0)
+CHECK_BUDGET = Budget(seconds=1.0)
 """The time limit of the history check.
 
 Histories are short, so the limit is rarely reached. If it is, only ``log_check`` decides.
@@ -37,7 +37,7 @@ def check_history(history: Sequence[Entry], factory: Factory) -> Result:
     """
     verbs = {APPLY: Verb(_encode, _decode), QUERY: Verb(_encode, _decode, is_query=True)}
     model = StateMachineModel(factory, verbs, stamp=stamp_for(factory(), ORIGIN))
-    return check([entry for entry in history if entry.f in verbs], model, BUDGET)
+    return check([entry for entry in history if entry.f in verbs], model, CHECK_BUDGET)
 
 
 def ignores_stamps(log: Sequence[Logged], factory: Factory) -> bool:
@@ -48,11 +48,11 @@ def ignores_stamps(log: Sequence[Logged], factory: Factory) -> bool:
     """
     machine = factory()
     at = stamp_for(machine, ORIGIN)
-    for logged in log:
-        entry = logged.entry
-        if isinstance(entry, Command) and entry._replace(at=at).run(machine) != logged.answer:
+    for record in log:
+        entry = record.entry
+        if isinstance(entry, Command) and entry._replace(at=at).run(machine) != record.answer:
             return False
-        if snapshot_bytes(machine) != logged.state:
+        if snapshot_bytes(machine) != record.state:
             return False
     return True
 
@@ -63,18 +63,18 @@ class HistoryCheck:
     The checker backtracks by restoring snapshots, so its stage runs after snapshots are verified.
     """
 
-    def __init__(self, subject: Subject) -> None:
+    def __init__(self, subject: MachineUnderTest) -> None:
         self._subject = subject
-        self._last: Run | None = None
+        self._last_run: Run | None = None
 
     def run(self, scenario: Scenario) -> Run:
         """Run a scenario, and cache the run for ``check_history``."""
-        self._last = run_scenario(scenario, self._subject)
-        return self._last
+        self._last_run = run_scenario(scenario, self._subject)
+        return self._last_run
 
     def check_history(self, scenario: Scenario) -> Run:
         """Check the history of a scenario, reusing the cached run if possible."""
-        run = self._last
+        run = self._last_run
         if run is None or run.scenario != scenario:
             run = self.run(scenario)
         factory = at_newest(self._subject.factory)

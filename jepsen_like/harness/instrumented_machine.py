@@ -25,33 +25,33 @@ from jepsen_like.harness.oracle import Oracle
 from jepsen_like.harness.properties import (
     PropertyViolation,
     RequestText,
+    diff_snapshots,
     display,
     require,
-    side_by_side,
 )
-from jepsen_like.harness.reference import Reference
+from jepsen_like.harness.reference import ReferenceMachine
 from paxos.core.errors import MachineIncompatible
 from paxos.core.ids import Slot
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine, Timed, Watchable
 from paxos.errors import is_crash
 
-MACHINE = "machine"
+MACHINE_NAME = "machine"
 """The name of the user's state machine in the simulated cluster."""
 
-_NUMBER_BYTES = 4
+_COMMAND_ID_BYTES = 4
 
-NO_OP = b"\xff" * _NUMBER_BYTES
+NO_OP = b"\xff" * _COMMAND_ID_BYTES
 """A command that the wrappers do not pass to the user's state machine."""
 
 
-def add_number(number: int, command: bytes) -> bytes:
+def prepend_command_id(number: int, command: bytes) -> bytes:
     """Return ``command`` prefixed with ``number``."""
-    return number.to_bytes(_NUMBER_BYTES, "big") + command
+    return number.to_bytes(_COMMAND_ID_BYTES, "big") + command
 
 
-def split_number(data: bytes) -> tuple[int, bytes]:
-    """Split the output of ``add_number`` into the number and the command."""
-    return int.from_bytes(data[:_NUMBER_BYTES], "big"), data[_NUMBER_BYTES:]
+def split_command_id(data: bytes) -> tuple[int, bytes]:
+    """Split the output of ``prepend_command_id`` into the number and the command."""
+    return int.from_bytes(data[:_COMMAND_ID_BYTES], "big"), data[_COMMAND_ID_BYTES:]
 
 
 class Position(NamedTuple):
@@ -72,7 +72,11 @@ class InstrumentedMachine:
     """
 
     def __init__(
-        self, node: str, oracle: Oracle, reference: Reference, position: Callable[[], Position]
+        self,
+        node: str,
+        oracle: Oracle,
+        reference: ReferenceMachine,
+        position: Callable[[], Position],
     ) -> None:
         self.applied = 0
         self._position = position
@@ -88,8 +92,8 @@ class InstrumentedMachine:
         """Apply a command, and compare the result and state with the reference."""
         if data == NO_OP:
             return b""
-        number, command = split_number(data)
-        return self._run(Command(number, command, self._oracle.time.shifted(at))).unwrap()
+        number, command = split_command_id(data)
+        return self._run(Command(number, command, self._oracle.time.shift_stamp(at))).unwrap()
 
     def due(self) -> int | None:
         """Return the replicated time of the next timer.
@@ -110,23 +114,23 @@ class InstrumentedMachine:
 
     def pass_time(self, at: Stamp) -> None:
         """Fire the timers that are due, and compare the state with the reference."""
-        due, at = self.next_timer(), self._oracle.time.shifted(at)
+        due, at = self.next_timer(), self._oracle.time.shift_stamp(at)
         if due is not None and due <= at.time:
             self._run(Timers(at))
 
     def _run(self, entry: LogEntry) -> Answer:
         before = snapshot_bytes(self._machine)
-        answer = entry.run(self._machine)
+        response = entry.run(self._machine)
         is_command = isinstance(entry, Command)
-        if answer.error is not None:
-            self._on_error(entry, answer.error)
+        if response.error is not None:
+            self._on_error(entry, response.error)
         self._version = entry.at.version
         after = snapshot_bytes(self._machine)
-        if answer.failed and is_command:
+        if response.failed and is_command:
             text = "{} rejected {} ({}), but its state changed from {} to {}"
-            reason = answer.data.decode()
-            args: tuple[object, ...] = (self._node, entry, reason, *side_by_side(before, after))
-            require(after == before, properties.FAILURE_CHANGES_NOTHING, text, *args)
+            reason = response.data.decode()
+            args: tuple[object, ...] = (self._node, entry, reason, *diff_snapshots(before, after))
+            require(after == before, properties.FAILURE_PRESERVES_STATE, text, *args)
         expected = self._oracle.run(self._reference, entry)
         property_name = (
             properties.SNAPSHOT_COMPLETE if self._restore_label else properties.SAME_STATE
@@ -143,15 +147,19 @@ class InstrumentedMachine:
             expected_entry,
         )
         self.applied += 1
-        self._compare(entry, answer, expected.answer)
+        self._compare(entry, response, expected.answer)
         text = "after {}, {}{} has the snapshot {}; a standalone machine with the same log has {}"
-        args = (entry, self._node, self._restore_label, *side_by_side(after, expected.state))
+        args = (entry, self._node, self._restore_label, *diff_snapshots(after, expected.state))
         require(after == expected.state, property_name, text, *args)
         invariant = self._oracle.subject.invariant
-        if invariant is not None and self._is_current() and not isinstance(entry, Adoption):
+        if (
+            invariant is not None
+            and self._runs_newest_version()
+            and not isinstance(entry, Adoption)
+        ):
             self._check_invariant(invariant, entry, after)
         self._read_next_chunk()
-        return answer
+        return response
 
     def _on_error(self, entry: LogEntry, error: Exception) -> None:
         if isinstance(error, MachineIncompatible):
@@ -160,64 +168,66 @@ class InstrumentedMachine:
             )
         if isinstance(entry, Migration | Adoption):
             text = f"{entry} raised {type(error).__qualname__} on {self._node}"
-            raise PropertyViolation(properties.MIGRATION_WORKS, text) from error
+            raise PropertyViolation(properties.MIGRATION_SUCCEEDS, text) from error
         if isinstance(entry, Timers) or is_crash(error):
             self._on_crash(entry, error)
 
-    def _is_current(self) -> bool:
+    def _runs_newest_version(self) -> bool:
         """Whether the user's requirements apply. An older version may have the bug being fixed."""
-        return self._reference is self._oracle.new and self._version == self._oracle.newest
+        return self._reference is self._oracle.new and self._version == self._oracle.newest_version
 
     def _on_crash(self, what: object, error: Exception) -> None:
-        if self._is_current():
+        if self._runs_newest_version():
             self._oracle.record_crash(what, error)
 
     def _check_invariant(self, invariant: Invariant, entry: LogEntry, state: bytes) -> None:
         """Check that the user's invariant holds and does not modify the state."""
-        who = f"{self._node}{self._restore_label}"
+        node_label = f"{self._node}{self._restore_label}"
         violation = invariant.find_violation(self._machine)
         if violation:
             text = "after {}, {} has the snapshot {}, and {} {}"
-            message = text.format(entry, who, display().state(state), invariant.name, violation)
+            message = text.format(
+                entry, node_label, display().state(state), invariant.name, violation
+            )
             raise PropertyViolation(invariant.property_name, message, text)
         after = snapshot_bytes(self._machine)
         text = "{} was evaluated on {}, whose state changed from {} to {}"
-        args = (invariant.name, who, *side_by_side(state, after))
-        require(after == state, properties.INVARIANT_CHANGES_NOTHING, text, *args)
+        args = (invariant.name, node_label, *diff_snapshots(state, after))
+        require(after == state, properties.INVARIANT_IS_READ_ONLY, text, *args)
 
     def _read_next_chunk(self) -> None:
         """Read one chunk of the pending snapshot, or start a new snapshot if it is finished."""
         if self._snapshot_reader is None or self._snapshot_reader.read() is None:
             self._snapshot_reader = LazySnapshotReader(self._node, self._machine)
 
-    def _compare(self, request: object, answer: Answer | None, expected: Answer | None) -> None:
+    def _compare(self, request: object, response: Answer | None, expected: Answer | None) -> None:
         text = "{}{} answers {} with {}; a standalone machine with the same log returns {}"
         args = (
             self._node,
             self._restore_label,
             request,
-            answer or "nothing",
+            response or "nothing",
             expected or "nothing",
         )
         property_name = (
             properties.SNAPSHOT_COMPLETE if self._restore_label else properties.SAME_RESULTS
         )
-        require(answer == expected, property_name, text, *args)
+        require(response == expected, property_name, text, *args)
 
     def query(self, query: bytes) -> bytes:
         """Run a query, and check that it does not modify the state."""
-        expected, property_name = self._reference.query, properties.QUERY_CHANGES_NOTHING
-        answer = self._checked_read(self._machine.query, expected, query, property_name)
-        if answer is None:
+        expected, property_name = self._reference.query, properties.QUERY_IS_READ_ONLY
+        response = self._checked_read(self._machine.query, expected, query, property_name)
+        if response is None:
             text = f"query returned None for {RequestText(query)}"
             raise PropertyViolation(properties.RESULTS_ARE_BYTES, text)
-        return answer
+        return response
 
     def watch(self, query: bytes) -> bytes | None:
         """Poll a watch, and check that it does not modify the state."""
         if not isinstance(self._machine, Watchable):
             raise CommandFailed("this release of the state machine has no watches")
-        expected, property_name = self._reference.watch, properties.WATCH_CHANGES_NOTHING
+        expected, property_name = self._reference.watch, properties.WATCH_IS_READ_ONLY
         return self._checked_read(self._machine.watch, expected, query, property_name)
 
     def _checked_read(
@@ -228,15 +238,15 @@ class InstrumentedMachine:
         property_name: str,
     ) -> bytes | None:
         before = snapshot_bytes(self._machine)
-        answer = call(method, query)
-        if answer is not None and answer.error is not None and answer.crashed:
-            self._on_crash(RequestText(query), answer.error)
+        response = call(method, query)
+        if response is not None and response.error is not None and response.crashed:
+            self._on_crash(RequestText(query), response.error)
         after = snapshot_bytes(self._machine)
         text = "{} ran the query {}, and its state changed from {} to {}"
-        args = (self._node, RequestText(query), *side_by_side(before, after))
+        args = (self._node, RequestText(query), *diff_snapshots(before, after))
         require(before == after, property_name, text, *args)
-        self._compare(RequestText(query), answer, reference(query, self.applied))
-        return None if answer is None else answer.unwrap()
+        self._compare(RequestText(query), response, reference(query, self.applied))
+        return None if response is None else response.unwrap()
 
     def snapshot(self) -> Iterable[bytes]:
         """Take a snapshot, and check while it is read that later commands do not affect it."""
@@ -245,18 +255,20 @@ class InstrumentedMachine:
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Restore a snapshot that the node has read from its disk or from a peer."""
-        self.applied = self._reference.entries_through(self._position().slot)
+        self.applied = self._reference.entry_count_at_slot(self._position().slot)
         if self.applied:
             self._version = self._reference.log[self.applied - 1].entry.at.version
-        self._restore_from(list(chunks))
+        self._restore_chunks(list(chunks))
 
-    def _restore_from(self, chunks: list[bytes]) -> None:
+    def _restore_chunks(self, chunks: list[bytes]) -> None:
         """Restore a new state machine from a snapshot, and check that the snapshot round-trips."""
         machine = restore_machine(self._new_machine, list(chunks))
         before, after = b"".join(chunks), snapshot_bytes(machine)
         text = "{} was restored from the snapshot {}, but its snapshot is now {}"
-        same = before == after
-        require(same, properties.SNAPSHOT_COMPLETE, text, self._node, *side_by_side(before, after))
+        is_equal = before == after
+        require(
+            is_equal, properties.SNAPSHOT_COMPLETE, text, self._node, *diff_snapshots(before, after)
+        )
         self._machine = machine
         self._snapshot_reader = None
         self._restore_label = ", restored from its snapshot,"
@@ -268,11 +280,16 @@ class InstrumentedMachine:
     def round_trip_snapshot(self) -> bytes:
         """Replace the state machine with one restored from its snapshot; return the snapshot."""
         chunks, due = snapshot_chunks(self._machine), self.next_timer()
-        self._restore_from(chunks)
+        self._restore_chunks(chunks)
         text = "{}'s next timer was due at {}, but it is due at {} after a restore"
-        restored_due = self.next_timer()
+        restored_deadline = self.next_timer()
         require(
-            restored_due == due, properties.SNAPSHOT_COMPLETE, text, self._node, due, restored_due
+            restored_deadline == due,
+            properties.SNAPSHOT_COMPLETE,
+            text,
+            self._node,
+            due,
+            restored_deadline,
         )
         return b"".join(chunks)
 
@@ -290,10 +307,10 @@ class LogModel:
         """Return the logged result of a command."""
         if data == NO_OP:
             return b""
-        answer = self._oracle.outcomes(split_number(data)[0])[0].answer
-        if answer.failed:
-            raise CommandFailed(self.canonical(answer.data).decode())
-        return answer.data
+        response = self._oracle.outcomes(split_command_id(data)[0])[0].answer
+        if response.failed:
+            raise CommandFailed(self.canonical(response.data).decode())
+        return response.data
 
     @staticmethod
     def canonical(_text: bytes) -> bytes:

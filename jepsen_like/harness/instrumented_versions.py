@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 
 from jepsen_like.harness import properties
-from jepsen_like.harness.instrumented_machine import MACHINE, InstrumentedMachine, Position
+from jepsen_like.harness.instrumented_machine import MACHINE_NAME, InstrumentedMachine, Position
 from jepsen_like.harness.log_entries import Adoption, Migration
 from jepsen_like.harness.oracle import Oracle
-from jepsen_like.harness.reference import Reference
+from jepsen_like.harness.reference import ReferenceMachine
 from paxos.core.serving.hooks import rehearse
 from paxos.core.state_machine import (
     HasSchema,
@@ -26,7 +26,11 @@ class InstrumentedVersioned(InstrumentedMachine):
     """A ``InstrumentedMachine`` state machine that implements ``Versioned``."""
 
     def __init__(
-        self, node: str, oracle: Oracle, reference: Reference, position: Callable[[], Position]
+        self,
+        node: str,
+        oracle: Oracle,
+        reference: ReferenceMachine,
+        position: Callable[[], Position],
     ) -> None:
         super().__init__(node, oracle, reference, position)
         self.oldest_version, self.machine_version = supported_versions(self._machine)
@@ -34,21 +38,21 @@ class InstrumentedVersioned(InstrumentedMachine):
 
     def migrate(self, at: Stamp) -> None:
         """Run one migration, and compare the state with the reference."""
-        self._run(Migration(self._oracle.time.shifted(at)))
+        self._run(Migration(self._oracle.time.shift_stamp(at)))
 
     def rehearse(self, version: int, at: Stamp) -> Iterable[bytes]:
         """Try the migration on a copy of the state. A failure would block the upgrade forever."""
-        at = self._oracle.time.shifted(at)
+        at = self._oracle.time.shift_stamp(at)
         entry = Migration(at.at_version(version))
         try:
             first, second = (
-                b"".join(rehearse(MACHINE, self._machine, version, at)) for _ in range(2)
+                b"".join(rehearse(MACHINE_NAME, self._machine, version, at)) for _ in range(2)
             )
         except Exception as error:
             self._on_error(entry, error)
             raise
         text = "after {}, a copy on {} has the snapshot {}; a second copy has {}"
-        args = (entry, self._node, *properties.side_by_side(first, second))
+        args = (entry, self._node, *properties.diff_snapshots(first, second))
         properties.require(first == second, properties.SAME_STATE, text, *args)
         return [first]
 
@@ -57,7 +61,11 @@ class InstrumentedTyped(InstrumentedVersioned):
     """A ``InstrumentedMachine`` state machine that implements ``HasSchema``."""
 
     def __init__(
-        self, node: str, oracle: Oracle, reference: Reference, position: Callable[[], Position]
+        self,
+        node: str,
+        oracle: Oracle,
+        reference: ReferenceMachine,
+        position: Callable[[], Position],
     ) -> None:
         super().__init__(node, oracle, reference, position)
         self._version = self.machine_version
@@ -97,7 +105,7 @@ class InstrumentedTyped(InstrumentedVersioned):
 
 
 def instrument(
-    node: str, oracle: Oracle, reference: Reference, position: Callable[[], Position]
+    node: str, oracle: Oracle, reference: ReferenceMachine, position: Callable[[], Position]
 ) -> InstrumentedMachine:
     """Return a node's wrapped state machine, which has the same version interfaces."""
     kind = (

@@ -16,7 +16,7 @@ parameter is annotated with the state class of a typed state machine, it receive
 """
 
 
-LINES_MAX = 2
+MESSAGE_LINES_MAX = 2
 """The number of exception message lines to report: the user's message and the comparison."""
 
 
@@ -43,14 +43,16 @@ class Invariant:
         ):
             argument = machine.state
         try:
-            answer = self._predicate(argument)
+            result = self._predicate(argument)
         except Exception as error:  # noqa: BLE001 - any exception is a violation
             # Drop the "+ where ..." lines that pytest's assertion rewriting adds.
             lines = [line.strip() for line in str(error).splitlines()]
             message_lines = [line for line in lines if line and not line.startswith("+")]
-            text = ": ".join([f"raises {type(error).__qualname__}", *message_lines[:LINES_MAX]])
-            return text + _hint(argument, error)
-        return "" if answer is None or answer else f"returns {answer!r}"
+            text = ": ".join(
+                [f"raises {type(error).__qualname__}", *message_lines[:MESSAGE_LINES_MAX]]
+            )
+            return text + _format_hint(argument, error)
+        return "" if result is None or result else f"returns {result!r}"
 
 
 def _parameter_annotation(predicate: Holds) -> object:
@@ -67,7 +69,7 @@ def _is_state_class(annotation: object, state: type) -> bool:
     return annotation is state
 
 
-def _hint(argument: object, error: Exception) -> str:
+def _format_hint(argument: object, error: Exception) -> str:
     if (
         isinstance(argument, typed.Machine)
         and isinstance(error, AttributeError)

@@ -24,14 +24,14 @@ class LogChecker:
     def __init__(self, oracle: Oracle) -> None:
         self._oracle = oracle
         self._completed_through: Slot = 0
-        self._refused: list[tuple[int, bytes]] = []
+        self._rejected_commands: list[tuple[int, bytes]] = []
 
     def min_slot(self) -> Slot:
         """Return the lowest slot that an operation starting now may observe."""
         return self._completed_through
 
     def check_command(
-        self, client: str, number: int, command: bytes, floor: Slot, slot: Slot, answer: Answer
+        self, client: str, number: int, command: bytes, floor: Slot, slot: Slot, response: Answer
     ) -> None:
         """Check the response to a command that was applied."""
         outcomes = self._oracle.outcomes(number)
@@ -41,18 +41,25 @@ class LogChecker:
         )
         expected = outcomes[0]
         text = "the response to {} says that {} returned {} in slot {}; the log has {} in slot {}"
-        args = (client, RequestText(command), answer, slot, expected.answer, expected.entry.at.slot)
-        same = any((slot, answer) == (each.entry.at.slot, each.answer) for each in outcomes)
-        require(same, properties.RESPONSES_MATCH_LOG, text, *args)
+        args = (
+            client,
+            RequestText(command),
+            response,
+            slot,
+            expected.answer,
+            expected.entry.at.slot,
+        )
+        is_match = any((slot, response) == (each.entry.at.slot, each.answer) for each in outcomes)
+        require(is_match, properties.RESPONSES_MATCH_LOG, text, *args)
         text = "{}'s {} took effect in slot {}, but started after an operation in slot {} ended"
         require(
             slot > floor, properties.LINEARIZABLE, text, client, RequestText(command), slot, floor
         )
         self._completed_through = max(self._completed_through, slot)
 
-    def record_refusal(self, number: int, command: bytes) -> None:
+    def record_rejection(self, number: int, command: bytes) -> None:
         """Record a command that was refused, and so must never be applied."""
-        self._refused.append((number, command))
+        self._rejected_commands.append((number, command))
 
     def check_read(
         self,
@@ -60,7 +67,7 @@ class LogChecker:
         query: bytes,
         floor: Slot,
         slot: Slot,
-        answer: Answer,
+        response: Answer,
         *,
         linearizable: bool,
     ) -> None:
@@ -72,35 +79,40 @@ class LogChecker:
         require(
             slot >= floor, properties.LINEARIZABLE, text, client, RequestText(query), slot, floor
         )
-        expected = self._oracle.queries(query, slot)
+        expected = self._oracle.query_results(query, slot)
         text = (
             "{} reads {} at slot {} and gets {}; a standalone machine with the same log returns {}"
         )
-        args = (client, RequestText(query), slot, answer, expected[0])
-        require(answer in expected, properties.SAME_RESULTS, text, *args)
+        args = (client, RequestText(query), slot, response, expected[0])
+        require(response in expected, properties.SAME_RESULTS, text, *args)
         if linearizable:
             self._completed_through = max(self._completed_through, slot)
 
-    def check_watch(self, client: str, query: bytes, slot: Slot, answer: Answer) -> None:
+    def check_watch(self, client: str, query: bytes, slot: Slot, response: Answer) -> None:
         """Check a watch event that reflects the state at ``slot``."""
-        expected = self._oracle.watches(query, slot)
+        expected = self._oracle.watch_results(query, slot)
         text = (
             "{} watches {} and gets {} at slot {}; a standalone machine with the same log gets {}"
         )
-        args = (client, RequestText(query), answer, slot, expected[0] or "nothing yet")
-        require(answer in expected, properties.WATCHES_DELIVER, text, *args)
+        args = (client, RequestText(query), response, slot, expected[0] or "nothing yet")
+        require(response in expected, properties.WATCH_DELIVERS_EVENTS, text, *args)
 
     def check_pending_watch(self, client: str, query: bytes) -> None:
         """Check that a watch which is still pending at the end of the run has missed no event."""
-        expected = self._oracle.last_watch(query)
+        expected = self._oracle.final_watch_result(query)
         text = "{} watches {} and never receives the event {}"
         require(
-            expected is None, properties.WATCHES_DELIVER, text, client, RequestText(query), expected
+            expected is None,
+            properties.WATCH_DELIVERS_EVENTS,
+            text,
+            client,
+            RequestText(query),
+            expected,
         )
 
     def check_final(self) -> None:
         """Check, at the end of the run, that no refused command was applied."""
-        for number, command in self._refused:
+        for number, command in self._rejected_commands:
             text = "{} was definitively refused, but was applied"
             was_applied = bool(self._oracle.outcomes(number))
             require(not was_applied, properties.RESPONSES_MATCH_LOG, text, RequestText(command))

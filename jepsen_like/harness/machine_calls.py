@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from jepsen_like.harness import properties
-from jepsen_like.harness.properties import PropertyViolation, display, require, side_by_side
+from jepsen_like.harness.properties import PropertyViolation, diff_snapshots, display, require
 from paxos.core.serving.hooks import as_exception
 from paxos.core.serving.recursion import set_recursion_budget
 from paxos.core.serving.results import describe_failure
@@ -67,10 +67,12 @@ def snapshot_chunks(machine: StateMachine) -> list[bytes]:
     try:
         chunks = list(machine.snapshot())
     except Exception as error:
-        raise PropertyViolation(properties.SNAPSHOT_WORKS, f"snapshot raised {error!r}") from error
+        raise PropertyViolation(
+            properties.SNAPSHOT_SUCCEEDS, f"snapshot raised {error!r}"
+        ) from error
     for chunk in chunks:
         text = "snapshot returned a chunk that is {!r}, not bytes"
-        require(isinstance(chunk, bytes), properties.SNAPSHOT_WORKS, text, chunk)
+        require(isinstance(chunk, bytes), properties.SNAPSHOT_SUCCEEDS, text, chunk)
     return chunks
 
 
@@ -85,7 +87,7 @@ def restore_machine(factory: Factory, chunks: Iterable[bytes]) -> StateMachine:
         machine.restore(chunks)
     except Exception as error:
         text = f"restore raised {error!r} on the output of snapshot"
-        raise PropertyViolation(properties.SNAPSHOT_WORKS, text) from error
+        raise PropertyViolation(properties.SNAPSHOT_SUCCEEDS, text) from error
     return machine
 
 
@@ -99,14 +101,14 @@ def call(method: Callable[..., bytes | None], *arguments: object) -> Answer | No
         PropertyViolation: The method returned something other than bytes or None.
     """
     request = arguments[0] if isinstance(arguments[0], bytes) else b""
-    counter, borrowed = set_recursion_budget()
+    counter, extra_depth = set_recursion_budget()
     try:
         result = method(*arguments)
     except BaseException as error:  # noqa: BLE001 - a replica also turns it into the result
         failure = as_exception(error)
         return Answer(describe_failure(error), True, request, failure)
     finally:
-        counter.value += borrowed
+        counter.value += extra_depth
     if result is None:
         return None
     text = "{} returned {!r}, which is not bytes"
@@ -131,7 +133,7 @@ class LazySnapshotReader:
             self._chunks = iter(machine.snapshot())
         except Exception as error:
             raise PropertyViolation(
-                properties.SNAPSHOT_WORKS, f"snapshot raised {error!r}"
+                properties.SNAPSHOT_SUCCEEDS, f"snapshot raised {error!r}"
             ) from error
 
     def read(self) -> bytes | None:
@@ -150,6 +152,6 @@ class LazySnapshotReader:
             self._chunks_read.append(chunk)
         text = "a snapshot of {} was {} when read immediately, but {} when read later"
         expected = self._expected if chunk is None else self._expected[: len(self._chunks_read)]
-        args = (self._name, *side_by_side(b"".join(self._expected), b"".join(self._chunks_read)))
+        args = (self._name, *diff_snapshots(b"".join(self._expected), b"".join(self._chunks_read)))
         require(self._chunks_read == expected, properties.SNAPSHOT_ISOLATED, text, *args)
         return chunk

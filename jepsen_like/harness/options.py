@@ -49,7 +49,7 @@ class Options:
     test: str = ""
 
 
-def read_budget(text: str) -> Budget:
+def parse_budget(text: str) -> Budget:
     """Parse a budget: "200", "200 examples" or "30s".
 
     Raises:

@@ -6,12 +6,12 @@ from collections.abc import Iterable
 
 from jepsen_like.harness import properties
 from jepsen_like.harness.crashes import Crash, describe_crash
-from jepsen_like.harness.fast_forward import FastForward
+from jepsen_like.harness.fast_forward import TimeOffsetTracker
 from jepsen_like.harness.log_entries import Command, LogEntry, Logged
 from jepsen_like.harness.machine_calls import Answer
-from jepsen_like.harness.properties import PropertyViolation, require, side_by_side
-from jepsen_like.harness.reference import Reference
-from jepsen_like.harness.subject import Subject
+from jepsen_like.harness.properties import PropertyViolation, diff_snapshots, require
+from jepsen_like.harness.reference import ReferenceMachine
+from jepsen_like.harness.subject import MachineUnderTest
 from jepsen_like.sim.exception_site import exception_site
 from paxos.core.ids import Slot
 from paxos.core.state_machine import supported_versions
@@ -28,33 +28,33 @@ class Oracle:
         subject: The state machine under test.
         new: The reference for ``subject.factory``.
         old: The reference for the code that nodes start with. It is ``new`` without an upgrade.
-        newest: The newest version that the new code supports.
+        newest_version: The newest version that the new code supports.
         time: The jumps of the state machine's time.
         crashes: The first unexpected exception from each place in the code.
     """
 
-    def __init__(self, subject: Subject, *, upgrade: bool = False) -> None:
+    def __init__(self, subject: MachineUnderTest, *, upgrade: bool = False) -> None:
         self.subject = subject
-        self.new = self.old = Reference(subject.factory)
+        self.new = self.old = ReferenceMachine(subject.factory)
         if upgrade and subject.upgrade_from is not None:
-            self.old = Reference(subject.upgrade_from)
-        self.newest = supported_versions(self.new.machine)[1]
-        self.time = FastForward()
+            self.old = ReferenceMachine(subject.upgrade_from)
+        self.newest_version = supported_versions(self.new.machine)[1]
+        self.time = TimeOffsetTracker()
         self.crashes: dict[str, Crash] = {}
         self._references = list(dict.fromkeys((self.new, self.old)))
 
     @property
-    def most_advanced(self) -> Reference:
+    def latest_reference(self) -> ReferenceMachine:
         """The reference that has applied the most, or the new one if both have applied as much."""
         return max(self._references, key=lambda each: (len(each.steps), bool(each.log)))
 
-    def run(self, reference: Reference, entry: LogEntry) -> Logged:
+    def run(self, reference: ReferenceMachine, entry: LogEntry) -> Logged:
         """Return the outcome of an entry in one release, and compare it with the other release."""
-        logged = reference.run(entry)
+        record = reference.run(entry)
         index = len(reference.steps) - 1
         if self.old is not self.new and 0 <= index < min(len(self.old.steps), len(self.new.steps)):
             _compare_releases(self.old.steps[index], self.new.steps[index])
-        return logged
+        return record
 
     def outcomes(self, key: object) -> list[Logged]:
         """Return the outcome of a log entry in each release that has applied it."""
@@ -64,21 +64,27 @@ class Oracle:
             if key in each.index_by_key
         ]
 
-    def queries(self, query: bytes, slot: Slot) -> list[Answer | None]:
+    def query_results(self, query: bytes, slot: Slot) -> list[Answer | None]:
         """Return the result of a query at ``slot`` in each release that can have served it."""
-        return [each.query(query, each.entries_through(slot)) for each in self._references_at(slot)]
+        return [
+            each.query(query, each.entry_count_at_slot(slot))
+            for each in self._references_at_slot(slot)
+        ]
 
-    def watches(self, query: bytes, slot: Slot) -> list[Answer | None]:
+    def watch_results(self, query: bytes, slot: Slot) -> list[Answer | None]:
         """Return the result of a watch at ``slot`` in each release that can have served it."""
-        return [each.watch(query, each.entries_through(slot)) for each in self._references_at(slot)]
+        return [
+            each.watch(query, each.entry_count_at_slot(slot))
+            for each in self._references_at_slot(slot)
+        ]
 
-    def last_watch(self, query: bytes) -> Answer | None:
+    def final_watch_result(self, query: bytes) -> Answer | None:
         """Return the result of a watch at the end of the log."""
-        return self.most_advanced.watch(query, len(self.most_advanced.log))
+        return self.latest_reference.watch(query, len(self.latest_reference.log))
 
-    def _references_at(self, slot: Slot) -> Iterable[Reference]:
-        steps = self.most_advanced.steps_through(slot)
-        return (each for each in self._references if each.steps_through(slot) == steps)
+    def _references_at_slot(self, slot: Slot) -> Iterable[ReferenceMachine]:
+        steps = self.latest_reference.step_count_at_slot(slot)
+        return (each for each in self._references if each.step_count_at_slot(slot) == steps)
 
     def record_crash(self, what: object, error: Exception) -> None:
         """Record that ``what`` raised an unexpected exception.
@@ -96,37 +102,41 @@ class Oracle:
         """Return the numbers of successful commands before and after the upgrade."""
         if self.old is self.new:
             return 0, 0
-        return _successes(self.old.steps), _successes(
+        return _count_successes(self.old.steps), _count_successes(
             each
             for each in self.new.steps[len(self.old.steps) :]
-            if each.entry.at.version == self.newest
+            if each.entry.at.version == self.newest_version
         )
 
     def check_final(self) -> None:
         """Check, at the end of the run, that the new code has applied the whole log."""
-        for logged in self.old.steps[len(self.new.steps) :]:
-            text = f"the old code runs {logged.entry}, but the new code does not{_HINT}"
+        for record in self.old.steps[len(self.new.steps) :]:
+            text = f"the old code runs {record.entry}, but the new code does not{_VERSION_HINT}"
             raise PropertyViolation(properties.RELEASES_AGREE, text)
 
 
-_HINT = "; a change of behavior needs a new version of the state machine"
+_VERSION_HINT = "; a change of behavior needs a new version of the state machine"
 
 
-def _successes(log: Iterable[Logged]) -> int:
+def _count_successes(log: Iterable[Logged]) -> int:
     return sum(isinstance(each.entry, Command) and not each.answer.failed for each in log)
 
 
 def _compare_releases(old: Logged, new: Logged) -> None:
     property_name = properties.RELEASES_AGREE
-    text = "the old code runs {} where the new code runs {}" + _HINT
+    text = "the old code runs {} where the new code runs {}" + _VERSION_HINT
     require(old.entry.key == new.entry.key, property_name, text, old.entry, new.entry)
     # Replicas do not compare the text of a CommandFailed, so a release may reword it.
     rejected = all(each.answer.failed and not each.answer.crashed for each in (old, new))
-    text = "the old code answers {} with {}, but the new code with {}" + _HINT
+    text = "the old code answers {} with {}, but the new code with {}" + _VERSION_HINT
     require(
         rejected or old.answer == new.answer, property_name, text, old.entry, old.answer, new.answer
     )
-    text = "after {}, the old code has {}, but the new code has {}" + _HINT
+    text = "after {}, the old code has {}, but the new code has {}" + _VERSION_HINT
     require(
-        old.state == new.state, property_name, text, old.entry, *side_by_side(old.state, new.state)
+        old.state == new.state,
+        property_name,
+        text,
+        old.entry,
+        *diff_snapshots(old.state, new.state),
     )

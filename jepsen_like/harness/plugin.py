@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from jepsen_like.harness.clustertest import ClusterTest
     from jepsen_like.harness.options import Budget
 
-_OPTIONS = ("paxos_seed", "paxos_replay", "paxos_report", "paxos_budget")
+_OPTION_NAMES = ("paxos_seed", "paxos_replay", "paxos_report", "paxos_budget")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -26,7 +26,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("paxos", "cluster tests (jepsen_like.harness)")
     group.addoption(
         "--paxos-seed",
-        type=_seed,
+        type=_parse_seed,
         metavar="N",
         help="seed for generating scenarios, to make cluster tests reproducible",
     )
@@ -43,23 +43,23 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
     group.addoption(
         "--paxos-budget",
-        type=_budget,
+        type=_parse_budget,
         metavar="N|SECONDSs",
         help="limit per cluster test: a number of scenarios (e.g. 200) or a duration (e.g. 30s)",
     )
 
 
-def _seed(text: str) -> int:
+def _parse_seed(text: str) -> int:
     if not text.isascii() or not text.isdigit():
         raise argparse.ArgumentTypeError(f"the seed must be a non-negative integer, not {text!r}")
     return int(text)
 
 
-def _budget(text: str) -> Budget:
-    from jepsen_like.harness.options import read_budget
+def _parse_budget(text: str) -> Budget:
+    from jepsen_like.harness.options import parse_budget
 
     try:
-        return read_budget(text)
+        return parse_budget(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from error
 
@@ -84,10 +84,10 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_report_header(config: pytest.Config) -> str | None:
     """Show the given options in the header, so that the run can be reproduced from its output."""
-    given = {name: config.getoption(name) for name in _OPTIONS}
+    options = {name: config.getoption(name) for name in _OPTION_NAMES}
     parts = [
         f"{name.removeprefix('paxos_')} {value}"
-        for name, value in given.items()
+        for name, value in options.items()
         if value is not None
     ]
     return f"cluster tests: {', '.join(parts)}" if parts else None
@@ -95,7 +95,7 @@ def pytest_report_header(config: pytest.Config) -> str | None:
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Pass the options to a cluster test."""
-    test = _cluster_test(item)
+    test = _get_cluster_test(item)
     if test is None:
         return
     from jepsen_like.harness.options import Budget, Options
@@ -117,7 +117,7 @@ def pytest_runtest_makereport(
 ) -> Generator[None, Any, None]:
     """Show the failure report without a traceback, or attach statistics if the test passed."""
     outcome = yield
-    test = _cluster_test(item)
+    test = _get_cluster_test(item)
     if test is None or call.when != "call":
         return
     result: pytest.TestReport = outcome.get_result()
@@ -134,6 +134,6 @@ def pytest_runtest_makereport(
         result.longrepr = failure_repr
 
 
-def _cluster_test(item: pytest.Item) -> ClusterTest | None:
+def _get_cluster_test(item: pytest.Item) -> ClusterTest | None:
     # Same as clustertest.ATTRIBUTE. Importing it would load the whole harness in every test run.
     return getattr(getattr(item, "obj", None), "paxos_cluster_test", None)

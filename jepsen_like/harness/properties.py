@@ -13,34 +13,34 @@ from typing import NamedTuple
 
 from jepsen_like.sim.exception_site import exception_site
 from paxos.core.errors import Abort
-from paxos.testing.display import Display
+from paxos.testing.display import BytesFormatter
 
 NO_SHARED_STATE = "every state machine has a state of its own"
 DETERMINISTIC = "apply and snapshot are deterministic"
 RESULTS_ARE_BYTES = "results are bytes"
 NO_CRASH = "the state machine raises no exception but CommandFailed"
-FAILURE_CHANGES_NOTHING = "a command that fails leaves the state as it was"
-QUERY_CHANGES_NOTHING = "a query leaves the state as it was"
-WATCH_CHANGES_NOTHING = "a watch leaves the state as it was"
-INVARIANT_CHANGES_NOTHING = "an invariant leaves the state as it was"
+FAILURE_PRESERVES_STATE = "a command that fails leaves the state as it was"
+QUERY_IS_READ_ONLY = "a query leaves the state as it was"
+WATCH_IS_READ_ONLY = "a watch leaves the state as it was"
+INVARIANT_IS_READ_ONLY = "an invariant leaves the state as it was"
 SNAPSHOT_COMPLETE = "a snapshot is the whole state"
-RESTORE_REPLACES = "restore replaces the whole state"
-SNAPSHOT_WORKS = "snapshot and restore never fail"
+RESTORE_REPLACES_STATE = "restore replaces the whole state"
+SNAPSHOT_SUCCEEDS = "snapshot and restore never fail"
 SAME_RESULTS = "the same commands give the same answers"
 SAME_STATE = "the same commands give the same state"
 SAME_ACROSS_PROCESSES = "answers and state are the same in every process, at any time, anywhere"
-ARGUMENTS_UNTOUCHED = "apply and restore leave what they are given as it was"
+ARGUMENTS_NOT_MUTATED = "apply and restore leave what they are given as it was"
 SNAPSHOT_ISOLATED = "a snapshot shows the moment at which it was asked for"
 RESPONSES_MATCH_LOG = "what a client was told is what the log says"
 LINEARIZABLE = "linearizable: every answer fits one order of all operations"
-WATCHES_DELIVER = "a watch tells what there is to tell"
+WATCH_DELIVERS_EVENTS = "a watch tells what there is to tell"
 LIVENESS = "a healed cluster does what it is asked"
 RELEASES_AGREE = "the old and the new code agree until a new version takes effect"
 CODE_IS_COMPATIBLE = "the code can run what is in the log"
-MIGRATION_WORKS = "a migration never fails"
+MIGRATION_SUCCEEDS = "a migration never fails"
 UPGRADE_COMPLETES = "the new version takes effect once every node runs the new code"
 
-_RELATED = (SAME_RESULTS, SAME_STATE, SNAPSHOT_COMPLETE)
+_RELATED_PROPERTIES = (SAME_RESULTS, SAME_STATE, SNAPSHOT_COMPLETE)
 
 
 def are_related(one: str, other: str) -> bool:
@@ -49,7 +49,7 @@ def are_related(one: str, other: str) -> bool:
     For example, a node that diverges after a restore may also diverge without one. Shrinking shows
     whether the restore is needed.
     """
-    return one == other or (one in _RELATED and other in _RELATED)
+    return one == other or (one in _RELATED_PROPERTIES and other in _RELATED_PROPERTIES)
 
 
 class PropertyViolation(Abort):
@@ -86,25 +86,27 @@ def require(condition: bool, property_name: str, text: str, *args: object) -> No
 Describe = Callable[[bytes], object]
 """Formats a command or query for failure reports."""
 
-_AS_BYTES = Display()
-_FORMAT: ContextVar[tuple[Describe | None, Display]] = ContextVar(
-    "format", default=(None, _AS_BYTES)
+_BYTES_DISPLAY = BytesFormatter()
+_FORMATTERS: ContextVar[tuple[Describe | None, BytesFormatter]] = ContextVar(
+    "format", default=(None, _BYTES_DISPLAY)
 )
 
 
 @contextmanager
-def use_formatters(describe: Describe | None, fallback: Display = _AS_BYTES) -> Iterator[None]:
+def use_formatters(
+    describe: Describe | None, fallback: BytesFormatter = _BYTES_DISPLAY
+) -> Iterator[None]:
     """Within this context, format requests with ``describe``, and all else with ``fallback``."""
-    token = _FORMAT.set((describe, fallback))
+    token = _FORMATTERS.set((describe, fallback))
     try:
         yield
     finally:
-        _FORMAT.reset(token)
+        _FORMATTERS.reset(token)
 
 
-def display() -> Display:
+def display() -> BytesFormatter:
     """Return the display of the state machine under test."""
-    return _FORMAT.get()[1]
+    return _FORMATTERS.get()[1]
 
 
 class RequestText(NamedTuple):
@@ -113,7 +115,7 @@ class RequestText(NamedTuple):
     data: bytes
 
     def __str__(self) -> str:
-        describe, fallback = _FORMAT.get()
+        describe, fallback = _FORMATTERS.get()
         if describe is None:
             return fallback.request(self.data)
         try:
@@ -133,6 +135,6 @@ class SnapshotDiff(NamedTuple):
         return display().difference(self.data, self.other)
 
 
-def side_by_side(one: bytes, other: bytes) -> tuple[SnapshotDiff, SnapshotDiff]:
+def diff_snapshots(one: bytes, other: bytes) -> tuple[SnapshotDiff, SnapshotDiff]:
     """Wrap two snapshots so that formatting them shows where they differ."""
     return SnapshotDiff(one, other), SnapshotDiff(other, one)

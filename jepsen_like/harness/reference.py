@@ -14,7 +14,7 @@ from paxos.core.ids import Slot
 from paxos.core.state_machine import StateMachine, Watchable
 
 
-class Reference:
+class ReferenceMachine:
     """One release of the state machine, and the log entries that nodes have applied with it.
 
     Attributes:
@@ -36,9 +36,9 @@ class Reference:
     def run(self, entry: LogEntry) -> Logged:
         """Return the outcome of an entry, applying the entry if it is not in the log yet."""
         if entry.key not in self.index_by_key:
-            answer = entry.run(self.machine)
+            response = entry.run(self.machine)
             self.index_by_key[entry.key] = len(self.log)
-            self.log.append(Logged(entry, answer, snapshot_bytes(self.machine)))
+            self.log.append(Logged(entry, response, snapshot_bytes(self.machine)))
             if isinstance(entry, Command | Timers):
                 self.steps.append(self.log[-1])
         return self.log[self.index_by_key[entry.key]]
@@ -47,31 +47,31 @@ class Reference:
         """Return the state at the end of the log."""
         return self.log[-1].state if self.log else snapshot_bytes(self.machine)
 
-    def entries_through(self, slot: Slot) -> int:
+    def entry_count_at_slot(self, slot: Slot) -> int:
         """Return the number of entries in the log up to and including ``slot``."""
-        return bisect_right(self.log, slot, key=_slot_of)
+        return bisect_right(self.log, slot, key=_entry_slot)
 
-    def steps_through(self, slot: Slot) -> int:
+    def step_count_at_slot(self, slot: Slot) -> int:
         """Return the number of ``steps`` up to and including ``slot``."""
-        return bisect_right(self.steps, slot, key=_slot_of)
+        return bisect_right(self.steps, slot, key=_entry_slot)
 
     def query(self, query: bytes, through: int) -> Answer | None:
         """Return the result of a query after the first ``through`` entries."""
-        return call(self._machine_after(through).query, query)
+        return call(self._replay_prefix(through).query, query)
 
     def watch(self, query: bytes, through: int) -> Answer | None:
         """Return the result of a watch after the first ``through`` entries, or None."""
-        machine = self._machine_after(through)
+        machine = self._replay_prefix(through)
         return call(machine.watch, query) if isinstance(machine, Watchable) else None
 
-    def _machine_after(self, through: int) -> StateMachine:
+    def _replay_prefix(self, through: int) -> StateMachine:
         if through == len(self.log):
             return self.machine
         machine = self.factory()
-        for logged in self.log[:through]:
-            logged.entry.run(machine)
+        for record in self.log[:through]:
+            record.entry.run(machine)
         return machine
 
 
-def _slot_of(logged: Logged) -> Slot:
-    return logged.entry.at.slot
+def _entry_slot(record: Logged) -> Slot:
+    return record.entry.at.slot

@@ -14,17 +14,19 @@ from jepsen_like import report
 from jepsen_like.harness.properties import display
 from jepsen_like.harness.run import Run
 from jepsen_like.harness.runner import run_scenario
-from jepsen_like.harness.subject import Subject
+from jepsen_like.harness.subject import MachineUnderTest
 from jepsen_like.history import NEMESIS, Entry
 from jepsen_like.report import trace
 from jepsen_like.report.facts import ReportData, Step
-from paxos.testing.display import TypedDisplay
+from paxos.testing.display import TypedFormatter
 
-DIAGRAM_LINES = 600
+DIAGRAM_LINES_MAX = 600
 """The number of trailing trace lines used for the message diagram."""
 
 
-def write(directory: Path, title: str, run: Run, replay: str, subject: Subject) -> tuple[str, str]:
+def write(
+    directory: Path, title: str, run: Run, replay: str, subject: MachineUnderTest
+) -> tuple[str, str]:
     """Write the HTML report and the scenario file.
 
     Args:
@@ -49,10 +51,10 @@ def write(directory: Path, title: str, run: Run, replay: str, subject: Subject) 
 def _decode_history(history: list[Entry]) -> list[Entry]:
     """Decode the requests and results in the history of a typed state machine."""
     formatter = display()
-    if not isinstance(formatter, TypedDisplay):
+    if not isinstance(formatter, TypedFormatter):
         return history
     requests: dict[int | str, bytes] = {}  # the latest request of each process
-    readable = []
+    decoded_entries = []
     for entry in history:
         value = entry.value
         if entry.process != NEMESIS:
@@ -61,11 +63,11 @@ def _decode_history(history: list[Entry]) -> list[Entry]:
                 value = formatter.result(requests[entry.process], data)
             else:
                 requests[entry.process], value = data, formatter.request(data)
-        readable.append(entry._replace(value=value))
-    return readable
+        decoded_entries.append(entry._replace(value=value))
+    return decoded_entries
 
 
-def build_report_data(title: str, run: Run, replay: str, subject: Subject) -> ReportData:
+def build_report_data(title: str, run: Run, replay: str, subject: MachineUnderTest) -> ReportData:
     """Build the report data for a run."""
     lines: list[str] = []
     run_scenario(run.scenario, subject, lines.append)
@@ -84,7 +86,7 @@ def build_report_data(title: str, run: Run, replay: str, subject: Subject) -> Re
         sentence=f"{run.promise}: {run.text}" if run.promise else "All properties hold.",
         replay=replay,
         story=steps,
-        arrows=trace.read(lines, last=DIAGRAM_LINES).arrows,
+        arrows=trace.read(lines, last=DIAGRAM_LINES_MAX).arrows,
         history=_decode_history(run.history),
         bands=run.bands,
         slots=run.slots,

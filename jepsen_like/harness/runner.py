@@ -15,12 +15,12 @@ from jepsen_like.harness import properties
 from jepsen_like.harness.crashes import describe_crash
 from jepsen_like.harness.deployment import Deployment
 from jepsen_like.harness.faults import FaultInjector
-from jepsen_like.harness.instrumented_machine import MACHINE, NO_OP, add_number
+from jepsen_like.harness.instrumented_machine import MACHINE_NAME, NO_OP, prepend_command_id
 from jepsen_like.harness.log_check import LogChecker
 from jepsen_like.harness.log_entries import Command, Migration, Timers
 from jepsen_like.harness.machine_calls import Answer
 from jepsen_like.harness.oracle import Oracle
-from jepsen_like.harness.properties import PropertyViolation, RequestText, display, side_by_side
+from jepsen_like.harness.properties import PropertyViolation, RequestText, diff_snapshots, display
 from jepsen_like.harness.run import APPLY, QUERY, WATCH, Line, Run, Tally
 from jepsen_like.harness.scenario import (
     Ask,
@@ -35,20 +35,20 @@ from jepsen_like.harness.scenario import (
     Watch,
 )
 from jepsen_like.harness.simulator_plan import build_plan
-from jepsen_like.harness.subject import Subject
+from jepsen_like.harness.subject import MachineUnderTest
 from jepsen_like.history import NEMESIS, Entry
 from jepsen_like.sim.client_driver import ClientDriver
-from jepsen_like.sim.invariants import NAMES, Violation
+from jepsen_like.sim.invariants import INVARIANT_NAMES, Violation
 from jepsen_like.sim.node import SimNode
-from jepsen_like.sim.world import Sink, World
+from jepsen_like.sim.world import TraceSink, World
 from paxos.core.client.events import Done, Failed, Outcome, Refused
 from paxos.core.errors import MachineIncompatible
 from paxos.core.ids import Slot
 from paxos.core.messages import Level
 
-GAP_S = 0.01
+STEP_DELAY_S = 0.01
 """The delay after a non-blocking step: a few network round trips."""
-WAIT_S = 2.0
+STEP_TIMEOUT_S = 2.0
 """How long a blocking request may delay the next step: enough for an election and a retry."""
 SHORT_TIMEOUT_S = 0.2
 """The timeout of a request whose ``patience`` is "gives up"."""
@@ -59,9 +59,9 @@ STALL_TIMEOUT_S = 10.0
 
 An election takes about one second.
 """
-FINAL_TIMERS = 3
+FINAL_TIMERS_MAX = 3
 """How many of the timers that remain after the last step are fired."""
-_LEVELS = {
+_CONSISTENCY_LEVELS = {
     "linearizable": Level.LINEARIZABLE,
     "session": Level.SESSION,
     "local": Level.LOCAL,
@@ -83,7 +83,9 @@ class _Operation:
     is_done: bool = False
 
 
-def run_scenario(scenario: Scenario, subject: Subject, sink: Sink | None = None) -> Run:
+def run_scenario(
+    scenario: Scenario, subject: MachineUnderTest, sink: TraceSink | None = None
+) -> Run:
     """Run a scenario to its end, or until a property is violated.
 
     Args:
@@ -101,7 +103,7 @@ def run_scenario(scenario: Scenario, subject: Subject, sink: Sink | None = None)
     except (Violation, MachineIncompatible) as error:
         # The simulator wraps an exception from a running node, but not from one that starts.
         if isinstance(error, Violation) and not isinstance(error.__cause__, MachineIncompatible):
-            name = f"invariant {error.number}: {NAMES[error.number]}"
+            name = f"invariant {error.number}: {INVARIANT_NAMES[error.number]}"
             runner.record_violation(name, error.text, error.rule)
         else:
             cause = error.__cause__ if isinstance(error, Violation) else error
@@ -112,7 +114,9 @@ def run_scenario(scenario: Scenario, subject: Subject, sink: Sink | None = None)
 class _Runner:
     """The state of a run in progress."""
 
-    def __init__(self, scenario: Scenario, subject: Subject, sink: Sink | None) -> None:
+    def __init__(
+        self, scenario: Scenario, subject: MachineUnderTest, sink: TraceSink | None
+    ) -> None:
         self._scenario = scenario
         self._world = World(scenario.seed, build_plan(scenario), sink)
         self._oracle = Oracle(subject, upgrade=scenario.upgrades)
@@ -130,7 +134,7 @@ class _Runner:
         self._reported_keys: set[object] = (
             set()
         )  # the log entries that were considered for the report
-        self._at_end = False
+        self._is_final_phase = False
 
     # --- the cluster ---
 
@@ -142,19 +146,19 @@ class _Runner:
             Violation: An invariant of the protocol was violated.
         """
         self._cluster.start()
-        self._run_until(WAIT_S, lambda: self._faults.leader() is not None)
+        self._run_until(STEP_TIMEOUT_S, lambda: self._faults.leader() is not None)
         if self._scenario.upgrades:
             self._write_first_batch()
         self._record_leader()
         for number, step in enumerate(self._scenario.steps, 1):
-            self._step(number, step)
+            self._run_step(number, step)
             self._record_leader()
         self._heal()
 
     def _write_first_batch(self) -> None:
         """Let the old code start the log. A cluster with an empty log would skip the upgrade."""
         outcomes: list[Outcome] = []
-        self._clients[0].submit(MACHINE, [NO_OP], TIMEOUT_S, [outcomes.append])
+        self._clients[0].submit(MACHINE_NAME, [NO_OP], TIMEOUT_S, [outcomes.append])
         self._clients[0].flush()
         self._run_until(TIMEOUT_S, lambda: bool(outcomes))
 
@@ -167,13 +171,13 @@ class _Runner:
 
     def _record_log_events(self) -> None:
         """Add the log entries that no client submitted to the current step of the report."""
-        entries = [each.entry for each in self._oracle.most_advanced.log]
+        entries = [each.entry for each in self._oracle.latest_reference.log]
         new = [entry for entry in entries if entry.key not in self._reported_keys]
         self._reported_keys.update(entry.key for entry in new)
         timers = [entry.at.slot for entry in new if isinstance(entry, Timers)]
         if timers:
-            later = f" and {len(timers) - 1} later slots" if len(timers) > 1 else ""
-            self._line.results.append(f"timers fire in slot {timers[0]}{later}")
+            suffix = f" and {len(timers) - 1} later slots" if len(timers) > 1 else ""
+            self._line.results.append(f"timers fire in slot {timers[0]}{suffix}")
         self._line.results += [
             f"version {entry.at.version} takes effect in slot {entry.at.slot}"
             for entry in new
@@ -195,7 +199,7 @@ class _Runner:
 
     # --- steps ---
 
-    def _step(self, number: int, step: Step) -> None:
+    def _run_step(self, number: int, step: Step) -> None:
         if isinstance(step, Ask):
             self._submit(number, step)
         elif isinstance(step, Read):
@@ -204,61 +208,63 @@ class _Runner:
             self._watch(number, step)
         elif isinstance(step, Wait):
             self._line = self._add_line(number, "nemesis", f"{step.milliseconds} ms pass")
-            self._run_until(step.milliseconds / 1000, _never)
+            self._run_until(step.milliseconds / 1000, _always_false)
         elif isinstance(step, Snapshot):
-            self._snapshot(number, step)
+            self._round_trip_snapshot(number, step)
         elif isinstance(step, NextTimer):
-            self._next_timer(number)
+            self._advance_to_next_timer(number)
         elif isinstance(step, Upgrade):
             self._upgrade(number, self._faults.node(step.node))
         else:
-            with self._fault(number, "nemesis"):
+            with self._record_fault(number, "nemesis"):
                 self._line.text = self._faults.inject(step)
 
     @contextmanager
-    def _fault(self, number: int, who: str) -> Iterator[None]:
+    def _record_fault(self, number: int, actor: str) -> Iterator[None]:
         """Record the fault injected in this context, and whether an operation was in flight."""
-        before = self._faults.injected.copy()
-        self._line = self._add_line(number, who, "")
+        before = self._faults.injected_counts.copy()
+        self._line = self._add_line(number, actor, "")
         has_pending = any(not operation.is_done for operation in self._operations)
         yield
-        injected = self._faults.injected - before
-        self._run.history.append(self._entry(NEMESIS, "info", "fault", self._line.text))
+        injected_counts = self._faults.injected_counts - before
+        self._run.history.append(self._make_entry(NEMESIS, "info", "fault", self._line.text))
         if has_pending:
-            self._run.tally.in_flight.update(injected)
-        self._run_until(GAP_S, _never)
+            self._run.tally.in_flight.update(injected_counts)
+        self._run_until(STEP_DELAY_S, _always_false)
 
-    def _snapshot(self, number: int, step: Snapshot) -> None:
+    def _round_trip_snapshot(self, number: int, step: Snapshot) -> None:
         node = self._faults.node(step.node)
         name = str(node.voter)
-        with self._fault(number, name):
+        with self._record_fault(number, name):
             if not node.up:
                 self._line.text = f"{name} is down, so it is not restored from a snapshot"
                 return
             self._line.text = (
                 f"{name}'s state machine is replaced by a fresh one, restored from its snapshot"
             )
-            machine = self._deployment.machine_on(node)
+            machine = self._deployment.get_machine(node)
             self._line.results.append(display().state(machine.round_trip_snapshot()))
-            self._faults.injected["snapshot"] += machine.applied > 0
+            self._faults.injected_counts["snapshot"] += machine.applied > 0
 
-    def _next_timer(self, number: int) -> None:
+    def _advance_to_next_timer(self, number: int) -> None:
         self._line = self._add_line(number, "nemesis", "time advances to the next timer")
-        entries = len(self._oracle.most_advanced.log)
+        entries = len(self._oracle.latest_reference.log)
         delay_us = self._deployment.next_timer_us()
         if delay_us is not None:
             self._oracle.time.jump(self._cluster.invariants.ledger.chosen_through, delay_us)
-            self._run_until(WAIT_S, lambda: len(self._oracle.most_advanced.log) > entries)
+            self._run_until(
+                STEP_TIMEOUT_S, lambda: len(self._oracle.latest_reference.log) > entries
+            )
         else:
             self._line.results.append("there is none")
 
     def _upgrade(self, number: int, node: SimNode) -> None:
-        with self._fault(number, "nemesis"):
+        with self._record_fault(number, "nemesis"):
             self._line.text = f"{node.voter} restarts with the new code"
             self._deployment.deploy(node)
             self._faults.restart(node)
         if not self._deployment.outdated_nodes():
-            self._run_until(WAIT_S, self._is_upgraded)
+            self._run_until(STEP_TIMEOUT_S, self._is_upgraded)
 
     def _is_upgraded(self) -> bool:
         all_up = all(node.up for node in self._cluster.nodes)
@@ -266,58 +272,64 @@ class _Runner:
 
     def _submit(self, number: int, step: Ask) -> None:
         caller, what = self._clients[step.client - 1], f"submits {RequestText(step.command)}"
-        operation = self._begin(number, step.client, APPLY, step.command, what, step.patience)
+        operation = self._start_operation(
+            number, step.client, APPLY, step.command, what, step.patience
+        )
         operation.number = number
-        data = add_number(number, step.command)
-        caller.submit(MACHINE, [data], _timeout_s(step.patience), [self._make_callback(operation)])
+        data = prepend_command_id(number, step.command)
+        caller.submit(
+            MACHINE_NAME, [data], _timeout_s(step.patience), [self._make_callback(operation)]
+        )
         self._send(caller, operation, step.patience)
 
     def _read(self, number: int, step: Read) -> None:
-        caller, level = self._clients[step.client - 1], _LEVELS[step.level]
+        caller, level = self._clients[step.client - 1], _CONSISTENCY_LEVELS[step.level]
         suffix = "" if level is Level.LINEARIZABLE else f" ({step.level})"
         what = f"queries {RequestText(step.query)}{suffix}"
         f = QUERY if level is Level.LINEARIZABLE else f"{step.level} {QUERY}"
-        operation = self._begin(number, step.client, f, step.query, what, step.patience)
+        operation = self._start_operation(number, step.client, f, step.query, what, step.patience)
         operation.linearizable = level is Level.LINEARIZABLE
         if not operation.linearizable:
             operation.floor = caller.seen_through if level is Level.SESSION else 0
         timeout_s = _timeout_s(step.patience)
-        caller.read(level, MACHINE, step.query, timeout_s, self._make_callback(operation))
+        caller.read(level, MACHINE_NAME, step.query, timeout_s, self._make_callback(operation))
         self._send(caller, operation, step.patience)
 
     def _watch(self, number: int, step: Watch) -> None:
         caller, what = self._clients[step.client - 1], f"watches {RequestText(step.query)}"
-        operation = self._begin(number, step.client, WATCH, step.query, what, "waits")
-        caller.watch(MACHINE, step.query, TIMEOUT_S, self._make_callback(operation))
+        operation = self._start_operation(number, step.client, WATCH, step.query, what, "waits")
+        caller.watch(MACHINE_NAME, step.query, TIMEOUT_S, self._make_callback(operation))
         self._send(caller, operation, "goes on")
 
-    def _begin(
+    def _start_operation(
         self, number: int, client: int, f: str, text: bytes, what: str, wait_mode: Patience
     ) -> _Operation:
         name = f"c{client}"
         suffixes = {"waits": "", "goes on": " without waiting", "gives up": " with a 0.2 s timeout"}
         self._line = self._add_line(number, name, f"{name} {what}{suffixes[wait_mode]}")
-        process = self._free_process(client)
+        process = self._find_idle_process(client)
         operation = _Operation(name, process, f, text, self._checker.min_slot(), self._line)
         self._operations.append(operation)
         value = text.decode("latin-1")
-        self._run.history.append(self._entry(process, "invoke", f, value))
+        self._run.history.append(self._make_entry(process, "invoke", f, value))
         return operation
 
-    def _free_process(self, client: int) -> int:
+    def _find_idle_process(self, client: int) -> int:
         """Return an idle process ID. A client needs one for each of its concurrent requests."""
-        busy = {operation.process for operation in self._operations if not operation.is_done}
+        busy_processes = {
+            operation.process for operation in self._operations if not operation.is_done
+        }
         process, clients = client - 1, self._scenario.clients
-        while process in busy:
+        while process in busy_processes:
             process += clients
         return process
 
     def _send(self, caller: ClientDriver, operation: _Operation, wait_mode: Patience) -> None:
         caller.flush()
         if wait_mode == "waits":
-            self._run_until(WAIT_S, lambda: operation.is_done)
+            self._run_until(STEP_TIMEOUT_S, lambda: operation.is_done)
         else:
-            self._run_until(GAP_S, _never)
+            self._run_until(STEP_DELAY_S, _always_false)
 
     # --- responses ---
 
@@ -327,25 +339,25 @@ class _Runner:
     def _on_outcome(self, operation: _Operation, outcome: Outcome) -> None:
         operation.is_done = True
         if isinstance(outcome, Done | Failed):
-            answer = _answer(operation.text, outcome)
-            text = f"{answer}, in slot {outcome.slot}"
-            operation.line.results.append(self._with_timing(operation, text))
-            self._record(operation, "fail" if answer.failed else "ok", answer.data)
-            self._check_response(operation, outcome.slot, answer)
+            response = _to_response(operation.text, outcome)
+            text = f"{response}, in slot {outcome.slot}"
+            operation.line.results.append(self._annotate_timing(operation, text))
+            self._record(operation, "fail" if response.failed else "ok", response.data)
+            self._check_response(operation, outcome.slot, response)
             return
         is_refused = isinstance(outcome, Refused)
         text = f"{'refused' if is_refused else 'outcome unknown'}: {outcome.reason}"
-        operation.line.results.append(self._with_timing(operation, text))
+        operation.line.results.append(self._annotate_timing(operation, text))
         is_command = operation.f == APPLY
         if is_command and is_refused:
-            self._checker.record_refusal(operation.number, operation.text)
+            self._checker.record_rejection(operation.number, operation.text)
         self._run.tally.unknown += is_command and not is_refused
         self._record(operation, "fail" if is_refused else "info", None, outcome.reason)
 
-    def _with_timing(self, operation: _Operation, text: str) -> str:
+    def _annotate_timing(self, operation: _Operation, text: str) -> str:
         if self._line is operation.line:
             return text
-        when = "at the end" if self._at_end else f"during step {self._line.number}"
+        when = "at the end" if self._is_final_phase else f"during step {self._line.number}"
         return f"{text} ({when})"
 
     def _record(
@@ -355,35 +367,37 @@ class _Runner:
         if type_ == "fail" and error is None and data is not None:
             error = data.decode("latin-1")
         text = value.decode("latin-1")
-        self._run.history.append(self._entry(operation.process, type_, operation.f, text, error))
+        self._run.history.append(
+            self._make_entry(operation.process, type_, operation.f, text, error)
+        )
 
-    def _check_response(self, operation: _Operation, slot: Slot, answer: Answer) -> None:
+    def _check_response(self, operation: _Operation, slot: Slot, response: Answer) -> None:
         tally, checker = self._run.tally, self._checker
         client, text, floor = operation.client, operation.text, operation.floor
         if operation.f == APPLY:
             tally.commands += 1
-            tally.refusals += answer.failed
-            checker.check_command(client, operation.number, text, floor, slot, answer)
+            tally.refusals += response.failed
+            checker.check_command(client, operation.number, text, floor, slot, response)
         elif operation.f != WATCH:
             tally.reads += 1
             tally.reads_of_writes += self._last_command_slot() > 0
             checker.check_read(
-                client, text, floor, slot, answer, linearizable=operation.linearizable
+                client, text, floor, slot, response, linearizable=operation.linearizable
             )
         else:
             tally.told += 1
-            checker.check_watch(client, text, slot, answer)
+            checker.check_watch(client, text, slot, response)
 
     # --- final checks ---
 
     def _heal(self) -> None:
-        self._at_end = True
+        self._is_final_phase = True
         self._line = self._add_line(0, "nemesis", "all faults end, and pending requests complete")
         self._faults.heal()
-        self._converge()
+        self._wait_for_convergence()
         for node in self._deployment.outdated_nodes():
             self._upgrade(0, node)
-            self._converge()
+            self._wait_for_convergence()
         if self._scenario.upgrades:
             if not self._run_until(STALL_TIMEOUT_S, self._is_upgraded):
                 text = (
@@ -391,20 +405,20 @@ class _Runner:
                     f" {self._deployment.pending_activation()}"
                 )
                 raise PropertyViolation(properties.UPGRADE_COMPLETES, text)
-            self._converge()
-        for _ in range(FINAL_TIMERS):
+            self._wait_for_convergence()
+        for _ in range(FINAL_TIMERS_MAX):
             if self._deployment.next_timer_us() is not None:
-                self._next_timer(0)
-                self._converge()
+                self._advance_to_next_timer(0)
+                self._wait_for_convergence()
         self._oracle.check_final()
         self._cluster.check_final_state(self._cluster.nodes)
         self._check_states()
         self._checker.check_final()
 
-    def _converge(self) -> None:
+    def _wait_for_convergence(self) -> None:
         progress = -1
         while self._pending_work():
-            before, progress = progress, self._progress()
+            before, progress = progress, self._measure_progress()
             if progress == before:
                 self._check_watches()
                 text = f"no progress for {STALL_TIMEOUT_S:.0f} s: {self._pending_work()}"
@@ -418,52 +432,52 @@ class _Runner:
         """
         for operation in self._operations:
             if not operation.is_done and not (
-                operation.f == WATCH and self._has_no_event(operation)
+                operation.f == WATCH and self._is_watch_idle(operation)
             ):
                 return f"{operation.client} waits for {RequestText(operation.text)}"
         # Just after a power cut, all nodes are equal but have not yet reapplied the log.
-        log, nodes = self._oracle.most_advanced.log, self._cluster.nodes
+        log, nodes = self._oracle.latest_reference.log, self._cluster.nodes
         last = log[-1].entry.at.slot if log else 0
         for node in nodes:
             if node.replica.executor.applied_through < last:
                 return f"{node.voter} has not reapplied slot {last}"
-        return self._cluster.convergence_gap(nodes)
+        return self._cluster.describe_convergence_gap(nodes)
 
-    def _has_no_event(self, watch: _Operation) -> bool:
-        return self._oracle.last_watch(watch.text) is None
+    def _is_watch_idle(self, watch: _Operation) -> bool:
+        return self._oracle.final_watch_result(watch.text) is None
 
     def _check_watches(self) -> None:
         for operation in self._operations:
             if operation.f == WATCH and not operation.is_done:
                 self._checker.check_pending_watch(operation.client, operation.text)
 
-    def _progress(self) -> int:
+    def _measure_progress(self) -> int:
         # Later slots do not count, because a periodic timer fills slots forever.
         last, nodes = self._last_command_slot(), self._cluster.nodes
         applied = sum(min(node.replica.executor.applied_through, last) for node in nodes)
         return applied + sum(operation.is_done for operation in self._operations)
 
     def _last_command_slot(self) -> Slot:
-        entries = (logged.entry for logged in reversed(self._oracle.most_advanced.log))
+        entries = (logged.entry for logged in reversed(self._oracle.latest_reference.log))
         return next((entry.at.slot for entry in entries if isinstance(entry, Command)), 0)
 
     def _check_states(self) -> None:
         expected = self._oracle.new.state()
         for node in self._cluster.nodes:
-            state = b"".join(self._deployment.machine_on(node).snapshot())
+            state = b"".join(self._deployment.get_machine(node).snapshot())
             text = "{} ends with the snapshot {}; a standalone machine with the same log has {}"
-            args = (node.voter, *side_by_side(state, expected))
+            args = (node.voter, *diff_snapshots(state, expected))
             properties.require(state == expected, properties.SAME_STATE, text, *args)
 
     # --- recording ---
 
-    def _add_line(self, number: int, who: str, text: str) -> Line:
+    def _add_line(self, number: int, actor: str, text: str) -> Line:
         self._record_log_events()
-        line = Line(number, self._world.now, who, text)
+        line = Line(number, self._world.now, actor, text)
         self._run.lines.append(line)
         return line
 
-    def _entry(
+    def _make_entry(
         self, process: int | str, type_: str, f: str, value: str, error: str | None = None
     ) -> Entry:
         time = int(self._world.now * 1e9)
@@ -483,15 +497,15 @@ class _Runner:
         """Complete and return the ``Run``."""
         run, effects = self._run, self._world.effects
         self._record_log_events()
-        run.log = self._oracle.most_advanced.log
+        run.log = self._oracle.latest_reference.log
         run.tally.timers = sum(isinstance(logged.entry, Timers) for logged in run.log)
         run.tally.crashes = self._oracle.crashes
         run.tally.before_upgrade, run.tally.after_upgrade = self._oracle.upgrade_coverage()
         run.bands = sorted(self._faults.bands, key=lambda band: band.start_s)
         run.tally.deliveries = self._world.deliveries
-        injected = self._faults.injected
-        injected.update({name: effects[name] for name in self._scenario.weather})
-        run.tally.effects = +injected  # drop zero counts
+        injected_counts = self._faults.injected_counts
+        injected_counts.update({name: effects[name] for name in self._scenario.weather})
+        run.tally.effects = +injected_counts  # drop zero counts
         return run
 
 
@@ -499,7 +513,7 @@ def _timeout_s(wait_mode: Patience) -> float:
     return SHORT_TIMEOUT_S if wait_mode == "gives up" else TIMEOUT_S
 
 
-def _answer(request: bytes, outcome: Done | Failed) -> Answer:
+def _to_response(request: bytes, outcome: Done | Failed) -> Answer:
     if isinstance(outcome, Done):
         return Answer(outcome.data, False, request)
     return Answer(outcome.reason.encode(errors="surrogateescape"), True)
@@ -509,5 +523,5 @@ def _no_op() -> None:
     """Do nothing. Scheduling this event makes the simulation stop at a given time."""
 
 
-def _never() -> bool:
+def _always_false() -> bool:
     return False

@@ -25,7 +25,7 @@ LEADER = 0
 NODES_MAX = 7
 CLIENTS_MAX = 9
 WAIT_MS_MAX = 60_000
-PREFIX = "p1-"
+TOKEN_PREFIX = "p1-"  # noqa: S105 - not a secret
 """The prefix of a replay token. The digit is the format version."""
 TOKEN_BYTES_MAX = 1 << 20
 
@@ -208,8 +208,8 @@ STEP_TYPES: Mapping[str, type[Step]] = {
     "next timer": NextTimer,
     "upgrade": Upgrade,
 }
-_NAMES = {kind: name for name, kind in STEP_TYPES.items()}
-_CHOICES: Mapping[str, tuple[str, ...]] = {
+_STEP_NAMES = {kind: name for name, kind in STEP_TYPES.items()}
+_FIELD_CHOICES: Mapping[str, tuple[str, ...]] = {
     "patience": get_args(Patience),
     "level": get_args(LevelName),
     "shape": get_args(Shape),
@@ -219,7 +219,7 @@ _CHOICES: Mapping[str, tuple[str, ...]] = {
 
 def step_name(step: Step) -> str:
     """Return the name of a step's type, as used in saved scenarios."""
-    return _NAMES[type(step)]
+    return _STEP_NAMES[type(step)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -259,21 +259,23 @@ class Scenario:
             "clients": self.clients,
             "weather": list(self.weather),
             "seed": self.seed,
-            "steps": [_as_list(step) for step in self.steps],
+            "steps": [_encode_step(step) for step in self.steps],
         }
 
     def token(self) -> str:
         """Return the scenario as a compact replay token that needs no shell quoting."""
-        packed = [self.nodes, self.clients, self.weather, self.seed, *map(_as_list, self.steps)]
+        packed = [self.nodes, self.clients, self.weather, self.seed, *map(_encode_step, self.steps)]
         text = json.dumps(packed, separators=(",", ":"))
         data = zlib.compress(text.encode(), 9, -zlib.MAX_WBITS)
-        return PREFIX + base64.urlsafe_b64encode(data).rstrip(b"=").decode()
+        return TOKEN_PREFIX + base64.urlsafe_b64encode(data).rstrip(b"=").decode()
 
 
-def _as_list(step: Step) -> list[Any]:
+def _encode_step(step: Step) -> list[Any]:
     values = (getattr(step, field.name) for field in fields(step))
-    plain = [value.decode("latin-1") if isinstance(value, bytes) else value for value in values]
-    return [step_name(step), *plain]
+    json_values = [
+        value.decode("latin-1") if isinstance(value, bytes) else value for value in values
+    ]
+    return [step_name(step), *json_values]
 
 
 # --- reading -------------------------------------------------------------------------------------
@@ -286,33 +288,35 @@ def read_scenario(text: str) -> Scenario:
         BadScenario: ``text`` is none of these.
     """
     text = text.strip()
-    if text.startswith(PREFIX):
+    if text.startswith(TOKEN_PREFIX):
         return _from_token(text)
     if text.startswith("{"):
         return _from_document(_parse(text))
     try:
         content = read_text(Path(text)).strip()
     except (OSError, InputInvalid) as error:
-        raise BadScenario(f"neither a token ({PREFIX}...) nor a file: {text!r}: {error}") from error
-    if not content.startswith((PREFIX, "{")):
         raise BadScenario(
-            f"the file {text!r} contains neither a token ({PREFIX}...) nor a scenario"
+            f"neither a token ({TOKEN_PREFIX}...) nor a file: {text!r}: {error}"
+        ) from error
+    if not content.startswith((TOKEN_PREFIX, "{")):
+        raise BadScenario(
+            f"the file {text!r} contains neither a token ({TOKEN_PREFIX}...) nor a scenario"
         )
     return read_scenario(content)
 
 
 def _from_token(token: str) -> Scenario:
-    body = token.removeprefix(PREFIX)
+    body = token.removeprefix(TOKEN_PREFIX)
     try:
         data = base64.b64decode(body + "=" * (-len(body) % 4), altchars=b"-_", validate=True)
-        unpacked = zlib.decompressobj(-zlib.MAX_WBITS).decompress(data, TOKEN_BYTES_MAX)
-        packed = json.loads(unpacked)
+        json_bytes = zlib.decompressobj(-zlib.MAX_WBITS).decompress(data, TOKEN_BYTES_MAX)
+        packed = json.loads(json_bytes)
     except (binascii.Error, zlib.error, ValueError, RecursionError) as error:
         raise BadScenario(f"the token is truncated or mistyped: {error}") from error
     if not isinstance(packed, list) or len(packed) < 4:
         raise BadScenario("the token is truncated")
     nodes, clients, network_faults, seed, *steps = packed
-    return _check(nodes, clients, network_faults, seed, steps)
+    return _validate_scenario(nodes, clients, network_faults, seed, steps)
 
 
 def _parse(text: str) -> Any:
@@ -326,7 +330,7 @@ def _from_document(document: Any) -> Scenario:
     known = {"format", "nodes", "clients", "weather", "seed", "steps"}
     if not isinstance(document, dict) or set(document) != known or document["format"] != 1:
         raise BadScenario(f"a scenario must have exactly the fields {sorted(known)}, and format 1")
-    return _check(
+    return _validate_scenario(
         document["nodes"],
         document["clients"],
         document["weather"],
@@ -335,7 +339,9 @@ def _from_document(document: Any) -> Scenario:
     )
 
 
-def _check(nodes: Any, clients: Any, network_faults: Any, seed: Any, steps: Any) -> Scenario:
+def _validate_scenario(
+    nodes: Any, clients: Any, network_faults: Any, seed: Any, steps: Any
+) -> Scenario:
     _require_number("nodes", nodes, 1, NODES_MAX)
     _require_number("clients", clients, 1, CLIENTS_MAX)
     _require_number("seed", seed, 0, 2**63)
@@ -370,9 +376,11 @@ def _read_field(name: str, value: Any, nodes: int, clients: int) -> Any:
             return value.encode("latin-1")
         except (AttributeError, UnicodeEncodeError) as error:
             raise BadScenario(f"{name} must be a Latin-1 string, not {value!r}") from error
-    if name in _CHOICES:
-        if value not in _CHOICES[name]:
-            raise BadScenario(f"{name} must be one of {', '.join(_CHOICES[name])}, not {value!r}")
+    if name in _FIELD_CHOICES:
+        if value not in _FIELD_CHOICES[name]:
+            raise BadScenario(
+                f"{name} must be one of {', '.join(_FIELD_CHOICES[name])}, not {value!r}"
+            )
         return value
     bounds = {
         "client": (1, clients),

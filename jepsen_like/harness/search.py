@@ -21,13 +21,13 @@ from jepsen_like.harness import properties
 from jepsen_like.harness.options import Options
 from jepsen_like.harness.run import Run, Tally
 from jepsen_like.harness.scenario import Scenario
-from jepsen_like.harness.shrinking import Sources, shrink
+from jepsen_like.harness.shrinking import PayloadStrategies, shrink
 
-SHRINK_S = 20.0
+SHRINK_TIMEOUT_S = 20.0
 """The time limit for shrinking, after which the smallest scenario so far is reported."""
 
 
-class _OutOfTimeError(BaseException):
+class _SearchTimeoutError(BaseException):
     """The time budget is used up. As a ``BaseException``, it stops Hypothesis immediately."""
 
 
@@ -96,27 +96,27 @@ class _Search:
                 self.tally.add(run.tally)  # count the original scenario, not derived ones
             if run.promise:
                 self.found_at = time.monotonic()
-                self.best, self.stage = self._simplest(run, stage)
+                self.best, self.stage = self._simplify_failure(run, stage)
                 return True
         return False
 
-    def _simplest(self, failure: Run, stage: Stage) -> tuple[Run, Stage]:
+    def _simplify_failure(self, failure: Run, stage: Stage) -> tuple[Run, Stage]:
         """Try to reproduce a cluster failure with a simpler scenario; return the run and stage."""
-        cluster, resumed = self.stages[:2]
-        if stage in (cluster, resumed):
+        cluster, restore_stage = self.stages[:2]
+        if stage in (cluster, restore_stage):
             for candidate in self.simplify(failure.scenario):
                 run = cluster.run(candidate)
-                if _is_same(run, failure):
+                if _is_same_failure(run, failure):
                     return run, cluster
             stage = cluster  # the derived scenario can now run as it is
         return failure, stage
 
     def check_deadline(self) -> None:
-        """Raise ``_OutOfTimeError`` if the time budget is used up."""
+        """Raise ``_SearchTimeoutError`` if the time budget is used up."""
         if self.seconds is not None and time.monotonic() - self.started_at > self.seconds:
-            raise _OutOfTimeError
+            raise _SearchTimeoutError
 
-    def shrink(self, sources: Sources) -> None:
+    def shrink(self, sources: PayloadStrategies) -> None:
         """Shrink the failing scenario."""
         best, stage = self.best, self.stage
         assert best is not None
@@ -126,18 +126,18 @@ class _Search:
         def still_fails(scenario: Scenario) -> bool:
             derived = stage.derive(scenario)
             if derived not in runs:
-                if time.monotonic() - self.found_at > SHRINK_S:
+                if time.monotonic() - self.found_at > SHRINK_TIMEOUT_S:
                     return False
                 self.shrink_runs += 1
                 run = stage.run(derived)
-                runs[derived] = run if _is_same(run, best) else None
+                runs[derived] = run if _is_same_failure(run, best) else None
             return runs[derived] is not None
 
-        smallest = shrink(best.scenario, still_fails, sources)
-        self.best = runs[stage.derive(smallest)]
+        minimal_scenario = shrink(best.scenario, still_fails, sources)
+        self.best = runs[stage.derive(minimal_scenario)]
 
 
-def _is_same(one: Run, other: Run) -> bool:
+def _is_same_failure(one: Run, other: Run) -> bool:
     """Return whether two runs appear to fail because of the same bug."""
     if one.promise == other.promise and one.way and other.way:
         return one.way == other.way
@@ -147,7 +147,7 @@ def _is_same(one: Run, other: Run) -> bool:
 def search(
     name: str,
     strategy: st.SearchStrategy[Scenario],
-    sources: Sources,
+    sources: PayloadStrategies,
     stages: Sequence[Stage],
     simplify: Callable[[Scenario], Iterable[Scenario]],
     examples: int | None,
@@ -179,7 +179,7 @@ def search(
     test = hypothesis.given(strategy)(explore)
     try:
         _apply_settings(test, options.budget.examples or examples, options)()
-    except (_ViolationFoundError, _OutOfTimeError):
+    except (_ViolationFoundError, _SearchTimeoutError):
         pass  # the result is recorded in the _Search object
     if state.best is not None:
         state.shrink(sources)
@@ -194,14 +194,14 @@ def _apply_settings(
 ) -> Callable[[], None]:
     """Apply the active Hypothesis profile and the options, and silence Hypothesis's output."""
     profile = settings()
-    seeded = options.seed is not None
-    if seeded:
+    has_seed = options.seed is not None
+    if has_seed:
         test = hypothesis.seed(options.seed)(test)
     return settings(
         parent=profile,
         max_examples=examples or profile.max_examples,
-        database=None if seeded or profile.derandomize else profile.database,
-        derandomize=profile.derandomize and not seeded,
+        database=None if has_seed or profile.derandomize else profile.database,
+        derandomize=profile.derandomize and not has_seed,
         deadline=None,
         phases=(Phase.reuse, Phase.generate),
         print_blob=False,

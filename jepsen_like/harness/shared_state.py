@@ -22,10 +22,10 @@ A change beyond these limits cannot be named in the failure report.
 """
 
 _STATELESS_TYPES = (type, ModuleType, FunctionType, staticmethod, classmethod, property)
-_IMMUTABLE = (*_STATELESS_TYPES, type(None), int, float, str, bytes, tuple, frozenset)
+_IMMUTABLE_TYPES = (*_STATELESS_TYPES, type(None), int, float, str, bytes, tuple, frozenset)
 
 
-class SharedState:
+class SharedStateDetector:
     """A fingerprint of the class attributes, defaults and globals that a state machine uses.
 
     Args:
@@ -33,19 +33,19 @@ class SharedState:
     """
 
     def __init__(self, machine: object) -> None:
-        own = {id(value): type(value) for value in _attributes(machine).values()}
-        self._kinds = list(dict.fromkeys([type(machine), *own.values()]))
-        self._before = self._fingerprints()
+        attribute_types = {id(value): type(value) for value in _attributes(machine).values()}
+        self._classes = list(dict.fromkeys([type(machine), *attribute_types.values()]))
+        self._baseline = self._compute_fingerprints()
 
     def find_change(self) -> str:
         """Describe a shared value that changed since the fingerprint was taken, or return ""."""
-        after = self._fingerprints().items()
+        after = self._compute_fingerprints().items()
         return next(
-            (name for name, fingerprint in after if fingerprint != self._before.get(name)), ""
+            (name for name, fingerprint in after if fingerprint != self._baseline.get(name)), ""
         )
 
-    def _fingerprints(self) -> dict[str, object]:
-        items = (item for kind in self._kinds for item in _class_state(kind))
+    def _compute_fingerprints(self) -> dict[str, object]:
+        items = (item for kind in self._classes for item in _class_state(kind))
         return {name: _fingerprint(value, DEPTH_MAX) for name, value in items}
 
 
@@ -53,7 +53,7 @@ def find_shared_attribute(one: object, other: object) -> str:
     """Describe a mutable attribute value that two instances share, or return ""."""
     others = _attributes(other)
     for name, value in _attributes(one).items():
-        if value is others.get(name) and not isinstance(value, _IMMUTABLE):
+        if value is others.get(name) and not isinstance(value, _IMMUTABLE_TYPES):
             return f"the {type(value).__name__} in their attribute {name!r}"
     return ""
 

@@ -33,19 +33,19 @@ from jepsen_like.harness.scenario import (
 
 FailurePredicate = Callable[[Scenario], bool]
 """Returns whether a scenario still violates the property."""
-Sources = Mapping[type[Step], st.SearchStrategy[bytes] | None]
+PayloadStrategies = Mapping[type[Step], st.SearchStrategy[bytes] | None]
 """The strategy that generates the payload of each step type."""
 
-PAIRS_STEPS_MAX = 12
+PAIR_REMOVAL_STEPS_MAX = 12
 """The maximum scenario length, in steps, at which removing pairs of steps is tried.
 
 Trying every pair then takes at most 66 runs.
 """
-PAYLOAD_EXAMPLES = 100
+PAYLOAD_EXAMPLES_MAX = 100
 """The number of alternative payloads tried for the remaining steps."""
 
 
-def shrink(scenario: Scenario, fails: FailurePredicate, sources: Sources) -> Scenario:
+def shrink(scenario: Scenario, fails: FailurePredicate, sources: PayloadStrategies) -> Scenario:
     """Return the smallest failing scenario that can be found.
 
     Args:
@@ -53,23 +53,29 @@ def shrink(scenario: Scenario, fails: FailurePredicate, sources: Sources) -> Sce
         fails: Runs a candidate and returns whether it still fails.
         sources: The strategies that generate alternative payloads.
     """
-    smaller = _shorten(scenario, fails)
+    reduced_scenario = _minimize_scenario(scenario, fails)
     # Hypothesis prefers fewer draws, so a payload that may be kept is rarely replaced. Allow that
     # only if replacing all of them loses the failure.
-    candidate = _shrink_payloads(smaller, fails, sources, may_keep=False)
-    candidate = candidate or _shrink_payloads(smaller, fails, sources, may_keep=True) or smaller
-    return smaller if candidate == smaller else _shorten(candidate, fails)
+    candidate = _shrink_payloads(reduced_scenario, fails, sources, allow_original=False)
+    candidate = (
+        candidate
+        or _shrink_payloads(reduced_scenario, fails, sources, allow_original=True)
+        or reduced_scenario
+    )
+    return (
+        reduced_scenario if candidate == reduced_scenario else _minimize_scenario(candidate, fails)
+    )
 
 
-def _shorten(scenario: Scenario, fails: FailurePredicate) -> Scenario:
+def _minimize_scenario(scenario: Scenario, fails: FailurePredicate) -> Scenario:
     """Remove steps and simplify, one change at a time, while the scenario still fails."""
     scenario = _drop_steps(scenario, fails)
     improved = True
     while improved:
         improved = False
-        for simpler in _simplifications(scenario):
-            if fails(simpler):
-                scenario, improved = _drop_steps(simpler, fails), True
+        for candidate in _simplifications(scenario):
+            if fails(candidate):
+                scenario, improved = _drop_steps(candidate, fails), True
                 break
     return scenario
 
@@ -77,37 +83,39 @@ def _shorten(scenario: Scenario, fails: FailurePredicate) -> Scenario:
 def _drop_steps(scenario: Scenario, fails: FailurePredicate) -> Scenario:
     length = max(1, len(scenario.steps) // 2)
     while True:
-        scenario, dropped = _drop_groups(scenario, length, fails)
+        scenario, dropped = _drop_step_groups(scenario, length, fails)
         if length == 1 and not dropped:
-            shorter = _drop_pair(scenario, fails)
-            if shorter is None:
+            candidate = _drop_step_pair(scenario, fails)
+            if candidate is None:
                 return scenario
-            scenario = shorter
+            scenario = candidate
         length = max(1, length // 2)
 
 
-def _drop_pair(scenario: Scenario, fails: FailurePredicate) -> Scenario | None:
+def _drop_step_pair(scenario: Scenario, fails: FailurePredicate) -> Scenario | None:
     """Remove two steps that can only be removed together. Return None if there is no such pair."""
     steps = scenario.steps
-    if len(steps) > PAIRS_STEPS_MAX:
+    if len(steps) > PAIR_REMOVAL_STEPS_MAX:
         return None
     for one, other in itertools.combinations(range(len(steps)), 2):
         kept = steps[:one] + steps[one + 1 : other] + steps[other + 1 :]
-        shorter = replace(scenario, steps=kept)
-        if fails(shorter):
-            return shorter
+        candidate = replace(scenario, steps=kept)
+        if fails(candidate):
+            return candidate
     return None
 
 
-def _drop_groups(scenario: Scenario, length: int, fails: FailurePredicate) -> tuple[Scenario, bool]:
+def _drop_step_groups(
+    scenario: Scenario, length: int, fails: FailurePredicate
+) -> tuple[Scenario, bool]:
     """Remove groups of steps, starting at the end, since steps after the failure are irrelevant."""
     start, dropped = len(scenario.steps) - length, False
     while start > -length:
         steps = scenario.steps
         kept = steps[: max(start, 0)] + steps[max(start + length, 0) :]
-        shorter = replace(scenario, steps=kept)
-        if len(kept) < len(steps) and fails(shorter):
-            scenario, dropped = shorter, True
+        candidate = replace(scenario, steps=kept)
+        if len(kept) < len(steps) and fails(candidate):
+            scenario, dropped = candidate, True
         start -= length
     return scenario, dropped
 
@@ -118,38 +126,38 @@ def _drop_groups(scenario: Scenario, length: int, fails: FailurePredicate) -> tu
 def _simplifications(scenario: Scenario) -> Iterator[Scenario]:
     """Yield scenarios with one simplification each, the most valuable first."""
     steps = scenario.steps
-    plain = tuple(_simplest_step(step) for step in steps)
-    yield from _if_different(scenario, Scenario(1, 1, plain))
+    minimal_steps = tuple(_minimize_step(step) for step in steps)
+    yield from _yield_if_changed(scenario, Scenario(1, 1, minimal_steps))
     if scenario.upgrades:
-        before = [step for step in plain if not isinstance(step, Upgrade)]
-        yield from _if_different(scenario, Scenario(1, 1, (*before, Upgrade(1))))
+        before = [step for step in minimal_steps if not isinstance(step, Upgrade)]
+        yield from _yield_if_changed(scenario, Scenario(1, 1, (*before, Upgrade(1))))
     for nodes in range(1, scenario.nodes):
-        renumbered = tuple(_renumber(step, nodes, scenario.clients) for step in steps)
-        yield replace(scenario, nodes=nodes, steps=renumbered)
+        renumbered_steps = tuple(_renumber(step, nodes, scenario.clients) for step in steps)
+        yield replace(scenario, nodes=nodes, steps=renumbered_steps)
     for clients in range(1, scenario.clients):
-        renumbered = tuple(_renumber(step, scenario.nodes, clients) for step in steps)
-        yield replace(scenario, clients=clients, steps=renumbered)
+        renumbered_steps = tuple(_renumber(step, scenario.nodes, clients) for step in steps)
+        yield replace(scenario, clients=clients, steps=renumbered_steps)
     for index in range(len(scenario.weather)):
         network_faults = scenario.weather
         yield replace(scenario, weather=network_faults[:index] + network_faults[index + 1 :])
     if scenario.seed:
         yield replace(scenario, seed=0)
     for index, step in enumerate(steps):
-        for simpler in _simpler_step(step):
-            yield replace(scenario, steps=(*steps[:index], simpler, *steps[index + 1 :]))
+        for candidate in _step_simplifications(step):
+            yield replace(scenario, steps=(*steps[:index], candidate, *steps[index + 1 :]))
 
 
-def _if_different(one: Scenario, other: Scenario) -> Iterator[Scenario]:
+def _yield_if_changed(one: Scenario, other: Scenario) -> Iterator[Scenario]:
     if other != one:
         yield other
 
 
-def _simplest_step(step: Step) -> Step:
+def _minimize_step(step: Step) -> Step:
     """Return the simplest form of a step."""
-    simplest = _renumber(step, 1, 1)
-    while (simpler := next(_simpler_step(simplest), None)) is not None:
-        simplest = simpler
-    return simplest
+    result = _renumber(step, 1, 1)
+    while (candidate := next(_step_simplifications(result), None)) is not None:
+        result = candidate
+    return result
 
 
 def _renumber(step: Step, nodes: int, clients: int) -> Step:
@@ -161,7 +169,7 @@ def _renumber(step: Step, nodes: int, clients: int) -> Step:
     return replace(step, node=1 + (step.node - 1) % nodes)
 
 
-def _simpler_step(step: Step) -> Iterator[Step]:
+def _step_simplifications(step: Step) -> Iterator[Step]:
     if isinstance(step, Ask | Read) and step.patience != "waits":
         yield replace(step, patience="waits")
     if isinstance(step, Read) and step.level != "linearizable":
@@ -184,7 +192,7 @@ def _simpler_step(step: Step) -> Iterator[Step]:
 
 
 def _shrink_payloads(
-    scenario: Scenario, fails: FailurePredicate, sources: Sources, *, may_keep: bool
+    scenario: Scenario, fails: FailurePredicate, sources: PayloadStrategies, *, allow_original: bool
 ) -> Scenario | None:
     """Use Hypothesis to find the simplest failing payloads for the same steps, or return None."""
     payloads = [_payload(step) for step in scenario.steps]
@@ -192,7 +200,7 @@ def _shrink_payloads(
         *(
             st.none()
             if payload is None
-            else _payload_strategy(sources.get(type(step)), payload, may_keep)
+            else _payload_strategy(sources.get(type(step)), payload, allow_original)
             for step, payload in zip(scenario.steps, payloads, strict=True)
         )
     )
@@ -206,10 +214,10 @@ def _shrink_payloads(
         )
         if fails(candidate):
             best = candidate
-            raise _StillFailsError
+            raise _FailureReproducedError
 
     quiet_settings = settings(
-        max_examples=PAYLOAD_EXAMPLES,
+        max_examples=PAYLOAD_EXAMPLES_MAX,
         database=None,
         deadline=None,
         derandomize=True,
@@ -221,21 +229,21 @@ def _shrink_payloads(
     )
     try:
         quiet_settings(hypothesis.given(strategy)(explore))()
-    except _StillFailsError:
+    except _FailureReproducedError:
         pass  # Hypothesis re-raises it for the smallest example
     return best
 
 
-class _StillFailsError(Exception):
+class _FailureReproducedError(Exception):
     """Signals to Hypothesis that the scenario still fails with these payloads."""
 
 
 def _payload_strategy(
-    source: st.SearchStrategy[bytes] | None, payload: bytes, may_keep: bool
+    source: st.SearchStrategy[bytes] | None, payload: bytes, allow_original: bool
 ) -> st.SearchStrategy[bytes]:
     if source is None:
         return st.just(payload)
-    return source | st.just(payload) if may_keep else source
+    return source | st.just(payload) if allow_original else source
 
 
 def _payload(step: Step) -> bytes | None:

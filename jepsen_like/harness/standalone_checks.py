@@ -28,8 +28,8 @@ from paxos.testing.state_machine_suite import (
     run_all,
 )
 
-_CHECK = Callable[[], None]
-_COMMAND = re.compile(r"\bcommand ([0-9]+)")
+_CheckFunction = Callable[[], None]
+_COMMAND_INDEX_PATTERN = re.compile(r"\bcommand ([0-9]+)")
 """Matches a command index in a suite message. The suite counts from 0, and reports from 1."""
 
 
@@ -39,7 +39,7 @@ def split_requests(scenario: Scenario) -> tuple[list[bytes], list[bytes]]:
     return commands, [step.query for step in scenario.steps if isinstance(step, Read)]
 
 
-def without_cluster(scenario: Scenario) -> Scenario:
+def to_standalone_scenario(scenario: Scenario) -> Scenario:
     """Reduce a scenario to its commands, queries and watches, on one node with one client."""
     requests = [step for step in scenario.steps if isinstance(step, Ask | Read | Watch)]
     return Scenario(1, 1, tuple(_simplify(step) for step in requests))
@@ -51,20 +51,20 @@ def _simplify(step: Ask | Read | Watch) -> Step:
     return Read(1, step.query) if isinstance(step, Read) else Watch(1, step.query)
 
 
-def with_restore_halfway(scenario: Scenario) -> Scenario:
+def insert_midpoint_restore(scenario: Scenario) -> Scenario:
     """Return a one-node scenario with the same commands and queries, and a restore halfway."""
     commands, _ = split_requests(scenario)
-    return _with_restore(scenario, (len(commands) + 1) // 2)
+    return _insert_restore(scenario, (len(commands) + 1) // 2)
 
 
-def with_each_restore(scenario: Scenario) -> Iterator[Scenario]:
+def iter_restore_variants(scenario: Scenario) -> Iterator[Scenario]:
     """Yield a one-node scenario for each possible position of a restore among the commands."""
     commands, _ = split_requests(scenario)
     for through in range(len(commands) + 1):
-        yield _with_restore(scenario, through)
+        yield _insert_restore(scenario, through)
 
 
-def _with_restore(scenario: Scenario, through: int) -> Scenario:
+def _insert_restore(scenario: Scenario, through: int) -> Scenario:
     commands, queries = split_requests(scenario)
     steps: list[Step] = [Ask(1, command) for command in commands]
     steps.insert(through, Snapshot(1))
@@ -81,7 +81,7 @@ def run_standalone(scenario: Scenario, factory: Factory, location: FactoryLocati
     """
     commands, queries = split_requests(scenario)
     run = Run(scenario)
-    for property_name, check in _checks(factory, commands):
+    for property_name, check in _build_checks(factory, commands):
         try:
             check()
         except StateMachineBroken as violation:
@@ -89,7 +89,10 @@ def run_standalone(scenario: Scenario, factory: Factory, location: FactoryLocati
             _record_suite_failure(run, factory, commands, queries, str(violation))
             return run
         except Exception as error:  # noqa: BLE001 - raised by snapshot or restore
-            run.promise, run.text = properties.SNAPSHOT_WORKS, f"the state machine raised {error!r}"
+            run.promise, run.text = (
+                properties.SNAPSHOT_SUCCEEDS,
+                f"the state machine raised {error!r}",
+            )
             run.way = exception_site(error)
             _record_steps(run, commands, [None] * len(commands), ())
             return run
@@ -106,16 +109,16 @@ def run_standalone(scenario: Scenario, factory: Factory, location: FactoryLocati
     return run
 
 
-def _checks(factory: Factory, commands: Sequence[bytes]) -> list[tuple[str, _CHECK]]:
-    with_malformed = [*commands, *MALFORMED]
+def _build_checks(factory: Factory, commands: Sequence[bytes]) -> list[tuple[str, _CheckFunction]]:
+    all_commands = [*commands, *MALFORMED]
     return [
         (properties.SAME_RESULTS, partial(check_results_equal, factory, commands)),
-        (properties.RESTORE_REPLACES, partial(check_snapshot_round_trip, factory, commands)),
+        (properties.RESTORE_REPLACES_STATE, partial(check_snapshot_round_trip, factory, commands)),
         (properties.SNAPSHOT_ISOLATED, partial(check_snapshot_stands_still, factory, commands)),
-        (properties.ARGUMENTS_UNTOUCHED, partial(check_arguments_untouched, factory, commands)),
+        (properties.ARGUMENTS_NOT_MUTATED, partial(check_arguments_untouched, factory, commands)),
         (
-            properties.FAILURE_CHANGES_NOTHING,
-            partial(check_failures_change_nothing, factory, with_malformed),
+            properties.FAILURE_PRESERVES_STATE,
+            partial(check_failures_change_nothing, factory, all_commands),
         ),
     ]
 
@@ -125,16 +128,16 @@ def _record_suite_failure(
 ) -> None:
     """Record a suite failure in ``run``, renumbering commands to match the report's steps."""
     applied = list(commands)
-    index_match = _COMMAND.search(text)
+    index_match = _COMMAND_INDEX_PATTERN.search(text)
     if index_match is not None and int(index_match[1]) >= len(
         applied
     ):  # one of the suite's malformed commands
         applied.append(MALFORMED[int(index_match[1]) - len(applied)])
-        run.text = _COMMAND.sub(f"command {len(applied)}", text)
+        run.text = _COMMAND_INDEX_PATTERN.sub(f"command {len(applied)}", text)
     else:
-        run.text = _COMMAND.sub(lambda match: f"command {int(match[1]) + 1}", text)
+        run.text = _COMMAND_INDEX_PATTERN.sub(lambda match: f"command {int(match[1]) + 1}", text)
     _record_steps(run, applied, run_all(factory(), applied), queries)
-    if run.promise == properties.RESTORE_REPLACES:
+    if run.promise == properties.RESTORE_REPLACES_STATE:
         half = len(commands) // 2
         text = "a second machine, which has run the commands below, is restored from its snapshot"
         run.lines.insert(half, Line(0, 0.0, "machine", text))

@@ -51,7 +51,7 @@ FAULTS = (
 which must behave identically.
 """
 
-_KINDS: tuple[tuple[str, str], ...] = (
+_WEIGHTED_STEP_KINDS: tuple[tuple[str, str], ...] = (
     # (step, fault type), simplest first; repetition sets the weight
     *([("ask", "")] * 12),
     *([("read", "")] * 6),
@@ -68,8 +68,8 @@ _KINDS: tuple[tuple[str, str], ...] = (
     *([("wait", "")] * 2),
 )
 _TIMER_KINDS = ["next timer"] * 3
-WAITS_MS = (10, 100, 400, 1500)
-JUMPS_S = (1, -1, 3600, -3600, 10**8)
+WAIT_CHOICES_MS = (10, 100, 400, 1500)
+CLOCK_JUMP_CHOICES_S = (1, -1, 3600, -3600, 10**8)
 
 # Steps are generated in rounds, which may be empty. Hypothesis generates more steps this way than
 # it does for a single list.
@@ -78,16 +78,16 @@ ROUND_STEPS_MAX = 10
 
 
 # Built once, because constructing a strategy for every draw is slow.
-_COIN = st.booleans()
-_ANY_CLIENT = st.integers(0, CLIENTS_MAX - 1)
-_ANY_NODE = st.integers(0, NODES_MAX)
-_SEED = st.integers(0, 255)
-_WAIT_MODE = st.sampled_from(get_args(Patience))
-_LEVEL = st.sampled_from(get_args(LevelName))
-_SHAPE = st.sampled_from(get_args(Shape))
-_MODE = st.sampled_from(get_args(Mode))
-_WAIT_MS = st.sampled_from(WAITS_MS)
-_JUMP_S = st.sampled_from(JUMPS_S)
+_BOOL_STRATEGY = st.booleans()
+_CLIENT_STRATEGY = st.integers(0, CLIENTS_MAX - 1)
+_NODE_STRATEGY = st.integers(0, NODES_MAX)
+_SEED_STRATEGY = st.integers(0, 255)
+_WAIT_MODE_STRATEGY = st.sampled_from(get_args(Patience))
+_LEVEL_STRATEGY = st.sampled_from(get_args(LevelName))
+_SHAPE_STRATEGY = st.sampled_from(get_args(Shape))
+_MODE_STRATEGY = st.sampled_from(get_args(Mode))
+_WAIT_MS_STRATEGY = st.sampled_from(WAIT_CHOICES_MS)
+_CLOCK_JUMP_STRATEGY = st.sampled_from(CLOCK_JUMP_CHOICES_S)
 
 
 @st.composite
@@ -120,41 +120,43 @@ def scenarios(
     """
     nodes = draw(st.integers(1, nodes_max))
     clients = draw(st.integers(1, clients_max))
-    omitted = {fault for fault in FAULTS if fault not in faults or draw(_COIN)}
+    omitted_faults = {fault for fault in FAULTS if fault not in faults or draw(_BOOL_STRATEGY)}
     sources = {"ask": commands, "read": queries, "watch": watches}
     kinds = [
         kind
-        for kind, fault in _KINDS
-        if fault not in omitted and sources.get(kind, commands) is not None
+        for kind, fault in _WEIGHTED_STEP_KINDS
+        if fault not in omitted_faults and sources.get(kind, commands) is not None
     ]
-    step = _steps(kinds + _TIMER_KINDS if timers else kinds, sources, nodes, clients)
+    step = _step_strategy(kinds + _TIMER_KINDS if timers else kinds, sources, nodes, clients)
     round_ = st.lists(step, max_size=ROUND_STEPS_MAX)
     rounds = draw(st.lists(round_, min_size=ROUNDS_MIN, max_size=ROUNDS_MAX))
     steps: list[Step] = [Ask(1, encode_request(draw(commands))) for _ in range(warm_up)]
     steps += [step for steps in rounds for step in steps]
     if upgrade:
-        steps = _with_upgrades(draw, steps, nodes)
+        steps = _insert_upgrades(draw, steps, nodes)
     return Scenario(
         nodes,
         clients,
         tuple(steps),
-        tuple(each for each in NETWORK_FAULTS if each not in omitted and draw(_COIN)),
-        draw(_SEED),
+        tuple(
+            each for each in NETWORK_FAULTS if each not in omitted_faults and draw(_BOOL_STRATEGY)
+        ),
+        draw(_SEED_STRATEGY),
     )
 
 
-def _with_upgrades(draw: st.DrawFn, steps: Sequence[Step], nodes: int) -> list[Step]:
+def _insert_upgrades(draw: st.DrawFn, steps: Sequence[Step], nodes: int) -> list[Step]:
     """Upgrade every node, in any order, and leave some steps before and after the rollout."""
     position = st.integers(len(steps) // 4, len(steps) * 3 // 4)
     positions = sorted((draw(position) for _ in range(nodes)), reverse=True)
-    mixed = list(steps)
+    result = list(steps)
     for at, node in zip(positions, draw(st.permutations(range(1, nodes + 1))), strict=True):
-        mixed.insert(at, Upgrade(node))
-    return mixed
+        result.insert(at, Upgrade(node))
+    return result
 
 
 @st.composite
-def _steps(
+def _step_strategy(
     draw: st.DrawFn,
     kinds: Sequence[str],
     sources: dict[str, st.SearchStrategy[Request] | None],
@@ -164,31 +166,35 @@ def _steps(
     kind = kinds[draw(st.integers(0, len(kinds) - 1))]
     source = sources.get(kind)
     if source is not None:
-        client = 1 + draw(_ANY_CLIENT) % clients
+        client = 1 + draw(_CLIENT_STRATEGY) % clients
         text = encode_request(draw(source))
         if kind == "watch":
             return Watch(client, text)
-        wait_mode = draw(_WAIT_MODE)
+        wait_mode = draw(_WAIT_MODE_STRATEGY)
         if kind == "ask":
             return Ask(client, text, wait_mode)
-        return Read(client, text, draw(_LEVEL), wait_mode)
-    plain: dict[str, Step] = {"power cut": PowerCut(), "mend": Mend(), "next timer": NextTimer()}
-    if kind in plain:
-        return plain[kind]
+        return Read(client, text, draw(_LEVEL_STRATEGY), wait_mode)
+    cluster_steps: dict[str, Step] = {
+        "power cut": PowerCut(),
+        "mend": Mend(),
+        "next timer": NextTimer(),
+    }
+    if kind in cluster_steps:
+        return cluster_steps[kind]
     if kind == "wait":
-        return Wait(draw(_WAIT_MS))
-    index = draw(_ANY_NODE)
+        return Wait(draw(_WAIT_MS_STRATEGY))
+    index = draw(_NODE_STRATEGY)
     node = LEADER if index == NODES_MAX else 1 + index % nodes
     if kind == "cut":
-        shape = draw(_SHAPE)
-        return Cut(node, shape, draw(_MODE))
+        shape = draw(_SHAPE_STRATEGY)
+        return Cut(node, shape, draw(_MODE_STRATEGY))
     if kind == "clock jump":
-        return ClockJump(node, draw(_JUMP_S))
-    simple: dict[str, Callable[[int], Step]] = {
+        return ClockJump(node, draw(_CLOCK_JUMP_STRATEGY))
+    node_step_types: dict[str, Callable[[int], Step]] = {
         "snapshot": Snapshot,
         "restart": Restart,
         "kill": Kill,
         "pause": Pause,
         "resume": Resume,
     }
-    return simple[kind](node)
+    return node_step_types[kind](node)

@@ -9,7 +9,7 @@ from jepsen_like.harness.machine_calls import Factory
 
 
 @dataclass(frozen=True, slots=True)
-class Subject:
+class MachineUnderTest:
     """A state machine under test.
 
     Attributes:

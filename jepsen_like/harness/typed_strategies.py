@@ -20,7 +20,7 @@ from uuid import UUID
 from hypothesis import strategies as st
 
 from jepsen_like.harness.scenario import Ask, Read, Step, Watch
-from jepsen_like.harness.shrinking import Sources
+from jepsen_like.harness.shrinking import PayloadStrategies
 from paxos.testing.typed_requests import command_schemas, encode_request, request_classes
 from statemachines import typed
 from statemachines.typed.names import declared_fields, is_record
@@ -29,8 +29,11 @@ from statemachines.typed.serialization import unwrap_annotation
 ITEMS_MAX = 3
 """The maximum length of a generated collection."""
 
-_PAST, _FUTURE = datetime(2001, 2, 3, 4, 5, tzinfo=UTC), datetime(2031, 1, 1, tzinfo=UTC)
-_POOLS: Mapping[object, tuple[object, ...]] = {
+_PAST_DATETIME, _FUTURE_DATETIME = (
+    datetime(2001, 2, 3, 4, 5, tzinfo=UTC),
+    datetime(2031, 1, 1, tzinfo=UTC),
+)
+_SAMPLE_VALUES: Mapping[object, tuple[object, ...]] = {
     NoneType: (None,),
     bool: (False, True),
     int: (1, 1, 1, 2, 2, 3, 10, 100, 0, -1),
@@ -39,26 +42,39 @@ _POOLS: Mapping[object, tuple[object, ...]] = {
     str: ("a", "a", "a", "a", "b", "b", "é", ""),
     bytes: (b"a", b"a", b"a", b"a", b"b", b"b", b"\xff", b""),
     UUID: tuple(UUID(int=number) for number in (1, 1, 1, 2, 2, 0)),
-    datetime: (_FUTURE, _FUTURE + timedelta(microseconds=1), _PAST, datetime.fromtimestamp(0, UTC)),
-    date: (_FUTURE.date(), _PAST.date(), date(2028, 2, 29)),
+    datetime: (
+        _FUTURE_DATETIME,
+        _FUTURE_DATETIME + timedelta(microseconds=1),
+        _PAST_DATETIME,
+        datetime.fromtimestamp(0, UTC),
+    ),
+    date: (_FUTURE_DATETIME.date(), _PAST_DATETIME.date(), date(2028, 2, 29)),
     time: (time(12), time.min, time.max),
     timedelta: tuple(timedelta(seconds=seconds) for seconds in (1, 1, 60, 86_400, 0, -1)),
 }
 
 
-_BASES: Mapping[type[Step], type] = {Ask: typed.Command, Read: typed.Query, Watch: typed.Watch}
+_REQUEST_BASE_CLASSES: Mapping[type[Step], type] = {
+    Ask: typed.Command,
+    Read: typed.Query,
+    Watch: typed.Watch,
+}
 
 
-def derived_sources(machine: typed.Machine[Any], kinds: Iterable[type[Step]]) -> Sources:
+def derive_strategies(
+    machine: typed.Machine[Any], kinds: Iterable[type[Step]]
+) -> PayloadStrategies:
     """Return a strategy for the encoded requests of each type of step, or None if it has none."""
     classes = request_classes(machine).values()
     return {
-        kind: _requests_of(each for each in classes if issubclass(each, _BASES[kind]))
+        kind: _request_strategy(
+            each for each in classes if issubclass(each, _REQUEST_BASE_CLASSES[kind])
+        )
         for kind in kinds
     }
 
 
-def outdated_commands(
+def legacy_command_strategy(
     old: typed.Machine[Any], new: typed.Machine[Any]
 ) -> st.SearchStrategy[bytes] | None:
     """Return a strategy for the commands that a new release removed or changed, if there are any.
@@ -67,15 +83,15 @@ def outdated_commands(
     """
     classes, schema = request_classes(old), command_schemas(new)
     changed = (name for name, fields in command_schemas(old).items() if schema.get(name) != fields)
-    return _requests_of(classes[name] for name in changed)
+    return _request_strategy(classes[name] for name in changed)
 
 
-def _requests_of(classes: Iterable[type]) -> st.SearchStrategy[bytes] | None:
-    strategies = [values_of(each) for each in classes]
+def _request_strategy(classes: Iterable[type]) -> st.SearchStrategy[bytes] | None:
+    strategies = [value_strategy(each) for each in classes]
     return st.one_of(strategies).map(encode_request) if strategies else None
 
 
-def values_of(annotation: Any) -> st.SearchStrategy[Any]:
+def value_strategy(annotation: Any) -> st.SearchStrategy[Any]:
     """Return a strategy for the values of an annotation that typed state machines support.
 
     Raises:
@@ -86,35 +102,35 @@ def values_of(annotation: Any) -> st.SearchStrategy[Any]:
     if kind is Literal:
         return st.sampled_from(inner)
     if kind in (Union, UnionType):
-        return st.one_of([values_of(each) for each in inner])
+        return st.one_of([value_strategy(each) for each in inner])
     if kind is tuple and Ellipsis not in inner:
-        return st.tuples(*map(values_of, inner))
+        return st.tuples(*map(value_strategy, inner))
     if kind in (tuple, list, frozenset, set):
-        return st.lists(values_of(inner[0]), max_size=ITEMS_MAX).map(kind)
+        return st.lists(value_strategy(inner[0]), max_size=ITEMS_MAX).map(kind)
     if kind is dict:
-        return st.lists(st.tuples(*map(values_of, inner)), max_size=ITEMS_MAX).map(dict)
+        return st.lists(st.tuples(*map(value_strategy, inner)), max_size=ITEMS_MAX).map(dict)
     if isinstance(annotation, enum.EnumType):
         return st.sampled_from(annotation)
     if isinstance(annotation, type) and is_record(annotation):
-        return _instances_of(annotation)
-    if annotation in _POOLS:
-        return st.sampled_from(_POOLS[annotation])
+        return _instance_strategy(annotation)
+    if annotation in _SAMPLE_VALUES:
+        return st.sampled_from(_SAMPLE_VALUES[annotation])
     raise TypeError(
         f"cannot derive a strategy for {annotation!r}; pass commands= and queries= to cluster_test"
     )
 
 
-def _instances_of(record: Any) -> st.SearchStrategy[Any]:
+def _instance_strategy(record: Any) -> st.SearchStrategy[Any]:
     fields = {}
     for field in declared_fields(record):
-        values = values_of(field.annotation)
+        values = value_strategy(field.annotation)
         has_default = field.default is not dataclasses.MISSING
         fields[field.name] = st.just(field.default) | values if has_default else values
-    instances = st.fixed_dictionaries(fields).map(partial(_construct, record))
+    instances = st.fixed_dictionaries(fields).map(partial(_try_construct, record))
     return instances.filter(lambda instance: instance is not None)
 
 
-def _construct(record: type, fields: Mapping[str, object]) -> object:
+def _try_construct(record: type, fields: Mapping[str, object]) -> object:
     """Return an instance, or None if its ``__post_init__`` rejects the fields."""
     try:
         return record(**fields)

@@ -23,19 +23,25 @@ from jepsen_like.checkers.watches import CheckResult
 from jepsen_like.history import Entry, read_history
 from jepsen_like.live.coverage import (
     SECONDARY_REQUIREMENTS,
-    Counts,
     Coverage,
-    count,
-    count_between,
+    OperationCounts,
+    count_in_intervals,
+    count_operations,
     coverage_gaps,
     keys_with_final_read,
 )
-from jepsen_like.live.run import AFTER_FAULTS, BEFORE_FAULTS, FINAL, Load, Run
-from jepsen_like.verdict import Verdict, worst
+from jepsen_like.live.run import (
+    FINAL_READS_PHASE,
+    POST_FAULT_PHASE,
+    PRE_FAULT_PHASE,
+    LoadRunner,
+    Run,
+)
+from jepsen_like.verdict import Verdict, worst_verdict
 
 Checker = Callable[[Sequence[Entry], Budget], CheckResult]
 
-CHECK_SECONDS = 120.0
+CHECK_TIMEOUT_S = 120.0
 """The checker's time budget. ``Plan.key_operations`` keeps typical checks far below it."""
 
 
@@ -77,7 +83,7 @@ class Analysis:
         checks: Each checker's result.
         history: The main history.
         counts: Statistics of the main history.
-        fault_free: Statistics of the fault-free phases, or None if there were none.
+        fault_free_counts: Statistics of the fault-free phases, or None if there were none.
         keys: The number of keys used, and the number read at the end.
     """
 
@@ -86,8 +92,8 @@ class Analysis:
     warnings: tuple[str, ...]
     checks: tuple[Check, ...]
     history: Sequence[Entry]
-    counts: Counts
-    fault_free: Counts | None
+    counts: OperationCounts
+    fault_free_counts: OperationCounts | None
     keys: tuple[int, int]
 
     def __bool__(self) -> bool:
@@ -95,7 +101,7 @@ class Analysis:
         return self.verdict == "yes"
 
 
-def analyze(run: Run, check_seconds: float = CHECK_SECONDS) -> Analysis:
+def analyze(run: Run, check_seconds: float = CHECK_TIMEOUT_S) -> Analysis:
     """Analyze a run that has finished or was aborted.
 
     Args:
@@ -106,7 +112,7 @@ def analyze(run: Run, check_seconds: float = CHECK_SECONDS) -> Analysis:
     checks = [
         each
         for load, entries in zip(run.loads, histories, strict=True)
-        for each in _checks(load, entries, Budget(seconds=check_seconds))
+        for each in _run_checkers(load, entries, Budget(seconds=check_seconds))
     ]
     missing: list[str] = []
     coverages = []
@@ -128,7 +134,7 @@ def analyze(run: Run, check_seconds: float = CHECK_SECONDS) -> Analysis:
         f"invalid response: {each}" for load in run.loads for each in load.invalid_responses
     ]
     violations += run.anomalies
-    verdict, reason = _verdict(checks, violations, missing)
+    verdict, reason = _compute_verdict(checks, violations, missing)
     if verdict == "yes" and run.plan.workload.asks != "leader":
         reason = checks[0].reason  # this workload allows stale reads: do not claim linearizability
     first = coverages[0]
@@ -139,12 +145,12 @@ def analyze(run: Run, check_seconds: float = CHECK_SECONDS) -> Analysis:
         checks=tuple(checks),
         history=histories[0],
         counts=first.total,
-        fault_free=first.fault_free,
+        fault_free_counts=first.fault_free_counts,
         keys=(first.keys, first.keys_read),
     )
 
 
-def _verdict(
+def _compute_verdict(
     checks: Sequence[Check], violations: Sequence[str], missing: Sequence[str]
 ) -> tuple[Verdict, str]:
     """Return the verdict and its explanation."""
@@ -158,39 +164,39 @@ def _verdict(
             return "unknown", f"{each.history}: {each.reason}"
     if missing:
         return "unknown", f"insufficient coverage: {missing[0]}"
-    return worst(
+    return worst_verdict(
         each.verdict for each in checks
     ), "all responses are consistent with one total order"
 
 
-def _without_budget(checker: Callable[[Sequence[Entry]], CheckResult]) -> Checker:
+def _ignore_budget(checker: Callable[[Sequence[Entry]], CheckResult]) -> Checker:
     """Adapt a checker that does no search and therefore needs no budget."""
     return lambda history, _: checker(history)
 
 
 UNKEYED_CHECKERS: Mapping[str, Mapping[str, Checker]] = {
-    "transactions": {"transactions": _without_budget(check_transactions)},
-    "locks": {"locks": _without_budget(check_fencing)},
-    "leases": {"leases": _without_budget(check_leases), "locks": _without_budget(check_fencing)},
+    "transactions": {"transactions": _ignore_budget(check_transactions)},
+    "locks": {"locks": _ignore_budget(check_fencing)},
+    "leases": {"leases": _ignore_budget(check_leases), "locks": _ignore_budget(check_fencing)},
     "elections": {
-        "elections": _without_budget(check_elections),
-        "locks": _without_budget(check_fencing),
+        "elections": _ignore_budget(check_elections),
+        "locks": _ignore_budget(check_fencing),
     },
-    "ages": {"ages": _without_budget(check_staleness)},
+    "ages": {"ages": _ignore_budget(check_staleness)},
     "edges": {
-        "ages": _without_budget(check_staleness),
-        "outboxes": _without_budget(check_outboxes),
+        "ages": _ignore_budget(check_staleness),
+        "outboxes": _ignore_budget(check_outboxes),
     },
-    "tasks": {"tasks": _without_budget(check_queue), "task": check_each_task},
+    "tasks": {"tasks": _ignore_budget(check_queue), "task": check_each_task},
 }
 """The checkers for histories without keys, by model and checker name."""
 
 
-def _checks(load: Load, entries: Sequence[Entry], budget: Budget) -> Iterator[Check]:
+def _run_checkers(load: LoadRunner, entries: Sequence[Entry], budget: Budget) -> Iterator[Check]:
     """Run every checker that applies to a history's model."""
     workload, name = load.plan.workload, load.recorder.path.name
     if workload.keyed:
-        yield _check(name, workload.model, entries, budget)
+        yield _check_linearizability(name, workload.model, entries, budget)
         return
     for model, checker in UNKEYED_CHECKERS[workload.model].items():
         started_at = time.perf_counter()
@@ -199,7 +205,9 @@ def _checks(load: Load, entries: Sequence[Entry], budget: Budget) -> Iterator[Ch
         yield Check(name, model, result.verdict, result.reason, seconds, result.entry)
 
 
-def _check(name: str, model: str, entries: Sequence[Entry], budget: Budget) -> Check:
+def _check_linearizability(
+    name: str, model: str, entries: Sequence[Entry], budget: Budget
+) -> Check:
     found = check(entries, model, budget)
     return Check(
         name,
@@ -212,24 +220,24 @@ def _check(name: str, model: str, entries: Sequence[Entry], budget: Budget) -> C
     )
 
 
-def _collect_coverage(run: Run, load: Load, entries: Sequence[Entry]) -> Coverage:
+def _collect_coverage(run: Run, load: LoadRunner, entries: Sequence[Entry]) -> Coverage:
     """Collect one load's coverage data. Only the main load's data includes the faults."""
     workload = load.plan.workload
     spans = [
         (each.start_s, each.stop_s)
         for each in run.phases
-        if each.name in (BEFORE_FAULTS, AFTER_FAULTS)
+        if each.name in (PRE_FAULT_PHASE, POST_FAULT_PHASE)
     ]
-    final = next((each.start_s for each in run.phases if each.name == FINAL), None)
+    final = next((each.start_s for each in run.phases if each.name == FINAL_READS_PHASE), None)
     keys = {entry.key for entry in entries if entry.type == "invoke"}
-    finally_read = set() if final is None else keys_with_final_read(entries, workload, final)
+    final_read_keys = set() if final is None else keys_with_final_read(entries, workload, final)
     main = load is run.loads[0]
     return Coverage(
         seconds=run.seconds,
-        total=count(entries, workload),
-        fault_free=count_between(entries, workload, spans) if spans else None,
+        total=count_operations(entries, workload),
+        fault_free_counts=count_in_intervals(entries, workload, spans) if spans else None,
         keys=len(keys),
-        keys_read=len(keys & finally_read),
+        keys_read=len(keys & final_read_keys),
         effects={kind: run.effects[kind] for kind in run.plan.kinds} if main else {},
         in_flight=dict(run.in_flight) if main else {},
         details={kind: dict(counters) for kind, counters in run.details.items()} if main else {},
@@ -239,9 +247,9 @@ def _collect_coverage(run: Run, load: Load, entries: Sequence[Entry]) -> Coverag
 # --- result.json ---------------------------------------------------------------------------------
 
 
-def result_document(run: Run, analysis: Analysis) -> dict[str, Any]:
+def build_result_json(run: Run, analysis: Analysis) -> dict[str, Any]:
     """Return the contents of ``result.json``."""
-    plan, counts, fault_free = run.plan, analysis.counts, analysis.fault_free
+    plan, counts, fault_free_counts = run.plan, analysis.counts, analysis.fault_free_counts
     return {
         "verdict": analysis.verdict,
         "reason": analysis.reason,
@@ -258,12 +266,12 @@ def result_document(run: Run, analysis: Analysis) -> dict[str, Any]:
         "done": counts.completed,
         "observed": counts.observed,
         "calm": None
-        if fault_free is None
+        if fault_free_counts is None
         else {
-            "operations": fault_free.operations,
-            "done": fault_free.completed,
-            "share": round(fault_free.completed / fault_free.operations, 4)
-            if fault_free.operations
+            "operations": fault_free_counts.operations,
+            "done": fault_free_counts.completed,
+            "share": round(fault_free_counts.completed / fault_free_counts.operations, 4)
+            if fault_free_counts.operations
             else 0.0,
         },
         "keys": analysis.keys[0],
@@ -275,11 +283,11 @@ def result_document(run: Run, analysis: Analysis) -> dict[str, Any]:
             kind: dict(counters) for kind, counters in run.details.items() if counters
         },
         "not_proved": list(analysis.warnings),
-        "checks": [_check_document(each) for each in analysis.checks],
+        "checks": [_check_to_json(each) for each in analysis.checks],
     }
 
 
-def _check_document(each: Check) -> Mapping[str, Any]:
+def _check_to_json(each: Check) -> Mapping[str, Any]:
     return {
         "history": each.history,
         "model": each.model,

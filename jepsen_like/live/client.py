@@ -17,13 +17,13 @@ from paxos.client.client import Answer, Client
 from paxos.core.client.events import Done
 from paxos.errors import OutcomeUnknown, RequestFailed, RequestRefused
 
-MACHINE = "tested"
+MACHINE_NAME = "tested"
 """The name under which the test cluster hosts the workload's state machine."""
 
 
 def machine_name(workload: Workload) -> str:
     """Return the state machine's name. Edges replicate only the machine named "config"."""
-    return "config" if workload.asks == "edges" else MACHINE
+    return "config" if workload.asks == "edges" else MACHINE_NAME
 
 
 class OperationOutcome(NamedTuple):
@@ -38,7 +38,7 @@ class OperationOutcome(NamedTuple):
 class Executor(Protocol):
     """An executor of operations, one at a time."""
 
-    async def enqueue(self, op: Op) -> OperationOutcome:
+    async def execute(self, op: Op) -> OperationOutcome:
         """Execute an operation."""
 
 
@@ -66,13 +66,13 @@ class ClientExecutor:
         self._workload = workload
         self._get_timeout = get_timeout
 
-    async def enqueue(self, op: Op) -> OperationOutcome:
+    async def execute(self, op: Op) -> OperationOutcome:
         """Execute an operation and classify its outcome."""
         request = self._workload.request(op.f, op.key, op.value)
         options = op.value if self._workload.asks != "leader" and isinstance(op.value, dict) else {}
         client = self._client if options.get("edge") is None else self._edges[options["edge"]]
         try:
-            answer = await self._send(client, request, options.get("max_age"))
+            response = await self._send(client, request, options.get("max_age"))
         except RequestFailed as failure:
             reason = failure.reason
             return decode_outcome(op, lambda: self._workload.refusal(op.f, reason))
@@ -80,9 +80,9 @@ class ClientExecutor:
             return OperationOutcome("info", op.value, unknown.reason or "outcome unknown")
         except RequestRefused as refused:
             return OperationOutcome("fail", op.value, refused.reason or "refused")
-        outcome = decode_outcome(op, lambda: self._workload.reply(op.f, op.value, answer.data))
-        if outcome.type == "ok" and answer.age is not None:
-            return outcome._replace(value=outcome.value | {"age": answer.age})
+        outcome = decode_outcome(op, lambda: self._workload.reply(op.f, op.value, response.data))
+        if outcome.type == "ok" and response.age is not None:
+            return outcome._replace(value=outcome.value | {"age": response.age})
         return outcome
 
     async def _send(self, client: Client, request: Request, max_age: float | None) -> Done | Answer:

@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING, Any, Literal
 import trio
 
 import transports
-from jepsen_like.live.edges import LiveEdges, open_edges
-from jepsen_like.live.gateways import LiveGateways, open_gateways
+from jepsen_like.live.edges import EdgeFleet, open_edges
+from jepsen_like.live.gateways import GatewayPool, open_gateways
 from jepsen_like.live.namespaces import open_namespaces
 from jepsen_like.live.network import DirectNetwork, Endpoint, Network, node_endpoint, site_endpoint
 from jepsen_like.live.proxy import open_proxy
@@ -48,7 +48,7 @@ from paxos.transport import Channel
 if TYPE_CHECKING:
     from paxos.net.poller import Poller
 
-Program = Literal["serve", "peers", "node"]
+NodeProgram = Literal["serve", "peers", "node"]
 """The node program: ``paxos serve`` with a cluster file or a peer list, or one with fault points.
 
 With a peer list, the harness keeps calling each process by its first node ID.
@@ -62,7 +62,7 @@ STATUS_TIMEOUT_S = 0.5
 It is short, because a running node responds within milliseconds and a paused one never does.
 """
 
-POLL_S = 0.02
+POLL_INTERVAL_S = 0.02
 
 SMALL_LIMITS = Limits(
     command_bytes_max=32 * 1024,
@@ -78,13 +78,15 @@ might not fit.
 
 TEST_NODE_OPTIONS = NodeOptions(disk_retry_s=0.2)
 
-SNAPSHOT_INTERVAL = 1_000
+SNAPSHOT_INTERVAL_SLOTS = 1_000
 """Slots between snapshots in runs that exercise log compaction."""
 
 
 def with_frequent_snapshots(limits: Limits) -> Limits:
     """Return limits under which a short run takes many snapshots and compacts its logs."""
-    return replace(limits, snapshot_entries=SNAPSHOT_INTERVAL, kept_entries=SNAPSHOT_INTERVAL // 4)
+    return replace(
+        limits, snapshot_entries=SNAPSHOT_INTERVAL_SLOTS, kept_entries=SNAPSHOT_INTERVAL_SLOTS // 4
+    )
 
 
 class ClusterFailed(Exception):
@@ -105,18 +107,18 @@ class LiveCluster:
         *,
         self_healing: bool = False,
     ) -> None:
-        self._self_healing = self_healing  # whether the nodes replace themselves
+        self._is_self_healing = self_healing  # whether the nodes replace themselves
         self.file = file
         """The cluster file at bootstrap, with the nodes' original listen addresses."""
         self.processes = processes
         self.network = network
         self.network_kind: NetworkKind = network_kind
         self.sites: tuple[Endpoint, ...] = tuple(site_endpoint(site) for site in range(sites))
-        self.edges: LiveEdges | None = None
-        self.gateways: LiveGateways | None = None
+        self.edges: EdgeFleet | None = None
+        self.gateways: GatewayPool | None = None
         self._entries: dict[NodeId, NodeEntry] = {entry.id: entry for entry in file.nodes}
         self._files = files  # each node's cluster file
-        self._joined_directories: dict[
+        self._added_node_directories: dict[
             NodeId, Path
         ] = {}  # directories created for nodes that joined
         self._exit_reports: dict[NodeId, str] = {}
@@ -133,7 +135,7 @@ class LiveCluster:
         """The listen URL of each node."""
         return {node: self._entries[node].url for node in self.nodes}
 
-    def file_of(self, node: NodeId) -> Path:
+    def cluster_file_path(self, node: NodeId) -> Path:
         """Return the path of a node's cluster file."""
         return self._files[node]
 
@@ -146,13 +148,13 @@ class LiveCluster:
         node = new.entry.id
         self._entries[node] = new.entry
         self._files[node] = new.file.path
-        self._joined_directories[node] = new.file.path.parent
+        self._added_node_directories[node] = new.file.path.parent
 
     async def wipe(self, node: NodeId) -> None:
         """Kill a node and permanently delete its data."""
         if node in self.processes.running:
             await self.processes.kill(node)
-        shutil.rmtree(self._joined_directories.get(node) or self.data_directory(node))
+        shutil.rmtree(self._added_node_directories.get(node) or self.data_directory(node))
         del self._entries[node]
 
     # --- clients ----------------------------------------------------------------------------------
@@ -192,7 +194,7 @@ class LiveCluster:
         timeout: float = STATUS_TIMEOUT_S,  # noqa: ASYNC109 - returns None instead of canceling
     ) -> dict[NodeId, dict[str, Any] | None]:
         """Return each node's status, or None for a node that does not respond."""
-        answers: dict[NodeId, dict[str, Any] | None] = dict.fromkeys(self.nodes)
+        responses: dict[NodeId, dict[str, Any] | None] = dict.fromkeys(self.nodes)
 
         async def fetch_status(node: NodeId) -> None:
             url = self._entries[node].url
@@ -201,14 +203,14 @@ class LiveCluster:
             except NoReplicaReachable:
                 return
             # Otherwise a replacement node has reused the address.
-            if status["node"] == node or self._self_healing:
-                answers[node] = status
+            if status["node"] == node or self._is_self_healing:
+                responses[node] = status
 
         async with trio.open_nursery() as nursery:
             for node in self.processes.running:
-                if node in answers:
+                if node in responses:
                     nursery.start_soon(fetch_status, node)
-        return answers
+        return responses
 
     @property
     def unexpected_exits(self) -> dict[NodeId, str]:
@@ -232,9 +234,9 @@ class LiveCluster:
 
     async def leader(self) -> NodeId | None:
         """Return the self-reported leader with the highest ballot, or None."""
-        return leader_of(await self.statuses())
+        return find_leader(await self.statuses())
 
-    async def wait_leader(
+    async def wait_for_leader(
         self,
         timeout: float,  # noqa: ASYNC109 - raises an error with the cluster's state
     ) -> NodeId:
@@ -247,13 +249,13 @@ class LiveCluster:
         with trio.move_on_after(timeout):
             while True:
                 statuses = await self.statuses()
-                leader = leader_of(statuses)
+                leader = find_leader(statuses)
                 if leader is not None and _has_majority(leader, statuses):
                     return leader
-                await trio.sleep(POLL_S)
+                await trio.sleep(POLL_INTERVAL_S)
         raise ClusterFailed(f"no leader within {timeout:g} s: {_format_statuses(statuses)}")
 
-    async def wait_converged(
+    async def wait_for_convergence(
         self,
         timeout: float,  # noqa: ASYNC109 - raises an error with the cluster's state
     ) -> str:
@@ -275,29 +277,31 @@ class LiveCluster:
                     if len(digests) > 1:
                         break
                     return str(digests.pop())
-                await trio.sleep(POLL_S)
+                await trio.sleep(POLL_INTERVAL_S)
         raise ClusterFailed(
             f"the nodes did not converge to one state: {_format_statuses(statuses)}"
         )
 
 
-def leader_of(statuses: Mapping[NodeId, dict[str, Any] | None]) -> NodeId | None:
+def find_leader(statuses: Mapping[NodeId, dict[str, Any] | None]) -> NodeId | None:
     """Return the self-reported leader with the highest ballot, or None."""
-    leading = [
-        (_ballot(status), node)
+    leaders = [
+        (_parse_ballot(status), node)
         for node, status in statuses.items()
         if status is not None and status["role"] == "leader"
     ]
-    return max(leading)[1] if leading else None
+    return max(leaders)[1] if leaders else None
 
 
-def _ballot(status: Mapping[str, Any]) -> tuple[int, ...]:
+def _parse_ballot(status: Mapping[str, Any]) -> tuple[int, ...]:
     return tuple(int(part) for part in str(status["ballot"]).split("."))
 
 
 def _has_majority(leader: NodeId, statuses: Mapping[NodeId, dict[str, Any] | None]) -> bool:
-    own = statuses[leader]
-    followers = [s for s in statuses.values() if own and s and s["leader"] == own["node"]]
+    leader_status = statuses[leader]
+    followers = [
+        s for s in statuses.values() if leader_status and s and s["leader"] == leader_status["node"]
+    ]
     return 2 * len(followers) > len(statuses)
 
 
@@ -320,11 +324,11 @@ class _SiteTransport:
         network = cluster.network
         self.routes: dict[str, str] = {}
         for entry in cluster.file.nodes:
-            scheme, node = _scheme(entry.url), entry.id
-            route = _url(scheme, network.address(site, node))
+            scheme, node = _parse_scheme(entry.url), entry.id
+            route = _format_url(scheme, network.address(site, node))
             dialers = [node_endpoint(other) for other in cluster.nodes]
             known = [network.listen_address(node), *(network.address(d, node) for d in dialers)]
-            self.routes.update((_url(scheme, address), route) for address in known)
+            self.routes.update((_format_url(scheme, address), route) for address in known)
         self._inner = transports.transport_for(route)
         self.schemes = self._inner.schemes
 
@@ -337,11 +341,11 @@ class _SiteTransport:
         raise NotImplementedError("clients do not listen")
 
 
-def _url(scheme: str, address: tuple[str, int]) -> str:
+def _format_url(scheme: str, address: tuple[str, int]) -> str:
     return f"{scheme}://{address[0]}:{address[1]}"
 
 
-def _scheme(url: str) -> str:
+def _parse_scheme(url: str) -> str:
     return url.partition(":")[0]
 
 
@@ -354,7 +358,7 @@ async def open_cluster(
     *,
     machines: Mapping[str, str],
     replicas: int = 3,
-    program: Program = "serve",
+    program: NodeProgram = "serve",
     network: NetworkKind = "proxy",
     sites: int = 2,
     transport: Literal["tcp", "ws"] = "tcp",
@@ -402,19 +406,21 @@ async def open_cluster(
         reaper = stack.enter_context(Reaper())
         rng = rng or random.Random(secrets.randbits(64))
         if network == "namespaces":
-            namespaces = stack.enter_context(_guarded_namespaces(tuple(file.urls), reaper))
+            namespaces = stack.enter_context(_managed_namespaces(tuple(file.urls), reaper))
             file = _with_listen_addresses(file, namespaces)
             links: Network = namespaces
         elif network == "direct":
-            links = DirectNetwork(_addresses(file))
+            links = DirectNetwork(_listen_addresses(file))
         else:
-            addresses = _addresses(file)
+            addresses = _listen_addresses(file)
             endpoints = [site_endpoint(site) for site in range(sites)]
             links = await stack.enter_async_context(open_proxy(addresses, endpoints, rng))
-        files = _split_directories(file) if program == "peers" else _write_node_files(file, links)
+        files = (
+            _create_node_directories(file) if program == "peers" else _write_node_files(file, links)
+        )
         processes = await stack.enter_async_context(
             replica_processes(
-                _command(program, file, files, links),
+                _make_command_factory(program, file, files, links),
                 logs,
                 on_start=reaper.register,
                 accepts_requests=program == "node",
@@ -439,20 +445,20 @@ async def open_cluster(
 
 
 @contextmanager
-def _guarded_namespaces(nodes: Sequence[NodeId], reaper: Reaper) -> Iterator[Network]:
+def _managed_namespaces(nodes: Sequence[NodeId], reaper: Reaper) -> Iterator[Network]:
     with open_namespaces(nodes) as namespaces:
         reaper.add_cleanup(namespaces.cleanup_commands())
         yield namespaces
 
 
-def _addresses(file: ClusterFile) -> dict[NodeId, tuple[str, int]]:
+def _listen_addresses(file: ClusterFile) -> dict[NodeId, tuple[str, int]]:
     return {node: ("127.0.0.1", int(url.rpartition(":")[2])) for node, url in file.urls.items()}
 
 
 def _with_listen_addresses(file: ClusterFile, network: Network) -> ClusterFile:
     """Return the cluster file with the listen addresses that the network assigns."""
     nodes = [
-        replace(entry, url=_url(_scheme(entry.url), network.listen_address(entry.id)))
+        replace(entry, url=_format_url(_parse_scheme(entry.url), network.listen_address(entry.id)))
         for entry in file.nodes
     ]
     return replace(file, nodes=tuple(nodes))
@@ -466,7 +472,10 @@ def _write_node_files(file: ClusterFile, network: Network) -> dict[NodeId, Path]
             entry
             if entry.id == me
             else replace(
-                entry, url=_url(_scheme(entry.url), network.address(node_endpoint(me), entry.id))
+                entry,
+                url=_format_url(
+                    _parse_scheme(entry.url), network.address(node_endpoint(me), entry.id)
+                ),
             )
             for entry in file.nodes
         ]
@@ -477,7 +486,7 @@ def _write_node_files(file: ClusterFile, network: Network) -> dict[NodeId, Path]
     return paths
 
 
-def _split_directories(file: ClusterFile) -> dict[NodeId, Path]:
+def _create_node_directories(file: ClusterFile) -> dict[NodeId, Path]:
     """Give each node a directory of its own, with its log and the cluster file."""
     paths = {}
     for entry in file.nodes:
@@ -488,10 +497,10 @@ def _split_directories(file: ClusterFile) -> dict[NodeId, Path]:
     return paths
 
 
-def _command(
-    program: Program, file: ClusterFile, files: Mapping[NodeId, Path], network: Network
+def _make_command_factory(
+    program: NodeProgram, file: ClusterFile, files: Mapping[NodeId, Path], network: Network
 ) -> CommandFactory:
-    def command_for(node: NodeId) -> Sequence[str]:
+    def build_command(node: NodeId) -> Sequence[str]:
         if program == "serve":
             command = serve_command(files[node])(node)
         elif program == "peers":
@@ -501,8 +510,8 @@ def _command(
                 *(f"--machine={name}={spec}" for name, spec in file.machines.items()),
             ]
         else:
-            own = [sys.executable, "-m", "jepsen_like.live.node"]
-            command = [*own, "--config", str(files[node]), "--node", str(node)]
+            base_command = [sys.executable, "-m", "jepsen_like.live.node"]
+            command = [*base_command, "--config", str(files[node]), "--node", str(node)]
         return [*network.prefix(node), *command]
 
-    return command_for
+    return build_command

@@ -37,17 +37,17 @@ from paxos.storage.base import DataDamaged
 from paxos.storage.scrub import scrub
 from paxos.testing.processes import ReplicaProcessFailed
 
-POLL_S = 0.05
+POLL_INTERVAL_S = 0.05
 RETRY_DELAY_S = 0.2
-FINISH_TIMEOUT_S = 60.0
+RECOVERY_TIMEOUT_S = 60.0
 """Time limit for repairing or replacing a node after all other faults have ended."""
 
-_COMMAND = re.compile(r"(paxos member replace \d+ --url) URL NEW_DIR(?:ECTORY)?\b")
+_REPLACE_COMMAND_PATTERN = re.compile(r"(paxos member replace \d+ --url) URL NEW_DIR(?:ECTORY)?\b")
 
 
 def find_replace_command(output: str) -> str | None:
     """Return the replacement command in a node's error output, or None if there is none."""
-    found = _COMMAND.findall(output)
+    found = _REPLACE_COMMAND_PATTERN.findall(output)
     return f"{found[-1]} URL NEW_DIR" if found else None
 
 
@@ -62,7 +62,7 @@ class CorruptDisk(SingleNodeFault):
     async def inject(self, context: FaultContext, active: ActiveFault, node: NodeId) -> Cleanup:
         """Corrupt the data, and return a function that completes the recovery."""
         active.target += f": {', '.join(dict.fromkeys(self.regions))}"
-        active.ends_last = True
+        active.must_heal_last = True
         victim = _CorruptedNode(context, active, node)
         active.follow_up, active.end = victim.recover, victim.finish
         await context.inject_under_load(active)
@@ -78,7 +78,7 @@ class _CorruptedNode:
     active: ActiveFault
     node: NodeId
     corruptions: list[Corruption] = field(default_factory=list)
-    may_refuse_start: bool = field(default=False, init=False)
+    may_fail_to_start: bool = field(default=False, init=False)
     command: str | None = field(default=None, init=False)
     replacement: tuple[str, Path] | None = field(default=None, init=False)
     is_recovered: bool = field(default=False, init=False)
@@ -112,20 +112,24 @@ class _CorruptedNode:
     def _scrub(self) -> None:
         """Count the corruption that a scrub finds, and decide if the node may refuse to start."""
         active = self.active
-        present = [each for each in self.corruptions if each.is_present()]
-        detected = present
+        remaining_corruptions = [each for each in self.corruptions if each.is_present()]
+        detected_corruptions = remaining_corruptions
         try:
             report = scrub(self.context.cluster.data_directory(self.node)).damage
         except DataDamaged:
-            self.may_refuse_start = True
+            self.may_fail_to_start = True
         else:
-            self.may_refuse_start = report is not None and report.hides_promise
+            self.may_fail_to_start = report is not None and report.hides_promise
             found = " ".join(() if report is None else report.findings)
-            detected = [each for each in present if each.byte_range.file.name in found]
-        active.effects = active.counts["damages"] = len(detected)
-        active.counts["inside decided records"] = sum(each.byte_range.decided for each in detected)
-        if len(detected) < len(self.corruptions):
-            active.counts["never met"] = len(self.corruptions) - len(detected)
+            detected_corruptions = [
+                each for each in remaining_corruptions if each.byte_range.file.name in found
+            ]
+        active.effects = active.counts["damages"] = len(detected_corruptions)
+        active.counts["inside decided records"] = sum(
+            each.byte_range.decided for each in detected_corruptions
+        )
+        if len(detected_corruptions) < len(self.corruptions):
+            active.counts["never met"] = len(self.corruptions) - len(detected_corruptions)
 
     # --- repair -----------------------------------------------------------------------------------
 
@@ -139,19 +143,19 @@ class _CorruptedNode:
             if self.command is not None:
                 await self._replace(self.command)
             elif self.node in self.context.cluster.processes.running:
-                await self._wait_repaired()
+                await self._wait_for_repair()
             elif self.context.is_killed(self.node):
                 await trio.sleep(RETRY_DELAY_S)
             else:
                 await self._start()
 
     async def finish(self) -> None:
-        """Complete the recovery within ``FINISH_TIMEOUT_S``.
+        """Complete the recovery within ``RECOVERY_TIMEOUT_S``.
 
         Raises:
             ClusterFailed: ``recover`` failed or timed out.
         """
-        with trio.move_on_after(FINISH_TIMEOUT_S):
+        with trio.move_on_after(RECOVERY_TIMEOUT_S):
             await self.recover()
         if not self.is_recovered:
             raise ClusterFailed(f"{self.active.target}: did not recover: {self.last_error}")
@@ -166,12 +170,12 @@ class _CorruptedNode:
             self.command = find_replace_command(str(failure))
             if self.command is None:
                 raise ClusterFailed(f"the corrupted {failure}") from failure
-            if not self.may_refuse_start:
+            if not self.may_fail_to_start:
                 raise ClusterFailed(
                     f"identity and promises were intact, but {failure}"
                 ) from failure
 
-    async def _wait_repaired(self) -> None:
+    async def _wait_for_repair(self) -> None:
         while True:
             statuses = await self.context.cluster.statuses()
             status = statuses.get(self.node)
@@ -181,7 +185,7 @@ class _CorruptedNode:
             self.last_error = health_problem(status)
             if status is not None and not self.last_error:
                 break
-            await trio.sleep(POLL_S)
+            await trio.sleep(POLL_INTERVAL_S)
         # A repaired node must also catch up with the slots decided so far.
         while (status := (await self.context.cluster.statuses()).get(self.node)) is None or status[
             "applied_through"
@@ -189,7 +193,7 @@ class _CorruptedNode:
             self.last_error = (
                 f"the node has not applied slot {target_slot}: {health_problem(status)}"
             )
-            await trio.sleep(POLL_S)
+            await trio.sleep(POLL_INTERVAL_S)
         self.active.counts["mended"] += self.active.effects
         self.is_recovered = True
 
@@ -204,9 +208,9 @@ class _CorruptedNode:
         url, directory = self.replacement
         args = shlex.split(command.replace(" URL ", f" {url} "))
         args = [sys.executable, "-m", "paxos.cli", *args[1:-1], str(directory)]
-        newest = max(node for node in cluster.nodes if node != self.node)
+        newest_node = max(node for node in cluster.nodes if node != self.node)
         with unwrap_groups():
-            done = await self._run(args, cluster.file_of(newest), directory)
+            done = await self._run(args, cluster.cluster_file_path(newest_node), directory)
         if done or await self._is_removed():
             with trio.CancelScope(shield=True):
                 await cluster.wipe(self.node)

@@ -14,23 +14,23 @@ from dataclasses import dataclass, field
 from jepsen_like.history import NEMESIS, Entry
 from jepsen_like.workload.base import REJECTED_PREFIX, Workload
 
-FAULT_FREE_SHARE_MIN = 0.9
+COMPLETION_RATIO_MIN = 0.9
 """More than this fraction of the operations in calm phases must complete."""
 
 
 @dataclass(frozen=True, slots=True)
-class Requirements:
+class CoverageRequirements:
     """Minimum operation counts.
 
     Attributes:
-        done_min: Minimum number of completed operations, however short the run.
-        done_per_second_min: Minimum average rate of completed operations.
-        observed_min: Minimum number of operations that observed a write.
+        completed_ops_min: Minimum number of completed operations, however short the run.
+        ops_per_second_min: Minimum average rate of completed operations.
+        observed_writes_min: Minimum number of operations that observed a write.
     """
 
-    done_min: int = 100
-    done_per_second_min: float = 5.0
-    observed_min: int = 20
+    completed_ops_min: int = 100
+    ops_per_second_min: float = 5.0
+    observed_writes_min: int = 20
 
 
 CORRUPTIONS_MIN = 20
@@ -40,20 +40,22 @@ Shorter runs need proportionally fewer.
 """
 
 CORRUPTIONS_PER_SECOND = 1 / 3
-DECIDED_SHARE_MIN = 0.5
+DECIDED_FRACTION_MIN = 0.5
 """Minimum fraction of corruptions that must lie inside decided records."""
 
-CHURN = ("add", "remove", "replace", "replace-wiped", "of the leader")
-CHURN_ALL_S = 45.0
-"""The run duration from which every type of membership change in ``CHURN`` is required."""
+CHURN_KINDS = ("add", "remove", "replace", "replace-wiped", "of the leader")
+FULL_CHURN_DURATION_S = 45.0
+"""The run duration from which every type of membership change in ``CHURN_KINDS`` is required."""
 
-DEFAULT_REQUIREMENTS = Requirements()
-SECONDARY_REQUIREMENTS = Requirements(done_min=20, done_per_second_min=0.2, observed_min=5)
+DEFAULT_REQUIREMENTS = CoverageRequirements()
+SECONDARY_REQUIREMENTS = CoverageRequirements(
+    completed_ops_min=20, ops_per_second_min=0.2, observed_writes_min=5
+)
 """The requirements for the secondary load (``Workload.beside``), which runs at a lower rate."""
 
 
 @dataclass(frozen=True, slots=True)
-class Counts:
+class OperationCounts:
     """Operation counts of a history.
 
     Attributes:
@@ -80,8 +82,8 @@ class Coverage:
     Attributes:
         seconds: The duration of the load.
         total: Counts for the whole history.
-        fault_free: Counts for operations started in calm phases, or None if there were no such
-            phases.
+        fault_free_counts: Counts for operations started in calm phases, or None if there were no
+            such phases.
         keys: Number of keys used.
         keys_read: Number of keys read at the end.
         effects: Number of effects per requested fault type.
@@ -90,8 +92,8 @@ class Coverage:
     """
 
     seconds: float
-    total: Counts
-    fault_free: Counts | None
+    total: OperationCounts
+    fault_free_counts: OperationCounts | None
     keys: int
     keys_read: int
     effects: Mapping[str, int] = field(default_factory=dict)
@@ -100,19 +102,19 @@ class Coverage:
 
 
 def coverage_gaps(
-    coverage: Coverage, requirements: Requirements = DEFAULT_REQUIREMENTS
+    coverage: Coverage, requirements: CoverageRequirements = DEFAULT_REQUIREMENTS
 ) -> list[str]:
     """Return one sentence for each coverage requirement that the run missed."""
     missing = []
     required = max(
-        requirements.done_min, round(coverage.seconds * requirements.done_per_second_min)
+        requirements.completed_ops_min, round(coverage.seconds * requirements.ops_per_second_min)
     )
     if coverage.total.completed < required:
         missing.append(f"only {coverage.total.completed} operations completed; {required} required")
-    if coverage.total.observed < requirements.observed_min:
+    if coverage.total.observed < requirements.observed_writes_min:
         text = f"only {coverage.total.observed} operations observed a write"
-        missing.append(f"{text}; {requirements.observed_min} required")
-    missing += _fault_free_gaps(coverage.fault_free)
+        missing.append(f"{text}; {requirements.observed_writes_min} required")
+    missing += _fault_free_gaps(coverage.fault_free_counts)
     for kind, effects in coverage.effects.items():
         if not effects:
             missing.append(f"the fault {kind} had no effect")
@@ -120,10 +122,12 @@ def coverage_gaps(
             missing.append(f"the fault {kind} had no effect while operations were in flight")
     if "damage" in coverage.effects:
         missing += _corruption_gaps(coverage.details.get("damage", {}), coverage.seconds)
-    if "churn" in coverage.effects and coverage.seconds >= CHURN_ALL_S:
+    if "churn" in coverage.effects and coverage.seconds >= FULL_CHURN_DURATION_S:
         counters = coverage.details.get("churn", {})
         missing += [
-            f"no membership change of type {name!r}" for name in CHURN if not counters.get(name)
+            f"no membership change of type {name!r}"
+            for name in CHURN_KINDS
+            if not counters.get(name)
         ]
     if not coverage.keys or coverage.keys_read < coverage.keys:
         missing.append(f"{coverage.keys_read} of {coverage.keys} keys were read at the end")
@@ -136,50 +140,51 @@ def _corruption_gaps(counters: Mapping[str, int], seconds: float) -> list[str]:
     required = max(1, round(min(CORRUPTIONS_MIN, seconds * CORRUPTIONS_PER_SECOND)))
     if corruptions < required:
         missing.append(f"only {corruptions} corruptions were injected; {required} required")
-    if decided < DECIDED_SHARE_MIN * corruptions:
+    if decided < DECIDED_FRACTION_MIN * corruptions:
         missing.append(f"only {decided} of {corruptions} corruptions were inside decided records")
-    repaired = counters.get("mended", 0) + counters.get("lost with a node", 0)
-    if repaired < corruptions:
+    repaired_count = counters.get("mended", 0) + counters.get("lost with a node", 0)
+    if repaired_count < corruptions:
         missing.append(
-            f"only {repaired} of {corruptions} corruptions were repaired or on a replaced node"
+            f"only {repaired_count} of {corruptions} corruptions were repaired or on a"
+            " replaced node"
         )
     return missing
 
 
-def _fault_free_gaps(fault_free: Counts | None) -> list[str]:
-    if fault_free is None or not fault_free.operations:
+def _fault_free_gaps(fault_free_counts: OperationCounts | None) -> list[str]:
+    if fault_free_counts is None or not fault_free_counts.operations:
         return ["no operation began in a calm phase"]
-    if fault_free.completed <= FAULT_FREE_SHARE_MIN * fault_free.operations:
+    if fault_free_counts.completed <= COMPLETION_RATIO_MIN * fault_free_counts.operations:
         done = (
-            f"only {fault_free.completed} of {fault_free.operations} operations in"
+            f"only {fault_free_counts.completed} of {fault_free_counts.operations} operations in"
             " calm phases completed"
         )
-        return [f"{done}; more than {FAULT_FREE_SHARE_MIN:.0%} required"]
+        return [f"{done}; more than {COMPLETION_RATIO_MIN:.0%} required"]
     return []
 
 
 # --- counting ------------------------------------------------------------------------------------
 
 
-def count(history: Sequence[Entry], workload: Workload) -> Counts:
+def count_operations(history: Sequence[Entry], workload: Workload) -> OperationCounts:
     """Count a whole history."""
-    return _count(pairs(history), workload)
+    return _count_outcomes(pair_entries(history), workload)
 
 
-def count_between(
+def count_in_intervals(
     history: Sequence[Entry], workload: Workload, spans: Iterable[tuple[float, float]]
-) -> Counts:
+) -> OperationCounts:
     """Count the operations started within ``spans``, given in seconds since the run began."""
     limits = [(int(start * 1e9), int(stop * 1e9)) for start, stop in spans]
     chosen = [
         (invoke, end)
-        for invoke, end in pairs(history)
+        for invoke, end in pair_entries(history)
         if any(start <= invoke.time < stop for start, stop in limits)
     ]
-    return _count(chosen, workload)
+    return _count_outcomes(chosen, workload)
 
 
-def pairs(history: Sequence[Entry]) -> list[tuple[Entry, Entry | None]]:
+def pair_entries(history: Sequence[Entry]) -> list[tuple[Entry, Entry | None]]:
     """Pair each invocation with its completion (or None), in invocation order."""
     pending: dict[int | str, int] = {}
     found: list[tuple[Entry, Entry | None]] = []
@@ -211,22 +216,24 @@ def keys_with_final_read(
     since, (final, _) = int(since_s * 1e9), workload.final
     return {
         invoke.key
-        for invoke, end in pairs(history)
+        for invoke, end in pair_entries(history)
         if invoke.time >= since and invoke.f == final and end is not None and workload.settled(end)
     }
 
 
-def _count(operations: Sequence[tuple[Entry, Entry | None]], workload: Workload) -> Counts:
-    ends = [end for _, end in operations]
-    kinds = ["info" if end is None else end.type for end in ends]
-    return Counts(
+def _count_outcomes(
+    operations: Sequence[tuple[Entry, Entry | None]], workload: Workload
+) -> OperationCounts:
+    completions = [end for _, end in operations]
+    kinds = ["info" if end is None else end.type for end in completions]
+    return OperationCounts(
         operations=len(operations),
         ok=kinds.count("ok"),
         fail=kinds.count("fail"),
         info=kinds.count("info"),
-        completed=sum(has_response(end) for end in ends),
+        completed=sum(has_response(end) for end in completions),
         observed=sum(
             end is not None and end.type == "ok" and workload.observed(end.f, end.value)
-            for end in ends
+            for end in completions
         ),
     )

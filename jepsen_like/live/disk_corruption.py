@@ -18,12 +18,12 @@ from paxos.core.consensus.records import AcceptedRecord, DecidedRecord
 from paxos.core.ids import Slot
 from paxos.storage.base import DataDamaged
 from paxos.storage.batch_body import frame_record, read_records
-from paxos.storage.directory import IDENTITY_NAME
+from paxos.storage.directory import IDENTITY_FILE_NAME
 from paxos.storage.read_only import read_snapshot_file
 from paxos.storage.segment_format import (
-    BLOCK,
-    CONTINUES,
-    SECTOR,
+    BLOCK_BYTES,
+    FLAG_CONTINUATION,
+    SECTOR_BYTES,
     BatchHeader,
     decode_batch_header,
     decode_segment_header,
@@ -38,7 +38,7 @@ TargetKind = Literal["decided", "snapshot", "anywhere", "end"]
 "anywhere" is any written byte. "end" is the last batch, which may contain a promise.
 """
 
-LENGTHS = (4, 64, 512)
+CORRUPTION_SIZES_BYTES = (4, 64, 512)
 """The possible numbers of bytes to overwrite.
 
 The minimum is 4, because a shorter random sequence might equal the original bytes.
@@ -111,21 +111,21 @@ def pick_range(
     """
     snapshots = sorted(directory.glob("snapshot-*.snap"))
     if target == "snapshot":
-        return _range_in_file(rng.sample(snapshots, len(snapshots)), rng)
+        return _pick_range_in_file(rng.sample(snapshots, len(snapshots)), rng)
     batches = list(find_batches(directory))
     if target == "decided":
-        above = latest_snapshot(directory)
+        after_slot = latest_snapshot(directory)
         # The last batch may contain a Paxos promise, so it is corrupted only if ``set_targets`` is
         # "end".
-        return _decided_range(batches[:-1], above, decided_through, rng)
+        return _pick_decided_range(batches[:-1], after_slot, decided_through, rng)
     if target == "end":
-        return _range_in_batch(batches[-1:], decided_through, rng)
+        return _pick_range_in_batch(batches[-1:], decided_through, rng)
     segments = sorted({batch.file for batch in batches})
-    chosen = rng.choice([*segments, *snapshots, directory / IDENTITY_NAME])
+    chosen = rng.choice([*segments, *snapshots, directory / IDENTITY_FILE_NAME])
     if chosen not in segments:
-        return _range_in_file([chosen], rng)
+        return _pick_range_in_file([chosen], rng)
     candidates = [batch for batch in batches if batch.file == chosen]
-    return _range_in_batch(rng.sample(candidates, len(candidates)), decided_through, rng)
+    return _pick_range_in_batch(rng.sample(candidates, len(candidates)), decided_through, rng)
 
 
 def latest_snapshot(directory: Path) -> Slot:
@@ -140,17 +140,17 @@ def find_batches(directory: Path) -> Iterator[Batch]:
     for path in sorted(directory.glob("segment-*.log")):
         try:
             with path.open("rb", buffering=0) as file:
-                yield from _batches_of(path, file.fileno())
+                yield from _read_segment_batches(path, file.fileno())
         except FileNotFoundError:
             continue  # the node has just removed it
 
 
-def _batches_of(path: Path, descriptor: int) -> Iterator[Batch]:
-    head = decode_segment_header(os.pread(descriptor, BLOCK, 0))
+def _read_segment_batches(path: Path, descriptor: int) -> Iterator[Batch]:
+    head = decode_segment_header(os.pread(descriptor, BLOCK_BYTES, 0))
     if head is None:
         return
-    offset = BLOCK
-    while sector := os.pread(descriptor, SECTOR, offset):
+    offset = BLOCK_BYTES
+    while sector := os.pread(descriptor, SECTOR_BYTES, offset):
         header = decode_batch_header(sector, head.id)
         if header is not None:
             yield Batch(path, offset, header)
@@ -158,19 +158,19 @@ def _batches_of(path: Path, descriptor: int) -> Iterator[Batch]:
         elif is_zero(sector):
             return
         else:
-            offset += BLOCK  # skip a block of an already corrupt batch
+            offset += BLOCK_BYTES  # skip a block of an already corrupt batch
 
 
-def _range_in_batch(
+def _pick_range_in_batch(
     batches: Sequence[Batch], decided_through: Slot, rng: random.Random
 ) -> ByteRange | None:
     """Return a random range inside the first intact batch."""
     batch = next((each for each in batches if each.header.matches(read_body(each))), None)
     if batch is None:
         return None
-    written = SECTOR + batch.header.length
-    length = min(rng.choice(LENGTHS), written)
-    offset = batch.offset + rng.randrange(written - length + 1)
+    batch_bytes = SECTOR_BYTES + batch.header.length
+    length = min(rng.choice(CORRUPTION_SIZES_BYTES), batch_bytes)
+    offset = batch.offset + rng.randrange(batch_bytes - length + 1)
     decided = any(
         each.offset <= offset and offset + length <= each.offset + each.length
         for each in record_ranges(batch, 0, decided_through)
@@ -178,14 +178,14 @@ def _range_in_batch(
     return ByteRange(batch.file, offset, length, decided)
 
 
-def _decided_range(
-    batches: Sequence[Batch], above: Slot, through: Slot, rng: random.Random
+def _pick_decided_range(
+    batches: Sequence[Batch], after_slot: Slot, through: Slot, rng: random.Random
 ) -> ByteRange | None:
     for batch in rng.sample(batches, len(batches)):
-        records = list(record_ranges(batch, above, through))
+        records = list(record_ranges(batch, after_slot, through))
         if records:
             record = rng.choice(records)
-            length = min(rng.choice(LENGTHS), record.length)
+            length = min(rng.choice(CORRUPTION_SIZES_BYTES), record.length)
             offset = record.offset + rng.randrange(record.length - length + 1)
             return ByteRange(record.file, offset, length, True)
     return None
@@ -194,31 +194,34 @@ def _decided_range(
 def read_body(batch: Batch) -> bytes:
     """Return the bytes that follow a batch's header."""
     with batch.file.open("rb") as file:
-        file.seek(batch.offset + SECTOR)
+        file.seek(batch.offset + SECTOR_BYTES)
         return file.read(batch.header.length)
 
 
-def record_ranges(batch: Batch, above: Slot, through: Slot) -> Iterator[ByteRange]:
+def record_ranges(batch: Batch, after_slot: Slot, through: Slot) -> Iterator[ByteRange]:
     """Yield the ranges of the records that hold values for slots in (above, through]."""
     body = read_body(batch)
-    if batch.header.flags & CONTINUES or not batch.header.matches(body):
+    if batch.header.flags & FLAG_CONTINUATION or not batch.header.matches(body):
         return
     records, _ = read_records(body)
-    offset = batch.offset + SECTOR
+    offset = batch.offset + SECTOR_BYTES
     for record in records:
         length = len(frame_record(record))
-        if isinstance(record, AcceptedRecord | DecidedRecord) and above < record.slot <= through:
+        if (
+            isinstance(record, AcceptedRecord | DecidedRecord)
+            and after_slot < record.slot <= through
+        ):
             yield ByteRange(batch.file, offset, length, True)
         offset += length
 
 
-def _range_in_file(files: Sequence[Path], rng: random.Random) -> ByteRange | None:
+def _pick_range_in_file(files: Sequence[Path], rng: random.Random) -> ByteRange | None:
     """Return a random range inside the first intact file."""
     file = next((each for each in files if _is_intact(each)), None)
     if file is None:
         return None
     size = file.stat().st_size
-    length = min(rng.choice(LENGTHS), size)
+    length = min(rng.choice(CORRUPTION_SIZES_BYTES), size)
     return ByteRange(file, rng.randrange(size - length + 1), length, False)
 
 

@@ -20,7 +20,7 @@ from jepsen_like.live.generator import Completion, Context, Generator, Op, Pendi
 from jepsen_like.live.recorder import Clock, Recorder
 from jepsen_like.workload.base import Workload
 
-Connect = Callable[[int], AbstractAsyncContextManager[Executor]]
+ExecutorFactory = Callable[[int], AbstractAsyncContextManager[Executor]]
 """Opens the operation executor for a thread number. Called again for each new process."""
 
 WAIT_MIN_S = 0.0005
@@ -43,7 +43,7 @@ class Driver:
         self,
         workload: Workload,
         threads: int,
-        connect: Connect,
+        connect: ExecutorFactory,
         recorder: Recorder,
         clock: Clock,
         rng: Random,
@@ -58,11 +58,11 @@ class Driver:
         self._recorder = recorder
         self._clock = clock
         self._rng = rng
-        self._number = 1
-        self._process = list(range(threads))  # each thread's current process
-        self._free: dict[int, None] = dict.fromkeys(range(threads))  # idle threads
+        self._next_op_number = 1
+        self._process_by_thread = list(range(threads))  # each thread's current process
+        self._idle_threads: dict[int, None] = dict.fromkeys(range(threads))  # idle threads
         self._key_states: dict[str | None, Any] = {}
-        self._completed: dict[str | None, dict[int, Completion]] = {}
+        self._completions: dict[str | None, dict[int, Completion]] = {}
         self._operation_done = trio.Event()  # an operation ended
         self._channels: list[trio.MemorySendChannel[Op]] = []
 
@@ -71,9 +71,9 @@ class Driver:
         for thread in range(self._threads):
             send, receive = trio.open_memory_channel[Op](1)
             self._channels.append(send)
-            nursery.start_soon(self._work, thread, receive)
+            nursery.start_soon(self._run_worker, thread, receive)
 
-    async def drive(self, generator: Generator) -> Generator:
+    async def run_generator(self, generator: Generator) -> Generator:
         """Run a generator until it is done and all its operations have ended.
 
         Returns:
@@ -81,35 +81,37 @@ class Driver:
         """
         while True:
             self._operation_done = trio.Event()
-            step, generator = generator.next(self._rng, self._context())
+            step, generator = generator.next(self._rng, self._make_context())
             if isinstance(step, Op):
-                self._begin(step)
+                self._start_operation(step)
             elif isinstance(step, Pending):
                 await self._wait(step.until_s)
-            elif len(self._free) < self._threads:
+            elif len(self._idle_threads) < self._threads:
                 await self._operation_done.wait()
             else:
                 return generator
 
     # --- one step ---
 
-    def _context(self) -> Context:
+    def _make_context(self) -> Context:
         return Context(
             now_s=self._clock.seconds(),
-            number=self._number,
-            free=tuple(sorted(self._process[thread] for thread in self._free)),
-            busy=self._threads - len(self._free),
+            number=self._next_op_number,
+            idle_processes=tuple(
+                sorted(self._process_by_thread[thread] for thread in self._idle_threads)
+            ),
+            busy_count=self._threads - len(self._idle_threads),
             key_states=self._key_states,
-            completed=self._completed,
+            completed=self._completions,
         )
 
-    def _begin(self, op: Op) -> None:
+    def _start_operation(self, op: Op) -> None:
         thread = op.process % self._threads
-        del self._free[thread]
-        self._number += 1
-        if op.key not in self._completed:
+        del self._idle_threads[thread]
+        self._next_op_number += 1
+        if op.key not in self._completions:
             self.keys.append(op.key)
-            self._completed[op.key] = {}
+            self._completions[op.key] = {}
         self._channels[thread].send_nowait(op)
 
     async def _wait(self, until_s: float) -> None:
@@ -118,7 +120,7 @@ class Driver:
 
     # --- threads ---
 
-    async def _work(self, thread: int, operations: trio.MemoryReceiveChannel[Op]) -> None:
+    async def _run_worker(self, thread: int, operations: trio.MemoryReceiveChannel[Op]) -> None:
         while True:
             async with self._connect(thread) as executor:
                 async for op in operations:
@@ -130,18 +132,18 @@ class Driver:
     async def _execute(self, thread: int, executor: Executor, op: Op) -> bool:
         """Execute an operation, and return whether its process number can be reused."""
         invocation = self._recorder.invoke(op.process, op.f, op.key, op.value)
-        outcome = await executor.enqueue(op)
+        outcome = await executor.execute(op)
         entry = self._recorder.end(invocation, outcome.type, outcome.value, outcome.error)
         self._record(op, outcome, entry)
         is_reusable = outcome.type != "info"
         if not is_reusable:
-            self._process[thread] += self._threads
-        self._free[thread] = None
+            self._process_by_thread[thread] += self._threads
+        self._idle_threads[thread] = None
         self._operation_done.set()
         return is_reusable
 
     def _record(self, op: Op, outcome: OperationOutcome, entry: Entry) -> None:
-        self._completed[op.key][op.process] = Completion(op.number, entry)
+        self._completions[op.key][op.process] = Completion(op.number, entry)
         if outcome.is_invalid:
             self.invalid_responses.append(str(outcome.error))
         if entry.type == "ok":

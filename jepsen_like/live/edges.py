@@ -15,12 +15,12 @@ from pathlib import Path
 
 import trio
 
-from jepsen_like.workload.staleness import OFFERS, SCOPE
+from jepsen_like.workload.staleness import EDGE_WRITE_PREFIX, SCOPE
 from paxos import cluster as cluster_file
 from paxos import service
 from paxos.cluster import ClusterFile
-from paxos.edge.follower import MACHINE
-from paxos.edge.relay_proxy import COPY_TARGET, RelayProxy
+from paxos.edge.follower import CONFIG_MACHINE
+from paxos.edge.relay_proxy import LOCAL_COPY_ADDRESS, RelayProxy
 from paxos.errors import RequestRefused
 from paxos.exception_groups import unwrap_groups
 from paxos.testing.processes import ReplicaProcesses, free_base_port, replica_processes
@@ -28,12 +28,12 @@ from statemachines.config_copy.requests import decode_status, status_query
 from statemachines.edge_config.client import EdgeConfigClient
 from transports import address
 
-POLL_S = 0.1
+POLL_INTERVAL_S = 0.1
 STALENESS_MAX_S = 10.0
 """The maximum staleness that the workload allows for a connected edge."""
 
 
-class LiveEdges:
+class EdgeFleet:
     """The edges of a run, indexed by site. Created by ``open_edges``."""
 
     def __init__(self, file: ClusterFile, processes: ReplicaProcesses, urls: Sequence[str]) -> None:
@@ -50,18 +50,20 @@ class LiveEdges:
             if (status := self.processes.exit_status(edge)) is not None
         ]
 
-    async def wait_synced(self) -> None:
+    async def wait_for_sync(self) -> None:
         """Wait until every edge is connected to the cluster and has no pending writes."""
         for url in self.urls:
             async with service.open_client([url]) as edge:
                 while True:
                     try:
-                        status = await edge.read(MACHINE, status_query(), max_age=STALENESS_MAX_S)
+                        status = await edge.read(
+                            CONFIG_MACHINE, status_query(), max_age=STALENESS_MAX_S
+                        )
                     except RequestRefused:
                         continue  # the edge has not reached the cluster yet
                     if not decode_status(status.data).pending_count:
                         break
-                    await trio.sleep(POLL_S)
+                    await trio.sleep(POLL_INTERVAL_S)
 
     async def uploaded_writes(self) -> dict[str, list[int]]:
         """Return the edge writes that were applied or saved as conflicts, including duplicates."""
@@ -69,7 +71,7 @@ class LiveEdges:
         conflicts: list[int] = []
         async with service.open_client(self._file) as client:
             async for item in EdgeConfigClient(client).items(SCOPE):
-                if item.key.startswith(OFFERS):
+                if item.key.startswith(EDGE_WRITE_PREFIX):
                     applied += [int(item.value)] * item.version
                 elif "/conflicts/" in item.key and item.value.isdigit():
                     conflicts += [int(item.value)] * item.version
@@ -82,7 +84,7 @@ async def open_edges(
     routes: Sequence[Mapping[str, str]],
     logs: Path,
     on_start: Callable[[int], None],
-) -> AsyncIterator[LiveEdges]:
+) -> AsyncIterator[EdgeFleet]:
     """Run one edge per site for the duration of the context.
 
     Args:
@@ -98,7 +100,7 @@ async def open_edges(
     urls = [f"tcp://127.0.0.1:{port + site}" for site in sites]
     directories = [file.path.with_name(f"edge-{site}") for site in sites]
 
-    def command_for(site: int) -> list[str]:
+    def build_command(site: int) -> list[str]:
         return [
             *(sys.executable, "-m", "paxos.cli", "edge", "--upstream", f"{directories[site]}.toml"),
             *("--scope", SCOPE, "--data", str(directories[site]), "--listen", urls[site]),
@@ -108,18 +110,18 @@ async def open_edges(
     with unwrap_groups():
         async with trio.open_nursery() as nursery:
             for directory, site_routes in zip(directories, routes, strict=True):
-                proxy = await nursery.start(_relay_proxy(site_routes).run, "tcp://127.0.0.1:0")
+                proxy = await nursery.start(_make_relay_proxy(site_routes).run, "tcp://127.0.0.1:0")
                 options = replace(file.serving, connect_proxy=proxy.replace("tcp", "http"))
                 text = cluster_file.dump(replace(file, serving=options))
                 await trio.Path(f"{directory}.toml").write_text(text, encoding="utf-8")
-            async with replica_processes(command_for, logs, on_start=on_start) as processes:
+            async with replica_processes(build_command, logs, on_start=on_start) as processes:
                 await processes.start_all(sites)
-                yield LiveEdges(file, processes, urls)
+                yield EdgeFleet(file, processes, urls)
             nursery.cancel_scope.cancel()
 
 
-def _relay_proxy(routes: Mapping[str, str]) -> RelayProxy:
+def _make_relay_proxy(routes: Mapping[str, str]) -> RelayProxy:
     async def dial(scheme: str, url: str, _: address.Address, limit_s: float) -> trio.SocketStream:
         return await address.dial(url, address.parse(routes[url], scheme), limit_s)
 
-    return RelayProxy(COPY_TARGET, routes.keys, lambda scheme: partial(dial, scheme))
+    return RelayProxy(LOCAL_COPY_ADDRESS, routes.keys, lambda scheme: partial(dial, scheme))

@@ -26,7 +26,7 @@ Address = tuple[str, int]
 REJECTION_CODES = frozenset({3, 5, 7, 9, 11, 12, 16})
 """The gRPC status codes of requests that were rejected without effect, such as INVALID_ARGUMENT."""
 
-NO_LEADER = "etcdserver: no leader"
+NO_LEADER_MESSAGE = "etcdserver: no leader"
 """The only UNAVAILABLE error which promises that the request will never take effect."""
 
 
@@ -34,7 +34,7 @@ class Rejected(Exception):
     """The request had no effect, and never will."""
 
 
-class OpenWatch:
+class WatchStreamCache:
     """The watch stream that the threads of one load keep open between operations.
 
     A watch that starts where the previous one ended continues its stream, so the checker sees any
@@ -43,22 +43,22 @@ class OpenWatch:
 
     def __init__(self) -> None:
         self._stream: JsonConnection | None = None
-        self._through = 0
+        self._last_revision = 0
 
     def take(self, after: int) -> JsonConnection | None:
         """Remove and return the stream, if its last event has the revision ``after``."""
-        if after != self._through:
+        if after != self._last_revision:
             return None
         stream, self._stream = self._stream, None
         return stream
 
-    def offer(self, stream: JsonConnection, through: int) -> None:
+    def put_back(self, stream: JsonConnection, through: int) -> None:
         """Keep the stream that has advanced further, and close the other one."""
-        if self._stream is not None and through <= self._through:
+        if self._stream is not None and through <= self._last_revision:
             stream.close()
             return
         self.close()
-        self._stream, self._through = stream, through
+        self._stream, self._last_revision = stream, through
 
     def close(self) -> None:
         """Close the stream."""
@@ -80,7 +80,7 @@ class EtcdExecutor:
     def __init__(
         self,
         addresses: Sequence[Address],
-        watch: OpenWatch,
+        watch: WatchStreamCache,
         timeout_s: Callable[[], float],
         rng: Random,
     ) -> None:
@@ -88,21 +88,21 @@ class EtcdExecutor:
         self._watch = watch
         self._timeout_s = timeout_s
         self._rng = rng
-        self._idle: dict[Address, JsonConnection] = {}
+        self._idle_connections: dict[Address, JsonConnection] = {}
 
     def close(self) -> None:
         """Close all connections."""
-        while self._idle:
-            self._idle.popitem()[1].close()
+        while self._idle_connections:
+            self._idle_connections.popitem()[1].close()
 
-    async def enqueue(self, op: Op) -> OperationOutcome:
+    async def execute(self, op: Op) -> OperationOutcome:
         """Execute an operation and classify its outcome."""
         reason = "timed out"
         try:
             with trio.move_on_after(
                 self._timeout_s() + (WATCH_TIMEOUT_S if op.f == "watch" else 0)
             ):
-                return await (self._next_events(op) if op.f == "watch" else self._call(op))
+                return await (self._read_watch_events(op) if op.f == "watch" else self._call(op))
         except Rejected as rejected:
             return OperationOutcome("fail", op.value, str(rejected))
         except ConnectionLost as lost:
@@ -115,28 +115,30 @@ class EtcdExecutor:
 
     async def _call(self, op: Op) -> OperationOutcome:
         address, connection = await self._connect()
-        self._idle[address] = connection  # ``_connect`` closes it if this call does not finish
-        status = await connection.post(*etcd_operations.request(op.f, op.key, op.value))
+        self._idle_connections[address] = (
+            connection  # ``_connect`` closes it if this call does not finish
+        )
+        status = await connection.post(*etcd_operations.encode_request(op.f, op.key, op.value))
         response = _parse(await connection.read_body())
         if status == 200:
             return decode_outcome(
-                op, lambda: etcd_operations.reply(op.f, op.key, op.value, response)
+                op, lambda: etcd_operations.decode_response(op.f, op.key, op.value, response)
             )
         message = str(response.get("message", response))
-        has_no_effect = response.get("code") in REJECTION_CODES or message == NO_LEADER
+        has_no_effect = response.get("code") in REJECTION_CODES or message == NO_LEADER_MESSAGE
         return OperationOutcome(
             "fail" if has_no_effect or op.f == "read" else "info", op.value, message
         )
 
-    async def _next_events(self, op: Op) -> OperationOutcome:
+    async def _read_watch_events(self, op: Op) -> OperationOutcome:
         after = op.value["from"]
         stream = self._watch.take(after) or await self._open_watch(after)
         results: list[Json] = []
         try:
             with trio.move_on_after(WATCH_TIMEOUT_S):
                 while not any(each.get("events") or each.get("canceled") for each in results):
-                    results += [_watch_result(line) for line in await stream.read_lines()]
-            reply = etcd_operations.watch_reply(after, results)
+                    results += [_parse_watch_result(line) for line in await stream.read_lines()]
+            reply = etcd_operations.decode_watch_response(after, results)
         except BaseException:
             stream.close()
             raise
@@ -145,13 +147,13 @@ class EtcdExecutor:
             if not (reply.value["events"] or reply.value["compacted"]):
                 raise Rejected(f"the watch was canceled: {results[-1]}")
         else:
-            self._watch.offer(stream, reply.value["through"])
+            self._watch.put_back(stream, reply.value["through"])
         return OperationOutcome("ok", reply.value)
 
     async def _open_watch(self, after: int) -> JsonConnection:
         _, stream = await self._connect()
         try:
-            if await stream.post("/v3/watch", etcd_operations.watch_request(after)) != 200:
+            if await stream.post("/v3/watch", etcd_operations.encode_watch_request(after)) != 200:
                 raise Rejected((await stream.read_body()).decode(errors="replace"))
         except BaseException:
             stream.close()
@@ -160,7 +162,7 @@ class EtcdExecutor:
 
     async def _connect(self) -> tuple[Address, JsonConnection]:
         for address in self._rng.sample(self._addresses, len(self._addresses)):
-            idle = self._idle.pop(address, None)
+            idle = self._idle_connections.pop(address, None)
             if idle is not None:
                 if idle.is_reusable:
                     return address, idle
@@ -172,7 +174,7 @@ class EtcdExecutor:
         raise Rejected("no gateway accepts connections")
 
 
-def _watch_result(line: bytes) -> Json:
+def _parse_watch_result(line: bytes) -> Json:
     """Return a stream's response. An error becomes the cancellation of the watch."""
     message = _parse(line)
     result: Json = message.get("result", {"canceled": True, "cancel_reason": message})

@@ -18,21 +18,21 @@ Json = dict[str, Any]
 WORKLOADS = ("config", "register", "kv")
 """The workloads whose operations exist in etcd's API."""
 
-MACHINE = config.MACHINE
+MACHINE = config.MACHINE_CLASS_PATH
 """The state machine that gateways use."""
 
 
-def request(f: str, key: str | None, value: Any) -> tuple[str, Json]:
+def encode_request(f: str, key: str | None, value: Any) -> tuple[str, Json]:
     """Return the path and body for an operation. ``key`` is None for multi-key operations."""
     if key is None:
         if f == "read":
             return "/v3/kv/range", _prefix_range()
         guards, puts = (
-            {transactions.PREFIX + name: number for name, number in value[part].items()}
+            {transactions.KEY_PREFIX + name: number for name, number in value[part].items()}
             for part in ("if", "put")
         )
-        return "/v3/kv/txn", _txn(guards, puts)
-    key = config.PREFIX + key
+        return "/v3/kv/txn", _build_txn(guards, puts)
+    key = config.KEY_PREFIX + key
     match f:
         case "read":
             return "/v3/kv/range", {"key": _encode(key)}
@@ -41,12 +41,12 @@ def request(f: str, key: str | None, value: Any) -> tuple[str, Json]:
         case "delete":
             return "/v3/kv/deleterange", {"key": _encode(key)}
         case "cas":
-            return "/v3/kv/txn", _txn({key: value[0]}, {key: value[1]})
+            return "/v3/kv/txn", _build_txn({key: value[0]}, {key: value[1]})
     raise ValueError(f"no operation {f!r} on a key")
 
 
-def reply(f: str, key: str | None, value: Any, response: Json) -> Reply:
-    """Decode the response to ``request(f, key, value)``.
+def decode_response(f: str, key: str | None, value: Any, response: Json) -> Reply:
+    """Decode the response to ``encode_request(f, key, value)``.
 
     Raises:
         InvalidResponse: The response is malformed, or has a key or value that was never written.
@@ -58,22 +58,22 @@ def reply(f: str, key: str | None, value: Any, response: Json) -> Reply:
         if f == "transact":
             return Reply(True, {"revision": revision} | ({} if succeeded else {"done": False}))
         if f == "read" and key is None:
-            found = {_name(kv): _number(kv) for kv in kvs}
+            found = {_decode_key_name(kv): _decode_value(kv) for kv in kvs}
             values = {name: found.get(name) for name in value}
             return Reply(True, {"revision": revision, "values": values})
         if f == "read":
-            return Reply(True, _number(kvs[0]) if kvs else None)
+            return Reply(True, _decode_value(kvs[0]) if kvs else None)
     except (KeyError, TypeError, ValueError) as error:
         raise InvalidResponse(f"{f} returned {response}: {error!r}") from error
     return Reply(False) if f == "cas" and not succeeded else Reply(True, value)
 
 
-def watch_request(after: int) -> Json:
+def encode_watch_request(after: int) -> Json:
     """Return the body that starts a watch on the multi-key workload after a revision."""
     return {"create_request": _prefix_range() | {"start_revision": str(after + 1)}}
 
 
-def watch_reply(after: int, results: Sequence[Json]) -> Reply:
+def decode_watch_response(after: int, results: Sequence[Json]) -> Reply:
     """Decode the consecutive responses of a watch that had reached the revision ``after``.
 
     Like etcd's clients, the workload resumes after the revision of the last event.
@@ -85,8 +85,8 @@ def watch_reply(after: int, results: Sequence[Json]) -> Reply:
         events = [
             [
                 int(event["kv"]["mod_revision"]),
-                _name(event["kv"]),
-                None if event.get("type") == "DELETE" else _number(event["kv"]),
+                _decode_key_name(event["kv"]),
+                None if event.get("type") == "DELETE" else _decode_value(event["kv"]),
             ]
             for result in results
             for event in result.get("events", ())
@@ -99,7 +99,7 @@ def watch_reply(after: int, results: Sequence[Json]) -> Reply:
     return Reply(True, {"events": events, "through": through, "compacted": False})
 
 
-def _txn(guards: Mapping[str, int | None], puts: Mapping[str, int | None]) -> Json:
+def _build_txn(guards: Mapping[str, int | None], puts: Mapping[str, int | None]) -> Json:
     # In etcd, every comparison with the value of an absent key is false.
     compare = [
         {"key": _encode(key), "target": "VERSION", "version": "0"}
@@ -117,7 +117,7 @@ def _txn(guards: Mapping[str, int | None], puts: Mapping[str, int | None]) -> Js
 
 
 def _prefix_range() -> Json:
-    prefix = transactions.PREFIX
+    prefix = transactions.KEY_PREFIX
     return {"key": _encode(prefix), "range_end": _encode(prefix[:-1] + chr(ord(prefix[-1]) + 1))}
 
 
@@ -125,12 +125,12 @@ def _encode(text: str | int) -> str:
     return b64encode(str(text).encode()).decode()
 
 
-def _name(kv: Json) -> str:
-    name = b64decode(kv["key"]).decode().removeprefix(transactions.PREFIX)
-    if name not in transactions.NAMES:
+def _decode_key_name(kv: Json) -> str:
+    name = b64decode(kv["key"]).decode().removeprefix(transactions.KEY_PREFIX)
+    if name not in transactions.KEY_NAMES:
         raise ValueError(f"the key {name!r} was never written")
     return name
 
 
-def _number(kv: Json) -> int | None:
+def _decode_value(kv: Json) -> int | None:
     return config.decode_number(b64decode(kv["value"]))

@@ -32,11 +32,11 @@ LOAD_TIMEOUT_S = 0.5
 The wait is needed because, even under load, there are many moments when no operation is in flight.
 """
 
-LOAD_POLL_S = 0.001
+LOAD_POLL_INTERVAL_S = 0.001
 RESERVE_TIMEOUT_S = 3.0
 """Maximum wait for other faults to release their nodes. Most faults end within this time."""
 
-RESERVE_POLL_S = 0.02
+RESERVE_POLL_INTERVAL_S = 0.02
 
 
 @dataclass(slots=True)
@@ -53,7 +53,7 @@ class ActiveFault:
         is_injected: Whether the fault was injected.
         reserved: The nodes reserved by this fault, which other faults must not select.
         counts: Additional counters, by name.
-        ends_last: Whether this fault can end only after the other faults have ended.
+        must_heal_last: Whether this fault can end only after the other faults have ended.
         follow_up: Work that continues after injection. If it is canceled, ``end`` completes it.
         end: Undoes the fault and finalizes its counters.
     """
@@ -67,7 +67,7 @@ class ActiveFault:
     is_injected: bool = False
     reserved: tuple[NodeId, ...] = ()
     counts: Counter[str] = field(default_factory=Counter)
-    ends_last: bool = False
+    must_heal_last: bool = False
     follow_up: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
     end: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
 
@@ -91,7 +91,7 @@ class FaultContext:
     on_inject: Callable[[ActiveFault], None] = field(default=lambda _: None)
     reserved: Counter[NodeId] = field(default_factory=Counter)
 
-    async def choose(self, target: Target) -> tuple[list[NodeId], NodeId | None]:
+    async def choose_target(self, target: Target) -> tuple[list[NodeId], NodeId | None]:
         """Return a list with one target (empty if no node is running), and the leader."""
         leader = await self.cluster.leader()
         running = self.running()
@@ -106,9 +106,9 @@ class FaultContext:
             The record of the fault, which is not yet injected, or None if no node is available.
         """
         leader = await self.cluster.leader()
-        free = [node for node in self.running() if not self.reserved[node]]
-        chosen = self.rng.sample(free, min(count, len(free)))
-        if target == "leader" and leader in free and leader not in chosen:
+        free_nodes = [node for node in self.running() if not self.reserved[node]]
+        chosen = self.rng.sample(free_nodes, min(count, len(free_nodes)))
+        if target == "leader" and leader in free_nodes and leader not in chosen:
             chosen[:1] = [leader]
         if not chosen:
             return None
@@ -120,7 +120,7 @@ class FaultContext:
         """Reserve all running nodes, after waiting up to ``RESERVE_TIMEOUT_S`` for other faults."""
         with trio.move_on_after(RESERVE_TIMEOUT_S):
             while self.reserved.total():  # noqa: ASYNC110 - rare, and soon over
-                await trio.sleep(RESERVE_POLL_S)
+                await trio.sleep(RESERVE_POLL_INTERVAL_S)
         leader, nodes = await self.cluster.leader(), tuple(self.running())
         if not nodes:
             return None
@@ -148,7 +148,7 @@ class FaultContext:
         """
         with trio.move_on_after(LOAD_TIMEOUT_S):
             while not self.in_flight():  # noqa: ASYNC110 - a workload sets no event for it
-                await trio.sleep(LOAD_POLL_S)
+                await trio.sleep(LOAD_POLL_INTERVAL_S)
         self.record_injection(active)
 
     def record_injection(self, active: ActiveFault) -> None:

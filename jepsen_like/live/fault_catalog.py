@@ -5,66 +5,70 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Mapping, Sequence
 
-from jepsen_like.live.cluster import NetworkKind, Program
+from jepsen_like.live.cluster import NetworkKind, NodeProgram
 from jepsen_like.live.corruption_faults import CorruptDisk
 from jepsen_like.live.disk_corruption import TargetKind
 from jepsen_like.live.fault import Fault, Target
 from jepsen_like.live.injected_faults import ClockJump, ClockRate, DiskFull, FailedSync, SlowSync
-from jepsen_like.live.link_faults import ClientCut, DegradeLinks, EdgeReboot, Partition
+from jepsen_like.live.link_faults import ClientPartition, DegradeLinks, EdgeReboot, Partition
 from jepsen_like.live.member_faults import Churn
 from jepsen_like.live.network import CutMode, LinkConditions
-from jepsen_like.live.partitions import shapes_for
+from jepsen_like.live.partitions import supported_shapes
 from jepsen_like.live.process_faults import Kill, KillAll, KillGateway, Pause, RestartStorm
 from jepsen_like.live.wipe_fault import Wipe
-from jepsen_like.sim.partitions import ONE_WAY
+from jepsen_like.sim.partitions import ONE_WAY_SHAPES
 from jepsen_like.workload.base import Workload
 
 FaultFactory = Callable[[random.Random, int], Fault]
 """Generates a fault with random parameters, given the number of nodes."""
 
 
-def _target(rng: random.Random) -> Target:
+def _random_target(rng: random.Random) -> Target:
     return "leader" if rng.random() < 0.5 else "any"
 
 
-def _kill_any(rng: random.Random, nodes: int) -> Fault:
+def _make_random_kill(rng: random.Random, nodes: int) -> Fault:
     return Kill("any", rng.choice((1, 1, 2)) if nodes >= 5 else 1)
 
 
-def _partition(rng: random.Random, nodes: int) -> Fault:
-    shape = rng.choice(shapes_for(nodes))
-    mode: CutMode = "hold" if shape in ONE_WAY else rng.choice(("hold", "reset"))
+def _make_partition(rng: random.Random, nodes: int) -> Fault:
+    shape = rng.choice(supported_shapes(nodes))
+    mode: CutMode = "hold" if shape in ONE_WAY_SHAPES else rng.choice(("hold", "reset"))
     return Partition(shape, mode, clients=rng.random() < 0.3)
 
 
-def _delay(rng: random.Random, nodes: int) -> Fault:
+def _make_delay(rng: random.Random, nodes: int) -> Fault:
     delay_s = rng.choice((0.02, 0.1, 0.3))
-    return DegradeLinks("delay", LinkConditions(delay_s=delay_s, jitter_s=delay_s), _target(rng))
-
-
-def _loss(rng: random.Random, nodes: int) -> Fault:
-    return DegradeLinks("loss", LinkConditions(loss=rng.choice((0.02, 0.1, 0.3))), "all")
-
-
-def _bandwidth(rng: random.Random, nodes: int) -> Fault:
     return DegradeLinks(
-        "bandwidth", LinkConditions(bytes_per_s=rng.choice((2_000, 20_000))), _target(rng)
+        "delay", LinkConditions(delay_s=delay_s, jitter_s=delay_s), _random_target(rng)
     )
 
 
-def _client_cut(rng: random.Random, nodes: int) -> Fault:
-    return ClientCut(rng.choice(("hold", "reset")))
+def _make_packet_loss(rng: random.Random, nodes: int) -> Fault:
+    return DegradeLinks("loss", LinkConditions(loss=rng.choice((0.02, 0.1, 0.3))), "all")
 
 
-def _clock_jump(rng: random.Random, nodes: int) -> Fault:
-    return ClockJump(rng.choice((-1, 1)) * round(10 ** rng.uniform(-0.5, 5), 1), _target(rng))
+def _make_bandwidth_limit(rng: random.Random, nodes: int) -> Fault:
+    return DegradeLinks(
+        "bandwidth", LinkConditions(bytes_per_s=rng.choice((2_000, 20_000))), _random_target(rng)
+    )
 
 
-def _clock_rate(rng: random.Random, nodes: int) -> Fault:
-    return ClockRate(rng.choice((0.5, 0.8, 1.25, 2.0)), _target(rng))
+def _make_client_partition(rng: random.Random, nodes: int) -> Fault:
+    return ClientPartition(rng.choice(("hold", "reset")))
 
 
-def _corruption(*regions: TargetKind) -> FaultFactory:
+def _make_clock_jump(rng: random.Random, nodes: int) -> Fault:
+    return ClockJump(
+        rng.choice((-1, 1)) * round(10 ** rng.uniform(-0.5, 5), 1), _random_target(rng)
+    )
+
+
+def _make_clock_drift(rng: random.Random, nodes: int) -> Fault:
+    return ClockRate(rng.choice((0.5, 0.8, 1.25, 2.0)), _random_target(rng))
+
+
+def _corruption_factory(*regions: TargetKind) -> FaultFactory:
     """Return a function that creates a random corruption fault.
 
     The fault corrupts each target in ``regions``, and also several records of decided slots.
@@ -72,28 +76,28 @@ def _corruption(*regions: TargetKind) -> FaultFactory:
 
     def create(rng: random.Random, nodes: int) -> Fault:
         extra: list[TargetKind] = ["decided"]
-        return CorruptDisk((*regions, *extra * rng.randint(6, 8)), _target(rng))
+        return CorruptDisk((*regions, *extra * rng.randint(6, 8)), _random_target(rng))
 
     return create
 
 
-FACTORIES: Mapping[str, Sequence[FaultFactory]] = {
-    "kill": (lambda rng, nodes: Kill("leader"), _kill_any),
+FAULT_FACTORIES: Mapping[str, Sequence[FaultFactory]] = {
+    "kill": (lambda rng, nodes: Kill("leader"), _make_random_kill),
     "kill-all": (lambda rng, nodes: KillAll(),),
     "kill-gateway": (lambda rng, nodes: KillGateway(),),
-    "restart-storm": (lambda rng, nodes: RestartStorm(_target(rng), rng.randint(2, 4)),),
-    "pause": (lambda rng, nodes: Pause(_target(rng)),),
-    "failed-sync": (lambda rng, nodes: FailedSync(_target(rng)),),
-    "partition": (_partition,),
-    "delay": (_delay,),
-    "loss": (_loss,),
-    "bandwidth": (_bandwidth,),
-    "client-cut": (_client_cut,),
+    "restart-storm": (lambda rng, nodes: RestartStorm(_random_target(rng), rng.randint(2, 4)),),
+    "pause": (lambda rng, nodes: Pause(_random_target(rng)),),
+    "failed-sync": (lambda rng, nodes: FailedSync(_random_target(rng)),),
+    "partition": (_make_partition,),
+    "delay": (_make_delay,),
+    "loss": (_make_packet_loss,),
+    "bandwidth": (_make_bandwidth_limit,),
+    "client-cut": (_make_client_partition,),
     "edge-reboot": (lambda rng, nodes: EdgeReboot(rng.choice(("hold", "reset"))),),
-    "disk-full": (lambda rng, nodes: DiskFull(_target(rng)),),
-    "slow-sync": (lambda rng, nodes: SlowSync(rng.choice((0.02, 0.1, 0.4)), _target(rng)),),
-    "clock-jump": (_clock_jump,),
-    "clock-rate": (_clock_rate,),
+    "disk-full": (lambda rng, nodes: DiskFull(_random_target(rng)),),
+    "slow-sync": (lambda rng, nodes: SlowSync(rng.choice((0.02, 0.1, 0.4)), _random_target(rng)),),
+    "clock-jump": (_make_clock_jump,),
+    "clock-rate": (_make_clock_drift,),
     "churn": (
         lambda rng, nodes: Churn("add"),
         lambda rng, nodes: Churn("add"),
@@ -101,15 +105,15 @@ FACTORIES: Mapping[str, Sequence[FaultFactory]] = {
         lambda rng, nodes: Churn("remove"),
         lambda rng, nodes: Churn("replace", "leader"),
         lambda rng, nodes: Churn("replace"),
-        lambda rng, nodes: Churn("replace-wiped", _target(rng)),
+        lambda rng, nodes: Churn("replace-wiped", _random_target(rng)),
     ),
     "wipe": (lambda rng, nodes: Wipe("leader"), lambda rng, nodes: Wipe()),
     "damage": (
-        _corruption("decided"),
-        _corruption("decided"),
-        _corruption("snapshot", "snapshot"),
-        _corruption("anywhere", "anywhere"),
-        _corruption("end"),
+        _corruption_factory("decided"),
+        _corruption_factory("decided"),
+        _corruption_factory("snapshot", "snapshot"),
+        _corruption_factory("anywhere", "anywhere"),
+        _corruption_factory("end"),
     ),
 }
 """The equally likely variants of each fault type.
@@ -117,10 +121,10 @@ FACTORIES: Mapping[str, Sequence[FaultFactory]] = {
 For example, half of all kills target the leader.
 """
 
-KINDS: tuple[str, ...] = tuple(FACTORIES)
+KINDS: tuple[str, ...] = tuple(FAULT_FACTORIES)
 """All fault types, as named in a run's options."""
 
-LANES: Mapping[str, Sequence[str]] = {
+FAULT_GROUPS: Mapping[str, Sequence[str]] = {
     "processes": ("kill", "kill-all", "restart-storm", "pause", "failed-sync"),
     "links": ("partition", "delay", "loss", "bandwidth", "client-cut", "edge-reboot"),
     "inside": ("disk-full", "slow-sync", "clock-jump", "clock-rate"),
@@ -147,7 +151,7 @@ DURATIONS_S: Mapping[str, tuple[float, float]] = {
 """(minimum, maximum) duration per fault type. Other types use ``DEFAULT_DURATION_S``."""
 
 DEFAULT_DURATION_S = (0.8, 2.5)
-PERIODS_S: Mapping[str, tuple[float, float]] = {
+FAULT_INTERVALS_S: Mapping[str, tuple[float, float]] = {
     "processes": (1.1, 1.9),
     "links": (3.5, 6.0),
     "inside": (2.0, 4.0),
@@ -160,41 +164,45 @@ Link faults are the least frequent. During a long partition there may be no lead
 other lanes cannot target one.
 """
 
-GAP_MIN_S = 0.1
+FAULT_GAP_MIN_S = 0.1
 """Minimum gap between faults in a lane, even if the run is behind schedule."""
 
-IN_PROCESS_KINDS = frozenset({*LANES["inside"], "failed-sync"})
+IN_PROCESS_KINDS = frozenset({*FAULT_GROUPS["inside"], "failed-sync"})
 PROXY_KINDS = frozenset({"delay", "bandwidth"})
-DIRECT_KINDS = frozenset(LANES["years"])
+DIRECT_NETWORK_KINDS = frozenset(FAULT_GROUPS["years"])
 """Faults that add or remove nodes. They need the direct network, where links cannot be cut."""
 
-WIPE_COMPATIBLE = ("wipe", "kill", "kill-all", "kill-gateway", "restart-storm", "pause")
+WIPE_COMPATIBLE_KINDS = ("wipe", "kill", "kill-all", "kill-gateway", "restart-storm", "pause")
 """The faults that work on plain ``paxos serve`` processes whose node IDs change."""
 
 NODES_MIN = 3
 """Minimum cluster size that tolerates the permanent loss of a node."""
 
 
-def network_for(kinds: Sequence[str], requested: NetworkKind) -> NetworkKind:
+def select_network(kinds: Sequence[str], requested: NetworkKind) -> NetworkKind:
     """Return the network type to use: "direct" replaces "proxy" if the faults require it."""
-    return "direct" if requested == "proxy" and not DIRECT_KINDS.isdisjoint(kinds) else requested
+    return (
+        "direct"
+        if requested == "proxy" and not DIRECT_NETWORK_KINDS.isdisjoint(kinds)
+        else requested
+    )
 
 
 def validate_faults(kinds: Sequence[str], network: NetworkKind, nodes: int = NODES_MIN) -> str:
     """Explain why these faults do not suit the network or cluster size, or return ""."""
     for kind in kinds:
-        if kind not in FACTORIES:
+        if kind not in FAULT_FACTORIES:
             return f"unknown fault {kind!r}; choose from: {', '.join(KINDS)}"
-        if kind in DIRECT_KINDS and network != "direct":
+        if kind in DIRECT_NETWORK_KINDS and network != "direct":
             return f"{kind!r} is not supported on this network, which cannot add nodes"
-        if kind in DIRECT_KINDS and nodes < NODES_MIN:
+        if kind in DIRECT_NETWORK_KINDS and nodes < NODES_MIN:
             return f"{kind!r} needs {NODES_MIN} nodes: it destroys one node's data"
-        if "wipe" in kinds and kind not in WIPE_COMPATIBLE:
+        if "wipe" in kinds and kind not in WIPE_COMPATIBLE_KINDS:
             return (
                 f"{kind!r} cannot be combined with 'wipe'; these can:"
-                f" {', '.join(WIPE_COMPATIBLE[1:])}"
+                f" {', '.join(WIPE_COMPATIBLE_KINDS[1:])}"
             )
-        if kind in LANES["links"] and network == "direct":
+        if kind in FAULT_GROUPS["links"] and network == "direct":
             return f"{kind!r} cannot be combined with 'churn' or 'damage': nodes connect directly"
         if kind in PROXY_KINDS and network != "proxy":
             return f"{kind!r} needs the proxy network: the packet filter does not support it"
@@ -218,11 +226,11 @@ def validate_workload(
     return ""
 
 
-def program_for(kinds: Sequence[str]) -> Program:
+def select_node_program(kinds: Sequence[str]) -> NodeProgram:
     """Return the node program that faults of these kinds need."""
-    return "peers" if "wipe" in kinds else "node" if needs_node_program(kinds) else "serve"
+    return "peers" if "wipe" in kinds else "node" if needs_fault_points(kinds) else "serve"
 
 
-def needs_node_program(kinds: Sequence[str]) -> bool:
+def needs_fault_points(kinds: Sequence[str]) -> bool:
     """Return whether faults of these kinds need nodes with fault points."""
     return any(kind in IN_PROCESS_KINDS for kind in kinds)

@@ -36,7 +36,7 @@ class DiskFaults:
         self.sync_fails = False
         self.counts: Counter[str] = Counter()
 
-    def before_growth(self) -> None:
+    def raise_if_full(self) -> None:
         """Raise ``ENOSPC`` if the disk is full. Called before a file grows."""
         if self.full:
             self.counts["full"] += 1
@@ -149,7 +149,7 @@ class _FaultyFile:
     def _before_write(self, buffers: Sequence[bytes], offset: int) -> None:
         end = offset + sum(map(len, buffers))
         if end > self._size:
-            self._faults.before_growth()
+            self._faults.raise_if_full()
             self._size = end
 
 
@@ -161,7 +161,7 @@ class FaultyClock(trio.abc.Clock):
 
     def __init__(self) -> None:
         self.rate = 1.0
-        self._read_at = time.perf_counter()  # real time of the last rate change
+        self._rate_changed_at = time.perf_counter()  # real time of the last rate change
         self._monotonic_s = 0.0  # monotonic reading at that time
         self._wall_us = time.time_ns() // 1000  # wall clock reading at that time
 
@@ -183,10 +183,10 @@ class FaultyClock(trio.abc.Clock):
     def set_rate(self, rate: float) -> None:
         """Set the rate of both clocks. A rate above 1 is faster than real time."""
         now = time.perf_counter()
-        elapsed_s = (now - self._read_at) * self.rate
+        elapsed_s = (now - self._rate_changed_at) * self.rate
         self._monotonic_s += elapsed_s
         self._wall_us += int(elapsed_s * 1e6)
-        self._read_at = now
+        self._rate_changed_at = now
         self.rate = rate
 
     def jump(self, seconds: float) -> None:
@@ -194,10 +194,10 @@ class FaultyClock(trio.abc.Clock):
         self._wall_us += int(seconds * 1e6)
 
     def _elapsed_s(self) -> float:
-        return (time.perf_counter() - self._read_at) * self.rate
+        return (time.perf_counter() - self._rate_changed_at) * self.rate
 
 
-class FaultPoints:
+class FaultController:
     """The control interface for one process's faults.
 
     A request may contain these fields:

@@ -16,28 +16,28 @@ import trio
 from paxos.testing.processes import ReplicaProcesses, free_base_port, replica_processes
 
 HOST = "127.0.0.1"
-PROGRAM = (sys.executable, "-m", "paxos.cli", "gateway")
+GATEWAY_COMMAND = (sys.executable, "-m", "paxos.cli", "gateway")
 
 
-class LiveGateways:
+class GatewayPool:
     """The gateways of a run, numbered from 0. Created by ``open_gateways``."""
 
     def __init__(self, processes: ReplicaProcesses, ports: Sequence[int]) -> None:
         self.processes = processes
         self.addresses = [(HOST, port) for port in ports]
-        self._exits: list[str] = []
+        self._exit_reports: list[str] = []
 
     async def kill(self, gateway: int) -> bool:
         """Send SIGKILL to a gateway. Return False, and record the exit, if it had already ended."""
         (status,) = await self.processes.kill(gateway)
         if status != -signal.SIGKILL:
-            self._exits.append(self._describe_exit(gateway, status))
+            self._exit_reports.append(self._describe_exit(gateway, status))
         return status == -signal.SIGKILL
 
     @property
     def unexpected_exits(self) -> list[str]:
         """The exit status and log tail of each gateway that exited without being killed."""
-        return self._exits + [
+        return self._exit_reports + [
             self._describe_exit(gateway, status)
             for gateway in self.processes.running
             if (status := self.processes.exit_status(gateway)) is not None
@@ -51,7 +51,7 @@ class LiveGateways:
 @asynccontextmanager
 async def open_gateways(
     count: int, config: Path, logs: Path, on_start: Callable[[int], None]
-) -> AsyncIterator[LiveGateways]:
+) -> AsyncIterator[GatewayPool]:
     """Run gateways for the duration of the context.
 
     Args:
@@ -66,10 +66,10 @@ async def open_gateways(
     first = free_base_port(count)
     ports = range(first, first + count)
 
-    def command_for(gateway: int) -> list[str]:
-        return [*PROGRAM, "--config", str(config), "--listen", f"{HOST}:{ports[gateway]}"]
+    def build_command(gateway: int) -> list[str]:
+        return [*GATEWAY_COMMAND, "--config", str(config), "--listen", f"{HOST}:{ports[gateway]}"]
 
     await trio.Path(logs).mkdir()
-    async with replica_processes(command_for, logs, on_start=on_start) as processes:
+    async with replica_processes(build_command, logs, on_start=on_start) as processes:
         await processes.start_all(range(count))
-        yield LiveGateways(processes, ports)
+        yield GatewayPool(processes, ports)

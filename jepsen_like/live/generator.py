@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, Protocol
 from jepsen_like.history import Entry
 from jepsen_like.workload.base import View, Workload
 
-CATCH_UP_S = 0.1
+CATCH_UP_MAX_S = 0.1
 """The maximum delay that ``Stagger`` makes up for by starting later operations sooner.
 
 Catching up maintains the target rate on a busy machine.
@@ -59,16 +59,16 @@ class Context(NamedTuple):
     Attributes:
         now_s: Seconds since the run began.
         number: The number for the next operation.
-        free: The idle processes, in ascending order.
-        busy: Number of processes with an operation in flight.
+        idle_processes: The idle processes, in ascending order.
+        busy_count: Number of processes with an operation in flight.
         key_states: What the workload has learned about each key. See ``Workload.learn``.
         completed: The last completed operation, by key and process.
     """
 
     now_s: float
     number: int
-    free: tuple[int, ...]
-    busy: int
+    idle_processes: tuple[int, ...]
+    busy_count: int
     key_states: Mapping[str | None, Any]
     completed: Mapping[str | None, Mapping[int, Completion]]
 
@@ -95,16 +95,16 @@ class RandomOps:
 
     def next(self, rng: Random, context: Context) -> Step:
         """Generate an operation for an idle process."""
-        if not context.free:
+        if not context.idle_processes:
             return Pending(), self
-        process, f, value = self.workload.draw(rng, _view(self.key, context))
+        process, f, value = self.workload.draw(rng, _make_view(self.key, context))
         return Op(context.number, process, f, self.key, value), self
 
 
-def _view(key: str | None, context: Context) -> View:
+def _make_view(key: str | None, context: Context) -> View:
     completed = context.completed.get(key, {})
     last = {process: each.entry for process, each in completed.items()}
-    return View(key, context.number, context.free, context.key_states.get(key), last)
+    return View(key, context.number, context.idle_processes, context.key_states.get(key), last)
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,16 +127,16 @@ class FinalOp:
                 return Pending(), self
             if self.workload.settled(completed.entry):
                 return DONE, self
-        if not context.free:
+        if not context.idle_processes:
             return Pending(), self
         op = self._next_op(rng, context)
         return op, replace(self, last_attempt=(op.number, op.process))
 
     def _next_op(self, rng: Random, context: Context) -> Op:
         if self.workload.closing is not None:
-            process, f, value = self.workload.closing(rng, _view(self.key, context))
+            process, f, value = self.workload.closing(rng, _make_view(self.key, context))
         else:
-            process = rng.choice(context.free)
+            process = rng.choice(context.idle_processes)
             f, value = self.workload.final
         return Op(context.number, process, f, self.key, value)
 
@@ -183,7 +183,7 @@ class Stagger:
     """A rate limit on the generator ``source``.
 
     Operations start at random intervals that average ``interval_s``. After a stall, the generator
-    catches up by at most ``CATCH_UP_S``, so no long burst follows.
+    catches up by at most ``CATCH_UP_MAX_S``, so no long burst follows.
     """
 
     interval_s: float
@@ -197,7 +197,7 @@ class Stagger:
         step, successor = self.source.next(rng, context)
         at = self.at_s
         if isinstance(step, Op):
-            at = max(at, context.now_s - CATCH_UP_S) + rng.expovariate(1 / self.interval_s)
+            at = max(at, context.now_s - CATCH_UP_MAX_S) + rng.expovariate(1 / self.interval_s)
         return step, Stagger(self.interval_s, successor, at)
 
 
@@ -220,10 +220,10 @@ class Mix:
             step, successor = part.next(rng, context)
             parts[position] = None if isinstance(step, Done) else successor
             if isinstance(step, Op):
-                return step, Mix(_without_none(parts))
+                return step, Mix(_drop_finished(parts))
             if isinstance(step, Pending):
                 until = min(until, step.until_s)
-        remaining = _without_none(parts)
+        remaining = _drop_finished(parts)
         return (Pending(until) if remaining else DONE), Mix(remaining)
 
 
@@ -241,7 +241,7 @@ class Phases:
             if not isinstance(step, Done):
                 return step, Phases((successor, *remaining[1:]))
             remaining = remaining[1:]
-            if remaining and context.busy:
+            if remaining and context.busy_count:
                 # Keep an empty generator in front until the last operation has ended.
                 return Pending(), Phases((Mix(()), *remaining))
         return DONE, self
@@ -254,28 +254,28 @@ class KeyRotation:
     This limits the number of operations per key, however long the history is.
 
     Attributes:
-        width: Number of keys in use at a time.
-        make: Creates the generator for a key.
+        active_keys: Number of keys in use at a time.
+        make_generator: Creates the generator for a key.
         key_count: Number of keys so far. They are named k0, k1, ...
         active: The generators of the current keys.
     """
 
-    width: int
-    make: Callable[[str], Generator]
+    active_keys: int
+    make_generator: Callable[[str], Generator]
     key_count: int = 0
     active: tuple[Generator, ...] = ()
 
     def next(self, rng: Random, context: Context) -> Step:
         """Poll the current keys' generators in random order."""
         key_count, active = self.key_count, list(self.active)
-        while len(active) < self.width:
-            active.append(self.make(f"k{key_count}"))
+        while len(active) < self.active_keys:
+            active.append(self.make_generator(f"k{key_count}"))
             key_count += 1
         until = math.inf
-        for position in rng.sample(range(self.width), self.width):
+        for position in rng.sample(range(self.active_keys), self.active_keys):
             step, active[position] = active[position].next(rng, context)
             while isinstance(step, Done):
-                step, active[position] = self.make(f"k{key_count}").next(rng, context)
+                step, active[position] = self.make_generator(f"k{key_count}").next(rng, context)
                 key_count += 1
             if isinstance(step, Op):
                 return step, replace(self, key_count=key_count, active=tuple(active))
@@ -283,5 +283,5 @@ class KeyRotation:
         return Pending(until), replace(self, key_count=key_count, active=tuple(active))
 
 
-def _without_none(parts: Sequence[Generator | None]) -> tuple[Generator, ...]:
+def _drop_finished(parts: Sequence[Generator | None]) -> tuple[Generator, ...]:
     return tuple(part for part in parts if part is not None)

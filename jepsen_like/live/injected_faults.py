@@ -15,7 +15,7 @@ import trio
 from jepsen_like.live.fault import ActiveFault, Cleanup, FaultContext, SingleNodeFault, Target
 from paxos.core.ids import NodeId
 
-ANSWER_TIMEOUT_S = 3.0
+RESPONSE_TIMEOUT_S = 3.0
 FAILED_SYNC_TIMEOUT_S = 3.0
 """Maximum wait for a node to exit after its fsyncs start to fail.
 
@@ -23,7 +23,7 @@ An idle node does not fsync, so it may never exit.
 """
 
 DISK_FULL_TIMEOUT_S = 2.0
-POLL_S = 0.02
+POLL_INTERVAL_S = 0.02
 CLOCK_TOLERANCE = 0.1
 """The tolerance for confirming a clock fault.
 
@@ -33,8 +33,8 @@ It is a fraction for a change of the clock rate, and a number of seconds for a c
 
 async def set_faults(context: FaultContext, node: NodeId, **settings: Any) -> dict[str, Any] | None:
     """Change a node's injected faults. Return its response, or None if there is none."""
-    with trio.move_on_after(ANSWER_TIMEOUT_S):
-        return await context.cluster.processes.enqueue(node, settings)
+    with trio.move_on_after(RESPONSE_TIMEOUT_S):
+        return await context.cluster.processes.send_request(node, settings)
     return None
 
 
@@ -51,21 +51,21 @@ class DiskFull(SingleNodeFault):
         await set_faults(context, node, disk_full=True)
 
         async def end() -> None:
-            active.effects = int(await _reports_disk_full(context, node, True))
+            active.effects = int(await _wait_for_disk_status(context, node, True))
             await set_faults(context, node, disk_full=False)
-            await _reports_disk_full(context, node, False)
+            await _wait_for_disk_status(context, node, False)
 
         return end
 
 
-async def _reports_disk_full(context: FaultContext, node: NodeId, full: bool) -> bool:
+async def _wait_for_disk_status(context: FaultContext, node: NodeId, full: bool) -> bool:
     """Wait briefly for a node's disk-full status to equal ``full``; return whether it did."""
     with trio.move_on_after(DISK_FULL_TIMEOUT_S):
         while node in context.cluster.processes.running:
             status = (await context.cluster.statuses()).get(node)
             if status is not None and status["disk_full"] is full:
                 return True
-            await trio.sleep(POLL_S)
+            await trio.sleep(POLL_INTERVAL_S)
     return False
 
 
@@ -86,8 +86,10 @@ class SlowSync(SingleNodeFault):
         async def end() -> None:
             after = await set_faults(context, node, sync_delay_s=0.0)
             if before is not None and after is not None:
-                slowed = after["counts"].get("slowed", 0) - before["counts"].get("slowed", 0)
-                active.effects = int(slowed > 0)
+                slow_sync_count = after["counts"].get("slowed", 0) - before["counts"].get(
+                    "slowed", 0
+                )
+                active.effects = int(slow_sync_count > 0)
 
         return end
 
@@ -105,19 +107,19 @@ class FailedSync(SingleNodeFault):
         await context.inject_under_load(active)
         await set_faults(context, node, sync_fails=True)
         with trio.move_on_after(FAILED_SYNC_TIMEOUT_S):
-            active.effects = await _wait_error_exit(context, node)
+            active.effects = await _wait_for_error_exit(context, node)
 
         async def end() -> None:
             await set_faults(context, node, sync_fails=False)
             if node in processes.running and processes.exit_status(node) is not None:
-                active.effects = await _wait_error_exit(context, node)
+                active.effects = await _wait_for_error_exit(context, node)
             if node not in processes.running:
                 await processes.start(node)
 
         return end
 
 
-async def _wait_error_exit(context: FaultContext, node: NodeId) -> int:
+async def _wait_for_error_exit(context: FaultContext, node: NodeId) -> int:
     """Wait for a node to exit. Return 1 if it exited with an error status, otherwise 0."""
     return int(await context.cluster.processes.wait_exit(node) > 0)
 
@@ -135,10 +137,10 @@ class ClockJump(SingleNodeFault):
         active.target += f", {self.seconds:+g} s"
         pid = context.cluster.processes.pid(node)
         await context.inject_under_load(active)
-        answer = await set_faults(context, node, wall_jump_s=self.seconds)
-        if answer is not None:
-            jumped_s = (answer["wall_us"] - answer["wall_before_us"]) / 1e6
-            active.effects = int(abs(jumped_s - self.seconds) < CLOCK_TOLERANCE)
+        response = await set_faults(context, node, wall_jump_s=self.seconds)
+        if response is not None:
+            jump_s = (response["wall_us"] - response["wall_before_us"]) / 1e6
+            active.effects = int(abs(jump_s - self.seconds) < CLOCK_TOLERANCE)
 
         async def end() -> None:
             processes = context.cluster.processes

@@ -44,7 +44,7 @@ class Partition:
         if not links:
             return None
         target = f"{self.shape}, {self.mode}: {_format_links(links)}"
-        return await _cut(
+        return await _inject_partition(
             context, self.kind, links + self._client_links(context), self.mode, target, leader
         )
 
@@ -53,16 +53,18 @@ class Partition:
         if not self.clients:
             return []
         nodes = [node_endpoint(node) for node in context.cluster.nodes]
-        unreachable = {
+        unreachable_nodes = {
             site: context.rng.sample(nodes, len(nodes) // 2) for site in context.cluster.sites
         }
         return [
-            link for site, nodes in unreachable.items() for link in links_between([site], nodes)
+            link
+            for site, nodes in unreachable_nodes.items()
+            for link in links_between([site], nodes)
         ]
 
 
 @dataclass(frozen=True, slots=True)
-class ClientCut:
+class ClientPartition:
     """Cuts the links between one client site and some of the nodes."""
 
     mode: CutMode = "hold"
@@ -74,14 +76,14 @@ class ClientCut:
         leader_id = await cluster.leader()
         nodes = [node_endpoint(node) for node in cluster.nodes]
         site = context.rng.choice(cluster.sites)
-        unreachable = context.rng.sample(nodes, context.rng.randint(1, len(nodes)))
-        if leader_id is not None and node_endpoint(leader_id) not in unreachable:
+        unreachable_nodes = context.rng.sample(nodes, context.rng.randint(1, len(nodes)))
+        if leader_id is not None and node_endpoint(leader_id) not in unreachable_nodes:
             # Most clients use only the leader, so cutting other links rarely has an effect.
-            unreachable[0] = node_endpoint(leader_id)
-        links = links_between([site], unreachable)
+            unreachable_nodes[0] = node_endpoint(leader_id)
+        links = links_between([site], unreachable_nodes)
         leader = None if leader_id is None else node_endpoint(leader_id)
-        target = f"{self.mode}: {site} from {', '.join(unreachable)}"
-        return await _cut(context, self.kind, links, self.mode, target, leader)
+        target = f"{self.mode}: {site} from {', '.join(unreachable_nodes)}"
+        return await _inject_partition(context, self.kind, links, self.mode, target, leader)
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,14 +101,16 @@ class EdgeReboot:
             return None
         processes, site = cluster.edges.processes, cluster.sites[edge]
         links = links_between([site], [node_endpoint(node) for node in cluster.nodes])
-        active = await _cut(context, self.kind, links, self.mode, f"{self.mode}: {site}", None)
+        active = await _inject_partition(
+            context, self.kind, links, self.mode, f"{self.mode}: {site}", None
+        )
         await trio.sleep(context.rng.uniform(0.2, 1.0))  # let pending writes accumulate
         await processes.kill(edge)
         await processes.start(edge)
         return active
 
 
-async def _cut(
+async def _inject_partition(
     context: FaultContext,
     kind: str,
     links: Sequence[Link],
@@ -158,7 +162,7 @@ class DegradeLinks:
         chosen: list[NodeId] = list(cluster.nodes)
         leader = None
         if self.target != "all":
-            chosen, leader = await context.choose(self.target)
+            chosen, leader = await context.choose_target(self.target)
         links = [
             Link(a, b)
             for a in nodes

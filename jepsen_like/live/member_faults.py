@@ -22,7 +22,7 @@ from paxos.core.config import Configuration, Member
 from paxos.core.ids import NodeId
 from paxos.errors import NoReplicaReachable, OutcomeUnknown
 from paxos.exception_groups import unwrap_groups
-from paxos.operations import live as operated
+from paxos.operations import live as live_ops
 from paxos.operations.changes import CatchUpTimeout, Changes, JoinRequest
 from paxos.operations.join_directory import NewNode
 from paxos.operations.membership_plans import PlanRefused
@@ -43,7 +43,7 @@ JOIN_TIMEOUT_S = 20.0
 """Time for a new node to start and catch up before the whole change is retried."""
 
 RETRY_DELAY_S = 0.1
-FINISH_TIMEOUT_S = 60.0
+CHANGE_TIMEOUT_S = 60.0
 """Time limit for completing a started change after all other faults have ended."""
 
 RETRYABLE_ERRORS = (AdminRefused, NoReplicaReachable, CatchUpTimeout, OutcomeUnknown, PlanRefused)
@@ -60,7 +60,7 @@ class Churn:
     async def begin(self, context: FaultContext) -> ActiveFault | None:
         """Start the change."""
         cluster = context.cluster
-        step = allowed_step(self.step, len(cluster.nodes), len(cluster.file.nodes))
+        step = adjust_step_for_size(self.step, len(cluster.nodes), len(cluster.file.nodes))
         if step == "add":
             active: ActiveFault | None = ActiveFault(self.kind, "", ())
         else:
@@ -74,14 +74,16 @@ class Churn:
             # Half of the replacements reuse the lost machine's address.
             url = context.rng.choice((url, cluster.urls[old]))
             await cluster.wipe(old)
-        change = _Change(context, active, step, old, JoinRequest(url, new_directory(cluster, url)))
+        change = _MembershipChange(
+            context, active, step, old, JoinRequest(url, new_directory(cluster, url))
+        )
         active.target = f"{step} {format_nodes(active.nodes)}".rstrip()
-        active.ends_last = True
+        active.must_heal_last = True
         active.follow_up, active.end = change.execute, change.finish
         return active
 
 
-def allowed_step(step: Step, nodes: int, initial_size: int) -> Step:
+def adjust_step_for_size(step: Step, nodes: int, initial_size: int) -> Step:
     """Return ``step``, or its opposite if the cluster size would leave the allowed range."""
     if step == "add" and nodes >= initial_size + EXTRA_NODES_MAX:
         return "remove"
@@ -103,10 +105,10 @@ def new_directory(cluster: LiveCluster, url: str) -> Path:
     return cluster.file.path.parent / f"joined-{url.rpartition(':')[2]}"
 
 
-def admin_handle(cluster: LiveCluster) -> operated.LiveCluster:
+def admin_handle(cluster: LiveCluster) -> live_ops.LiveCluster:
     """Return an administrative handle for the cluster, with the URLs of all nodes."""
     urls: Sequence[str] = tuple(cluster.urls.values())
-    return operated.LiveCluster(urls, cluster.file.cluster, REQUEST_TIMEOUT_S)
+    return live_ops.LiveCluster(urls, cluster.file.cluster, REQUEST_TIMEOUT_S)
 
 
 async def start_new_node(context: FaultContext, new: NewNode) -> None:
@@ -127,14 +129,14 @@ async def start_new_node(context: FaultContext, new: NewNode) -> None:
 
 
 @dataclass(slots=True)
-class _Change:
+class _MembershipChange:
     """A membership change and its retry state."""
 
     context: FaultContext
     active: ActiveFault
     step: Step
     old: NodeId | None
-    joining: JoinRequest
+    join_request: JoinRequest
     last_error: str = field(default="no response", init=False)
 
     async def execute(self) -> None:
@@ -148,12 +150,12 @@ class _Change:
                 await trio.sleep(RETRY_DELAY_S)
 
     async def finish(self) -> None:
-        """Complete the change within ``FINISH_TIMEOUT_S``.
+        """Complete the change within ``CHANGE_TIMEOUT_S``.
 
         Raises:
             ClusterFailed: The timeout expired.
         """
-        with trio.move_on_after(FINISH_TIMEOUT_S):
+        with trio.move_on_after(CHANGE_TIMEOUT_S):
             await self.execute()
         if not self.active.effects:
             raise ClusterFailed(f"{self.active.target} did not complete: {self.last_error}")
@@ -163,15 +165,15 @@ class _Change:
         admin = admin_handle(cluster)
         latest = (await admin.survey()).governing.configuration
         async with trio.open_nursery() as nursery:
-            changes = Changes(admin, _Starter(self.context, nursery), JOIN_TIMEOUT_S)
+            changes = Changes(admin, _NodeStarter(self.context, nursery), JOIN_TIMEOUT_S)
             if self.old is None:
-                await changes.add(cluster.file, [self.joining])
+                await changes.add(cluster.file, [self.join_request])
             elif latest.member(self.old) is None:
                 await changes.settle()  # an earlier attempt was already decided
             elif self.step == "remove":
                 await changes.remove([self.old])
             else:
-                await changes.replace(cluster.file, {self.old: self.joining})
+                await changes.replace(cluster.file, {self.old: self.join_request})
             with trio.CancelScope(shield=True):
                 await self._record_success()
 
@@ -187,7 +189,7 @@ class _Change:
 
 
 @dataclass(slots=True)
-class _Starter:
+class _NodeStarter:
     """A ``Watcher`` that starts joining nodes, as an operator would when prompted."""
 
     context: FaultContext

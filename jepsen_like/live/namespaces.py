@@ -32,9 +32,9 @@ from paxos.core.ids import NodeId
 PORT = 7001
 """The port of every node. Each node has a separate IP address."""
 
-TOOLS = ("ip", "iptables")
-_RULE_COMMENT = re.compile(r"/\* (\S+->\S+) (cut|loss) \*/")
-_NAMES = re.compile(r"\bjl(\d+)(?:n\d+|b)\b")
+REQUIRED_TOOLS = ("ip", "iptables")
+_RULE_COMMENT_PATTERN = re.compile(r"/\* (\S+->\S+) (cut|loss) \*/")
+_NAMESPACE_NAME_PATTERN = re.compile(r"\bjl(\d+)(?:n\d+|b)\b")
 
 
 def unsupported_reason() -> str:
@@ -43,16 +43,18 @@ def unsupported_reason() -> str:
         return "network namespaces require Linux"
     if os.geteuid() != 0:
         return "network namespaces need root"
-    for tool in TOOLS:
+    for tool in REQUIRED_TOOLS:
         if shutil.which(tool) is None:
             return f"the program {tool!r} is not installed"
     return ""
 
 
-def remove_stale() -> list[str]:
+def remove_stale_namespaces() -> list[str]:
     """Remove the namespaces and links left by dead runs, and return their names."""
     names = _run("ip", "netns", "list") + _run("ip", "-brief", "link", "show")
-    owners: dict[str, int] = {match[0]: int(match[1]) for match in _NAMES.finditer(names)}
+    owners: dict[str, int] = {
+        match[0]: int(match[1]) for match in _NAMESPACE_NAME_PATTERN.finditer(names)
+    }
     stale = [name for name, run in owners.items() if not Path(f"/proc/{run}").exists()]
     for name in stale:
         for command in _cleanup_commands(name):
@@ -72,7 +74,7 @@ def _run(*command: str) -> str:
     return result.stdout
 
 
-class Namespaces:
+class NamespaceNetwork:
     """A network with one namespace per node. Created by ``open_namespaces``.
 
     Args:
@@ -82,18 +84,21 @@ class Namespaces:
 
     def __init__(self, nodes: Sequence[NodeId], run: int) -> None:
         self._nodes = {node_endpoint(node): node for node in nodes}
-        self._run = run
+        self._run_id = run
         self._subnet = f"10.{200 + run % 50}.{run // 50 % 256}"
-        self._cuts: Counter[tuple[Link, CutMode]] = Counter()
+        self._cut_counts: Counter[tuple[Link, CutMode]] = Counter()
         self._conditions: dict[Link, LinkConditions] = {}
-        self._packets: Counter[tuple[str, str]] = Counter()  # by link and fault type
+        self._packet_counts: Counter[tuple[str, str]] = Counter()  # by link and fault type
 
     # --- lifecycle --------------------------------------------------------------------------------
 
     @property
     def names(self) -> list[str]:
         """The names of all namespaces and of the bridge."""
-        return [*(self._name(node) for node in self._nodes.values()), f"jl{self._run}b"]
+        return [
+            *(self._namespace_name(node) for node in self._nodes.values()),
+            f"jl{self._run_id}b",
+        ]
 
     def cleanup_commands(self) -> list[list[str]]:
         """Return the commands that remove the network. They are safe to repeat."""
@@ -105,22 +110,22 @@ class Namespaces:
         Raises:
             NetworkUnsupported: The kernel lacks support, or the user lacks permission.
         """
-        bridge = f"jl{self._run}b"
+        bridge = f"jl{self._run_id}b"
         _run("ip", "link", "add", bridge, "type", "bridge")
         _run("ip", "address", "add", f"{self._subnet}.254/24", "dev", bridge)
         _run("ip", "link", "set", bridge, "up")
         for node in self._nodes.values():
-            name = self._name(node)
+            name = self._namespace_name(node)
             _run("ip", "netns", "add", name)
             _run("ip", "link", "add", name, "type", "veth", "peer", "eth0", "netns", name)
             _run("ip", "link", "set", name, "master", bridge, "up")
-            in_namespace = ("ip", "-n", name)
-            _run(*in_namespace, "address", "add", f"{self._subnet}.{node}/24", "dev", "eth0")
-            _run(*in_namespace, "link", "set", "eth0", "up")
-            _run(*in_namespace, "link", "set", "lo", "up")
+            ip_command = ("ip", "-n", name)
+            _run(*ip_command, "address", "add", f"{self._subnet}.{node}/24", "dev", "eth0")
+            _run(*ip_command, "link", "set", "eth0", "up")
+            _run(*ip_command, "link", "set", "lo", "up")
             for chain in ("INPUT", "OUTPUT"):
                 # Some kernels create a chain and its counters only on first use.
-                self._iptables(node, "-P", chain, "ACCEPT")
+                self._run_iptables(node, "-P", chain, "ACCEPT")
 
     def remove(self) -> None:
         """Remove the bridge, namespaces and links."""
@@ -136,17 +141,17 @@ class Namespaces:
         receiver is a client.
         """
         for link in links:
-            self._cuts[link, mode] += 1
-            if self._cuts[link, mode] == 1:
-                self._filter("-I", link, mode)
+            self._cut_counts[link, mode] += 1
+            if self._cut_counts[link, mode] == 1:
+                self._update_filter_rule("-I", link, mode)
 
     def repair(self, links: Iterable[Link], mode: CutMode) -> None:
         """See ``Network``."""
         for link in links:
-            if self._cuts[link, mode]:
-                self._cuts[link, mode] -= 1
-                if not self._cuts[link, mode]:
-                    self._filter("-D", link, mode)
+            if self._cut_counts[link, mode]:
+                self._cut_counts[link, mode] -= 1
+                if not self._cut_counts[link, mode]:
+                    self._update_filter_rule("-D", link, mode)
 
     def set_conditions(self, links: Iterable[Link], conditions: LinkConditions) -> None:
         """See ``Network``. Only packet loss is supported; other faults require the proxy."""
@@ -158,14 +163,14 @@ class Namespaces:
         for link in links:
             before = self._conditions.pop(link, NORMAL_CONDITIONS)
             if before.loss:
-                self._filter("-D", link, f"loss {before.loss}")
+                self._update_filter_rule("-D", link, f"loss {before.loss}")
             if conditions.loss:
                 self._conditions[link] = conditions
-                self._filter("-I", link, f"loss {conditions.loss}")
+                self._update_filter_rule("-I", link, f"loss {conditions.loss}")
 
     def heal(self) -> None:
         """See ``Network``."""
-        for (link, mode), count in list(self._cuts.items()):
+        for (link, mode), count in list(self._cut_counts.items()):
             self.repair([link] * count, mode)
         self.set_conditions(list(self._conditions), NORMAL_CONDITIONS)
 
@@ -173,17 +178,17 @@ class Namespaces:
         """See ``Network``. The unit is packets, and rejected packets count as withheld."""
         links = list(links)
         for location in {self._rule_location(link)[:2] for link in links}:
-            self._collect(*location)
+            self._collect_counters(*location)
         return LinkCounters(
-            blocked=sum(self._packets[str(link), "cut"] for link in links),
-            degraded=sum(self._packets[str(link), "loss"] for link in links),
+            blocked=sum(self._packet_counts[str(link), "cut"] for link in links),
+            degraded=sum(self._packet_counts[str(link), "loss"] for link in links),
         )
 
-    def _filter(self, action: str, link: Link, mode: str) -> None:
+    def _update_filter_rule(self, action: str, link: Link, mode: str) -> None:
         """Insert a rule at the head of its chain, or delete it."""
         node, chain, peer = self._rule_location(link)
         if action == "-D":
-            self._collect(node, chain)
+            self._collect_counters(node, chain)
         address = ("-s" if chain == "INPUT" else "-d", self._address(peer))
         comment = ("-m", "comment", "--comment", f"{link} {'loss' if 'loss' in mode else 'cut'}")
         if mode == "reset":
@@ -193,10 +198,10 @@ class Namespaces:
         elif mode == "hold":
             target = ["-j", "DROP"]
         else:
-            share = mode.partition(" ")[2]
-            sampling = ("-m", "statistic", "--mode", "random", "--probability", share)
-            target = [*sampling, "-j", "DROP"]
-        self._iptables(node, action, chain, *address, *comment, *target)
+            probability = mode.partition(" ")[2]
+            sampling_args = ("-m", "statistic", "--mode", "random", "--probability", probability)
+            target = [*sampling_args, "-j", "DROP"]
+        self._run_iptables(node, action, chain, *address, *comment, *target)
 
     def _rule_location(self, link: Link) -> tuple[NodeId, str, Endpoint]:
         """Return the node, chain and remote party for a link's filter rule."""
@@ -204,21 +209,21 @@ class Namespaces:
             return self._nodes[link.to], "INPUT", link.sender
         return self._nodes[link.sender], "OUTPUT", link.to
 
-    def _iptables(self, node: NodeId, *arguments: str) -> str:
-        return _run("ip", "netns", "exec", self._name(node), "iptables", "-w", *arguments)
+    def _run_iptables(self, node: NodeId, *arguments: str) -> str:
+        return _run("ip", "netns", "exec", self._namespace_name(node), "iptables", "-w", *arguments)
 
-    def _collect(self, node: NodeId, chain: str) -> None:
+    def _collect_counters(self, node: NodeId, chain: str) -> None:
         """Collect and reset the rules' packet counters, which are lost when a rule is deleted."""
-        for line in self._iptables(node, "-nvxL", chain, "-Z").splitlines():
-            comment = _RULE_COMMENT.search(line)
+        for line in self._run_iptables(node, "-nvxL", chain, "-Z").splitlines():
+            comment = _RULE_COMMENT_PATTERN.search(line)
             if comment is not None:
-                self._packets[comment[1], comment[2]] += int(line.split()[0])
+                self._packet_counts[comment[1], comment[2]] += int(line.split()[0])
 
     # --- addresses --------------------------------------------------------------------------------
 
     def prefix(self, node: NodeId) -> Sequence[str]:
         """See ``Network``."""
-        return ("ip", "netns", "exec", self._name(node))
+        return ("ip", "netns", "exec", self._namespace_name(node))
 
     def address(self, dialer: Endpoint, node: NodeId) -> tuple[str, int]:
         """See ``Network``."""
@@ -228,8 +233,8 @@ class Namespaces:
         """See ``Network``."""
         return f"{self._subnet}.{node}", PORT
 
-    def _name(self, node: NodeId) -> str:
-        return f"jl{self._run}n{node}"
+    def _namespace_name(self, node: NodeId) -> str:
+        return f"jl{self._run_id}n{node}"
 
     def _address(self, endpoint: Endpoint) -> str:
         node = self._nodes.get(endpoint)
@@ -237,7 +242,7 @@ class Namespaces:
 
 
 @contextmanager
-def open_namespaces(nodes: Sequence[NodeId]) -> Iterator[Namespaces]:
+def open_namespaces(nodes: Sequence[NodeId]) -> Iterator[NamespaceNetwork]:
     """Create the network for the duration of the context.
 
     Raises:
@@ -246,8 +251,8 @@ def open_namespaces(nodes: Sequence[NodeId]) -> Iterator[Namespaces]:
     reason = unsupported_reason()
     if reason:
         raise NetworkUnsupported(reason)
-    remove_stale()
-    network = Namespaces(nodes, os.getpid())
+    remove_stale_namespaces()
+    network = NamespaceNetwork(nodes, os.getpid())
     try:
         network.create()
         yield network

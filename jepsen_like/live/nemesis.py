@@ -19,12 +19,12 @@ from jepsen_like.live.fault import ActiveFault, Fault, FaultContext
 from jepsen_like.live.fault_catalog import (
     DEFAULT_DURATION_S,
     DURATIONS_S,
-    FACTORIES,
-    GAP_MIN_S,
-    LANES,
-    PERIODS_S,
+    FAULT_FACTORIES,
+    FAULT_GAP_MIN_S,
+    FAULT_GROUPS,
+    FAULT_INTERVALS_S,
     FaultFactory,
-    needs_node_program,
+    needs_fault_points,
     validate_faults,
 )
 from jepsen_like.live.injected_faults import set_faults
@@ -38,7 +38,7 @@ LEADER_TIMEOUT_S = 1.0
 NO_FAULTS = {"disk_full": False, "sync_delay_s": 0.0, "sync_fails": False, "clock_rate": 1.0}
 
 
-def pick_next(
+def pop_next_fault(
     queue: list[tuple[str, FaultFactory]], effects: Mapping[str, int]
 ) -> tuple[str, FaultFactory]:
     """Remove and return the next fault, preferring a type that has had no effect yet.
@@ -100,8 +100,8 @@ class Nemesis:
         self._on_event = on_event
         self._started_at = trio.current_time()
         self._clock = clock or (lambda: trio.current_time() - self._started_at)
-        self._active: dict[int, tuple[ActiveFault, float]] = {}  # active faults, by id()
-        self._reserved: Counter[NodeId] = Counter()  # nodes reserved by active faults
+        self._active_faults: dict[int, tuple[ActiveFault, float]] = {}  # active faults, by id()
+        self._reservations: Counter[NodeId] = Counter()  # nodes reserved by active faults
         self._context = self._new_context(random.Random(f"{seed}/strikes"))
 
     # --- faults -----------------------------------------------------------------------------------
@@ -115,14 +115,14 @@ class Nemesis:
             ReplicaProcessFailed: A node could not be restarted.
         """
         with unwrap_groups():
-            await self._run_lanes()
+            await self._run_fault_groups()
 
-    async def _run_lanes(self) -> None:
+    async def _run_fault_groups(self) -> None:
         async with trio.open_nursery() as nursery:
-            for lane, kinds in LANES.items():
+            for group, kinds in FAULT_GROUPS.items():
                 enabled = [kind for kind in kinds if kind in self._kinds]
                 if enabled:
-                    nursery.start_soon(self._inject_faults, lane, enabled)
+                    nursery.start_soon(self._inject_faults, group, enabled)
 
     async def inject(self, fault: Fault, duration_s: float) -> ActiveFault | None:
         """Inject one fault and end it after ``duration_s``. Return None if it had no target."""
@@ -130,7 +130,7 @@ class Nemesis:
         if active is not None:
             await active.follow_up()
             await trio.sleep(duration_s)
-            await self._end(active)
+            await self._end_fault(active)
         return active
 
     async def heal_all(self, timeout: float = 30.0) -> int:  # noqa: ASYNC109 - raises an error
@@ -143,37 +143,37 @@ class Nemesis:
             ReplicaProcessFailed: A node could not be restarted.
             ClusterFailed: The healed cluster did not elect a leader in time.
         """
-        faults = [active for active, _ in self._active.values()]
+        faults = [active for active, _ in self._active_faults.values()]
         for active in faults:
-            if not active.ends_last:
-                await self._end(active)
+            if not active.must_heal_last:
+                await self._end_fault(active)
         cluster, processes = self._cluster, self._cluster.processes
         cluster.network.heal()
         await self._record_exits()
         for node in processes.running:
             processes.resume(node)
-            if needs_node_program(self._kinds):
+            if needs_fault_points(self._kinds):
                 await set_faults(self._context, node, **NO_FAULTS)
         await processes.start_all(
             node
             for node in cluster.nodes
-            if node not in processes.running and not self._reserved[node]
+            if node not in processes.running and not self._reservations[node]
         )
         for active in faults:
-            await self._end(active)
-        return await cluster.wait_leader(timeout)
+            await self._end_fault(active)
+        return await cluster.wait_for_leader(timeout)
 
-    async def _inject_faults(self, lane: str, kinds: Sequence[str]) -> None:
-        rng = random.Random(f"{self._seed}/{lane}")
+    async def _inject_faults(self, group: str, kinds: Sequence[str]) -> None:
+        rng = random.Random(f"{self._seed}/{group}")
         context = self._new_context(rng)
         queue: list[tuple[str, FaultFactory]] = []
         while True:
             if not queue:
-                queue = [(kind, factory) for kind in kinds for factory in FACTORIES[kind]]
+                queue = [(kind, factory) for kind in kinds for factory in FAULT_FACTORIES[kind]]
                 rng.shuffle(queue)
-            kind, factory = pick_next(queue, self.in_flight_effects)
+            kind, factory = pop_next_fault(queue, self.in_flight_effects)
             fault = factory(rng, len(self._cluster.nodes))
-            next_at = trio.current_time() + rng.uniform(*PERIODS_S[lane])
+            next_fault_at = trio.current_time() + rng.uniform(*FAULT_INTERVALS_S[group])
             with trio.CancelScope(shield=True):
                 active = await fault.begin(context)
             if active is not None:
@@ -181,23 +181,25 @@ class Nemesis:
             await trio.sleep(rng.uniform(*DURATIONS_S.get(kind, DEFAULT_DURATION_S)))
             if active is not None:
                 with trio.CancelScope(shield=True):
-                    await self._end(active)
+                    await self._end_fault(active)
             await self._record_exits()
             try:
-                await self._cluster.wait_leader(LEADER_TIMEOUT_S)
+                await self._cluster.wait_for_leader(LEADER_TIMEOUT_S)
             except ClusterFailed:
                 pass  # a fault in another lane prevents an election for now
-            await trio.sleep(max(GAP_MIN_S, next_at - trio.current_time()))
+            await trio.sleep(max(FAULT_GAP_MIN_S, next_fault_at - trio.current_time()))
 
     def _new_context(self, rng: random.Random) -> FaultContext:
-        return FaultContext(self._cluster, rng, self._in_flight, self._on_inject, self._reserved)
+        return FaultContext(
+            self._cluster, rng, self._in_flight, self._on_inject, self._reservations
+        )
 
     def _on_inject(self, active: ActiveFault) -> None:
-        self._active[id(active)] = (active, self._clock())
+        self._active_faults[id(active)] = (active, self._clock())
         self._on_event(active.kind, {"target": active.target, "in_flight": active.in_flight})
 
-    async def _end(self, active: ActiveFault) -> None:
-        entry = self._active.pop(id(active), None)
+    async def _end_fault(self, active: ActiveFault) -> None:
+        entry = self._active_faults.pop(id(active), None)
         if entry is None:
             return  # ``heal_all`` already ended it
         await self._context.end(active)
@@ -222,6 +224,6 @@ class Nemesis:
         processes = self._cluster.processes
         for node in processes.running:
             status = processes.exit_status(node)
-            if status is not None and not self._reserved[node]:
+            if status is not None and not self._reservations[node]:
                 await processes.wait_exit(node)
                 self._cluster.record_exit(node, status)

@@ -17,7 +17,7 @@ from typing import Any
 import click
 import trio
 
-from jepsen_like.live.fault_points import FaultPoints, FaultyDisk
+from jepsen_like.live.fault_points import FaultController, FaultyDisk
 from paxos import cluster as cluster_file
 from paxos import service
 from paxos.cluster import ClusterFile
@@ -30,7 +30,7 @@ from paxos.storage.segments import open_segments
 SEGMENT_BYTES = 256 * 1024
 """A node notices a full disk only when it needs a new segment, so segments are small here."""
 
-READ_BYTES = 4096
+READ_CHUNK_BYTES = 4096
 
 
 @click.command()
@@ -40,27 +40,29 @@ READ_BYTES = 4096
 def main(config_file: Path, node: int, segment_bytes: int) -> None:
     """Run one node with fault injection until standard input closes."""
     log_setup.configure("console", "info")
-    points = FaultPoints()
+    controller = FaultController()
     try:
         cluster = cluster_file.load(config_file)
         with unwrap_groups():
-            trio.run(_serve, cluster, node, segment_bytes, points, clock=points.clock)
+            trio.run(_serve, cluster, node, segment_bytes, controller, clock=controller.clock)
     except PaxosError as error:
         raise click.ClickException(f"{type(error).__name__}: {error}") from error
 
 
-async def _serve(cluster: ClusterFile, node: int, segment_bytes: int, points: FaultPoints) -> None:
+async def _serve(
+    cluster: ClusterFile, node: int, segment_bytes: int, controller: FaultController
+) -> None:
     storage = await trio.to_thread.run_sync(
         lambda: open_segments(
             cluster.data_directory(node),
             cluster.identity(node),
             segment_bytes=segment_bytes,
-            disk=FaultyDisk(RealDisk(), points.disk),
+            disk=FaultyDisk(RealDisk(), controller.disk),
         )
     )
     async with (
         service.open_node(
-            cluster, node, storage=storage, wall_clock_us=points.clock.wall_us
+            cluster, node, storage=storage, wall_clock_us=controller.clock.wall_us
         ) as running,
         trio.open_nursery() as nursery,
     ):
@@ -73,7 +75,7 @@ async def _serve(cluster: ClusterFile, node: int, segment_bytes: int, points: Fa
             }
         )
         nursery.start_soon(_stop_on_signal, nursery.cancel_scope)
-        await _serve_fault_requests(points)
+        await _serve_fault_requests(controller)
         nursery.cancel_scope.cancel()
 
 
@@ -83,7 +85,7 @@ async def _stop_on_signal(scope: trio.CancelScope) -> None:
             scope.cancel()
 
 
-async def _serve_fault_requests(points: FaultPoints) -> None:
+async def _serve_fault_requests(controller: FaultController) -> None:
     """Handle fault requests until standard input closes."""
     buffer = b""
     async with trio.lowlevel.FdStream(os.dup(sys.stdin.fileno())) as requests:
@@ -91,7 +93,7 @@ async def _serve_fault_requests(points: FaultPoints) -> None:
             *lines, buffer = (buffer + chunk).split(b"\n")
             for line in lines:
                 request: dict[str, Any] = json.loads(line)
-                _write_line({"number": request.get("number"), **points.apply(request)})
+                _write_line({"number": request.get("number"), **controller.apply(request)})
 
 
 def _write_line(line: dict[str, Any]) -> None:

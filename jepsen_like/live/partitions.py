@@ -7,15 +7,15 @@ from collections.abc import Mapping, Sequence
 
 from jepsen_like.live.network import Endpoint, Link
 from jepsen_like.sim import partitions
-from jepsen_like.sim.partitions import ONE_WAY
+from jepsen_like.sim.partitions import ONE_WAY_SHAPES
 
-SHAPES = (*partitions.SHAPES, *ONE_WAY)
+SHAPES = (*partitions.SHAPES, *ONE_WAY_SHAPES)
 """The partition shapes, as named in reports."""
 
 NODES_MIN: Mapping[str, int] = {"ring": 4, "bridge": 3, "star": 3}
 """Minimum number of nodes for a shape to cut any link. Other shapes need two."""
 
-LEADER_SHARE = 0.7
+LEADER_TARGET_PROBABILITY = 0.7
 """Probability that a one-way partition targets the leader, if there is one."""
 
 
@@ -28,15 +28,17 @@ def random_partition(
     shape: str, nodes: Sequence[Endpoint], leader: Endpoint | None, rng: random.Random
 ) -> list[Link]:
     """Return the links that a random partition of this shape cuts."""
-    shuffled = rng.sample(nodes, len(nodes))
-    if leader and (shape == "leader" or (shape in ONE_WAY and rng.random() < LEADER_SHARE)):
-        shuffled = [leader, *(node for node in shuffled if node != leader)]
-    elif shape == "star" and shuffled[0] == leader:
-        shuffled.reverse()  # the center keeps its links, so it must not be the leader
+    node_order = rng.sample(nodes, len(nodes))
+    if leader and (
+        shape == "leader" or (shape in ONE_WAY_SHAPES and rng.random() < LEADER_TARGET_PROBABILITY)
+    ):
+        node_order = [leader, *(node for node in node_order if node != leader)]
+    elif shape == "star" and node_order[0] == leader:
+        node_order.reverse()  # the center keeps its links, so it must not be the leader
     minority = rng.randint(1, max(1, (len(nodes) - 1) // 2))
-    return [Link(*link) for link in partitions.links(shape, shuffled, minority)]
+    return [Link(*link) for link in partitions.links(shape, node_order, minority)]
 
 
-def shapes_for(nodes: int) -> list[str]:
+def supported_shapes(nodes: int) -> list[str]:
     """Return the shapes that cut at least one link in a cluster of this size."""
     return [name for name in SHAPES if nodes >= NODES_MIN.get(name, 2)]

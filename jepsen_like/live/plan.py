@@ -18,23 +18,23 @@ from jepsen_like.live.generator import (
 )
 from jepsen_like.workload.base import Workload
 
-FAULT_FREE_SHARE = 0.1
+FAULT_FREE_FRACTION = 0.1
 """Fraction of the run for each fault-free ("calm") phase, before and after the faults."""
 
 FAULT_FREE_MIN_S = 1.0
 
-SHORT_TIMEOUT_EVERY = 3
+SHORT_TIMEOUT_THREAD_STRIDE = 3
 SHORT_TIMEOUT_FACTOR = 0.15
-"""The factor by which one in every ``SHORT_TIMEOUT_EVERY`` threads shortens its timeout."""
+"""The factor by which one in every ``SHORT_TIMEOUT_THREAD_STRIDE`` threads shortens its timeout."""
 
 SECONDARY_THREADS = 3
-SECONDARY_RATE_SHARE = 0.1
+SECONDARY_RATE_FRACTION = 0.1
 """The secondary load's rate, as a fraction of the main load's."""
 
 HEAL_TIMEOUT_S = 30.0
 """Time limit for electing a leader after all faults have ended."""
 
-FINAL_TIMEOUT_S = 60.0
+FINAL_READS_TIMEOUT_S = 60.0
 """Total time limit for the final operations."""
 
 
@@ -54,7 +54,7 @@ class Plan:
         key_operations: Operations per key before it is replaced, or None for the workload's
             default.
         rate: Target number of operations started per second.
-        timeout_s: The operation timeout. See ``timeout_of``.
+        timeout_s: The operation timeout. See ``thread_timeout_s``.
         transport: The transport for nodes and clients.
         network: How network faults are injected: by a proxy or in network namespaces.
         gateways: Number of etcd gateways that the load uses, or 0 for the native client.
@@ -80,20 +80,20 @@ class Plan:
         """The duration of each calm phase. Without faults, the whole run is one calm phase."""
         if not self.kinds:
             return self.seconds
-        return min(self.seconds / 3, max(FAULT_FREE_MIN_S, FAULT_FREE_SHARE * self.seconds))
+        return min(self.seconds / 3, max(FAULT_FREE_MIN_S, FAULT_FREE_FRACTION * self.seconds))
 
     @property
-    def faults_s(self) -> float:
+    def fault_phase_s(self) -> float:
         """The duration of the fault phase."""
         return self.seconds - 2 * self.fault_free_s
 
-    def timeout_of(self, thread: int) -> float:
+    def thread_timeout_s(self, thread: int) -> float:
         """Return a thread's operation timeout during the fault phase.
 
         Some threads time out before a failover can complete. This produces unknown outcomes, which
         are a common source of bugs.
         """
-        is_short = thread % SHORT_TIMEOUT_EVERY == 0
+        is_short = thread % SHORT_TIMEOUT_THREAD_STRIDE == 0
         return self.timeout_s * (SHORT_TIMEOUT_FACTOR if is_short else 1.0)
 
     @property
@@ -101,7 +101,7 @@ class Plan:
         """The plan of the secondary load, or None."""
         if self.workload.beside is None:
             return None
-        rate = self.rate * SECONDARY_RATE_SHARE
+        rate = self.rate * SECONDARY_RATE_FRACTION
         return replace(self, workload=self.workload.beside, threads=SECONDARY_THREADS, rate=rate)
 
     def rng(self, purpose: str) -> Random:
@@ -112,9 +112,9 @@ class Plan:
         """Return the endless generator of the load."""
         if not self.workload.keyed:
             return Stagger(1 / self.rate, RandomOps(self.workload, None))
-        return Stagger(1 / self.rate, KeyRotation(self.keys, self._key_load))
+        return Stagger(1 / self.rate, KeyRotation(self.keys, self._make_key_generator))
 
-    def _key_load(self, key: str) -> Generator:
+    def _make_key_generator(self, key: str) -> Generator:
         return Limit(
             self.key_operations or self.workload.key_operations, RandomOps(self.workload, key)
         )

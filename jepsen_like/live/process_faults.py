@@ -84,14 +84,14 @@ async def _inject_kill(context: FaultContext, active: ActiveFault | None) -> Act
 
 async def _kill(context: FaultContext, nodes: Sequence[NodeId]) -> int:
     """Kill nodes, and return the number whose exit status confirms the SIGKILL."""
-    killed, processes = 0, context.cluster.processes
+    kill_count, processes = 0, context.cluster.processes
     nodes = [node for node in nodes if node in processes.running]
     for node, status in zip(nodes, await processes.kill(*nodes), strict=True):
         if status == -signal.SIGKILL:
-            killed += 1
+            kill_count += 1
         else:
             context.cluster.record_exit(node, status)
-    return killed
+    return kill_count
 
 
 @dataclass(frozen=True, slots=True)

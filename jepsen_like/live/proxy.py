@@ -28,20 +28,20 @@ from jepsen_like.live.network import (
 from paxos.core.ids import NodeId
 
 HOST = "127.0.0.1"
-READ_BYTES = 64 * 1024
+READ_CHUNK_BYTES = 64 * 1024
 
 BUFFER_BYTES_MAX = 1024 * 1024
 """Buffer limit per connection and direction, above which the sender gets backpressure."""
 
-RESEND_FIRST_S = 0.2
+RETRANSMIT_TIMEOUT_MIN_S = 0.2
 """TCP's minimum retransmission timeout, which doubles on each retry."""
 
-RESEND_MAX_S = 1.6
+RETRANSMIT_TIMEOUT_MAX_S = 1.6
 """Maximum simulated retransmission timeout."""
 
 PACKET_BYTES = 1400
 
-_RESET = struct.pack("ii", 1, 0)  # SO_LINGER with timeout 0: close sends a TCP RST
+_LINGER_RESET_OPTION = struct.pack("ii", 1, 0)  # SO_LINGER with timeout 0: close sends a TCP RST
 
 
 class _DirectedLink:
@@ -54,8 +54,8 @@ class _DirectedLink:
         self.broken = 0
         self.degraded = 0
         self._rng = rng
-        self._free_at = 0.0  # when a rate-limited link is next idle
-        self._changed = trio.Event()
+        self._busy_until = 0.0  # when a rate-limited link is next idle
+        self._change_event = trio.Event()
 
     @property
     def is_cut(self) -> bool:
@@ -64,13 +64,13 @@ class _DirectedLink:
 
     def notify(self) -> None:
         """Wake the tasks that wait for the link's state to change."""
-        self._changed.set()
-        self._changed = trio.Event()
+        self._change_event.set()
+        self._change_event = trio.Event()
 
-    async def wait_open(self) -> None:
+    async def wait_until_healed(self) -> None:
         """Wait until the link is not cut."""
         while self.is_cut:
-            await self._changed.wait()
+            await self._change_event.wait()
 
     def delivery_time(self, size: int, now: float) -> float:
         """Return the delivery time for ``size`` bytes sent at ``now``."""
@@ -79,7 +79,7 @@ class _DirectedLink:
             return now
         at = now
         if conditions.bytes_per_s:
-            at = self._free_at = max(self._free_at, now) + size / conditions.bytes_per_s
+            at = self._busy_until = max(self._busy_until, now) + size / conditions.bytes_per_s
         at += conditions.delay_s + conditions.jitter_s * self._rng.random()
         at += self._retransmit_delay_s(size)
         if at > now:
@@ -88,11 +88,11 @@ class _DirectedLink:
 
     def _retransmit_delay_s(self, size: int) -> float:
         """Return the simulated retransmission delay for ``size`` bytes."""
-        loss, wait_s, total_s = self.conditions.loss, RESEND_FIRST_S, 0.0
+        loss, wait_s, total_s = self.conditions.loss, RETRANSMIT_TIMEOUT_MIN_S, 0.0
         loss_probability = 1 - (1 - loss) ** (
             1 + size // PACKET_BYTES
         )  # at least one packet is lost
-        while wait_s <= RESEND_MAX_S and self._rng.random() < loss_probability:
+        while wait_s <= RETRANSMIT_TIMEOUT_MAX_S and self._rng.random() < loss_probability:
             total_s += wait_s
             wait_s *= 2
             loss_probability = loss
@@ -109,8 +109,8 @@ class _Flow:
         self._source = source
         self._sink = sink
         self._queue: deque[tuple[float, bytes]] = deque()
-        self._bytes = 0
-        self._last_due = 0.0
+        self._buffered_bytes = 0
+        self._last_delivery_at = 0.0
         self._progress = trio.Event()
 
     async def run(self) -> None:
@@ -125,19 +125,19 @@ class _Flow:
 
     async def _read_loop(self) -> None:
         while True:
-            while self._bytes > BUFFER_BYTES_MAX:
+            while self._buffered_bytes > BUFFER_BYTES_MAX:
                 await self._wait()
             try:
-                data = await self._source.receive_some(READ_BYTES)
+                data = await self._source.receive_some(READ_CHUNK_BYTES)
             except trio.BrokenResourceError:
                 # The sender died, but its buffered data is still delivered.
                 data = b""
             if self._link.is_cut:
                 self._link.blocked += len(data)
             due = self._link.delivery_time(len(data), trio.current_time())
-            self._last_due = max(due, self._last_due)
-            self._queue.append((self._last_due, data))
-            self._bytes += len(data)
+            self._last_delivery_at = max(due, self._last_delivery_at)
+            self._queue.append((self._last_delivery_at, data))
+            self._buffered_bytes += len(data)
             self._notify()
             if not data:
                 return
@@ -149,13 +149,13 @@ class _Flow:
             due, data = self._queue[0]
             if due > trio.current_time():
                 await trio.sleep_until(due)
-            await self._link.wait_open()
+            await self._link.wait_until_healed()
             self._queue.popleft()
             if not data:
                 await self._sink.send_eof()
                 return
             await self._sink.send_all(data)
-            self._bytes -= len(data)
+            self._buffered_bytes -= len(data)
             self._notify()
 
     def _notify(self) -> None:
@@ -176,11 +176,11 @@ class _LinkListener:
         listener: trio.SocketListener,
         target: tuple[str, int],
     ) -> None:
-        self._forward = forward
-        self._reverse = reverse
+        self._forward_link = forward
+        self._reverse_link = reverse
         self._listener = listener
         self._target = target
-        self._open: dict[trio.CancelScope, bool] = {}  # True once both ends are connected
+        self._connections: dict[trio.CancelScope, bool] = {}  # True once both ends are connected
         self.port: int = listener.socket.getsockname()[1]
 
     async def run(self, nursery: trio.Nursery) -> None:
@@ -191,46 +191,46 @@ class _LinkListener:
 
     def reset_all(self) -> int:
         """Reset all connections, and return the number that were established."""
-        broken = sum(self._open.values())
-        for scope in self._open:
+        broken = sum(self._connections.values())
+        for scope in self._connections:
             scope.cancel()
-            self._open[scope] = False
+            self._connections[scope] = False
         return broken
 
     async def _handle_connection(self, downstream: trio.SocketStream) -> None:
         streams = [downstream]
         with trio.CancelScope() as scope:
-            self._open[scope] = False
+            self._connections[scope] = False
             try:
-                if self._is_refusing:
-                    self._forward.blocked += 1
+                if self._rejects_connections:
+                    self._forward_link.blocked += 1
                     return
-                if self._forward.is_cut or self._reverse.is_cut:
+                if self._forward_link.is_cut or self._reverse_link.is_cut:
                     # The handshake stalls until both directions work.
-                    self._forward.blocked += 1
-                    await self._forward.wait_open()
-                    await self._reverse.wait_open()
+                    self._forward_link.blocked += 1
+                    await self._forward_link.wait_until_healed()
+                    await self._reverse_link.wait_until_healed()
                 upstream = await trio.open_tcp_stream(*self._target)
                 streams.append(upstream)
-                self._open[scope] = True
-                await _join(
-                    _Flow(self._forward, downstream, upstream),
-                    _Flow(self._reverse, upstream, downstream),
+                self._connections[scope] = True
+                await _run_flows(
+                    _Flow(self._forward_link, downstream, upstream),
+                    _Flow(self._reverse_link, upstream, downstream),
                 )
             except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
                 # One end is gone. The other gets a reset below, as it would without a proxy.
                 pass
             finally:
-                del self._open[scope]
+                del self._connections[scope]
                 for stream in streams:
                     _reset(stream)
 
     @property
-    def _is_refusing(self) -> bool:
-        return bool(self._forward.cuts["reset"] or self._reverse.cuts["reset"])
+    def _rejects_connections(self) -> bool:
+        return bool(self._forward_link.cuts["reset"] or self._reverse_link.cuts["reset"])
 
 
-async def _join(*flows: _Flow) -> None:
+async def _run_flows(*flows: _Flow) -> None:
     try:
         async with trio.open_nursery() as nursery:
             for flow in flows:
@@ -242,7 +242,7 @@ async def _join(*flows: _Flow) -> None:
 
 def _reset(stream: trio.SocketStream) -> None:
     try:
-        stream.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
+        stream.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_RESET_OPTION)
     except OSError:
         pass  # it is closed already
     stream.socket.close()
@@ -260,7 +260,7 @@ class FaultProxy:
         self._links: dict[Link, _DirectedLink] = {}
         self._listeners: dict[tuple[Endpoint, NodeId], _LinkListener] = {}
 
-    async def _open(self, dialer: Endpoint, node: NodeId) -> _LinkListener:
+    async def _open_listener(self, dialer: Endpoint, node: NodeId) -> _LinkListener:
         forward, reverse = Link(dialer, node_endpoint(node)), Link(node_endpoint(node), dialer)
         for link in (forward, reverse):
             self._links[link] = _DirectedLink(random.Random(self._rng.getrandbits(64)))
@@ -276,18 +276,18 @@ class FaultProxy:
     def cut(self, links: Iterable[Link], mode: CutMode) -> None:
         """See ``Network``."""
         for link in links:
-            directed = self._links[link]
-            directed.cuts[mode] += 1
-            directed.notify()
+            link_state = self._links[link]
+            link_state.cuts[mode] += 1
+            link_state.notify()
             if mode == "reset":
-                directed.broken += self._listener_for(link).reset_all()
+                link_state.broken += self._find_listener(link).reset_all()
 
     def repair(self, links: Iterable[Link], mode: CutMode) -> None:
         """See ``Network``."""
         for link in links:
-            directed = self._links[link]
-            directed.cuts[mode] = max(0, directed.cuts[mode] - 1)
-            directed.notify()
+            link_state = self._links[link]
+            link_state.cuts[mode] = max(0, link_state.cuts[mode] - 1)
+            link_state.notify()
 
     def set_conditions(self, links: Iterable[Link], conditions: LinkConditions) -> None:
         """See ``Network``."""
@@ -296,18 +296,18 @@ class FaultProxy:
 
     def heal(self) -> None:
         """See ``Network``."""
-        for directed in self._links.values():
-            directed.cuts.clear()
-            directed.conditions = NORMAL_CONDITIONS
-            directed.notify()
+        for link_state in self._links.values():
+            link_state.cuts.clear()
+            link_state.conditions = NORMAL_CONDITIONS
+            link_state.notify()
 
     def counters(self, links: Iterable[Link]) -> LinkCounters:
         """See ``Network``."""
         states = [self._links[link] for link in links]
         return LinkCounters(
-            sum(directed.blocked for directed in states),
-            sum(directed.broken for directed in states),
-            sum(directed.degraded for directed in states),
+            sum(link_state.blocked for link_state in states),
+            sum(link_state.broken for link_state in states),
+            sum(link_state.degraded for link_state in states),
         )
 
     # --- addresses --------------------------------------------------------------------------------
@@ -325,7 +325,7 @@ class FaultProxy:
         """See ``Network``."""
         return self._nodes[node]
 
-    def _listener_for(self, link: Link) -> _LinkListener:
+    def _find_listener(self, link: Link) -> _LinkListener:
         for (dialer, node), listener in self._listeners.items():
             if {dialer, node_endpoint(node)} == set(link):
                 return listener
@@ -348,7 +348,7 @@ async def open_proxy(
         for node in nodes:
             dialers = [node_endpoint(other) for other in nodes if other > node]
             for dialer in (*dialers, *sites):
-                listener = await proxy._open(dialer, node)  # this is the proxy's factory
+                listener = await proxy._open_listener(dialer, node)  # this is the proxy's factory
                 nursery.start_soon(listener.run, nursery)
         try:
             yield proxy

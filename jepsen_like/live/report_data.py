@@ -32,9 +32,9 @@ def build_report_data(run: Run, analysis: Analysis, replay: str) -> ReportData:
         "seconds": round(run.seconds, 1),
         "seed": plan.seed,
     }
-    if analysis.fault_free is not None:
+    if analysis.fault_free_counts is not None:
         counts["completed in calm phases"] = (
-            f"{analysis.fault_free.completed} of {analysis.fault_free.operations}"
+            f"{analysis.fault_free_counts.completed} of {analysis.fault_free_counts.operations}"
         )
     for kind in plan.kinds:
         counts[f"{kind}, operations in flight"] = run.in_flight[kind]
@@ -45,7 +45,7 @@ def build_report_data(run: Run, analysis: Analysis, replay: str) -> ReportData:
     return ReportData(
         title=f"live run: {plan.workload.name} on {plan.replicas} nodes under {faults}",
         verdict=analysis.verdict,
-        sentence=_summary(analysis, is_linearizable=plan.workload.asks == "leader"),
+        sentence=_format_summary(analysis, is_linearizable=plan.workload.asks == "leader"),
         replay=replay,
         warnings=analysis.warnings,
         history=analysis.history,
@@ -57,7 +57,7 @@ def build_report_data(run: Run, analysis: Analysis, replay: str) -> ReportData:
     )
 
 
-def _summary(analysis: Analysis, *, is_linearizable: bool) -> str:
+def _format_summary(analysis: Analysis, *, is_linearizable: bool) -> str:
     labels = {
         "yes": "Linearizable" if is_linearizable else "Guarantees hold",
         "no": "Not linearizable" if is_linearizable else "Guarantee violated",

@@ -24,16 +24,16 @@ from random import Random
 
 import trio
 
-from jepsen_like.checkers.staleness import UPLOADS_ENTRY
+from jepsen_like.checkers.staleness import UPLOADS_ENTRY_NAME
 from jepsen_like.live.client import ClientExecutor, Executor, machine_name
 from jepsen_like.live.cluster import ClusterFailed, LiveCluster, open_cluster
-from jepsen_like.live.driver import Connect, Driver
-from jepsen_like.live.etcd_client import EtcdExecutor, OpenWatch
-from jepsen_like.live.fault_catalog import network_for, program_for
-from jepsen_like.live.gateways import LiveGateways
+from jepsen_like.live.driver import Driver, ExecutorFactory
+from jepsen_like.live.etcd_client import EtcdExecutor, WatchStreamCache
+from jepsen_like.live.fault_catalog import select_network, select_node_program
+from jepsen_like.live.gateways import GatewayPool
 from jepsen_like.live.generator import TimeLimit
 from jepsen_like.live.nemesis import Nemesis
-from jepsen_like.live.plan import FINAL_TIMEOUT_S, HEAL_TIMEOUT_S, Plan
+from jepsen_like.live.plan import FINAL_READS_TIMEOUT_S, HEAL_TIMEOUT_S, Plan
 from jepsen_like.live.recorder import Clock, Recorder
 from jepsen_like.report.facts import Band, Phase
 from paxos import service
@@ -41,22 +41,22 @@ from paxos.client.client import Client
 from paxos.exception_groups import unwrap_groups
 from paxos.testing.processes import ReplicaProcessFailed
 
-BEFORE_FAULTS = "calm"
-FAULTS = "faults"
-HEAL = "heal"
-AFTER_FAULTS = "calm again"
-FINAL = "final reads"
+PRE_FAULT_PHASE = "calm"
+FAULT_PHASE = "faults"
+HEAL_PHASE = "heal"
+POST_FAULT_PHASE = "calm again"
+FINAL_READS_PHASE = "final reads"
 
-SITES = 2
+SITE_COUNT = 2
 """Number of client sites, each with separate network links."""
 
 PROGRESS_INTERVAL_S = 0.1
 
-Progress = Callable[[str, float], None]
+ProgressCallback = Callable[[str, float], None]
 """A callback that receives the current phase and the elapsed seconds of the plan."""
 
 
-class Load:
+class LoadRunner:
     """A plan's load, its driver and its history."""
 
     def __init__(self, plan: Plan, path: Path, clock: Clock) -> None:
@@ -67,15 +67,15 @@ class Load:
         self._clock = clock
         self._generator = plan.load()
         self._driver: Driver | None = None
-        self._watch = OpenWatch()
+        self._watch = WatchStreamCache()
 
     async def start(self, cluster: LiveCluster, nursery: trio.Nursery) -> None:
         """Open the clients."""
         plan = self.plan
-        connect: Connect = partial(self._native_client, cluster)
+        connect: ExecutorFactory = partial(self._open_native_client, cluster)
         if cluster.gateways:
             choices = plan.rng(f"gateways {plan.workload.name}")
-            connect = partial(self._etcd_client, cluster.gateways, choices)
+            connect = partial(self._open_etcd_client, cluster.gateways, choices)
         rng = plan.rng(f"load {plan.workload.name}")
         self._driver = Driver(plan.workload, plan.threads, connect, self.recorder, self._clock, rng)
         self.invalid_responses = self._driver.invalid_responses
@@ -87,15 +87,17 @@ class Load:
         self.recorder.close()
 
     def _timeout_s(self, thread: int) -> float:
-        return self.plan.timeout_of(thread) if self.faults_active else self.plan.timeout_s
+        return self.plan.thread_timeout_s(thread) if self.faults_active else self.plan.timeout_s
 
     @asynccontextmanager
-    async def _native_client(self, cluster: LiveCluster, thread: int) -> AsyncIterator[Executor]:
+    async def _open_native_client(
+        self, cluster: LiveCluster, thread: int
+    ) -> AsyncIterator[Executor]:
         plan, near = self.plan, None
         if plan.workload.asks == "replicas":
-            near = cluster.nodes[thread // SITES % len(cluster.nodes)]
+            near = cluster.nodes[thread // SITE_COUNT % len(cluster.nodes)]
         contexts: list[AbstractAsyncContextManager[Client]] = [
-            cluster.open_client(thread % SITES, timeout=plan.timeout_s, near=near)
+            cluster.open_client(thread % SITE_COUNT, timeout=plan.timeout_s, near=near)
         ]
         for url in cluster.edges.urls if cluster.edges else ():
             contexts.append(service.open_client([url], timeout=plan.timeout_s))
@@ -104,8 +106,8 @@ class Load:
             yield ClientExecutor(client, plan.workload, partial(self._timeout_s, thread), edges)
 
     @asynccontextmanager
-    async def _etcd_client(
-        self, gateways: LiveGateways, rng: Random, thread: int
+    async def _open_etcd_client(
+        self, gateways: GatewayPool, rng: Random, thread: int
     ) -> AsyncIterator[Executor]:
         timeout_s = partial(self._timeout_s, thread)
         with closing(EtcdExecutor(gateways.addresses, self._watch, timeout_s, rng)) as executor:
@@ -114,14 +116,14 @@ class Load:
     async def run_for(self, seconds: float) -> None:
         """Run the load for ``seconds``, then wait for the operations in flight."""
         assert self._driver is not None
-        remaining = await self._driver.drive(TimeLimit(seconds, self._generator))
+        remaining = await self._driver.run_generator(TimeLimit(seconds, self._generator))
         assert isinstance(remaining, TimeLimit)
         self._generator = remaining.source
 
     async def finish(self) -> None:
         """Run the final operation on every key."""
         assert self._driver is not None
-        await self._driver.drive(self.plan.final_operations(tuple(self._driver.keys)))
+        await self._driver.run_generator(self.plan.final_operations(tuple(self._driver.keys)))
 
 
 class Run:
@@ -133,7 +135,7 @@ class Run:
         progress: Called periodically with the run's progress.
     """
 
-    def __init__(self, plan: Plan, directory: Path, progress: Progress) -> None:
+    def __init__(self, plan: Plan, directory: Path, progress: ProgressCallback) -> None:
         self.plan = plan
         self.phases: list[Phase] = []
         self.bands: list[Band] = []
@@ -150,15 +152,17 @@ class Run:
         self._current_phase = "start"
         self._phase_start_s: float | None = None  # start of the current phase
         clock = self._clock = Clock()
-        self.loads = [Load(plan, directory / "history.jsonl", clock)]
+        self.loads = [LoadRunner(plan, directory / "history.jsonl", clock)]
         if plan.secondary_load is not None:
             name = f"{plan.secondary_load.workload.name}.jsonl"
-            self.loads.append(Load(plan.secondary_load, directory / name, clock))
+            self.loads.append(LoadRunner(plan.secondary_load, directory / name, clock))
 
     @property
     def seconds(self) -> float:
         """The actual duration of the phases so far, excluding the final reads."""
-        return sum(each.stop_s - each.start_s for each in self.phases if each.name != FINAL)
+        return sum(
+            each.stop_s - each.start_s for each in self.phases if each.name != FINAL_READS_PHASE
+        )
 
     async def execute(self) -> None:
         """Run all phases. SIGINT or SIGTERM ends the run early and sets ``abort_reason``.
@@ -198,10 +202,10 @@ class Run:
                 self._directory,
                 replicas=plan.replicas,
                 machines={"config" if plan.gateways else machine_name(plan.workload): plan.machine},
-                program=program_for(plan.kinds),
-                network=network_for(plan.kinds, plan.network),
+                program=select_node_program(plan.kinds),
+                network=select_network(plan.kinds, plan.network),
                 transport=plan.transport,
-                sites=SITES,
+                sites=SITE_COUNT,
                 with_edges=plan.workload.asks == "edges",
                 gateways=plan.gateways,
             ) as cluster,
@@ -217,18 +221,18 @@ class Run:
 
     async def _run_phases(self, cluster: LiveCluster) -> None:
         plan = self.plan
-        with self._phase(BEFORE_FAULTS):
-            await self._for_each_load(partial(Load.run_for, seconds=plan.fault_free_s))
+        with self._record_phase(PRE_FAULT_PHASE):
+            await self._for_each_load(partial(LoadRunner.run_for, seconds=plan.fault_free_s))
         if plan.kinds:
             await self._inject_faults(cluster)
-            with self._phase(AFTER_FAULTS):
-                await self._for_each_load(partial(Load.run_for, seconds=plan.fault_free_s))
-        with self._phase(FINAL), trio.move_on_after(FINAL_TIMEOUT_S):
-            await self._for_each_load(Load.finish)
+            with self._record_phase(POST_FAULT_PHASE):
+                await self._for_each_load(partial(LoadRunner.run_for, seconds=plan.fault_free_s))
+        with self._record_phase(FINAL_READS_PHASE), trio.move_on_after(FINAL_READS_TIMEOUT_S):
+            await self._for_each_load(LoadRunner.finish)
             if cluster.edges:
-                await cluster.edges.wait_synced()
+                await cluster.edges.wait_for_sync()
                 self.loads[0].recorder.record_event(
-                    UPLOADS_ENTRY, await cluster.edges.uploaded_writes()
+                    UPLOADS_ENTRY_NAME, await cluster.edges.uploaded_writes()
                 )
 
     async def _inject_faults(self, cluster: LiveCluster) -> None:
@@ -245,19 +249,19 @@ class Run:
         self.bands, self.effects = nemesis.bands, nemesis.effects
         self.in_flight, self.leader_effects = nemesis.in_flight_effects, nemesis.leader_effects
         self.details = nemesis.details
-        with self._phase(FAULTS):
+        with self._record_phase(FAULT_PHASE):
             self._set_faults_active(True)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(nemesis.run)
-                await self._for_each_load(partial(Load.run_for, seconds=plan.faults_s))
+                await self._for_each_load(partial(LoadRunner.run_for, seconds=plan.fault_phase_s))
                 nursery.cancel_scope.cancel()
         self._set_faults_active(False)
-        with self._phase(HEAL):
+        with self._record_phase(HEAL_PHASE):
             await nemesis.heal_all(HEAL_TIMEOUT_S)
             if cluster.edges:
                 # on timeout, the next phase reveals the problem
                 with trio.move_on_after(HEAL_TIMEOUT_S):
-                    await cluster.edges.wait_synced()
+                    await cluster.edges.wait_for_sync()
 
     def _set_faults_active(self, active: bool) -> None:
         for load in self.loads:
@@ -271,7 +275,7 @@ class Run:
         if cluster.gateways:
             self.anomalies += cluster.gateways.unexpected_exits
         try:
-            await cluster.wait_converged(HEAL_TIMEOUT_S)
+            await cluster.wait_for_convergence(HEAL_TIMEOUT_S)
         except ClusterFailed as failure:
             self.anomalies.append(f"the cluster did not recover: {failure}")
         statuses = await cluster.statuses(HEAL_TIMEOUT_S)
@@ -281,13 +285,13 @@ class Run:
             if members != running:
                 self.anomalies.append(f"node {node} reports the members {members}, not {running}")
 
-    async def _for_each_load(self, step: Callable[[Load], Awaitable[None]]) -> None:
+    async def _for_each_load(self, step: Callable[[LoadRunner], Awaitable[None]]) -> None:
         async with trio.open_nursery() as nursery:
             for load in self.loads:
                 nursery.start_soon(step, load)
 
     @contextmanager
-    def _phase(self, name: str) -> Iterator[None]:
+    def _record_phase(self, name: str) -> Iterator[None]:
         """Record a phase's start and end, even if it is interrupted."""
         start = self._clock.seconds()
         self._current_phase = name

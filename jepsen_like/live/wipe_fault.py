@@ -8,9 +8,9 @@ from typing import ClassVar
 
 import trio
 
-from jepsen_like.live.cluster import POLL_S, ClusterFailed, leader_of
+from jepsen_like.live.cluster import POLL_INTERVAL_S, ClusterFailed, find_leader
 from jepsen_like.live.fault import ActiveFault, FaultContext, Target
-from jepsen_like.live.member_faults import FINISH_TIMEOUT_S
+from jepsen_like.live.member_faults import CHANGE_TIMEOUT_S
 from paxos.core.ids import NodeId
 from paxos.testing.processes import ReplicaProcessFailed
 
@@ -34,17 +34,17 @@ class Wipe:
         await context.inject_under_load(active)
         if node in cluster.processes.running:
             await cluster.processes.kill(node)
-        shutil.rmtree(cluster.file_of(node).parent)
+        shutil.rmtree(cluster.cluster_file_path(node).parent)
 
         async def heal() -> None:
-            with trio.move_on_after(FINISH_TIMEOUT_S):
+            with trio.move_on_after(CHANGE_TIMEOUT_S):
                 await _restart(context, node)
                 active.effects = active.counts[active.target] = 1
                 return
             log = cluster.processes.log_tail(node)
             raise ClusterFailed(f"{active.target} did not replace itself after a wipe\n{log}")
 
-        active.ends_last = True
+        active.must_heal_last = True
         active.follow_up = active.end = heal
         return active
 
@@ -60,10 +60,10 @@ async def _restart(context: FaultContext, node: NodeId) -> None:
                 if not context.is_killed(node):
                     raise
         statuses = await cluster.statuses()
-        status, leader_status = statuses[node], statuses.get(leader_of(statuses) or 0)
+        status, leader_status = statuses[node], statuses.get(find_leader(statuses) or 0)
         if status and leader_status and leader_status["settled"]:
             members = leader_status["configuration"]["members"]
             voters = [each["node"] for each in members if each["part"] == "voter" and each["url"]]
             if status["node"] in voters and len(voters) == len(members):
                 return
-        await trio.sleep(POLL_S)
+        await trio.sleep(POLL_INTERVAL_S)

@@ -14,30 +14,30 @@ from typing import Literal, NamedTuple
 
 from jepsen_like.report import escape as escaping
 from jepsen_like.report.facts import Band
-from jepsen_like.report.keys import Key
-from jepsen_like.report.operations import NANOSECONDS, Operation
+from jepsen_like.report.keys import KeyStats
+from jepsen_like.report.operations import NS_PER_SECOND, Operation
 
-BEFORE_MAX = 40
+PRECEDING_OPS_MAX = 40
 """The maximum number of earlier completed operations to show.
 
 These are the operations that completed before the impossible operation started.
 """
-OVERLAPPING_MAX = 60
-OPEN_MAX = 12
+CONCURRENT_OPS_MAX = 60
+UNKNOWN_OPS_MAX = 12
 """The maximum number of earlier operations to show whose outcome is unknown.
 
 The most recent ones are kept.
 """
-AFTER_MAX = 8
-BANDS_MAX = 60
+FOLLOWING_OPS_MAX = 8
+FAULT_INTERVALS_MAX = 60
 """The maximum number of faults shown; those closest to the impossible operation are kept."""
-FAULTS_MAX = 10
+FAULT_KINDS_MAX = 10
 """The maximum number of fault types, each of which gets a row."""
 
-ROW, BAR, TOP = 28, 22, 26
-GAP = 12
+ROW_HEIGHT_PX, BAR_HEIGHT_PX, TOP_MARGIN_PX = 28, 22, 26
+EVENT_GAP_PX = 12
 """The minimum distance between two events, in pixels."""
-CHAR_WIDTH = 6.7
+CHAR_WIDTH_PX = 6.7
 """The width of one label character, in pixels."""
 
 Relation = Literal["before", "overlaps", "open", "this", "after"]
@@ -67,7 +67,7 @@ class TableRow(NamedTuple):
     order: int | None
 
 
-class Strip(NamedTuple):
+class FaultBar(NamedTuple):
     """A fault interval, drawn below the bars in the row of its fault type."""
 
     x: float
@@ -76,7 +76,7 @@ class Strip(NamedTuple):
     band: Band
 
 
-class Window(NamedTuple):
+class TimelineLayout(NamedTuple):
     """The layout of the timeline for one impossible operation.
 
     Attributes:
@@ -98,7 +98,7 @@ class Window(NamedTuple):
         height: The height of the drawing.
     """
 
-    key: Key
+    key: KeyStats
     operation: Operation
     origin: str
     bars: Sequence[Bar]
@@ -109,32 +109,35 @@ class Window(NamedTuple):
     linearized_count: int
     omitted: Mapping[Relation, int]
     faults: Sequence[str]
-    strips: Sequence[Strip]
+    strips: Sequence[FaultBar]
     left: float
     line: float
     width: float
     height: float
 
 
-LINEARIZED_MAX = 24
+LINEARIZED_OPS_MAX = 24
 
 
-def lay_out_window(key: Key, linearized: Sequence[int], bands: Sequence[Band]) -> Window | None:
+def layout_timeline(
+    key: KeyStats, linearized: Sequence[int], bands: Sequence[Band]
+) -> TimelineLayout | None:
     """Lay out the timeline of a key's impossible operation, or return None if it has none."""
     target = key.violation
     if target is None:
         return None
-    related = [(_relation(each, target), each) for each in key.operations]
-    chosen, omitted = _choose(related)
+    classified_ops = [(_classify_operation(each, target), each) for each in key.operations]
+    chosen, omitted = _select_operations(classified_ops)
     order = {position: rank for rank, position in enumerate(linearized, 1)}
     rows = [TableRow(relation, each, order.get(each.invoked_at)) for relation, each in chosen]
-    processes = sorted({each.process for _, each in chosen}, key=_process_order)
-    labels = _labels(chosen)
+    processes = sorted({each.process for _, each in chosen}, key=_process_sort_key)
+    labels = _build_labels(chosen)
     xs, right = _x_coordinates([each for _, each in chosen], labels)
     bars = [
         Bar(
             xs[each.invoked_at],
-            (right if each.done_at is None else xs[each.done_at]) - xs[each.invoked_at],
+            (right if each.known_end_position is None else xs[each.known_end_position])
+            - xs[each.invoked_at],
             processes.index(each.process),
             labels[each.invoked_at],
             relation,
@@ -142,23 +145,23 @@ def lay_out_window(key: Key, linearized: Sequence[int], bands: Sequence[Band]) -
         )
         for relation, each in chosen
     ]
-    overlapping = _overlapping_faults(bands, chosen, target)
-    faults = list(dict.fromkeys(band.kind for band in overlapping))[:FAULTS_MAX]
-    strips = _strips(overlapping, faults, _time_axis(chosen, xs), right)
+    visible_faults = _overlapping_faults(bands, chosen, target)
+    faults = list(dict.fromkeys(band.kind for band in visible_faults))[:FAULT_KINDS_MAX]
+    strips = _layout_fault_bars(visible_faults, faults, _time_axis(chosen, xs), right)
     left, line = xs[target.invoked_at], right
     if target.completed_at is not None and target.outcome != "info":
         line = xs[target.completed_at]
-    by_position = {each.invoked_at: each for each in key.operations}
-    known = [by_position[position] for position in linearized if position in by_position]
-    return Window(
+    op_by_position = {each.invoked_at: each for each in key.operations}
+    known = [op_by_position[position] for position in linearized if position in op_by_position]
+    return TimelineLayout(
         key,
         target,
-        _origin(target, key.operations),
+        _describe_value_origin(target, key.operations),
         bars,
         processes,
-        _ticks(chosen, xs),
+        _compute_ticks(chosen, xs),
         rows,
-        known[-LINEARIZED_MAX:],
+        known[-LINEARIZED_OPS_MAX:],
         len(known),
         omitted,
         faults,
@@ -166,43 +169,45 @@ def lay_out_window(key: Key, linearized: Sequence[int], bands: Sequence[Band]) -
         left,
         line,
         right,
-        TOP + ROW * len(processes) + 6,
+        TOP_MARGIN_PX + ROW_HEIGHT_PX * len(processes) + 6,
     )
 
 
-def _process_order(process: int | str) -> tuple[int, int, str]:
+def _process_sort_key(process: int | str) -> tuple[int, int, str]:
     return (0, process, "") if isinstance(process, int) else (1, 0, process)
 
 
-def _relation(each: Operation, target: Operation) -> Relation:
+def _classify_operation(each: Operation, target: Operation) -> Relation:
     """Classify an operation relative to ``target``, by history position rather than timestamp."""
     if each.invoked_at == target.invoked_at:
         return "this"
     if target.completed_at is not None and each.invoked_at > target.completed_at:
         return "after"
-    if each.done_at is not None and each.done_at < target.invoked_at:
+    if each.known_end_position is not None and each.known_end_position < target.invoked_at:
         return "before"
-    if each.done_at is None and each.invoked_at < target.invoked_at:
+    if each.known_end_position is None and each.invoked_at < target.invoked_at:
         return "open"
     return "overlaps"
 
 
-Related = list[tuple[Relation, Operation]]
+ClassifiedOperations = list[tuple[Relation, Operation]]
 
 
-def _choose(related: Related) -> tuple[Related, dict[Relation, int]]:
+def _select_operations(
+    classified_ops: ClassifiedOperations,
+) -> tuple[ClassifiedOperations, dict[Relation, int]]:
     """Return the operations to show, in invocation order, and the omitted count per relation."""
     limits: dict[Relation, int] = {
-        "before": BEFORE_MAX,
-        "overlaps": OVERLAPPING_MAX,
-        "open": OPEN_MAX,
+        "before": PRECEDING_OPS_MAX,
+        "overlaps": CONCURRENT_OPS_MAX,
+        "open": UNKNOWN_OPS_MAX,
         "this": 1,
-        "after": AFTER_MAX,
+        "after": FOLLOWING_OPS_MAX,
     }
-    chosen: Related = []
+    chosen: ClassifiedOperations = []
     omitted: dict[Relation, int] = {}
     for relation, limit in limits.items():
-        group = [pair for pair in related if pair[0] == relation]
+        group = [pair for pair in classified_ops if pair[0] == relation]
         kept = group[:limit] if relation in ("after", "overlaps") else group[-limit:]
         chosen += kept
         omitted[relation] = len(group) - len(kept)
@@ -215,11 +220,11 @@ def _choose(related: Related) -> tuple[Related, dict[Relation, int]]:
 
 def text_width(text: str) -> float:
     """Estimate the width of a label in pixels."""
-    wide = sum(unicodedata.east_asian_width(char) in "WF" for char in text)
-    return CHAR_WIDTH * (len(text) + wide)
+    wide_char_count = sum(unicodedata.east_asian_width(char) in "WF" for char in text)
+    return CHAR_WIDTH_PX * (len(text) + wide_char_count)
 
 
-def _labels(chosen: Related) -> dict[int, str]:
+def _build_labels(chosen: ClassifiedOperations) -> dict[int, str]:
     """Return the label of each bar, keyed by the history position of its invocation."""
     symbols = {"ok": "", "fail": "✗ ", "info": "? "}
     return {
@@ -236,8 +241,8 @@ def _x_coordinates(
     events: list[tuple[int, Operation, bool]] = []
     for each in operations:
         events.append((each.invoked_at, each, True))
-        if each.done_at is not None:
-            events.append((each.done_at, each, False))
+        if each.known_end_position is not None:
+            events.append((each.known_end_position, each, False))
     events.sort(key=lambda event: event[0])
     xs: dict[int, float] = {}
     x = 4.0
@@ -246,57 +251,61 @@ def _x_coordinates(
             min_x = xs[operation.invoked_at] + text_width(labels[operation.invoked_at]) + 14
             x = max(x, min_x)
         xs[position] = x
-        x += GAP
-    right = x + GAP
+        x += EVENT_GAP_PX
+    right = x + EVENT_GAP_PX
     for each in operations:
-        if each.done_at is None:
+        if each.known_end_position is None:
             right = max(right, xs[each.invoked_at] + text_width(labels[each.invoked_at]) + 24)
     return xs, right
 
 
-def _ticks(chosen: Related, xs: Mapping[int, float]) -> list[tuple[float, str]]:
+def _compute_ticks(
+    chosen: ClassifiedOperations, xs: Mapping[int, float]
+) -> list[tuple[float, str]]:
     """Return time ticks at invocations, spaced so that their labels do not overlap."""
     times = [each.start for _, each in chosen]
-    decimals = 3 if max(times) - min(times) > NANOSECONDS // 10 else 6
+    decimals = 3 if max(times) - min(times) > NS_PER_SECOND // 10 else 6
     ticks: list[tuple[float, str]] = []
     for _, each in chosen:
         x = xs[each.invoked_at]
-        if not ticks or x - ticks[-1][0] > 12 * CHAR_WIDTH:
-            ticks.append((x, f"{each.start / NANOSECONDS:.{decimals}f} s"))
+        if not ticks or x - ticks[-1][0] > 12 * CHAR_WIDTH_PX:
+            ticks.append((x, f"{each.start / NS_PER_SECOND:.{decimals}f} s"))
     return ticks
 
 
-def _time_axis(chosen: Related, xs: Mapping[int, float]) -> list[tuple[float, float]]:
+def _time_axis(chosen: ClassifiedOperations, xs: Mapping[int, float]) -> list[tuple[float, float]]:
     """Return (time in seconds, x coordinate) for all events, in ascending order."""
-    points = [(each.start / NANOSECONDS, xs[each.invoked_at]) for _, each in chosen]
+    points = [(each.start / NS_PER_SECOND, xs[each.invoked_at]) for _, each in chosen]
     points += [
-        (each.stop / NANOSECONDS, xs[each.done_at])
+        (each.stop / NS_PER_SECOND, xs[each.known_end_position])
         for _, each in chosen
-        if each.stop is not None and each.done_at is not None
+        if each.stop is not None and each.known_end_position is not None
     ]
     return sorted(points)
 
 
-def _overlapping_faults(bands: Sequence[Band], chosen: Related, target: Operation) -> list[Band]:
+def _overlapping_faults(
+    bands: Sequence[Band], chosen: ClassifiedOperations, target: Operation
+) -> list[Band]:
     """Return the faults that overlap the time range of the timeline, ordered by start time.
 
     Earlier operations with an unknown outcome do not extend the range, because they may be very
     old.
     """
     starts = [each.start for relation, each in chosen if relation != "open"]
-    first, last = min(starts) / NANOSECONDS, max(starts) / NANOSECONDS
-    target_s = target.start / NANOSECONDS
-    within = [band for band in bands if band.start_s <= last and band.stop_s >= first]
-    within.sort(key=lambda band: max(band.start_s - target_s, target_s - band.stop_s))
-    return sorted(within[:BANDS_MAX], key=lambda band: band.start_s)
+    first, last = min(starts) / NS_PER_SECOND, max(starts) / NS_PER_SECOND
+    target_s = target.start / NS_PER_SECOND
+    visible_bands = [band for band in bands if band.start_s <= last and band.stop_s >= first]
+    visible_bands.sort(key=lambda band: max(band.start_s - target_s, target_s - band.stop_s))
+    return sorted(visible_bands[:FAULT_INTERVALS_MAX], key=lambda band: band.start_s)
 
 
-def _strips(
+def _layout_fault_bars(
     bands: Sequence[Band],
     faults: Sequence[str],
     axis: Sequence[tuple[float, float]],
     right: float,
-) -> list[Strip]:
+) -> list[FaultBar]:
     """Position the faults by interpolating between the events of the timeline."""
     last = axis[-1][0]
     times = [time for time, _ in axis]
@@ -305,7 +314,7 @@ def _strips(
         if band.kind in faults:
             x = _interpolate(axis, times, band.start_s, 0.0)
             end = right if band.stop_s > last else _interpolate(axis, times, band.stop_s, right)
-            strips.append(Strip(x, max(6.0, end - x), faults.index(band.kind), band))
+            strips.append(FaultBar(x, max(6.0, end - x), faults.index(band.kind), band))
     return strips
 
 
@@ -318,40 +327,42 @@ def _interpolate(
     if after == len(axis):
         return axis[-1][1]
     (start, x), (stop, next_x) = axis[after - 1], axis[after]
-    share = (time - start) / (stop - start) if stop > start else 1.0
-    return x + share * (next_x - x)
+    fraction = (time - start) / (stop - start) if stop > start else 1.0
+    return x + fraction * (next_x - x)
 
 
 # --- origin of a value ---------------------------------------------------------------------------
 
-_READS = frozenset({"read", "get", "dequeue"})
-_WRITES = frozenset({"write", "put", "enqueue"})
+_READ_FUNCTIONS = frozenset({"read", "get", "dequeue"})
+_WRITE_FUNCTIONS = frozenset({"write", "put", "enqueue"})
 
 
-def _origin(target: Operation, operations: Iterable[Operation]) -> str:
+def _describe_value_origin(target: Operation, operations: Iterable[Operation]) -> str:
     """Describe which write could have produced a read's value. Applies to scalar reads only."""
-    answer = target.answer
-    if target.f not in _READS or target.outcome != "ok" or answer is None:
+    result = target.result
+    if target.f not in _READ_FUNCTIONS or target.outcome != "ok" or result is None:
         return ""
-    if isinstance(answer, list | dict):
+    if isinstance(result, list | dict):
         return ""
-    writers = [each for each in operations if each.outcome != "fail" and _writes(each, answer)]
-    if not any(each.f in _WRITES for each in operations):
+    writers = [
+        each for each in operations if each.outcome != "fail" and _writes_value(each, result)
+    ]
+    if not any(each.f in _WRITE_FUNCTIONS for each in operations):
         return ""
-    value = escaping.value_text(answer)
+    value = escaping.format_value(result)
     end = target.completed_at if target.completed_at is not None else target.invoked_at
-    possible = [each for each in writers if each.invoked_at < end]
-    if not possible:
-        later = f" before this read; {_describe(writers[0])} started later" if writers else ""
-        return f"No operation wrote {value}{later}."
-    last = possible[-1]
+    candidates = [each for each in writers if each.invoked_at < end]
+    if not candidates:
+        suffix = f" before this read; {_describe(writers[0])} started later" if writers else ""
+        return f"No operation wrote {value}{suffix}."
+    last = candidates[-1]
     if last.outcome != "ok":
         return f"The last writer of {value} is {_describe(last)}, whose outcome is unknown."
     overwrites = [
         each
         for each in operations
         if each.outcome == "ok"
-        and (each.f in _WRITES or each.f == "cas")
+        and (each.f in _WRITE_FUNCTIONS or each.f == "cas")
         and _precedes(last, each)
         and _precedes(each, target)
     ]
@@ -363,7 +374,7 @@ def _origin(target: Operation, operations: Iterable[Operation]) -> str:
 
 
 def _precedes(one: Operation, other: Operation) -> bool:
-    return one.done_at is not None and one.done_at < other.invoked_at
+    return one.known_end_position is not None and one.known_end_position < other.invoked_at
 
 
 def _describe(operation: Operation) -> str:
@@ -372,8 +383,8 @@ def _describe(operation: Operation) -> str:
     )
 
 
-def _writes(operation: Operation, value: object) -> bool:
-    if operation.f in _WRITES:
+def _writes_value(operation: Operation, value: object) -> bool:
+    if operation.f in _WRITE_FUNCTIONS:
         return bool(operation.value == value)
     pair = operation.value
     return (

@@ -13,22 +13,22 @@ from typing import Literal, NamedTuple
 from jepsen_like.report import escape as escaping
 from jepsen_like.report.facts import Arrow, Step
 
-BEFORE_MAX = 110
+PRECEDING_MESSAGES_MAX = 110
 """The maximum number of messages shown before the violation."""
-AFTER_MAX = 10
+FOLLOWING_MESSAGES_MAX = 10
 LANES_MAX = 24
 """The maximum number of lanes, which limits the page width. The busiest lanes are kept."""
 STEPS_MAX = 80
 
-GUTTER = 96
+GUTTER_WIDTH_PX = 96
 """The width of the timestamp column on the left, in pixels."""
-LANE = 172
-SENT_ROW, RECEIVED_ROW, STEP_ROW = 21, 13, 24
-CHAR_WIDTH = 6.7
+LANE_WIDTH_PX = 172
+SEND_ROW_HEIGHT_PX, RECEIVE_ROW_HEIGHT_PX, STEP_ROW_HEIGHT_PX = 21, 13, 24
+CHAR_WIDTH_PX = 6.7
 """The width of one character, in pixels."""
-NAME_CHARS = 12
-TEXT_CHARS = 64
-STEP_CHARS = 90
+NAME_CHARS_MAX = 12
+TEXT_CHARS_MAX = 64
+STEP_CHARS_MAX = 90
 
 DeliveryStatus = Literal["arrived", "lost", "in flight"]
 
@@ -50,7 +50,7 @@ class MessageArrow(NamedTuple):
     full: str
 
     @property
-    def rightward(self) -> bool:
+    def points_right(self) -> bool:
         """Whether the label is drawn to the right of the sender."""
         return self.to_x >= self.x
 
@@ -86,76 +86,80 @@ class _Event(NamedTuple):
     step: int | None
 
 
-def lay_out(arrows: Sequence[Arrow], all_steps: Sequence[Step]) -> Diagram | None:
+def layout_diagram(arrows: Sequence[Arrow], all_steps: Sequence[Step]) -> Diagram | None:
     """Lay out the messages around the violation, or return None if there are no messages."""
-    drawable = [each for each in arrows if each.sender and each.to and each.sender != each.to]
-    if not drawable:
+    drawable_arrows = [
+        each for each in arrows if each.sender and each.to and each.sender != each.to
+    ]
+    if not drawable_arrows:
         return None
-    chosen = _choose(drawable, all_steps)
-    names, lanes_left_out = _lanes(chosen)
-    lanes = {name: GUTTER + LANE * (index + 0.5) for index, name in enumerate(names)}
+    chosen = _select_arrows(drawable_arrows, all_steps)
+    names, lanes_left_out = _select_lanes(chosen)
+    lanes = {
+        name: GUTTER_WIDTH_PX + LANE_WIDTH_PX * (index + 0.5) for index, name in enumerate(names)
+    }
     chosen = [each for each in chosen if each.sender in lanes and each.to in lanes]
-    omitted = len(drawable) - len(chosen)
-    steps = _steps(all_steps, chosen, omitted)
-    events = _events(chosen, all_steps, steps)
-    rows, times, height = _rows(events, chosen)
-    flights = _lay_out_arrows(chosen, lanes, rows, height)
+    omitted = len(drawable_arrows) - len(chosen)
+    steps = _select_steps(all_steps, chosen, omitted)
+    events = _build_events(chosen, all_steps, steps)
+    rows, times, height = _layout_rows(events, chosen)
+    flights = _layout_arrows(chosen, lanes, rows, height)
     notes = [
         StepMarker(
             lanes.get(all_steps[step].who),
             y,
             step + 1,
-            escaping.escape_text(all_steps[step].text, STEP_CHARS),
+            escaping.escape_text(all_steps[step].text, STEP_CHARS_MAX),
             all_steps[step].wrong,
         )
         for (kind, step, _), y in rows.items()
         if kind == "step"
     ]
-    labels = [(escaping.escape_text(name, NAME_CHARS), x) for name, x in lanes.items()]
-    ends = [(note.x or GUTTER) + CHAR_WIDTH * len(note.text) for note in notes]
-    ends += [flight.x + CHAR_WIDTH * len(flight.text) for flight in flights if flight.rightward]
-    width = max([GUTTER + LANE * len(names), *ends]) + 40
+    labels = [(escaping.escape_text(name, NAME_CHARS_MAX), x) for name, x in lanes.items()]
+    ends = [(note.x or GUTTER_WIDTH_PX) + CHAR_WIDTH_PX * len(note.text) for note in notes]
+    ends += [arrow.x + CHAR_WIDTH_PX * len(arrow.text) for arrow in flights if arrow.points_right]
+    width = max([GUTTER_WIDTH_PX + LANE_WIDTH_PX * len(names), *ends]) + 40
     return Diagram(labels, flights, notes, times, width, height, omitted, lanes_left_out)
 
 
-def _choose(arrows: Sequence[Arrow], all_steps: Sequence[Step]) -> list[Arrow]:
+def _select_arrows(arrows: Sequence[Arrow], all_steps: Sequence[Step]) -> list[Arrow]:
     """Return the last messages before the violation (or the end), and a few after it."""
     ordered = sorted(arrows, key=lambda each: each.sent_s)
     violation_times = [step.time_s for step in all_steps if step.wrong]
     cutoff = max(violation_times, default=ordered[-1].sent_s)
     before = [each for each in ordered if each.sent_s <= cutoff]
     after = [each for each in ordered if each.sent_s > cutoff]
-    return before[-BEFORE_MAX:] + after[:AFTER_MAX]
+    return before[-PRECEDING_MESSAGES_MAX:] + after[:FOLLOWING_MESSAGES_MAX]
 
 
-def _lanes(arrows: Sequence[Arrow]) -> tuple[list[str], int]:
+def _select_lanes(arrows: Sequence[Arrow]) -> tuple[list[str], int]:
     """Return the lane names (nodes, then clients, then others) and the number omitted."""
     traffic: dict[str, int] = {}
     for arrow in arrows:
         for name in (arrow.sender, arrow.to):
             traffic[name] = traffic.get(name, 0) + 1
     kept = sorted(traffic, key=lambda name: -traffic[name])[:LANES_MAX]
-    return sorted(kept, key=_lane_order), len(traffic) - len(kept)
+    return sorted(kept, key=_lane_sort_key), len(traffic) - len(kept)
 
 
-def _lane_order(name: str) -> tuple[int, int, str]:
+def _lane_sort_key(name: str) -> tuple[int, int, str]:
     found = re.fullmatch(r"([nc])(\d{1,9})", name)
     return (2, 0, name) if found is None else ("nc".index(found[1]), int(found[2]), name)
 
 
-def _steps(all_steps: Sequence[Step], arrows: Sequence[Arrow], omitted: int) -> list[int]:
+def _select_steps(all_steps: Sequence[Step], arrows: Sequence[Arrow], omitted: int) -> list[int]:
     """Return the indexes of the steps within the diagram's time range, and of the violation."""
     first = arrows[0].sent_s
     last = max(each.sent_s if each.received_s is None else each.received_s for each in arrows)
     if omitted == 0:
         first = min((step.time_s for step in all_steps), default=first)
-    within = [
+    visible_steps = [
         index for index, step in enumerate(all_steps) if step.wrong or first <= step.time_s <= last
     ]
-    return within[-STEPS_MAX:]
+    return visible_steps[-STEPS_MAX:]
 
 
-def _events(
+def _build_events(
     arrows: Sequence[Arrow], all_steps: Sequence[Step], steps: Sequence[int]
 ) -> list[_Event]:
     events: list[_Event] = []
@@ -175,7 +179,7 @@ _EventKey = tuple[str, int, int]
 """Identifies an event: ("arrow", index, part) or ("step", index, 0)."""
 
 
-def _rows(
+def _layout_rows(
     events: Sequence[_Event], arrows: Sequence[Arrow]
 ) -> tuple[dict[_EventKey, float], list[tuple[float, str]], float]:
     """Return the y coordinate of each event, the time labels, and the total height.
@@ -184,32 +188,34 @@ def _rows(
     """
     rows: dict[_EventKey, float] = {}
     times: list[tuple[float, str]] = []
-    y, before, labeled_time = 8.0, None, -1.0
+    y, before, last_label_time = 8.0, None, -1.0
     for event in events:
         burst = None
         if event.arrow is None:
-            y += STEP_ROW
+            y += STEP_ROW_HEIGHT_PX
             rows["step", event.step or 0, 0] = y
         else:
             arrow = arrows[event.arrow]
             burst = (event.time, arrow.sender, arrow.text) if event.part == 0 else None
             if burst is None:
-                y += RECEIVED_ROW
+                y += RECEIVE_ROW_HEIGHT_PX
             elif burst != before:
-                y += SENT_ROW
+                y += SEND_ROW_HEIGHT_PX
             rows["arrow", event.arrow, event.part] = y
         before = burst
-        if event.time != labeled_time and (not times or y - times[-1][0] >= SENT_ROW - 1):
+        if event.time != last_label_time and (
+            not times or y - times[-1][0] >= SEND_ROW_HEIGHT_PX - 1
+        ):
             times.append((y, f"{event.time:.6f}"))
-            labeled_time = event.time
+            last_label_time = event.time
     return rows, times, y + 34
 
 
-def _lay_out_arrows(
+def _layout_arrows(
     arrows: Sequence[Arrow], lanes: dict[str, float], rows: dict[_EventKey, float], height: float
 ) -> list[MessageArrow]:
     flights: list[MessageArrow] = []
-    labeled: set[tuple[float, str, str]] = set()
+    labeled_keys: set[tuple[float, str, str]] = set()
     for index, arrow in enumerate(arrows):
         x, to_x, y = lanes[arrow.sender], lanes[arrow.to], rows["arrow", index, 0]
         fate: DeliveryStatus = "arrived"
@@ -218,13 +224,13 @@ def _lay_out_arrows(
         else:
             fate = "in flight" if arrow.in_flight else "lost"
             to_x = x + (to_x - x) * (0.8 if arrow.in_flight else 0.45)
-            to_y = min(height - 12, y + RECEIVED_ROW * 2)
-        full = escaping.escape_text(arrow.text, escaping.FULL_CHARS)
+            to_y = min(height - 12, y + RECEIVE_ROW_HEIGHT_PX * 2)
+        full = escaping.escape_text(arrow.text, escaping.DETAIL_CHARS_MAX)
         key = (y, arrow.sender, arrow.text)
         # A label that extends to the left must not overlap the timestamps.
-        max_chars = TEXT_CHARS if to_x >= x else int((x - GUTTER) / CHAR_WIDTH)
-        text = "" if key in labeled else escaping.shorten(full, min(max_chars, TEXT_CHARS))
-        labeled.add(key)
+        max_chars = TEXT_CHARS_MAX if to_x >= x else int((x - GUTTER_WIDTH_PX) / CHAR_WIDTH_PX)
+        text = "" if key in labeled_keys else escaping.shorten(full, min(max_chars, TEXT_CHARS_MAX))
+        labeled_keys.add(key)
         flights.append(
             MessageArrow(
                 arrow.sender,

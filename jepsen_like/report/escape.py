@@ -14,32 +14,32 @@ from typing import Any
 
 from jepsen_like.report.operations import Operation
 
-LABEL_CHARS = 26
+LABEL_CHARS_MAX = 26
 """The maximum length of a value in a timeline bar."""
-CELL_CHARS = 80
+CELL_CHARS_MAX = 80
 """The maximum length of a value in a table cell, or in the data for the key index."""
-FULL_CHARS = 600
+DETAIL_CHARS_MAX = 600
 """The maximum length of a name, an error, or a value in the details of an operation."""
-TEXT_CHARS = 4000
+TEXT_CHARS_MAX = 4000
 """The maximum length of a step description or another sentence."""
 
 ITEMS_MAX = 300
 """Containers are truncated to this many items before encoding, which limits the cost."""
 
 _ENCODER = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), default=repr)
-_HIDDEN = re.compile(
+_INVISIBLE_CHAR_PATTERN = re.compile(
     "[\x00-\x08\x0b-\x1f\x7f-\x9f\xad\u061c\u180e\u200b-\u200f\u2028-\u202e\u2060-\u206f"
     "\ufe00-\ufe0f\ufeff\ufff0-\uffff\ud800-\udfff\U000e0000-\U000e0fff]"
 )
 
 
-def escape_text(text: str, limit: int = FULL_CHARS) -> str:
+def escape_text(text: str, limit: int = DETAIL_CHARS_MAX) -> str:
     """Return ``text`` with invisible characters escaped, truncated to ``limit`` characters.
 
     Control characters and bidirectional overrides could make one operation look like another, and
     unpaired surrogates cannot be encoded.
     """
-    return shorten(_HIDDEN.sub(_escape, shorten(text, limit)), limit)
+    return shorten(_INVISIBLE_CHAR_PATTERN.sub(_escape, shorten(text, limit)), limit)
 
 
 def _escape(found: re.Match[str]) -> str:
@@ -58,7 +58,7 @@ def shorten(text: str, limit: int) -> str:
     return f"{text[:head]}…{text[head + 1 - limit :]}"
 
 
-def value_text(value: Any, limit: int = CELL_CHARS) -> str:
+def format_value(value: Any, limit: int = CELL_CHARS_MAX) -> str:
     """Format a history value as truncated JSON."""
     if isinstance(value, str) and len(value) > limit:
         value = shorten(value, limit)
@@ -75,32 +75,32 @@ def _truncate(value: Any) -> Any:
     return [*value[:half], f"… {len(value)} in total …", *value[-half:]]
 
 
-def result_text(operation: Operation, limit: int = CELL_CHARS) -> str:
+def format_result(operation: Operation, limit: int = CELL_CHARS_MAX) -> str:
     """Format the result or error of an operation.
 
     Returns "" if the result only echoes the argument, as it does for a write.
     """
     if operation.outcome != "ok":
         return escape_text(operation.error or "", limit)
-    value, answer = operation.value, operation.answer
-    if value is not None and (answer is None or answer == value):
+    value, result = operation.value, operation.result
+    if value is not None and (result is None or result == value):
         return ""
-    return value_text(answer, limit)
+    return format_value(result, limit)
 
 
-def argument_text(operation: Operation, limit: int = CELL_CHARS) -> str:
+def format_argument(operation: Operation, limit: int = CELL_CHARS_MAX) -> str:
     """Format the argument of an operation, or return "" if it has none."""
-    return "" if operation.value is None else value_text(operation.value, limit)
+    return "" if operation.value is None else format_value(operation.value, limit)
 
 
 def label(operation: Operation) -> str:
     """Return a short label for an operation: name, argument and result."""
-    parts = [escape_text(operation.f, LABEL_CHARS)]
-    argument = argument_text(operation, LABEL_CHARS)
+    parts = [escape_text(operation.f, LABEL_CHARS_MAX)]
+    argument = format_argument(operation, LABEL_CHARS_MAX)
     if argument:
         parts.append(argument)
     if operation.outcome == "ok":
-        result = result_text(operation, LABEL_CHARS)
+        result = format_result(operation, LABEL_CHARS_MAX)
         if result:
             parts += ["→", result]
     return " ".join(parts)

@@ -9,7 +9,7 @@ from importlib.util import find_spec
 
 from paxos.core.errors import PaxosError
 
-REQUIRED = ("jinja2", "matplotlib")
+REQUIRED_LIBRARIES = ("jinja2", "matplotlib")
 
 
 class ReportUnavailable(PaxosError):
@@ -18,7 +18,7 @@ class ReportUnavailable(PaxosError):
 
 def available() -> str | None:
     """Return None if reports can be rendered, or else a message that says what to install."""
-    missing = [name for name in REQUIRED if find_spec(name) is None]
+    missing = [name for name in REQUIRED_LIBRARIES if find_spec(name) is None]
     if not missing:
         return None
     return f"a report needs {' and '.join(missing)}: pip install {' '.join(missing)}"

@@ -14,7 +14,7 @@ from typing import Any, Literal, NamedTuple
 from jepsen_like.history import NEMESIS, Entry
 from jepsen_like.report.facts import Band, Phase
 
-NANOSECONDS = 1_000_000_000
+NS_PER_SECOND = 1_000_000_000
 
 Outcome = Literal["ok", "fail", "info"]
 
@@ -27,7 +27,7 @@ class Operation(NamedTuple):
         f: The operation name.
         key: The key that it accesses.
         value: The argument.
-        answer: The result, if the outcome is ``ok``.
+        result: The result, if the outcome is ``ok``.
         error: Why the operation failed or its outcome is unknown.
         outcome: The type of the completion, or ``info`` if none was recorded.
         start: The invocation time, in nanoseconds since the start of the run.
@@ -40,7 +40,7 @@ class Operation(NamedTuple):
     f: str
     key: str | None
     value: Any
-    answer: Any
+    result: Any
     error: str | None
     outcome: Outcome
     start: int
@@ -49,7 +49,7 @@ class Operation(NamedTuple):
     completed_at: int | None
 
     @property
-    def done_at(self) -> int | None:
+    def known_end_position(self) -> int | None:
         """The history position of the completion, or None if the outcome is unknown."""
         return None if self.outcome == "info" else self.completed_at
 
@@ -64,47 +64,51 @@ class PairedHistory(NamedTuple):
 
     Attributes:
         operations: The operations, in invocation order.
-        unmatched: The number of unmatched entries.
+        unmatched_count: The number of unmatched entries.
         has_timestamps: Whether the history has timestamps. Some formats record only the order.
     """
 
     operations: list[Operation]
-    unmatched: int
+    unmatched_count: int
     has_timestamps: bool
 
 
-def pair(history: Sequence[Entry]) -> PairedHistory:
+def pair_entries(history: Sequence[Entry]) -> PairedHistory:
     """Pair each invocation with its completion, skipping nemesis entries."""
-    answers: dict[int, tuple[int, Entry]] = {}  # keyed by invocation position
+    completions: dict[int, tuple[int, Entry]] = {}  # keyed by invocation position
     waiting: dict[int | str, int] = {}
     invoked: list[int] = []
-    unmatched = 0
+    unmatched_count = 0
     for position, entry in enumerate(history):
         if entry.process == NEMESIS:
             continue
         if entry.type == "invoke":
-            unmatched += entry.process in waiting
+            unmatched_count += entry.process in waiting
             waiting[entry.process] = position
             invoked.append(position)
         else:
             start = waiting.pop(entry.process, None)
             if start is None:
-                unmatched += 1
+                unmatched_count += 1
             else:
-                answers[start] = (position, entry)
-    operations = [_join(history, position, answers.get(position)) for position in invoked]
-    return PairedHistory(operations, unmatched, len({entry.time for entry in history}) > 1)
+                completions[start] = (position, entry)
+    operations = [
+        _build_operation(history, position, completions.get(position)) for position in invoked
+    ]
+    return PairedHistory(operations, unmatched_count, len({entry.time for entry in history}) > 1)
 
 
-def _join(history: Sequence[Entry], position: int, answer: tuple[int, Entry] | None) -> Operation:
+def _build_operation(
+    history: Sequence[Entry], position: int, response: tuple[int, Entry] | None
+) -> Operation:
     invocation = history[position]
-    common = (invocation.process, invocation.f, invocation.key, invocation.value)
-    if answer is None:
-        return Operation(*common, None, None, "info", invocation.time, None, position, None)
-    completed_at, completion = answer
+    common_fields = (invocation.process, invocation.f, invocation.key, invocation.value)
+    if response is None:
+        return Operation(*common_fields, None, None, "info", invocation.time, None, position, None)
+    completed_at, completion = response
     outcome: Outcome = "info" if completion.type == "invoke" else completion.type
     return Operation(
-        *common,
+        *common_fields,
         completion.value,
         completion.error,
         outcome,
@@ -115,7 +119,7 @@ def _join(history: Sequence[Entry], position: int, answer: tuple[int, Entry] | N
     )
 
 
-def tally(operations: Iterable[Operation]) -> dict[str, int]:
+def count_outcomes(operations: Iterable[Operation]) -> dict[str, int]:
     """Count the operations, in total and by outcome."""
     outcomes = Counter(operation.outcome for operation in operations)
     return {
@@ -128,14 +132,14 @@ def tally(operations: Iterable[Operation]) -> dict[str, int]:
 
 def counts(history: Sequence[Entry]) -> dict[str, int]:
     """Count the operations of a history, in total and by outcome, for ``ReportData.counts``."""
-    return tally(pair(history).operations)
+    return count_outcomes(pair_entries(history).operations)
 
 
-HEAL = "heal-"
-PHASE = "phase"
+HEAL_PREFIX = "heal-"
+PHASE_ENTRY_NAME = "phase"
 
 
-def bands(history: Sequence[Entry]) -> list[Band]:
+def extract_faults(history: Sequence[Entry]) -> list[Band]:
     """Return the faults that the nemesis of a live run recorded, ordered by start time.
 
     A fault starts with an entry whose ``f`` is the fault type, and ends with an entry whose ``f``
@@ -146,32 +150,34 @@ def bands(history: Sequence[Entry]) -> list[Band]:
     found: list[Band] = []
     active: dict[tuple[str, str], list[int]] = {}
     for entry in history:
-        if entry.process != NEMESIS or entry.f == PHASE:
+        if entry.process != NEMESIS or entry.f == PHASE_ENTRY_NAME:
             continue
-        target = _text_of(entry.value, "target")
-        if not entry.f.startswith(HEAL):
+        target = _get_text_field(entry.value, "target")
+        if not entry.f.startswith(HEAL_PREFIX):
             active.setdefault((entry.f, target), []).append(len(found))
-            seconds = entry.time / NANOSECONDS
-            found.append(Band(entry.f, target, seconds, last / NANOSECONDS, 0))
+            seconds = entry.time / NS_PER_SECOND
+            found.append(Band(entry.f, target, seconds, last / NS_PER_SECOND, 0))
             continue
-        starts = active.get((entry.f.removeprefix(HEAL), target))
+        starts = active.get((entry.f.removeprefix(HEAL_PREFIX), target))
         if starts:
             index = starts.pop(0)
             effects = entry.value.get("effects", 0) if isinstance(entry.value, dict) else 0
-            found[index] = replace(found[index], stop_s=entry.time / NANOSECONDS, effects=effects)
+            found[index] = replace(found[index], stop_s=entry.time / NS_PER_SECOND, effects=effects)
     return found
 
 
-def phases(history: Sequence[Entry]) -> list[Phase]:
+def extract_phases(history: Sequence[Entry]) -> list[Phase]:
     """Return the phases that a live run recorded. Each phase lasts until the next one starts."""
-    starts = [entry for entry in history if entry.process == NEMESIS and entry.f == PHASE]
+    starts = [
+        entry for entry in history if entry.process == NEMESIS and entry.f == PHASE_ENTRY_NAME
+    ]
     ends = [entry.time for entry in starts[1:]]
     ends.append(max((entry.time for entry in history), default=0))
     return [
-        Phase(str(entry.value), entry.time / NANOSECONDS, end / NANOSECONDS)
+        Phase(str(entry.value), entry.time / NS_PER_SECOND, end / NS_PER_SECOND)
         for entry, end in zip(starts, ends, strict=False)
     ]
 
 
-def _text_of(value: Any, name: str) -> str:
+def _get_text_field(value: Any, name: str) -> str:
     return str(value.get(name) or "") if isinstance(value, dict) else ""

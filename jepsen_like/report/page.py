@@ -18,18 +18,18 @@ from typing import TYPE_CHECKING, Any
 
 from jepsen_like.report import escape as escaping
 from jepsen_like.report import keys, page_data, plots, views
-from jepsen_like.report.counterexample import lay_out_window
-from jepsen_like.report.diagram import lay_out
+from jepsen_like.report.counterexample import layout_timeline
+from jepsen_like.report.diagram import layout_diagram
 from jepsen_like.report.facts import ReportData
-from jepsen_like.report.operations import PairedHistory, pair
+from jepsen_like.report.operations import PairedHistory, pair_entries
 
 if TYPE_CHECKING:
     from jinja2 import Environment
     from markupsafe import Markup
 
-TEMPLATES = Path(__file__).parent / "templates"
+TEMPLATE_DIR = Path(__file__).parent / "templates"
 
-WINDOWS_MAX = 5
+TIMELINES_MAX = 5
 """The maximum number of impossible operations that get a timeline."""
 KEYS_MAX = 100
 """The maximum number of keys in the static table, which is shown without JavaScript."""
@@ -40,29 +40,29 @@ VERDICT_LABELS = {"yes": "Passed", "no": "Violation", "unknown": "Unknown"}
 
 def render_page(data: ReportData) -> str:
     """Return the page as one HTML document."""
-    paired = pair(data.history)
-    index = keys.index(paired.operations, data.impossible)
+    history = pair_entries(data.history)
+    index = keys.group_by_key(history.operations, data.impossible)
     script = _read_asset("page.js")
     context: dict[str, Any] = {
         "verdict": data.verdict,
         "verdict_sign": VERDICT_SYMBOLS[data.verdict],
         "verdict_word": VERDICT_LABELS[data.verdict],
         "title": escaping.escape_text(data.title),
-        "sentence": escaping.escape_text(data.sentence, escaping.TEXT_CHARS),
-        "warnings": [escaping.escape_text(text, escaping.TEXT_CHARS) for text in data.warnings],
-        "replay": escaping.escape_text(data.replay, escaping.TEXT_CHARS),
-        "figures": views.header_stats(data.counts, paired.operations),
-        "policy": _policy(script),
-        "style": _safe(_read_asset("page.css")),
-        "script": _safe(script),
-        "plot": _plot(data, paired),
-        **_steps(data),
-        **_violations(data, index, paired.has_timestamps),
-        **_faults(data),
-        **_operations(data, paired, index),
+        "sentence": escaping.escape_text(data.sentence, escaping.TEXT_CHARS_MAX),
+        "warnings": [escaping.escape_text(text, escaping.TEXT_CHARS_MAX) for text in data.warnings],
+        "replay": escaping.escape_text(data.replay, escaping.TEXT_CHARS_MAX),
+        "figures": views.header_stats(data.counts, history.operations),
+        "policy": _build_csp(script),
+        "style": _mark_safe(_read_asset("page.css")),
+        "script": _mark_safe(script),
+        "plot": _render_plot(data, history),
+        **_steps_context(data),
+        **_violations_context(data, index, history.has_timestamps),
+        **_faults_context(data),
+        **_operations_context(data, history, index),
     }
     context["parts"] = [(anchor, name) for anchor, name, part in SECTIONS if context.get(part)]
-    return _environment().get_template("page.html").render(context)
+    return _jinja_environment().get_template("page.html").render(context)
 
 
 SECTIONS = (
@@ -81,77 +81,86 @@ A section is shown only if its variable is non-empty.
 """
 
 
-def _steps(data: ReportData) -> dict[str, Any]:
-    diagram = lay_out(data.arrows, data.story)
-    steps, omitted = views.steps(data.story)
+def _steps_context(data: ReportData) -> dict[str, Any]:
+    diagram = layout_diagram(data.arrows, data.story)
+    steps, omitted = views.step_rows(data.story)
     return {
         "story": steps,
         "story_left_out": omitted,
-        "diagram": None if diagram is None else views.diagram(diagram),
+        "diagram": None if diagram is None else views.diagram_view(diagram),
     }
 
 
-def _violations(data: ReportData, index: Sequence[keys.Key], timed: bool) -> dict[str, Any]:
+def _violations_context(
+    data: ReportData, index: Sequence[keys.KeyStats], has_timestamps: bool
+) -> dict[str, Any]:
     """Return the template variables for the operations that cannot be linearized.
 
     The keys of those operations come first in ``index``.
     """
     failed = [key for key in index if key.violation is not None]
     windows = [
-        lay_out_window(key, data.explained.get(key.name, ()), data.bands)
-        for key in failed[:WINDOWS_MAX]
+        layout_timeline(key, data.explained.get(key.name, ()), data.bands)
+        for key in failed[:TIMELINES_MAX]
     ]
     return {
-        "windows": [views.window(each, timed) for each in windows if each is not None],
+        "windows": [
+            views.timeline_view(each, has_timestamps) for each in windows if each is not None
+        ],
         "windows_left_out": len(failed) - len(windows),
         "several_keys": len(index) > 1 or any(key.name is not None for key in index),
     }
 
 
-def _faults(data: ReportData) -> dict[str, Any]:
+def _faults_context(data: ReportData) -> dict[str, Any]:
     return {
-        "effects": views.tallies(data.effects),
-        "marks": views.tallies(data.marks),
-        "bands": views.bands(data.bands),
+        "effects": views.counter_rows(data.effects),
+        "marks": views.counter_rows(data.marks),
+        "bands": views.fault_rows(data.bands),
         "bands_count": len(data.bands),
-        "slots": None if data.slots is None else views.slots(data.slots),
+        "slots": None if data.slots is None else views.slot_table(data.slots),
     }
 
 
-def _operations(
-    data: ReportData, paired: PairedHistory, index: Sequence[keys.Key]
+def _operations_context(
+    data: ReportData, history: PairedHistory, index: Sequence[keys.KeyStats]
 ) -> dict[str, Any]:
-    errors = keys.errors(paired.operations, views.ERRORS_MAX)
+    errors = keys.count_errors(history.operations, views.ERRORS_MAX)
     return {
         "kinds": [
-            views.kind(each, paired.has_timestamps) for each in keys.kinds(paired.operations)
+            views.operation_row(each, history.has_timestamps)
+            for each in keys.stats_by_operation(history.operations)
         ],
-        "errors": [views.error(*each) for each in errors[: views.ERRORS_MAX]],
+        "errors": [views.error_row(*each) for each in errors[: views.ERRORS_MAX]],
         "errors_left_out": max(0, len(errors) - views.ERRORS_MAX),
-        "stray": paired.unmatched,
-        "keys": [views.key(each, data.verdict, paired.has_timestamps) for each in index[:KEYS_MAX]],
+        "stray": history.unmatched_count,
+        "keys": [
+            views.key_row(each, data.verdict, history.has_timestamps) for each in index[:KEYS_MAX]
+        ],
         "keys_count": len(index),
-        "data": _safe(page_data.pack(index, paired.has_timestamps)) if index else None,
+        "data": _mark_safe(page_data.pack(index, history.has_timestamps)) if index else None,
     }
 
 
-_PLACEHOLDER = re.compile(r"(LANE|PHASE)(\d+)")
+_PLACEHOLDER_PATTERN = re.compile(r"(LANE|PHASE)(\d+)")
 
 
-def _plot(data: ReportData, paired: PairedHistory) -> plots.Plot | None:
+def _render_plot(data: ReportData, history: PairedHistory) -> plots.Plot | None:
     """Draw the plot, and substitute the escaped names of faults and phases into it."""
     from markupsafe import escape
 
-    operations = paired.operations if paired.has_timestamps else []
+    operations = history.operations if history.has_timestamps else []
     plot = plots.draw(operations, data.bands, data.phases)
     if plot is None:
         return None
     names = {"LANE": plot.lanes, "PHASE": plot.phases}
 
     def fill(found: re.Match[str]) -> str:
-        return str(escape(escaping.escape_text(names[found[1]][int(found[2])], plots.NAME_CHARS)))
+        return str(
+            escape(escaping.escape_text(names[found[1]][int(found[2])], plots.NAME_CHARS_MAX))
+        )
 
-    return plot._replace(svg=_safe(_PLACEHOLDER.sub(fill, plot.svg)))
+    return plot._replace(svg=_mark_safe(_PLACEHOLDER_PATTERN.sub(fill, plot.svg)))
 
 
 # --- trusted content -----------------------------------------------------------------------------
@@ -159,17 +168,17 @@ def _plot(data: ReportData, paired: PairedHistory) -> plots.Plot | None:
 
 @cache
 def _read_asset(name: str) -> str:
-    return (TEMPLATES / name).read_text(encoding="utf-8")
+    return (TEMPLATE_DIR / name).read_text(encoding="utf-8")
 
 
-def _safe(text: str) -> Markup:
+def _mark_safe(text: str) -> Markup:
     """Mark this package's markup, or escaped JSON, as safe from autoescaping."""
     from markupsafe import Markup
 
     return Markup(text)  # noqa: S704 - see the module docstring
 
 
-def _policy(script: str) -> str:
+def _build_csp(script: str) -> str:
     """Return the Content Security Policy: one script, inline styles and data: images only."""
     digest = base64.b64encode(hashlib.sha256(script.encode()).digest()).decode()
     return (
@@ -179,11 +188,11 @@ def _policy(script: str) -> str:
 
 
 @cache
-def _environment() -> Environment:
+def _jinja_environment() -> Environment:
     from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
     return Environment(
-        loader=FileSystemLoader(TEMPLATES),
+        loader=FileSystemLoader(TEMPLATE_DIR),
         autoescape=True,
         undefined=StrictUndefined,
         trim_blocks=True,

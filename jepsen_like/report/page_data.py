@@ -13,10 +13,10 @@ from collections.abc import Sequence
 from typing import Any
 
 from jepsen_like.report import escape as escaping
-from jepsen_like.report.keys import Key
+from jepsen_like.report.keys import KeyStats
 from jepsen_like.report.operations import Operation
 
-CHARS_MAX = 4_000_000
+JSON_CHARS_MAX = 4_000_000
 """The approximate size limit of the JSON, which keeps the page quick to open."""
 KEYS_MAX = 20_000
 """The maximum number of keys in the index."""
@@ -27,21 +27,21 @@ class _StringTable:
     """A table of interned strings, referenced by index."""
 
     def __init__(self) -> None:
-        self.all: list[str] = []
+        self.strings: list[str] = []
         self.chars = 0
-        self._numbers: dict[str, int] = {}
+        self._index_by_string: dict[str, int] = {}
 
     def intern(self, text: str) -> int:
         """Return the index of a string, adding the string if it is new."""
-        index = self._numbers.get(text)
+        index = self._index_by_string.get(text)
         if index is None:
-            index = self._numbers[text] = len(self.all)
-            self.all.append(text)
+            index = self._index_by_string[text] = len(self.strings)
+            self.strings.append(text)
             self.chars += len(text) + 3
         return index
 
 
-def pack(keys: Sequence[Key], timed: bool = True) -> str:
+def pack(keys: Sequence[KeyStats], has_timestamps: bool = True) -> str:
     """Encode the operations of ``keys``, sorted worst first, as JSON for a script element.
 
     The format is::
@@ -49,9 +49,9 @@ def pack(keys: Sequence[Key], timed: bool = True) -> str:
         {"texts": [...], "keys": [row, ...], "left_out": n, "timed": true}
         row = [name, operations, ok, fail, info, slowest, bad, skipped, columns]
 
-    ``slowest`` is in microseconds, or -1. ``violation`` is the index of the impossible operation,
-    or -1. ``skipped`` is the number of operations omitted before the first included one. The
-    columns are:
+    ``latency_max_ns`` is in microseconds, or -1. ``violation`` is the index of the impossible
+    operation, or -1. ``skipped`` is the number of operations omitted before the first included one.
+    The columns are:
 
     - the start time, in microseconds since the previous operation's start
     - the duration, or -1
@@ -63,17 +63,17 @@ def pack(keys: Sequence[Key], timed: bool = True) -> str:
     rows: list[str] = []
     used = 0
     for key in keys[:KEYS_MAX]:
-        capacity = (CHARS_MAX - used - texts.chars) // 44  # approximate size of an operation
+        capacity = (JSON_CHARS_MAX - used - texts.chars) // 44  # approximate size of an operation
         row = json.dumps(
-            _row(key, texts, max(0, capacity)), separators=(",", ":"), ensure_ascii=False
+            _encode_row(key, texts, max(0, capacity)), separators=(",", ":"), ensure_ascii=False
         )
         used += len(row)
         rows.append(row)
-    head = json.dumps(texts.all, separators=(",", ":"), ensure_ascii=False)
+    head = json.dumps(texts.strings, separators=(",", ":"), ensure_ascii=False)
     omitted = max(0, len(keys) - KEYS_MAX)
-    timed_json = json.dumps(timed)
+    has_timestamps_json = json.dumps(has_timestamps)
     return _escape_for_script(
-        f'{{"texts":{head},"keys":[{",".join(rows)}],"left_out":{omitted},"timed":{timed_json}}}'
+        f'{{"texts":{head},"keys":[{",".join(rows)}],"left_out":{omitted},"timed":{has_timestamps_json}}}'
     )
 
 
@@ -82,28 +82,28 @@ def _escape_for_script(text: str) -> str:
     return text.replace("&", "\\u0026").replace("<", "\\u003c").replace(">", "\\u003e")
 
 
-def _row(key: Key, texts: _StringTable, capacity: int) -> list[Any]:
+def _encode_row(key: KeyStats, texts: _StringTable, capacity: int) -> list[Any]:
     violation = -1
     if key.violation is not None:
         violation = key.operations.index(key.violation)
-    first, last = _slice(len(key.operations), violation, capacity)
-    name = "" if key.name is None else escaping.escape_text(key.name, escaping.CELL_CHARS)
+    first, last = _select_range(len(key.operations), violation, capacity)
+    name = "" if key.name is None else escaping.escape_text(key.name, escaping.CELL_CHARS_MAX)
     counts = key.counts
-    slowest = -1 if key.slowest is None else round(key.slowest / 1000)
+    latency_max_us = -1 if key.latency_max_ns is None else round(key.latency_max_ns / 1000)
     return [
         name,
         counts["operations"],
         counts["ok"],
         counts["fail"],
         counts["info"],
-        slowest,
+        latency_max_us,
         violation,
         first,
-        _columns(key.operations, first, last, texts),
+        _encode_columns(key.operations, first, last, texts),
     ]
 
 
-def _slice(total: int, violation: int, capacity: int) -> tuple[int, int]:
+def _select_range(total: int, violation: int, capacity: int) -> tuple[int, int]:
     """Return the range to include: everything, a window around ``violation``, or the end."""
     if total <= capacity:
         return 0, total
@@ -113,7 +113,7 @@ def _slice(total: int, violation: int, capacity: int) -> tuple[int, int]:
     return first, first + capacity
 
 
-def _columns(
+def _encode_columns(
     operations: Sequence[Operation], first: int, last: int, texts: _StringTable
 ) -> list[list[int]]:
     columns: list[list[int]] = [[] for _ in range(8)]
@@ -126,12 +126,14 @@ def _columns(
         values = (
             start - before,
             -1 if latency is None else round(latency / 1000),
-            texts.intern(escaping.escape_text(str(each.process), escaping.LABEL_CHARS)),
-            texts.intern(escaping.escape_text(each.f, escaping.LABEL_CHARS)),
+            texts.intern(escaping.escape_text(str(each.process), escaping.LABEL_CHARS_MAX)),
+            texts.intern(escaping.escape_text(each.f, escaping.LABEL_CHARS_MAX)),
             OUTCOMES.index(each.outcome),
-            texts.intern(escaping.argument_text(each)),
-            texts.intern(escaping.result_text(each)),
-            -1 if each.done_at is None else bisect_left(starts, each.done_at) - number - 1,
+            texts.intern(escaping.format_argument(each)),
+            texts.intern(escaping.format_result(each)),
+            -1
+            if each.known_end_position is None
+            else bisect_left(starts, each.known_end_position) - number - 1,
         )
         for column, value in zip(columns, values, strict=True):
             column.append(value)

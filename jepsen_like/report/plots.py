@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from jepsen_like.report.facts import Band, Phase
-from jepsen_like.report.operations import NANOSECONDS, Operation, Outcome
+from jepsen_like.report.operations import NS_PER_SECOND, Operation, Outcome
 from jepsen_like.report.quantiles import quantile
 
 if TYPE_CHECKING:
@@ -29,21 +29,21 @@ A longer history is drawn as a heat map with percentiles.
 """
 MARKERS_MAX = 1_500
 """The maximum number of markers on a heat map, for each of the outcomes fail and unknown."""
-BANDS_MAX = 400
+FAULT_INTERVALS_MAX = 400
 """The maximum number of faults drawn. The page notes how many were omitted."""
 LANES_MAX = 14
 """The maximum number of fault types, each of which gets a lane."""
-NAME_CHARS = 16
+NAME_CHARS_MAX = 16
 """The maximum length of a fault or phase name."""
-WIDTH = 640.0
+AXES_WIDTH_PT = 640.0
 """The approximate width of the axes, in points."""
-PHASE_ROWS, PHASE_CHAR = 3, 4.8
-COLUMNS, ROWS = 240, 64
+PHASE_LABEL_ROWS, PHASE_CHAR_WIDTH_PT = 3, 4.8
+HEAT_MAP_COLUMNS, HEAT_MAP_ROWS = 240, 64
 """The resolution of the heat map."""
-SLICES = 120
+TIME_BUCKETS = 120
 """The number of time buckets for throughput and percentiles."""
 
-FOREGROUND, GRID, OK, FAIL, INFO, FAULT, BACKGROUND = (
+FOREGROUND_COLOR, GRID_COLOR, OK_COLOR, FAIL_COLOR, INFO_COLOR, FAULT_COLOR, BACKGROUND_COLOR = (
     "#010101",
     "#020202",
     "#030303",
@@ -54,20 +54,20 @@ FOREGROUND, GRID, OK, FAIL, INFO, FAULT, BACKGROUND = (
 )
 """Placeholder colors, replaced by CSS variables so that light and dark themes both work."""
 CSS_VARIABLES = {
-    FOREGROUND: "var(--ink)",
-    GRID: "var(--line)",
-    OK: "var(--ok)",
-    FAIL: "var(--fail)",
-    INFO: "var(--info)",
-    FAULT: "var(--fault)",
-    BACKGROUND: "var(--ground)",
+    FOREGROUND_COLOR: "var(--ink)",
+    GRID_COLOR: "var(--line)",
+    OK_COLOR: "var(--ok)",
+    FAIL_COLOR: "var(--fail)",
+    INFO_COLOR: "var(--info)",
+    FAULT_COLOR: "var(--fault)",
+    BACKGROUND_COLOR: "var(--ground)",
 }
 HEAT_MAP_COLOR = (0.17, 0.47, 0.75)
 """The heat map color. CSS cannot restyle a bitmap, so this blue suits both themes."""
 MARKERS: Mapping[Outcome, tuple[str, str]] = {
-    "ok": ("o", OK),
-    "fail": ("x", FAIL),
-    "info": ("^", INFO),
+    "ok": ("o", OK_COLOR),
+    "fail": ("x", FAIL_COLOR),
+    "info": ("^", INFO_COLOR),
 }
 
 
@@ -99,9 +99,11 @@ def draw(
     from matplotlib.backends.backend_svg import FigureCanvasSVG
     from matplotlib.figure import Figure
 
-    kinds = _lanes(bands)
-    span = _span(operations, bands, phases)
-    visible = [_clamped(band, span) for band in bands if band.kind in kinds][:BANDS_MAX]
+    kinds = _select_lanes(bands)
+    span = _time_span_s(operations, bands, phases)
+    visible_bands = [_clamp_band(band, span) for band in bands if band.kind in kinds][
+        :FAULT_INTERVALS_MAX
+    ]
     with mpl.rc_context():
         mpl.rcdefaults()  # ignore the user's matplotlibrc
         mpl.rcParams.update(_STYLE)
@@ -122,16 +124,16 @@ def draw(
         _draw_latency(latency, operations, span, dense)
         _draw_throughput(throughput, operations, span)
         for each in (latency, throughput):
-            _shade(each, visible)
+            _shade_faults(each, visible_bands)
         names = _draw_phases(latency, phases, span)
         if kinds:
-            _draw_lanes(axes[2][0], kinds, visible)
+            _draw_lanes(axes[2][0], kinds, visible_bands)
         figure.align_ylabels()
         bottom = axes[-1][0]
         bottom.set_xlim(0, span)
         bottom.set_xlabel("seconds since the start of the run")
-        svg = _svg(figure)
-    return Plot(svg, kinds, names, dense, len(bands) - len(visible))
+        svg = _render_svg(figure)
+    return Plot(svg, kinds, names, dense, len(bands) - len(visible_bands))
 
 
 _STYLE: Any = {  # Any: the valid keys differ between matplotlib versions
@@ -139,26 +141,26 @@ _STYLE: Any = {  # Any: the valid keys differ between matplotlib versions
     "svg.hashsalt": "report",
     "font.family": "sans-serif",
     "font.size": 9.0,
-    "text.color": FOREGROUND,
+    "text.color": FOREGROUND_COLOR,
     "text.parse_math": False,
-    "axes.edgecolor": GRID,
-    "axes.labelcolor": FOREGROUND,
+    "axes.edgecolor": GRID_COLOR,
+    "axes.labelcolor": FOREGROUND_COLOR,
     "axes.spines.top": False,
     "axes.spines.right": False,
     "axes.grid": True,
     "axes.axisbelow": True,
-    "grid.color": GRID,
+    "grid.color": GRID_COLOR,
     "grid.linewidth": 0.5,
-    "xtick.color": GRID,
-    "ytick.color": GRID,
-    "xtick.labelcolor": FOREGROUND,
-    "ytick.labelcolor": FOREGROUND,
+    "xtick.color": GRID_COLOR,
+    "ytick.color": GRID_COLOR,
+    "xtick.labelcolor": FOREGROUND_COLOR,
+    "ytick.labelcolor": FOREGROUND_COLOR,
     "hatch.linewidth": 0.6,
     "path.simplify": True,
 }
 
 
-def _lanes(bands: Sequence[Band]) -> list[str]:
+def _select_lanes(bands: Sequence[Band]) -> list[str]:
     """Return the fault types that get a lane, in order of first occurrence."""
     first: dict[str, float] = {}
     for band in bands:
@@ -166,14 +168,16 @@ def _lanes(bands: Sequence[Band]) -> list[str]:
     return sorted(first, key=lambda kind: (first[kind], kind))[:LANES_MAX]
 
 
-def _span(operations: Sequence[Operation], bands: Sequence[Band], phases: Sequence[Phase]) -> float:
-    ends = [max(each.start, each.stop or 0) / NANOSECONDS for each in operations]
+def _time_span_s(
+    operations: Sequence[Operation], bands: Sequence[Band], phases: Sequence[Phase]
+) -> float:
+    ends = [max(each.start, each.stop or 0) / NS_PER_SECOND for each in operations]
     ends += [band.stop_s for band in bands if math.isfinite(band.stop_s)]
     ends += [phase.stop_s for phase in phases if math.isfinite(phase.stop_s)]
     return max(ends, default=0.0) * 1.005 or 1.0
 
 
-def _clamped(band: Band, span: float) -> Band:
+def _clamp_band(band: Band, span: float) -> Band:
     """Clamp a fault to the plot's time range. A fault that never ended reaches the edge."""
     start, stop = (min(max(0.0, each), span) for each in (band.start_s, band.stop_s))
     return replace(band, start_s=start, stop_s=max(start, stop))
@@ -185,28 +189,28 @@ def _clamped(band: Band, span: float) -> Band:
 def _draw_latency(axes: Axes, operations: Sequence[Operation], span: float, dense: bool) -> None:
     """Plot each operation's latency against its start time, on a logarithmic scale."""
     points: dict[Outcome, list[tuple[float, float]]] = {"ok": [], "fail": [], "info": []}
-    answers: list[tuple[float, float]] = []
+    responses: list[tuple[float, float]] = []
     for each in operations:
         if each.latency is not None:
-            decades = math.log10(max(each.latency, 1_000) / NANOSECONDS)
-            point = (each.start / NANOSECONDS, decades)
+            log_latency = math.log10(max(each.latency, 1_000) / NS_PER_SECOND)
+            point = (each.start / NS_PER_SECOND, log_latency)
             # A failed compare-and-set is a normal response; its markers would hide the heat map.
             if dense and (each.outcome == "ok" or (each.outcome == "fail" and not each.error)):
-                answers.append(point)
+                responses.append(point)
             else:
                 points[each.outcome].append(point)
-    all_ys = [y for series in (answers, *points.values()) for _, y in series]
+    all_ys = [y for series in (responses, *points.values()) for _, y in series]
     low, high = math.floor(min(all_ys, default=-3.0)), math.ceil(max(all_ys, default=0.0) + 1e-9)
     high = max(high, low + 1)
     if dense:
-        _draw_density(axes, answers, (span, low, high))
-        _draw_quantiles(axes, answers, span)
+        _draw_density(axes, responses, (span, low, high))
+        _draw_quantiles(axes, responses, span)
     for outcome, (marker, color) in MARKERS.items():
         chosen = points[outcome]
         if dense:
             chosen = chosen[:: max(1, math.ceil(len(chosen) / MARKERS_MAX))]
         if chosen:
-            hollow: Any = {} if marker == "x" else {"markerfacecolor": "none"}
+            hollow_style: Any = {} if marker == "x" else {"markerfacecolor": "none"}
             axes.plot(
                 [x for x, _ in chosen],
                 [y for _, y in chosen],
@@ -216,10 +220,12 @@ def _draw_latency(axes: Axes, operations: Sequence[Operation], span: float, dens
                 markersize=3.4,
                 markeredgewidth=0.8,
                 label=outcome,
-                **hollow,
+                **hollow_style,
             )
     axes.set_ylim(low, high)
-    axes.set_yticks(range(low, high + 1), [_decade(each) for each in range(low, high + 1)])
+    axes.set_yticks(
+        range(low, high + 1), [_format_latency_tick(each) for each in range(low, high + 1)]
+    )
     axes.set_ylabel("latency")
     if all_ys:
         axes.legend(
@@ -233,7 +239,7 @@ def _draw_latency(axes: Axes, operations: Sequence[Operation], span: float, dens
         )
 
 
-def _decade(power: int) -> str:
+def _format_latency_tick(power: int) -> str:
     for exponent, unit in ((0, "s"), (-3, "ms"), (-6, "µs")):
         if power >= exponent:
             return f"{10 ** (power - exponent):,} {unit}"
@@ -245,10 +251,10 @@ def _draw_density(
 ) -> None:
     """Draw the operations as a heat map of fixed resolution."""
     span, low, high = bounds
-    cells = [[0] * COLUMNS for _ in range(ROWS)]
+    cells = [[0] * HEAT_MAP_COLUMNS for _ in range(HEAT_MAP_ROWS)]
     for x, y in points:
-        column = min(COLUMNS - 1, int(x / span * COLUMNS))
-        row = min(ROWS - 1, int((y - low) / (high - low) * ROWS))
+        column = min(HEAT_MAP_COLUMNS - 1, int(x / span * HEAT_MAP_COLUMNS))
+        row = min(HEAT_MAP_ROWS - 1, int((y - low) / (high - low) * HEAT_MAP_ROWS))
         cells[row][column] += 1
     peak = math.log1p(max((count for row in cells for count in row), default=0)) or 1.0
     pixels = [
@@ -269,15 +275,15 @@ def _draw_density(
 
 
 def _draw_quantiles(axes: Axes, points: Sequence[tuple[float, float]], span: float) -> None:
-    slices: list[list[float]] = [[] for _ in range(SLICES)]
+    slices: list[list[float]] = [[] for _ in range(TIME_BUCKETS)]
     for x, y in points:
-        slices[min(SLICES - 1, int(x / span * SLICES))].append(y)
+        slices[min(TIME_BUCKETS - 1, int(x / span * TIME_BUCKETS))].append(y)
     for column in slices:
         column.sort()
-    for share, dashes, width in ((0.5, "-", 1.5), (0.95, "--", 1.2), (0.99, ":", 1.4)):
-        xs = [(index + 0.5) * span / SLICES for index in range(SLICES)]
-        ys = [quantile(column, share) if column else math.nan for column in slices]
-        axes.plot(xs, ys, dashes, color=FOREGROUND, linewidth=width, label=f"{share:.0%}")
+    for fraction, dashes, width in ((0.5, "-", 1.5), (0.95, "--", 1.2), (0.99, ":", 1.4)):
+        xs = [(index + 0.5) * span / TIME_BUCKETS for index in range(TIME_BUCKETS)]
+        ys = [quantile(column, fraction) if column else math.nan for column in slices]
+        axes.plot(xs, ys, dashes, color=FOREGROUND_COLOR, linewidth=width, label=f"{fraction:.0%}")
 
 
 # --- throughput ----------------------------------------------------------------------------------
@@ -285,12 +291,12 @@ def _draw_quantiles(axes: Axes, points: Sequence[tuple[float, float]], span: flo
 
 def _draw_throughput(axes: Axes, operations: Sequence[Operation], span: float) -> None:
     """Plot completions per second by outcome. Operations that never ended count at their start."""
-    width = span / SLICES
-    buckets: dict[Outcome, list[int]] = {outcome: [0] * SLICES for outcome in MARKERS}
+    width = span / TIME_BUCKETS
+    buckets: dict[Outcome, list[int]] = {outcome: [0] * TIME_BUCKETS for outcome in MARKERS}
     for each in operations:
         when = each.start if each.stop is None else each.stop
-        buckets[each.outcome][min(SLICES - 1, max(0, int(when / NANOSECONDS / width)))] += 1
-    edges = [index * width for index in range(SLICES + 1)]
+        buckets[each.outcome][min(TIME_BUCKETS - 1, max(0, int(when / NS_PER_SECOND / width)))] += 1
+    edges = [index * width for index in range(TIME_BUCKETS + 1)]
     lines: dict[Outcome, str] = {"ok": "-", "fail": "--", "info": "-."}
     for outcome, (_, color) in MARKERS.items():
         if any(buckets[outcome]):
@@ -316,41 +322,41 @@ def _draw_throughput(axes: Axes, operations: Sequence[Operation], span: float) -
 def _draw_phases(axes: Axes, phases: Sequence[Phase], span: float) -> list[str]:
     """Mark the start of each phase, staggering the labels in rows so that they do not overlap."""
     top = axes.get_ylim()[1]
-    ends = [0.0] * PHASE_ROWS
+    ends = [0.0] * PHASE_LABEL_ROWS
     for index, phase in enumerate(phases):
-        axes.axvline(phase.start_s, color=FOREGROUND, linewidth=0.7, linestyle=(0, (2, 2)))
-        left = phase.start_s / span * WIDTH
-        width = PHASE_CHAR * min(len(phase.name), NAME_CHARS) + 8
-        to_left = left + width > WIDTH
-        if to_left:
+        axes.axvline(phase.start_s, color=FOREGROUND_COLOR, linewidth=0.7, linestyle=(0, (2, 2)))
+        left = phase.start_s / span * AXES_WIDTH_PT
+        width = PHASE_CHAR_WIDTH_PT * min(len(phase.name), NAME_CHARS_MAX) + 8
+        is_right_aligned = left + width > AXES_WIDTH_PT
+        if is_right_aligned:
             left -= width
-        free = [row for row, end in enumerate(ends) if end <= left]
-        row = free[0] if free else index % PHASE_ROWS
+        free_rows = [row for row, end in enumerate(ends) if end <= left]
+        row = free_rows[0] if free_rows else index % PHASE_LABEL_ROWS
         ends[row] = left + width
         axes.annotate(
             f"PHASE{index}",
             (phase.start_s, top),
-            xytext=(-3 if to_left else 3, -3 - 10 * row),
+            xytext=(-3 if is_right_aligned else 3, -3 - 10 * row),
             textcoords="offset points",
-            ha="right" if to_left else "left",
+            ha="right" if is_right_aligned else "left",
             va="top",
             fontsize=8,
         )
     return [phase.name for phase in phases]
 
 
-def _range(band: Band) -> tuple[float, float]:
+def _band_extent(band: Band) -> tuple[float, float]:
     return band.start_s, band.stop_s - band.start_s
 
 
-def _shade(axes: Axes, bands: Sequence[Band]) -> None:
+def _shade_faults(axes: Axes, bands: Sequence[Band]) -> None:
     """Shade the background during faults."""
     if bands:
         axes.broken_barh(
-            [_range(band) for band in bands],
+            [_band_extent(band) for band in bands],
             (0, 1),
             transform=axes.get_xaxis_transform(),
-            facecolor=FAULT,
+            facecolor=FAULT_COLOR,
             alpha=0.09,
             linewidth=0,
             zorder=0,
@@ -359,18 +365,18 @@ def _shade(axes: Axes, bands: Sequence[Band]) -> None:
 
 def _draw_lanes(axes: Axes, kinds: Sequence[str], bands: Sequence[Band]) -> None:
     """Draw each fault as a bar: filled if it had an effect, hollow and dashed otherwise."""
-    full: Any = {"facecolor": FAULT, "edgecolor": FAULT, "linewidth": 0.8}
-    hollow: Any = {**full, "facecolor": "none", "linestyle": "--"}
+    filled_style: Any = {"facecolor": FAULT_COLOR, "edgecolor": FAULT_COLOR, "linewidth": 0.8}
+    hollow_style: Any = {**filled_style, "facecolor": "none", "linestyle": "--"}
     for row, kind in enumerate(kinds):
         lane = [band for band in bands if band.kind == kind]
-        for had_effect, style in ((True, full), (False, hollow)):
-            ranges = [_range(band) for band in lane if bool(band.effects) == had_effect]
+        for had_effect, style in ((True, filled_style), (False, hollow_style)):
+            ranges = [_band_extent(band) for band in lane if bool(band.effects) == had_effect]
             if ranges:
                 axes.broken_barh(ranges, (row - 0.31, 0.62), **style)
         # A tick keeps very short faults visible.
         starts = [band.start_s for band in lane]
         axes.plot(
-            starts, [row] * len(lane), linestyle="none", marker="|", color=FAULT, markersize=7
+            starts, [row] * len(lane), linestyle="none", marker="|", color=FAULT_COLOR, markersize=7
         )
     axes.set_yticks(range(len(kinds)), [f"LANE{index}" for index in range(len(kinds))])
     axes.set_ylim(len(kinds) - 0.4, -0.6)
@@ -380,17 +386,19 @@ def _draw_lanes(axes: Axes, kinds: Sequence[str], bands: Sequence[Band]) -> None
 
 # --- SVG output ----------------------------------------------------------------------------------
 
-_PROLOG = re.compile(r"^.*?(?=<svg)", re.DOTALL)
-_METADATA = re.compile(r"<metadata>.*?</metadata>", re.DOTALL)
-_STYLESHEET = re.compile(r"<style\b.*?</style>", re.DOTALL)
-_NAMESPACES = re.compile(r'\sxmlns(?::xlink)?="[^"]*"')
-_SIZE = re.compile(r'<svg\b[^>]*?viewBox="([^"]*)"[^>]*>')
-_GROUPS = re.compile(r'<g id="[^"]*"')
-_FONT = re.compile(r"font(?:-size)?: (\d+(?:\.\d+)?)px(?: [^;\"]*)?(?:; font-family: [^;\"]*)?")
-_COLOR = re.compile("|".join(CSS_VARIABLES))
+_PROLOG_PATTERN = re.compile(r"^.*?(?=<svg)", re.DOTALL)
+_METADATA_PATTERN = re.compile(r"<metadata>.*?</metadata>", re.DOTALL)
+_STYLESHEET_PATTERN = re.compile(r"<style\b.*?</style>", re.DOTALL)
+_XMLNS_PATTERN = re.compile(r'\sxmlns(?::xlink)?="[^"]*"')
+_SVG_TAG_PATTERN = re.compile(r'<svg\b[^>]*?viewBox="([^"]*)"[^>]*>')
+_GROUP_ID_PATTERN = re.compile(r'<g id="[^"]*"')
+_FONT_PATTERN = re.compile(
+    r"font(?:-size)?: (\d+(?:\.\d+)?)px(?: [^;\"]*)?(?:; font-family: [^;\"]*)?"
+)
+_COLOR_PATTERN = re.compile("|".join(CSS_VARIABLES))
 
 
-def _svg(figure: Figure) -> str:
+def _render_svg(figure: Figure) -> str:
     """Return the figure as inline SVG, without URLs, a style sheet or a date."""
     out = io.StringIO()
     figure.savefig(
@@ -400,13 +408,13 @@ def _svg(figure: Figure) -> str:
         dpi=100,
         metadata={"Date": None, "Creator": None, "Format": None, "Type": None},
     )
-    svg = _PROLOG.sub("", out.getvalue(), count=1)
-    for pattern in (_METADATA, _STYLESHEET):
+    svg = _PROLOG_PATTERN.sub("", out.getvalue(), count=1)
+    for pattern in (_METADATA_PATTERN, _STYLESHEET_PATTERN):
         svg = pattern.sub("", svg)
-    svg = _SIZE.sub(
+    svg = _SVG_TAG_PATTERN.sub(
         r'<svg class="plot" viewBox="\1" role="img" aria-labelledby="plot-caption">', svg, count=1
     )
-    svg = _NAMESPACES.sub("", svg).replace("xlink:href", "href")
-    svg = _GROUPS.sub("<g", svg)
-    svg = _FONT.sub(r"font-size: \1px", svg)
-    return _COLOR.sub(lambda found: CSS_VARIABLES[found.group()], svg)
+    svg = _XMLNS_PATTERN.sub("", svg).replace("xlink:href", "href")
+    svg = _GROUP_ID_PATTERN.sub("<g", svg)
+    svg = _FONT_PATTERN.sub(r"font-size: \1px", svg)
+    return _COLOR_PATTERN.sub(lambda found: CSS_VARIABLES[found.group()], svg)

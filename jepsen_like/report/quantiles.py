@@ -6,11 +6,11 @@ import math
 from collections.abc import Sequence
 
 
-def quantile(ordered: Sequence[float], share: float) -> float:
-    """Return the ``share`` quantile, using the nearest-rank method.
+def quantile(sorted_values: Sequence[float], fraction: float) -> float:
+    """Return the ``fraction`` quantile, using the nearest-rank method.
 
     Args:
-        ordered: A non-empty sequence in ascending order.
-        share: A fraction greater than 0 and at most 1.
+        sorted_values: A non-empty sequence in ascending order.
+        fraction: A fraction greater than 0 and at most 1.
     """
-    return ordered[max(0, math.ceil(share * len(ordered)) - 1)]
+    return sorted_values[max(0, math.ceil(fraction * len(sorted_values)) - 1)]

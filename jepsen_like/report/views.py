@@ -12,38 +12,38 @@ from typing import Any
 from jepsen_like.report import escape as escaping
 from jepsen_like.report import keys
 from jepsen_like.report.counterexample import (
-    BAR,
-    ROW,
-    TOP,
+    BAR_HEIGHT_PX,
+    ROW_HEIGHT_PX,
+    TOP_MARGIN_PX,
     Bar,
     Relation,
     TableRow,
-    Window,
+    TimelineLayout,
     text_width,
 )
 from jepsen_like.report.diagram import Diagram, MessageArrow
 from jepsen_like.report.facts import Band, Slots, Step
-from jepsen_like.report.operations import NANOSECONDS, Operation, tally
+from jepsen_like.report.operations import NS_PER_SECOND, Operation, count_outcomes
 from jepsen_like.verdict import Verdict
 
-NAME_CHARS = 22
+NAME_CHARS_MAX = 22
 """The maximum length of a name next to a timeline or a step."""
 STEPS_MAX = 300
 ERRORS_MAX = 20
-BANDS_MAX = 300
-TALLIES_MAX = 400
+FAULT_INTERVALS_MAX = 300
+COUNTER_ROWS_MAX = 400
 STATS_MAX = 60
 SLOTS_MAX = 300
 NODES_MAX = 32
 
-CAPTION_WIDTH = 330
+CAPTION_WIDTH_PX = 330
 """The approximate width of the caption next to the impossible operation's line, in pixels."""
-LABEL_REPEAT_DISTANCE = 400
+LABEL_REPEAT_DISTANCE_PX = 400
 """The distance, in pixels, at which the bar of an unknown-outcome operation repeats its label.
 
 The label is repeated if the bar starts this far to the left of the impossible operation.
 """
-STRIP = 17
+FAULT_ROW_HEIGHT_PX = 17
 """The height of a fault row below a timeline, in pixels."""
 
 OUTCOME_SYMBOLS = {"ok": "", "fail": "✗ ", "info": "? "}
@@ -56,7 +56,7 @@ RELATION_LABELS: Mapping[Relation, str] = {
 }
 
 
-def seconds(time_s: float) -> str:
+def format_seconds(time_s: float) -> str:
     """Format a time in seconds."""
     return f"{time_s:.6f} s"
 
@@ -67,7 +67,7 @@ def header_stats(
     """Return the header statistics. Operation counts are computed unless ``counts`` has them."""
     totals: dict[str, int | float | str] = {}
     if operations:
-        totals.update(tally(operations))
+        totals.update(count_outcomes(operations))
     merged = {**totals, **counts}
     return [
         # A seed is an identifier, so it gets no thousands separators.
@@ -79,16 +79,16 @@ def header_stats(
     ]
 
 
-def steps(all_steps: Sequence[Step]) -> tuple[list[dict[str, Any]], int]:
+def step_rows(all_steps: Sequence[Step]) -> tuple[list[dict[str, Any]], int]:
     """Return the last steps, and the number of earlier steps omitted."""
     omitted = max(0, len(all_steps) - STEPS_MAX)
     rows = [
         {
             "number": number,
-            "time": seconds(step.time_s),
-            "who": escaping.escape_text(step.who, NAME_CHARS),
-            "kind": _kind_of(step.who),
-            "text": escaping.escape_text(step.text, escaping.TEXT_CHARS),
+            "time": format_seconds(step.time_s),
+            "who": escaping.escape_text(step.who, NAME_CHARS_MAX),
+            "kind": _actor_kind(step.who),
+            "text": escaping.escape_text(step.text, escaping.TEXT_CHARS_MAX),
             "wrong": step.wrong,
         }
         for number, step in enumerate(all_steps, 1)
@@ -97,16 +97,16 @@ def steps(all_steps: Sequence[Step]) -> tuple[list[dict[str, Any]], int]:
     return rows, len(all_steps) - len(rows)
 
 
-def _kind_of(who: str) -> str:
-    if who == "nemesis":
+def _actor_kind(actor: str) -> str:
+    if actor == "nemesis":
         return "nemesis"
-    return {"n": "node", "c": "client"}.get(who[:1] if who[1:].isdigit() else "", "other")
+    return {"n": "node", "c": "client"}.get(actor[:1] if actor[1:].isdigit() else "", "other")
 
 
 # --- messages ------------------------------------------------------------------------------------
 
 
-def diagram(layout: Diagram) -> dict[str, Any]:
+def diagram_view(layout: Diagram) -> dict[str, Any]:
     """Return the message diagram and the equivalent table."""
     center = layout.lanes[0][1] - 40 if layout.lanes else 0
     return {
@@ -114,8 +114,8 @@ def diagram(layout: Diagram) -> dict[str, Any]:
         "flights": [
             {
                 **arrow._asdict(),
-                "rightward": arrow.rightward,
-                "talk": _kind_of(arrow.sender) != "node" or _kind_of(arrow.to) != "node",
+                "rightward": arrow.points_right,
+                "talk": _actor_kind(arrow.sender) != "node" or _actor_kind(arrow.to) != "node",
                 "title": _arrow_title(arrow),
             }
             for arrow in layout.flights
@@ -125,12 +125,14 @@ def diagram(layout: Diagram) -> dict[str, Any]:
         ],
         "table": [
             {
-                "sent": seconds(arrow.sent_s),
-                "sender": escaping.escape_text(arrow.sender, NAME_CHARS),
-                "to": escaping.escape_text(arrow.to, NAME_CHARS),
+                "sent": format_seconds(arrow.sent_s),
+                "sender": escaping.escape_text(arrow.sender, NAME_CHARS_MAX),
+                "to": escaping.escape_text(arrow.to, NAME_CHARS_MAX),
                 "text": arrow.full,
                 "fate": arrow.fate,
-                "came": arrow.fate if arrow.received_s is None else seconds(arrow.received_s),
+                "came": arrow.fate
+                if arrow.received_s is None
+                else format_seconds(arrow.received_s),
             }
             for arrow in layout.flights
         ],
@@ -138,46 +140,53 @@ def diagram(layout: Diagram) -> dict[str, Any]:
 
 
 def _arrow_title(arrow: MessageArrow) -> str:
-    delivery = arrow.fate if arrow.received_s is None else f"delivered {seconds(arrow.received_s)}"
-    who = (
-        f"{escaping.escape_text(arrow.sender, NAME_CHARS)} →"
-        f" {escaping.escape_text(arrow.to, NAME_CHARS)}"
+    delivery = (
+        arrow.fate if arrow.received_s is None else f"delivered {format_seconds(arrow.received_s)}"
     )
-    return f"{who}: {arrow.full}\nsent {seconds(arrow.sent_s)}, {delivery}"
+    actor = (
+        f"{escaping.escape_text(arrow.sender, NAME_CHARS_MAX)} →"
+        f" {escaping.escape_text(arrow.to, NAME_CHARS_MAX)}"
+    )
+    return f"{actor}: {arrow.full}\nsent {format_seconds(arrow.sent_s)}, {delivery}"
 
 
 # --- impossible operations -----------------------------------------------------------------------
 
 
-def window(layout: Window, timed: bool) -> dict[str, Any]:
-    """Return the view of one impossible operation. Times are omitted unless ``timed``."""
-    names = [escaping.escape_text(str(process), NAME_CHARS) for process in layout.processes]
+def timeline_view(layout: TimelineLayout, has_timestamps: bool) -> dict[str, Any]:
+    """Return the view of one impossible operation. Times are omitted unless ``has_timestamps``."""
+    names = [escaping.escape_text(str(process), NAME_CHARS_MAX) for process in layout.processes]
     faults = [
-        (escaping.escape_text(fault, NAME_CHARS), layout.height + 22 + STRIP * row)
+        (
+            escaping.escape_text(fault, NAME_CHARS_MAX),
+            layout.height + 22 + FAULT_ROW_HEIGHT_PX * row,
+        )
         for row, fault in enumerate(layout.faults)
     ]
-    widest = max(text_width(name) for name in [*names, *(name for name, _ in faults), "12345"])
+    name_width_max = max(
+        text_width(name) for name in [*names, *(name for name, _ in faults), "12345"]
+    )
     target = layout.operation
     return {
         "key": "" if layout.key.name is None else escaping.escape_text(layout.key.name),
         "label": escaping.label(target),
-        "sentence": _explanation(layout, timed),
+        "sentence": _explain_violation(layout, has_timestamps),
         "origin": layout.origin,
         "explained": [escaping.label(each) for each in layout.linearized],
         "explained_count": layout.linearized_count,
         "left_out": _format_omitted(layout),
-        "names_width": widest + 22,
+        "names_width": name_width_max + 22,
         "bars_height": layout.height,
-        "height": layout.height + 24 + STRIP * len(faults),
+        "height": layout.height + 24 + FAULT_ROW_HEIGHT_PX * len(faults),
         "width": layout.width,
         "left": layout.left,
         "line": layout.line,
-        "wall_shift": -6 if layout.line > CAPTION_WIDTH else 6,
-        "ticks": layout.ticks if timed else [],
-        "timed": timed,
-        "rows": [(name, TOP + ROW * row) for row, name in enumerate(names)],
+        "wall_shift": -6 if layout.line > CAPTION_WIDTH_PX else 6,
+        "ticks": layout.ticks if has_timestamps else [],
+        "timed": has_timestamps,
+        "rows": [(name, TOP_MARGIN_PX + ROW_HEIGHT_PX * row) for row, name in enumerate(names)],
         "fault_rows": faults,
-        "bars": [_bar(bar, layout.left, timed) for bar in layout.bars],
+        "bars": [_bar_view(bar, layout.left, has_timestamps) for bar in layout.bars],
         "strips": [
             {
                 "x": strip.x,
@@ -192,16 +201,19 @@ def window(layout: Window, timed: bool) -> dict[str, Any]:
     }
 
 
-def _explanation(layout: Window, timed: bool) -> str:
+def _explain_violation(layout: TimelineLayout, has_timestamps: bool) -> str:
     target = layout.operation
     before = sum(each.invoked_at < target.invoked_at for each in layout.key.operations)
-    who = escaping.escape_text(str(target.process))
-    when = seconds(target.start / NANOSECONDS)
+    actor = escaping.escape_text(str(target.process))
+    when = format_seconds(target.start / NS_PER_SECOND)
     completion = (
-        "" if target.stop is None else f" and completed at {seconds(target.stop / NANOSECONDS)}"
+        ""
+        if target.stop is None
+        else f" and completed at {format_seconds(target.stop / NS_PER_SECOND)}"
     )
     subject = (
-        f"This operation, invoked by process {who}{f' at {when}{completion}' if timed else ''},"
+        "This operation, invoked by process"
+        f" {actor}{f' at {when}{completion}' if has_timestamps else ''},"
     )
     if not before:
         return f"{subject} cannot be linearized, although no operation precedes it."
@@ -213,7 +225,7 @@ def _explanation(layout: Window, timed: bool) -> str:
     )
 
 
-def _format_omitted(layout: Window) -> str:
+def _format_omitted(layout: TimelineLayout) -> str:
     labels: Mapping[Relation, str] = {
         "before": "before",
         "overlaps": "concurrent",
@@ -228,37 +240,37 @@ def _format_omitted(layout: Window) -> str:
     return ", ".join(parts)
 
 
-def _bar(bar: Bar, left: float, timed: bool) -> dict[str, Any]:
+def _bar_view(bar: Bar, left: float, has_timestamps: bool) -> dict[str, Any]:
     operation = bar.operation
     is_violation = bar.relation == "this"
     css_class = f"{operation.outcome} {bar.relation}" + (" bad" if is_violation else "")
     return {
         "x": bar.x,
-        "y": TOP + ROW * bar.row,
+        "y": TOP_MARGIN_PX + ROW_HEIGHT_PX * bar.row,
         "width": bar.width,
-        "height": BAR,
+        "height": BAR_HEIGHT_PX,
         "label": bar.label,
         "label_places": _label_positions(bar, left),
         "open": bar.open,
         "wrong": is_violation,
         "hatched": operation.outcome == "fail",
         "look": css_class,
-        "title": _bar_title(operation, RELATION_LABELS[bar.relation], timed),
+        "title": _bar_title(operation, RELATION_LABELS[bar.relation], has_timestamps),
     }
 
 
 def _label_positions(bar: Bar, left: float) -> list[float]:
     """Return the x coordinates of a bar's label. A long open bar repeats it near the failure."""
     positions = [bar.x + 7]
-    if bar.open and left - bar.x > LABEL_REPEAT_DISTANCE:
+    if bar.open and left - bar.x > LABEL_REPEAT_DISTANCE_PX:
         positions.append(left + 7)
     return positions
 
 
-def _bar_title(operation: Operation, relation: str, timed: bool) -> str:
+def _bar_title(operation: Operation, relation: str, has_timestamps: bool) -> str:
     row = _table_row(TableRow("before", operation, None))
     result = f": {row['result']}" if row["result"] else ""
-    when = f"\nstarted {row['began']}, {row['took']}" if timed else ""
+    when = f"\nstarted {row['began']}, {row['took']}" if has_timestamps else ""
     return (
         f"{row['f']} {row['argument']}\n{relation}\nprocess {row['process']},"
         f" {operation.outcome}{result}{when}"
@@ -272,13 +284,13 @@ def _table_row(each: TableRow) -> dict[str, Any]:
         "wrong": each.relation == "this",
         "lies": RELATION_LABELS[each.relation],
         "order": "" if each.order is None else str(each.order),
-        "process": escaping.escape_text(str(operation.process), NAME_CHARS),
-        "f": escaping.escape_text(operation.f, escaping.CELL_CHARS),
-        "argument": escaping.argument_text(operation, escaping.FULL_CHARS),
-        "result": escaping.result_text(operation, escaping.FULL_CHARS),
+        "process": escaping.escape_text(str(operation.process), NAME_CHARS_MAX),
+        "f": escaping.escape_text(operation.f, escaping.CELL_CHARS_MAX),
+        "argument": escaping.format_argument(operation, escaping.DETAIL_CHARS_MAX),
+        "result": escaping.format_result(operation, escaping.DETAIL_CHARS_MAX),
         "outcome": operation.outcome,
         "sign": OUTCOME_SYMBOLS[operation.outcome],
-        "began": seconds(operation.start / NANOSECONDS),
+        "began": format_seconds(operation.start / NS_PER_SECOND),
         "took": "no response" if latency is None else escaping.format_duration(latency),
     }
 
@@ -286,7 +298,7 @@ def _table_row(each: TableRow) -> dict[str, Any]:
 # --- faults, coverage points, slots --------------------------------------------------------------
 
 
-def tallies(counts: Mapping[str, int]) -> list[dict[str, Any]]:
+def counter_rows(counts: Mapping[str, int]) -> list[dict[str, Any]]:
     """Return table rows with each name, its count, and its percentage of the largest count."""
     largest = max(counts.values(), default=0)
     return [
@@ -296,45 +308,48 @@ def tallies(counts: Mapping[str, int]) -> list[dict[str, Any]]:
             "zero": count == 0,
             "share": round(100 * count / largest, 1) if largest else 0,
         }
-        for name, count in list(counts.items())[:TALLIES_MAX]
+        for name, count in list(counts.items())[:COUNTER_ROWS_MAX]
     ]
 
 
-def bands(all_bands: Sequence[Band]) -> list[dict[str, Any]]:
+def fault_rows(all_bands: Sequence[Band]) -> list[dict[str, Any]]:
     """Return table rows for the first faults, ordered by start time."""
     ordered = sorted(all_bands, key=lambda band: (band.start_s, band.kind, band.target))
     return [
         {
-            "start": seconds(band.start_s),
-            "stop": seconds(band.stop_s),
+            "start": format_seconds(band.start_s),
+            "stop": format_seconds(band.stop_s),
             "kind": escaping.escape_text(band.kind),
             "target": escaping.escape_text(band.target),
             "effects": escaping.format_number(band.effects),
             "zero": band.effects == 0,
         }
-        for band in ordered[:BANDS_MAX]
+        for band in ordered[:FAULT_INTERVALS_MAX]
     ]
 
 
 def _band_title(band: Band) -> str:
     return (
         f"{escaping.escape_text(band.kind)}"
-        f" {escaping.escape_text(band.target)}\n{seconds(band.start_s)} to"
-        f" {seconds(band.stop_s)}, {band.effects} effects"
+        f" {escaping.escape_text(band.target)}\n{format_seconds(band.start_s)} to"
+        f" {format_seconds(band.stop_s)}, {band.effects} effects"
     )
 
 
-def slots(table: Slots) -> dict[str, Any]:
+def slot_table(table: Slots) -> dict[str, Any]:
     """Return the last slots, and any earlier slots in which nodes decided different values."""
-    differing = [index for index, (_, cells) in enumerate(table.rows) if _differ(cells)]
-    kept = {*differing[:SLOTS_MAX], *range(max(0, len(table.rows) - SLOTS_MAX), len(table.rows))}
+    diverged_rows = [index for index, (_, cells) in enumerate(table.rows) if _has_divergence(cells)]
+    kept = {
+        *diverged_rows[:SLOTS_MAX],
+        *range(max(0, len(table.rows) - SLOTS_MAX), len(table.rows)),
+    }
     rows = [
         {
             "slot": slot,
-            "differs": _differ(cells),
+            "differs": _has_divergence(cells),
             "cells": [
                 {
-                    "text": escaping.escape_text(cell, escaping.FULL_CHARS) or "·",
+                    "text": escaping.escape_text(cell, escaping.DETAIL_CHARS_MAX) or "·",
                     "kind": _cell_kind(cell),
                 }
                 for cell in cells[:NODES_MAX]
@@ -344,14 +359,14 @@ def slots(table: Slots) -> dict[str, Any]:
         if index in kept
     ]
     return {
-        "nodes": [escaping.escape_text(node, NAME_CHARS) for node in table.nodes[:NODES_MAX]],
+        "nodes": [escaping.escape_text(node, NAME_CHARS_MAX) for node in table.nodes[:NODES_MAX]],
         "rows": rows,
-        "differing": len(differing),
+        "differing": len(diverged_rows),
         "left_out": len(table.rows) - len(rows),
     }
 
 
-def _differ(cells: Sequence[str]) -> bool:
+def _has_divergence(cells: Sequence[str]) -> bool:
     return len({cell for cell in cells if cell.startswith("decided")}) > 1
 
 
@@ -365,18 +380,18 @@ def _cell_kind(cell: str) -> str:
 # --- operations ----------------------------------------------------------------------------------
 
 
-def kind(each: keys.OperationStats, timed: bool) -> dict[str, Any]:
+def operation_row(each: keys.OperationStats, has_timestamps: bool) -> dict[str, Any]:
     """Return the table row for one operation name."""
     totals = [
         escaping.format_number(each.counts[name]) for name in ("operations", "ok", "fail", "info")
     ]
-    latencies = [escaping.format_duration(latency) for latency in each.quantiles if timed] or [
-        "—"
-    ] * len(keys.QUANTILES)
+    latencies = [
+        escaping.format_duration(latency) for latency in each.quantiles if has_timestamps
+    ] or ["—"] * len(keys.QUANTILES)
     return {"name": escaping.escape_text(each.f), "figures": [*totals, *latencies]}
 
 
-def error(text: str, outcome: str, count: int) -> dict[str, Any]:
+def error_row(text: str, outcome: str, count: int) -> dict[str, Any]:
     """Return the table row for one error. An empty message gets a default for its outcome."""
     default_text = "negative response" if outcome == "fail" else "no response was recorded"
     return {
@@ -388,16 +403,20 @@ def error(text: str, outcome: str, count: int) -> dict[str, Any]:
     }
 
 
-def key(each: keys.Key, verdict: Verdict, timed: bool) -> dict[str, Any]:
+def key_row(each: keys.KeyStats, verdict: Verdict, has_timestamps: bool) -> dict[str, Any]:
     """Return the table row for one key."""
     totals = [
         escaping.format_number(each.counts[name]) for name in ("operations", "ok", "fail", "info")
     ]
-    slowest = "—" if each.slowest is None or not timed else escaping.format_duration(each.slowest)
+    slowest = (
+        "—"
+        if each.latency_max_ns is None or not has_timestamps
+        else escaping.format_duration(each.latency_max_ns)
+    )
     name = (
         "(one object)"
         if each.name is None
-        else escaping.escape_text(each.name, escaping.CELL_CHARS)
+        else escaping.escape_text(each.name, escaping.CELL_CHARS_MAX)
     )
     return {
         "name": name,

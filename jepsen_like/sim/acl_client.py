@@ -12,19 +12,19 @@ from functools import partial
 
 from jepsen_like.checkers.acl import ADMINISTER, AccessAttempt, AclChecker, Permission
 from jepsen_like.sim.client_driver import ClientDriver
-from jepsen_like.sim.invariants import Invariants
+from jepsen_like.sim.invariants import InvariantMonitor
 from jepsen_like.sim.pacer import WorkloadClient
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
-from jepsen_like.workload.registers import LOCKS, numbered
+from jepsen_like.workload.registers import LOCKS_MACHINE, numbered
 from paxos.core.acl import ACCESS, Grant, change
 from paxos.core.client.events import Done, Failed, Outcome, Unknown
 from paxos.core.messages import Level
 from statemachines.edge_config.client import get_query, put_command, watch_query
 
-ADMINISTRATORS = 2
-PATHS = ("", "site-1", "site-1/cam", "site-10")
+ADMINISTRATOR_COUNT = 2
+GRANT_PATHS = ("", "site-1", "site-1/cam", "site-10")
 """The paths on which permissions are granted."""
 
 KEYS = ("site-1/fps", "site-1/cam/fps", "site-1/camera", "site-10/fps", "site-2")
@@ -47,7 +47,7 @@ class AclClient(WorkloadClient):
         world: World,
         driver: ClientDriver,
         schedule: Schedule,
-        invariants: Invariants,
+        invariants: InvariantMonitor,
         checker: AclChecker,
     ) -> None:
         super().__init__(world, driver, schedule, invariants.histories)
@@ -55,7 +55,7 @@ class AclClient(WorkloadClient):
         self._checker = checker
         self._final_rng = stream(world.seed, "rights finals", self.number)
         self._sequence = 0
-        driver.name = name_of(self.number)
+        driver.name = client_name(self.number)
 
     def start(self) -> None:
         """Start the workload. The first client also creates the initial grants."""
@@ -72,40 +72,49 @@ class AclClient(WorkloadClient):
         self._driver.flush()
 
     def _bootstrap_acl(self) -> None:
-        names = range(1, ADMINISTRATORS + 1)
-        self._change("grant", [Permission(name_of(number), ADMINISTER, "") for number in names], 0)
+        names = range(1, ADMINISTRATOR_COUNT + 1)
+        self._submit_acl_change(
+            "grant", [Permission(client_name(number), ADMINISTER, "") for number in names], 0
+        )
 
     def _run_turn(self, number: int, rng: random.Random, timeout_s: float) -> None:
-        if self.number <= ADMINISTRATORS and rng.random() < 0.5:
-            who = name_of(rng.randint(2, self._plan.clients))
-            permission = Permission(who, rng.choice(("read", "write")), rng.choice(PATHS))
+        if self.number <= ADMINISTRATOR_COUNT and rng.random() < 0.5:
+            principal = client_name(rng.randint(2, self._plan.clients))
+            permission = Permission(
+                principal, rng.choice(("read", "write")), rng.choice(GRANT_PATHS)
+            )
             if rng.random() < 0.1:
-                permission = Permission(name_of(2), ADMINISTER, "")
-            self._change(rng.choice(("grant", "grant", "revoke")), [permission], number, timeout_s)
+                permission = Permission(client_name(2), ADMINISTER, "")
+            self._submit_acl_change(
+                rng.choice(("grant", "grant", "revoke")), [permission], number, timeout_s
+            )
             return
         key = rng.choice(KEYS)
         if rng.random() < self._plan.reads:
-            needed = Permission(name_of(self.number), "read", key)
-            callback = partial(self._on_done, needed, number)
+            required = Permission(client_name(self.number), "read", key)
+            callback = partial(self._on_done, required, number)
             self._begin(1)
             if rng.random() < 0.3:
                 timeout_s = min(timeout_s, self._plan.timing.election_timeout_s)
-                self._driver.watch(LOCKS, watch_query(key, 0, exact=True), timeout_s, callback)
+                self._driver.watch(
+                    LOCKS_MACHINE, watch_query(key, 0, exact=True), timeout_s, callback
+                )
             else:
                 level = rng.choice((Level.LINEARIZABLE, *Level))
-                self._driver.read(level, LOCKS, get_query(key), timeout_s, callback)
+                self._driver.read(level, LOCKS_MACHINE, get_query(key), timeout_s, callback)
             self._driver.flush()
         else:
             self._put(key, number, timeout_s)
 
     # --- requests ---
 
-    def _change(
+    def _submit_acl_change(
         self, verb: str, permissions: list[Permission], turn: int, timeout_s: float | None = None
     ) -> None:
         """Grant or revoke permissions."""
         grants = [
-            Grant(who, r, "" if r == ADMINISTER else LOCKS, path) for who, r, path in permissions
+            Grant(principal, r, "" if r == ADMINISTER else LOCKS_MACHINE, path)
+            for principal, r, path in permissions
         ]
         callback = partial(self._on_change_done, verb == "grant", permissions, turn)
         self._begin(1)
@@ -118,10 +127,10 @@ class AclClient(WorkloadClient):
         self._sequence += 1
         command = numbered(self.number << 32 | self._sequence, put_command(key, b"x"))
         floor = self._histories.min_slot()
-        needed = Permission(name_of(self.number), "write", key)
+        required = Permission(client_name(self.number), "write", key)
         self._begin(1)
-        callback = partial(self._on_put_done, command, floor, needed, turn)
-        self._driver.submit(LOCKS, [command], timeout_s, [callback])
+        callback = partial(self._on_put_done, command, floor, required, turn)
+        self._driver.submit(LOCKS_MACHINE, [command], timeout_s, [callback])
         self._driver.flush()
 
     # --- outcomes ---
@@ -135,37 +144,37 @@ class AclClient(WorkloadClient):
             ]
         elif isinstance(outcome, Unknown):
             self._checker.unknown_changes += [(is_grant, permission) for permission in permissions]
-        needed = Permission(name_of(self.number), ADMINISTER, "")
+        required = Permission(client_name(self.number), ADMINISTER, "")
         self.completed += isinstance(outcome, Done | Failed)
-        self._on_done(needed, turn, outcome)
+        self._on_done(required, turn, outcome)
         is_final = isinstance(outcome, Done | Failed) or outcome.reason.startswith(DENIED_PREFIX)
         if not turn and not is_final:  # a denial means that the second client created grants first
-            self._world.after(self._think_s, self._bootstrap_acl)
+            self._world.after(self._think_time_s, self._bootstrap_acl)
 
     def _on_put_done(
-        self, command: bytes, floor: int, needed: Permission, turn: int, outcome: Outcome
+        self, command: bytes, floor: int, required: Permission, turn: int, outcome: Outcome
     ) -> None:
         if isinstance(outcome, Failed):
             self.completed += 1  # denied, so it never reached the state machine
         else:
             self._report_outcome(command, floor, outcome)
-        self._on_done(needed, turn, outcome)
+        self._on_done(required, turn, outcome)
 
-    def _on_done(self, needed: Permission | None, turn: int, outcome: Outcome) -> None:
+    def _on_done(self, required: Permission | None, turn: int, outcome: Outcome) -> None:
         """Record whether an operation was allowed or denied, and continue the workload."""
         self._end(outcome)
-        refused = isinstance(outcome, Failed) and outcome.reason.startswith(DENIED_PREFIX)
-        if needed is not None and (refused or isinstance(outcome, Done)):
+        is_denied = isinstance(outcome, Failed) and outcome.reason.startswith(DENIED_PREFIX)
+        if required is not None and (is_denied or isinstance(outcome, Done)):
             assert isinstance(outcome, Done | Failed)
-            self._checker.attempts.append(AccessAttempt(outcome.slot, needed, not refused))
-            if refused:
+            self._checker.attempts.append(AccessAttempt(outcome.slot, required, not is_denied))
+            if is_denied:
                 self._coverage.hit("right was missing")
         if turn:
             self._next_turn(turn)
-        elif needed is None and not isinstance(outcome, Done):
-            self._world.after(self._think_s, self.finish)
+        elif required is None and not isinstance(outcome, Done):
+            self._world.after(self._think_time_s, self.finish)
 
 
-def name_of(number: int) -> str:
+def client_name(number: int) -> str:
     """Return a client's authenticated name."""
     return f"client-{number}"

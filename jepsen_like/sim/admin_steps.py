@@ -21,7 +21,7 @@ TaskFactory = Callable[[Administrator, random.Random], Task]
 
 def add_member(admin: Administrator, rng: random.Random) -> Task:
     """Add a new node, usually as a learner that is promoted later."""
-    node = admin.new_machine(rng)
+    node = admin.start_new_node(rng)
     if node is None:
         return
     new, role = node.voter, rng.choice((Part.LEARNER, Part.LEARNER, Part.VOTER))
@@ -32,7 +32,7 @@ def add_member(admin: Administrator, rng: random.Random) -> Task:
 
 def add_witness(admin: Administrator, rng: random.Random) -> Task:
     """Add a witness (a voter without state machines), and sometimes remove it again."""
-    node = admin.new_machine(rng, witness=True)
+    node = admin.start_new_node(rng, witness=True)
     if node is None:
         return
     new = node.voter
@@ -48,10 +48,10 @@ def remove_member(admin: Administrator, rng: random.Random) -> Task:
     node = _pick_victim(admin, rng)
     if node is None:
         return
-    yield from _remove(admin, rng, [node])
+    yield from _remove_members(admin, rng, [node])
 
 
-def _remove(admin: Administrator, rng: random.Random, nodes: list[SimNode]) -> Task:
+def _remove_members(admin: Administrator, rng: random.Random, nodes: list[SimNode]) -> Task:
     ids = {node.voter.node for node in nodes}
     if rng.random() < 0.5:
         roles = dict.fromkeys(sorted(ids), Part.LEARNER)
@@ -73,7 +73,7 @@ def replace_member(admin: Administrator, rng: random.Random) -> Task:
     old = [victim]
     if rng.random() < 0.25:
         old = [node for node in admin.cluster.nodes if _is_member(admin, node)]
-    created = [admin.new_machine(rng) for _ in old]
+    created = [admin.start_new_node(rng) for _ in old]
     new = [node for node in created if node is not None]
     if len(new) < len(old):
         return
@@ -128,12 +128,12 @@ def schedule_upgrade(admin: Administrator, rng: random.Random) -> None:
     """Keep trying to raise the feature level, until the cluster is at the highest one."""
     world, timeline = admin.cluster.world, admin.cluster.invariants.timeline
 
-    def raise_level(latest: Configuration) -> Configuration:
+    def raise_feature_level(latest: Configuration) -> Configuration:
         return replace(latest, version=latest.version + 1, feature=FEATURE)
 
     def upgrade() -> Task:
         if timeline.latest.feature < FEATURE:
-            yield raise_level
+            yield raise_feature_level
 
     def attempt() -> None:
         admin.enqueue(upgrade, lambda: None)
@@ -153,11 +153,11 @@ def _pick_victim(admin: Administrator, rng: random.Random) -> SimNode | None:
     nodes = [node for node in admin.cluster.nodes if _is_member(admin, node)]
     if not nodes:
         return None
-    broken = [node for node in nodes if node.lost] or [node for node in nodes if not node.up]
+    failed_nodes = [node for node in nodes if node.lost] or [node for node in nodes if not node.up]
     leaders = [node for node in nodes if node.leading]
     sample = rng.random()
-    if broken and sample < 0.5:
-        return rng.choice(broken)
+    if failed_nodes and sample < 0.5:
+        return rng.choice(failed_nodes)
     return rng.choice(leaders if leaders and sample < 0.8 else nodes)
 
 

@@ -18,7 +18,7 @@ from jepsen_like.sim.cluster import Cluster
 from jepsen_like.sim.fault_budget import FaultBudget
 from jepsen_like.sim.membership_plans import ChangeFactory
 from jepsen_like.sim.node import SimNode
-from jepsen_like.sim.plan import JOINERS_MAX
+from jepsen_like.sim.plan import ADDED_NODES_MAX
 from jepsen_like.sim.rng import stream
 from paxos.core.config import Configuration
 from paxos.core.messages import (
@@ -42,19 +42,19 @@ Task = Generator[AdminRequest, bool, None]
 TASKS_MAX = 6
 """Maximum number of queued tasks. Further tasks are dropped."""
 
-REFUSALS_MAX = 2
+REJECTIONS_MAX = 2
 """Number of refusals after which a request is abandoned."""
 
-RESPONSE_TIMEOUTS = 15.0
+RESPONSE_TIMEOUT_FACTOR = 15.0
 """Response timeout, in election timeouts.
 
 It must exceed the ten election timeouts after which a leader refuses an infeasible change.
 """
 
-FAULTY_REDIRECT_SHARE = 0.5
+FAULTY_REDIRECT_PROBABILITY = 0.5
 """Probability of following a redirect even if it names a node whose faults were not healed."""
 
-PAUSE_S = 0.05
+RECONNECT_DELAY_MAX_S = 0.05
 """Maximum delay before the next connection attempt."""
 
 
@@ -67,14 +67,14 @@ class Administrator:
 
     Attributes:
         steps: Number of completed requests.
-        requested: Every membership configuration requested so far.
+        requested_configs: Every membership configuration requested so far.
     """
 
     def __init__(
         self, cluster: Cluster, make_fault_budget: Callable[[Administrator], FaultBudget]
     ) -> None:
         self.steps = 0
-        self.requested: list[Configuration] = []
+        self.requested_configs: list[Configuration] = []
         self.name = ""  # unauthenticated
         self.link: ClientLink | None = None
         self.corruptor = None
@@ -89,23 +89,23 @@ class Administrator:
         self._on_done: Callable[[], None] = _no_op
         self._request: AdminRequest | None = None
         self._message: AdminMessage | None = None
-        self._refusals = 0
-        self._number = 0
+        self._rejection_count = 0
+        self._request_id = 0
         self._attempt = 0
-        self._hint = 0  # node ID from the last redirect
-        self._joiners = 0
+        self._leader_hint = 0  # node ID from the last redirect
+        self._added_node_count = 0
         self._is_stopping = False
-        self._reachable: Collection[SimNode] | None = None
+        self._reachable_nodes: Collection[SimNode] | None = None
 
     @property
-    def busy(self) -> bool:
+    def is_busy(self) -> bool:
         """Whether a task is in progress."""
         return self._task is not None
 
     def pending_configurations(self) -> list[Configuration]:
         """Return the requested configurations that may still take effect."""
         latest = self.cluster.invariants.timeline.latest.version
-        return [each for each in self.requested if each.version > latest]
+        return [each for each in self.requested_configs if each.version > latest]
 
     # --- tasks ---
 
@@ -118,7 +118,7 @@ class Administrator:
             return False
         self._queue.append((make_task, on_done))
         if self._task is None:
-            self._next_task()
+            self._start_next_task()
         return True
 
     def finish(self, reachable: Sequence[SimNode]) -> None:
@@ -128,15 +128,15 @@ class Administrator:
         faulty.
         """
         self._is_stopping = True
-        self._reachable = reachable
+        self._reachable_nodes = reachable
         self._queue.clear()
         self._disconnect()  # a pending connection must not send a new request
         if self._message is None:
             self._task = None
         if self._task is not None:
-            self._dial_soon()
+            self._schedule_reconnect()
 
-    def _next_task(self) -> None:
+    def _start_next_task(self) -> None:
         self._task = None
         if self._queue:
             make_task, self._on_done = self._queue.popleft()
@@ -151,7 +151,7 @@ class Administrator:
         try:
             self._request = next(task) if done is None else task.send(done)
         except StopIteration:
-            self._world.after(0.0, self._next_task)
+            self._world.after(0.0, self._start_next_task)
             self._task = None
             return
         if self._is_stopping:
@@ -159,16 +159,16 @@ class Administrator:
             self._task = None
             return
         self._message = None
-        self._refusals = 0
-        self._dial_soon()
+        self._rejection_count = 0
+        self._schedule_reconnect()
 
     # --- machines ---
 
-    def new_machine(self, rng: random.Random, witness: bool = False) -> SimNode | None:
+    def start_new_node(self, rng: random.Random, witness: bool = False) -> SimNode | None:
         """Start a node that is not yet a member, on a new data directory."""
-        if self._joiners >= JOINERS_MAX:
+        if self._added_node_count >= ADDED_NODES_MAX:
             return None
-        self._joiners += 1
+        self._added_node_count += 1
         node = self.cluster.join(rng.getrandbits(60), witness)
         node.start()
         return node
@@ -183,34 +183,34 @@ class Administrator:
 
     # --- requests ---
 
-    def _dial_soon(self) -> None:
+    def _schedule_reconnect(self) -> None:
         self._attempt += 1
-        self._world.after(self._rng.random() * PAUSE_S, self._dial, self._attempt)
+        self._world.after(self._rng.random() * RECONNECT_DELAY_MAX_S, self._dial, self._attempt)
 
     def _dial(self, attempt: int) -> None:
         if attempt != self._attempt or self._task is None:
             return
-        nodes = self.cluster.nodes if self._reachable is None else list(self._reachable)
+        nodes = self.cluster.nodes if self._reachable_nodes is None else list(self._reachable_nodes)
         members = {m.node for m in self.cluster.invariants.timeline.latest.members}
         candidates = [n for n in nodes if n.voter.node in members and not n.retired] or list(nodes)
         # The leader may be a node that is still faulty, so it may never respond.
-        allow_faulty = self._hint and self._rng.random() < FAULTY_REDIRECT_SHARE
-        hinted = [
+        allow_faulty = self._leader_hint and self._rng.random() < FAULTY_REDIRECT_PROBABILITY
+        redirect_targets = [
             node
             for node in (self.cluster.nodes if allow_faulty else candidates)
-            if node.voter.node == self._hint and not node.retired
+            if node.voter.node == self._leader_hint and not node.retired
         ]
-        node = self._rng.choice(hinted or candidates)
-        self._hint = 0
+        node = self._rng.choice(redirect_targets or candidates)
+        self._leader_hint = 0
         self.link = ClientLink(self._world, self._rng, self, node)
         self.link.dial(True)
-        timeout_s = RESPONSE_TIMEOUTS * self._world.plan.timing.election_timeout_s
+        timeout_s = RESPONSE_TIMEOUT_FACTOR * self._world.plan.timing.election_timeout_s
         self._world.after(timeout_s, self._on_timeout, self._attempt)
 
     def _on_timeout(self, attempt: int) -> None:
         if attempt == self._attempt and self._task is not None:
             self._disconnect()
-            self._dial_soon()
+            self._schedule_reconnect()
 
     def _disconnect(self) -> None:
         link, self.link = self.link, None
@@ -220,7 +220,7 @@ class Administrator:
     def connected(self, link: ClientLink) -> None:
         """Send the current request on a newly established connection."""
         request = self._request
-        self._number += 1
+        self._request_id += 1
         if self._message is None:
             self._message = self._build_message(request, link.node)
         message = self._message
@@ -228,7 +228,7 @@ class Administrator:
             self._disconnect()
             self._on_response(False)
             return
-        message = replace(message, number=self._number)
+        message = replace(message, number=self._request_id)
         if self._world.tracing:
             self._world.trace(f"admin . -> {link.node.voter} {message}")
         link.transmit(message)
@@ -239,16 +239,16 @@ class Administrator:
         if request is None:
             return None
         configuration = request(node.configurations.latest)
-        if configuration is None or not self.fault_budget.allows(configuration):
+        if configuration is None or not self.fault_budget.allows_configuration(configuration):
             return None
-        self.requested.append(configuration)
-        return Reconfigure(self._number, configuration)
+        self.requested_configs.append(configuration)
+        return Reconfigure(self._request_id, configuration)
 
     def disconnected(self, link: ClientLink) -> None:
         """Retry after a connection broke or could not be established."""
         if self.link is link:
             self.link = None
-            self._dial_soon()
+            self._schedule_reconnect()
 
     def receive(self, link: ClientLink, message: ClientAnswer) -> None:
         """Handle a response."""
@@ -257,25 +257,29 @@ class Administrator:
         if self._world.tracing:
             self._world.trace(f"admin | {link.node.voter} -> {message}")
         if isinstance(message, Redirect):
-            self._hint = message.leader
+            self._leader_hint = message.leader
             self._disconnect()
-            self._dial_soon()
+            self._schedule_reconnect()
         elif isinstance(message, SnapshotOffer):
             self._disconnect()
             self._on_response(True)
-        elif isinstance(message, AdminAnswer) and message.number == self._number:
+        elif isinstance(message, AdminAnswer) and message.number == self._request_id:
             self._disconnect()
             if message.status == Status.DONE:
                 self._on_response(True)
             else:
-                self._on_refused()
+                self._on_rejected()
 
-    def _on_refused(self) -> None:
+    def _on_rejected(self) -> None:
         """Rebuild the change from the latest configuration and retry, or abandon it."""
-        self._refusals += 1
-        if self._refusals < REFUSALS_MAX and callable(self._request) and not self._is_stopping:
+        self._rejection_count += 1
+        if (
+            self._rejection_count < REJECTIONS_MAX
+            and callable(self._request)
+            and not self._is_stopping
+        ):
             self._message = None
-            self._dial_soon()
+            self._schedule_reconnect()
         else:
             self._on_response(False)
 

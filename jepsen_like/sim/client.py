@@ -21,7 +21,7 @@ from jepsen_like.sim.recorder import Invocation, Recorder
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
-from jepsen_like.workload.registers import EDGE_CONFIG, REGISTERS, operation
+from jepsen_like.workload.registers import EDGE_CONFIG, REGISTERS_MACHINE, operation
 from paxos.core.client.events import Done, Failed, Outcome
 from paxos.core.ids import Slot
 from paxos.core.messages import Level
@@ -92,8 +92,8 @@ class SimClient(WorkloadClient):
         self._recorder = recorder
         self._rng = stream(world.seed, "watch", self.number)
         self._final_turn = Turn(0, stream(world.seed, "finals", self.number))
-        self._written: dict[bytes, bytes] = {}  # this client's last write to each key
-        self._watches = watches
+        self._last_write_by_key: dict[bytes, bytes] = {}  # this client's last write to each key
+        self._is_watcher = watches
         self._watch_position = (b"", 0)  # key, and number of elements received
         self._watch_revision = 0  # last revision received from the configuration store
 
@@ -104,7 +104,7 @@ class SimClient(WorkloadClient):
 
     def start(self) -> None:
         """Start the watches and the workload."""
-        if self._watches:
+        if self._is_watcher:
             self._watch_position = (_random_key(self._rng, self._plan.keys), 0)
             self._watch()
             if self._plan.edge_config:
@@ -116,7 +116,10 @@ class SimClient(WorkloadClient):
         self._is_running = False
         self._final_turn.last = False
         self._submit(
-            [self._command(self._final_turn)], self._timeout_s, self._final_turn, final=True
+            [self._generate_command(self._final_turn)],
+            self._timeout_s,
+            self._final_turn,
+            final=True,
         )
         self._read(Level.LINEARIZABLE, self._timeout_s, self._final_turn, final=True)
         self._driver.flush()
@@ -129,53 +132,56 @@ class SimClient(WorkloadClient):
             self._read(rng.choice((Level.LINEARIZABLE, *Level)), timeout_s, turn)
             self._driver.flush()
         else:
-            self._burst(turn, rng.randint(1, self._plan.burst), timeout_s)
+            self._submit_burst(turn, rng.randint(1, self._plan.burst), timeout_s)
 
-    def _burst(self, turn: Turn, count: int, timeout_s: float) -> None:
+    def _submit_burst(self, turn: Turn, count: int, timeout_s: float) -> None:
         """Submit commands at once, or at intervals so that many slots are in flight."""
-        spaced = self._plan.spacing_s > 0.0
-        batch = range(1 if spaced else count)
+        is_staggered = self._plan.spacing_s > 0.0
+        batch = range(1 if is_staggered else count)
         rest = count - len(batch)
         turn.last = not rest
         if self._plan.edge_config and turn.rng.random() < 0.3:
-            changes = [self._config_command(turn) for _ in batch]
+            changes = [self._generate_config_command(turn) for _ in batch]
             self._submit(changes, timeout_s, turn, machine=EDGE_CONFIG)
         else:
-            self._submit([self._command(turn) for _ in batch], timeout_s, turn)
+            self._submit([self._generate_command(turn) for _ in batch], timeout_s, turn)
         self._driver.flush()
         if rest:
-            self._world.after(self._plan.spacing_s, self._burst, turn, rest, timeout_s)
+            self._world.after(self._plan.spacing_s, self._submit_burst, turn, rest, timeout_s)
 
     def _unique_value(self, turn: Turn) -> bytes:
         turn.position += 1
         return b"%d.%d.%d" % (self.number, turn.number, turn.position)
 
-    def _command(self, turn: Turn) -> bytes:
-        unique, key = self._unique_value(turn), _random_key(turn.rng, self._plan.keys)
+    def _generate_command(self, turn: Turn) -> bytes:
+        unique_value, key = self._unique_value(turn), _random_key(turn.rng, self._plan.keys)
         name = turn.rng.choice((b"p", b"a", b"a", b"i", b"c", b"x"))
         if name in (b"p", b"c"):
-            before = self._written.get(key, b"")
-            self._written[key] = unique
+            before = self._last_write_by_key.get(key, b"")
+            self._last_write_by_key[key] = unique_value
             if name == b"c":
-                return operation(name, key, before, unique)
-        return operation(name, key, unique)
+                return operation(name, key, before, unique_value)
+        return operation(name, key, unique_value)
 
-    def _config_command(self, turn: Turn) -> bytes:
+    def _generate_config_command(self, turn: Turn) -> bytes:
         """Generate a configuration store command that writes a unique value."""
-        rng, unique = turn.rng, self._unique_value(turn)
+        rng, unique_value = turn.rng, self._unique_value(turn)
         key, other = (f"site-{rng.randrange(3)}/{name}" for name in ("fps", "codec"))
         kind = rng.randrange(3)
         if kind == 0:
-            command, effect = put_command(key, unique), CommandEffect("", True, {key: unique}, {})
+            command, effect = (
+                put_command(key, unique_value),
+                CommandEffect("", True, {key: unique_value}, {}),
+            )
         elif kind == 1:  # no value is ever empty
             expected = rng.choice((None, b""))
-            command = compare_and_set_command(key, expected, unique)
-            effect = CommandEffect(key, False, {} if expected == b"" else {key: unique}, {})
+            command = compare_and_set_command(key, expected, unique_value)
+            effect = CommandEffect(key, False, {} if expected == b"" else {key: unique_value}, {})
         else:
-            present = Condition(key, "version", "!=", 0)
-            then = (Delete(key), Put(other, unique))
-            command = transaction_command([present], then, [Put(key, unique)])
-            effect = CommandEffect(key, True, {key: None, other: unique}, {key: unique})
+            exists_condition = Condition(key, "version", "!=", 0)
+            then = (Delete(key), Put(other, unique_value))
+            command = transaction_command([exists_condition], then, [Put(key, unique_value)])
+            effect = CommandEffect(key, True, {key: None, other: unique_value}, {key: unique_value})
         self._histories.declare(command, effect)
         return command
 
@@ -184,12 +190,12 @@ class SimClient(WorkloadClient):
         commands: Sequence[bytes],
         timeout_s: float,
         turn: Turn,
-        machine: str = REGISTERS,
+        machine: str = REGISTERS_MACHINE,
         final: bool = False,
     ) -> None:
         floor = self._histories.min_slot()
         ops = [Operation(command, floor, final=final) for command in commands]
-        if self._recorder is not None and machine == REGISTERS:
+        if self._recorder is not None and machine == REGISTERS_MACHINE:
             for op in ops:
                 op.invocation = self._recorder.invoke_command(op.request)
         ops[-1].turn = turn if turn.last else None
@@ -209,13 +215,15 @@ class SimClient(WorkloadClient):
         if self._recorder is not None and level is Level.LINEARIZABLE:
             op.invocation = self._recorder.invoke_read(request)
         self._begin(1)
-        self._driver.read(level, REGISTERS, request, timeout_s, partial(self._on_read_done, op))
+        self._driver.read(
+            level, REGISTERS_MACHINE, request, timeout_s, partial(self._on_read_done, op)
+        )
 
     def _watch(self) -> None:
         key, start = self._watch_position
         request = operation(b"a", key, b"%d" % start)
         self._driver.watch(
-            REGISTERS, request, self._timeout_s, partial(self._on_watch, self._driver.link)
+            REGISTERS_MACHINE, request, self._timeout_s, partial(self._on_watch, self._driver.link)
         )
         self._driver.flush()
 
@@ -232,9 +240,12 @@ class SimClient(WorkloadClient):
         self._on_done(op, outcome)
         if op.final and not isinstance(outcome, Done | Failed):
             self._submit(
-                [self._command(self._final_turn)], self._timeout_s, self._final_turn, final=True
+                [self._generate_command(self._final_turn)],
+                self._timeout_s,
+                self._final_turn,
+                final=True,
             )
-            self._world.after(self._think_s, self._driver.flush)
+            self._world.after(self._think_time_s, self._driver.flush)
 
     def _on_read_done(self, op: Operation, outcome: Outcome) -> None:
         if isinstance(outcome, Done):
@@ -244,7 +255,7 @@ class SimClient(WorkloadClient):
         self._on_done(op, outcome)
         if op.final and not isinstance(outcome, Done | Failed):
             self._read(op.level, self._timeout_s, self._final_turn, final=True)
-            self._world.after(self._think_s, self._driver.flush)
+            self._world.after(self._think_time_s, self._driver.flush)
 
     def _on_done(self, op: Operation, outcome: Outcome) -> None:
         self._end(outcome)
@@ -253,34 +264,34 @@ class SimClient(WorkloadClient):
         if op.turn is not None:
             self._next_turn(op.turn.number)
 
-    def _on_watch(self, sent_on: ClientLink | None, outcome: Outcome) -> None:
+    def _on_watch(self, request_link: ClientLink | None, outcome: Outcome) -> None:
         key, start = self._watch_position
         if isinstance(outcome, Done):
             self.responses += 1
-            if self._driver.link is not sent_on:
-                self._histories.record_resume()
+            if self._driver.link is not request_link:
+                self._histories.record_watch_resume()
             elements = outcome.data.split(b",")
             self._histories.check_watch(key, start, elements)
             self._watch_position = (key, start + len(elements))
-        self._world.after(self._think_s, self._watch)
+        self._world.after(self._think_time_s, self._watch)
 
-    def _on_config_watch(self, sent_on: ClientLink | None, outcome: Outcome) -> None:
+    def _on_config_watch(self, request_link: ClientLink | None, outcome: Outcome) -> None:
         if isinstance(outcome, Done):
             self.responses += 1
-            if self._driver.link is not sent_on:
-                self._histories.record_resume()
+            if self._driver.link is not request_link:
+                self._histories.record_watch_resume()
             batch = decode_watch(outcome.data)
             self._histories.check_config_watch(WATCH_PATTERN, self._watch_revision, batch)
             self._watch_revision = batch.revision
-        self._world.after(self._think_s, self._watch_changes)
+        self._world.after(self._think_time_s, self._watch_changes)
 
     def _watches_caught_up(self) -> bool:
         """Return whether the watches have received every event so far."""
-        if not self._watches:
+        if not self._is_watcher:
             return True
         key, received = self._watch_position
         changes = self._histories.revision() if self._plan.edge_config else 0
-        return received == self._histories.length(key) and self._watch_revision == changes
+        return received == self._histories.list_length(key) and self._watch_revision == changes
 
 
 def _random_key(rng: random.Random, keys: int) -> bytes:

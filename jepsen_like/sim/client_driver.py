@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from jepsen_like.sim.client_link import ClientLink
 from jepsen_like.sim.frame_corruption import FrameCorruptor
 from jepsen_like.sim.node import SimNode
-from jepsen_like.sim.plan import JOINERS_MAX
+from jepsen_like.sim.plan import ADDED_NODES_MAX
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.world import World
 from paxos.core.client.events import (
@@ -30,7 +30,7 @@ from paxos.core.client.protocol import Client, ClientOptions
 from paxos.core.ids import Slot
 from paxos.core.messages import ClientAnswer, Level, Redirect
 
-CONNECT_FAILURE_S = 0.001
+CONNECT_FAILURE_DELAY_S = 0.001
 """Delay before a connection attempt to an unknown endpoint fails."""
 
 OutcomeCallback = Callable[[Outcome], None]
@@ -72,7 +72,7 @@ class ClientDriver:
         rng = stream(world.seed, "client", number)
         order = sorted(nodes)
         if world.plan.churn:  # include the endpoints of nodes that may join later
-            order += [f"n{len(nodes) + number}" for number in range(1, JOINERS_MAX + 1)]
+            order += [f"n{len(nodes) + number}" for number in range(1, ADDED_NODES_MAX + 1)]
         rng.shuffle(order)
         timeout = world.plan.timing.election_timeout_s
         options = ClientOptions(
@@ -179,7 +179,7 @@ class ClientDriver:
         self.link = None
         node = self._nodes.get(endpoint)
         if node is None:
-            self._world.after(CONNECT_FAILURE_S, self._handle, Disconnected(endpoint))
+            self._world.after(CONNECT_FAILURE_DELAY_S, self._handle, Disconnected(endpoint))
             return
         self.link = ClientLink(self._world, self._link_rng, self, node)
         self.link.dial(endpoint not in self.unreachable)

@@ -10,7 +10,7 @@ import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol
 
-from jepsen_like.sim.network import DETECT_S
+from jepsen_like.sim.network import DISCONNECT_DETECTION_S
 from jepsen_like.sim.schedule import FaultRecord
 from jepsen_like.sim.world import World
 from paxos import codec
@@ -65,52 +65,56 @@ class ClientLink:
         self._world = world
         self._rng = rng
         self._driver = driver
-        self._number = 0  # the client ID that the node assigned
-        self._delayed: list[tuple[Callable[[Any], None], Any]] | None = None
-        self._freeze_episode: FaultRecord | None = None  # the fault that is delaying the messages
-        self._to_node_at = 0.0
-        self._to_client_at = 0.0
+        self._client_id = 0  # the client ID that the node assigned
+        self._buffered_messages: list[tuple[Callable[[Any], None], Any]] | None = None
+        self._freeze_record: FaultRecord | None = None  # the fault that is delaying the messages
+        self._request_arrival_at = 0.0
+        self._response_arrival_at = 0.0
 
     def dial(self, reachable: bool) -> None:
         """Start a connection attempt. The client is notified of the result."""
-        self._world.after(2 * self._latency(), self._finish_dial, reachable)
+        self._world.after(2 * self._sample_latency(), self._finish_dial, reachable)
 
     def _finish_dial(self, reachable: bool) -> None:
         if self._driver.link is not self:
             return  # the client abandoned this attempt
         if reachable and self.node.up:
             self.open = True
-            self._number = self.node.client_connected(self, self._driver.name)
+            self._client_id = self.node.client_connected(self, self._driver.name)
             self._driver.connected(self)
         else:
             self._driver.disconnected(self)
 
     def transmit(self, message: ClientMessage) -> None:
         """Send a request to the node."""
-        self._to_node_at = max(self._world.now + self._latency(), self._to_node_at)
-        self._world.at(self._to_node_at, self._deliver, self._to_node, message)
+        self._request_arrival_at = max(
+            self._world.now + self._sample_latency(), self._request_arrival_at
+        )
+        self._world.at(self._request_arrival_at, self._deliver, self._deliver_request, message)
 
     def respond(self, message: ClientAnswer) -> None:
         """Send a response to the client."""
-        self._to_client_at = max(self._world.now + self._latency(), self._to_client_at)
-        self._world.at(self._to_client_at, self._deliver, self._to_client, message)
+        self._response_arrival_at = max(
+            self._world.now + self._sample_latency(), self._response_arrival_at
+        )
+        self._world.at(self._response_arrival_at, self._deliver, self._deliver_response, message)
 
-    def _latency(self) -> float:
-        shortest, mean = self._world.plan.latency_s
-        return shortest + mean * self._rng.random() * 2
+    def _sample_latency(self) -> float:
+        latency_min_s, mean = self._world.plan.latency_s
+        return latency_min_s + mean * self._rng.random() * 2
 
     def _deliver(self, deliver: Callable[[Any], None], message: Any) -> None:
         if not self.open:
             return  # lost with its connection
-        if self._delayed is None:
+        if self._buffered_messages is None:
             deliver(message)
         else:
-            self._delayed.append((deliver, message))
+            self._buffered_messages.append((deliver, message))
             self._world.effects["client cut"] += 1
-            if self._freeze_episode is not None:
-                self._freeze_episode.effects += 1
+            if self._freeze_record is not None:
+                self._freeze_record.effects += 1
 
-    def _to_node(self, message: ClientMessage) -> None:
+    def _deliver_request(self, message: ClientMessage) -> None:
         corruptor, rng = self._driver.corruptor, self._driver.corruption_rng
         if corruptor is not None and corruptor.should_corrupt(rng):
             corruptor.fuzz_request(rng, message)
@@ -118,9 +122,9 @@ class ClientLink:
             return
         if self._world.plan.codec:
             message = codec.decode_client(codec.encode(message))
-        self.node.client_sent(self._number, message)
+        self.node.on_client_message(self._client_id, message)
 
-    def _to_client(self, message: ClientAnswer) -> None:
+    def _deliver_response(self, message: ClientAnswer) -> None:
         corruptor, rng = self._driver.corruptor, self._driver.corruption_rng
         if corruptor is not None and corruptor.should_corrupt(rng):
             corruptor.fuzz_response(rng, message)
@@ -137,27 +141,29 @@ class ClientLink:
 
     def freeze(self, episode: FaultRecord) -> None:
         """Silently hold all messages until ``thaw``, and count them in ``episode``."""
-        if self._delayed is None:
-            self._delayed, self._freeze_episode = [], episode
+        if self._buffered_messages is None:
+            self._buffered_messages, self._freeze_record = [], episode
 
     def thaw(self) -> None:
         """Resume delivery, starting with the held messages."""
-        delayed, self._delayed = self._delayed, None
-        for deliver, message in delayed or ():
+        messages, self._buffered_messages = self._buffered_messages, None
+        for deliver, message in messages or ():
             self._deliver(deliver, message)
 
     def close(self) -> None:
         """Close the connection from the client side. The node detects it after a delay."""
         if self.open:
             self.open = False
-            delay = self._rng.random() * DETECT_S
-            self._world.after(delay, self.node.client_gone, self._number, self.node.start_count)
+            delay = self._rng.random() * DISCONNECT_DETECTION_S
+            self._world.after(
+                delay, self.node.client_disconnected, self._client_id, self.node.start_count
+            )
 
     def abort(self) -> None:
         """Break the connection from the network or the node side, and notify both ends."""
         if self.open:
             self.close()
-            self._world.after(self._rng.random() * DETECT_S, self._notify_disconnect)
+            self._world.after(self._rng.random() * DISCONNECT_DETECTION_S, self._notify_disconnect)
 
     def _notify_disconnect(self) -> None:
         if self._driver.link is self:

@@ -14,8 +14,8 @@ class Clock:
     Attributes:
         wall_error_us: The injected wall clock error. A positive value means that the clock is
             ahead.
-        slept_us: Total suspend time, which the monotonic clock did not count.
-        jumped_s: The sum of the monotonic clock's forward jumps.
+        suspended_us: Total suspend time, which the monotonic clock did not count.
+        total_jump_s: The sum of the monotonic clock's forward jumps.
         adjusted_at: Simulation time of the last clock adjustment.
         last_reading: The last reading.
         last_read_at: Simulation time of the last reading.
@@ -25,8 +25,8 @@ class Clock:
         self._rate = rate
         self._offset = offset
         self.wall_error_us = 0
-        self.slept_us = 0
-        self.jumped_s = 0.0
+        self.suspended_us = 0
+        self.total_jump_s = 0.0
         self.adjusted_at = 0.0
         self.last_read_at = 0.0
         self.last_reading = self.read(0.0)
@@ -37,7 +37,7 @@ class Clock:
         return self._rate
 
     @property
-    def is_steady(self) -> bool:
+    def is_drift_free(self) -> bool:
         """Whether the clock has no drift."""
         return self._rate == 1.0
 
@@ -46,7 +46,7 @@ class Clock:
         """Whether the wall clock has no injected error, apart from drift."""
         return self.wall_error_us == 0
 
-    def set_wall(self, error_us: int, now: float) -> None:
+    def set_wall_clock_error(self, error_us: int, now: float) -> None:
         """Set the wall clock ``error_us`` microseconds ahead."""
         self.wall_error_us = error_us
         self.adjusted_at = now
@@ -54,21 +54,21 @@ class Clock:
     def jump(self, seconds: float) -> None:
         """Make the monotonic clock jump forward."""
         self._offset += seconds
-        self.jumped_s += seconds
+        self.total_jump_s += seconds
         self.adjusted_at = self.last_read_at
 
     def sleep(self, seconds: float) -> None:
         """Account for a suspend that just ended, during which the monotonic clock stopped."""
-        missed = seconds * self._rate
-        self._offset -= missed
-        self.slept_us += int(missed * 1e6)
+        suspended_s = seconds * self._rate
+        self._offset -= suspended_s
+        self.suspended_us += int(suspended_s * 1e6)
 
     def read(self, time: float) -> Instant:
         """Return the clock readings at simulation time ``time``."""
         elapsed = time * self._rate
         wall = EPOCH_US + int(elapsed * 1e6) + self.wall_error_us
         self.last_read_at = time
-        self.last_reading = new_instant((self._offset + elapsed, wall, self.slept_us))
+        self.last_reading = new_instant((self._offset + elapsed, wall, self.suspended_us))
         return self.last_reading
 
     def seconds(self, microseconds: int) -> float:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 
 from jepsen_like.sim.frame_corruption import FrameCorruptor
-from jepsen_like.sim.invariants import Invariants, require
+from jepsen_like.sim.invariants import InvariantMonitor, require
 from jepsen_like.sim.network import Network
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.rng import stream
@@ -54,7 +54,7 @@ class Cluster:
         quorums = Quorums(frozenset(voters), plan.phase1, plan.phase2)
         initial = Configuration(1, quorums, feature=plan.feature)
         configurations = Configurations(initial, plan.alpha)
-        self.invariants = Invariants(configurations, machines(), plan.limits, plan.timing)
+        self.invariants = InvariantMonitor(configurations, machines(), plan.limits, plan.timing)
         # Every node decodes every batch, so cache the result unless the plan tests the codec.
         unpack: Unpack = codec.unpack_batch
         if not plan.codec:
@@ -92,36 +92,36 @@ class Cluster:
         node.retire()
         self.nodes.remove(node)
 
-    def convergence_gap(self, healed: Sequence[SimNode]) -> str:
+    def describe_convergence_gap(self, healed_nodes: Sequence[SimNode]) -> str:
         """Describe why the healed nodes have not converged, or return "" if they have."""
         latest = self.invariants.timeline.latest
-        members = [node for node in healed if node.voter in latest.everyone]
+        members = [node for node in healed_nodes if node.voter in latest.everyone]
         decided = [node.replica.learner.decided_through for node in members]
         full_nodes = [node for node in members if not node.witness]
         applied = [node.replica.executor.applied_through for node in full_nodes]
         if len({*decided, *applied}) != 1:
             return f"decided through {decided}, applied through {applied}"
-        if decided[0] + 1 < self.invariants.timeline.latest_first:
+        if decided[0] + 1 < self.invariants.timeline.latest_start_slot:
             return f"version {latest.version} is not active yet"
         versions = [node.configurations.latest.version for node in members]
         if set(versions) != {latest.version}:
             return f"the latest configurations are {versions}, not {latest.version}"
-        leaders = [str(node.voter) for node in healed if node.leading]
+        leaders = [str(node.voter) for node in healed_nodes if node.leading]
         # The leader may be a node that is still faulty. If such a node is partitioned off, it does
         # no harm by still considering itself the leader.
-        has_faulty_leader = any(node.leading for node in self.nodes if node not in healed)
+        has_faulty_leader = any(node.leading for node in self.nodes if node not in healed_nodes)
         if len(leaders) > 1 or not (leaders or has_faulty_leader):
             return f"leaders are {leaders}"
         return ""
 
-    def check_final_state(self, healed: Sequence[SimNode]) -> None:
+    def check_final_state(self, healed_nodes: Sequence[SimNode]) -> None:
         """Check that converged nodes have equal state and that chosen values are recoverable.
 
         Raises:
             Violation: The digests differ, or a chosen value is not recoverable.
         """
         members = self.invariants.timeline.latest.everyone
-        full_nodes = [node for node in healed if node.voter in members and not node.witness]
+        full_nodes = [node for node in healed_nodes if node.voter in members and not node.witness]
         digests = {node.replica.digest() for node in full_nodes}
         text = "{} different digests at slot {}"
         slot = full_nodes[0].replica.executor.applied_through

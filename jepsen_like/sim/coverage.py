@@ -30,8 +30,8 @@ class CoveragePoint:
     example: str = ""
 
 
-_ROLLOUTS = "test_rollouts_reach_every_situation_around_a_version_change"
-_KV = "test_etcd_workload_reaches_upgrades_outages_and_compactions"
+_ROLLOUT_TEST_NAME = "test_rollouts_reach_every_version_change_coverage_point"
+_ETCD_TEST_NAME = "test_etcd_workload_covers_upgrades_outages_and_compactions"
 
 COVERAGE_POINTS = (
     # Phase 1.
@@ -168,23 +168,23 @@ COVERAGE_POINTS = (
     CoveragePoint(
         "etcd request was refused before the upgrade",
         "other nodes may not know the command",
-        example=_KV,
+        example=_ETCD_TEST_NAME,
     ),
     CoveragePoint(
         "etcd request was applied after the upgrade",
         "all replicas must switch at the same slot",
-        example=_KV,
+        example=_ETCD_TEST_NAME,
     ),
     CoveragePoint("lease expired", "a lease that nobody renews must end, and not before its TTL"),
     CoveragePoint(
         "lease outlived an outage",
         "its holder could not renew it while there was no leader",
-        example=_KV,
+        example=_ETCD_TEST_NAME,
     ),
     CoveragePoint(
         "watch fell behind a compaction",
         "the watcher must be told that it has missed events",
-        example=_KV,
+        example=_ETCD_TEST_NAME,
     ),
     # Snapshots.
     CoveragePoint("snapshot outran the log", "a node needs slots that its peers have compacted"),
@@ -296,57 +296,57 @@ COVERAGE_POINTS = (
     CoveragePoint(
         "version changed under faults",
         "leaders, snapshots and members change around the switch",
-        example=_ROLLOUTS,
+        example=_ROLLOUT_TEST_NAME,
     ),
     CoveragePoint(
         "outdated activation was ignored",
         "a new leader derived its entry from a log that it had not yet applied",
-        example=_ROLLOUTS,
+        example=_ROLLOUT_TEST_NAME,
     ),
     CoveragePoint(
         "member joined after a version change",
         "the member must reach the version from the log or a snapshot",
-        example=_ROLLOUTS,
+        example=_ROLLOUT_TEST_NAME,
     ),
     CoveragePoint(
         "snapshot from before a version change was restored",
         "the new code restores the old state, and then migrates it",
-        example=_ROLLOUTS,
+        example=_ROLLOUT_TEST_NAME,
     ),
     CoveragePoint(
         "command was refused until every member knew it",
         "nodes that know the command must refuse it too",
-        example=_ROLLOUTS,
+        example=_ROLLOUT_TEST_NAME,
     ),
     CoveragePoint(
         "node refused code that could not run the log",
         "the node must stop before it applies anything differently",
-        example=_ROLLOUTS,
+        example=_ROLLOUT_TEST_NAME,
     ),
     CoveragePoint(
         "snapshots differed only in an error text",
         "replicas must not take that for divergence",
-        example=_ROLLOUTS,
+        example=_ROLLOUT_TEST_NAME,
     ),
     CoveragePoint(
         "failed migration was corrected",
         "the first corrected node must not switch the version alone",
-        example=_ROLLOUTS,
+        example=_ROLLOUT_TEST_NAME,
     ),
     CoveragePoint(
         "all nodes restarted without a retired command",
         "a late client's command must be refused before any node reads it",
-        example=_ROLLOUTS,
+        example=_ROLLOUT_TEST_NAME,
     ),
     CoveragePoint(
         "member joined without a retired command",
         "it needs a snapshot instead of the slots that used the command",
-        example=_ROLLOUTS,
+        example=_ROLLOUT_TEST_NAME,
     ),
     CoveragePoint(
         "state machine was added under faults",
         "every replica and replay must start it at one slot",
-        example=_ROLLOUTS,
+        example=_ROLLOUT_TEST_NAME,
     ),
     # Not implemented yet.
     CoveragePoint(
@@ -358,10 +358,10 @@ COVERAGE_POINTS = (
 )
 """All marks, in report order."""
 
-REACHABLE = tuple(point.name for point in COVERAGE_POINTS if not point.requires)
+REACHABLE_POINTS = tuple(point.name for point in COVERAGE_POINTS if not point.requires)
 """Names of the reachable marks."""
 
-EXPECTED = tuple(
+REQUIRED_POINTS = tuple(
     point.name for point in COVERAGE_POINTS if not point.requires and not point.example
 )
 """Names of the marks that a long sweep (a run of many seeds) must reach."""
@@ -371,22 +371,22 @@ class CoverageCounters:
     """The hit count of each mark in one run."""
 
     def __init__(self) -> None:
-        self.counts: dict[str, int] = dict.fromkeys(REACHABLE, 0)
+        self.counts: dict[str, int] = dict.fromkeys(REACHABLE_POINTS, 0)
 
     def hit(self, name: str) -> None:
-        """Count a hit. Raises ``KeyError`` if ``name`` is not in ``REACHABLE``."""
+        """Count a hit. Raises ``KeyError`` if ``name`` is not in ``REACHABLE_POINTS``."""
         self.counts[name] += 1
 
 
-def total(counts: Iterable[Mapping[str, int]]) -> dict[str, int]:
+def sum_counts(counts: Iterable[Mapping[str, int]]) -> dict[str, int]:
     """Sum the counts of many runs, in report order."""
-    totals = dict.fromkeys(REACHABLE, 0)
+    totals = dict.fromkeys(REACHABLE_POINTS, 0)
     for each in counts:
         for name, count in each.items():
             totals[name] += count
     return totals
 
 
-def never_hit(counts: Mapping[str, int]) -> list[str]:
+def find_missed_points(counts: Mapping[str, int]) -> list[str]:
     """Return the marks that a long run should have hit and did not."""
-    return [name for name in EXPECTED if not counts.get(name)]
+    return [name for name in REQUIRED_POINTS if not counts.get(name)]

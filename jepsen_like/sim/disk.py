@@ -23,7 +23,7 @@ from paxos.storage.base import SnapshotWriter, StorageFailed, StorageFull
 from paxos.storage.batch_body import retained_records
 from paxos.storage.rollback_detection import Location, LocationHistory, WentBack
 
-SNAPSHOTS_KEPT = 2
+RETAINED_SNAPSHOT_COUNT = 2
 """Number of snapshots retained, as the storage interface specifies."""
 
 
@@ -33,16 +33,16 @@ class DiskContents:
 
     Attributes:
         records: All records, in order.
-        survived: The trailing records that were not known to be durable before the crash.
-        torn: Whether a torn write was truncated.
+        surviving_records: The trailing records that were not known to be durable before the crash.
+        has_torn_write: Whether a torn write was truncated.
         snapshot: The latest intact snapshot, if any.
         compacted_through: Records at or below this slot may have been compacted.
         unknown: Ranges of slots whose accepted values were lost to corruption.
     """
 
     records: Sequence[Record]
-    survived: Sequence[Record] = ()
-    torn: bool = False
+    surviving_records: Sequence[Record] = ()
+    has_torn_write: bool = False
     snapshot: SnapshotName | None = None
     compacted_through: Slot = 0
     unknown: tuple[tuple[Slot, Slot], ...] = ()
@@ -138,39 +138,39 @@ class SimDisk:
 
     def __init__(self) -> None:
         self.durable: list[Record] = []
-        self._staged: list[Persist] = []
+        self._staged_writes: list[Persist] = []
         self._in_flight: list[Persist] = []
-        self._released: list[Send] = []  # messages whose writes are durable
+        self._ready_sends: list[Send] = []  # messages whose writes are durable
         self._fail_next_sync = False
-        self._full = False
+        self._is_full = False
         self._snapshots: dict[SnapshotName, bytes] = {}  # oldest first
         self._compacted_through: Slot = 0
-        self._compacting: Slot = 0  # takes effect with the next write
-        self._batches = 0  # number of durable batches
+        self._compaction_target: Slot = 0  # takes effect with the next write
+        self._batch_count = 0  # number of durable batches
         self._history = LocationHistory()
-        self._runs = 0
+        self._load_count = 0
         self._name = b""  # distinguishes this directory from its copies
         self._peer_position = NO_LOG_END
 
     def stage(self, persist: Persist) -> None:
         """Queue a write behind all earlier ones."""
-        self._staged.append(persist)
+        self._staged_writes.append(persist)
 
     def write(self) -> tuple[list[Send], bool]:
         """Release messages and start a write. A write without records completes immediately."""
-        released = self._released
-        if self._in_flight or not self._staged:
-            if released:
-                self._released = []
-            return released, False
-        self._released = []
-        group, self._staged = self._staged, []
+        ready_sends = self._ready_sends
+        if self._in_flight or not self._staged_writes:
+            if ready_sends:
+                self._ready_sends = []
+            return ready_sends, False
+        self._ready_sends = []
+        group, self._staged_writes = self._staged_writes, []
         if any(persist.records for persist in group):
             self._in_flight = group
-            return released, True
+            return ready_sends, True
         for persist in group:
-            released.extend(persist.then)
-        return released, False
+            ready_sends.extend(persist.then)
+        return ready_sends, False
 
     def complete(self) -> Sequence[Record]:
         """Make the in-flight write durable."""
@@ -179,13 +179,13 @@ class SimDisk:
         records: list[Record] = []
         for persist in self._in_flight:
             records.extend(persist.records)
-            self._released.extend(persist.then)
+            self._ready_sends.extend(persist.then)
         self._in_flight = []
-        self._batches += 1
+        self._batch_count += 1
         self.durable.extend(records)
-        if self._compacting > self._compacted_through:
-            self._compacted_through = self._compacting
-            self.durable = retained_records(self.durable, self._compacting)
+        if self._compaction_target > self._compacted_through:
+            self._compacted_through = self._compaction_target
+            self.durable = retained_records(self.durable, self._compaction_target)
         return records
 
     def fail(self, nth: int = 1) -> None:
@@ -194,28 +194,30 @@ class SimDisk:
 
     def set_full(self, full: bool) -> None:
         """Set whether the disk is full."""
-        self._full = full
+        self._is_full = full
 
     def has_space(self) -> bool:
         """Return whether the disk has free space."""
-        return not self._full
+        return not self._is_full
 
     def crash(self, rng: random.Random, power_cut: bool) -> tuple[Sequence[Record], int]:
         """Keep a prefix of the in-flight write, or none of it after a power failure."""
         kept = 0 if power_cut else rng.choice((0, rng.randint(0, len(self._in_flight))))
-        survived = _records(self._in_flight[:kept])
-        lost = len(_records(self._in_flight[kept:])) + len(_records(self._staged))
-        self._in_flight, self._staged, self._released = [], [], []
+        surviving_records = _collect_records(self._in_flight[:kept])
+        lost = len(_collect_records(self._in_flight[kept:])) + len(
+            _collect_records(self._staged_writes)
+        )
+        self._in_flight, self._staged_writes, self._ready_sends = [], [], []
         self._fail_next_sync = False
-        self._compacting = self._compacted_through
-        self._batches += bool(survived)
-        self.durable.extend(survived)
-        return survived, lost
+        self._compaction_target = self._compacted_through
+        self._batch_count += bool(surviving_records)
+        self.durable.extend(surviving_records)
+        return surviving_records, lost
 
     def load(self) -> DiskContents:
         """Return the durable records and the latest snapshot."""
-        self._runs += 1
-        self._history.add(Location(self._batches + 1, b"%d%s" % (self._runs, self._name)))
+        self._load_count += 1
+        self._history.add(Location(self._batch_count + 1, b"%d%s" % (self._load_count, self._name)))
         if self.lacks(self._peer_position):
             raise WentBack(f"the log lacks {self._peer_position}")
         latest = max(self._snapshots, default=None)
@@ -228,7 +230,7 @@ class SimDisk:
     @property
     def log_end(self) -> LogEnd:
         """The last durable batch, and the process run that wrote it."""
-        return self._history.end(self._batches)
+        return self._history.end(self._batch_count)
 
     def lacks(self, end: LogEnd) -> bool:
         """Return whether the log is missing the batch at ``end``, which was once durable."""
@@ -246,23 +248,23 @@ class SimDisk:
 
     def mark_as_copy(self) -> None:
         """Discard volatile state, and make later log positions differ from the original's."""
-        self._staged, self._in_flight, self._released = [], [], []
+        self._staged_writes, self._in_flight, self._ready_sends = [], [], []
         self._fail_next_sync = False
-        self._compacting = self._compacted_through
+        self._compaction_target = self._compacted_through
         self._name += b"'"
 
     # --- snapshots ---
 
     def begin_snapshot(self, through: Slot) -> SnapshotWriter:
         """Start writing a snapshot."""
-        if self._full:
+        if self._is_full:
             raise StorageFull("no room for a snapshot")
         return _SnapshotWriter(self, through)
 
     def store_snapshot(self, name: SnapshotName, data: bytes) -> None:
         """Store a durable snapshot, retaining only the latest two."""
         self._snapshots[name] = data
-        for old in sorted(self._snapshots)[:-SNAPSHOTS_KEPT]:
+        for old in sorted(self._snapshots)[:-RETAINED_SNAPSHOT_COUNT]:
             del self._snapshots[old]
 
     def read_snapshot(self, name: SnapshotName, offset: int, length: int) -> bytes:
@@ -275,7 +277,7 @@ class SimDisk:
 
     def compact(self, through: Slot) -> None:
         """Compact the log during the next write."""
-        self._compacting = max(self._compacting, through)
+        self._compaction_target = max(self._compaction_target, through)
 
 
 class _SnapshotWriter:
@@ -311,5 +313,5 @@ class _SnapshotWriter:
         """Do nothing, because an unfinished snapshot exists only in this object."""
 
 
-def _records(writes: Sequence[Persist]) -> list[Record]:
+def _collect_records(writes: Sequence[Persist]) -> list[Record]:
     return [record for persist in writes for record in persist.records]

@@ -21,25 +21,29 @@ STEPS_MAX = 40
 CONTEXT_STEPS_MAX = 15
 """Maximum number of steps about faults, restarts and elections."""
 
-FIRST_START = "starts life 1 with 0 records"
+FIRST_START_TEXT = "starts life 1 with 0 records"
 """The trace text of a node's first start. Reports omit it because every trace contains it."""
 
-_SLOT = re.compile(r"\bslots? (?:through )?(\d+)|\b\d+\.\d+ (\d+)=|\bAccept(?:ed)?\(\d+\.\d+ (\d+)")
-_BALLOT = re.compile(r"(?<![\d.'\"])\b(\d+\.\d+)\b(?![\d.'\"])")
-_VOTE = re.compile(
+_SLOT_PATTERN = re.compile(
+    r"\bslots? (?:through )?(\d+)|\b\d+\.\d+ (\d+)=|\bAccept(?:ed)?\(\d+\.\d+ (\d+)"
+)
+_BALLOT_PATTERN = re.compile(r"(?<![\d.'\"])\b(\d+\.\d+)\b(?![\d.'\"])")
+_VOTE_PATTERN = re.compile(
     r"(?P<kind>Accept|Accepted)\((?P<ballot>\d+\.\d+) (?P<slot>\d+)"
     r"(?:=(?P<value>.*?))?(?: decided=\d+)?\)$"
 )
-_PREPARE = re.compile(r"Prepare\((?P<ballot>\d+\.\d+) after=(?P<after>\d+)\)$")
-_PROMISE = re.compile(r"Promise\((?P<ballot>\d+\.\d+) \S+ decided=\d+ \[(?P<reports>.*)\]\)$")
-_NEXT_REPORT = re.compile(r" (?=\d+:(?:decided|\d+\.\d+)=)")
-_DECIDED = re.compile(r"Decided\((?P<first>\d+)\.\.(?P<last>\d+) ")
-_COMMAND = re.compile(r"\bb['\"]")
-_SUBMITTED = re.compile(r"Submit\(")
-_TIMED = re.compile(r"\s*[\d.]+ ")
-_HANDLED = re.compile(r"\s*(?P<time>[\d.]+) (?P<who>[nc]\d+) \| (?P<text>.*)", re.DOTALL)
-_SENT = re.compile(r"(?P<sender>n\d+) -> (?P<text>.*)", re.DOTALL)
-_WATERMARK = re.compile(r"\bdecided=(\d+)")
+_PREPARE_PATTERN = re.compile(r"Prepare\((?P<ballot>\d+\.\d+) after=(?P<after>\d+)\)$")
+_PROMISE_PATTERN = re.compile(
+    r"Promise\((?P<ballot>\d+\.\d+) \S+ decided=\d+ \[(?P<reports>.*)\]\)$"
+)
+_ENTRY_SEPARATOR_PATTERN = re.compile(r" (?=\d+:(?:decided|\d+\.\d+)=)")
+_DECIDED_PATTERN = re.compile(r"Decided\((?P<first>\d+)\.\.(?P<last>\d+) ")
+_COMMAND_PATTERN = re.compile(r"\bb['\"]")
+_SUBMIT_PATTERN = re.compile(r"Submit\(")
+_TIMESTAMP_PATTERN = re.compile(r"\s*[\d.]+ ")
+_INPUT_PATTERN = re.compile(r"\s*(?P<time>[\d.]+) (?P<who>[nc]\d+) \| (?P<text>.*)", re.DOTALL)
+_SEND_PATTERN = re.compile(r"(?P<sender>n\d+) -> (?P<text>.*)", re.DOTALL)
+_WATERMARK_PATTERN = re.compile(r"\bdecided=(\d+)")
 
 
 def explain_violation(trace: Sequence[str]) -> list[Step]:
@@ -47,14 +51,14 @@ def explain_violation(trace: Sequence[str]) -> list[Step]:
     if not trace:
         return []
     parsed = read(trace, last=len(trace), heartbeats=False)
-    context = [step for step in parsed.steps[:-1] if FIRST_START not in step.text]
+    context = [step for step in parsed.steps[:-1] if FIRST_START_TEXT not in step.text]
     end = parsed.steps[-1:]
     if not end or not end[0].wrong:
         return parsed.steps[-STEPS_MAX:]
-    slots, ballots = _slots_and_ballots(end[0].text)
-    messages = _messages(parsed.arrows, slots, ballots)
-    if _COMMAND.search(end[0].text):
-        messages = sorted([*messages, *_retries(parsed.arrows)], key=lambda step: step.time_s)
+    slots, ballots = _parse_slots_and_ballots(end[0].text)
+    messages = _message_steps(parsed.arrows, slots, ballots)
+    if _COMMAND_PATTERN.search(end[0].text):
+        messages = sorted([*messages, *_retry_steps(parsed.arrows)], key=lambda step: step.time_s)
     capacity = (
         STEPS_MAX - 2 - min(len(context), CONTEXT_STEPS_MAX)
     )  # reserve the last step and the violation
@@ -66,10 +70,12 @@ def explain_violation(trace: Sequence[str]) -> list[Step]:
 
 def _last_step(trace: Sequence[str]) -> list[Step]:
     """Return the event being handled at the time of the violation, if any."""
-    times = (line.split(maxsplit=1)[0] for line in reversed(trace) if _TIMED.match(line))
+    times = (
+        line.split(maxsplit=1)[0] for line in reversed(trace) if _TIMESTAMP_PATTERN.match(line)
+    )
     end = next(times, "")
     for line in reversed(trace):
-        found = _HANDLED.match(line)
+        found = _INPUT_PATTERN.match(line)
         if found is not None:
             if found["time"] != end:
                 break
@@ -79,20 +85,20 @@ def _last_step(trace: Sequence[str]) -> list[Step]:
 
 def _describe_event(text: str) -> str:
     """Describe an event that a node handles, including a message's decided watermark."""
-    sent = _SENT.match(text)
+    sent = _SEND_PATTERN.match(text)
     if sent is None:
         return f"handles event: {text}"
-    decided = _WATERMARK.search(sent["text"])
+    decided = _WATERMARK_PATTERN.search(sent["text"])
     through = int(decided[1]) if decided else 0
     suffix = f" (slots through {through} are decided)" if through else ""
     return f"handles a message from {sent['sender']}: {sent['text']}{suffix}"
 
 
-def _retries(arrows: Iterable[Arrow]) -> list[Step]:
+def _retry_steps(arrows: Iterable[Arrow]) -> list[Step]:
     """Return a step for each transmission of a request that a client retried."""
     submissions: dict[tuple[str, str], list[Arrow]] = defaultdict(list)
     for arrow in arrows:
-        if _SUBMITTED.match(arrow.text):
+        if _SUBMIT_PATTERN.match(arrow.text):
             submissions[arrow.sender, arrow.text].append(arrow)
     return [
         Step(
@@ -109,17 +115,17 @@ def _retries(arrows: Iterable[Arrow]) -> list[Step]:
 
 def format_step(step: Step) -> str:
     """Format a step as one line."""
-    who = f"{step.who} " if step.who else ""
-    return f"{step.time_s:9.4f}  {'>>> ' if step.wrong else ''}{who}{step.text}"
+    actor = f"{step.who} " if step.who else ""
+    return f"{step.time_s:9.4f}  {'>>> ' if step.wrong else ''}{actor}{step.text}"
 
 
-def _slots_and_ballots(text: str) -> tuple[set[int], set[str]]:
+def _parse_slots_and_ballots(text: str) -> tuple[set[int], set[str]]:
     """Return the slots and ballots mentioned in a violation."""
-    slots = {int(number) for found in _SLOT.findall(text) for number in found if number}
-    return slots, set(_BALLOT.findall(text))
+    slots = {int(number) for found in _SLOT_PATTERN.findall(text) for number in found if number}
+    return slots, set(_BALLOT_PATTERN.findall(text))
 
 
-def _messages(arrows: Iterable[Arrow], slots: set[int], ballots: set[str]) -> list[Step]:
+def _message_steps(arrows: Iterable[Arrow], slots: set[int], ballots: set[str]) -> list[Step]:
     """Return one step per relevant message, combining its recipients."""
     groups: dict[tuple[str, str], list[Arrow]] = defaultdict(list)
     for arrow in arrows:
@@ -134,21 +140,21 @@ def _messages(arrows: Iterable[Arrow], slots: set[int], ballots: set[str]) -> li
 
 def _summarize(text: str, slots: set[int], ballots: set[str]) -> str:
     """Summarize a message, or return "" if it is irrelevant to the slots and ballots."""
-    vote = _VOTE.match(text)
+    vote = _VOTE_PATTERN.match(text)
     if vote is not None:
         if int(vote["slot"]) not in slots and (slots or vote["ballot"] not in ballots):
             return ""
         if vote["kind"] == "Accept":
             return f"proposes {vote['value']} for slot {vote['slot']} at ballot {vote['ballot']}"
         return f"reports that it accepted slot {vote['slot']} at ballot {vote['ballot']}"
-    prepare = _PREPARE.match(text)
+    prepare = _PREPARE_PATTERN.match(text)
     if prepare is not None:
         return f"prepares ballot {prepare['ballot']} for slots above {prepare['after']}"
-    promise = _PROMISE.match(text)
+    promise = _PROMISE_PATTERN.match(text)
     if promise is not None:
         reported = _describe_reports(promise["reports"], slots)
         return f"promises ballot {promise['ballot']} and reports {reported}"
-    decided = _DECIDED.match(text)
+    decided = _DECIDED_PATTERN.match(text)
     if decided is not None and any(
         int(decided["first"]) <= s <= int(decided["last"]) for s in slots
     ):
@@ -158,25 +164,25 @@ def _summarize(text: str, slots: set[int], ballots: set[str]) -> str:
 
 def _describe_reports(reports: str, slots: set[int]) -> str:
     """Describe the entries of a promise that concern ``slots``."""
-    relevant = [
+    relevant_entries = [
         report
-        for report in _NEXT_REPORT.split(reports)
+        for report in _ENTRY_SEPARATOR_PATTERN.split(reports)
         if report and int(report.partition(":")[0]) in slots
     ]
-    if relevant:
-        return ", ".join(f"slot {report.replace(':', ' as ', 1)}" for report in relevant)
+    if relevant_entries:
+        return ", ".join(f"slot {report.replace(':', ' as ', 1)}" for report in relevant_entries)
     return f"no value for slot {', '.join(map(str, sorted(slots)))}" if slots else "its votes"
 
 
 def _delivery_status(sent: Sequence[Arrow]) -> str:
     """Describe the delivery status of a message for each recipient."""
-    reached = sorted({arrow.to for arrow in sent if arrow.received_s is not None})
-    others = {arrow.to: arrow for arrow in sent if arrow.to not in reached}
+    recipients = sorted({arrow.to for arrow in sent if arrow.received_s is not None})
+    others = {arrow.to: arrow for arrow in sent if arrow.to not in recipients}
     in_flight = sorted(to for to, arrow in others.items() if arrow.in_flight)
     lost = sorted(to for to, arrow in others.items() if not arrow.in_flight)
     parts = []
-    if reached:
-        parts.append(f"delivered to {', '.join(reached)}")
+    if recipients:
+        parts.append(f"delivered to {', '.join(recipients)}")
     if lost:
         parts.append(f"not delivered to {', '.join(lost)}")
     if in_flight:

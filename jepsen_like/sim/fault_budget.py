@@ -34,7 +34,9 @@ class FaultBudget:
         self._nodes = nodes
         self._needed_configurations = needed_configurations
         self._allow_quorum_loss = allow_quorum_loss
-        self._lost_at_start: dict[int, int] = {}  # each node's start count when it lost data
+        self._start_count_at_data_loss: dict[
+            int, int
+        ] = {}  # each node's start count when it lost data
 
     @property
     def intact_nodes(self) -> list[SimNode]:
@@ -44,9 +46,13 @@ class FaultBudget:
     def _is_intact(self, node: SimNode) -> bool:
         if node.lost or node.retired:
             return False
-        if node.voter.node not in self._lost_at_start:
+        if node.voter.node not in self._start_count_at_data_loss:
             return True
-        return node.start_count > self._lost_at_start[node.voter.node] and node.up and node.repaired
+        return (
+            node.start_count > self._start_count_at_data_loss[node.voter.node]
+            and node.up
+            and node.is_repaired
+        )
 
     def has_quorums(self, nodes: Collection[SimNode], extra: Sequence[Configuration] = ()) -> bool:
         """Return whether ``nodes`` form quorums in every configuration still needed.
@@ -59,11 +65,11 @@ class FaultBudget:
             for each in (*self._needed_configurations(), *extra)
         )
 
-    def allows(self, configuration: Configuration) -> bool:
+    def allows_configuration(self, configuration: Configuration) -> bool:
         """Return whether the intact nodes would also form quorums in ``configuration``."""
         return self.has_quorums(self.intact_nodes, [configuration])
 
-    def spend(self, node: SimNode) -> bool:
+    def try_reserve_data_loss(self, node: SimNode) -> bool:
         """Allow a node to lose durable state if the remaining nodes still form quorums.
 
         Returns:
@@ -74,5 +80,5 @@ class FaultBudget:
         rest = [other for other in self.intact_nodes if other is not node]
         if not self.has_quorums(rest) and not self._allow_quorum_loss:
             return False
-        self._lost_at_start[node.voter.node] = node.start_count
+        self._start_count_at_data_loss[node.voter.node] = node.start_count
         return True

@@ -39,8 +39,8 @@ class FrameCorruptor:
         self._world = world
         self._setup = setup
         self._voter = voter
-        self._isolated: Replica | None = None
-        self._isolated_count = 0
+        self._fuzz_replica: Replica | None = None
+        self._fuzz_replica_count = 0
 
     def should_corrupt(self, rng: random.Random) -> bool:
         """Decide whether to corrupt the next client frame."""
@@ -55,12 +55,12 @@ class FrameCorruptor:
         """
         frame = _corrupt(rng, codec.encode(message))
         try:
-            corrupted = codec.decode_peer(frame)
+            corrupt_message = codec.decode_peer(frame)
         except codec.ProtocolError:
             return
         except Exception as error:
             raise Violation(0, f"the decoder raised {error!r} on {frame!r}") from error
-        self._feed(sender, corrupted)
+        self._deliver_to_fuzz_replica(sender, corrupt_message)
 
     def fuzz_request(self, rng: random.Random, message: ClientMessage) -> None:
         """Corrupt a request frame and run the decoders that a node applies to it."""
@@ -83,35 +83,35 @@ class FrameCorruptor:
         except Exception as error:
             raise Violation(0, f"the decoder raised {error!r} on {frame!r}") from error
 
-    def _feed(self, sender: Voter, message: PeerMessage) -> None:
+    def _deliver_to_fuzz_replica(self, sender: Voter, message: PeerMessage) -> None:
         now = Instant(self._world.now, int(self._world.now * 1e6))
-        if self._isolated is None:
-            self._isolated_count += 1
-            self._isolated = self._setup.factory(
+        if self._fuzz_replica is None:
+            self._fuzz_replica_count += 1
+            self._fuzz_replica = self._setup.factory(
                 self._voter,
                 self._setup.configurations(),
                 Recovered(),
                 self._setup.machines(),
-                stream(self._world.seed, "victim", self._isolated_count),
+                stream(self._world.seed, "victim", self._fuzz_replica_count),
                 codec.unpack_batch,
                 now,
                 limits=self._world.plan.limits,
                 timing=self._world.plan.timing,
             )
         try:
-            self._isolated.handle(Received(sender, message), now)
+            self._fuzz_replica.handle(Received(sender, message), now)
         except (InvariantBroken, MachineIncompatible):
-            self._isolated = None  # for example, it received two values for one slot
+            self._fuzz_replica = None  # for example, it received two values for one slot
         except Exception as error:
             raise Violation(0, f"a replica raised {error!r} on corrupted {message}") from error
 
 
 def _corrupt(rng: random.Random, frame: bytes) -> bytes:
     """Flip a few bits, or lose or add some bytes at the end."""
-    corrupted = bytearray(frame)
+    data = bytearray(frame)
     for _ in range(rng.choice((1, 1, 2, 8))):
-        corrupted[rng.randrange(len(corrupted))] ^= 1 << rng.randrange(8)
+        data[rng.randrange(len(data))] ^= 1 << rng.randrange(8)
     sample = rng.random()
     if sample < 0.1:
-        return bytes(corrupted[: rng.randrange(len(corrupted))])
-    return bytes(corrupted) + (rng.randbytes(3) if sample > 0.9 else b"")
+        return bytes(data[: rng.randrange(len(data))])
+    return bytes(data) + (rng.randbytes(3) if sample > 0.9 else b"")

@@ -12,7 +12,7 @@ from typing import Any
 
 from jepsen_like.sim.clock import Clock
 from jepsen_like.sim.disk import NodeDisk, SimDisk
-from jepsen_like.sim.invariants import Invariants, Violation
+from jepsen_like.sim.invariants import InvariantMonitor, Violation
 from jepsen_like.sim.log_disk import LogDisk
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.rng import stream
@@ -25,7 +25,7 @@ from paxos.core.step_order import StepOrder
 from paxos.storage.base import StorageFailed
 
 
-class Machine(StepOrder, ABC):
+class SimHost(StepOrder, ABC):
     """A node's machine, which persists across process restarts.
 
     Args:
@@ -50,7 +50,9 @@ class Machine(StepOrder, ABC):
         on_durable: Called after each write becomes durable.
     """
 
-    def __init__(self, world: World, invariants: Invariants, voter: Voter, witness: bool) -> None:
+    def __init__(
+        self, world: World, invariants: InvariantMonitor, voter: Voter, witness: bool
+    ) -> None:
         self.voter = voter
         self.facts = invariants.add(voter, executes=not witness)
         self.disk: NodeDisk = make_disk(voter, world.plan)
@@ -73,11 +75,13 @@ class Machine(StepOrder, ABC):
         invariants.ledger.clocks.add(voter.node, self.clock, timeout_s)
         super().__init__(voter, self.clock.read(0.0))
         self._inbox: list[Event] = []
-        self._syncing = False
-        self._staged = False  # records were staged since the last write attempt
-        self._released = False  # whether more messages may be sendable after a completed write
-        self._fail_armed = False  # an upcoming fsync will fail
-        self._reported_full = False  # the disk-full status last reported to the replica
+        self._is_syncing = False
+        self._has_staged_records = False  # records were staged since the last write attempt
+        self._has_ready_sends = (
+            False  # whether more messages may be sendable after a completed write
+        )
+        self._sync_failure_pending = False  # an upcoming fsync will fail
+        self._is_disk_full_reported = False  # the disk-full status last reported to the replica
 
     @abstractmethod
     def crash(self, power_cut: bool) -> int:
@@ -94,8 +98,8 @@ class Machine(StepOrder, ABC):
     def cancel_sync_failure(self) -> None:
         """Cancel a pending fsync failure."""
         self.on_sync_failure = None
-        if self._fail_armed:
-            self._fail_armed = False
+        if self._sync_failure_pending:
+            self._sync_failure_pending = False
             self.disk.fail(0)
 
     def fill_disk(self, callback: Callable[[], None]) -> None:
@@ -104,7 +108,7 @@ class Machine(StepOrder, ABC):
         self.disk.set_full(True)
         self._check_disk_space(self.start_count)
 
-    def clear_disk(self) -> None:
+    def free_disk_space(self) -> None:
         """Free the disk space again."""
         self.on_disk_full = None
         self.disk.set_full(False)
@@ -114,14 +118,14 @@ class Machine(StepOrder, ABC):
 
     def _write(self) -> Sequence[Send]:
         """Return the messages whose records have become durable. Start any staged write."""
-        if not self._released:
-            if self._syncing or not self._staged:
+        if not self._has_ready_sends:
+            if self._is_syncing or not self._has_staged_records:
                 return ()
-            self._staged = False
+            self._has_staged_records = False
         sends, started = self.disk.write()
-        self._released = bool(sends)  # handling them may stage another write
+        self._has_ready_sends = bool(sends)  # handling them may stage another write
         if started:
-            self._syncing = True
+            self._is_syncing = True
             low, high = self._plan.sync_s
             delay = self._disk_rng.uniform(low, high) * self.sync_slowdown
             self._world.after(delay, self._on_synced, self.start_count)
@@ -142,29 +146,29 @@ class Machine(StepOrder, ABC):
         if self.paused:
             self._world.after(0.01, self._on_synced, start_count)
             return
-        if self.on_sync_failure is not None and not self._fail_armed:
-            self._fail_armed = True
+        if self.on_sync_failure is not None and not self._sync_failure_pending:
+            self._sync_failure_pending = True
             self.disk.fail(self._disk_rng.choice((1, 1, 2, 3)))
         try:
             records = self.disk.complete()
         except StorageFailed:
             self._on_sync_failed()
             return
-        self._syncing = False
+        self._is_syncing = False
         self._update_time()
         self._invariants.on_durable(self.facts, records)
         if self.on_durable is not None:
             self.on_durable(self, records)
         if self._world.tracing:
             self._world.trace(f"{self.voter} . synced {len(records)} records")
-        self._staged, self._released = False, True
+        self._has_staged_records, self._has_ready_sends = False, True
         self._drain()
         self._poll()
         self._check_disk_space(start_count)
 
     def _on_sync_failed(self) -> None:
         """Crash the process, because the disk contents are unknown after a failed fsync."""
-        self._fail_armed = False
+        self._sync_failure_pending = False
         if self.on_sync_failure is not None:
             self.on_sync_failure()
             self.on_sync_failure = None
@@ -182,16 +186,16 @@ class Machine(StepOrder, ABC):
             return
         if full and self.on_disk_full is None:
             raise Violation(0, f"{self.voter} reports a full disk, but the disk has free space")
-        if full is not self._reported_full:
-            self._reported_full = full
+        if full is not self._is_disk_full_reported:
+            self._is_disk_full_reported = full
             if full and self.on_disk_full is not None:
                 self.on_disk_full()
             self._inbox.append(DiskFull(full))
-            self._staged = True  # writes that waited for space may proceed
+            self._has_staged_records = True  # writes that waited for space may proceed
             self._poll()
 
 
 def make_disk(voter: Voter, plan: Plan) -> NodeDisk:
     """Return an empty disk of the type that the plan selects."""
-    changes = bool(plan.churn) or plan.upgrades  # an upgrade is a change too
+    changes = bool(plan.churn) or plan.has_upgrade  # an upgrade is a change too
     return LogDisk(voter, plan.limits, changes) if plan.real_log else SimDisk()

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import Any
 
-from jepsen_like.sim.faults.recorded import CUT, DOWN, PAUSE
+from jepsen_like.sim.faults.recorded import CRASH_KIND, PARTITION_KIND, PAUSE_KIND
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.replay import Case
 from jepsen_like.sim.schedule import FaultInterval, Schedule
@@ -26,7 +26,7 @@ from paxos.core.replica import Replica
 Event = Mapping[str, Any]
 """An event log entry: ``at`` (Unix time in seconds), ``event`` and event-specific fields."""
 
-IDLE_TIMEOUTS = 6.0
+IDLE_TIMEOUT_FACTOR = 6.0
 """Maximum idle time, in election timeouts, between one fault's start or end and the next."""
 
 SEEDS_MAX = 2000
@@ -47,9 +47,13 @@ class Fault:
     end: float
 
     def __str__(self) -> str:
-        who = " and ".join(map(str, self.nodes))
-        what = {DOWN: "was down", PAUSE: "was paused", CUT: "were partitioned"}[self.kind]
-        return f"node {who} {what} for {self.end - self.start:.1f} s"
+        node_names = " and ".join(map(str, self.nodes))
+        what = {
+            CRASH_KIND: "was down",
+            PAUSE_KIND: "was paused",
+            PARTITION_KIND: "were partitioned",
+        }[self.kind]
+        return f"node {node_names} {what} for {self.end - self.start:.1f} s"
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,12 +89,12 @@ class Reproduction:
 # --- log analysis ---
 
 
-def reconstruct(files: Iterable[Sequence[Event]], last_s: float) -> Incident:
-    """Reconstruct the last ``last_s`` seconds from event logs.
+def reconstruct(files: Iterable[Sequence[Event]], lookback_s: float) -> Incident:
+    """Reconstruct the last ``lookback_s`` seconds from event logs.
 
     Args:
         files: The events of each node, oldest first.
-        last_s: How far to look back from the latest event in any log.
+        lookback_s: How far to look back from the latest event in any log.
 
     Raises:
         InsufficientEvents: Required events are missing.
@@ -104,67 +108,72 @@ def reconstruct(files: Iterable[Sequence[Event]], last_s: float) -> Incident:
     if not nodes:
         raise InsufficientEvents("there are no events")
     last = max(events[-1]["at"] for events in nodes.values())
-    since = last - last_s
-    startup = max((e for es in nodes.values() for e in es if e["event"] == "began"), key=_at)
+    since = last - lookback_s
+    startup = max(
+        (e for node_events in nodes.values() for e in node_events if e["event"] == "began"),
+        key=_event_time,
+    )
     missing = set(startup["voters"]) - nodes.keys()
     if len(missing) >= len(startup["voters"]) / 2:
         names = ", ".join(map(str, sorted(missing)))
         raise InsufficientEvents(f"the events of most nodes are missing: {names}")
     timing = Timing(**startup["timing"])
-    stopped = [*_outages(nodes, last), *_pauses(nodes)]
-    cuts = [
+    outages = [*_infer_outages(nodes, last), *_infer_pauses(nodes)]
+    partitions = [
         cut
         for cut in (
-            *_cuts(nodes, last, timing.election_timeout_s),
-            *_lost_leader_cuts(nodes, last, timing.election_timeout_s),
+            *_infer_partitions(nodes, last, timing.election_timeout_s),
+            *_infer_leader_partitions(nodes, last, timing.election_timeout_s),
         )
-        if not any(_explains(other, cut, timing.election_timeout_s) for other in stopped)
+        if not any(
+            _outage_explains_partition(other, cut, timing.election_timeout_s) for other in outages
+        )
     ]
     voters = set(startup["voters"])
     min_duration_s = timing.heartbeat_interval_s  # shorter outages go undetected
     found = [
         fault
-        for fault in (*stopped, *_merge_cuts(cuts))
+        for fault in (*outages, *_merge_partitions(partitions))
         if fault.end > since
         and fault.end - fault.start >= min_duration_s
         and voters.issuperset(fault.nodes)
     ]
     faults = sorted(found, key=lambda fault: fault.start)
-    leaders = _leaders(nodes, since)
+    leaders = _find_leader_sequence(nodes, since)
     if not leaders:
         raise InsufficientEvents("the event logs record no leader in that period")
     return Incident(tuple(sorted(startup["voters"])), timing, tuple(faults), leaders)
 
 
-def _at(event: Event) -> float:
+def _event_time(event: Event) -> float:
     return float(event["at"])
 
 
-def _ballot(event: Event) -> tuple[int, int]:
+def _parse_ballot(event: Event) -> tuple[int, int]:
     number, _, node = event["ballot"].partition(".")
     return int(number), int(node)
 
 
-def _leaders(nodes: Mapping[int, Sequence[Event]], since: float) -> tuple[int, ...]:
+def _find_leader_sequence(nodes: Mapping[int, Sequence[Event]], since: float) -> tuple[int, ...]:
     """Return the leaders in ballot order, starting with the leader at time ``since``."""
     seen_at: dict[tuple[int, int], float] = {}
     for event in (each for events in nodes.values() for each in events):
         if event["event"] == "leader changed" and event["leader"]:
-            ballot, at = _ballot(event), _at(event)
+            ballot, at = _parse_ballot(event), _event_time(event)
             seen_at[ballot] = min(seen_at.get(ballot, at), at)
     ballots = sorted(seen_at)
     first = max((n for n, each in enumerate(ballots) if seen_at[each] <= since), default=0)
     return tuple(node for _, node in ballots[first:])
 
 
-def _pauses(nodes: Mapping[int, Sequence[Event]]) -> Iterator[Fault]:
+def _infer_pauses(nodes: Mapping[int, Sequence[Event]]) -> Iterator[Fault]:
     for node, events in nodes.items():
         for event in events:
             if event["event"] == "stood still":
-                yield Fault(PAUSE, (node,), event["at"] - event["for_s"], event["at"])
+                yield Fault(PAUSE_KIND, (node,), event["at"] - event["for_s"], event["at"])
 
 
-def _outages(nodes: Mapping[int, Sequence[Event]], last: float) -> Iterator[Fault]:
+def _infer_outages(nodes: Mapping[int, Sequence[Event]], last: float) -> Iterator[Fault]:
     """Yield the periods during which a node was down.
 
     A period starts when a peer first logs a disconnect, or else at the node's last event. It ends
@@ -180,7 +189,7 @@ def _outages(nodes: Mapping[int, Sequence[Event]], last: float) -> Iterator[Faul
         for before, event in pairwise(events):
             if event["event"] == "began":  # a restart: the process exited after the previous event
                 since = [at for at in disconnects if before["at"] <= at <= event["at"]]
-                yield Fault(DOWN, (node,), min(since, default=before["at"]), event["at"])
+                yield Fault(CRASH_KIND, (node,), min(since, default=before["at"]), event["at"])
         final_disconnects = [at for at in disconnects if at > events[-1]["at"]]
         reconnects = [
             event["at"]
@@ -189,24 +198,28 @@ def _outages(nodes: Mapping[int, Sequence[Event]], last: float) -> Iterator[Faul
             if event["event"] == "peer connected" and event["peer"] == node
         ]
         if final_disconnects and max(final_disconnects) > max(reconnects, default=0.0):
-            yield Fault(DOWN, (node,), min(final_disconnects), last)
+            yield Fault(CRASH_KIND, (node,), min(final_disconnects), last)
 
 
-def _cuts(nodes: Mapping[int, Sequence[Event]], last: float, timeout_s: float) -> Iterator[Fault]:
+def _infer_partitions(
+    nodes: Mapping[int, Sequence[Event]], last: float, timeout_s: float
+) -> Iterator[Fault]:
     """Yield disconnections, backdated by the timeout that it takes to detect them."""
     for node, events in nodes.items():
-        broken: dict[int, float] = {}
+        disconnected_at: dict[int, float] = {}
         for event in events:
             if event["event"] == "peer disconnected":
-                broken.setdefault(event["peer"], event["at"])
-            elif event["event"] == "peer connected" and event["peer"] in broken:
-                start = broken.pop(event["peer"]) - timeout_s
-                yield Fault(CUT, tuple(sorted((node, event["peer"]))), start, event["at"])
-        for peer, start in broken.items():
-            yield Fault(CUT, tuple(sorted((node, peer))), start - timeout_s, last)
+                disconnected_at.setdefault(event["peer"], event["at"])
+            elif event["event"] == "peer connected" and event["peer"] in disconnected_at:
+                start = disconnected_at.pop(event["peer"]) - timeout_s
+                yield Fault(
+                    PARTITION_KIND, tuple(sorted((node, event["peer"]))), start, event["at"]
+                )
+        for peer, start in disconnected_at.items():
+            yield Fault(PARTITION_KIND, tuple(sorted((node, peer))), start - timeout_s, last)
 
 
-def _lost_leader_cuts(
+def _infer_leader_partitions(
     nodes: Mapping[int, Sequence[Event]], last: float, timeout_s: float
 ) -> Iterator[Fault]:
     """Yield partitions inferred from followers that lost contact with their leader.
@@ -227,22 +240,26 @@ def _lost_leader_cuts(
                     for each in nodes[leader]
                     if each["event"] == "leader changed"
                     and each["leader"]
-                    and (each["at"] > lost_at or _ballot(each) >= _ballot(event) > (0, 0))
+                    and (
+                        each["at"] > lost_at or _parse_ballot(each) >= _parse_ballot(event) > (0, 0)
+                    )
                 )
                 end = min(seen_at, default=last)
                 if not event["leader"] or end > lost_at + timeout_s:
-                    yield Fault(CUT, tuple(sorted((node, leader))), lost_at - timeout_s, end)
+                    yield Fault(
+                        PARTITION_KIND, tuple(sorted((node, leader))), lost_at - timeout_s, end
+                    )
             leader = event["leader"]
 
 
-def _merge_cuts(cuts: Iterable[Fault]) -> list[Fault]:
+def _merge_partitions(partitions: Iterable[Fault]) -> list[Fault]:
     """Merge overlapping partitions between the same nodes.
 
     One partition can be inferred several times: from either node's log, and from both a disconnect
     and a lost leader.
     """
     merged: list[Fault] = []
-    for cut in sorted(cuts, key=lambda cut: (cut.nodes, cut.start)):
+    for cut in sorted(partitions, key=lambda cut: (cut.nodes, cut.start)):
         if merged and merged[-1].nodes == cut.nodes and cut.start <= merged[-1].end:
             merged[-1] = replace(merged[-1], end=max(merged[-1].end, cut.end))
         else:
@@ -250,10 +267,10 @@ def _merge_cuts(cuts: Iterable[Fault]) -> list[Fault]:
     return merged
 
 
-def _explains(stopped: Fault, cut: Fault, timeout_s: float) -> bool:
+def _outage_explains_partition(outage: Fault, cut: Fault, timeout_s: float) -> bool:
     """Return whether an apparent partition was caused by a crashed or paused node."""
-    overlap = min(stopped.end, cut.end) - max(stopped.start, cut.start)
-    return stopped.nodes[0] in cut.nodes and overlap > -timeout_s
+    overlap = min(outage.end, cut.end) - max(outage.start, cut.start)
+    return outage.nodes[0] in cut.nodes and overlap > -timeout_s
 
 
 # --- reproduction ---
@@ -264,12 +281,12 @@ def reproduce(incident: Incident, progress: Callable[[int, int], object]) -> Rep
 
     ``progress`` is called with the number of seeds tried and the maximum.
     """
-    incident = _renumbered(incident)
-    plan, schedule = _plan(incident), _schedule(incident)
+    incident = _renumber_nodes(incident)
+    plan, schedule = _build_plan(incident), _build_schedule(incident)
     for seed in range(SEEDS_MAX):
         progress(seed, SEEDS_MAX)
         case = Case(seed, plan, schedule)
-        if has_elections(case, incident.leaders):
+        if reproduces_elections(case, incident.leaders):
             break
     else:
         return None
@@ -279,17 +296,17 @@ def reproduce(incident: Incident, progress: Callable[[int, int], object]) -> Rep
         nonlocal case, runs
         runs += 1
         kept = tuple(each for each in case.schedule.spells if each in intervals)
-        smaller = replace(case, schedule=replace(case.schedule, spells=kept))
-        if not has_elections(smaller, incident.leaders):
+        candidate = replace(case, schedule=replace(case.schedule, spells=kept))
+        if not reproduces_elections(candidate, incident.leaders):
             return False
-        case = smaller
+        case = candidate
         return True
 
     minimize(lambda: case.schedule.spells, keep)
     return Reproduction(case, runs, len(case.schedule.spells))
 
 
-def _renumbered(incident: Incident) -> Incident:
+def _renumber_nodes(incident: Incident) -> Incident:
     """Renumber the nodes from 1, as in a simulated cluster, preserving their order."""
     ids = {voter: number for number, voter in enumerate(incident.voters, 1)}
     faults = [replace(f, nodes=tuple(ids[node] for node in f.nodes)) for f in incident.faults]
@@ -297,19 +314,19 @@ def _renumbered(incident: Incident) -> Incident:
     return replace(incident, voters=tuple(ids.values()), faults=tuple(faults), leaders=leaders)
 
 
-def has_elections(case: Case, leaders: tuple[int, ...]) -> bool:
+def reproduces_elections(case: Case, leaders: tuple[int, ...]) -> bool:
     """Return whether the run elects exactly ``leaders``, in order, before its faults end.
 
     Raises:
         Violation: The run violates an invariant.
     """
     world = World(case.seed, case.plan, None)
-    return Simulation(world, Replica, case.schedule).elects(leaders)
+    return Simulation(world, Replica, case.schedule).reproduces_leaders(leaders)
 
 
-def _schedule(incident: Incident) -> Schedule:
+def _build_schedule(incident: Incident) -> Schedule:
     """Return the incident's faults as a schedule, with long idle periods shortened."""
-    idle_s = IDLE_TIMEOUTS * incident.timing.election_timeout_s
+    idle_s = IDLE_TIMEOUT_FACTOR * incident.timing.election_timeout_s
     times = sorted({at for fault in incident.faults for at in (fault.start, fault.end)})
     sim_time: dict[float, float] = {}
     now = 0.0
@@ -326,12 +343,12 @@ def _schedule(incident: Incident) -> Schedule:
     )
 
 
-def _plan(incident: Incident) -> Plan:
+def _build_plan(incident: Incident) -> Plan:
     """Return a plan for a cluster like the real one, with light load and no random faults."""
     timeout = incident.timing.election_timeout_s
-    intervals = _schedule(incident).spells
+    intervals = _build_schedule(incident).spells
     end = max((interval.at_s + interval.length_s for interval in intervals), default=0.0)
-    end += IDLE_TIMEOUTS * timeout
+    end += IDLE_TIMEOUT_FACTOR * timeout
     majority = len(incident.voters) // 2 + 1
     return Plan(
         nodes=len(incident.voters),

@@ -13,7 +13,7 @@ from jepsen_like.checkers.kv_commands import Command
 from jepsen_like.checkers.kv_oracle import Response
 from jepsen_like.sim.client_driver import ClientDriver
 from jepsen_like.sim.invariants import HistoryChecker, require
-from jepsen_like.sim.invariants.kv import EVERY_KEY, KV, KvChecker
+from jepsen_like.sim.invariants.kv import ALL_KEYS_RANGE, KV_MACHINE, KvChecker
 from jepsen_like.sim.kv_requests import RequestGenerator
 from jepsen_like.sim.pacer import WorkloadClient
 from jepsen_like.sim.schedule import Schedule
@@ -25,10 +25,10 @@ from paxos.core.state_machine import CommandFailed
 from statemachines.edge_config.kv import calls
 from statemachines.edge_config.kv import types as kv
 
-WATCHER = 2
+WATCHER_CLIENT_ID = 2
 """The number of the client that also watches every key."""
 
-EXPIRY_S = 90.0
+LEASE_EXPIRY_TIMEOUT_S = 90.0
 """How long leases may last after the workload ends. It covers failovers and restarted TTLs."""
 
 
@@ -50,21 +50,21 @@ class KvWorker(WorkloadClient):
         log: KvChecker,
     ) -> None:
         super().__init__(world, driver, schedule, histories)
-        self._log = log
+        self._checker = log
         self._watch_revision = 0  # the last revision that the watch has received
 
     @property
     def is_finished(self) -> bool:
         """Whether the final read completed, all leases ended and the watch has every event."""
-        oracle = self._log.oracle
-        is_caught_up = self.number != WATCHER or not any(
+        oracle = self._checker.oracle
+        is_caught_up = self.number != WATCHER_CLIENT_ID or not any(
             oracle.model.changed[self._watch_revision + 1 :]
         )
         return super().is_finished and not oracle.terms and is_caught_up
 
     def start(self) -> None:
         """Start the watch and the workload."""
-        if self.number == WATCHER:
+        if self.number == WATCHER_CLIENT_ID:
             self._watch()
         super().start()
 
@@ -72,25 +72,25 @@ class KvWorker(WorkloadClient):
         """Stop the workload, and read every key."""
         self._is_running = False
         self._read_all()
-        self._world.after(EXPIRY_S, self._require_expiry)
+        self._world.after(LEASE_EXPIRY_TIMEOUT_S, self._require_expiry)
 
     def _require_expiry(self) -> None:
         # Ticks count as progress of the cluster, so the general liveness check would never fail.
-        terms = self._log.oracle.terms
+        terms = self._checker.oracle.terms
         require(not terms, 13, "leases that nobody renews have not expired: {}", terms)
 
     def _run_turn(self, number: int, rng: random.Random, timeout_s: float) -> None:
-        requests = RequestGenerator(rng, self._log.oracle.model)
+        requests = RequestGenerator(rng, self._checker.oracle.model)
         if rng.random() < self._plan.reads:
             self._read(requests.read(), number, timeout_s)
         else:
             self._submit(requests.command(), number, timeout_s)
 
     def _submit(self, command: Command, turn: int, timeout_s: float) -> None:
-        data = self._log.declare(command)
+        data = self._checker.declare(command)
         callback = partial(self._on_command_done, data, self._histories.min_slot(), turn)
         self._begin(1)
-        self._driver.submit(KV, [data], timeout_s, [callback])
+        self._driver.submit(KV_MACHINE, [data], timeout_s, [callback])
         self._driver.flush()
 
     def _on_command_done(self, data: bytes, floor: Slot, turn: int, outcome: Outcome) -> None:
@@ -99,12 +99,14 @@ class KvWorker(WorkloadClient):
         self._next_turn(turn)
 
     def _read_all(self) -> None:
-        self._read(kv.Txn(success=[kv.Range(*EVERY_KEY)]), 0, self._timeout_s)
+        self._read(kv.Txn(success=[kv.Range(*ALL_KEYS_RANGE)]), 0, self._timeout_s)
 
     def _read(self, read: kv.Txn, turn: int, timeout_s: float) -> None:
         callback = partial(self._on_read_done, read, self._histories.min_slot(), turn)
         self._begin(1)
-        self._driver.read(Level.LINEARIZABLE, KV, calls.read_query(read), timeout_s, callback)
+        self._driver.read(
+            Level.LINEARIZABLE, KV_MACHINE, calls.read_query(read), timeout_s, callback
+        )
         self._driver.flush()
 
     def _on_read_done(self, read: kv.Txn, floor: Slot, turn: int, outcome: Outcome) -> None:
@@ -113,26 +115,28 @@ class KvWorker(WorkloadClient):
             self._histories.check_read_slot(
                 calls.read_query(read), floor, outcome.slot, True, self.number
             )
-            self._log.read(read, outcome.slot, _response(outcome))
+            self._checker.read(read, outcome.slot, _to_response(outcome))
         if turn:
             self._next_turn(turn)
         elif not isinstance(outcome, Done):
-            self._world.after(self._think_s, self._read_all)
+            self._world.after(self._think_time_s, self._read_all)
 
     def _watch(self) -> None:
-        query = calls.changes_query(*EVERY_KEY, self._watch_revision)
-        self._driver.watch(KV, query, self._timeout_s, self._on_watch)
+        query = calls.changes_query(*ALL_KEYS_RANGE, self._watch_revision)
+        self._driver.watch(KV_MACHINE, query, self._timeout_s, self._on_watch)
         self._driver.flush()
 
     def _on_watch(self, outcome: Outcome) -> None:
         if isinstance(outcome, Done | Failed):
             self.responses += 1
-            self._watch_revision = self._log.check_watch(
-                self._watch_revision, outcome.slot, _response(outcome)
+            self._watch_revision = self._checker.check_watch(
+                self._watch_revision, outcome.slot, _to_response(outcome)
             )
         # A watcher that pauses now and then falls behind compactions.
-        self._world.after(self._think_s * (10 if self._watch_revision % 8 == 0 else 1), self._watch)
+        self._world.after(
+            self._think_time_s * (10 if self._watch_revision % 8 == 0 else 1), self._watch
+        )
 
 
-def _response(outcome: Done | Failed) -> Response:
+def _to_response(outcome: Done | Failed) -> Response:
     return outcome.data if isinstance(outcome, Done) else CommandFailed(outcome.reason)

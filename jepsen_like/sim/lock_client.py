@@ -13,12 +13,12 @@ from functools import partial
 
 from jepsen_like.checkers.fencing import FencingChecker
 from jepsen_like.sim.client_driver import ClientDriver
-from jepsen_like.sim.invariants import Invariants
+from jepsen_like.sim.invariants import InvariantMonitor
 from jepsen_like.sim.invariants.exclusion import ExclusionChecker
 from jepsen_like.sim.pacer import WorkloadClient
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
-from jepsen_like.workload.registers import LOCKS, numbered
+from jepsen_like.workload.registers import LOCKS_MACHINE, numbered
 from paxos.core.client.events import Done, Failed, Outcome
 from paxos.core.ids import Slot
 from statemachines.edge_config.client import (
@@ -30,16 +30,16 @@ from statemachines.edge_config.client import (
     transaction_command,
 )
 from statemachines.edge_config.lease_requests import (
-    decode_granted,
-    end_command,
+    decode_grant_response,
     grant_command,
     renew_command,
+    revoke_command,
 )
 
-LOCK, GUARDED = "lock", "guarded"
+LOCK_KEY, GUARDED_KEY = "lock", "guarded"
 """The key that exists while the lock is held, and the key that lock holders write."""
 
-STALE_SHARE = 0.2
+STALE_TOKEN_RATE = 0.2
 """Fraction of writes that use a token chosen at random from all the client has held."""
 
 
@@ -58,14 +58,14 @@ class LockClient(WorkloadClient):
         world: World,
         driver: ClientDriver,
         schedule: Schedule,
-        invariants: Invariants,
+        invariants: InvariantMonitor,
         fence: FencingChecker,
         exclusion: ExclusionChecker,
     ) -> None:
         super().__init__(world, driver, schedule, invariants.histories)
         self._coverage = invariants.coverage
-        self._fence = fence
-        self._exclusion = exclusion
+        self._fencing_checker = fence
+        self._exclusion_checker = exclusion
         self._clocks = invariants.ledger.clocks
         self._sequence = 0
         self._lease = 0
@@ -74,12 +74,12 @@ class LockClient(WorkloadClient):
     def finish(self) -> None:
         """Stop the workload and request a final lease, which must be granted."""
         self._is_running = False
-        self._grant(1.0, self._timeout_s, 0)
+        self._grant_lease(1.0, self._timeout_s, 0)
 
     def _now(self) -> float:
-        return self._clocks.fastest_s(self._world.now)
+        return self._clocks.fastest_clock_s(self._world.now)
 
-    def _grant(self, ttl_s: float, timeout_s: float, turn: int) -> None:
+    def _grant_lease(self, ttl_s: float, timeout_s: float, turn: int) -> None:
         self._submit(
             grant_command(ttl_s), timeout_s, turn, partial(self._on_grant, ttl_s, self._now())
         )
@@ -89,27 +89,27 @@ class LockClient(WorkloadClient):
         timeout = self._plan.timing.election_timeout_s
         sample = rng.random()
         if not self._lease:
-            self._grant(rng.choice((0.5, 1.0, 4.0, 8.0)) * timeout, timeout_s, number)
+            self._grant_lease(rng.choice((0.5, 1.0, 4.0, 8.0)) * timeout, timeout_s, number)
         elif sample < 0.25:
             on_renew = partial(self._on_renew, self._lease, self._now())
             self._submit(renew_command(self._lease), timeout_s, number, on_renew)
         elif sample < 0.3:
-            self._exclusion.on_revoke(self._lease)
-            self._submit(end_command(self._lease), timeout_s, number, self._on_revoke)
+            self._exclusion_checker.on_revoke(self._lease)
+            self._submit(revoke_command(self._lease), timeout_s, number, self._on_revoke)
         elif sample < 0.5 or not self._tokens:
-            free = Condition(LOCK, "version", "==", 0)
+            free = Condition(LOCK_KEY, "version", "==", 0)
             name = b"%d" % self.number
-            command = transaction_command([free], [Put(LOCK, name, lease=self._lease)])
+            command = transaction_command([free], [Put(LOCK_KEY, name, lease=self._lease)])
             self._submit(command, timeout_s, number, partial(self._on_acquire, self._lease))
         else:
-            stale = rng.random() < STALE_SHARE
+            stale = rng.random() < STALE_TOKEN_RATE
             token = rng.choice(self._tokens) if stale else self._tokens[-1]
-            is_holder = Condition(LOCK, "created", "==", token)
-            then: list[Operation] = [Put(GUARDED, b"%d" % token)]
+            is_holder = Condition(LOCK_KEY, "created", "==", token)
+            operations: list[Operation] = [Put(GUARDED_KEY, b"%d" % token)]
             if sample > 0.95:
-                self._exclusion.on_release(token)
-                then.append(Delete(LOCK))
-            command = transaction_command([is_holder], then)
+                self._exclusion_checker.on_release(token)
+                operations.append(Delete(LOCK_KEY))
+            command = transaction_command([is_holder], operations)
             self._submit(command, timeout_s, number, partial(self._on_write, token))
 
     def _submit(
@@ -121,7 +121,7 @@ class LockClient(WorkloadClient):
         floor = self._histories.min_slot()
         self._begin(1)
         callback = partial(self._on_done, command, floor, turn, on_result)
-        self._driver.submit(LOCKS, [command], timeout_s, [callback])
+        self._driver.submit(LOCKS_MACHINE, [command], timeout_s, [callback])
         self._driver.flush()
 
     # --- outcomes ---
@@ -140,18 +140,18 @@ class LockClient(WorkloadClient):
         if turn:
             self._next_turn(turn)
         elif not isinstance(outcome, Done):
-            self._world.after(self._think_s, self.finish)
+            self._world.after(self._think_time_s, self.finish)
 
     def _on_grant(self, ttl_s: float, sent_at: float, outcome: Outcome) -> None:
         if isinstance(outcome, Done):
-            self._lease = decode_granted(outcome.data).lease
-            self._exclusion.on_grant(self._lease, ttl_s, sent_at)
+            self._lease = decode_grant_response(outcome.data).lease
+            self._exclusion_checker.on_grant(self._lease, ttl_s, sent_at)
 
     def _on_renew(self, lease: int, sent_at: float, outcome: Outcome) -> None:
         if isinstance(outcome, Failed):
             self._lease = 0  # the lease expired
         elif isinstance(outcome, Done):
-            self._exclusion.on_renew(lease, sent_at, self._now())
+            self._exclusion_checker.on_renew(lease, sent_at, self._now())
 
     def _on_revoke(self, _outcome: Outcome) -> None:
         self._lease = 0
@@ -163,13 +163,13 @@ class LockClient(WorkloadClient):
             result = decode_transaction(outcome.data)
             if result.succeeded:
                 self._tokens.append(result.revision)
-                self._fence.record_acquire(result.revision)
-                self._exclusion.on_acquire(result.revision, lease, self._now())
+                self._fencing_checker.record_acquire(result.revision)
+                self._exclusion_checker.on_acquire(result.revision, lease, self._now())
 
     def _on_write(self, token: int, outcome: Outcome) -> None:
         if isinstance(outcome, Done):
             result = decode_transaction(outcome.data)
             if result.succeeded:
-                self._fence.record_write(result.revision, token)
+                self._fencing_checker.record_write(result.revision, token)
             else:
                 self._coverage.hit("old token was refused")

@@ -20,7 +20,7 @@ from paxos.core.effects import Persist, Send
 from paxos.core.ids import Slot, Voter
 from paxos.core.limits import Limits
 from paxos.core.messages import NO_LOG_END, LogEnd, SnapshotName
-from paxos.runtime.log_writer import CHANGE_BYTES_MAX, WRITE_OVERHEAD, Writer
+from paxos.runtime.log_writer import CONFIG_CHANGE_BYTES_MAX, WRITE_OVERHEAD_BYTES, LogWriter
 from paxos.storage.base import (
     DataDamaged,
     DirectoryInUse,
@@ -31,14 +31,14 @@ from paxos.storage.base import (
     StorageFull,
 )
 from paxos.storage.rollback_detection import WentBack
-from paxos.storage.segment_format import BLOCK
+from paxos.storage.segment_format import BLOCK_BYTES
 from paxos.storage.segments import SegmentStorage, create, open_segments
 from paxos.testing.disk import Crashed, ModelDisk
 
 if TYPE_CHECKING:
     from paxos.storage.base import Storage
 
-SEGMENT_BYTES_MIN = 16 * BLOCK
+SEGMENT_BYTES_MIN = 16 * BLOCK_BYTES
 """Minimum segment size. It is small, so that a run uses many segments.
 
 A segment is made larger if needed, to hold twice the free space that the node must reserve.
@@ -47,17 +47,17 @@ A segment is made larger if needed, to hold twice the free space that the node m
 CRASH_STEPS = (0, 1, 1, 1, 2, 4)
 """Choices for the I/O step at which a write crashes, usually between the write and its fsync."""
 
-CLUSTER = "00c0ffee"
+CLUSTER_ID = "00c0ffee"
 """The simulated cluster's id."""
 
-NEVER = 2**62
+UNREACHABLE_SYNC_COUNT = 2**62
 """An fsync count that no run reaches."""
 
 DIRECTORY = Path("/data")
 
-LATEST_SHARE = 0.5
-LATEST_BYTES = 1_500
-"""Bit rot targets a file's last ``LATEST_BYTES`` with probability ``LATEST_SHARE``.
+TAIL_CORRUPTION_RATE = 0.5
+TAIL_BYTES = 1_500
+"""Bit rot targets a file's last ``TAIL_BYTES`` with probability ``TAIL_CORRUPTION_RATE``.
 
 That range holds the last few batches, so the corruption tends to hit undecided slots.
 """
@@ -66,7 +66,7 @@ CORRUPTIBLE_PREFIXES = ("segment-", "snapshot-")
 """Name prefixes of the files subject to bit rot. Other files are small and read at every start."""
 
 
-class _Ids:
+class _IdGenerator:
     """A deterministic ID generator, shared by copies of a disk so that no ID repeats."""
 
     def __init__(self, seed: str) -> None:
@@ -75,7 +75,7 @@ class _Ids:
     def __call__(self, size: int) -> bytes:
         return self._rng.randbytes(size)
 
-    def __deepcopy__(self, _: object) -> _Ids:
+    def __deepcopy__(self, _: object) -> _IdGenerator:
         return self
 
 
@@ -89,21 +89,25 @@ class LogDisk:
     """
 
     def __init__(self, voter: Voter, limits: Limits, changes: bool = False) -> None:
-        self._identity = Identity(CLUSTER, voter.node, voter.incarnation)
+        self._identity = Identity(CLUSTER_ID, voter.node, voter.incarnation)
         self._disk = ModelDisk()
-        self._disk.random_bytes = _Ids(f"{voter.node} {voter.incarnation}")
+        self._disk.random_bytes = _IdGenerator(f"{voter.node} {voter.incarnation}")
         largest = max(limits.batch_bytes_max, limits.submission_bytes_max)
-        self._free_bytes_min = max(largest, CHANGE_BYTES_MAX * changes) + WRITE_OVERHEAD
-        self._segment_bytes = max(SEGMENT_BYTES_MIN, -(-2 * self._free_bytes_min // BLOCK) * BLOCK)
+        self._free_bytes_min = (
+            max(largest, CONFIG_CHANGE_BYTES_MAX * changes) + WRITE_OVERHEAD_BYTES
+        )
+        self._segment_bytes = max(
+            SEGMENT_BYTES_MIN, -(-2 * self._free_bytes_min // BLOCK_BYTES) * BLOCK_BYTES
+        )
         create(DIRECTORY, self._identity, disk=self._disk)
-        self._durable: list[Record] = []  # all records reported as durable
-        self._unwritten: list[Record] = []  # staged or in flight
-        self._unsynced: list[Record] = []  # staged or in flight at the last crash
+        self._durable_records: list[Record] = []  # all records reported as durable
+        self._staged_records: list[Record] = []  # staged or in flight
+        self._unsynced_records: list[Record] = []  # staged or in flight at the last crash
         self._peer_position = NO_LOG_END  # log position reported by a peer
-        self._corrupted = False  # corruption was injected
+        self._is_corrupted = False  # corruption was injected
         self._storage: SegmentStorage | None = None
-        self._writer: Writer | None = None
-        self._sync: _Sync | None = None
+        self._writer: LogWriter | None = None
+        self._sync: _DeferredSync | None = None
 
     # --- node operations ---
 
@@ -122,7 +126,7 @@ class LogDisk:
             raise
         except StorageError as error:
             require(
-                self._corrupted,
+                self._is_corrupted,
                 10,
                 "n{}: crash reported as corrupt log: {}",
                 self._identity.node,
@@ -133,14 +137,14 @@ class LogDisk:
         if storage.lacks(self._peer_position):
             self.close()
             raise WentBack(f"the log lacks {self._peer_position}")
-        survived = self._compare(loaded)
-        self._durable = list(loaded.records)
-        self._sync = _Sync(storage)
+        survived = self._check_loaded_records(loaded)
+        self._durable_records = list(loaded.records)
+        self._sync = _DeferredSync(storage)
         # The writer uses only ``append`` and ``room_bytes`` of its storage.
-        self._writer = Writer(cast("Storage", self._sync), self._sync)
+        self._writer = LogWriter(cast("Storage", self._sync), self._sync)
         unknown = () if loaded.damage is None else loaded.damage.unknown
         return DiskContents(
-            self._durable,
+            self._durable_records,
             survived,
             bool(storage.torn),
             loaded.snapshot,
@@ -148,28 +152,41 @@ class LogDisk:
             unknown,
         )
 
-    def _compare(self, loaded: Loaded) -> Sequence[Record]:
+    def _check_loaded_records(self, loaded: Loaded) -> Sequence[Record]:
         """Check the loaded records against the durable ones, and return any extra records."""
         node, damage = self._identity.node, loaded.damage
         require(
-            damage is None or self._corrupted, 10, "n{}: crash seen as corruption: {}", node, damage
+            damage is None or self._is_corrupted,
+            10,
+            "n{}: crash seen as corruption: {}",
+            node,
+            damage,
         )
-        kept, survived = self._split(loaded)
+        kept, survived = self._split_unsynced_tail(loaded)
         text = "n{} recovered {} records that differ from the {} that were durable"
         if damage is None and not loaded.compacted_through:
             found = list(kept)
-            require(found == self._durable, 7, text, node, len(found), len(self._durable))
+            require(
+                found == self._durable_records,
+                7,
+                text,
+                node,
+                len(found),
+                len(self._durable_records),
+            )
         elif damage is None:
             expected = [
-                each for each in self._durable if _has_value_above(each, loaded.compacted_through)
+                each
+                for each in self._durable_records
+                if _has_value_above(each, loaded.compacted_through)
             ]
             found = [each for each in kept if _has_value_above(each, loaded.compacted_through)]
             require(found == expected, 7, text, node, len(found), len(expected))
         else:
-            self._compare_corrupt(kept, survived, loaded.compacted_through, damage.unknown)
+            self._check_corrupt_log(kept, survived, loaded.compacted_through, damage.unknown)
         return survived
 
-    def _compare_corrupt(
+    def _check_corrupt_log(
         self,
         kept: Sequence[Record],
         survived: Sequence[Record],
@@ -181,7 +198,7 @@ class LogDisk:
         A slot is exempt if a record in ``survived`` rewrote it. Such a record was written after the
         corruption, so it repairs the slot.
         """
-        before, after = replay(self._durable).held, replay(kept).held
+        before, after = replay(self._durable_records).held, replay(kept).held
         repaired = replay(survived).held
         text = "n{} held {} in slot {}, lost it to corruption, and does not report the loss"
         for slot, entry in before.items():
@@ -193,45 +210,45 @@ class LogDisk:
             same = found is not None and found.value == entry.value
             require(same, 10, text, self._identity.node, entry.value, slot)
 
-    def _split(self, loaded: Loaded) -> tuple[Sequence[Record], Sequence[Record]]:
+    def _split_unsynced_tail(self, loaded: Loaded) -> tuple[Sequence[Record], Sequence[Record]]:
         """Return the earlier records, and those that survived the last crash although unsynced.
 
-        The latter are the longest prefix of ``_unsynced`` with which the log ends. Loading omits
-        the values of compacted slots, which a very slow fsync can have among them.
+        The latter are the longest prefix of ``_unsynced_records`` with which the log ends. Loading
+        omits the values of compacted slots, which a very slow fsync can have among them.
         """
-        records, unsynced = loaded.records, self._unsynced
-        visible = [
+        records, unsynced = loaded.records, self._unsynced_records
+        visible_indexes = [
             index
             for index, each in enumerate(unsynced)
             if not _has_value_above(each, 0) or _has_value_above(each, loaded.compacted_through)
         ]
-        for count in range(min(len(visible), len(records)), 0, -1):
-            if list(records[-count:]) == [unsynced[index] for index in visible[:count]]:
-                return records[:-count], unsynced[: visible[count - 1] + 1]
+        for count in range(min(len(visible_indexes), len(records)), 0, -1):
+            if list(records[-count:]) == [unsynced[index] for index in visible_indexes[:count]]:
+                return records[:-count], unsynced[: visible_indexes[count - 1] + 1]
         return records, ()
 
     def stage(self, persist: Persist) -> None:
         """Queue a write in the writer."""
-        self._unwritten += persist.records
-        self._open_writer().stage(persist)
+        self._staged_records += persist.records
+        self._require_writer().stage(persist)
 
     def write(self) -> tuple[list[Send], bool]:
         """Run one step of the writer."""
-        writer, sync = self._open_writer(), self._open_sync()
+        writer, sync = self._require_writer(), self._require_sync()
         before = writer.syncs
         released = writer.write()
         return released, writer.syncs > before and not sync.finished()
 
     def complete(self) -> Sequence[Record]:
         """Complete the in-flight fsync."""
-        sync = self._open_sync()
+        sync = self._require_sync()
         try:
             records = sync.complete()
         except StorageFull as error:
             text = "n{} wrote records that did not fit on the disk: {}"
             raise Violation(0, text.format(self._identity.node, error)) from error
-        self._durable += records
-        del self._unwritten[: len(records)]
+        self._durable_records += records
+        del self._staged_records[: len(records)]
         return records
 
     def has_space(self) -> bool:
@@ -251,7 +268,7 @@ class LogDisk:
         """Crash, possibly during a write. The next ``load`` determines which records survived."""
         if self._storage is None:
             return (), 0
-        sync = self._open_sync()
+        sync = self._require_sync()
         if not sync.finished():
             self._disk.crash_at(self._disk.steps + rng.choice(CRASH_STEPS))
             try:
@@ -265,20 +282,20 @@ class LogDisk:
             )
         else:
             self._disk.kill()
-        self._unsynced, self._unwritten = self._unwritten, []
+        self._unsynced_records, self._staged_records = self._staged_records, []
         self._storage = self._writer = self._sync = None
-        return (), len(self._unsynced)
+        return (), len(self._unsynced_records)
 
     # --- copies and rollback detection ---
 
     @property
     def log_end(self) -> LogEnd:
         """The position of the last durable batch."""
-        return self._open_storage().log_end
+        return self._require_storage().log_end
 
     def lacks(self, end: LogEnd) -> bool:
         """Return whether the log is missing the batch at ``end``, which was once durable."""
-        return self._open_storage().lacks(end)
+        return self._require_storage().lacks(end)
 
     def copy(self) -> LogDisk:
         """Return a new disk with this disk's readable contents, including unsynced data."""
@@ -296,17 +313,20 @@ class LogDisk:
     def mark_as_copy(self) -> None:
         """Release the directory and mark unsynced records as in doubt."""
         self._disk.kill()
-        self._unsynced, self._unwritten = [*self._unsynced, *self._unwritten], []
+        self._unsynced_records, self._staged_records = (
+            [*self._unsynced_records, *self._staged_records],
+            [],
+        )
 
     # --- snapshots ---
 
     def begin_snapshot(self, through: Slot) -> SnapshotWriter:
         """Start writing a snapshot."""
-        return self._open_storage().begin_snapshot(through)
+        return self._require_storage().begin_snapshot(through)
 
     def read_snapshot(self, name: SnapshotName, offset: int, length: int) -> bytes:
         """Return a byte range of a snapshot."""
-        return self._open_storage().read_snapshot(name, offset, length)
+        return self._require_storage().read_snapshot(name, offset, length)
 
     def finish_during_crash(self, writer: SnapshotWriter, rng: random.Random) -> None:
         """Crash at a random step while finishing the snapshot."""
@@ -318,13 +338,13 @@ class LogDisk:
 
     def compact(self, through: Slot) -> None:
         """Compact the log during the next write."""
-        self._open_storage().compact(through)
+        self._require_storage().compact(through)
 
     # --- fault injection ---
 
     def fail(self, nth: int = 1) -> None:
         """Make the ``nth`` upcoming file or directory fsync fail. 0 cancels the failure."""
-        self._disk.fail_sync(nth or NEVER)
+        self._disk.fail_sync(nth or UNREACHABLE_SYNC_COUNT)
 
     def set_full(self, full: bool) -> None:
         """Set whether the disk is full, which prevents files from growing."""
@@ -345,12 +365,12 @@ class LogDisk:
             path = rng.choice(written)
             data = self._disk.read(path)
             offsets = [offset for offset, byte in enumerate(data) if byte]
-            latest = rng.random() < LATEST_SHARE
-            start = rng.choice(offsets[-LATEST_BYTES:] if latest else offsets)
+            latest = rng.random() < TAIL_CORRUPTION_RATE
+            start = rng.choice(offsets[-TAIL_BYTES:] if latest else offsets)
             for offset in range(start, min(start + rng.choice((1, 1, 100)), len(data))):
                 self._disk.flip(path, offset, rng.randrange(8))
                 flips += 1
-        self._corrupted = self._corrupted or flips > 0
+        self._is_corrupted = self._is_corrupted or flips > 0
         return flips
 
     def rejects_second_process(self) -> bool:
@@ -368,23 +388,23 @@ class LogDisk:
         self._disk.kill()
         self._storage = self._writer = self._sync = None
 
-    def _open_storage(self) -> SegmentStorage:
+    def _require_storage(self) -> SegmentStorage:
         if self._storage is None:
             raise LookupError(f"the log of n{self._identity.node} is not open")
         return self._storage
 
-    def _open_writer(self) -> Writer:
+    def _require_writer(self) -> LogWriter:
         if self._writer is None:
             raise LookupError(f"the log of n{self._identity.node} is not open")
         return self._writer
 
-    def _open_sync(self) -> _Sync:
+    def _require_sync(self) -> _DeferredSync:
         if self._sync is None:
             raise LookupError(f"the log of n{self._identity.node} is not open")
         return self._sync
 
 
-class _Sync:
+class _DeferredSync:
     """An adapter between the writer and the log that tracks records and defers the fsync.
 
     It implements the writer's ``Disk`` and the part of ``Storage`` that the writer uses.

@@ -19,7 +19,7 @@ from paxos.core.ids import Voter
 ChangeFactory = Callable[[Configuration], Configuration | None]
 """Derives the next configuration from the latest one, or returns None if no change applies."""
 
-ATTEMPTS = 5
+QUORUM_ATTEMPTS_MAX = 5
 """Number of attempts to generate valid quorums before falling back to a majority."""
 
 
@@ -30,9 +30,13 @@ def next_configuration(
     ordered = tuple(sorted(members))
     voters = frozenset(member.voter for member in ordered if member.part)
     next_node = max(latest.next_node, *(member.node + 1 for member in ordered), 1)
-    for number in range(ATTEMPTS + 1):
+    for number in range(QUORUM_ATTEMPTS_MAX + 1):
         try:
-            quorums = random_quorums(voters, rng) if number < ATTEMPTS else Quorums.majority(voters)
+            quorums = (
+                random_quorums(voters, rng)
+                if number < QUORUM_ATTEMPTS_MAX
+                else Quorums.majority(voters)
+            )
             return Configuration(
                 latest.version + 1,
                 quorums,
@@ -71,18 +75,18 @@ def _random_quorum_sets(voters: list[Voter], rng: random.Random) -> QuorumSets:
         for subset in combinations(voters, count)
         if all(set(subset) & quorum for quorum in phase2)
     ]
-    minimal = [each for each in phase1 if not any(other < each for other in phase1)]
-    return QuorumSets(frozenset(voters), frozenset(minimal), frozenset(phase2))
+    minimal_quorums = [each for each in phase1 if not any(other < each for other in phase1)]
+    return QuorumSets(frozenset(voters), frozenset(minimal_quorums), frozenset(phase2))
 
 
 def with_members(
     latest: Configuration, new: Iterable[Member], rng: random.Random
 ) -> Configuration | None:
     """Return the next configuration with members added."""
-    fresh = list(new)
-    if any(member.node < latest.next_node for member in fresh):
+    new_members = list(new)
+    if any(member.node < latest.next_node for member in new_members):
         return None
-    return next_configuration(latest, (*latest.members, *fresh), rng)
+    return next_configuration(latest, (*latest.members, *new_members), rng)
 
 
 def with_roles(

@@ -24,7 +24,7 @@ from jepsen_like.sim.faults.targets import ActiveFault, FaultContext, Injector, 
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.schedule import FaultInterval, FaultRecord, Schedule
 
-KINDS: dict[str, Injector] = {
+FAULT_INJECTORS: dict[str, Injector] = {
     **links.KINDS,
     **processes.KINDS,
     **elections.KINDS,
@@ -34,7 +34,7 @@ KINDS: dict[str, Injector] = {
 }
 """The function that starts each fault type of ``plan.INTERVAL_FAULTS`` and ``plan.CHURN``."""
 
-_INJECTORS = {**KINDS, **recorded.KINDS}
+_ALL_INJECTORS = {**FAULT_INJECTORS, **recorded.KINDS}
 
 
 class Nemesis:
@@ -45,62 +45,62 @@ class Nemesis:
         schedule: The faults and their times.
 
     Attributes:
-        episodes: The record of each fault that has started.
+        fault_records: The record of each fault that has started.
     """
 
     def __init__(self, context: FaultContext, schedule: Schedule) -> None:
-        self.episodes: list[FaultRecord] = []
+        self.fault_records: list[FaultRecord] = []
         self._context = context
         self._world = context.world
         self._schedule = schedule
-        self._active: dict[int, tuple[FaultRecord, Undo]] = {}  # by fault number
+        self._active_faults: dict[int, tuple[FaultRecord, Undo]] = {}  # by fault number
 
     @property
     def effective_faults(self) -> tuple[int, ...]:
         """The numbers of the faults that have had an effect so far."""
         return tuple(
-            episode.interval.number
-            for episode in self.episodes
-            if episode.effects and episode.interval.number
+            record.interval.number
+            for record in self.fault_records
+            if record.effects and record.interval.number
         )
 
     def start(self) -> None:
         """Schedule all faults."""
         for interval in self._schedule.spells:
-            self._world.at(interval.at_s, self._begin, interval)
+            self._world.at(interval.at_s, self._start_fault, interval)
 
-    def _begin(self, interval: FaultInterval) -> None:
+    def _start_fault(self, interval: FaultInterval) -> None:
         if not self._context.active:
             return
-        episode = FaultRecord(interval, self._world.now)
-        self.episodes.append(episode)
-        undo = _INJECTORS[interval.kind](ActiveFault(self._context, episode))
+        record = FaultRecord(interval, self._world.now)
+        self.fault_records.append(record)
+        undo = _ALL_INJECTORS[interval.kind](ActiveFault(self._context, record))
         if self._world.tracing:
-            self._world.trace(f"nemesis: {interval}: {episode.target or 'nobody'}")
+            self._world.trace(f"nemesis: {interval}: {record.target or 'nobody'}")
         if undo is None:
-            episode.stop_s = self._world.now
+            record.stop_s = self._world.now
         else:
-            self._active[interval.number] = (episode, undo)
-            self._world.after(interval.length_s, self._end, interval.number)
+            self._active_faults[interval.number] = (record, undo)
+            self._world.after(interval.length_s, self._end_fault, interval.number)
 
-    def _end(self, number: int) -> None:
-        episode, undo = self._active.pop(number, (None, None))
-        if episode is None or undo is None:
+    def _end_fault(self, number: int) -> None:
+        record, undo = self._active_faults.pop(number, (None, None))
+        if record is None or undo is None:
             return
         if self._world.tracing:
             self._world.trace(f"nemesis: spell {number} ends")
-        episode.stop_s = self._world.now
+        record.stop_s = self._world.now
         undo()
 
-    def heal(self, healed: Sequence[SimNode]) -> None:
-        """End all faults among the ``healed`` nodes. Faults on other nodes remain."""
+    def heal(self, healed_nodes: Sequence[SimNode]) -> None:
+        """End all faults among the ``healed_nodes`` nodes. Faults on other nodes remain."""
         context = self._context
         context.active = False
-        for episode, _ in self._active.values():
-            episode.stop_s = self._world.now
-        self._active.clear()
-        context.network.heal([node.voter.node for node in healed])
-        for node in healed:
+        for record, _ in self._active_faults.values():
+            record.stop_s = self._world.now
+        self._active_faults.clear()
+        context.network.heal([node.voter.node for node in healed_nodes])
+        for node in healed_nodes:
             node.repair()
         for driver in context.drivers:
             driver.unreachable.clear()
@@ -108,10 +108,10 @@ class Nemesis:
             if driver.link is not None:
                 driver.link.thaw()
 
-    def inject_permanent(self, unhealed: Sequence[SimNode], rng: random.Random) -> None:
-        """Inject a permanent fault into each of the ``unhealed`` nodes."""
-        for node in unhealed:
+    def inject_permanent(self, faulty_nodes: Sequence[SimNode], rng: random.Random) -> None:
+        """Inject a permanent fault into each of the ``faulty_nodes`` nodes."""
+        for node in faulty_nodes:
             interval = FaultInterval(0, self._world.now, "for ever", float("inf"), 0)
-            episode = FaultRecord(interval, self._world.now, str(node.voter))
-            self.episodes.append(episode)
-            permanent.inject_permanent(self._context, rng, node, episode)
+            record = FaultRecord(interval, self._world.now, str(node.voter))
+            self.fault_records.append(record)
+            permanent.inject_permanent_fault(self._context, rng, node, record)

@@ -27,13 +27,13 @@ if TYPE_CHECKING:
 Link = tuple[int, int]
 """A directed link, as (sender's node ID, receiver's node ID)."""
 
-DETECT_S = 0.05
+DISCONNECT_DETECTION_S = 0.05
 """Maximum time for a peer to detect a closed connection."""
-RETRY_S = 0.1
+RECONNECT_DELAY_S = 0.1
 """Maximum delay between connection attempts."""
 
 
-class Cut:
+class LinkCut:
     """A fault that blocks a link.
 
     Args:
@@ -49,7 +49,7 @@ class Cut:
         self.episode = episode
 
 
-class _Pair:
+class _PeerConnection:
     """The connection state of two nodes. ``epoch`` identifies the current connection."""
 
     __slots__ = ("epoch", "high", "low", "rng", "up")
@@ -65,17 +65,17 @@ class _Pair:
 class _DirectedLink:
     """One direction of a link: its buffered frames, faults and random streams."""
 
-    def __init__(self, seed: int, sender: int, to: int, pair: _Pair) -> None:
+    def __init__(self, seed: int, sender: int, to: int, pair: _PeerConnection) -> None:
         self.sender = sender
         self.to = to
         self.pair = pair
         self.arrival = 0.0  # arrival time of the last frame, to preserve order
-        self.cuts: list[Cut] = []
+        self.cuts: list[LinkCut] = []
         self.buffered: list[Sequence[PeerMessage]] = []
         self.buffered_bytes = 0
         self.bytes_per_s = 0.0  # bandwidth limit; 0 for unlimited
         self.draining = False  # a slow link is transmitting the first held frames
-        self.slow_episode: FaultRecord | None = None  # the fault that limits the bandwidth
+        self.throttle_fault: FaultRecord | None = None  # the fault that limits the bandwidth
         self.loss_rate = 0.0  # temporary loss rate
         self.faulty = True
         self.latency = stream(seed, "latency", sender, to).random
@@ -117,15 +117,15 @@ class Network:
         self._plan = world.plan
         self._corruptor = corruptor
         self._nodes: dict[int, SimNode] = {}
-        self._pairs: dict[Link, _Pair] = {}  # by (lower node ID, higher node ID)
+        self._connections: dict[Link, _PeerConnection] = {}  # by (lower node ID, higher node ID)
         self._links: dict[Link, _DirectedLink] = {}
 
     def add(self, node: SimNode) -> None:
         """Attach a node to the network."""
         number, seed = node.voter.node, self._world.seed
         for other in self._nodes:
-            pair = _Pair(other, number, stream(seed, "connections", other, number))
-            self._pairs[other, number] = pair
+            pair = _PeerConnection(other, number, stream(seed, "connections", other, number))
+            self._connections[other, number] = pair
             for channel in (other, number), (number, other):
                 self._links[channel] = _DirectedLink(seed, *channel, pair)
         self._nodes[number] = node
@@ -158,8 +158,8 @@ class Network:
 
     def _schedule_delivery(self, channel: _DirectedLink, messages: Sequence[PeerMessage]) -> None:
         world, plan = self._world, self._plan
-        shortest, mean = plan.latency_s
-        arrival = world.now + shortest + mean * channel.latency() * 2
+        min_latency, mean = plan.latency_s
+        arrival = world.now + min_latency + mean * channel.latency() * 2
         before, epoch = channel.arrival, channel.pair.epoch
         sender = self._nodes[channel.sender].voter
         if channel.faulty:
@@ -167,7 +167,7 @@ class Network:
                 self._corrupt(channel, sender, messages)
                 return
             if plan.spikes:
-                arrival += self._spike(channel)
+                arrival += self._latency_spike_s(channel)
             if plan.overtaking and before > arrival and channel.reordering() < plan.overtaking:
                 world.effects["reordering"] += len(messages)
                 world.at(arrival, self._deliver, channel, sender, epoch, messages)
@@ -194,13 +194,13 @@ class Network:
             self._world.effects["full outbox"] += len(messages)
             return
         channel.buffered.append(messages)
-        channel.buffered_bytes += _size(messages)
+        channel.buffered_bytes += _encoded_size(messages)
         self._world.effects["slow link"] += len(messages)
-        if channel.slow_episode is not None:
-            channel.slow_episode.effects += len(messages)
+        if channel.throttle_fault is not None:
+            channel.throttle_fault.effects += len(messages)
         if not channel.draining:
             channel.draining = True
-            delay = _size(messages) / channel.bytes_per_s
+            delay = _encoded_size(messages) / channel.bytes_per_s
             self._world.after(delay, self._drain, channel, channel.pair.epoch)
 
     def _drain(self, channel: _DirectedLink, epoch: int) -> None:
@@ -211,10 +211,10 @@ class Network:
             channel.draining = False
             return
         messages = channel.buffered.pop(0)
-        channel.buffered_bytes -= _size(messages)
+        channel.buffered_bytes -= _encoded_size(messages)
         self._schedule_delivery(channel, messages)
         if channel.buffered:
-            delay = _size(channel.buffered[0]) / channel.bytes_per_s
+            delay = _encoded_size(channel.buffered[0]) / channel.bytes_per_s
             self._world.after(delay, self._drain, channel, epoch)
         else:
             channel.draining = False
@@ -234,7 +234,7 @@ class Network:
         self._world.effects["loss"] += len(messages) - len(kept)
         return kept
 
-    def _spike(self, channel: _DirectedLink) -> float:
+    def _latency_spike_s(self, channel: _DirectedLink) -> float:
         if channel.delay.random() >= self._plan.spikes:
             return 0.0
         self._world.effects["delay"] += 1
@@ -246,12 +246,12 @@ class Network:
         plan, world, epoch = self._plan, self._world, channel.pair.epoch
         if channel.duplication.random() < plan.duplication:
             world.effects["duplication"] += len(messages)
-            later = arrival + channel.duplication.random() * 0.05
-            world.at(later, self._deliver, channel, sender, epoch, messages)
+            deliver_at = arrival + channel.duplication.random() * 0.05
+            world.at(deliver_at, self._deliver, channel, sender, epoch, messages)
         if channel.replay.random() < plan.replays:
             world.effects["late replay"] += len(messages)
-            later = arrival + channel.replay.random() * 5 * plan.timing.election_timeout_s
-            world.at(later, self._deliver, channel, sender, None, messages)
+            deliver_at = arrival + channel.replay.random() * 5 * plan.timing.election_timeout_s
+            world.at(deliver_at, self._deliver, channel, sender, None, messages)
 
     def _deliver(
         self,
@@ -282,22 +282,22 @@ class Network:
             self._world.effects["full outbox"] += len(messages)
             return
         channel.buffered.append(messages)
-        channel.buffered_bytes += _size(messages)
+        channel.buffered_bytes += _encoded_size(messages)
 
     # --- connections ---
 
     def join(self, number: int) -> None:
         """Connect a started node to all others."""
-        for pair in self._pairs_of(number):
-            self._world.after(pair.rng.random() * RETRY_S, self._connect, pair)
+        for pair in self._node_connections(number):
+            self._world.after(pair.rng.random() * RECONNECT_DELAY_S, self._connect, pair)
 
     def leave(self, number: int, silent: bool) -> None:
         """Disconnect a stopped node. If ``silent`` is set, peers notice one second later."""
-        for pair in self._pairs_of(number):
+        for pair in self._node_connections(number):
             if pair.up:
                 self._close(pair)
                 other = pair.low if pair.high == number else pair.high
-                delay = pair.rng.random() * DETECT_S + (1.0 if silent else 0.0)
+                delay = pair.rng.random() * DISCONNECT_DETECTION_S + (1.0 if silent else 0.0)
                 self._world.after(delay, self._notify_disconnect, pair, number, other, pair.epoch)
 
     def break_connection(self, one: int, other: int) -> bool:
@@ -306,17 +306,19 @@ class Network:
         Returns:
             Whether the nodes were connected.
         """
-        pair = self._pairs[min(one, other), max(one, other)]
+        pair = self._connections[min(one, other), max(one, other)]
         if not pair.up:
             return False
         self._close(pair)
         for node, peer in ((one, other), (other, one)):
-            delay = pair.rng.random() * DETECT_S
+            delay = pair.rng.random() * DISCONNECT_DETECTION_S
             self._world.after(delay, self._notify_disconnect, pair, peer, node, pair.epoch)
-        self._world.after(DETECT_S + pair.rng.random() * RETRY_S, self._connect, pair)
+        self._world.after(
+            DISCONNECT_DETECTION_S + pair.rng.random() * RECONNECT_DELAY_S, self._connect, pair
+        )
         return True
 
-    def _close(self, pair: _Pair) -> None:
+    def _close(self, pair: _PeerConnection) -> None:
         pair.up = False
         pair.epoch += 1
         for channel in self._both_directions(pair):
@@ -325,34 +327,34 @@ class Network:
             channel.buffered.clear()
             channel.buffered_bytes = 0
 
-    def _notify_disconnect(self, pair: _Pair, peer: int, node: int, epoch: int) -> None:
+    def _notify_disconnect(self, pair: _PeerConnection, peer: int, node: int, epoch: int) -> None:
         """Notify ``node`` that the peer with ID ``peer`` disconnected, unless it reconnected."""
         if self._nodes[node].up and pair.epoch == epoch:
             self._nodes[node].peer_disconnected(self._nodes[peer].voter)
 
-    def _connect(self, pair: _Pair) -> None:
-        lower, higher = self._nodes[pair.low], self._nodes[pair.high]
-        if pair.up or not (lower.up and higher.up):
+    def _connect(self, pair: _PeerConnection) -> None:
+        low_node, high_node = self._nodes[pair.low], self._nodes[pair.high]
+        if pair.up or not (low_node.up and high_node.up):
             return
         if any(channel.cuts for channel in self._both_directions(pair)):
-            self._world.after(RETRY_S * (0.5 + pair.rng.random()), self._connect, pair)
+            self._world.after(RECONNECT_DELAY_S * (0.5 + pair.rng.random()), self._connect, pair)
             return
-        lower.check_peer_report(higher)
-        higher.check_peer_report(lower)
+        low_node.check_reported_log_end(high_node)
+        high_node.check_reported_log_end(low_node)
         pair.epoch += 1
         pair.up = True
-        lower.peer_connected(higher.voter)
-        higher.peer_connected(lower.voter)
+        low_node.peer_connected(high_node.voter)
+        high_node.peer_connected(low_node.voter)
 
-    def _both_directions(self, pair: _Pair) -> tuple[_DirectedLink, _DirectedLink]:
+    def _both_directions(self, pair: _PeerConnection) -> tuple[_DirectedLink, _DirectedLink]:
         return self._links[pair.low, pair.high], self._links[pair.high, pair.low]
 
-    def _pairs_of(self, number: int) -> list[_Pair]:
-        return [pair for link, pair in self._pairs.items() if number in link]
+    def _node_connections(self, number: int) -> list[_PeerConnection]:
+        return [pair for link, pair in self._connections.items() if number in link]
 
     # --- faults ---
 
-    def cut(self, links: Iterable[Link], cut: Cut) -> None:
+    def cut(self, links: Iterable[Link], cut: LinkCut) -> None:
         """Block ``links`` until ``repair`` is called."""
         for link in links:
             self._links[link].cuts.append(cut)
@@ -360,7 +362,7 @@ class Network:
                 self._world.effects["disconnect"] += 1
                 cut.episode.effects += 1
 
-    def repair(self, links: Iterable[Link], cut: Cut) -> None:
+    def repair(self, links: Iterable[Link], cut: LinkCut) -> None:
         """Undo one ``cut``, and deliver the held frames if no other cut remains."""
         for link in links:
             channel = self._links[link]
@@ -374,7 +376,7 @@ class Network:
         """Limit the bandwidth of ``links``. 0 removes the limit."""
         for link in links:
             channel = self._links[link]
-            channel.bytes_per_s, channel.slow_episode = bytes_per_s, episode
+            channel.bytes_per_s, channel.throttle_fault = bytes_per_s, episode
             if not bytes_per_s:
                 self._release(channel)
 
@@ -395,5 +397,5 @@ class Network:
                 self._release(channel)
 
 
-def _size(messages: Sequence[PeerMessage]) -> int:
+def _encoded_size(messages: Sequence[PeerMessage]) -> int:
     return sum(len(codec.encode(message)) for message in messages)

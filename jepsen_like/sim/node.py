@@ -12,8 +12,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from jepsen_like.sim.disk import DiskContents
-from jepsen_like.sim.host import Machine, make_disk
-from jepsen_like.sim.invariants import Invariants, Violation, require
+from jepsen_like.sim.host import SimHost, make_disk
+from jepsen_like.sim.invariants import InvariantMonitor, Violation, require
 from jepsen_like.sim.network import Network
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.setup import NodeSetup, observe_machine
@@ -21,7 +21,7 @@ from jepsen_like.sim.snapshots import SnapshotIO, load_snapshot
 from jepsen_like.sim.world import World
 from paxos import codec
 from paxos.core.consensus.records import Recovered, replay
-from paxos.core.consensus.thrifty import Thrifty
+from paxos.core.consensus.thrifty import ThriftyRouter
 from paxos.core.effects import (
     Compact,
     Effect,
@@ -70,14 +70,14 @@ from paxos.storage.base import StorageError, StorageFull
 if TYPE_CHECKING:
     from jepsen_like.sim.client_link import ClientLink
 
-ROUNDING_S = 1e-7
+CLOCK_TOLERANCE_S = 1e-7
 """Tolerance for timers that fire early because of rounding in clock conversions."""
 
-RETRY_START_S = 0.2
+START_RETRY_DELAY_S = 0.2
 """Delay before retrying a start that failed because the disk was full."""
 
 
-class SimNode(Machine):
+class SimNode(SimHost):
     """A simulated node, which persists across process restarts.
 
     Args:
@@ -101,7 +101,7 @@ class SimNode(Machine):
         self,
         world: World,
         network: Network,
-        invariants: Invariants,
+        invariants: InvariantMonitor,
         voter: Voter,
         setup: NodeSetup,
         witness: bool = False,
@@ -125,9 +125,9 @@ class SimNode(Machine):
         self._submissions: list[Submission] = []
         self._reads: list[tuple[ClientId, Read]] = []
         self._event: Event = DeadlinePassed()  # the last event passed to the replica
-        self._to_peers: dict[int, list[PeerMessage]] = {}
+        self._peer_outboxes: dict[int, list[PeerMessage]] = {}
         self._links: dict[ClientId, ClientLink] = {}
-        self._clients = 0
+        self._last_client_id = 0
         self._wake_at = 0.0  # in the node's monotonic time
         self._wake_generation = 0
 
@@ -139,7 +139,7 @@ class SimNode(Machine):
         return self._replica
 
     @property
-    def repaired(self) -> bool:
+    def is_repaired(self) -> bool:
         """Whether the node is running and has recovered all slots and state lost to corruption."""
         replica = self._replica
         if replica is None or self.facts.corrupt_slots:
@@ -163,7 +163,9 @@ class SimNode(Machine):
             return
         recovered = self._replay(contents)
         self._now = self.clock.read(self._world.now)
-        self._invariants.on_disk_loaded(self.facts, contents.survived, contents.torn, recovered)
+        self._invariants.on_disk_loaded(
+            self.facts, contents.surviving_records, contents.has_torn_write, recovered
+        )
         self._invariants.on_restart(self.facts)
         self.configurations = self._setup.configurations()
         try:
@@ -175,7 +177,7 @@ class SimNode(Machine):
             self.on_incompatible(error)
             return
         self.on_start(self._replica)
-        self._thrifty = Thrifty(self._replica.agreement, self._plan.timing)
+        self._thrifty_router = ThriftyRouter(self._replica.agreement, self._plan.timing)
         self.is_halted = False
         self.up = True
         self._wake_at = float("inf")
@@ -218,17 +220,22 @@ class SimNode(Machine):
     def _open_snapshot_io(self) -> SnapshotIO:
         rng = stream(self._world.seed, "snapshots", self.voter.node, self.start_count)
         return SnapshotIO(
-            self._world, rng, self.disk, self._snapshot_event, self._serve, self._on_sync_failed
+            self._world,
+            rng,
+            self.disk,
+            self._on_snapshot_event,
+            self._send_snapshot_chunk,
+            self._on_sync_failed,
         )
 
-    def _snapshot_event(self, event: Event) -> None:
+    def _on_snapshot_event(self, event: Event) -> None:
         if isinstance(event, SnapshotSaved):
             load = partial(load_snapshot, self.disk, event.name)
             self._invariants.snapshots.on_durable(self.facts, event.name, not self.witness, load)
         self._inbox.append(event)
         self._poll()
 
-    def _serve(self, to: NodeId, chunk: PeerMessage) -> None:
+    def _send_snapshot_chunk(self, to: NodeId, chunk: PeerMessage) -> None:
         if self._world.tracing:
             self._world.trace(f"{self.voter} . -> n{to} {chunk}")
         self._network.send(self.voter.node, to, [chunk])
@@ -237,7 +244,7 @@ class SimNode(Machine):
         try:
             return self.disk.load()
         except StorageFull:
-            self._world.after(RETRY_START_S, self._retry_start, self.start_count)
+            self._world.after(START_RETRY_DELAY_S, self._retry_start, self.start_count)
         except StorageError as error:
             self.mark_lost()
             self._invariants.coverage.hit("damaged node stayed down")
@@ -296,8 +303,8 @@ class SimNode(Machine):
             self._snapshot_io = None
         self.up = False
         self.paused = False
-        self._syncing = self._fail_armed = False
-        self._reported_full = False
+        self._is_syncing = self._sync_failure_pending = False
+        self._is_disk_full_reported = False
         self._replica = None
         survived, lost = self.disk.crash(self._disk_rng, power_cut)
         if self._world.tracing:
@@ -307,9 +314,9 @@ class SimNode(Machine):
         self._inbox.clear()
         self._submissions.clear()
         self._reads.clear()
-        self._staged = self._released = False
+        self._has_staged_records = self._has_ready_sends = False
         self._loopback.clear()
-        self._to_peers.clear()
+        self._peer_outboxes.clear()
         self._network.leave(self.voter.node, silent=power_cut)
         links, self._links = self._links, {}
         for link in links.values():
@@ -337,7 +344,7 @@ class SimNode(Machine):
         self.sync_slowdown = 1.0
         self.resume()
         if self.on_disk_full is not None:
-            self.clear_disk()
+            self.free_disk_space()
         if not self.up:
             self.start()
 
@@ -350,7 +357,7 @@ class SimNode(Machine):
             self._inbox.append(Received(sender, message))
         self._poll()
 
-    def check_peer_report(self, peer: SimNode) -> None:
+    def check_reported_log_end(self, peer: SimNode) -> None:
         """Simulate the handshake in which a peer reports how far it saw this node's log reach.
 
         Rollback detection must have no false positives: an intact log must contain the reported
@@ -378,13 +385,13 @@ class SimNode(Machine):
 
     def client_connected(self, link: ClientLink, name: str) -> ClientId:
         """Register a client connection, authenticated if ``name`` is set, and return its ID."""
-        self._clients += 1
+        self._last_client_id += 1
         if name:
-            self._inbox.append(ClientProved(self._clients, name, codec.encode_sender(name)))
-        self._links[self._clients] = link
-        return self._clients
+            self._inbox.append(ClientProved(self._last_client_id, name, codec.encode_sender(name)))
+        self._links[self._last_client_id] = link
+        return self._last_client_id
 
-    def client_gone(self, client: ClientId, start_count: int) -> None:
+    def client_disconnected(self, client: ClientId, start_count: int) -> None:
         """Handle a closed client connection."""
         if (
             self.up
@@ -394,7 +401,7 @@ class SimNode(Machine):
             self._inbox.append(ClientGone(client))
             self._poll()
 
-    def client_sent(self, client: ClientId, message: ClientMessage) -> None:
+    def on_client_message(self, client: ClientId, message: ClientMessage) -> None:
         """Handle a client request."""
         self._world.deliveries += 1
         if client not in self._links:
@@ -414,12 +421,12 @@ class SimNode(Machine):
     # --- event loop iteration ---
 
     def _poll(self) -> None:
-        if not self.up or self.paused or (self._syncing and self._inline_sync):
+        if not self.up or self.paused or (self._is_syncing and self._inline_sync):
             return
         if self._run_iteration():
             self._drain()
         self._schedule_wake(self._next_deadline())
-        if self._deferred_until() < math.inf:
+        if self._deferred_send_deadline() < math.inf:
             self._invariants.coverage.hit("accept was deferred")
         if self.replica.proposer.is_gathering:
             self._invariants.coverage.hit("batch waited for a busy connection")
@@ -439,11 +446,11 @@ class SimNode(Machine):
 
     def _process_deadline(self) -> None:
         now, deadline = self._now, self.replica.next_deadline()
-        if now.monotonic >= deadline - ROUNDING_S:
+        if now.monotonic >= deadline - CLOCK_TOLERANCE_S:
             self._now = now._replace(monotonic=max(now.monotonic, deadline))
             self._handle(DeadlinePassed(self.disk.log_end))
-        deadline = self._deferred_until()
-        if self._now.monotonic >= deadline - ROUNDING_S:
+        deadline = self._deferred_send_deadline()
+        if self._now.monotonic >= deadline - CLOCK_TOLERANCE_S:
             self._now = self._now._replace(monotonic=max(self._now.monotonic, deadline))
 
     def _read_clocks(self) -> Instant:
@@ -473,12 +480,12 @@ class SimNode(Machine):
             return []
         return self._call_replica(partial(self.replica.execute, now, early), "executing")
 
-    def _call_replica(self, call: Callable[[], list[Effect]], what: str) -> list[Effect]:
+    def _call_replica(self, call: Callable[[], list[Effect]], context: str) -> list[Effect]:
         try:
             effects = call()
         except Exception as error:
             if not isinstance(error, MachineIncompatible) or self.on_incompatible is None:
-                raise Violation(0, f"{self.voter} raised {error!r} at {what}") from error
+                raise Violation(0, f"{self.voter} raised {error!r} at {context}") from error
             self.is_halted = True
             self._world.after(0.0, self._stop, error, self.start_count)
             return []
@@ -498,14 +505,14 @@ class SimNode(Machine):
         if not self.is_halted:
             self._invariants.after_event(self.facts, event, self.replica)
 
-    def _stage(self, persist: Persist) -> None:
+    def _stage_write(self, persist: Persist) -> None:
         if self._world.tracing:
             self._world.trace(f"{self.voter} . {persist}")
         self._invariants.on_staged(self.facts, persist.records, self.replica)
         self.disk.stage(persist)
-        self._staged = True
+        self._has_staged_records = True
 
-    def _answer(self, client: ClientId, message: ClientAnswer) -> None:
+    def _buffer_response(self, client: ClientId, message: ClientAnswer) -> None:
         reply = Reply(client, message)
         if self._world.tracing:
             self._world.trace(f"{self.voter} . {reply}")
@@ -540,31 +547,31 @@ class SimNode(Machine):
             invariants.snapshots.on_store(facts, effect)
             snapshot_io.store(effect)
 
-    def _post(self, send: Send) -> None:
+    def _buffer_message(self, send: Send) -> None:
         message, to = send.message, send.to
         self._invariants.on_send(self.facts, message, self.replica)
         if self._world.tracing:
             self._world.trace(f"{self.voter} . {send}")
         if to == self.voter.node:
             self._loopback.append(message)
-        elif to in self._to_peers:
-            self._to_peers[to].append(message)
+        elif to in self._peer_outboxes:
+            self._peer_outboxes[to].append(message)
         else:
-            self._to_peers[to] = [message]
+            self._peer_outboxes[to] = [message]
 
     def _flush(self) -> None:
-        if self._to_peers:
-            outgoing, self._to_peers = self._to_peers, {}
+        if self._peer_outboxes:
+            outgoing, self._peer_outboxes = self._peer_outboxes, {}
             for to, messages in outgoing.items():
                 self._network.send(self.voter.node, to, messages)
 
     # --- time ---
 
-    def _deferred_until(self) -> float:
-        return math.inf if self._thrifty is None else self._thrifty.deadline
+    def _deferred_send_deadline(self) -> float:
+        return math.inf if self._thrifty_router is None else self._thrifty_router.deadline
 
     def _next_deadline(self) -> float:
-        return min(self.replica.next_deadline(), self._deferred_until())
+        return min(self.replica.next_deadline(), self._deferred_send_deadline())
 
     def _schedule_wake(self, deadline: float) -> None:
         """Set a timer for the replica's deadline, unless an earlier timer is set."""
@@ -583,7 +590,7 @@ class SimNode(Machine):
             return
         self._wake_at = float("inf")
         deadline = self._next_deadline()
-        if self.clock.to_sim_time(deadline) <= self._world.now + ROUNDING_S:
+        if self.clock.to_sim_time(deadline) <= self._world.now + CLOCK_TOLERANCE_S:
             self._poll()
         else:
             self._schedule_wake(deadline)  # the deadline was postponed

@@ -14,38 +14,38 @@ from paxos.core.ids import Slot, Voter
 from paxos.core.messages import Accept, Supports
 
 
-class Origin(NamedTuple):
+class ProposalOrigin(NamedTuple):
     """A proposer, its release, and the peers that had reported their code on a live connection."""
 
     node: SimNode
     release: int
-    reported: frozenset[Voter]
+    reporting_peers: frozenset[Voter]
 
 
-class Origins:
+class ProposalOriginTracker:
     """Derives the origins from the messages that the nodes receive and send."""
 
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
-        self._origins: dict[Slot, list[tuple[Value, Origin]]] = {}
+        self._origins: dict[Slot, list[tuple[Value, ProposalOrigin]]] = {}
 
-    def origin_of(self, slot: Slot) -> Origin | None:
+    def origin_of(self, slot: Slot) -> ProposalOrigin | None:
         """Return the origin of a chosen slot, or None if its proposer was the only voter."""
         chosen = self._ledger.chosen[slot]
         return next((each for value, each in self._origins.get(slot, ()) if value == chosen), None)
 
-    def observer(self, node: SimNode, release: int) -> Callable[[Event, list[Effect]], None]:
+    def make_observer(self, node: SimNode, release: int) -> Callable[[Event, list[Effect]], None]:
         """Return ``SimNode.on_step`` for a process that has just started."""
-        reported: set[Voter] = set()
+        reporting_peers: set[Voter] = set()
 
         def on_step(event: Event, effects: list[Effect]) -> None:
             if isinstance(event, (PeerConnected, PeerDisconnected)):
-                reported.discard(event.peer)
+                reporting_peers.discard(event.peer)
             elif isinstance(event, Received) and isinstance(event.message, Supports):
-                reported.add(event.sender)
+                reporting_peers.add(event.sender)
             for effect in effects:
                 if isinstance(effect, Send) and isinstance(accept := effect.message, Accept):
-                    origin = Origin(node, release, frozenset(reported))
+                    origin = ProposalOrigin(node, release, frozenset(reporting_peers))
                     self._origins.setdefault(accept.slot, []).append((accept.value, origin))
 
         return on_step

@@ -24,13 +24,13 @@ from paxos.core.ids import Slot
 TIMEOUT_S = 120.0
 """Default operation timeout, longer than any simulation waits for a response."""
 
-NO_QUORUM_TIMEOUTS = 20.0
+NO_QUORUM_TIMEOUT_FACTOR = 20.0
 """Operation timeout, in election timeouts, for runs in which data loss may leave no quorum."""
 
 
 def default_timeout_s(plan: Plan) -> float:
     """Return the default operation timeout for a plan."""
-    return NO_QUORUM_TIMEOUTS * plan.timing.election_timeout_s if plan.beyond else TIMEOUT_S
+    return NO_QUORUM_TIMEOUT_FACTOR * plan.timing.election_timeout_s if plan.beyond else TIMEOUT_S
 
 
 class WorkloadClient(ABC):
@@ -67,11 +67,11 @@ class WorkloadClient(ABC):
         self._histories = histories
         self._active_workers = 0  # workers with turns remaining
         self._is_running = True  # whether to start new operations
-        self._think_s = world.plan.think_s
+        self._think_time_s = world.plan.think_s
         self._timeout_s = default_timeout_s(world.plan)
 
     @property
-    def exhausted(self) -> bool:
+    def is_exhausted(self) -> bool:
         """Whether the schedule has no more turns and no operation is in flight."""
         return not self._active_workers and not self.in_flight
 
@@ -86,9 +86,9 @@ class WorkloadClient(ABC):
         for worker in range(1, self._plan.outstanding + 1):
             self._schedule_turn(worker)
 
-    def speed_up(self) -> None:
+    def reduce_think_time(self) -> None:
         """Shorten the think time, to finish the run quickly after faults end."""
-        self._think_s /= 10
+        self._think_time_s /= 10
 
     def stop(self) -> None:
         """Stop starting operations."""
@@ -109,21 +109,23 @@ class WorkloadClient(ABC):
             self._active_workers -= 1
             return
         rng = stream(self._world.seed, self.stream_name, self.number, number)
-        self._world.after(rng.expovariate(1 / self._think_s), self._work, number, rng)
+        self._world.after(rng.expovariate(1 / self._think_time_s), self._start_turn, number, rng)
 
     def _next_turn(self, number: int) -> None:
         """Schedule the next turn of the worker that ran turn ``number``."""
         self._schedule_turn(number + self._plan.outstanding)
 
-    def _work(self, number: int, rng: random.Random) -> None:
+    def _start_turn(self, number: int, rng: random.Random) -> None:
         if not self._is_running:
             return
         if not self._schedule.includes(self.number, number):
             self._next_turn(number)
             return
-        is_short = rng.random() < self._plan.impatient
+        has_short_timeout = rng.random() < self._plan.impatient
         timeout = self._plan.timing.election_timeout_s
-        self._run_turn(number, rng, rng.random() * 2 * timeout if is_short else self._timeout_s)
+        self._run_turn(
+            number, rng, rng.random() * 2 * timeout if has_short_timeout else self._timeout_s
+        )
 
     def _begin(self, count: int) -> None:
         self.started += count
@@ -143,4 +145,4 @@ class WorkloadClient(ABC):
         elif isinstance(outcome, Refused):
             self._histories.record_refusal(command)
         else:
-            self._histories.record_unknown()
+            self._histories.record_unknown_outcome()

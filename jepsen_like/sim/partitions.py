@@ -15,7 +15,7 @@ T = TypeVar("T")
 SHAPES = ("halves", "minority", "leader", "bridge", "ring", "star")
 """Symmetric shapes. The last three are partial partitions, in which nodes keep some links."""
 
-ONE_WAY = ("deaf", "mute")
+ONE_WAY_SHAPES = ("deaf", "mute")
 """Asymmetric shapes, which cut one direction only."""
 
 

@@ -29,7 +29,7 @@ INTERVAL_FAULTS = (
 )
 """Fault types that have a start and an end."""
 
-CHURN = (
+ADMIN_TASKS = (
     *("add member", "remove member", "replace member", "add witness", "change quorums"),
     *("transfer leader", "take snapshot"),
 )
@@ -43,19 +43,19 @@ replace the register workload with the task log, a leased lock, or ACL checks. "
 and rolls back the releases of a typed state machine.
 """
 
-CHURN_SHARE = 0.3
+CHURN_PROBABILITY = 0.3
 """Fraction of eligible seeds that run administrative tasks."""
 
-JOINERS_MAX = 8
+ADDED_NODES_MAX = 8
 """Maximum number of nodes added in one run."""
 
-SNAPSHOT_SHARE = 0.6
+SNAPSHOT_PROBABILITY = 0.6
 """Fraction of eligible seeds that take very frequent snapshots."""
 
-FIRST_FEATURE_SHARE = 0.1
+FEATURE_LEVEL_1_PROBABILITY = 0.1
 """Fraction of seeds that bootstrap at feature level 1, without snapshots or membership changes."""
 
-DOUBLE_WEIGHT = ("dying leader", "bit rot")
+DOUBLE_WEIGHT_FAULTS = ("dying leader", "bit rot")
 """Faults with double weight, because their effect depends on what the target has in flight."""
 
 FOCUS_FAULTS = (
@@ -64,39 +64,39 @@ FOCUS_FAULTS = (
 )
 """Faults favored for runs that focus on a single fault."""
 
-DISK_CORRUPTION = ("bit rot",)
+CORRUPTION_FAULTS = ("bit rot",)
 
-WITH_CORRUPTION = ("partition", "disconnect", "kill", "dying leader", "pause", "time jump")
+ELECTION_TRIGGER_FAULTS = ("partition", "disconnect", "kill", "dying leader", "pause", "time jump")
 """Faults combined with bit rot to force elections, which need promises from corrupted nodes."""
 
-ROLLBACKS = ("older copy",)
+ROLLBACK_FAULTS = ("older copy",)
 """Data directory rollbacks, which are selected and scheduled separately from other faults."""
 
-ROLLBACK_SHARE = 0.3
+ROLLBACK_PROBABILITY = 0.3
 """Fraction of eligible seeds that roll data directories back to older copies."""
 
-READER_SHARE = 0.4
+READER_PROBABILITY = 0.4
 """Fraction of seeds that add a read-only client, which reads from any replica.
 
 This choice does not use the random stream that generates the main plan.
 """
 
-KV_SHARE = 0.1
+KV_PROBABILITY = 0.1
 """Fraction of eligible seeds of the default profile that add the etcd workload."""
 
-KV_UPGRADE_SHARE = 0.3
+KV_UPGRADE_PROBABILITY = 0.3
 """Fraction of those that start below ``FEATURE_KV``, and raise the level during the faults."""
 
-REAL_LOG_ONLY = (*DISK_CORRUPTION, "second process")
+REAL_LOG_FAULTS = (*CORRUPTION_FAULTS, "second process")
 """Faults that require the production log, since ``SimDisk`` has no bit rot or directory lock."""
 
-BACKGROUND = (
+BACKGROUND_FAULTS = (
     *("loss", "duplication", "delay", "reordering", "late replay", "corruption"),
     "clock rate",
 )
 """Faults that can affect any message or clock throughout the fault phase."""
 
-EFFECTS = (
+FAULT_EFFECT_NAMES = (
     *("loss", "duplication", "delay", "reordering", "late replay", "corruption", "partition"),
     *("disconnect", "slow link", "clogged link", "full outbox", "client cut", "kill"),
     *("lost writes", "failed sync", "slow sync", "disk full", "bit rot", "wiped disk"),
@@ -111,17 +111,17 @@ CUT_MODES = ("drop", "hold", "break")
 """Behaviors of a cut link: drop frames, hold them until it heals, or break the connection."""
 
 
-REAL_LOG_SHARE = 0.2
+REAL_LOG_PROBABILITY = 0.2
 """Fraction of seeds that use the production log, which is slower but has more failure modes."""
 
-LATENCY_MAX = 0.05
+LATENCY_TIMEOUT_RATIO_MAX = 0.05
 """Upper limit for the mean of the random extra latency, in election timeouts.
 
 The election timeout must be well above the slowest round trip, or leaders would change even without
 faults.
 """
 
-RECORDED_SHARE = 0.1
+HISTORY_CHECK_PROBABILITY = 0.1
 
 REAL_LOG_LIMITS = Limits(submission_bytes_max=8_192, batch_bytes_max=8_192)
 
@@ -230,7 +230,7 @@ class Plan:
     retires: bool = False
 
     @property
-    def upgrades(self) -> bool:
+    def has_upgrade(self) -> bool:
         """Whether the administrator raises the feature level during the run."""
         return (self.kv or self.task_log) and FEATURE_FIRST < self.feature < FEATURE
 
@@ -239,10 +239,10 @@ def generate_profile_plan(profile: str, seed: int) -> Plan:
     """Generate the plan for a seed in one of ``PROFILES``."""
     if profile == PROFILES[0]:
         return generate_plan(seed)
-    plan = _generate_common(seed)
+    plan = _generate_common_plan(seed)
     if profile == "tasks":
         # A task log run would test little if it exceeded the session or storage limits.
-        upgrades = plan.feature == FEATURE and seed % 5 == 0
+        has_upgrade = plan.feature == FEATURE and seed % 5 == 0
         return replace(
             plan,
             task_log=True,
@@ -250,7 +250,7 @@ def generate_profile_plan(profile: str, seed: int) -> Plan:
             edge_config=False,
             watchers=0,
             reader=True,  # the extra client runs the scheduler's workload
-            feature=FEATURE_SCHEDULER - 1 if upgrades else plan.feature,
+            feature=FEATURE_SCHEDULER - 1 if has_upgrade else plan.feature,
         )
     if profile == "locks":
         # Leases need the replicated clock. An evicted session also loses its lease.
@@ -299,32 +299,36 @@ def generate_profile_plan(profile: str, seed: int) -> Plan:
 def _with_churn(seed: int, plan: Plan) -> Plan:
     rng = random.Random(seed * 7919 + 1)
     timeout = plan.timing.election_timeout_s
-    churn = tuple(name for name in CHURN if rng.random() < 0.7) or CHURN
+    churn = tuple(name for name in ADMIN_TASKS if rng.random() < 0.7) or ADMIN_TASKS
     interval_s = timeout * rng.choice((0.5, 1.0, 3.0))
     return replace(plan, feature=FEATURE, churn=churn, churn_s=interval_s, beyond=False)
 
 
 def generate_plan(seed: int) -> Plan:
     """Generate the plan for a seed in the default profile."""
-    plan, rng = _generate_common(seed), stream(seed, "kv")
-    if rng.random() >= KV_SHARE or plan.feature < FEATURE_KV or plan.beyond:
+    plan, rng = _generate_common_plan(seed), stream(seed, "kv")
+    if rng.random() >= KV_PROBABILITY or plan.feature < FEATURE_KV or plan.beyond:
         return plan
-    upgrades = rng.random() < KV_UPGRADE_SHARE
+    has_upgrade = rng.random() < KV_UPGRADE_PROBABILITY
     return replace(
         plan,
         kv=True,
-        feature=FEATURE_KV - 1 if upgrades else plan.feature,
+        feature=FEATURE_KV - 1 if has_upgrade else plan.feature,
         think_s=2 * plan.think_s / (1 + plan.burst),  # a turn has one request instead of a burst
     )
 
 
-def _generate_common(seed: int) -> Plan:
-    plan = _generate_base(seed)
+def _generate_common_plan(seed: int) -> Plan:
+    plan = _generate_base_plan(seed)
     rng = random.Random(seed * 7919 + 2)
-    if rng.random() < ROLLBACK_SHARE and plan.faults and plan.feature >= FEATURE_ROLLBACK_DETECTION:
-        plan = replace(plan, faults=(*plan.faults, *ROLLBACKS))
-    plan = replace(plan, reader=rng.random() < READER_SHARE)
-    return _tune_for_corruption(plan) if plan.faults[:1] == DISK_CORRUPTION else plan
+    if (
+        rng.random() < ROLLBACK_PROBABILITY
+        and plan.faults
+        and plan.feature >= FEATURE_ROLLBACK_DETECTION
+    ):
+        plan = replace(plan, faults=(*plan.faults, *ROLLBACK_FAULTS))
+    plan = replace(plan, reader=rng.random() < READER_PROBABILITY)
+    return _tune_for_corruption(plan) if plan.faults[:1] == CORRUPTION_FAULTS else plan
 
 
 def _tune_for_corruption(plan: Plan) -> Plan:
@@ -332,20 +336,20 @@ def _tune_for_corruption(plan: Plan) -> Plan:
     return replace(plan, alpha=max(plan.alpha, 4), calm_s=plan.calm_s * 0.4, deliveries=1_800)
 
 
-def _generate_base(seed: int) -> Plan:
+def _generate_base_plan(seed: int) -> Plan:
     rng = random.Random(seed * 7919)
     nodes = rng.choices((1, 2, 3, 4, 5, 6, 7), (2, 4, 42, 14, 28, 5, 5))[0]
     phase1, phase2 = _random_quorums(rng, nodes)
     timing = _random_timing(rng, nodes)
-    real_log = rng.random() < REAL_LOG_SHARE
+    real_log = rng.random() < REAL_LOG_PROBABILITY
     faults = _random_faults(rng, real_log)
-    feature = FEATURE_FIRST if rng.random() < FIRST_FEATURE_SHARE else FEATURE
+    feature = FEATURE_FIRST if rng.random() < FEATURE_LEVEL_1_PROBABILITY else FEATURE
     churn = _random_churn(rng, feature)
     clients, outstanding, burst = rng.randint(2, 5), rng.choice((1, 2, 4)), rng.choice((1, 3, 8))
-    rate_s = (
+    ops_per_s = (
         rng.choice((25.0, 50.0, 100.0)) / timing.election_timeout_s
     )  # target operations per second
-    shortest = rng.choice((0.0005, 0.004, 0.015))
+    min_latency = rng.choice((0.0005, 0.004, 0.015))
     sync = rng.choice((0.0005, 0.002, 0.01))
 
     def rate(fault: str, *choices: float) -> float:
@@ -362,14 +366,17 @@ def _generate_base(seed: int) -> Plan:
         inline_sync=rng.random() < 0.5,
         sync_s=(sync * rng.choice((0.2, 1.0)), sync),
         latency_s=(
-            shortest,
-            min(shortest * rng.choice((0.2, 1.0, 3.0)), LATENCY_MAX * timing.election_timeout_s),
+            min_latency,
+            min(
+                min_latency * rng.choice((0.2, 1.0, 3.0)),
+                LATENCY_TIMEOUT_RATIO_MAX * timing.election_timeout_s,
+            ),
         ),
         clients=clients,
         outstanding=outstanding,
         burst=burst,
         spacing_s=rng.choice((0.0, sync)),
-        think_s=clients * outstanding * (1 + burst) / 2 / rate_s,
+        think_s=clients * outstanding * (1 + burst) / 2 / ops_per_s,
         reads=rng.choice((0.1, 0.25, 0.4)),
         watchers=rng.choice((0, 0, 1, 2)),
         edge_config=rng.random() < 0.25,
@@ -392,7 +399,7 @@ def _generate_base(seed: int) -> Plan:
         feature=feature,
         beyond=rng.random() < 0.1 and not churn,
         permanent=rng.random() < 0.6,
-        recorded=rng.random() < RECORDED_SHARE,
+        recorded=rng.random() < HISTORY_CHECK_PROBABILITY,
         faults_s=(8 * timing.election_timeout_s, 30 * timing.election_timeout_s),
         deliveries=1_000 if churn else 1_350,
         commands=200,
@@ -434,7 +441,7 @@ def _random_limits(rng: random.Random, real_log: bool) -> Limits:
 
 def _random_snapshot_limits(rng: random.Random, limits: Limits) -> Limits:
     """Usually select frequent snapshots and short log retention; otherwise keep the defaults."""
-    is_frequent = rng.random() < SNAPSHOT_SHARE
+    is_frequent = rng.random() < SNAPSHOT_PROBABILITY
     entries, kept = rng.randint(3, 50), rng.choice((0, 0, 1, 5, 20))
     log_bytes, chunk = rng.choice((2_000, 10_000, 10**9)), rng.choice((64, 300, 4_000))
     if not is_frequent:
@@ -451,28 +458,28 @@ def _random_snapshot_limits(rng: random.Random, limits: Limits) -> Limits:
 
 def _random_churn(rng: random.Random, feature: int) -> tuple[str, ...]:
     """Select administrative tasks: none for most seeds, otherwise a random subset or just one."""
-    sample, single = rng.random(), rng.choice(CHURN)
-    subset = tuple(name for name in CHURN if rng.random() < 0.6)
-    if feature == FEATURE_FIRST or sample >= CHURN_SHARE:
+    sample, main_kind = rng.random(), rng.choice(ADMIN_TASKS)
+    subset = tuple(name for name in ADMIN_TASKS if rng.random() < 0.6)
+    if feature == FEATURE_FIRST or sample >= CHURN_PROBABILITY:
         return ()
-    return (single,) if sample < 0.2 * CHURN_SHARE else subset
+    return (main_kind,) if sample < 0.2 * CHURN_PROBABILITY else subset
 
 
 def _random_faults(rng: random.Random, real_log: bool) -> tuple[str, ...]:
     """Select faults: usually about half of them, often one main fault, and rarely none."""
-    excluded = ROLLBACKS if real_log else (*ROLLBACKS, *REAL_LOG_ONLY)
+    excluded = ROLLBACK_FAULTS if real_log else (*ROLLBACK_FAULTS, *REAL_LOG_FAULTS)
     candidates = [name for name in INTERVAL_FAULTS if name not in excluded]
     sample = rng.random()
     if sample < 0.02:
         return ()
     if sample < 0.3:
-        corrupting = (
-            DISK_CORRUPTION * 48 if real_log else ()
+        corruption_faults = (
+            CORRUPTION_FAULTS * 48 if real_log else ()
         )  # weighted up: few seeds use the production log
-        single = rng.choice((*candidates, *FOCUS_FAULTS * 2, *corrupting))
-        background = tuple(name for name in BACKGROUND if rng.random() < 0.3)
-        if (single,) == DISK_CORRUPTION:
-            background += tuple(name for name in WITH_CORRUPTION if rng.random() < 0.6)
-        return (single, *background)
+        main_kind = rng.choice((*candidates, *FOCUS_FAULTS * 2, *corruption_faults))
+        background = tuple(name for name in BACKGROUND_FAULTS if rng.random() < 0.3)
+        if (main_kind,) == CORRUPTION_FAULTS:
+            background += tuple(name for name in ELECTION_TRIGGER_FAULTS if rng.random() < 0.6)
+        return (main_kind, *background)
     share = rng.choice((0.35, 0.5, 0.65))
-    return tuple(name for name in (*candidates, *BACKGROUND) if rng.random() < share)
+    return tuple(name for name in (*candidates, *BACKGROUND_FAULTS) if rng.random() < share)

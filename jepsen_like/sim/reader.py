@@ -11,24 +11,24 @@ import random
 from functools import partial
 
 from jepsen_like.sim.client_driver import ClientDriver
-from jepsen_like.sim.invariants import Invariants
+from jepsen_like.sim.invariants import InvariantMonitor
 from jepsen_like.sim.pacer import WorkloadClient
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
-from jepsen_like.workload.registers import REGISTERS, operation
+from jepsen_like.workload.registers import REGISTERS_MACHINE, operation
 from paxos.core.client.events import Done, Outcome
 from paxos.core.ids import Slot
 from paxos.core.messages import Level
 
 
-class Reader(WorkloadClient):
+class ReadOnlyClient(WorkloadClient):
     """A read-only client. See ``WorkloadClient`` for the arguments."""
 
     stream_name = "fresh read"
 
     def __init__(
-        self, world: World, driver: ClientDriver, schedule: Schedule, invariants: Invariants
+        self, world: World, driver: ClientDriver, schedule: Schedule, invariants: InvariantMonitor
     ) -> None:
         super().__init__(world, driver, schedule, invariants.histories)
         self._invariants = invariants
@@ -49,7 +49,9 @@ class Reader(WorkloadClient):
         floor = 0 if max_age else self._histories.min_slot()
         callback = partial(self._on_done, query, floor, max_age, turn)
         self._begin(1)
-        self._driver.read(Level.LINEARIZABLE, REGISTERS, query, timeout_s, callback, max_age)
+        self._driver.read(
+            Level.LINEARIZABLE, REGISTERS_MACHINE, query, timeout_s, callback, max_age
+        )
         self._driver.flush()
 
     def _on_done(
@@ -67,4 +69,6 @@ class Reader(WorkloadClient):
         if turn is not None:
             self._next_turn(turn)
         elif not isinstance(outcome, Done):
-            self._world.after(self._think_s, self._read, self._final_rng, 0, self._timeout_s, None)
+            self._world.after(
+                self._think_time_s, self._read, self._final_rng, 0, self._timeout_s, None
+            )

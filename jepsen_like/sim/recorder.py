@@ -17,10 +17,10 @@ from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import SEPARATOR
 from paxos.core.client.events import Done, Failed, Outcome, Refused
 
-BUDGET = Budget(seconds=5.0, memory_bytes=100_000_000)
+CHECK_BUDGET = Budget(seconds=5.0, memory_bytes=100_000_000)
 """The checker's budget per object type. A run has a few hundred operations."""
 
-KINDS = {b"p": "register", b"c": "register", b"a": "list", b"i": "counter"}
+OBJECT_TYPES = {b"p": "register", b"c": "register", b"a": "list", b"i": "counter"}
 """The object type of each register operation. ``x`` accesses no object."""
 
 MODELS = {"register": "cas-register", "list": "append", "counter": "counter"}
@@ -44,8 +44,8 @@ class Recorder:
     def __init__(self, world: World) -> None:
         self.entries: list[Entry] = []
         self._world = world
-        self._processes = 0
-        self._idle: list[int] = []  # processes with no operation in flight
+        self._process_count = 0
+        self._idle_processes: list[int] = []  # processes with no operation in flight
 
     def invoke_command(self, request: bytes) -> Invocation | None:
         """Record the invocation of a command."""
@@ -54,15 +54,15 @@ class Recorder:
             return None
         value: Any = arguments[-1].decode()
         if name == b"c":
-            value = [_text(arguments[0]), value]
+            value = [_decode_value(arguments[0]), value]
         elif name == b"i":
             value = 1
-        return self._begin(COMMANDS[name], _key(name, key), value)
+        return self._begin(COMMANDS[name], _history_key(name, key), value)
 
     def invoke_read(self, request: bytes) -> Invocation:
         """Record the invocation of a linearizable read."""
         name, key, *_ = request.split(SEPARATOR)
-        return self._begin("read", _key(name, key), None)
+        return self._begin("read", _history_key(name, key), None)
 
     def complete(self, invocation: Invocation | None, outcome: Outcome) -> None:
         """Record an operation's outcome."""
@@ -71,7 +71,7 @@ class Recorder:
         if isinstance(outcome, Done):
             value = invocation.value
             if invocation.f == "read":
-                value = _answer(invocation.key, outcome.data)
+                value = _decode_read_result(invocation.key, outcome.data)
             self._end(invocation, "ok", value)
         elif isinstance(outcome, Failed):
             # Among the recorded commands, only a compare-and-set can fail.
@@ -82,11 +82,11 @@ class Recorder:
             self._end(invocation, "info", invocation.value, "outcome unknown")
 
     def _begin(self, f: str, key: str, value: Any) -> Invocation:
-        if self._idle:
-            process = self._idle.pop()
+        if self._idle_processes:
+            process = self._idle_processes.pop()
         else:
-            self._processes += 1
-            process = self._processes
+            self._process_count += 1
+            process = self._process_count
         self._record(process, "invoke", f, key, value)
         return Invocation(process, f, key, value)
 
@@ -95,7 +95,7 @@ class Recorder:
     ) -> None:
         self._record(invocation.process, kind, invocation.f, invocation.key, value, error)
         if kind != "info":
-            self._idle.append(invocation.process)
+            self._idle_processes.append(invocation.process)
 
     def _record(
         self,
@@ -109,7 +109,7 @@ class Recorder:
         time = int(self._world.now * 1e9)
         self.entries.append(Entry(process, kind, f, key, value, time, error))
 
-    def entries_of(self, kind: str) -> list[Entry]:
+    def entries_for_type(self, kind: str) -> list[Entry]:
         """Return the history entries for one object type."""
         return [entry for entry in self.entries if str(entry.key).startswith(kind)]
 
@@ -120,21 +120,21 @@ class Recorder:
             Violation: The history is not linearizable.
         """
         for kind, model in MODELS.items():
-            found = check(self.entries_of(kind), model, BUDGET)
-            require(found.verdict != "no", 11, "{}: {}", found.key, found.reason)
+            result = check(self.entries_for_type(kind), model, CHECK_BUDGET)
+            require(result.verdict != "no", 11, "{}: {}", result.key, result.reason)
 
 
-def _key(name: bytes, key: bytes) -> str:
-    return f"{KINDS[name]} {key.decode()}"
+def _history_key(name: bytes, key: bytes) -> str:
+    return f"{OBJECT_TYPES[name]} {key.decode()}"
 
 
-def _text(value: bytes) -> str | None:
+def _decode_value(value: bytes) -> str | None:
     return value.decode() or None
 
 
-def _answer(key: str, data: bytes) -> Any:
+def _decode_read_result(key: str, data: bytes) -> Any:
     if key.startswith("counter"):
         return int(data)
     if key.startswith("list"):
         return data.decode().split(",") if data else []
-    return _text(data)
+    return _decode_value(data)

@@ -18,7 +18,7 @@ from paxos.core.limits import Limits, Timing
 from paxos.input.json_document import parse_json
 from paxos.input.text import InputInvalid, read_text
 
-FORMAT = 2
+FORMAT_VERSION = 2
 
 
 class CaseInvalid(PaxosError):
@@ -38,7 +38,12 @@ def to_fields(case: Case) -> dict[str, Any]:
     """Return a run as a JSON-serializable dict."""
     schedule = asdict(case.schedule)
     schedule["skip"] = sorted(case.schedule.skip)
-    return {"format": FORMAT, "seed": case.seed, "plan": asdict(case.plan), "schedule": schedule}
+    return {
+        "format": FORMAT_VERSION,
+        "seed": case.seed,
+        "plan": asdict(case.plan),
+        "schedule": schedule,
+    }
 
 
 def to_json(case: Case) -> str:
@@ -54,9 +59,13 @@ def from_json(text: str) -> Case:
     """
     try:
         fields = parse_json(text)
-        if fields["format"] != FORMAT:
-            raise CaseInvalid(f"unsupported format {fields['format']}; expected format {FORMAT}")
-        return Case(int(fields["seed"]), _plan(fields["plan"]), _schedule(fields["schedule"]))
+        if fields["format"] != FORMAT_VERSION:
+            raise CaseInvalid(
+                f"unsupported format {fields['format']}; expected format {FORMAT_VERSION}"
+            )
+        return Case(
+            int(fields["seed"]), _parse_plan(fields["plan"]), _parse_schedule(fields["schedule"])
+        )
     except (ValueError, TypeError, KeyError) as error:
         raise CaseInvalid(f"not a saved simulation run of this version: {error}") from error
 
@@ -79,17 +88,17 @@ def save(case: Case, path: Path) -> None:
     path.write_text(to_json(case), encoding="utf-8")
 
 
-def _plan(fields: dict[str, Any]) -> Plan:
+def _parse_plan(fields: dict[str, Any]) -> Plan:
     # JSON stores tuples as lists.
-    plain: dict[str, Any] = {
+    kwargs: dict[str, Any] = {
         name: tuple(value) if isinstance(value, list) else value for name, value in fields.items()
     }
-    plain["limits"] = Limits(**fields["limits"])
-    plain["timing"] = Timing(**fields["timing"])
-    return Plan(**plain)
+    kwargs["limits"] = Limits(**fields["limits"])
+    kwargs["timing"] = Timing(**fields["timing"])
+    return Plan(**kwargs)
 
 
-def _schedule(fields: dict[str, Any]) -> Schedule:
+def _parse_schedule(fields: dict[str, Any]) -> Schedule:
     intervals = tuple(
         FaultInterval(**{**interval, "nodes": tuple(interval.get("nodes", ()))})
         for interval in fields["spells"]

@@ -11,9 +11,9 @@ from dataclasses import replace
 from jepsen_like.checkers.linearizability import check
 from jepsen_like.report.facts import Band, Phase, ReportData, Slots, Step
 from jepsen_like.report.trace import read
-from jepsen_like.sim.invariants import NAMES
+from jepsen_like.sim.invariants import INVARIANT_NAMES
 from jepsen_like.sim.node import SimNode
-from jepsen_like.sim.recorder import BUDGET, MODELS, Recorder
+from jepsen_like.sim.recorder import CHECK_BUDGET, MODELS, Recorder
 from jepsen_like.sim.replay import Case
 from jepsen_like.sim.setup import ReplicaFactory
 from jepsen_like.sim.simulation import Outcome, Simulation
@@ -44,14 +44,14 @@ def case_report(
     facts = ReportData(
         title=f"simulation, seed {case.seed}, {case.plan.nodes} nodes",
         verdict="yes" if outcome.number is None else "no",
-        sentence=_sentence(outcome),
+        sentence=_format_summary(outcome),
         replay=replay,
         story=steps or parsed.steps,
         arrows=parsed.arrows,
         history=() if recorder is None else recorder.entries,
-        bands=_bands(simulation),
-        phases=_phases(simulation),
-        slots=_slots(simulation.nodes, simulation.chosen_through),
+        bands=_fault_bands(simulation),
+        phases=_build_phases(simulation),
+        slots=_build_slot_table(simulation.nodes, simulation.chosen_through),
         effects={name: count for name, count in outcome.effects.items() if count},
         marks=outcome.coverage,
         counts={
@@ -88,44 +88,44 @@ def sweep_report(summary: Summary, verdict: Verdict, sentence: str, replay: str)
     )
 
 
-def _sentence(outcome: Outcome) -> str:
+def _format_summary(outcome: Outcome) -> str:
     if outcome.number is None:
         return f"Seed {outcome.seed} violates no invariant."
-    name = NAMES[outcome.number]
+    name = INVARIANT_NAMES[outcome.number]
     return f"Seed {outcome.seed} violates I{outcome.number}, {name}: {outcome.text}"
 
 
-def _bands(simulation: Simulation) -> list[Band]:
+def _fault_bands(simulation: Simulation) -> list[Band]:
     end = simulation.world.now
     return [
         Band(
-            episode.interval.kind,
-            episode.target,
-            episode.start_s,
-            end if episode.stop_s is None else episode.stop_s,
-            episode.effects,
+            record.interval.kind,
+            record.target,
+            record.start_s,
+            end if record.stop_s is None else record.stop_s,
+            record.effects,
         )
-        for episode in simulation.episodes
+        for record in simulation.fault_records
     ]
 
 
-def _phases(simulation: Simulation) -> list[Phase]:
-    end, healed = simulation.world.now, simulation.healed_s
-    if healed is None:
+def _build_phases(simulation: Simulation) -> list[Phase]:
+    end, healed_s = simulation.world.now, simulation.healed_s
+    if healed_s is None:
         return [Phase("faults", 0.0, end)]
-    return [Phase("faults", 0.0, healed), Phase("heal", healed, end)]
+    return [Phase("faults", 0.0, healed_s), Phase("heal", healed_s, end)]
 
 
-def _slots(nodes: Sequence[SimNode], chosen_through: int) -> Slots:
-    highest = max([chosen_through, *(node.facts.highest for node in nodes)])
+def _build_slot_table(nodes: Sequence[SimNode], chosen_through: int) -> Slots:
+    highest = max([chosen_through, *(node.facts.highest_slot for node in nodes)])
     rows = [
-        (slot, [_cell(node, slot) for node in nodes])
+        (slot, [_format_slot_cell(node, slot) for node in nodes])
         for slot in range(max(1, highest - SLOTS_MAX + 1), highest + 1)
     ]
     return Slots([str(node.voter) for node in nodes], rows)
 
 
-def _cell(node: SimNode, slot: int) -> str:
+def _format_slot_cell(node: SimNode, slot: int) -> str:
     entry = node.replica.acceptor.held(slot) if node.up else None
     if entry is not None:
         return f"{'decided' if entry.decided else f'accepted {entry.ballot}'} {entry.value}"
@@ -139,8 +139,8 @@ def _violation_positions(recorder: Recorder) -> dict[str | None, int]:
     """Return the index of the first non-linearizable entry for each failing object type."""
     positions: dict[str | None, int] = {}
     for kind, model in MODELS.items():
-        found = check(recorder.entries_of(kind), model, BUDGET)
+        found = check(recorder.entries_for_type(kind), model, CHECK_BUDGET)
         if found.verdict == "no" and found.entry is not None:
-            entry = recorder.entries_of(kind)[found.entry]
+            entry = recorder.entries_for_type(kind)[found.entry]
             positions[found.key] = recorder.entries.index(entry)
     return positions

@@ -18,17 +18,17 @@ from jepsen_like.sim.cluster import Cluster
 from jepsen_like.sim.invariants import require
 from jepsen_like.sim.invariants.versions import StockModel, normalize_error_text
 from jepsen_like.sim.node import SimNode
-from jepsen_like.sim.origins import Origins
+from jepsen_like.sim.origins import ProposalOriginTracker
 from jepsen_like.sim.rng import stream
 from jepsen_like.workload.releases import (
-    BOTH,
-    EXTENDED,
-    FIRST,
-    FLAWED,
-    LAST,
-    RETIRED,
-    STOCK,
-    machines_of,
+    RELEASE_ADDS_COMMAND,
+    RELEASE_BAD_MIGRATION,
+    RELEASE_DROPS_COMMAND,
+    RELEASE_INITIAL,
+    RELEASE_V1_AND_V2,
+    RELEASE_V2_ONLY,
+    STOCK_MACHINE,
+    machines_for_release,
 )
 from paxos.core.config import Part
 from paxos.core.errors import MachineIncompatible
@@ -36,16 +36,16 @@ from paxos.core.ids import Slot
 from paxos.core.replica import Replica
 from paxos.core.state_machine import StateMachine
 
-DIVERGED = "another state at an equal slot"
+DIVERGENCE_REASON = "another state at an equal slot"
 """The reason under which a replica counts heartbeats whose digests differ from its own."""
 
-ROLLBACK_SHARE = 0.15
+ROLLBACK_PROBABILITY = 0.15
 """Fraction of deployments that install an older release."""
 
-MIXED_SHARE = 0.3
+MIXED_RELEASE_PROBABILITY = 0.3
 """Fraction of clusters whose founders start with different releases."""
 
-_SLOT = re.compile(r"at slot (\d+)")
+_SLOT_PATTERN = re.compile(r"at slot (\d+)")
 
 
 class Rollout:
@@ -62,31 +62,51 @@ class Rollout:
         self._rng = stream(self._world.seed, "rollout")
         invariants = self._invariants = cluster.invariants
         self.model = StockModel(invariants.ledger, invariants.coverage)
-        invariants.machines.models = {STOCK: cast("StateMachine", self.model)}  # it only applies
-        invariants.machines.canonical = invariants.snapshots.canonical = normalize_error_text
+        invariants.machines.models = {
+            STOCK_MACHINE: cast("StateMachine", self.model)
+        }  # it only applies
+        invariants.machines.normalize_error = invariants.snapshots.normalize_error = (
+            normalize_error_text
+        )
         self._timeout_s = self._world.plan.timing.election_timeout_s
         self._pause_s = self._timeout_s * self._rng.choice((0.2, 0.5, 1.0))
-        self._retires = self._world.plan.retires
-        initial = (EXTENDED,) if self._retires else (FIRST, FIRST, FIRST, EXTENDED, EXTENDED, BOTH)
+        self._will_retire_command = self._world.plan.retires
+        initial = (
+            (RELEASE_ADDS_COMMAND,)
+            if self._will_retire_command
+            else (
+                RELEASE_INITIAL,
+                RELEASE_INITIAL,
+                RELEASE_INITIAL,
+                RELEASE_ADDS_COMMAND,
+                RELEASE_ADDS_COMMAND,
+                RELEASE_V1_AND_V2,
+            )
+        )
         self._target = self._rng.choice(initial)
         self.is_retiring = False
-        self._origins = Origins(invariants.ledger)
-        self._covered: dict[SimNode, Slot] = {}  # by every peer's snapshot, when the node joined
+        self._origins = ProposalOriginTracker(invariants.ledger)
+        self._snapshot_slot_at_join: dict[
+            SimNode, Slot
+        ] = {}  # by every peer's snapshot, when the node joined
         self._release: dict[SimNode, int] = {}
         # The nodes that may lack what the cluster has activated: they joined, or were rolled back.
-        self._exempt: set[SimNode] = set()
+        self._exempt_nodes: set[SimNode] = set()
         self._is_active = True
-        is_mixed = not self._retires and self._rng.random() < MIXED_SHARE
+        is_mixed = not self._will_retire_command and self._rng.random() < MIXED_RELEASE_PROBABILITY
         for node in cluster.nodes:
             self._install(
-                node, self._rng.choice((FIRST, EXTENDED, BOTH)) if is_mixed else self._target
+                node,
+                self._rng.choice((RELEASE_INITIAL, RELEASE_ADDS_COMMAND, RELEASE_V1_AND_V2))
+                if is_mixed
+                else self._target,
             )
         cluster.on_join = self._join
 
     def start(self, admin: Administrator) -> None:
         """Schedule the deployments."""
         self._admin = admin
-        if self._retires:
+        if self._will_retire_command:
             self._add_member()
         self._schedule()
 
@@ -97,23 +117,26 @@ class Rollout:
         self._world.after(self._rng.expovariate(1 / self._pause_s), self._deploy_next)
 
     def finish(self) -> None:
-        """Stop the nodes that do not run ``BOTH``, so that they start with it when healed."""
+        """Stop the nodes that do not run ``RELEASE_V1_AND_V2``, so that they restart with it."""
         self._is_active = False
-        if self._switch_slot():
+        if self._migration_slot():
             self._invariants.coverage.hit("version changed under faults")
-        if self.model.added_at and self.model.added_at > self.model.first_batch()[0]:
+        if (
+            self.model.machine_added_slot
+            and self.model.machine_added_slot > self.model.first_batch()[0]
+        ):
             self._invariants.coverage.hit("state machine was added under faults")
         for node in self._cluster.nodes:
-            if self._release[node] != BOTH and not node.witness:
-                self._deploy(node, BOTH)
+            if self._release[node] != RELEASE_V1_AND_V2 and not node.witness:
+                self._deploy(node, RELEASE_V1_AND_V2)
 
-    def pending_work(self, healed: Sequence[SimNode]) -> str:
+    def pending_work(self, healed_nodes: Sequence[SimNode]) -> str:
         """Return a complaint if every member is healthy and the last changes are not in force."""
         self._check_nodes()
         members = self._invariants.timeline.latest.members
         required = {member.voter for member in members if member.part is not Part.WITNESS}
-        is_done = self.model.catch_up() == 2 and self.model.added_at
-        is_stuck = not is_done and required <= {node.voter for node in healed}
+        is_done = self.model.catch_up() == 2 and self.model.machine_added_slot
+        is_stuck = not is_done and required <= {node.voter for node in healed_nodes}
         return "every member has the latest code, but it is not in force" if is_stuck else ""
 
     def _check_nodes(self) -> None:
@@ -122,27 +145,30 @@ class Rollout:
             if not node.up or node.witness or node.is_halted:
                 continue
             executor = node.replica.executor
-            active, slot = executor.versions.active.get(STOCK), executor.applied_through
+            active, slot = executor.versions.active.get(STOCK_MACHINE), executor.applied_through
             found, expected = active and active.entry, self.model.entry_at(slot)
             text = "{} has {} in force at slot {}, but the log has {}"
             require(found == expected, 20, text, node.voter, found, slot, expected)
-            sees_divergence = (
-                DIVERGED in node.replica.status(node.clock.read(self._world.now)).dropped
+            reports_divergence = (
+                DIVERGENCE_REASON in node.replica.status(node.clock.read(self._world.now)).dropped
             )
-            require(not sees_divergence, 6, "{} takes a peer's state for diverged", node.voter)
+            require(not reports_divergence, 6, "{} takes a peer's state for diverged", node.voter)
 
-    def _switch_slot(self) -> int:
+    def _migration_slot(self) -> int:
         self.model.catch_up()
-        return self.model.switched_at
+        return self.model.migration_slot
 
     def _join(self, node: SimNode) -> None:
-        is_old = self._is_active and not self._retires and self._rng.random() < 0.3
-        self._exempt.add(node)
-        self._covered[node] = self._min_snapshot_slot()
-        self._install(node, FIRST if is_old else self._target if self._is_active else BOTH)
-        if self._release[node] == RETIRED and not node.witness:
+        is_old = self._is_active and not self._will_retire_command and self._rng.random() < 0.3
+        self._exempt_nodes.add(node)
+        self._snapshot_slot_at_join[node] = self._min_snapshot_slot()
+        self._install(
+            node,
+            RELEASE_INITIAL if is_old else self._target if self._is_active else RELEASE_V1_AND_V2,
+        )
+        if self._release[node] == RELEASE_DROPS_COMMAND and not node.witness:
             self._invariants.coverage.hit("member joined without a retired command")
-        if self._switch_slot() and not node.witness:
+        if self._migration_slot() and not node.witness:
             self._invariants.coverage.hit("member joined after a version change")
 
     def _min_snapshot_slot(self) -> Slot:
@@ -151,11 +177,11 @@ class Rollout:
 
     def _on_start(self, node: SimNode, replica: Replica) -> None:
         replica.activation.maintain_roster()
-        node.on_step = self._origins.observer(node, self._release[node])
+        node.on_step = self._origins.make_observer(node, self._release[node])
 
     def _install(self, node: SimNode, number: int) -> None:
         self._release[node] = number
-        node.machines = partial(machines_of, number)
+        node.machines = partial(machines_for_release, number)
         node.on_start = partial(self._on_start, node)
         node.on_incompatible = partial(self._on_incompatible, node)
 
@@ -164,45 +190,53 @@ class Rollout:
             return
         self._check_nodes()
         rng, nodes = self._rng, [node for node in self._cluster.nodes if not node.witness]
-        outdated = [node for node in nodes if self._release[node] < self._target]
-        if self._retires:
-            self._retire(nodes)
-        elif rng.random() < ROLLBACK_SHARE:
+        outdated_nodes = [node for node in nodes if self._release[node] < self._target]
+        if self._will_retire_command:
+            self._retire_command(nodes)
+        elif rng.random() < ROLLBACK_PROBABILITY:
             node = rng.choice(nodes)
-            self._exempt.add(node)
+            self._exempt_nodes.add(node)
             self._deploy(node, rng.randint(1, max(1, self._release[node] - 1)))
-        elif outdated:
-            self._deploy(rng.choice(outdated), self._target)
-        elif self._target < BOTH:
-            self._target = rng.randint(self._target + 1, BOTH)
-        elif self._switch_slot():
-            self._target = LAST
+        elif outdated_nodes:
+            self._deploy(rng.choice(outdated_nodes), self._target)
+        elif self._target < RELEASE_V1_AND_V2:
+            self._target = rng.randint(self._target + 1, RELEASE_V1_AND_V2)
+        elif self._migration_slot():
+            self._target = RELEASE_V2_ONLY
         self._schedule()
 
-    def _retire(self, nodes: Sequence[SimNode]) -> None:
+    def _retire_command(self, nodes: Sequence[SimNode]) -> None:
         """Retire a command once snapshots cover its last use. Late clients then send it again."""
         self.model.catch_up()
-        used = self.model.unreadable[RETIRED]
+        used = self.model.undecodable_slots[RELEASE_DROPS_COMMAND]
         self.is_retiring = bool(used)
         if not used or max(used) > self._min_snapshot_slot():
             return
-        self._target, self.is_retiring, self._retires = RETIRED, False, False
+        self._target, self.is_retiring, self._will_retire_command = (
+            RELEASE_DROPS_COMMAND,
+            False,
+            False,
+        )
         if self._rng.random() < 0.7:  # otherwise one at a time
             self._invariants.coverage.hit("all nodes restarted without a retired command")
             for node in nodes:
-                self._deploy(node, RETIRED)
+                self._deploy(node, RELEASE_DROPS_COMMAND)
         self._add_member()
 
     def _deploy(self, node: SimNode, number: int) -> None:
         if self._world.tracing:
             self._world.trace(f"operator: release {number} for {node.voter}")
-        if node.up and number == BOTH and node.replica.activation.status()[STOCK].migration_error:
+        if (
+            node.up
+            and number == RELEASE_V1_AND_V2
+            and node.replica.activation.status()[STOCK_MACHINE].migration_error
+        ):
             self._invariants.coverage.hit("failed migration was corrected")
         self._install(node, number)
         if node.up:
             node.crash(power_cut=False)
             self._start_soon(node)
-        if number == BOTH and 0 < node.facts.snapshot_through < self._switch_slot():
+        if number == RELEASE_V1_AND_V2 and 0 < node.facts.snapshot_through < self._migration_slot():
             self._invariants.coverage.hit("snapshot from before a version change was restored")
 
     def _start_soon(self, node: SimNode) -> None:
@@ -214,32 +248,36 @@ class Rollout:
 
     def _on_incompatible(self, node: SimNode, error: MachineIncompatible) -> None:
         number = self._release[node]
-        is_valid = self._may_stop(node, number, int(_SLOT.findall(str(error))[0]))
+        is_valid = self._may_stop(node, number, int(_SLOT_PATTERN.findall(str(error))[0]))
         require(is_valid, 20, "{} stops with release {}: {}", node.voter, number, error)
         self._invariants.coverage.hit("node refused code that could not run the log")
         if self._world.tracing:
             self._world.trace(f"{node.voter} stops: {error}")
-        self._install(node, BOTH)
+        self._install(node, RELEASE_V1_AND_V2)
         self._start_soon(node)
 
     def _may_stop(self, node: SimNode, number: int, slot: Slot) -> bool:
         """Whether a release cannot run a slot, and the cluster could not have spared it that."""
         model, version = self.model, self.model.catch_up()
-        if number >= BOTH:  # the last release needs a snapshot from after the switch
-            return number == LAST and node.facts.restoring_through < model.switched_at
+        if number >= RELEASE_V1_AND_V2:  # the last release needs a snapshot from after the switch
+            return number == RELEASE_V2_ONLY and node.facts.restoring_through < model.migration_slot
         is_removed = node.voter not in self._invariants.timeline.latest.everyone
-        is_exempt = is_removed or node in self._exempt
-        if number == FLAWED:
-            return is_exempt and slot == model.switched_at
+        is_exempt = is_removed or node in self._exempt_nodes
+        if number == RELEASE_BAD_MIGRATION:
+            return is_exempt and slot == model.migration_slot
         # A new cluster has no data, and does not wait for a member whose report is missing.
         first_slot, oldest = model.first_batch()
         first = self._origins.origin_of(first_slot)
-        is_exempt |= number < oldest and first is not None and node.voter not in first.reported
-        if (version == 2 and slot >= model.switched_at) or 0 < model.added_at <= slot:
+        is_exempt |= (
+            number < oldest and first is not None and node.voter not in first.reporting_peers
+        )
+        if (version == 2 and slot >= model.migration_slot) or 0 < model.machine_added_slot <= slot:
             return is_exempt
         origin = self._origins.origin_of(slot)
         if origin is not None and (origin.node, origin.release) == (node, number):
             return False  # a leader must disable a command that it lacks, before it proposes any
-        if slot <= self._covered.get(node, 0):
+        if slot <= self._snapshot_slot_at_join.get(node, 0):
             return False  # it should have received a snapshot
-        return slot in model.unreadable.get(number, ()) and (is_exempt or number == RETIRED)
+        return slot in model.undecodable_slots.get(number, ()) and (
+            is_exempt or number == RELEASE_DROPS_COMMAND
+        )

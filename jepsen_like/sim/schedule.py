@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from jepsen_like.sim.plan import DOUBLE_WEIGHT, INTERVAL_FAULTS, ROLLBACKS, Plan
+from jepsen_like.sim.plan import DOUBLE_WEIGHT_FAULTS, INTERVAL_FAULTS, ROLLBACK_FAULTS, Plan
 from jepsen_like.sim.rng import stream
 
 FIRST_ROLLBACK_NUMBER = 901
@@ -96,8 +96,10 @@ class FaultRecord:
 def generate_schedule(seed: int, plan: Plan) -> Schedule:
     """Generate a schedule of possibly overlapping faults for the whole fault phase."""
     rng = stream(seed, "spells")
-    faults = [name for name in plan.faults if name not in ROLLBACKS]
-    kinds: Sequence[str] = [name for name in (*INTERVAL_FAULTS, *DOUBLE_WEIGHT) if name in faults]
+    faults = [name for name in plan.faults if name not in ROLLBACK_FAULTS]
+    kinds: Sequence[str] = [
+        name for name in (*INTERVAL_FAULTS, *DOUBLE_WEIGHT_FAULTS) if name in faults
+    ]
     intervals: list[FaultInterval] = []
     at = 0.0
     while kinds:
@@ -114,10 +116,12 @@ def generate_schedule(seed: int, plan: Plan) -> Schedule:
 def _generate_rollbacks(seed: int, plan: Plan) -> list[FaultInterval]:
     """Generate the times at which data directories are copied, to be restored later."""
     rng = stream(seed, "copies")
-    count = rng.randint(1, ROLLBACKS_MAX) if set(ROLLBACKS) & set(plan.faults) else 0
+    count = rng.randint(1, ROLLBACKS_MAX) if set(ROLLBACK_FAULTS) & set(plan.faults) else 0
     times = sorted(rng.random() * plan.faults_s[0] for _ in range(count))
     return [
-        FaultInterval(FIRST_ROLLBACK_NUMBER + index, at, ROLLBACKS[0], 0.0, rng.getrandbits(48))
+        FaultInterval(
+            FIRST_ROLLBACK_NUMBER + index, at, ROLLBACK_FAULTS[0], 0.0, rng.getrandbits(48)
+        )
         for index, at in enumerate(times)
     ]
 

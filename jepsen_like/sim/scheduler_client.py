@@ -10,12 +10,12 @@ from functools import partial
 from typing import get_args
 
 from jepsen_like.sim.client_driver import ClientDriver
-from jepsen_like.sim.invariants import Invariants
+from jepsen_like.sim.invariants import InvariantMonitor
 from jepsen_like.sim.invariants.scheduler import SchedulerChecker
 from jepsen_like.sim.pacer import WorkloadClient
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
-from jepsen_like.workload.registers import SCHEDULER, numbered
+from jepsen_like.workload.registers import SCHEDULER_MACHINE, numbered
 from paxos.core.client.events import Outcome
 from paxos.core.ids import Slot
 from statemachines.task_log import TaskLog, requests
@@ -29,8 +29,8 @@ from statemachines.task_log.format import (
     TaskSpec,
 )
 
-_NODES = {"small": (1, 1), "large": (3, 1), "fast": (2, 8)}  # capacity and speed
-_FIRST_NUMBER = 2**32  # above the numbers of the other clients' commands
+_NODE_SPECS = {"small": (1, 1), "large": (3, 1), "fast": (2, 8)}  # capacity and speed
+_FIRST_COMMAND_ID = 2**32  # above the numbers of the other clients' commands
 
 
 def generate_command(
@@ -40,12 +40,12 @@ def generate_command(
 
     Only runs with ``with_schedules`` have a schedule, because its tasks rarely leave a worker idle.
     """
-    name, sample = rng.choice(list(_NODES)), rng.random()
+    name, sample = rng.choice(list(_NODE_SPECS)), rng.random()
     node = state.nodes.get(name)
     claimed = [task for task in state.tasks.values() if task.state == CLAIMED]
     ready = [task for task in state.tasks.values() if task.state == READY]
     if node is None or sample < 0.02:
-        return _register(rng, name)
+        return _register_command(rng, name)
     if node.drained or sample < 0.03:
         return requests.drain_command(name, not node.drained)
     if with_schedules and (sample < 0.06 or not state.schedules) and sample < 0.5:
@@ -54,12 +54,14 @@ def generate_command(
         interval = rng.choice((MICRO // 8, MICRO // 2, 2 * MICRO))
         missed: Missed = rng.choice(("all", *get_args(Missed)))
         overlap = rng.choice(get_args(Overlap))
-        task = _task(rng, f"s{number}")
+        task = _random_task(rng, f"s{number}")
         return requests.schedule_command(ScheduleSpec(task, interval, missed, overlap))
     if sample < 0.3:
         if len(ready) > 6:
             return requests.cancel_command(rng.choice(ready).spec.id)
-        return requests.submit_command([_task(rng, f"t{number}")], wait_for_node=sample < 0.15)
+        return requests.submit_command(
+            [_random_task(rng, f"t{number}")], wait_for_node=sample < 0.15
+        )
     if claimed and sample < 0.65:
         running = rng.choice(claimed)
         if sample < 0.35:
@@ -68,8 +70,8 @@ def generate_command(
     return requests.claim_command(name, node.registration, rng.choice((1, 3)), 10 * MICRO)
 
 
-def _register(rng: random.Random, name: str) -> bytes:
-    capacity, speed = (each * MICRO for each in _NODES[name])
+def _register_command(rng: random.Random, name: str) -> bytes:
+    capacity, speed = (each * MICRO for each in _NODE_SPECS[name])
     labels, lease = {"zone": rng.choice("ab")}, rng.choice((5, 60)) * MICRO
     node = requests.node_spec(
         name, "cloud", lease=lease, capacity=capacity, speed=speed, labels=labels
@@ -78,7 +80,7 @@ def _register(rng: random.Random, name: str) -> bytes:
     return requests.declare_command(node, 0, kinds, 8) if kinds else requests.register_command(node)
 
 
-def _task(rng: random.Random, task_id: str) -> TaskSpec:
+def _random_task(rng: random.Random, task_id: str) -> TaskSpec:
     return requests.task_spec(
         task_id,
         rng.choice("xxyz"),
@@ -95,12 +97,14 @@ class SchedulerClient(WorkloadClient):
     stream_name = "scheduler operation"
 
     def __init__(
-        self, world: World, driver: ClientDriver, schedule: Schedule, invariants: Invariants
+        self, world: World, driver: ClientDriver, schedule: Schedule, invariants: InvariantMonitor
     ) -> None:
         super().__init__(world, driver, schedule, invariants.histories)
-        reference = invariants.machines.models[SCHEDULER]
+        reference = invariants.machines.models[SCHEDULER_MACHINE]
         assert isinstance(reference, TaskLog)
-        self._checker = invariants.machines.observers[SCHEDULER] = SchedulerChecker(reference)
+        self._checker = invariants.machines.observers[SCHEDULER_MACHINE] = SchedulerChecker(
+            reference
+        )
 
     def finish(self) -> None:
         """Stop the workload."""
@@ -108,10 +112,10 @@ class SchedulerClient(WorkloadClient):
 
     def _run_turn(self, number: int, rng: random.Random, timeout_s: float) -> None:
         payload = generate_command(rng, self._checker, number, self._world.seed % 2 == 0)
-        command = numbered(_FIRST_NUMBER + number, payload)
+        command = numbered(_FIRST_COMMAND_ID + number, payload)
         self._begin(1)
         callback = partial(self._on_done, command, self._histories.min_slot(), number)
-        self._driver.submit(SCHEDULER, [command], timeout_s, [callback])
+        self._driver.submit(SCHEDULER_MACHINE, [command], timeout_s, [callback])
         self._driver.flush()
 
     def _on_done(self, command: bytes, floor: Slot, number: int, outcome: Outcome) -> None:

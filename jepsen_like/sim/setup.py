@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Protocol
 
-from jepsen_like.sim.invariants import Invariants, NodeFacts, describe
+from jepsen_like.sim.invariants import InvariantMonitor, ObservedNodeState, error_result
 from paxos.core.config import Configuration, Configurations
 from paxos.core.consensus.records import Recovered
 from paxos.core.errors import MachineIncompatible
@@ -26,7 +26,7 @@ from paxos.core.state_machine import (
     StateMachine,
     Timed,
     Watchable,
-    batched,
+    as_batch_machine,
 )
 
 
@@ -73,7 +73,7 @@ class NodeSetup:
         return Configurations(self.initial, self.alpha)
 
 
-VERSION_MEMBERS = (
+VERSIONING_ATTRIBUTES = (
     *("machine_version", "oldest_version", "migrate"),
     *("describe", "common_schema", "adopt", "disabled"),
 )
@@ -84,19 +84,23 @@ class ObservedMachine:
     """A state machine wrapper that reports applied commands to the checkers."""
 
     def __init__(
-        self, name: str, machine: StateMachine, facts: NodeFacts, invariants: Invariants
+        self,
+        name: str,
+        machine: StateMachine,
+        facts: ObservedNodeState,
+        invariants: InvariantMonitor,
     ) -> None:
         self._name = name
         self._machine = machine
-        self._watchable = machine if isinstance(machine, Watchable) else None
+        self._watch_machine = machine if isinstance(machine, Watchable) else None
         self.has_calendar_timers = getattr(machine, "has_calendar_timers", False)
-        self._timed = machine if isinstance(machine, Timed) else None
-        self._guarded = machine if isinstance(machine, Guarded) else None
+        self._timer_machine = machine if isinstance(machine, Timed) else None
+        self._acl_machine = machine if isinstance(machine, Guarded) else None
         self._facts = facts
         self._checker = invariants.machines
         self._on_apply = invariants.machines.on_apply
         self.rehearse = partial(rehearse, name, machine)  # the checkers must not see the copy
-        for member in VERSION_MEMBERS:
+        for member in VERSIONING_ATTRIBUTES:
             if hasattr(machine, member):
                 setattr(self, member, getattr(machine, member))
 
@@ -107,7 +111,7 @@ class ObservedMachine:
         except MachineIncompatible:
             raise  # the node stops instead of applying the command
         except Exception as error:
-            self._on_apply(self._facts, self._name, at, command, describe(error, at), True)
+            self._on_apply(self._facts, self._name, at, command, error_result(error, at), True)
             raise
         self._on_apply(self._facts, self._name, at, command, result, False)
         return result
@@ -118,25 +122,25 @@ class ObservedMachine:
 
     def watch(self, query: bytes) -> bytes | None:
         """Delegate to the wrapped state machine."""
-        return None if self._watchable is None else self._watchable.watch(query)
+        return None if self._watch_machine is None else self._watch_machine.watch(query)
 
     def due(self) -> int | None:
         """Delegate to the wrapped state machine."""
-        return None if self._timed is None else self._timed.due()
+        return None if self._timer_machine is None else self._timer_machine.due()
 
     def pass_time(self, at: Stamp) -> None:
         """Fire the timers and report that they fired."""
-        if self._timed is not None:
-            self._timed.pass_time(at)
+        if self._timer_machine is not None:
+            self._timer_machine.pass_time(at)
             self._checker.on_timers(self._name, at)
 
     def command_needs(self, command: bytes) -> Iterable[RequiredPermission | Ownership]:
         """Delegate to the wrapped state machine."""
-        return () if self._guarded is None else self._guarded.command_needs(command)
+        return () if self._acl_machine is None else self._acl_machine.command_needs(command)
 
     def query_needs(self, query: bytes) -> Iterable[RequiredPermission]:
         """Delegate to the wrapped state machine."""
-        return () if self._guarded is None else self._guarded.query_needs(query)
+        return () if self._acl_machine is None else self._acl_machine.query_needs(query)
 
     def snapshot(self) -> Iterable[bytes]:
         """Delegate to the wrapped state machine."""
@@ -152,10 +156,10 @@ class ObservedBatchedMachine(ObservedMachine):
     """The ``ObservedMachine`` wrapper for a state machine that applies commands in batches."""
 
     def __init__(
-        self, name: str, machine: Batched, facts: NodeFacts, invariants: Invariants
+        self, name: str, machine: Batched, facts: ObservedNodeState, invariants: InvariantMonitor
     ) -> None:
         super().__init__(name, machine, facts, invariants)
-        self._batched = machine
+        self._batch_machine = machine
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Apply a command and report its result."""
@@ -163,21 +167,21 @@ class ObservedBatchedMachine(ObservedMachine):
 
     def apply_all(self, commands: Sequence[bytes], at: Stamp) -> Sequence[bytes | Exception]:
         """Apply a batch of commands and report each result."""
-        results = self._batched.apply_all(commands, at)
+        results = self._batch_machine.apply_all(commands, at)
         for position, (command, data) in enumerate(
             zip(commands, results, strict=True), at.position
         ):
             failed = isinstance(data, Exception)
-            result = describe(data, at) if isinstance(data, Exception) else data
+            result = error_result(data, at) if isinstance(data, Exception) else data
             self._on_apply(self._facts, self._name, at.moved_to(position), command, result, failed)
         return results
 
 
 def observe_machine(
-    name: str, machine: StateMachine, facts: NodeFacts, invariants: Invariants
+    name: str, machine: StateMachine, facts: ObservedNodeState, invariants: InvariantMonitor
 ) -> ObservedMachine:
     """Wrap a state machine so that it reports applied commands to the checkers."""
-    batching = batched(machine)
-    if batching is None:
+    batch_machine = as_batch_machine(machine)
+    if batch_machine is None:
         return ObservedMachine(name, machine, facts, invariants)
-    return ObservedBatchedMachine(name, batching, facts, invariants)
+    return ObservedBatchedMachine(name, batch_machine, facts, invariants)

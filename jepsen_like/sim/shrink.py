@@ -23,7 +23,7 @@ from jepsen_like.sim.replay import Case
 from jepsen_like.sim.schedule import Schedule, generate_schedule
 from jepsen_like.sim.setup import ReplicaFactory
 from jepsen_like.sim.simulation import Outcome, Simulation
-from jepsen_like.sim.world import Sink, World
+from jepsen_like.sim.world import TraceSink, World
 from paxos.core.limits import Limits
 from paxos.core.replica import Replica
 
@@ -39,7 +39,7 @@ OPERATION_LIMITS = (0, 1, 2, 4, 8, 16)
 Each limit gives a different run, so a low limit may reproduce a failure that a higher one does not.
 """
 
-RATES = {
+FAULT_RATE_FIELDS = {
     "loss": "loss",
     "duplication": "duplication",
     "delay": "spikes",
@@ -91,7 +91,7 @@ def shrink(case: Case, factory: ReplicaFactory = Replica, runs: int = RUNS_DEFAU
     Raises:
         NothingToShrink: The run violates no invariant.
     """
-    search = _Search(case, factory, runs)
+    search = _Shrinker(case, factory, runs)
     search.run()
     trace: list[str] = []
     outcome = run_case(search.best, factory, trace.append)
@@ -114,7 +114,7 @@ def case_size(case: Case, outcome: Outcome) -> int:
 
 def background_faults(plan: Plan) -> list[str]:
     """Return the background faults that a plan enables."""
-    return [fault for fault, rate in RATES.items() if getattr(plan, rate)]
+    return [fault for fault, rate in FAULT_RATE_FIELDS.items() if getattr(plan, rate)]
 
 
 class _TimeLimitReached(BaseException):
@@ -122,7 +122,7 @@ class _TimeLimitReached(BaseException):
 
 
 def run_case(
-    case: Case, factory: ReplicaFactory, sink: Sink | None = None, until_s: float = math.inf
+    case: Case, factory: ReplicaFactory, sink: TraceSink | None = None, until_s: float = math.inf
 ) -> Outcome:
     """Run a case to its end, to the first violation, or to ``until_s``."""
 
@@ -145,38 +145,38 @@ def run_case(
     return simulation.outcome(None)
 
 
-class _Search:
+class _Shrinker:
     """The search state: the smallest failing case so far and the remaining budget."""
 
     def __init__(self, case: Case, factory: ReplicaFactory, runs: int) -> None:
         self.best = case
         self.runs_used = 1
         self._factory = factory
-        self._runs = runs
+        self._runs_max = runs
         self._outcome = run_case(case, factory)
         if self._outcome.number is None:
             raise NothingToShrink(f"seed {case.seed} violates nothing")
-        self._trim()
+        self._drop_late_faults()
 
     def run(self) -> None:
         """Shrink the case until no step makes progress or the budget is exhausted."""
         before = -1
-        while self.runs_used < self._runs and before != self._size():
+        while self.runs_used < self._runs_max and before != self._size():
             before = self._size()
             self._limit_operations()
             self._drop_faults()
-            self._disable_background()
+            self._disable_background_faults()
             self._simplify_cluster()
             self._drop_operations()
 
     def _size(self) -> int:
         return case_size(self.best, self._outcome)
 
-    def _accept(self, plan: Plan | None = None, schedule: Schedule | None = None) -> bool:
+    def _try_candidate(self, plan: Plan | None = None, schedule: Schedule | None = None) -> bool:
         """Try a variant of the best case, and keep it if it violates the same rule."""
         best = self.best
         candidate = Case(best.seed, plan or best.plan, schedule or best.schedule)
-        if candidate == best or self.runs_used >= self._runs:
+        if candidate == best or self.runs_used >= self._runs_max:
             return False
         self.runs_used += 1
         until_s = DURATION_FACTOR * self._outcome.seconds + candidate.plan.timing.election_timeout_s
@@ -184,10 +184,10 @@ class _Search:
         if (outcome.number, outcome.rule) != (self._outcome.number, self._outcome.rule):
             return False
         self.best, self._outcome = candidate, outcome
-        self._trim()
+        self._drop_late_faults()
         return True
 
-    def _trim(self) -> None:
+    def _drop_late_faults(self) -> None:
         """Remove the faults scheduled after the violation, which cannot affect it."""
         schedule = self.best.schedule
         intervals = tuple(each for each in schedule.spells if each.at_s <= self._outcome.seconds)
@@ -196,28 +196,28 @@ class _Search:
     # --- shrinking steps ---
 
     def _drop_faults(self) -> None:
-        def keep(intervals: Sequence[object]) -> bool:
+        def try_subset(intervals: Sequence[object]) -> bool:
             kept = tuple(each for each in self.best.schedule.spells if each in intervals)
-            return self._accept(schedule=replace(self.best.schedule, spells=kept))
+            return self._try_candidate(schedule=replace(self.best.schedule, spells=kept))
 
-        minimize(lambda: self.best.schedule.spells, keep)
+        minimize(lambda: self.best.schedule.spells, try_subset)
 
-    def _disable_background(self) -> None:
+    def _disable_background_faults(self) -> None:
         faults = background_faults(self.best.plan)
-        if len(faults) > 1 and self._accept(_without(self.best.plan, faults)):
+        if len(faults) > 1 and self._try_candidate(_without_faults(self.best.plan, faults)):
             return
         for fault in faults:
-            self._accept(_without(self.best.plan, [fault]))
+            self._try_candidate(_without_faults(self.best.plan, [fault]))
 
     def _simplify_cluster(self) -> None:
         for change in _simplifications(self.best.plan):
-            self._accept(change(self.best.plan))
+            self._try_candidate(change(self.best.plan))
 
     def _limit_operations(self) -> None:
         """Limit the operations per client, trying the lowest limit first since it runs fastest."""
         limit = self.best.schedule.operations_max or self._outcome.operations
         for bound in (*OPERATION_LIMITS, limit - 1):
-            if bound < limit and self._accept(
+            if bound < limit and self._try_candidate(
                 schedule=replace(self.best.schedule, operations_max=bound)
             ):
                 return
@@ -232,20 +232,22 @@ class _Search:
         def remaining() -> list[tuple[int, int]]:
             return [each for each in candidates if each not in self.best.schedule.skip]
 
-        def keep(operations: Sequence[object]) -> bool:
+        def try_subset(operations: Sequence[object]) -> bool:
             skip = frozenset(each for each in candidates if each not in operations)
-            return self._accept(schedule=replace(self.best.schedule, skip=skip))
+            return self._try_candidate(schedule=replace(self.best.schedule, skip=skip))
 
-        minimize(remaining, keep)
+        minimize(remaining, try_subset)
 
 
-def minimize(remaining: Callable[[], Sequence[_T]], keep: Callable[[Sequence[_T]], bool]) -> None:
+def minimize(
+    remaining: Callable[[], Sequence[_T]], try_subset: Callable[[Sequence[_T]], bool]
+) -> None:
     """Remove as many items as possible: try all at once, then ever smaller chunks.
 
-    ``remaining`` returns the current items. ``keep`` is called with the items that would remain,
-    and returns whether it accepted the removal.
+    ``remaining`` returns the current items. ``try_subset`` is called with the items that would
+    remain, and returns whether it accepted the removal.
     """
-    if not remaining() or keep(()):
+    if not remaining() or try_subset(()):
         return
     size = len(remaining())
     while size > 1:
@@ -253,13 +255,13 @@ def minimize(remaining: Callable[[], Sequence[_T]], keep: Callable[[Sequence[_T]
         start = 0
         while start < len(remaining()):
             items = remaining()
-            if not keep([*items[:start], *items[start + size :]]):
+            if not try_subset([*items[:start], *items[start + size :]]):
                 start += size
 
 
-def _without(plan: Plan, faults: Sequence[str]) -> Plan:
+def _without_faults(plan: Plan, faults: Sequence[str]) -> Plan:
     remaining = tuple(fault for fault in plan.faults if fault not in faults)
-    zero_rates: dict[str, Any] = {RATES[fault]: 0.0 for fault in faults}
+    zero_rates: dict[str, Any] = {FAULT_RATE_FIELDS[fault]: 0.0 for fault in faults}
     return replace(plan, faults=remaining, **zero_rates)
 
 

@@ -23,7 +23,7 @@ from jepsen_like.sim.client import SimClient
 from jepsen_like.sim.client_driver import ClientDriver
 from jepsen_like.sim.cluster import Cluster, MachinesFactory
 from jepsen_like.sim.fault_budget import FaultBudget
-from jepsen_like.sim.faults.clocks import scramble_wall_clocks
+from jepsen_like.sim.faults.clocks import randomize_wall_clocks
 from jepsen_like.sim.faults.targets import FaultContext
 from jepsen_like.sim.invariants import Violation, require
 from jepsen_like.sim.invariants.exclusion import ExclusionChecker
@@ -34,7 +34,7 @@ from jepsen_like.sim.nemesis import Nemesis
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.pacer import WorkloadClient, default_timeout_s
 from jepsen_like.sim.plan import Plan, generate_plan
-from jepsen_like.sim.reader import Reader
+from jepsen_like.sim.reader import ReadOnlyClient
 from jepsen_like.sim.recorder import Recorder
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.rollout import Rollout
@@ -43,25 +43,25 @@ from jepsen_like.sim.scheduler_client import SchedulerClient
 from jepsen_like.sim.setup import ReplicaFactory
 from jepsen_like.sim.stock_client import StockClient
 from jepsen_like.sim.task_client import TaskClient, TaskTracker
-from jepsen_like.sim.world import Sink, World
+from jepsen_like.sim.world import TraceSink, World
 from jepsen_like.workload.registers import make_machines
-from jepsen_like.workload.releases import machines_of
+from jepsen_like.workload.releases import machines_for_release
 from paxos.core.config import Configuration
 from paxos.core.ids import Slot
 from paxos.core.replica import Replica
 
-POLL_S = 0.05
+POLL_INTERVAL_S = 0.05
 """Interval between checks for the end of a phase."""
 
-PROGRESS_TIMEOUTS = 20
+STALL_TIMEOUT_FACTOR = 20
 """The time that a healed cluster may go without progress, in election timeouts.
 
-``PROGRESS_S`` seconds are added to it. An election takes a few timeouts, and clients may need as
+``STALL_GRACE_S`` seconds are added to it. An election takes a few timeouts, and clients may need as
 long again to find the leader.
 """
-PROGRESS_S = 5.0
+STALL_GRACE_S = 5.0
 
-FETCH_TIMEOUTS = 40
+FETCH_TIMEOUT_FACTOR = 40
 """Extra election timeouts without progress that are allowed during a snapshot transfer.
 
 A lost chunk is requested again after ten timeouts, measured on a clock that may run slow. A slow
@@ -122,7 +122,7 @@ class Outcome:
 def simulate(
     seed: int,
     factory: ReplicaFactory = Replica,
-    sink: Sink | None = None,
+    sink: TraceSink | None = None,
     plan: Plan | None = None,
     schedule: Schedule | None = None,
 ) -> Outcome:
@@ -170,7 +170,7 @@ class Simulation:
         if plan.kv:
             machines = partial(with_kv_store, machines)
         self._cluster = Cluster(
-            world, factory, partial(machines_of, 1) if plan.versions else machines
+            world, factory, partial(machines_for_release, 1) if plan.versions else machines
         )
         self._rollout = Rollout(self._cluster) if plan.versions else None
         self._invariants = self._cluster.invariants
@@ -183,8 +183,8 @@ class Simulation:
         self.recorder = Recorder(world) if plan.recorded or world.tracing else None
         self._task_tracker = TaskTracker(world) if plan.task_log else None
         self._kv = KvChecker(self._invariants) if plan.kv else None
-        self._fence = FencingChecker()
-        self._exclusion = ExclusionChecker()
+        self._fencing_checker = FencingChecker()
+        self._exclusion_checker = ExclusionChecker()
         self._acl_checker = AclChecker()
         self._clients = [self._make_client(driver, schedule) for driver in drivers]
         self._admin = Administrator(self._cluster, self._make_fault_budget)
@@ -193,19 +193,24 @@ class Simulation:
             world, self._cluster.network, self._nodes, drivers, fault_budget, self._admin
         )
         self._nemesis = Nemesis(self._context, schedule)
-        self._healed: list[SimNode] = []
+        self._recovered_nodes: list[SimNode] = []
         self.healed_s: float | None = None
 
     def _make_client(self, driver: ClientDriver, schedule: Schedule) -> WorkloadClient:
         histories = self._invariants.histories
         if driver.number > self._plan.clients:
-            extra = SchedulerClient if self._plan.task_log else Reader
+            extra = SchedulerClient if self._plan.task_log else ReadOnlyClient
             return extra(self.world, driver, schedule, self._invariants)
         if self._rollout is not None:
             return StockClient(self.world, driver, schedule, histories, self._rollout)
         if self._plan.locks:
             return LockClient(
-                self.world, driver, schedule, self._invariants, self._fence, self._exclusion
+                self.world,
+                driver,
+                schedule,
+                self._invariants,
+                self._fencing_checker,
+                self._exclusion_checker,
             )
         if self._plan.rights:
             return AclClient(self.world, driver, schedule, self._invariants, self._acl_checker)
@@ -234,9 +239,9 @@ class Simulation:
         return self._nodes
 
     @property
-    def episodes(self) -> list[FaultRecord]:
+    def fault_records(self) -> list[FaultRecord]:
         """The record of each fault started so far."""
-        return self._nemesis.episodes
+        return self._nemesis.fault_records
 
     @property
     def chosen_through(self) -> Slot:
@@ -261,15 +266,15 @@ class Simulation:
             Violation: An invariant is violated.
         """
         self._begin()
-        self._run_faults()
+        self._run_fault_phase()
         self._heal()
-        if not self._context.fault_budget.has_quorums(self._healed):
+        if not self._context.fault_budget.has_quorums(self._recovered_nodes):
             self._run_without_quorum()
         else:
-            self._run_healed()
-            self._cluster.check_final_state(self._healed)
-        self._invariants.histories.check_final()
-        problem = self._fence.find_violation()
+            self._run_recovery_phase()
+            self._cluster.check_final_state(self._recovered_nodes)
+        self._invariants.histories.check_rejected_commands()
+        problem = self._fencing_checker.find_violation()
         require(not problem, 11, "locks: {}", problem)
         problem = self._acl_checker.find_violation()
         require(not problem, 19, "{}", problem)
@@ -278,7 +283,7 @@ class Simulation:
         elif self._plan.recorded and self.recorder is not None:
             self.recorder.check_history()
 
-    def elects(self, leaders: tuple[int, ...]) -> bool:
+    def reproduces_leaders(self, leaders: tuple[int, ...]) -> bool:
         """Run the fault phase and return whether it elects exactly ``leaders``, in order.
 
         The run stops at the first mismatch.
@@ -290,7 +295,7 @@ class Simulation:
         next_poll = 0.0
         while True:
             self.world.advance(next_poll)
-            next_poll = self.world.now + POLL_S
+            next_poll = self.world.now + POLL_INTERVAL_S
             elected = tuple(ballot.node for ballot in self._invariants.leadership.ballots)
             if elected != leaders[: len(elected)]:
                 return False
@@ -301,22 +306,22 @@ class Simulation:
         if self.world.tracing:
             self.world.trace(f"seed {self.world.seed}: {self._plan}")
         if self._plan.locks and self._plan.faults:
-            scramble_wall_clocks(self._context, stream(self.world.seed, "wall clocks"))
+            randomize_wall_clocks(self._context, stream(self.world.seed, "wall clocks"))
         self._cluster.start()
         for client in self._clients:
             client.start()
         self._nemesis.start()
-        if self._plan.upgrades:
+        if self._plan.has_upgrade:
             schedule_upgrade(self._admin, stream(self.world.seed, "upgrade"))
         if self._rollout is not None:
             self._rollout.start(self._admin)
 
-    def _run_faults(self) -> None:
+    def _run_fault_phase(self) -> None:
         world = self.world
         next_poll = 0.0
         while True:
             world.advance(next_poll)
-            next_poll = world.now + POLL_S
+            next_poll = world.now + POLL_INTERVAL_S
             if self._is_fault_phase_over():
                 return
 
@@ -325,43 +330,49 @@ class Simulation:
         now, target, delivered = self.world.now, self._plan.deliveries, self.world.deliveries
         if now >= max_s or delivered >= 1.5 * target:
             return True
-        return now >= min_s and delivered >= target and self._commands() >= self._plan.commands
+        return (
+            now >= min_s
+            and delivered >= target
+            and self._completed_commands() >= self._plan.commands
+        )
 
     def _heal(self) -> None:
         """Heal some or all of the intact nodes, and give the others permanent faults."""
         rng, fault_budget = stream(self.world.seed, "healed"), self._context.fault_budget
-        self._healed = intact = fault_budget.intact_nodes
+        self._recovered_nodes = intact_nodes = fault_budget.intact_nodes
         if self._plan.permanent:
             share = rng.random()
-            for node in rng.sample(intact, len(intact)):
-                rest = [other for other in self._healed if other is not node]
+            for node in rng.sample(intact_nodes, len(intact_nodes)):
+                rest = [other for other in self._recovered_nodes if other is not node]
                 if rng.random() < share and fault_budget.has_quorums(rest):
-                    self._healed = rest
-        unhealed = [node for node in self._nodes if node not in self._healed]
+                    self._recovered_nodes = rest
+        faulty_nodes = [node for node in self._nodes if node not in self._recovered_nodes]
         if self.world.tracing:
-            self.world.trace(f"nemesis: healed are {' '.join(str(n.voter) for n in self._healed)}")
+            self.world.trace(
+                f"nemesis: healed are {' '.join(str(n.voter) for n in self._recovered_nodes)}"
+            )
         self.healed_s = self.world.now
         if self._rollout is not None:
             self._rollout.finish()
-        self._nemesis.heal(self._healed)
-        self._nemesis.inject_permanent(unhealed, rng)
-        if unhealed:
+        self._nemesis.heal(self._recovered_nodes)
+        self._nemesis.inject_permanent(faulty_nodes, rng)
+        if faulty_nodes:
             self._invariants.check_recoverable()  # the remaining faults may still cause elections
         else:
             self._invariants.on_heal()
         for client in self._clients:
-            client.speed_up()
-        self._admin.finish(self._healed)
+            client.reduce_think_time()
+        self._admin.finish(self._recovered_nodes)
 
-    def _run_healed(self) -> None:
+    def _run_recovery_phase(self) -> None:
         world = self.world
-        bound = PROGRESS_S + PROGRESS_TIMEOUTS * self._plan.timing.election_timeout_s
-        next_poll, progress, since, finishing = 0.0, (-1, 0, 0), world.now, False
+        bound = STALL_GRACE_S + STALL_TIMEOUT_FACTOR * self._plan.timing.election_timeout_s
+        next_poll, progress, since, is_finishing = 0.0, (-1, 0, 0), world.now, False
         while True:
             world.advance(next_poll)
-            next_poll = world.now + POLL_S
-            if not finishing and self._is_workload_done():
-                finishing = True
+            next_poll = world.now + POLL_INTERVAL_S
+            if not is_finishing and self._is_workload_done():
+                is_finishing = True
                 for client in self._clients:
                     client.finish()
             pending = self._pending_work()
@@ -373,14 +384,16 @@ class Simulation:
             text = "no progress for {:.1f} s although all faults have ended: {}"
             stuck_s = world.now - since
             if stuck_s >= bound:
-                grace_s = FETCH_TIMEOUTS * self._plan.timing.election_timeout_s
+                grace_s = FETCH_TIMEOUT_FACTOR * self._plan.timing.election_timeout_s
                 grace_s *= self._needs_snapshot()
                 require(stuck_s < bound + grace_s, 13, text, stuck_s, pending)
 
     def _needs_snapshot(self) -> bool:
         """Return whether a node needs a snapshot transfer because peers compacted their logs."""
-        compacted = max(node.facts.compacted_through for node in self._healed)
-        return any(node.up and node.facts.decided_through < compacted for node in self._healed)
+        compacted = max(node.facts.compacted_through for node in self._recovered_nodes)
+        return any(
+            node.up and node.facts.decided_through < compacted for node in self._recovered_nodes
+        )
 
     def _progress(self) -> tuple[int, int, int]:
         """Measure progress as (number of responses, total applied slots, download offsets).
@@ -391,8 +404,8 @@ class Simulation:
         responses = self._admin.steps + sum(client.responses for client in self._clients)
         if any(client.in_flight for client in self._clients):
             return responses, 0, 0
-        self._healed = [node for node in self._healed if not node.retired]
-        replicas = [node.replica for node in self._healed]
+        self._recovered_nodes = [node for node in self._recovered_nodes if not node.retired]
+        replicas = [node.replica for node in self._recovered_nodes]
         applied = sum(each.executor.applied_through for each in replicas)
         return responses, applied, sum(each.snapshots.fetcher.offset for each in replicas)
 
@@ -401,31 +414,31 @@ class Simulation:
         waiting = [client.number for client in self._clients if not client.is_finished]
         if waiting:
             return f"clients {waiting} wait"
-        if self._admin.busy:
+        if self._admin.is_busy:
             return "the administrator waits"
-        healed = [node for node in self._healed if not node.retired]
-        if self._rollout is not None and (waiting_for := self._rollout.pending_work(healed)):
-            return waiting_for
-        return self._cluster.convergence_gap(healed)
+        healed_nodes = [node for node in self._recovered_nodes if not node.retired]
+        if self._rollout is not None and (reason := self._rollout.pending_work(healed_nodes)):
+            return reason
+        return self._cluster.describe_convergence_gap(healed_nodes)
 
     def _run_without_quorum(self) -> None:
         """Check that every client operation ends in time although no quorum remains."""
         self._invariants.coverage.hit("no quorum was left")
         for client in self._clients:
             client.stop()
-        deadline = self.world.now + default_timeout_s(self._plan) + PROGRESS_S
+        deadline = self.world.now + default_timeout_s(self._plan) + STALL_GRACE_S
         while any(client.in_flight for client in self._clients):
             self.world.step()
-            late = [client.number for client in self._clients if client.in_flight]
-            require(self.world.now < deadline, 13, "clients {} received no response", late)
+            stuck_clients = [client.number for client in self._clients if client.in_flight]
+            require(self.world.now < deadline, 13, "clients {} received no response", stuck_clients)
 
     def _is_workload_done(self) -> bool:
         started = sum(client.started for client in self._clients)
-        is_done = self._commands() >= self._plan.commands
+        is_done = self._completed_commands() >= self._plan.commands
         is_done = is_done or started >= OPERATIONS_PER_COMMAND * self._plan.commands
-        return is_done or all(client.exhausted for client in self._clients)
+        return is_done or all(client.is_exhausted for client in self._clients)
 
-    def _commands(self) -> int:
+    def _completed_commands(self) -> int:
         return sum(client.completed for client in self._clients)
 
     def outcome(self, failure: Violation | None) -> Outcome:
@@ -436,7 +449,7 @@ class Simulation:
             text="" if failure is None else failure.text,
             rule="" if failure is None else failure.rule,
             deliveries=self.world.deliveries,
-            commands=self._commands(),
+            commands=self._completed_commands(),
             elections=len(self._invariants.leadership.ballots),
             effects=self.world.effects,
             coverage=self._invariants.coverage.counts,

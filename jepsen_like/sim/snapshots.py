@@ -31,13 +31,13 @@ if TYPE_CHECKING:
     from jepsen_like.sim.disk import NodeDisk
     from paxos.storage.base import SnapshotWriter
 
-PIECES = (1, 1, 2, 5, 50)
+CHUNKS_PER_STEP_CHOICES = (1, 1, 2, 5, 50)
 """Choices for the number of snapshot pieces serialized in one step."""
 
-PAUSE_S = 0.02
+STEP_DELAY_MAX_S = 0.02
 """Maximum delay between steps."""
 
-CHECK_S = 0.5
+VERIFY_MAX_S = 0.5
 """Maximum time to verify a fetched snapshot, which in production can be gigabytes."""
 
 
@@ -78,35 +78,35 @@ class SnapshotIO:
         self._notify = notify
         self._send = send
         self._fail = fail
-        self._open = True
+        self._is_open = True
         # The snapshot being saved.
-        self._saving: Snapshot | None = None
-        self._pieces: Iterator[bytes] = iter(())
+        self._pending_snapshot: Snapshot | None = None
+        self._chunks: Iterator[bytes] = iter(())
         self._save_writer: SnapshotWriter | None = None
-        self._finishing = False
+        self._is_finishing = False
         # The snapshot being fetched.
-        self._fetching: SnapshotName | None = None
+        self._fetch_name: SnapshotName | None = None
         self._fetch_writer: SnapshotWriter | None = None
 
     def crash(self) -> None:
         """Stop all I/O. A snapshot in its final fsync may still become durable."""
-        self._open = False
-        if self._finishing and self._save_writer is not None and self._rng.random() < 0.5:
+        self._is_open = False
+        if self._is_finishing and self._save_writer is not None and self._rng.random() < 0.5:
             self._disk.finish_during_crash(self._save_writer, self._rng)
 
-    def _after(self, delay: float, action: Callable[[], None]) -> None:
+    def _call_later(self, delay: float, action: Callable[[], None]) -> None:
         self._world.after(delay, self._run, action)
 
     def _run(self, action: Callable[[], None]) -> None:
-        if not self._open:
+        if not self._is_open:
             return
         if self.paused:
-            self._after(PAUSE_S, action)
+            self._call_later(STEP_DELAY_MAX_S, action)
             return
         try:
             action()
         except StorageFailed:
-            self._open = False
+            self._is_open = False
             self._fail()
 
     def _sync_s(self) -> float:
@@ -116,20 +116,20 @@ class SnapshotIO:
 
     def save(self, snapshot: Snapshot) -> None:
         """Start saving a snapshot."""
-        if self._saving is not None:
+        if self._pending_snapshot is not None:
             raise Violation(0, f"snapshot {snapshot.head.through} requested during another save")
-        self._saving = snapshot
-        self._after(self._rng.random() * PAUSE_S, self._begin)
+        self._pending_snapshot = snapshot
+        self._call_later(self._rng.random() * STEP_DELAY_MAX_S, self._begin)
 
     def _begin(self) -> None:
-        if self._saving is None:
+        if self._pending_snapshot is None:
             return
         try:
-            self._save_writer = self._disk.begin_snapshot(self._saving.head.through)
+            self._save_writer = self._disk.begin_snapshot(self._pending_snapshot.head.through)
         except StorageFull:
             self._abort_save()
             return
-        self._pieces = snapshot_format.encode(self._saving)
+        self._chunks = snapshot_format.encode(self._pending_snapshot)
         self._advance()
 
     def _advance(self) -> None:
@@ -137,21 +137,21 @@ class SnapshotIO:
         if writer is None:
             return
         try:
-            for _ in range(self._rng.choice(PIECES)):
-                piece = next(self._pieces, None)
+            for _ in range(self._rng.choice(CHUNKS_PER_STEP_CHOICES)):
+                piece = next(self._chunks, None)
                 if piece is None:
-                    self._finishing = True
-                    self._after(self._sync_s(), self._finish)
+                    self._is_finishing = True
+                    self._call_later(self._sync_s(), self._finish)
                     return
                 writer.write(piece)
         except StorageFull:
             writer.abandon()
             self._abort_save()
             return
-        self._after(self._rng.random() * PAUSE_S, self._advance)
+        self._call_later(self._rng.random() * STEP_DELAY_MAX_S, self._advance)
 
     def _finish(self) -> None:
-        writer, self._save_writer, self._finishing = self._save_writer, None, False
+        writer, self._save_writer, self._is_finishing = self._save_writer, None, False
         if writer is None:
             return
         try:
@@ -160,20 +160,25 @@ class SnapshotIO:
             writer.abandon()
             self._abort_save()
             return
-        self._saving = None
+        self._pending_snapshot = None
         self._world.effects["snapshot saved"] += 1
         self._notify(SnapshotSaved(name))
 
     def _abort_save(self) -> None:
-        saving, self._saving, self._save_writer, self._finishing = self._saving, None, None, False
-        if saving is not None:
-            self._notify(SnapshotNotSaved(saving.head.through))
+        snapshot, self._pending_snapshot, self._save_writer, self._is_finishing = (
+            self._pending_snapshot,
+            None,
+            None,
+            False,
+        )
+        if snapshot is not None:
+            self._notify(SnapshotNotSaved(snapshot.head.through))
 
     # --- serving ---
 
     def serve(self, effect: ServeSnapshot) -> None:
         """Send a snapshot chunk after a random delay."""
-        self._after(self._rng.random() * PAUSE_S, lambda: self._serve(effect))
+        self._call_later(self._rng.random() * STEP_DELAY_MAX_S, lambda: self._serve(effect))
 
     def _serve(self, effect: ServeSnapshot) -> None:
         name, offset = effect.name, effect.offset
@@ -197,36 +202,36 @@ class SnapshotIO:
             if chunk.offset == 0:
                 self._begin_fetch(name)
             writer = self._fetch_writer
-            if writer is None or name != self._fetching or chunk.offset != writer.size:
+            if writer is None or name != self._fetch_name or chunk.offset != writer.size:
                 return
             writer.write(chunk.data)
         except StorageFull:
-            self._drop_fetch()
+            self._abort_fetch()
             self._notify(SnapshotSpoilt(name))
             return
         if writer.size >= name.size:
-            verify_s = self._rng.choice((0.0, 0.0, CHECK_S)) * self._rng.random()
-            self._after(self._sync_s() + verify_s, lambda: self._finish_fetch(name))
+            verify_s = self._rng.choice((0.0, 0.0, VERIFY_MAX_S)) * self._rng.random()
+            self._call_later(self._sync_s() + verify_s, lambda: self._finish_fetch(name))
 
     def _begin_fetch(self, name: SnapshotName) -> None:
-        self._drop_fetch()
+        self._abort_fetch()
         self._fetch_writer = self._disk.begin_snapshot(name.through)
-        self._fetching = name
+        self._fetch_name = name
 
-    def _drop_fetch(self) -> None:
-        writer, self._fetch_writer, self._fetching = self._fetch_writer, None, None
+    def _abort_fetch(self) -> None:
+        writer, self._fetch_writer, self._fetch_name = self._fetch_writer, None, None
         if writer is not None:
             writer.abandon()
 
     def _finish_fetch(self, name: SnapshotName) -> None:
         writer = self._fetch_writer
-        if writer is None or name != self._fetching or writer.size < name.size:
+        if writer is None or name != self._fetch_name or writer.size < name.size:
             return
         if writer.size != name.size or writer.digest != name.digest:
-            self._drop_fetch()
+            self._abort_fetch()
             self._notify(SnapshotSpoilt(name))
             return
-        self._fetch_writer = self._fetching = None
+        self._fetch_writer = self._fetch_name = None
         try:
             writer.finish()
         except StorageFull:

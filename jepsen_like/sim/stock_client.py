@@ -14,7 +14,7 @@ from jepsen_like.sim.pacer import WorkloadClient
 from jepsen_like.sim.rollout import Rollout
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
-from jepsen_like.workload.releases import STOCK, Add, Count, Double, Take
+from jepsen_like.workload.releases import STOCK_MACHINE, Add, Count, Double, Take
 from paxos.core.client.events import Done, Failed, Outcome
 from paxos.core.ids import Slot
 from paxos.core.messages import Level
@@ -48,16 +48,18 @@ class StockClient(WorkloadClient):
         self._read("k0", 0, self._timeout_s)
 
     def _run_turn(self, number: int, rng: random.Random, timeout_s: float) -> None:
-        key, unique = f"k{rng.randrange(self._plan.keys)}", self.number << 32 | number
+        key, command_id = f"k{rng.randrange(self._plan.keys)}", self.number << 32 | number
         if rng.random() < self._plan.reads:
             self._read(key, number, timeout_s)
             return
-        common = (Add(unique, key), Take(unique, key, rng.choice((1, 5, 5000))))
-        retiring = () if self._rollout.is_retiring else (Double(unique, key),)
-        command = request_bytes(rng.choice((*common * 3, Add(unique, key, 7), *retiring)))
+        common = (Add(command_id, key), Take(command_id, key, rng.choice((1, 5, 5000))))
+        deprecated_commands = () if self._rollout.is_retiring else (Double(command_id, key),)
+        command = request_bytes(
+            rng.choice((*common * 3, Add(command_id, key, 7), *deprecated_commands))
+        )
         callback = partial(self._on_command_done, command, self._histories.min_slot(), number)
         self._begin(1)
-        self._driver.submit(STOCK, [command], timeout_s, [callback])
+        self._driver.submit(STOCK_MACHINE, [command], timeout_s, [callback])
         self._driver.flush()
 
     def _on_command_done(self, command: bytes, floor: Slot, turn: int, outcome: Outcome) -> None:
@@ -70,7 +72,9 @@ class StockClient(WorkloadClient):
     def _read(self, key: str, turn: int, timeout_s: float) -> None:
         callback = partial(self._on_read_done, key, self._histories.min_slot(), turn)
         self._begin(1)
-        self._driver.read(Level.LINEARIZABLE, STOCK, request_bytes(Count(key)), timeout_s, callback)
+        self._driver.read(
+            Level.LINEARIZABLE, STOCK_MACHINE, request_bytes(Count(key)), timeout_s, callback
+        )
         self._driver.flush()
 
     def _on_read_done(self, key: str, floor: Slot, turn: int, outcome: Outcome) -> None:
@@ -84,4 +88,4 @@ class StockClient(WorkloadClient):
         if turn:
             self._next_turn(turn)
         elif not isinstance(outcome, Done):
-            self._world.after(self._think_s, self.finish)
+            self._world.after(self._think_time_s, self.finish)

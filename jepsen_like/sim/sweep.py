@@ -13,17 +13,17 @@ from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 from typing import cast
 
-from jepsen_like.sim.coverage import never_hit, total
-from jepsen_like.sim.plan import EFFECTS, PROFILES, generate_profile_plan
+from jepsen_like.sim.coverage import find_missed_points, sum_counts
+from jepsen_like.sim.plan import FAULT_EFFECT_NAMES, PROFILES, generate_profile_plan
 from jepsen_like.sim.setup import ReplicaFactory
 from jepsen_like.sim.simulation import Outcome, simulate
 from jepsen_like.time_limit import time_limit
 from paxos.core.errors import ConfigurationInvalid
 
-PRODUCTION = "paxos.core.replica:Replica"
+DEFAULT_REPLICA_FACTORY = "paxos.core.replica:Replica"
 """The default replica class under test."""
 
-CHUNK = 5
+SEEDS_PER_CHUNK = 5
 """Seeds per work item. Small items give frequent progress updates and balance the load."""
 
 DELIVERIES_MIN = 3000
@@ -64,7 +64,7 @@ class Summary:
     leader_changes: int = 0
     faults: int = 0
     effects: Counter[str] = field(default_factory=Counter)
-    coverage: dict[str, int] = field(default_factory=lambda: total(()))
+    coverage: dict[str, int] = field(default_factory=lambda: sum_counts(()))
     simulated_s: float = 0.0
     violations: list[Outcome] = field(default_factory=list)
 
@@ -82,7 +82,7 @@ class Summary:
         self.leader_changes += max(0, outcome.elections - 1)
         self.faults += sum(1 for count in outcome.effects.values() if count)
         self.effects.update(outcome.effects)
-        self.coverage = total((self.coverage, outcome.coverage))
+        self.coverage = sum_counts((self.coverage, outcome.coverage))
         self.simulated_s += outcome.seconds
         if outcome.number is not None:
             self.violations.append(outcome)
@@ -104,7 +104,7 @@ class Summary:
         ]
         if self.seeds >= LONG_SWEEP_SEEDS and self.profile == PROFILES[0]:
             gaps += [f"fault effect never occurred: {name}" for name in self.ineffective_faults()]
-            gaps += [f"never reached: {name}" for name in never_hit(self.coverage)]
+            gaps += [f"never reached: {name}" for name in find_missed_points(self.coverage)]
         return gaps
 
     def ineffective_faults(self) -> list[str]:
@@ -113,7 +113,7 @@ class Summary:
 
     def effects_by_fault(self) -> dict[str, int]:
         """Return the effect counts in report order, including zeros."""
-        return {name: self.effects[name] for name in EFFECTS}
+        return {name: self.effects[name] for name in FAULT_EFFECT_NAMES}
 
 
 def load_factory(name: str) -> ReplicaFactory:
@@ -165,14 +165,16 @@ def sweep(
     """
     load_factory(factory_name)
     summary = Summary(profile)
-    for outcome in _outcomes(seeds, jobs, factory_name, profile):
+    for outcome in _iter_outcomes(seeds, jobs, factory_name, profile):
         summary.add(outcome)
         on_outcome(outcome)
     return summary
 
 
-def _outcomes(seeds: range, jobs: int, factory_name: str, profile: str) -> Iterator[Outcome]:
-    chunks = [seeds[start : start + CHUNK] for start in range(0, len(seeds), CHUNK)]
+def _iter_outcomes(seeds: range, jobs: int, factory_name: str, profile: str) -> Iterator[Outcome]:
+    chunks = [
+        seeds[start : start + SEEDS_PER_CHUNK] for start in range(0, len(seeds), SEEDS_PER_CHUNK)
+    ]
     if jobs == 1 or len(chunks) == 1:
         for chunk in chunks:
             yield from run_seeds(chunk, factory_name, profile)

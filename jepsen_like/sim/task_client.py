@@ -22,12 +22,12 @@ from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
 from jepsen_like.workload.base import GeneratedOperation, InvalidResponse, Reply, View
 from jepsen_like.workload.registers import TASK_LOG, numbered
-from jepsen_like.workload.tasks import TASKS, drain_generator
+from jepsen_like.workload.tasks import TASK_WORKLOAD, drain_generator
 from paxos.core.client.events import Done, Failed, Outcome, Refused
 from paxos.core.ids import Slot
 from paxos.core.messages import Level
 
-WORKLOAD = replace(TASKS, closing=drain_generator(cancel_after_rounds=12))
+WORKLOAD = replace(TASK_WORKLOAD, closing=drain_generator(cancel_after_rounds=12))
 """The task workload of the live tests, but it cancels waiting tasks sooner at the end of a run.
 
 A simulated clock jump can stall the replicated clock for hours, so delayed tasks might never become
@@ -37,7 +37,7 @@ due.
 DRAIN_OPERATIONS_MAX = 2_500
 """Maximum total number of operations in the closing phase, which finishes all remaining tasks."""
 
-BUDGET = Budget(seconds=5.0, memory_bytes=100_000_000)
+CHECK_BUDGET = Budget(seconds=5.0, memory_bytes=100_000_000)
 
 
 class Invocation(NamedTuple):
@@ -62,14 +62,14 @@ class TaskTracker:
         self._world = world
         self._view: Any = None
         self._number = 0
-        self._processes = 0
-        self._idle: list[int] = []
+        self._process_count = 0
+        self._idle_processes: list[int] = []
         self._drain_operations = 0
 
     def begin(self, rng: random.Random, floor: Slot, *, final: bool) -> Invocation:
         """Generate an operation and record its invocation."""
-        process = self._idle.pop() if self._idle else self._processes
-        self._processes += process == self._processes
+        process = self._idle_processes.pop() if self._idle_processes else self._process_count
+        self._process_count += process == self._process_count
         self._number += 1
         generate = WORKLOAD.closing if final and WORKLOAD.closing is not None else WORKLOAD.draw
         op = generate(rng, View(None, self._number, (process,), self._view, {}))
@@ -86,7 +86,7 @@ class TaskTracker:
         if reply is None:
             self._record(op, "info", op.value, "outcome unknown")
             return
-        self._idle.append(op.process)
+        self._idle_processes.append(op.process)
         if not reply.happened:
             self._record(op, "fail", op.value, reply.error)
             return
@@ -102,7 +102,7 @@ class TaskTracker:
         Raises:
             Violation: A checker rejects the history.
         """
-        for found in (check_queue(self.history), check_each_task(self.history, BUDGET)):
+        for found in (check_queue(self.history), check_each_task(self.history, CHECK_BUDGET)):
             require(found.verdict != "no", 11, "tasks: {}", found.reason)
 
     def _record(
@@ -182,18 +182,20 @@ class TaskClient(WorkloadClient):
 
     def _on_done(self, invocation: Invocation, number: int | None, outcome: Outcome) -> None:
         self._end(outcome)
-        self._tracker.end(invocation, _reply(invocation.operation, outcome))
+        self._tracker.end(invocation, _to_reply(invocation.operation, outcome))
         if number is not None:
             self._next_turn(number)
         elif not self._tracker.is_drained:
-            self._world.after(self._think_s, self._send, self._final_rng, self._timeout_s, None)
+            self._world.after(
+                self._think_time_s, self._send, self._final_rng, self._timeout_s, None
+            )
 
 
-_READS = frozenset({"show", "list", "watch"})
+_READ_OPERATIONS = frozenset({"show", "list", "watch"})
 """Read-only operations, which count as failed if they get no response."""
 
 
-def _reply(op: GeneratedOperation, outcome: Outcome) -> Reply | None:
+def _to_reply(op: GeneratedOperation, outcome: Outcome) -> Reply | None:
     """Convert an outcome to a workload reply, or to None if the outcome is unknown."""
     if isinstance(outcome, Done):
         try:
@@ -204,4 +206,4 @@ def _reply(op: GeneratedOperation, outcome: Outcome) -> Reply | None:
         return WORKLOAD.refusal(op.f, outcome.reason)
     if isinstance(outcome, Refused):
         return Reply(False, None, outcome.reason)
-    return Reply(False, None, "no answer") if op.f in _READS else None
+    return Reply(False, None, "no answer") if op.f in _READ_OPERATIONS else None

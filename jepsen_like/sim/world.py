@@ -16,9 +16,9 @@ from typing import Any
 from jepsen_like.sim.invariants.violation import Violation
 from jepsen_like.sim.plan import Plan
 
-Sink = Callable[[str], None]
+TraceSink = Callable[[str], None]
 
-STEPS_AT_ONE_INSTANT_MAX = 20_000
+EVENTS_PER_INSTANT_MAX = 20_000
 """The limit on events at one simulated instant.
 
 Exceeding it indicates a livelock, such as a deadline stuck in the past.
@@ -34,7 +34,7 @@ class World:
         sink: Receives the trace line by line, or None to disable tracing, which is faster.
     """
 
-    def __init__(self, seed: int, plan: Plan, sink: Sink | None) -> None:
+    def __init__(self, seed: int, plan: Plan, sink: TraceSink | None) -> None:
         self.seed = seed
         self.plan = plan
         self.now = 0.0
@@ -45,7 +45,7 @@ class World:
         self._sink = sink
         self._heap: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
         self._sequence = 0
-        self._steps_now = 0  # events run at the current instant
+        self._events_this_instant = 0  # events run at the current instant
 
     def at(self, when: float, callback: Callable[..., None], *arguments: Any) -> None:
         """Schedule ``callback(*arguments)`` at time ``when``, or now if that time has passed."""
@@ -72,10 +72,10 @@ class World:
         while now < until:
             now, _, callback, arguments = heappop(heap)
             if now > self.now:
-                self.now, self._steps_now = now, 0
+                self.now, self._events_this_instant = now, 0
             else:
-                self._steps_now += 1
-                if self._steps_now > STEPS_AT_ONE_INSTANT_MAX:
+                self._events_this_instant += 1
+                if self._events_this_instant > EVENTS_PER_INSTANT_MAX:
                     text = (
                         f"simulated time does not advance; last callback: {callback.__qualname__}"
                     )

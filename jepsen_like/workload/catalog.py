@@ -26,15 +26,15 @@ from jepsen_like.workload.base import (
     Workload,
     was_done,
 )
-from jepsen_like.workload.config import CONFIG, learn_register
+from jepsen_like.workload.config import CONFIG_WORKLOAD, next_register_value
 from jepsen_like.workload.keyed import pack
-from jepsen_like.workload.locks import ELECTIONS, LEASES, LOCKS
+from jepsen_like.workload.locks import ELECTION_WORKLOAD, LEASE_WORKLOAD, LOCK_WORKLOAD
 from jepsen_like.workload.machines import CAS_MISMATCH
 from jepsen_like.workload.staleness import EDGE_WORKLOAD, STALENESS_WORKLOAD
-from jepsen_like.workload.tasks import TASKS
+from jepsen_like.workload.tasks import TASK_WORKLOAD
 
-QUERIES = frozenset({"read", "get"})
-RETURNS_VALUE = QUERIES | {"dequeue", "acquire"}
+QUERY_OPERATIONS = frozenset({"read", "get"})
+OPERATIONS_WITH_RESULT = QUERY_OPERATIONS | {"dequeue", "acquire"}
 """The operations whose recorded result is the response. Others record their argument."""
 
 
@@ -65,16 +65,16 @@ def find(name: str) -> Workload:
 # --- requests and responses of keyed state machines ----------------------------------------------
 
 
-def _request(f: str, key: str | None, value: Any) -> Request:
-    return Request("query" if f in QUERIES else "command", pack([f, key, value]))
+def _encode_request(f: str, key: str | None, value: Any) -> Request:
+    return Request("query" if f in QUERY_OPERATIONS else "command", pack([f, key, value]))
 
 
-def _reply(is_valid: Callable[[Any], bool], f: str, value: Any, answer: bytes) -> Reply:
+def _decode_reply(is_valid: Callable[[Any], bool], f: str, value: Any, response: bytes) -> Reply:
     try:
-        result = json.loads(answer)
+        result = json.loads(response)
     except ValueError:
-        raise InvalidResponse(f"{answer!r} is not JSON") from None
-    if f not in RETURNS_VALUE:
+        raise InvalidResponse(f"{response!r} is not JSON") from None
+    if f not in OPERATIONS_WITH_RESULT:
         if result is not None:
             raise InvalidResponse(f"{f} returned {result!r}")
         return Reply(True, value)
@@ -83,7 +83,7 @@ def _reply(is_valid: Callable[[Any], bool], f: str, value: Any, answer: bytes) -
     return Reply(True, result)
 
 
-def _refusal(f: str, reason: str) -> Reply:
+def _decode_rejection(f: str, reason: str) -> Reply:
     if f == "cas" and reason == CAS_MISMATCH:
         return Reply(False)
     return Reply(False, None, REJECTED_PREFIX + reason)
@@ -108,16 +108,16 @@ def _is_list(result: Any) -> bool:
 # --- per-key knowledge and final reads -----------------------------------------------------------
 
 
-def _learn_token(_state: Any, _f: str, _argument: Any, value: Any) -> Any:
+def _track_token(_state: Any, _f: str, _argument: Any, value: Any) -> Any:
     return value
 
 
-def _learn_nothing(_state: Any, _f: str, _argument: Any, _value: Any) -> Any:
+def _ignore_result(_state: Any, _f: str, _argument: Any, _value: Any) -> Any:
     return None
 
 
-def _observed(observer: str, initial: Any, f: str, value: Any) -> bool:
-    return bool(observer == f and value != initial)
+def _observes_write(read_operation: str, initial: Any, f: str, value: Any) -> bool:
+    return bool(read_operation == f and value != initial)
 
 
 def _is_drained(entry: Entry) -> bool:
@@ -128,7 +128,7 @@ def _has_response(entry: Entry) -> bool:
     return entry.type == "ok" or (entry.error or "").startswith(REJECTED_PREFIX)
 
 
-def _keyed(
+def _keyed_workload(
     name: str,
     summary: str,
     model: str,
@@ -137,8 +137,8 @@ def _keyed(
     *,
     read_spec: tuple[str, Any],
     is_valid: Callable[[Any], bool],
-    learn: Callable[[Any, str, Any, Any], Any] = _learn_nothing,
-    settled: Callable[[Entry], bool] = was_done,
+    learn: Callable[[Any, str, Any, Any], Any] = _ignore_result,
+    is_final: Callable[[Entry], bool] = was_done,
     key_operations: int = 400,
 ) -> Workload:
     return Workload(
@@ -147,13 +147,13 @@ def _keyed(
         model=model,
         machine=f"jepsen_like.workload.machines:{machine}",
         draw=generate,
-        request=_request,
-        reply=partial(_reply, is_valid),
-        refusal=_refusal,
-        observed=partial(_observed, *read_spec),
+        request=_encode_request,
+        reply=partial(_decode_reply, is_valid),
+        refusal=_decode_rejection,
+        observed=partial(_observes_write, *read_spec),
         learn=learn,
         final=(read_spec[0], None),
-        settled=settled,
+        settled=is_final,
         key_operations=key_operations,
     )
 
@@ -161,94 +161,94 @@ def _keyed(
 WORKLOADS: Mapping[str, Workload] = {
     each.name: each
     for each in (
-        CONFIG,
-        _keyed(
+        CONFIG_WORKLOAD,
+        _keyed_workload(
             "register",
             "read, write, compare-and-set",
             "cas-register",
             "Register",
-            generators.register,
+            generators.generate_register_op,
             read_spec=("read", None),
             is_valid=_is_number_or_null,
-            learn=learn_register,
+            learn=next_register_value,
         ),
-        _keyed(
+        _keyed_workload(
             "kv",
             "like register, plus delete",
             "kv",
             "KeyValue",
-            generators.key_value,
+            generators.generate_kv_op,
             read_spec=("read", None),
             is_valid=_is_number_or_null,
-            learn=learn_register,
+            learn=next_register_value,
         ),
-        _keyed(
+        _keyed_workload(
             "kv-append",
             "strings: get, put, append",
             "kv-append",
             "KeyValueAppend",
-            generators.text,
+            generators.generate_string_op,
             read_spec=("get", ""),
             is_valid=_is_text,
             key_operations=150,
         ),
-        _keyed(
+        _keyed_workload(
             "append",
             "an append-only list",
             "append",
             "AppendList",
-            generators.append,
+            generators.generate_list_op,
             read_spec=("read", []),
             is_valid=_is_list,
             key_operations=200,
         ),
-        _keyed(
+        _keyed_workload(
             "set",
             "a grow-only set",
             "set",
             "GrowingSet",
-            generators.growing_set,
+            generators.generate_set_op,
             read_spec=("read", []),
             is_valid=_is_list,
             key_operations=200,
         ),
-        _keyed(
+        _keyed_workload(
             "counter",
             "detects lost and duplicated increments",
             "counter",
             "Counter",
-            generators.counter,
+            generators.generate_counter_op,
             read_spec=("read", 0),
             is_valid=_is_number,
         ),
-        _keyed(
+        _keyed_workload(
             "queue",
             "a FIFO queue, drained at the end",
             "queue",
             "Queue",
-            generators.queue,
+            generators.generate_queue_op,
             read_spec=("dequeue", None),
             is_valid=_is_number_or_null,
-            settled=_is_drained,
+            is_final=_is_drained,
             key_operations=200,
         ),
-        _keyed(
+        _keyed_workload(
             "mutex",
             "a mutex with fencing tokens",
             "mutex",
             "Mutex",
-            generators.mutex,
+            generators.generate_mutex_op,
             read_spec=("acquire", 1),
             is_valid=_is_number,
-            learn=_learn_token,
-            settled=_has_response,
+            learn=_track_token,
+            is_final=_has_response,
         ),
-        LOCKS,
-        LEASES,
-        ELECTIONS,
+        LOCK_WORKLOAD,
+        LEASE_WORKLOAD,
+        ELECTION_WORKLOAD,
         STALENESS_WORKLOAD,
         EDGE_WORKLOAD,
-        TASKS,
+        TASK_WORKLOAD,
     )
 }
 """All workloads by name, in the order in which ``--help`` lists them."""

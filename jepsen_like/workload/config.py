@@ -18,12 +18,12 @@ from jepsen_like.workload.base import (
     Workload,
     was_done,
 )
-from jepsen_like.workload.transactions import TRANSACTIONS
+from jepsen_like.workload.transactions import TRANSACTION_WORKLOAD
 from statemachines.edge_config import client as config
 from statemachines.edge_config.client import AnswerInvalid
 
-MACHINE = "statemachines.edge_config:EdgeConfig"
-PREFIX = "kv/"
+MACHINE_CLASS_PATH = "statemachines.edge_config:EdgeConfig"
+KEY_PREFIX = "kv/"
 """The prefix of this workload's keys."""
 
 
@@ -45,13 +45,13 @@ def decode_number(value: bytes | None) -> int | None:
     return int(value)
 
 
-def learn_register(_known: Any, f: str, _argument: Any, value: Any) -> Any:
+def next_register_value(_state: Any, f: str, _argument: Any, value: Any) -> Any:
     """Return the register's value after a successful operation."""
     return value[1] if f == "cas" else value
 
 
-def _request(f: str, key: str | None, value: Any) -> Request:
-    path = f"{PREFIX}{key}"
+def _encode_request(f: str, key: str | None, value: Any) -> Request:
+    path = f"{KEY_PREFIX}{key}"
     match f:
         case "read":
             return Request("query", config.get_query(path))
@@ -66,44 +66,44 @@ def _request(f: str, key: str | None, value: Any) -> Request:
     raise ValueError(f"no operation {f!r} on a key")
 
 
-def _reply(f: str, value: Any, answer: bytes) -> Reply:
+def _decode_reply(f: str, value: Any, response: bytes) -> Reply:
     try:
         match f:
             case "read":
-                item = config.decode_get(answer).item
+                item = config.decode_get(response).item
                 return Reply(True, decode_number(None if item is None else item.value))
             case "write":
-                config.decode_put(answer)
+                config.decode_put(response)
             case "delete":
-                config.decode_delete(answer)
+                config.decode_delete(response)
             case "cas":
-                if not config.decode_compare_and_set(answer).succeeded:
+                if not config.decode_compare_and_set(response).succeeded:
                     return Reply(False)
     except AnswerInvalid as error:
         raise InvalidResponse(str(error)) from error
     return Reply(True, value)
 
 
-def _refusal(_f: str, reason: str) -> Reply:
+def _decode_rejection(_f: str, reason: str) -> Reply:
     return Reply(False, None, REJECTED_PREFIX + reason)
 
 
-def _observed(f: str, value: Any) -> bool:
+def _observes_write(f: str, value: Any) -> bool:
     return f == "read" and value is not None
 
 
-CONFIG = Workload(
+CONFIG_WORKLOAD = Workload(
     name="config",
     summary="the configuration store: keys, transactions, watches",
     model="kv",
-    machine=MACHINE,
-    draw=generators.key_value,
-    request=_request,
-    reply=_reply,
-    refusal=_refusal,
-    observed=_observed,
-    learn=learn_register,
+    machine=MACHINE_CLASS_PATH,
+    draw=generators.generate_kv_op,
+    request=_encode_request,
+    reply=_decode_reply,
+    refusal=_decode_rejection,
+    observed=_observes_write,
+    learn=next_register_value,
     final=("read", None),
     settled=was_done,
-    beside=TRANSACTIONS,
+    beside=TRANSACTION_WORKLOAD,
 )

@@ -11,30 +11,30 @@ from random import Random
 
 from jepsen_like.workload.base import GeneratedOperation, View
 
-GUESS_SHARE = 0.2
+STALE_CAS_RATE = 0.2
 """The fraction of compare-and-sets that expect an outdated value, to test the failure path."""
 
-LOCK_BREAK_SHARE = 0.1
+FORCED_RELEASE_RATE = 0.1
 """The probability of trying to release the mutex with a guessed token instead of acquiring it."""
 
 
-def _process(rng: Random, view: View) -> int:
+def _pick_process(rng: Random, view: View) -> int:
     return rng.choice(view.free)
 
 
-def register(rng: Random, view: View) -> GeneratedOperation:
+def generate_register_op(rng: Random, view: View) -> GeneratedOperation:
     """Generate reads, writes and compare-and-sets in the ratio 4:3:3."""
     f = rng.choices(("read", "write", "cas"), (4, 3, 3))[0]
     return GeneratedOperation(
-        _process(rng, view), f, register_value(rng, f, view.known, view.number)
+        _pick_process(rng, view), f, register_value(rng, f, view.known, view.number)
     )
 
 
-def key_value(rng: Random, view: View) -> GeneratedOperation:
+def generate_kv_op(rng: Random, view: View) -> GeneratedOperation:
     """Generate reads, writes, compare-and-sets and deletes in the ratio 8:5:6:1."""
     f = rng.choices(("read", "write", "cas", "delete"), (8, 5, 6, 1))[0]
     return GeneratedOperation(
-        _process(rng, view), f, register_value(rng, f, view.known, view.number)
+        _pick_process(rng, view), f, register_value(rng, f, view.known, view.number)
     )
 
 
@@ -44,42 +44,46 @@ def register_value(rng: Random, f: str, last_value: int | None, number: int) -> 
         return number
     if f != "cas":
         return None
-    if last_value is not None and rng.random() < GUESS_SHARE:
+    if last_value is not None and rng.random() < STALE_CAS_RATE:
         return [max(0, last_value - 1), number]
     return [last_value, number]
 
 
-def text(rng: Random, view: View) -> GeneratedOperation:
+def generate_string_op(rng: Random, view: View) -> GeneratedOperation:
     """Generate gets, appends and puts in the ratio 4:5:1. The puts keep the values short."""
     f = rng.choices(("get", "append", "put"), (4, 5, 1))[0]
-    return GeneratedOperation(_process(rng, view), f, None if f == "get" else f"{view.number} ")
+    return GeneratedOperation(
+        _pick_process(rng, view), f, None if f == "get" else f"{view.number} "
+    )
 
 
-def append(rng: Random, view: View) -> GeneratedOperation:
+def generate_list_op(rng: Random, view: View) -> GeneratedOperation:
     """Generate appends and reads with equal probability."""
     f = rng.choice(("append", "read"))
-    return GeneratedOperation(_process(rng, view), f, view.number if f == "append" else None)
+    return GeneratedOperation(_pick_process(rng, view), f, view.number if f == "append" else None)
 
 
-def growing_set(rng: Random, view: View) -> GeneratedOperation:
+def generate_set_op(rng: Random, view: View) -> GeneratedOperation:
     """Generate adds and reads in the ratio 6:4."""
     f = rng.choices(("add", "read"), (6, 4))[0]
-    return GeneratedOperation(_process(rng, view), f, view.number if f == "add" else None)
+    return GeneratedOperation(_pick_process(rng, view), f, view.number if f == "add" else None)
 
 
-def counter(rng: Random, view: View) -> GeneratedOperation:
+def generate_counter_op(rng: Random, view: View) -> GeneratedOperation:
     """Generate adds of 1 to 5, and reads, with equal probability."""
     f = rng.choice(("add", "read"))
-    return GeneratedOperation(_process(rng, view), f, rng.randint(1, 5) if f == "add" else None)
+    return GeneratedOperation(
+        _pick_process(rng, view), f, rng.randint(1, 5) if f == "add" else None
+    )
 
 
-def queue(rng: Random, view: View) -> GeneratedOperation:
+def generate_queue_op(rng: Random, view: View) -> GeneratedOperation:
     """Generate enqueues and dequeues with equal probability."""
     f = rng.choice(("enqueue", "dequeue"))
-    return GeneratedOperation(_process(rng, view), f, view.number if f == "enqueue" else None)
+    return GeneratedOperation(_pick_process(rng, view), f, view.number if f == "enqueue" else None)
 
 
-def mutex(rng: Random, view: View) -> GeneratedOperation:
+def generate_mutex_op(rng: Random, view: View) -> GeneratedOperation:
     """Release the mutex if an idle process holds it. Otherwise, usually try to acquire it.
 
     Sometimes a process instead tries to release the mutex with a guessed token. Without these
@@ -89,7 +93,7 @@ def mutex(rng: Random, view: View) -> GeneratedOperation:
         entry = view.last.get(process)
         if entry is not None and entry.f == "acquire" and entry.type == "ok":
             return GeneratedOperation(process, "release", entry.value)
-    process = _process(rng, view)
-    if rng.random() < LOCK_BREAK_SHARE:
+    process = _pick_process(rng, view)
+    if rng.random() < FORCED_RELEASE_RATE:
         return GeneratedOperation(process, "release", (view.known or 0) + rng.randint(0, 1))
     return GeneratedOperation(process, "acquire", None)

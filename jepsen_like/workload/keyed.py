@@ -50,12 +50,12 @@ class KeyedMachine:
         operation = self.data_type.commands.get(f)
         if operation is None:
             raise CommandFailed(f"no command {f!r}")
-        after, answer = operation(self._object(key), value)
+        after, result = operation(self._get_object(key), value)
         if after == self.data_type.initial:
             self._objects.pop(key, None)
         else:
             self._objects[key] = after
-        return pack(answer)
+        return pack(result)
 
     def query(self, query: bytes) -> bytes:
         """Read one key."""
@@ -63,24 +63,24 @@ class KeyedMachine:
         operation = self.data_type.queries.get(f)
         if operation is None:
             raise CommandFailed(f"no query {f!r}")
-        return pack(operation(self._object(key)))
+        return pack(operation(self._get_object(key)))
 
     def snapshot(self) -> Iterator[bytes]:
         """Return one chunk per stored key, in key order, unaffected by later commands.
 
         Objects are replaced rather than modified, so a shallow copy is enough.
         """
-        return _chunks(dict(self._objects))
+        return _snapshot_chunks(dict(self._objects))
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state with a snapshot."""
         self._objects = dict(json.loads(chunk) for chunk in chunks)
 
-    def _object(self, key: str) -> Any:
+    def _get_object(self, key: str) -> Any:
         return self._objects.get(key, self.data_type.initial)
 
 
-def _chunks(objects: Mapping[str, Any]) -> Iterator[bytes]:
+def _snapshot_chunks(objects: Mapping[str, Any]) -> Iterator[bytes]:
     for key in sorted(objects):
         yield pack([key, objects[key]])
 

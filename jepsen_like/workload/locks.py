@@ -31,13 +31,13 @@ from statemachines.edge_config import client as config
 from statemachines.edge_config import lease_requests as leases
 from statemachines.edge_config.client import AnswerInvalid, Condition, Put
 
-MACHINE = "statemachines.edge_config:EdgeConfig"
-LOCK, GUARDED = "lock", "guarded"
+MACHINE_CLASS_PATH = "statemachines.edge_config:EdgeConfig"
+LOCK_KEY, GUARDED_KEY = "lock", "guarded"
 HOLDERS = ("h1", "h2", "h3")
-LEASES_S = (0.2, 0.5, 2.0)
+LEASE_TTLS_S = (0.2, 0.5, 2.0)
 """Lease durations, short enough that many leases expire in a run of a few seconds."""
 
-STALE_SHARE = 0.2
+STALE_TOKEN_RATE = 0.2
 """The fraction of writes that use a token chosen at random from the holder's recent tokens."""
 
 TOKENS_MAX = 10
@@ -51,12 +51,12 @@ class Holder(NamedTuple):
     tokens: tuple[int, ...] = ()
 
 
-NEW_HOLDER = Holder()
+INITIAL_HOLDER_STATE = Holder()
 
 
-def _generate(rng: Random, view: View) -> GeneratedOperation:
+def _generate_operation(rng: Random, view: View) -> GeneratedOperation:
     name = rng.choice(HOLDERS)
-    holder: Holder = (view.known or {}).get(name, NEW_HOLDER)
+    holder: Holder = (view.known or {}).get(name, INITIAL_HOLDER_STATE)
     return GeneratedOperation(rng.choice(view.free), *_next_operation(rng, name, holder))
 
 
@@ -64,71 +64,71 @@ def _generate_with_reads(rng: Random, view: View) -> GeneratedOperation:
     return (
         GeneratedOperation(rng.choice(view.free), "leader", None)
         if rng.random() < 0.3
-        else _generate(rng, view)
+        else _generate_operation(rng, view)
     )
 
 
 def _next_operation(rng: Random, name: str, holder: Holder) -> tuple[str, dict[str, Any]]:
     if not holder.lease:
-        return "grant", {"who": name, "seconds": rng.choice(LEASES_S)}
+        return "grant", {"who": name, "seconds": rng.choice(LEASE_TTLS_S)}
     f = rng.choices(("write", "take", "renew", "end"), (10, 4, 4, 1))[0]
     if f == "write" and holder.tokens:
-        stale = rng.random() < STALE_SHARE
+        stale = rng.random() < STALE_TOKEN_RATE
         token = rng.choice(holder.tokens) if stale else holder.tokens[-1]
         return f, {"who": name, "token": token}
     return "take" if f == "write" else f, {"who": name, "lease": holder.lease}
 
 
-def _request(f: str, _key: str | None, value: Any) -> Request:
+def _encode_request(f: str, _key: str | None, value: Any) -> Request:
     if f == "grant":
         return Request("command", leases.grant_command(value["seconds"]))
     if f == "renew":
         return Request("command", leases.renew_command(value["lease"]))
     if f == "end":
-        return Request("command", leases.end_command(value["lease"]))
+        return Request("command", leases.revoke_command(value["lease"]))
     if f == "take":
-        free = Condition(LOCK, "version", "==", 0)
-        put = Put(LOCK, value["who"].encode(), lease=value["lease"])
+        free = Condition(LOCK_KEY, "version", "==", 0)
+        put = Put(LOCK_KEY, value["who"].encode(), lease=value["lease"])
         return Request("command", config.transaction_command([free], [put]))
     if f == "write":
-        is_holder = Condition(LOCK, "created", "==", value["token"])
-        put = Put(GUARDED, b"%d" % value["token"])
+        is_holder = Condition(LOCK_KEY, "created", "==", value["token"])
+        put = Put(GUARDED_KEY, b"%d" % value["token"])
         return Request("command", config.transaction_command([is_holder], [put]))
-    return Request("query", config.get_query(LOCK if f == "leader" else GUARDED))
+    return Request("query", config.get_query(LOCK_KEY if f == "leader" else GUARDED_KEY))
 
 
-def _reply(f: str, _value: Any, answer: bytes) -> Reply:
+def _decode_reply(f: str, _value: Any, response: bytes) -> Reply:
     try:
         if f == "grant":
-            return Reply(True, {"lease": leases.decode_granted(answer).lease})
+            return Reply(True, {"lease": leases.decode_grant_response(response).lease})
         if f == "renew":
-            return Reply(True, {"revision": leases.decode_renewed(answer).revision})
+            return Reply(True, {"revision": leases.decode_renew_response(response).revision})
         if f == "end":
-            return Reply(True, {"revision": leases.decode_revoked(answer).revision})
+            return Reply(True, {"revision": leases.decode_revoke_response(response).revision})
         if f == "look":
-            item = config.decode_get(answer).item
+            item = config.decode_get(response).item
             return Reply(True, None if item is None else int(item.value))
         if f == "leader":
-            item = config.decode_get(answer).item
+            item = config.decode_get(response).item
             return Reply(True, item and {"who": item.value.decode(), "token": item.create_revision})
-        result = config.decode_transaction(answer)
+        result = config.decode_transaction(response)
     except AnswerInvalid as error:
         raise InvalidResponse(str(error)) from error
     return Reply(True, {"revision": result.revision, "done": result.succeeded})
 
 
-def _refusal(f: str, reason: str) -> Reply:
+def _decode_rejection(f: str, reason: str) -> Reply:
     if f in ("take", "renew") and leases.decode_lease_failure(reason) is not None:
         return Reply(True, {"over": True})
     return Reply(False, None, REJECTED_PREFIX + reason)
 
 
-def _learn(holders: Any, f: str, argument: Any, value: Any) -> Any:
+def _update_holders(holders: Any, f: str, argument: Any, value: Any) -> Any:
     holders = holders or {}
     if argument is None:
         return holders
     name = argument["who"]
-    holder: Holder = holders.get(name, NEW_HOLDER)
+    holder: Holder = holders.get(name, INITIAL_HOLDER_STATE)
     if f == "grant":
         holder = holder._replace(lease=value["lease"])
     elif f == "end" or "over" in value:
@@ -138,7 +138,7 @@ def _learn(holders: Any, f: str, argument: Any, value: Any) -> Any:
     return holders | {name: holder}
 
 
-def _observed(f: str, value: Any) -> bool:
+def _observes_write(f: str, value: Any) -> bool:
     return f == "write" and bool(value["done"])
 
 
@@ -152,33 +152,33 @@ def _coverage_gaps(history: Sequence[Entry]) -> list[str]:
     return gaps if has_expiry else [*gaps, "no lease expired"]
 
 
-LOCKS = Workload(
+LOCK_WORKLOAD = Workload(
     name="locks",
     summary="a leased lock whose holders keep writing after it expires",
     model="locks",
-    machine=MACHINE,
-    draw=_generate,
-    request=_request,
-    reply=_reply,
-    refusal=_refusal,
-    observed=_observed,
-    learn=_learn,
+    machine=MACHINE_CLASS_PATH,
+    draw=_generate_operation,
+    request=_encode_request,
+    reply=_decode_reply,
+    refusal=_decode_rejection,
+    observed=_observes_write,
+    learn=_update_holders,
     final=("look", None),
     settled=was_done,
     keyed=False,
     lacking=_coverage_gaps,
 )
 
-LEASES = replace(
-    LOCKS,
+LEASE_WORKLOAD = replace(
+    LOCK_WORKLOAD,
     name="leases",
     summary="like locks, and checks that no lease expires early or is revived",
     model="leases",
     is_timed=True,
 )
 
-ELECTIONS = replace(
-    LOCKS,
+ELECTION_WORKLOAD = replace(
+    LOCK_WORKLOAD,
     name="elections",
     summary="like locks, and other clients look up the leader",
     model="elections",

@@ -14,8 +14,8 @@ from paxos.core.state_machine import CommandFailed
 CAS_MISMATCH = "the value is another"
 """The error message of a compare-and-set whose comparison failed."""
 
-HELD = "the mutex is held"
-NOT_THE_HOLDER = "the token is not the holder's"
+MUTEX_HELD_ERROR = "the mutex is held"
+WRONG_TOKEN_ERROR = "the token is not the holder's"  # noqa: S105 - not a secret
 
 
 def _identity(state: Any) -> Any:
@@ -116,14 +116,14 @@ class Queue(KeyedMachine):
 def _acquire(state: Any, _value: Any) -> tuple[Any, Any]:
     holder, last = state
     if holder is not None:
-        raise CommandFailed(HELD)
+        raise CommandFailed(MUTEX_HELD_ERROR)
     return [last + 1, last + 1], last + 1
 
 
 def _release(state: Any, token: Any) -> tuple[Any, Any]:
     holder, last = state
     if holder != token:
-        raise CommandFailed(NOT_THE_HOLDER)
+        raise CommandFailed(WRONG_TOKEN_ERROR)
     return [None, last], None
 
 

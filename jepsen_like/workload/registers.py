@@ -21,10 +21,10 @@ from statemachines.edge_config.machine import EdgeConfig
 from statemachines.task_log.format import TaskLogLimits
 from statemachines.task_log.machine import TaskLog
 
-REGISTERS = "registers"
+REGISTERS_MACHINE = "registers"
 EDGE_CONFIG = "edge-config"
 TASK_LOG = "tasks"
-LOCKS = "locks"
+LOCKS_MACHINE = "locks"
 """The names of the state machines in a simulated cluster."""
 
 SEPARATOR = b"\x00"
@@ -96,7 +96,7 @@ class Registers:
         Lists are append-only, so recording their current length is enough.
         """
         lists = {key: (elements, len(elements)) for key, elements in self._lists.items()}
-        return _chunks(dict(self._registers), lists, dict(self._counters))
+        return _snapshot_chunks(dict(self._registers), lists, dict(self._counters))
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state with a snapshot."""
@@ -111,7 +111,7 @@ class Registers:
                 self._counters[key] = int(rest[0])
 
 
-def _chunks(
+def _snapshot_chunks(
     registers: Mapping[bytes, bytes],
     lists: Mapping[bytes, tuple[Sequence[bytes], int]],
     counters: Mapping[bytes, int],
@@ -124,7 +124,7 @@ def _chunks(
         yield SEPARATOR.join((b"i", key, b"%d" % count))
 
 
-NUMBER_BYTES = 8
+COMMAND_ID_BYTES = 8
 
 
 class NumberedTaskLog(TaskLog):
@@ -136,7 +136,7 @@ class NumberedTaskLog(TaskLog):
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Apply the command that follows the prefix."""
-        return super().apply(command[NUMBER_BYTES:], at)
+        return super().apply(command[COMMAND_ID_BYTES:], at)
 
 
 class NumberedEdgeConfig(EdgeConfig):
@@ -144,22 +144,22 @@ class NumberedEdgeConfig(EdgeConfig):
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Apply the command that follows the prefix."""
-        return super().apply(command[NUMBER_BYTES:], at)
+        return super().apply(command[COMMAND_ID_BYTES:], at)
 
     def command_needs(self, command: bytes) -> Iterator[RequiredPermission | Ownership]:
         """Return the permissions required by the command that follows the prefix."""
-        return super().command_needs(command[NUMBER_BYTES:])
+        return super().command_needs(command[COMMAND_ID_BYTES:])
 
 
 def numbered(number: int, command: bytes) -> bytes:
     """Prefix a command with a number, for the numbered state machines."""
-    return number.to_bytes(NUMBER_BYTES, "big") + command
+    return number.to_bytes(COMMAND_ID_BYTES, "big") + command
 
 
 SMALL_BATCH_LIMITS = EdgeConfigLimits(answer_items_max=3)
 """A low limit that splits watch responses into batches even in a run with few changes."""
 
-SCHEDULER = "scheduler"
+SCHEDULER_MACHINE = "scheduler"
 SCHEDULER_LIMITS = TaskLogLimits(tasks_max=20, keep_finished=2, keep_changes=8)
 """A second task log. It is small, because it is checked in full after every step."""
 
@@ -168,14 +168,14 @@ def make_machines(
     edge_config: bool, task_log: bool = False, locks: bool = False
 ) -> dict[str, StateMachine]:
     """Return new instances of the state machines that a simulated cluster hosts."""
-    machines: dict[str, StateMachine] = {REGISTERS: Registers()}
+    machines: dict[str, StateMachine] = {REGISTERS_MACHINE: Registers()}
     if edge_config:
         machines[EDGE_CONFIG] = EdgeConfig(SMALL_BATCH_LIMITS)
     if task_log:
         machines[TASK_LOG] = NumberedTaskLog()
-        machines[SCHEDULER] = NumberedTaskLog(SCHEDULER_LIMITS)
+        machines[SCHEDULER_MACHINE] = NumberedTaskLog(SCHEDULER_LIMITS)
     if locks:
-        machines[LOCKS] = NumberedEdgeConfig()
+        machines[LOCKS_MACHINE] = NumberedEdgeConfig()
     return machines
 
 

@@ -20,14 +20,21 @@ from typing import Any
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine
 from statemachines import typed
 
-STOCK = "stock"
+STOCK_MACHINE = "stock"
 """The name of the state machine."""
 
-AUDIT = "audit"
+AUDIT_MACHINE = "audit"
 """The name of the state machine that is added later."""
 
-FIRST, EXTENDED, RETIRED, FLAWED, BOTH, LAST = range(1, 7)
-"""The releases. Only ``BOTH`` can run every log."""
+(
+    RELEASE_INITIAL,
+    RELEASE_ADDS_COMMAND,
+    RELEASE_DROPS_COMMAND,
+    RELEASE_BAD_MIGRATION,
+    RELEASE_V1_AND_V2,
+    RELEASE_V2_ONLY,
+) = range(1, 7)
+"""The releases. Only ``RELEASE_V1_AND_V2`` can run every log."""
 
 ERROR_TEXTS = ("out of stock", "sold out now")
 """The error of ``Take`` in release 1, and in later releases."""
@@ -182,7 +189,7 @@ def _migrate(old: Counts, at: Stamp) -> Items:
     return Items({key: Item(count, at.slot) for key, count in old.counts.items()})
 
 
-def _flawed_migration(old: Counts, at: Stamp) -> Items:
+def _failing_migration(old: Counts, at: Stamp) -> Items:
     raise KeyError("count")
 
 
@@ -217,23 +224,26 @@ class Audit:
         self._slot = int(b"".join(chunks))
 
 
-def machines_of(number: int) -> dict[str, StateMachine]:
+def machines_for_release(number: int) -> dict[str, StateMachine]:
     """Return the state machines of a release."""
-    return {STOCK: release(number), **({AUDIT: Audit()} if number >= FLAWED else {})}
+    return {
+        STOCK_MACHINE: release(number),
+        **({AUDIT_MACHINE: Audit()} if number >= RELEASE_BAD_MIGRATION else {}),
+    }
 
 
 def release(number: int) -> typed.Machine[Any]:
     """Return a new state machine with the code of a release."""
-    if number == FIRST:
+    if number == RELEASE_INITIAL:
         return typed.Machine(Counts, FirstAdd, FirstTake, Count)
-    if number == EXTENDED:
+    if number == RELEASE_ADDS_COMMAND:
         return typed.Machine(Counts, Add, Take, Double, Count)
-    if number == RETIRED:
+    if number == RELEASE_DROPS_COMMAND:
         return typed.Machine(Counts, Add, Take, Count)
     requests = (Restock, TakeItems, CountItems)  # version 2 retires Double
-    if number < LAST:
-        migrate = _flawed_migration if number == FLAWED else _migrate
+    if number < RELEASE_V2_ONLY:
+        migrate = _failing_migration if number == RELEASE_BAD_MIGRATION else _migrate
         return typed.Machine(
-            Items, *requests, version=2, previous=release(EXTENDED), migrate=migrate
+            Items, *requests, version=2, previous=release(RELEASE_ADDS_COMMAND), migrate=migrate
         )
     return typed.Machine(Items, *requests, version=2, oldest_version=2)

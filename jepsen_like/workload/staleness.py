@@ -21,18 +21,22 @@ from jepsen_like.workload.base import (
     View,
     Workload,
 )
-from jepsen_like.workload.config import CONFIG, decode_number
+from jepsen_like.workload.config import CONFIG_WORKLOAD, decode_number
 from statemachines.edge_config import client as config
 from statemachines.edge_config.client import AnswerInvalid, Put
 
 SCOPE = "site/"
-SETTING, OFFERS, CONTESTED = f"{SCOPE}setting", f"{SCOPE}offers/", f"{SCOPE}contested/"
-EDGES = (0, 1)
+SETTING_KEY, EDGE_WRITE_PREFIX, CONFLICT_KEY_PREFIX = (
+    f"{SCOPE}setting",
+    f"{SCOPE}offers/",
+    f"{SCOPE}contested/",
+)
+EDGE_IDS = (0, 1)
 
 MAX_AGES_S = (0.0, 0.05, 0.3, 5.0)
 """The ``max_age`` values, both shorter and longer than a typical fault."""
 
-EDGE_AGES_S = (None, 3600.0)
+EDGE_MAX_AGES_S = (None, 3600.0)
 """The ``max_age`` values for reads at an edge.
 
 With None, the edge always responds. With a large value, it also reports the age of its data.
@@ -42,7 +46,7 @@ CONFLICT_KEY_OPERATIONS = 200
 """The number of operations after which edges switch to a new key for their conflicting writes."""
 
 
-def _generate(rng: Random, view: View) -> GeneratedOperation:
+def _generate_operation(rng: Random, view: View) -> GeneratedOperation:
     process = rng.choice(view.free)
     if rng.random() < 0.3:
         return GeneratedOperation(process, "write", view.number)
@@ -50,34 +54,36 @@ def _generate(rng: Random, view: View) -> GeneratedOperation:
 
 
 def _generate_for_edges(rng: Random, view: View) -> GeneratedOperation:
-    process, edge, sample = rng.choice(view.free), rng.choice(EDGES), rng.random()
+    process, edge, sample = rng.choice(view.free), rng.choice(EDGE_IDS), rng.random()
     if sample < 0.15:
         return GeneratedOperation(process, "write", view.number)
     if sample < 0.3:
         offer = {"edge": edge, "number": view.number, "contested": rng.random() < 0.3}
         return GeneratedOperation(process, "offer", offer)
-    return GeneratedOperation(process, "read", {"edge": edge, "max_age": rng.choice(EDGE_AGES_S)})
+    return GeneratedOperation(
+        process, "read", {"edge": edge, "max_age": rng.choice(EDGE_MAX_AGES_S)}
+    )
 
 
-def _request(f: str, _key: str | None, value: Any) -> Request:
+def _encode_request(f: str, _key: str | None, value: Any) -> Request:
     if f == "write":
-        return Request("command", config.put_command(SETTING, b"%d" % value))
+        return Request("command", config.put_command(SETTING_KEY, b"%d" % value))
     if f == "read":
-        return Request("query", config.get_query(SETTING))
+        return Request("query", config.get_query(SETTING_KEY))
     number = value["number"]
-    puts = [Put(f"{OFFERS}{number}", b"%d" % number)]
+    puts = [Put(f"{EDGE_WRITE_PREFIX}{number}", b"%d" % number)]
     if value["contested"]:
-        puts.append(Put(f"{CONTESTED}{number // CONFLICT_KEY_OPERATIONS}", b""))
+        puts.append(Put(f"{CONFLICT_KEY_PREFIX}{number // CONFLICT_KEY_OPERATIONS}", b""))
     return Request("command", config.transaction_command([], puts))
 
 
-def _reply(f: str, value: Any, answer: bytes) -> Reply:
+def _decode_reply(f: str, value: Any, response: bytes) -> Reply:
     try:
         if f == "write":
-            return Reply(True, {"revision": config.decode_put(answer).revision})
+            return Reply(True, {"revision": config.decode_put(response).revision})
         if f == "offer":
-            return Reply(config.decode_transaction(answer).succeeded, value)
-        item = config.decode_get(answer).item
+            return Reply(config.decode_transaction(response).succeeded, value)
+        item = config.decode_get(response).item
     except AnswerInvalid as error:
         raise InvalidResponse(str(error)) from error
     if item is None:
@@ -89,15 +95,15 @@ STALENESS_WORKLOAD = Workload(
     name="ages",
     summary="bounded-staleness reads from any replica",
     model="ages",
-    machine=CONFIG.machine,
-    draw=_generate,
-    request=_request,
-    reply=_reply,
-    refusal=CONFIG.refusal,
+    machine=CONFIG_WORKLOAD.machine,
+    draw=_generate_operation,
+    request=_encode_request,
+    reply=_decode_reply,
+    refusal=CONFIG_WORKLOAD.refusal,
     observed=lambda f, value: f == "read" and value["value"] is not None,
     learn=lambda *_: None,
     final=("read", {"edge": None, "max_age": 0.0}),
-    settled=CONFIG.settled,
+    settled=CONFIG_WORKLOAD.settled,
     keyed=False,
     asks="replicas",
     is_timed=True,

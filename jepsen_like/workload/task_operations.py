@@ -11,7 +11,7 @@ from typing import Any
 
 from jepsen_like.workload.base import InvalidResponse, Reply, Request
 from statemachines.task_log import requests, responses
-from statemachines.task_log.format import MICRO, STATES, Task, TaskChange
+from statemachines.task_log.format import MICRO, STATE_NAMES, Task, TaskChange
 from statemachines.task_log.responses import AnswerInvalid
 
 NODES = {"n1": "cloud", "n2": "edge", "n3": "edge"}
@@ -23,7 +23,7 @@ CAPACITY = 500 * MICRO
 # --- requests ------------------------------------------------------------------------------------
 
 
-def request(f: str, _key: str | None, value: Any) -> Request:
+def encode_request(f: str, _key: str | None, value: Any) -> Request:
     """Encode an operation; see ``Workload.request``."""
     if f == "show":
         return Request("query", requests.get_query(value["id"]))
@@ -32,10 +32,10 @@ def request(f: str, _key: str | None, value: Any) -> Request:
         return Request("query", query)
     if f == "watch":
         return Request("watch", requests.watch_query("everything", "", value["from"]))
-    return Request("command", _COMMANDS[f](value))
+    return Request("command", _COMMAND_ENCODERS[f](value))
 
 
-def _submit(value: Any) -> bytes:
+def _encode_submit(value: Any) -> bytes:
     return requests.submit_command(
         requests.task_spec(
             task["id"],
@@ -52,7 +52,7 @@ def _submit(value: Any) -> bytes:
     )
 
 
-def _register(value: Any) -> bytes:
+def _encode_register(value: Any) -> bytes:
     node = value["node"]
     kind: Any = NODES[node]
     spec = requests.node_spec(
@@ -61,22 +61,22 @@ def _register(value: Any) -> bytes:
     return requests.register_command(spec)
 
 
-def _claim(value: Any) -> bytes:
+def _encode_claim(value: Any) -> bytes:
     return requests.claim_command(
         value["node"], value["registration"], value["count"], value["lease"]
     )
 
 
-def _extend(value: Any) -> bytes:
+def _encode_extend(value: Any) -> bytes:
     claims = [(id_, token) for id_, token in value["claims"]]
     return requests.extend_command(value["node"], value["registration"], claims, value["lease"])
 
 
-_COMMANDS: Mapping[str, Callable[[Any], bytes]] = {
-    "submit": _submit,
-    "register": _register,
-    "claim": _claim,
-    "extend": _extend,
+_COMMAND_ENCODERS: Mapping[str, Callable[[Any], bytes]] = {
+    "submit": _encode_submit,
+    "register": _encode_register,
+    "claim": _encode_claim,
+    "extend": _encode_extend,
     "report": lambda value: requests.report_command(value["node"], value["registration"], 0),
     "leave": lambda value: requests.leave_command(value["node"], value["registration"]),
     "drain": lambda value: requests.drain_command(value["node"], value["drained"]),
@@ -95,81 +95,83 @@ _COMMANDS: Mapping[str, Callable[[Any], bytes]] = {
 # --- responses -----------------------------------------------------------------------------------
 
 
-def reply(f: str, value: Any, answer: bytes) -> Reply:
+def decode_reply(f: str, value: Any, data: bytes) -> Reply:
     """Decode a response; see ``Workload.reply``."""
     try:
-        return Reply(True, _DECODERS[f](value, answer))
+        return Reply(True, _DECODERS[f](value, data))
     except (AnswerInvalid, KeyError, TypeError, ValueError) as error:
-        raise InvalidResponse(f"{f} returned {answer[:80]!r}: {error!r}") from error
+        raise InvalidResponse(f"{f} returned {data[:80]!r}: {error!r}") from error
 
 
-def refusal(_f: str, reason: str) -> Reply:
+def decode_rejection(_f: str, reason: str) -> Reply:
     """Record a rejection as an ``ok`` result, so that the checker can verify it too."""
     return Reply(True, {"refused": reason})
 
 
-def _decode_submit(_value: Any, answer: bytes) -> Any:
-    return {"created": dict(responses.decode_submit(answer).created)}
+def _decode_submit(_value: Any, data: bytes) -> Any:
+    return {"created": dict(responses.decode_submit(data).created)}
 
 
-def _decode_register(_value: Any, answer: bytes) -> Any:
-    response = responses.decode_register(answer)
+def _decode_register(_value: Any, data: bytes) -> Any:
+    response = responses.decode_register(data)
     return {"registration": response.registration, "until": response.until}
 
 
-def _decode_report(_value: Any, answer: bytes) -> Any:
-    return {"until": responses.decode_report(answer).until}
+def _decode_report(_value: Any, data: bytes) -> Any:
+    return {"until": responses.decode_report(data).until}
 
 
-def _decode_claim(_value: Any, answer: bytes) -> Any:
-    claims = responses.decode_claim(answer).claims
+def _decode_claim(_value: Any, data: bytes) -> Any:
+    claims = responses.decode_claim(data).claims
     return {"claims": [[each.task.id, each.token, each.attempt, each.until] for each in claims]}
 
 
-def _decode_extend(value: Any, answer: bytes) -> Any:
-    response = responses.decode_extend(answer)
-    extended = [id_ for (id_, _), kept in zip(value["claims"], response.held, strict=True) if kept]
+def _decode_extend(value: Any, data: bytes) -> Any:
+    response = responses.decode_extend(data)
+    extended_ids = [
+        id_ for (id_, _), kept in zip(value["claims"], response.held, strict=True) if kept
+    ]
     lost = [id_ for (id_, _), kept in zip(value["claims"], response.held, strict=True) if not kept]
-    return {"kept": extended, "lost": lost, "until": response.until}
+    return {"kept": extended_ids, "lost": lost, "until": response.until}
 
 
-def _decode_change(_value: Any, answer: bytes) -> Any:
-    return {"revision": responses.decode_changed(answer).revision}
+def _decode_change(_value: Any, data: bytes) -> Any:
+    return {"revision": responses.decode_changed(data).revision}
 
 
-def _decode_fail(_value: Any, answer: bytes) -> Any:
-    return {"revision": responses.decode_fail(answer).revision}
+def _decode_fail(_value: Any, data: bytes) -> Any:
+    return {"revision": responses.decode_fail(data).revision}
 
 
-def _decode_tick(_value: Any, answer: bytes) -> Any:
-    responses.decode_tick(answer)
+def _decode_tick(_value: Any, data: bytes) -> Any:
+    responses.decode_tick(data)
     return {}
 
 
-def _decode_show(_value: Any, answer: bytes) -> Any:
-    response = responses.decode_get(answer)
+def _decode_show(_value: Any, data: bytes) -> Any:
+    response = responses.decode_get(data)
     task = response.task
     if task is None:
         return {"revision": response.revision, "task": None}
     result = None if task.result is None else int(task.result)
-    fields = [STATES[task.state], task.token, task.attempt, result]
+    fields = [STATE_NAMES[task.state], task.token, task.attempt, result]
     return {"revision": response.revision, "task": fields}
 
 
-def _decode_list(_value: Any, answer: bytes) -> Any:
-    response = responses.decode_list(answer)
-    tasks = [_row(task) for task in response.tasks]
+def _decode_list(_value: Any, data: bytes) -> Any:
+    response = responses.decode_list(data)
+    tasks = [_task_row(task) for task in response.tasks]
     return {"revision": response.revision, "tasks": tasks, "next": response.next_after}
 
 
-def _row(task: Task) -> list[Any]:
-    return [task.spec.id, task.created, STATES[task.state], task.token, task.attempt]
+def _task_row(task: Task) -> list[Any]:
+    return [task.spec.id, task.created, STATE_NAMES[task.state], task.token, task.attempt]
 
 
-def _decode_watch(_value: Any, answer: bytes) -> Any:
-    response = responses.decode_watch(answer)
+def _decode_watch(_value: Any, data: bytes) -> Any:
+    response = responses.decode_watch(data)
     events = [
-        [each.revision, each.id, STATES[each.state], each.token]
+        [each.revision, each.id, STATE_NAMES[each.state], each.token]
         if isinstance(each, TaskChange)
         else [each.revision, None, None, 0]
         for each in response.changes

@@ -14,30 +14,30 @@ from random import Random
 from typing import Any, NamedTuple
 
 from jepsen_like.history import Entry
-from jepsen_like.workload import task_operations as task_words
+from jepsen_like.workload import task_operations as task_operations
 from jepsen_like.workload.base import GeneratedOperation, View, Workload
 from jepsen_like.workload.task_operations import NODES
 from statemachines.task_log.format import MICRO
 
-MACHINE = "statemachines.task_log:TaskLog"
+MACHINE_CLASS_PATH = "statemachines.task_log:TaskLog"
 
 DRAINING_NODE = "n3"
 """The only node that is drained or leaves. Claim order is checked for the other nodes."""
 
-LEASES = (MICRO // 5, MICRO, 3 * MICRO)
-NODE_LEASES = (MICRO // 2, 2 * MICRO, 6 * MICRO)
-BACKOFFS = (MICRO // 100, MICRO // 5)
+CLAIM_TTLS_US = (MICRO // 5, MICRO, 3 * MICRO)
+NODE_TTLS_US = (MICRO // 2, 2 * MICRO, 6 * MICRO)
+BACKOFFS_US = (MICRO // 100, MICRO // 5)
 """Durations short enough that many of them expire in a run of a few seconds."""
 
-OPEN_MAX = 80
+OPEN_TASKS_MAX = 80
 """No new tasks are submitted while this many are known to be unfinished."""
 
 CLAIMS_MAX = 40
-STALE_MAX = 30
+STALE_CLAIMS_MAX = 30
 SUBMISSIONS_MAX = 10
 """The numbers of current claims, stale claims and submissions that are remembered."""
 
-PAGE_TASKS = 40
+PAGE_SIZE = 40
 """The page size of list queries during the run. The final lists use the task log's default."""
 
 FINAL_STATES = frozenset({"done", "dead", "cancelled"})
@@ -55,7 +55,7 @@ class TaskLogView(NamedTuple):
         submissions: The recently acknowledged submissions.
         watch_revision: The revision up to which watches have delivered all events.
         list_cursor: The position from which the final listing continues.
-        since_list: The number of operations since the last list query.
+        ops_since_list: The number of operations since the last list query.
         rounds: The number of final list queries so far.
         last_completion: The last accepted completion.
     """
@@ -68,7 +68,7 @@ class TaskLogView(NamedTuple):
     submissions: tuple[Any, ...] = ()
     watch_revision: int = 0
     list_cursor: int = 0
-    since_list: int = 0
+    ops_since_list: int = 0
     rounds: int = 0
     last_completion: Mapping[str, Any] | None = None
 
@@ -78,7 +78,7 @@ EMPTY_VIEW = TaskLogView()
 
 # --- operation generator -------------------------------------------------------------------------
 
-WEIGHTS = {
+OPERATION_WEIGHTS = {
     "submit": 5,
     "claim": 6,
     "complete": 8,
@@ -95,23 +95,25 @@ WEIGHTS = {
     "leave": 0.1,
     "register": 0.1,
 }
-REGISTER_SHARE = 0.3
+REGISTER_PROBABILITY = 0.3
 """The probability of registering a missing node. Below 1, so that nodes stay away for a while."""
 
-REPEAT_SHARE = 0.1
+DUPLICATE_REQUEST_RATE = 0.1
 """The fraction of submissions and completions that repeat an accepted one."""
 
-STALE_SHARE = 0.15
+STALE_TOKEN_RATE = 0.15
 """The fraction of completions, failures and extensions that use a stale token."""
 
 
-def _generate(rng: Random, view: View) -> GeneratedOperation:
+def _generate_operation(rng: Random, view: View) -> GeneratedOperation:
     log: TaskLogView = view.known or EMPTY_VIEW
     process = rng.choice(view.free)
     missing = [node for node in NODES if node not in log.registrations]
-    if missing and (len(missing) == len(NODES) or rng.random() < REGISTER_SHARE):
-        return GeneratedOperation(process, "register", _registration(rng, rng.choice(missing)))
-    f = rng.choices(tuple(WEIGHTS), tuple(WEIGHTS.values()))[0]
+    if missing and (len(missing) == len(NODES) or rng.random() < REGISTER_PROBABILITY):
+        return GeneratedOperation(
+            process, "register", _random_registration(rng, rng.choice(missing))
+        )
+    f = rng.choices(tuple(OPERATION_WEIGHTS), tuple(OPERATION_WEIGHTS.values()))[0]
     return GeneratedOperation(process, *_build_operation(rng, f, view.number, log))
 
 
@@ -119,23 +121,23 @@ def _build_operation(rng: Random, f: str, number: int, log: TaskLogView) -> tupl
     """Return an operation named ``f``, or a claim if ``f`` has nothing to act on."""
     node = rng.choice(sorted(log.registrations))
     worker: dict[str, Any] = {"node": node, "registration": log.registrations[node]}
-    if f == "submit" and log.submissions and rng.random() < REPEAT_SHARE:
+    if f == "submit" and log.submissions and rng.random() < DUPLICATE_REQUEST_RATE:
         return f, rng.choice(log.submissions)
-    if f == "submit" and len(log.open) < OPEN_MAX:
-        return f, {"tasks": _tasks(rng, number, log)}
-    if f == "complete" and log.last_completion and rng.random() < REPEAT_SHARE:
+    if f == "submit" and len(log.open) < OPEN_TASKS_MAX:
+        return f, {"tasks": _generate_tasks(rng, number, log)}
+    if f == "complete" and log.last_completion and rng.random() < DUPLICATE_REQUEST_RATE:
         return f, log.last_completion
     if f in ("complete", "fail", "extend") and (log.claims or log.stale):
-        return f, _with_token(rng, f, number, log, worker)
+        return f, _claim_arguments(rng, f, number, log, worker)
     if f in ("show", "cancel", "retry") and (log.open or log.stale):
-        ended = [id_ for id_, _, _ in log.stale]
-        ids = ended if f == "retry" and ended else [*log.open, *ended]
+        stale_ids = [id_ for id_, _, _ in log.stale]
+        ids = stale_ids if f == "retry" and stale_ids else [*log.open, *stale_ids]
         return f, {"id": rng.choice(ids)}
     if f == "list":
         after = rng.choice([0, *log.open.values()])
-        return f, {"after": after, "limit": PAGE_TASKS}
+        return f, {"after": after, "limit": PAGE_SIZE}
     if f == "watch":
-        return f, {"from": 0 if rng.random() < STALE_SHARE else log.watch_revision}
+        return f, {"from": 0 if rng.random() < STALE_TOKEN_RATE else log.watch_revision}
     if f == "drain":
         return f, {"node": DRAINING_NODE, "drained": rng.random() < 0.5}
     if f == "leave" and DRAINING_NODE in log.registrations:
@@ -143,15 +145,15 @@ def _build_operation(rng: Random, f: str, number: int, log: TaskLogView) -> tupl
     if f in ("tick", "report"):
         return f, {} if f == "tick" else worker
     if f == "register":
-        return f, _registration(rng, node)
-    return "claim", worker | {"count": rng.randint(1, 4), "lease": rng.choice(LEASES)}
+        return f, _random_registration(rng, node)
+    return "claim", worker | {"count": rng.randint(1, 4), "lease": rng.choice(CLAIM_TTLS_US)}
 
 
-def _registration(rng: Random, node: str) -> dict[str, Any]:
-    return {"node": node, "lease": rng.choice(NODE_LEASES)}
+def _random_registration(rng: Random, node: str) -> dict[str, Any]:
+    return {"node": node, "lease": rng.choice(NODE_TTLS_US)}
 
 
-def _tasks(rng: Random, number: int, log: TaskLogView) -> list[dict[str, Any]]:
+def _generate_tasks(rng: Random, number: int, log: TaskLogView) -> list[dict[str, Any]]:
     """Generate one to three tasks, most pinned to a node and some delayed or dependent."""
     tasks = []
     for index in range(rng.randint(1, 3)):
@@ -160,7 +162,7 @@ def _tasks(rng: Random, number: int, log: TaskLogView) -> list[dict[str, Any]]:
             "priority": rng.randint(0, 2),
             "node": rng.choice((*NODES, *NODES, None)),
             "attempts": rng.choice((1, 3, 100)),
-            "backoff": rng.choice(BACKOFFS),
+            "backoff": rng.choice(BACKOFFS_US),
         }
         sample = rng.random()
         if sample < 0.15 and log.open:
@@ -173,11 +175,11 @@ def _tasks(rng: Random, number: int, log: TaskLogView) -> list[dict[str, Any]]:
     return tasks
 
 
-def _with_token(
+def _claim_arguments(
     rng: Random, f: str, number: int, log: TaskLogView, worker: dict[str, Any]
 ) -> dict[str, Any]:
     """Build the argument for an operation on a claim, which is usually current but may be stale."""
-    if log.stale and (not log.claims or rng.random() < STALE_SHARE):
+    if log.stale and (not log.claims or rng.random() < STALE_TOKEN_RATE):
         id_, token, node = rng.choice(log.stale)
     else:
         id_ = rng.choice(sorted(log.claims))
@@ -189,7 +191,7 @@ def _with_token(
             "node": node,
             "registration": registration,
             "claims": claims,
-            "lease": rng.choice(LEASES),
+            "lease": rng.choice(CLAIM_TTLS_US),
         }
     claim = {"id": id_, "token": token}
     return claim | ({"result": number} if f == "complete" else {"retry": rng.random() < 0.8})
@@ -221,9 +223,9 @@ def _generate_drain(cancel_after_rounds: int, rng: Random, view: View) -> Genera
     missing = [node for node in NODES if node not in log.registrations]
     if missing:
         return GeneratedOperation(
-            process, "register", {"node": missing[0], "lease": NODE_LEASES[-1]}
+            process, "register", {"node": missing[0], "lease": NODE_TTLS_US[-1]}
         )
-    if log.since_list == 0:
+    if log.ops_since_list == 0:
         return GeneratedOperation(process, "drain", {"node": DRAINING_NODE, "drained": False})
     if log.claims:
         id_, (token, _) = next(iter(sorted(log.claims.items())))
@@ -232,13 +234,13 @@ def _generate_drain(cancel_after_rounds: int, rng: Random, view: View) -> Genera
         )
     if log.rounds >= cancel_after_rounds and log.open and not log.list_cursor:
         return GeneratedOperation(process, "cancel", {"id": next(iter(log.open))})
-    if log.list_cursor or log.since_list >= DRAIN_OPERATIONS:
+    if log.list_cursor or log.ops_since_list >= DRAIN_OPERATIONS:
         return GeneratedOperation(process, "list", {"after": log.list_cursor, "limit": None})
     node = rng.choice(sorted(log.registrations))
     worker = {"node": node, "registration": log.registrations[node]}
-    if log.since_list % 5 == 1:
+    if log.ops_since_list % 5 == 1:
         return GeneratedOperation(process, "report", worker)
-    return GeneratedOperation(process, "claim", worker | {"count": 64, "lease": LEASES[-1]})
+    return GeneratedOperation(process, "claim", worker | {"count": 64, "lease": CLAIM_TTLS_US[-1]})
 
 
 def _is_drained(entry: Any) -> bool:
@@ -262,11 +264,11 @@ def _has_unfinished(page: Mapping[str, Any]) -> bool:
 # --- knowledge updates ---------------------------------------------------------------------------
 
 
-def _learn(log: Any, f: str, argument: Any, value: Any) -> TaskLogView:
+def _update_view(log: Any, f: str, argument: Any, value: Any) -> TaskLogView:
     updated: TaskLogView = log or EMPTY_VIEW
-    updated = updated._replace(since_list=0 if f == "list" else updated.since_list + 1)
+    updated = updated._replace(ops_since_list=0 if f == "list" else updated.ops_since_list + 1)
     if "refused" in value:
-        return _learn_refused(updated, f, argument)
+        return _record_rejection(updated, f, argument)
     if f == "submit":
         submissions = (*updated.submissions, argument)[-SUBMISSIONS_MAX:]
         return updated._replace(open={**updated.open, **value["created"]}, submissions=submissions)
@@ -277,7 +279,7 @@ def _learn(log: Any, f: str, argument: Any, value: Any) -> TaskLogView:
     if f == "leave":
         return _without_node(updated, argument["node"])
     if f == "claim":
-        return _learn_claims(updated, argument, value["claims"])
+        return _record_claims(updated, argument, value["claims"])
     if f == "extend":
         return _release_claims(updated, value["lost"])
     if f == "complete":
@@ -288,16 +290,16 @@ def _learn(log: Any, f: str, argument: Any, value: Any) -> TaskLogView:
     if f == "watch":
         return updated._replace(watch_revision=max(updated.watch_revision, value["through"]))
     if f == "list":
-        return _learn_list(updated, argument, value)
+        return _record_listing(updated, argument, value)
     return updated
 
 
-def _learn_list(log: TaskLogView, argument: Any, value: Any) -> TaskLogView:
+def _record_listing(log: TaskLogView, argument: Any, value: Any) -> TaskLogView:
     unfinished = {
         id_: created for id_, created, state, _, _ in value["tasks"] if state not in FINAL_STATES
     }
-    listed = {id_ for id_, *_ in value["tasks"]}
-    rest = {id_: created for id_, created in log.open.items() if id_ not in listed}
+    listed_ids = {id_ for id_, *_ in value["tasks"]}
+    rest = {id_: created for id_, created in log.open.items() if id_ not in listed_ids}
     has_next = not unfinished and value["next"] is not None
     return log._replace(
         open={**rest, **unfinished},
@@ -306,7 +308,7 @@ def _learn_list(log: TaskLogView, argument: Any, value: Any) -> TaskLogView:
     )
 
 
-def _learn_refused(log: TaskLogView, f: str, argument: Any) -> TaskLogView:
+def _record_rejection(log: TaskLogView, f: str, argument: Any) -> TaskLogView:
     if f in ("report", "claim", "extend", "leave"):
         node = argument["node"]
         same = log.registrations.get(node) == argument["registration"]
@@ -323,7 +325,7 @@ def _without_node(log: TaskLogView, node: str) -> TaskLogView:
     return log._replace(registrations=registrations)
 
 
-def _learn_claims(log: TaskLogView, argument: Any, claims: Any) -> TaskLogView:
+def _record_claims(log: TaskLogView, argument: Any, claims: Any) -> TaskLogView:
     active = dict(log.claims)
     now = log.now
     for id_, token, _, until in claims:
@@ -342,7 +344,7 @@ def _release_claims(log: TaskLogView, ids: Any, token: int | None = None) -> Tas
     ]
     released_ids = {id_ for id_, _, _ in released}
     active = {id_: each for id_, each in log.claims.items() if id_ not in released_ids}
-    return log._replace(claims=active, stale=(*log.stale, *released)[-STALE_MAX:])
+    return log._replace(claims=active, stale=(*log.stale, *released)[-STALE_CLAIMS_MAX:])
 
 
 def _close_task(log: TaskLogView, task_id: str) -> TaskLogView:
@@ -351,7 +353,7 @@ def _close_task(log: TaskLogView, task_id: str) -> TaskLogView:
     return log._replace(open={id_: at for id_, at in log.open.items() if id_ != task_id})
 
 
-def _observed(f: str, value: Any) -> bool:
+def _observes_write(f: str, value: Any) -> bool:
     return bool(
         (f == "claim" and value.get("claims"))
         or (f == "show" and value.get("task"))
@@ -391,17 +393,17 @@ def _completed_pairs(history: Sequence[Entry]) -> Iterator[tuple[Entry, Entry]]:
             yield pending[entry.process], entry
 
 
-TASKS = Workload(
+TASK_WORKLOAD = Workload(
     name="tasks",
     summary="the task log: leases, fencing tokens, lost workers",
     model="tasks",
-    machine=MACHINE,
-    draw=_generate,
-    request=task_words.request,
-    reply=task_words.reply,
-    refusal=task_words.refusal,
-    observed=_observed,
-    learn=_learn,
+    machine=MACHINE_CLASS_PATH,
+    draw=_generate_operation,
+    request=task_operations.encode_request,
+    reply=task_operations.decode_reply,
+    refusal=task_operations.decode_rejection,
+    observed=_observes_write,
+    learn=_update_view,
     final=("list", {"after": 0, "limit": None}),
     settled=_is_drained,
     keyed=False,

@@ -25,115 +25,125 @@ from jepsen_like.workload.base import (
 from statemachines.edge_config import client as config
 from statemachines.edge_config.client import AnswerInvalid, Condition, Delete, Put
 
-MACHINE = "statemachines.edge_config:EdgeConfig"
-PREFIX = "txn/"
-NAMES = ("a", "b", "c", "d", "e", "f")
+MACHINE_CLASS_PATH = "statemachines.edge_config:EdgeConfig"
+KEY_PREFIX = "txn/"
+KEY_NAMES = ("a", "b", "c", "d", "e", "f")
 """The keys. There are few, so that transactions often conflict."""
 
-DELETE_SHARE = 0.2
-STALE_SHARE = 0.2
+DELETE_PROBABILITY = 0.2
+STALE_PROBABILITY = 0.2
 """The probability that a guard expects a value that was never written.
 
 It is also the probability that a watch restarts from revision 0.
 """
 
-NEVER = 0
+UNWRITTEN_VALUE = 0
 """A value that is never written, because no operation has this number."""
 
-COMPACTED = "compacted: "
+COMPACTED_ERROR_PREFIX = "compacted: "
 """The prefix of the store's error message when a watch requests compacted revisions."""
 
 
 # --- requests ------------------------------------------------------------------------------------
 
 
-def _generate(rng: Random, view: View) -> GeneratedOperation:
+def _generate_operation(rng: Random, view: View) -> GeneratedOperation:
     """Generate transactions, reads and watches in the ratio 5:3:2."""
     state = view.known or {"values": {}, "through": 0}
     process = rng.choice(view.free)
     f = rng.choices(("transact", "read", "watch"), (5, 3, 2))[0]
     if f == "transact":
-        return GeneratedOperation(process, f, _transaction(rng, view.number, state["values"]))
+        return GeneratedOperation(
+            process, f, _generate_transaction(rng, view.number, state["values"])
+        )
     if f == "read":
-        return GeneratedOperation(process, f, sorted(rng.sample(NAMES, rng.randint(2, len(NAMES)))))
-    start = 0 if rng.random() < STALE_SHARE else state["through"]
+        return GeneratedOperation(
+            process, f, sorted(rng.sample(KEY_NAMES, rng.randint(2, len(KEY_NAMES))))
+        )
+    start = 0 if rng.random() < STALE_PROBABILITY else state["through"]
     return GeneratedOperation(process, f, {"from": start, "keys": None})
 
 
-def _transaction(rng: Random, number: int, values: dict[str, int | None]) -> dict[str, Any]:
+def _generate_transaction(
+    rng: Random, number: int, values: dict[str, int | None]
+) -> dict[str, Any]:
     """Generate a transaction with up to two guards that writes one to three keys.
 
     At least one key gets a value. The others may be deleted instead.
     """
-    first, *others = rng.sample(NAMES, rng.randint(1, 3))
+    first, *others = rng.sample(KEY_NAMES, rng.randint(1, 3))
     puts: dict[str, int | None] = {first: number}
     for name in others:
-        puts[name] = None if rng.random() < DELETE_SHARE else number
-    guards = {name: values.get(name) for name in rng.sample(NAMES, rng.randint(0, 2))}
-    if guards and rng.random() < STALE_SHARE:
-        guards[next(iter(guards))] = NEVER
+        puts[name] = None if rng.random() < DELETE_PROBABILITY else number
+    guards = {name: values.get(name) for name in rng.sample(KEY_NAMES, rng.randint(0, 2))}
+    if guards and rng.random() < STALE_PROBABILITY:
+        guards[next(iter(guards))] = UNWRITTEN_VALUE
     return {"if": guards, "put": puts}
 
 
-def _request(f: str, _key: str | None, value: Any) -> Request:
+def _encode_request(f: str, _key: str | None, value: Any) -> Request:
     if f == "transact":
         guards = [
-            Condition(PREFIX + name, "value", "==", _bytes(each))
+            Condition(KEY_PREFIX + name, "value", "==", _encode_number(each))
             for name, each in value["if"].items()
         ]
         changes = [
-            Delete(PREFIX + name) if each is None else Put(PREFIX + name, b"%d" % each)
+            Delete(KEY_PREFIX + name) if each is None else Put(KEY_PREFIX + name, b"%d" % each)
             for name, each in value["put"].items()
         ]
         return Request("command", config.transaction_command(guards, changes))
     if f == "read":
-        return Request("query", config.range_query(PREFIX))
-    return Request("watch", config.watch_query(PREFIX, value["from"]))
+        return Request("query", config.range_query(KEY_PREFIX))
+    return Request("watch", config.watch_query(KEY_PREFIX, value["from"]))
 
 
 # --- responses -----------------------------------------------------------------------------------
 
 
-def _reply(f: str, value: Any, answer: bytes) -> Reply:
+def _decode_reply(f: str, value: Any, response: bytes) -> Reply:
     try:
         if f == "transact":
-            result = config.decode_transaction(answer)
+            result = config.decode_transaction(response)
             if result.succeeded:
                 return Reply(True, {"revision": result.revision})
             return Reply(True, {"revision": result.revision, "done": False})
         if f == "read":
-            page = config.decode_page(answer)
-            found = {_name(item.key): _number(item.value) for item in page.items}
+            page = config.decode_page(response)
+            found = {_decode_key(item.key): _decode_number(item.value) for item in page.items}
             values = {name: found.get(name) for name in value}
             return Reply(True, {"revision": page.revision, "values": values})
-        batch = config.decode_watch(answer)
+        batch = config.decode_watch(response)
     except AnswerInvalid as error:
         raise InvalidResponse(str(error)) from error
     events = [
-        [event.revision, _name(event.key), None if event.value is None else _number(event.value)]
+        [
+            event.revision,
+            _decode_key(event.key),
+            None if event.value is None else _decode_number(event.value),
+        ]
         for event in batch.events
     ]
     return Reply(True, {"events": events, "through": batch.revision, "compacted": False})
 
 
-def _refusal(f: str, reason: str) -> Reply:
-    if f == "watch" and reason.startswith(COMPACTED):
+def _decode_rejection(f: str, reason: str) -> Reply:
+    if f == "watch" and reason.startswith(COMPACTED_ERROR_PREFIX):
         return Reply(True, {"events": [], "through": None, "compacted": True})
     return Reply(False, None, REJECTED_PREFIX + reason)
 
 
-def _bytes(number: int | None) -> bytes | None:
+def _encode_number(number: int | None) -> bytes | None:
     return None if number is None else b"%d" % number
 
 
-def _name(key: str) -> str:
-    name = key.removeprefix(PREFIX)
-    if name not in NAMES:
+def _decode_key(key: str) -> str:
+    name = key.removeprefix(KEY_PREFIX)
+    if name not in KEY_NAMES:
         _raise_invalid(f"the key {key!r} was never written")
     return name
 
 
-def _number(value: bytes) -> int:
+def _decode_number(value: bytes) -> int:
     if not value.isdigit():
         _raise_invalid(f"the value {value!r} was never written")
     return int(value)
@@ -146,7 +156,7 @@ def _raise_invalid(text: str) -> NoReturn:
 # --- knowledge updates ---------------------------------------------------------------------------
 
 
-def _learn(state: Any, f: str, argument: Any, value: Any) -> Any:
+def _update_state(state: Any, f: str, argument: Any, value: Any) -> Any:
     """Track the last observed values, and the revision that watches have reached."""
     values, through = (state["values"], state["through"]) if state else ({}, 0)
     if f == "transact" and "done" not in value:
@@ -158,7 +168,7 @@ def _learn(state: Any, f: str, argument: Any, value: Any) -> Any:
     return {"values": values, "through": through}
 
 
-def _observed(f: str, value: Any) -> bool:
+def _observes_write(f: str, value: Any) -> bool:
     if f == "read":
         return any(each is not None for each in value["values"].values())
     return f == "watch" and bool(value["events"])
@@ -169,18 +179,18 @@ def _coverage_gaps(history: Sequence[Entry]) -> list[str]:
     return [] if any(each.value["events"] for each in watches) else ["no watch delivered an event"]
 
 
-TRANSACTIONS = Workload(
+TRANSACTION_WORKLOAD = Workload(
     name="transactions",
     summary="multi-key transactions, reads and watches",
     model="transactions",
-    machine=MACHINE,
-    draw=_generate,
-    request=_request,
-    reply=_reply,
-    refusal=_refusal,
-    observed=_observed,
-    learn=_learn,
-    final=("read", list(NAMES)),
+    machine=MACHINE_CLASS_PATH,
+    draw=_generate_operation,
+    request=_encode_request,
+    reply=_decode_reply,
+    refusal=_decode_rejection,
+    observed=_observes_write,
+    learn=_update_state,
+    final=("read", list(KEY_NAMES)),
     settled=was_done,
     keyed=False,
     lacking=_coverage_gaps,

@@ -26,7 +26,7 @@ from paxos.storage.base import StorageError
 T = TypeVar("T")
 
 
-def operate(target: Target, task: Callable[[LiveCluster], Awaitable[T]]) -> T:
+def run_admin_operation(target: Target, task: Callable[[LiveCluster], Awaitable[T]]) -> T:
     """Run an administrative operation on the target's cluster.
 
     Raises:
@@ -35,14 +35,14 @@ def operate(target: Target, task: Callable[[LiveCluster], Awaitable[T]]) -> T:
 
     async def work() -> T:
         cluster = LiveCluster(target.endpoints, target.cluster or "", target.timeout_s)
-        with operator_errors(), unwrap_groups():
+        with translate_admin_errors(), unwrap_groups():
             return await task(cluster)
 
     return run(work)
 
 
 @contextmanager
-def operator_errors() -> Iterator[None]:
+def translate_admin_errors() -> Iterator[None]:
     """Translate errors from administrative operations into a message and an exit status.
 
     Raises:

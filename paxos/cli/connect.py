@@ -14,7 +14,7 @@ import click
 import trio
 
 from paxos import connect
-from paxos.cli.exits import INTERRUPTED, CommandError, Exit
+from paxos.cli.exits import EXIT_INTERRUPTED, CommandError, Exit
 from paxos.cli.options import Seconds, Target
 from paxos.client.client import Client
 from paxos.core.errors import ConfigurationInvalid
@@ -47,14 +47,14 @@ def run(command: Callable[..., Awaitable[T]], *args: Any) -> T:
         SystemExit: The command was interrupted.
     """
     try:
-        with exit_statuses(), unwrap_groups():
+        with translate_request_errors(), unwrap_groups():
             return trio.run(command, *args, strict_exception_groups=True)
     except KeyboardInterrupt:
-        raise SystemExit(INTERRUPTED) from None
+        raise SystemExit(EXIT_INTERRUPTED) from None
 
 
 @contextmanager
-def exit_statuses() -> Iterator[None]:
+def translate_request_errors() -> Iterator[None]:
     """Translate request errors into a message and an exit status.
 
     Raises:

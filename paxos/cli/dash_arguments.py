@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-MARK = "\0"
+ESCAPE_PREFIX = "\0"
 """Prefix that hides a value from the option parser. A process argument cannot contain NUL."""
 
 TYPO_SIMILARITY = 0.7
@@ -22,8 +22,10 @@ TYPO_SIMILARITY = 0.7
 _OPTION_PATTERN = re.compile(r"--?[A-Za-z][A-Za-z0-9_-]*(=.*)?", re.DOTALL)
 
 
-def mark_values(command: click.Command, args: Sequence[str], free_text_args: int) -> list[str]:
-    """Return the arguments, with ``MARK`` prepended to values that start with a dash.
+def escape_dash_values(
+    command: click.Command, args: Sequence[str], free_text_args: int
+) -> list[str]:
+    """Return the arguments, with ``ESCAPE_PREFIX`` prepended to values that start with a dash.
 
     Args:
         command: The command that defines the options.
@@ -33,7 +35,7 @@ def mark_values(command: click.Command, args: Sequence[str], free_text_args: int
     """
     arities = _option_arities(command)
     values: list[int] = []
-    option_like: list[int] = []
+    option_like_indexes: list[int] = []
     positionals, index = 0, 0
     while index < len(args) and args[index] != "--":
         arg = args[index]
@@ -43,26 +45,28 @@ def mark_values(command: click.Command, args: Sequence[str], free_text_args: int
         elif arg[:1] != "-" or arg == "-":
             positionals += 1
         elif _OPTION_PATTERN.fullmatch(arg):
-            option_like.append(index)
+            option_like_indexes.append(index)
         else:
             values.append(index)
         index += 1
     positionals += max(0, len(args) - index - 1)
-    mistyped = (
+    typo_matches = (
         difflib.get_close_matches(args[each].partition("=")[0], arities, cutoff=TYPO_SIMILARITY)
-        for each in option_like
+        for each in option_like_indexes
     )
-    if positionals + len(values) + len(option_like) <= free_text_args and not any(mistyped):
-        values += option_like
-    return [MARK + arg if index in values else arg for index, arg in enumerate(args)]
+    if positionals + len(values) + len(option_like_indexes) <= free_text_args and not any(
+        typo_matches
+    ):
+        values += option_like_indexes
+    return [ESCAPE_PREFIX + arg if index in values else arg for index, arg in enumerate(args)]
 
 
-def unmark(value: Any) -> Any:
-    """Remove ``MARK`` from a parsed value."""
+def unescape_value(value: Any) -> Any:
+    """Remove ``ESCAPE_PREFIX`` from a parsed value."""
     if isinstance(value, str):
-        return value.removeprefix(MARK)
+        return value.removeprefix(ESCAPE_PREFIX)
     if isinstance(value, list | tuple):
-        return type(value)(unmark(each) for each in value)
+        return type(value)(unescape_value(each) for each in value)
     return value
 
 

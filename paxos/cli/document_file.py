@@ -24,7 +24,7 @@ def read_document(file: BinaryIO, read: Callable[[str], T]) -> T:
     Raises:
         CommandError: The file is not text, is too large, or cannot be parsed.
     """
-    name = _name(file)
+    name = _display_name(file)
     try:
         return read(read_text(file))
     except (ValueError, OSError) as error:
@@ -51,16 +51,16 @@ def read_value(file: BinaryIO, bytes_max: int, label: str) -> bytes:
     try:
         data = file.read(bytes_max + 1)
     except OSError as error:
-        raise CommandError(Exit.USAGE, f"{_name(file)}: cannot be read: {error}") from error
+        raise CommandError(Exit.USAGE, f"{_display_name(file)}: cannot be read: {error}") from error
     if len(data) > bytes_max:
         raise CommandError(
             Exit.USAGE,
-            f"{_name(file)}: {label} too long: the limit is {bytes_max} bytes",
+            f"{_display_name(file)}: {label} too long: the limit is {bytes_max} bytes",
             "Store the file elsewhere, and write a reference to it instead.",
         )
     return data
 
 
-def _name(file: BinaryIO) -> str:
+def _display_name(file: BinaryIO) -> str:
     name = getattr(file, "name", "<stdin>")
     return "standard input" if name == "<stdin>" else str(name)

@@ -35,7 +35,7 @@ class Exit(IntEnum):
     """Divergence: replicas that applied the same commands have different states."""
 
 
-INTERRUPTED = 130
+EXIT_INTERRUPTED = 130
 """The conventional exit status after Ctrl-C (128 + SIGINT)."""
 
 

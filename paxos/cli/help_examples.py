@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from paxos.cli.dash_arguments import mark_values, unmark
+from paxos.cli.dash_arguments import escape_dash_values, unescape_value
 from paxos.cli.suggestions import suggest_commands
 
 Example = tuple[str, str]
@@ -49,7 +49,7 @@ class CommandWithExamples(click.Command):
 
         def parse_args(args: list[str]) -> Any:
             try:
-                values, rest, order = parse(mark_values(self, args, self.free_text_args))
+                values, rest, order = parse(escape_dash_values(self, args, self.free_text_args))
             except click.NoSuchOption as error:
                 if not self.free_text_args:
                     raise
@@ -57,7 +57,11 @@ class CommandWithExamples(click.Command):
                 raise click.NoSuchOption(
                     error.option_name, text, error.possibilities, ctx
                 ) from None
-            return {name: unmark(value) for name, value in values.items()}, unmark(rest), order
+            return (
+                {name: unescape_value(value) for name, value in values.items()},
+                unescape_value(rest),
+                order,
+            )
 
         parser.parse_args = parse_args  # type: ignore[method-assign]
         return parser

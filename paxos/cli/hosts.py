@@ -7,11 +7,11 @@ import re
 import click
 
 
-def _hosts(_context: object, _parameter: object, values: tuple[str, ...]) -> tuple[str, ...]:
-    return tuple(_host(each.strip()) for text in values for each in text.split(","))
+def _parse_hosts(_context: object, _parameter: object, values: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(_parse_host(each.strip()) for text in values for each in text.split(","))
 
 
-def _host(text: str) -> str:
+def _parse_host(text: str) -> str:
     """Return a host name or address in URL form, with brackets around an IPv6 address."""
     if re.fullmatch(r"[\w.-]+|\[[^]]+\]", text):
         return text
@@ -27,7 +27,7 @@ hosts_option = click.option(
     "--host",
     "hosts",
     multiple=True,
-    callback=_hosts,
+    callback=_parse_hosts,
     metavar="NAME",
     help="Instead of --replicas: a replica's host name or address, as the other replicas reach "
     "it. Repeat for each replica. All listen on --base-port. DIR gets one subdirectory per "

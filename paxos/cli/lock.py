@@ -26,7 +26,7 @@ from paxos.cli.output import print_json, print_line
 from paxos.cli.supervised import StartFailed, SupervisedProcess, open_supervised
 from paxos.exception_groups import unwrap_groups
 from statemachines.common.errors import LeaseLost
-from statemachines.recipes import SECONDS
+from statemachines.recipes import DEFAULT_TTL_S
 from statemachines.recipes.lock import Lock
 
 TOKEN_ENV_VAR = "PAXOS_LOCK_TOKEN"  # noqa: S105 - not a secret
@@ -39,10 +39,10 @@ The lock holder treats the lease as expired after 90% of its duration. The progr
 the remaining 10%, before the cluster expires the lease.
 """
 
-SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
+FORWARDED_SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
 """Signals that are forwarded to the program."""
 
-SIGNALS_UNLESS_IGNORED = (signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
+OPTIONAL_FORWARDED_SIGNALS = (signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
 """Signals that are forwarded to the program, unless they were set to be ignored at startup.
 
 The program inherits the ignored setting.
@@ -85,7 +85,7 @@ class LockOptions(NamedTuple):
     "--lease",
     "lease_s",
     type=Seconds(min=1),
-    default=SECONDS,
+    default=DEFAULT_TTL_S,
     show_default=True,
     metavar="DURATION",
     help="Lease duration: how long the lock stays held if this machine crashes.",
@@ -129,9 +129,9 @@ async def _run_with_lock(target: Target, options: LockOptions) -> int:
     """Hold the lock while the program runs, and return the exit status."""
     runner = _ProgramRunner()
     extra_signals = [
-        each for each in SIGNALS_UNLESS_IGNORED if signal.getsignal(each) != signal.SIG_IGN
+        each for each in OPTIONAL_FORWARDED_SIGNALS if signal.getsignal(each) != signal.SIG_IGN
     ]
-    with trio.open_signal_receiver(*SIGNALS, *extra_signals) as signals, unwrap_groups():
+    with trio.open_signal_receiver(*FORWARDED_SIGNALS, *extra_signals) as signals, unwrap_groups():
         async with open_client(target) as client, trio.open_nursery() as nursery:
             nursery.start_soon(runner.forward_signals, signals)
             cluster_lock = Lock(
@@ -149,13 +149,13 @@ async def _run_with_lock(target: Target, options: LockOptions) -> int:
                             options.command, cluster_lock, GRACE_FRACTION * options.lease_s
                         )
                     else:
-                        _report(target, options.name, cluster_lock.token)
+                        _print_acquired(target, options.name, cluster_lock.token)
                         await trio.sleep_forever()
             nursery.cancel_scope.cancel()
     return runner.status
 
 
-def _report(target: Target, name: str, token: int) -> None:
+def _print_acquired(target: Target, name: str, token: int) -> None:
     if target.json:
         print_json({"event": "held", "name": name, "token": token})
     else:
@@ -176,14 +176,14 @@ class _ProgramRunner:
         self._process: SupervisedProcess | None = None
         self._pending_signals: list[int] | None = None  # signals received during startup
         # In its own process group the program could not read from the terminal.
-        self._own_group = not os.isatty(0)
+        self._new_process_group = not os.isatty(0)
 
     async def forward_signals(self, signals: AsyncIterator[int]) -> None:
         """Forward signals to the program."""
         async for number in signals:
             if self._process is not None:
                 # The terminal sends Ctrl-C and Ctrl-\ to the program too.
-                if self._own_group or number not in (signal.SIGINT, signal.SIGQUIT):
+                if self._new_process_group or number not in (signal.SIGINT, signal.SIGQUIT):
                     await self._process.send_signal(number)
             elif self._pending_signals is not None:
                 self._pending_signals.append(number)
@@ -205,7 +205,7 @@ class _ProgramRunner:
                 {**os.environ, TOKEN_ENV_VAR: str(cluster_lock.token)},
                 seconds_left=lambda: cluster_lock.seconds_left,
                 grace_s=grace_s,
-                own_group=self._own_group,
+                new_process_group=self._new_process_group,
             ) as process:
                 self._process = process
                 for number in self._pending_signals:

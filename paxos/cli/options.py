@@ -103,7 +103,7 @@ def validate_endpoint(
 def _check_url(url: str) -> None:
     import transports
     from paxos.transport import TransportError
-    from transports.address import WEB_PORTS
+    from transports.address import DEFAULT_WEBSOCKET_PORTS
     from transports.unix import path_of
 
     try:
@@ -119,7 +119,7 @@ def _check_url(url: str) -> None:
             path_of(url)
         except TransportError as error:
             raise click.BadParameter(str(error)) from error
-    elif not host or not (port or (port is None and parts.scheme in WEB_PORTS)):
+    elif not host or not (port or (port is None and parts.scheme in DEFAULT_WEBSOCKET_PORTS)):
         raise click.BadParameter(f"{url!r} needs a host and a port, as in {EXAMPLE_URL}")
 
 
@@ -286,14 +286,14 @@ def resolve_target(
     if config_file is not None and endpoints is not None:
         raise click.UsageError("give --config or --endpoints, not both")
     if endpoints is not None:
-        use_certificate_for(endpoints)
+        configure_endpoint_tls(endpoints)
         return Target(endpoints, timeout_s, as_json, None, {}, None)
     config_path = os.environ.get(CONFIG_ENV_VAR)
     if config_file is None:
         if not config_path:
             return _target_from_environment(timeout_s, as_json)
         config_file = Path(config_path)
-    return target_of(read_cluster(config_file), timeout_s, as_json)
+    return target_from_cluster(read_cluster(config_file), timeout_s, as_json)
 
 
 def _target_from_environment(timeout_s: float, as_json: bool) -> Target:
@@ -303,7 +303,7 @@ def _target_from_environment(timeout_s: float, as_json: bool) -> Target:
     data = os.environ.get("PAXOS_DATA")
     if data and os.path.exists(Path(data, FILE_NAME)):
         file = read_cluster(Path(data, FILE_NAME))
-        return target_of(_with_tls_variables(file) or file, timeout_s, as_json)
+        return target_from_cluster(_apply_tls_env_vars(file) or file, timeout_s, as_json)
     url_list = f"{os.environ.get('PAXOS_PEERS', '')},{os.environ.get('PAXOS_URL', '')}"
     urls = tuple(dict.fromkeys(url_list.replace(",", " ").split()))
     if not urls:
@@ -316,24 +316,24 @@ def _target_from_environment(timeout_s: float, as_json: bool) -> Target:
             _check_url(url)
         except click.BadParameter as error:
             raise click.UsageError(f"PAXOS_PEERS or PAXOS_URL: {error.message}") from error
-    use_certificate_for(urls)
+    configure_endpoint_tls(urls)
     return Target(urls, timeout_s, as_json, os.environ.get("PAXOS_CLUSTER") or None, {}, None)
 
 
-def use_certificate_for(endpoints: Iterable[str]) -> None:
+def configure_endpoint_tls(endpoints: Iterable[str]) -> None:
     """Use the ``PAXOS_TLS_*`` variables, or else ``PAXOS_CONFIG`` if any endpoint uses TLS."""
     import transports
 
     config_path = os.environ.get(CONFIG_ENV_VAR)
     transports.set_default_credentials(None)
     transports.set_default_proxy("")
-    if (file := _with_tls_variables(())) is not None:
+    if (file := _apply_tls_env_vars(())) is not None:
         use_certificate(file)
     elif config_path and any(urlsplit(url).scheme in transports.ENCRYPTED for url in endpoints):
         use_certificate(read_cluster(Path(config_path)))
 
 
-def _with_tls_variables(target: ClusterFile | tuple[str, ...]) -> ClusterFile | None:
+def _apply_tls_env_vars(target: ClusterFile | tuple[str, ...]) -> ClusterFile | None:
     from paxos.connect import with_tls_options
     from paxos.security.settings import CredentialsInvalid
 
@@ -361,7 +361,7 @@ def use_certificate(cluster: ClusterFile, node: int | None = None) -> None:
     transports.set_default_credentials(credentials_of(cluster, node))
 
 
-def target_of(cluster: ClusterFile, timeout_s: float, as_json: bool = False) -> Target:
+def target_from_cluster(cluster: ClusterFile, timeout_s: float, as_json: bool = False) -> Target:
     """Return all replicas of a cluster as a target."""
     use_certificate(cluster)
     urls = cluster.urls

@@ -16,7 +16,7 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from paxos.logging.escape import escape, escape_block, one_line
+from paxos.logging.escape import escape, escape_line_breaks, escape_multiline
 
 ERROR_STYLE: Final = "bold red"
 LEADER_STYLE: Final = "bold green"
@@ -43,7 +43,7 @@ def print_line(text: str = "", *, err: bool = False, style: str = "") -> None:
 
         screen.console(stderr=err).print(escape(text), style=style)
         return
-    stream.write((escape(text) if stream.isatty() else one_line(text)) + "\n")
+    stream.write((escape(text) if stream.isatty() else escape_line_breaks(text)) + "\n")
     stream.flush()
 
 
@@ -69,7 +69,7 @@ def print_value(value: bytes, *, exact: bool = False) -> None:
     """
     omit_newline = exact or value.endswith(b"\n") or not is_text(value)
     if sys.stdout.isatty():
-        text = escape_block(value_text(value))
+        text = escape_multiline(value_text(value))
         sys.stdout.write(text if text.endswith("\n") else text + "\n")
         sys.stdout.flush()
     else:
@@ -134,14 +134,14 @@ def print_table(
         )
         console.print(table)
         return
-    lines = [list(columns), *([one_line(cell) for cell in row] for row in rows)]
+    lines = [list(columns), *([escape_line_breaks(cell) for cell in row] for row in rows)]
     widths = [max(len(line[index]) for line in lines) for index in range(len(columns))]
     for line in lines:
         cells = [cell.ljust(width) for cell, width in zip(line, widths, strict=True)]
         print_line("  ".join(cells).rstrip())
 
 
-def bytes_text(count: int | None) -> str:
+def format_bytes(count: int | None) -> str:
     """Format a size in binary units."""
     if count is None:
         return "-"

@@ -14,11 +14,11 @@ from typing import Any
 
 import click
 
-from paxos.cli.exits import INTERRUPTED
+from paxos.cli.exits import EXIT_INTERRUPTED
 from paxos.cli.help_examples import GroupWithExamples
 from paxos.cli.lazy_commands import load_command
 from paxos.cli.standard_streams import standard_streams
-from paxos.logging.escape import escape_block
+from paxos.logging.escape import escape_multiline
 
 
 class LazyGroup(GroupWithExamples):
@@ -55,7 +55,7 @@ class LazyGroup(GroupWithExamples):
         try:
             return super().invoke(ctx)
         except KeyboardInterrupt:
-            ctx.exit(INTERRUPTED)
+            ctx.exit(EXIT_INTERRUPTED)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write one section per group of commands, without importing any command."""
@@ -66,7 +66,7 @@ class LazyGroup(GroupWithExamples):
                 formatter.write_dl(rows)
 
 
-class Program(LazyGroup):
+class RootGroup(LazyGroup):
     """The root group, which handles output failures and usage errors for every command."""
 
     def main(self, *args: Any, **kwargs: Any) -> Any:
@@ -97,7 +97,7 @@ def _escaped_usage_errors() -> Iterator[None]:
             )
             error.message = hint  # type: ignore[misc]
         if sys.stderr.isatty():  # click would print terminal control sequences unescaped
-            error.message = escape_block(error.message)  # type: ignore[misc]
+            error.message = escape_multiline(error.message)  # type: ignore[misc]
         raise
 
 
@@ -222,13 +222,13 @@ COMMAND_GROUPS = {
 }
 """The commands by ``--help`` section, in display order."""
 
-CONFIG = "./cluster/cluster.toml"
-SERVE = f"paxos serve --config {CONFIG}"
+EXAMPLE_CONFIG_PATH = "./cluster/cluster.toml"
+EXAMPLE_SERVE_COMMAND = f"paxos serve --config {EXAMPLE_CONFIG_PATH}"
 EXAMPLES = [
     ("run the demo, which needs no setup and cleans up after itself", "paxos demo"),
     ("bootstrap a cluster of three replicas on this machine", "paxos init ./cluster --replicas 3"),
-    ("run each replica, in a separate terminal", f"{SERVE} --node 1"),
-    ("select the cluster for the commands below", f"export PAXOS_CONFIG={CONFIG}"),
+    ("run each replica, in a separate terminal", f"{EXAMPLE_SERVE_COMMAND} --node 1"),
+    ("select the cluster for the commands below", f"export PAXOS_CONFIG={EXAMPLE_CONFIG_PATH}"),
     ("check the health of the cluster", "paxos status"),
     ("write a key", "paxos config put site-7/cam-3/fps 25"),
     ("read it back", "paxos config get site-7/cam-3/fps"),
@@ -256,7 +256,7 @@ def _print_version(ctx: click.Context, _param: click.Parameter, value: bool) -> 
 
 
 @click.group(
-    cls=Program,
+    cls=RootGroup,
     sections=COMMAND_GROUPS,
     aliases={"replay": "incident"},
     examples=EXAMPLES,

@@ -18,15 +18,15 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
-from paxos.cli.standard_streams import Output, text_stream
+from paxos.cli.standard_streams import NonRaisingOutput, text_stream
 
 BUFFER_BYTES_MAX: Final = 1024 * 1024
 """Size of the buffer for lines that a slow reader has not consumed yet."""
 
-RETRY_S: Final = 10.0
+RETRY_INTERVAL_S: Final = 10.0
 """Interval for retrying the lost-lines notice when there is no new output."""
 
-FINISH_TIMEOUT_S: Final = 1.0
+FLUSH_TIMEOUT_S: Final = 1.0
 """How long to wait at exit for buffered lines to be written."""
 
 DropNoticeFormatter = Callable[[int, str], str]
@@ -40,13 +40,13 @@ def use_nonblocking_streams(output: DropNoticeFormatter, errors: DropNoticeForma
         output: Formats the lost-lines notice for standard output.
         errors: Formats the lost-lines notice for standard error.
     """
-    if not isinstance(getattr(getattr(sys.stdout, "buffer", None), "raw", None), Output):
+    if not isinstance(getattr(getattr(sys.stdout, "buffer", None), "raw", None), NonRaisingOutput):
         return  # a program that embeds the CLI has replaced the streams
-    sys.stdout = text_stream(ServiceOutput(1, output), sys.stdout)
-    sys.stderr = text_stream(ServiceOutput(2, errors), sys.stderr)
+    sys.stdout = text_stream(NonBlockingOutput(1, output), sys.stdout)
+    sys.stderr = text_stream(NonBlockingOutput(2, errors), sys.stderr)
 
 
-class ServiceOutput(io.RawIOBase):
+class NonBlockingOutput(io.RawIOBase):
     """A standard stream that buffers lines and writes them from a background thread.
 
     Args:
@@ -63,7 +63,7 @@ class ServiceOutput(io.RawIOBase):
         self._queued_bytes = 0
         self._partial_line = b""  # an incomplete line
         self._is_writing = False
-        self._dropped = 0
+        self._dropped_count = 0
         self._drop_reason = ""
 
         self._is_mid_line = False  # whether the last write ended mid-line; writer thread only
@@ -97,10 +97,10 @@ class ServiceOutput(io.RawIOBase):
         return len(chunk)
 
     def finish(self) -> None:
-        """Wait up to ``FINISH_TIMEOUT_S`` for all buffered lines to be written or dropped."""
+        """Wait up to ``FLUSH_TIMEOUT_S`` for all buffered lines to be written or dropped."""
         with self._condition:
             self._condition.wait_for(
-                lambda: not self._queue and not self._is_writing, FINISH_TIMEOUT_S
+                lambda: not self._queue and not self._is_writing, FLUSH_TIMEOUT_S
             )
 
     def _pop_line(self) -> bytes:
@@ -109,7 +109,7 @@ class ServiceOutput(io.RawIOBase):
         return line
 
     def _record_drop(self, reason: str) -> None:
-        self._dropped += 1
+        self._dropped_count += 1
         self._drop_reason = reason
 
     def _write_lines(self) -> None:
@@ -117,8 +117,10 @@ class ServiceOutput(io.RawIOBase):
             with self._condition:
                 self._is_writing = False
                 self._condition.notify_all()
-                self._condition.wait_for(lambda: self._queue, RETRY_S if self._dropped else None)
-                dropped, reason = self._dropped, self._drop_reason
+                self._condition.wait_for(
+                    lambda: self._queue, RETRY_INTERVAL_S if self._dropped_count else None
+                )
+                dropped, reason = self._dropped_count, self._drop_reason
                 line = self._pop_line() if self._queue else b""
                 self._is_writing = True
             failure = (
@@ -129,7 +131,7 @@ class ServiceOutput(io.RawIOBase):
             if not failure:
                 failure = self._write_line(line)
                 with self._condition:
-                    self._dropped -= dropped
+                    self._dropped_count -= dropped
             if failure and line:
                 with self._condition:
                     self._record_drop(failure)

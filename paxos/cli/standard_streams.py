@@ -22,7 +22,7 @@ ERROR_HANDLER = "paxos-as-stored"
 """Name of the codec error handler for characters that UTF-8 cannot encode."""
 
 
-class Output(io.FileIO):
+class NonRaisingOutput(io.FileIO):
     """A standard stream that never raises. After the first failure, it discards all output.
 
     Attributes:
@@ -64,12 +64,12 @@ def standard_streams() -> Iterator[None]:
         empty = io.FileIO(0, closefd=False)
         empty.name = "<stdin>"  # Python's name for it, which commands check for
         sys.stdin = io.TextIOWrapper(io.BufferedReader(empty), encoding="utf-8")
-    sys.stdout = output = text_stream(Output(1), original[1])
-    sys.stderr = text_stream(Output(2), original[2])
+    sys.stdout = output = text_stream(NonRaisingOutput(1), original[1])
+    sys.stderr = text_stream(NonRaisingOutput(2), original[2])
     try:
         yield
     except SystemExit as exit_error:
-        failure = None if exit_error.code else _failure()
+        failure = None if exit_error.code else _stdout_error()
         if failure is None:
             raise
         # A closed pipe, as with `| head`, is normal and needs no message.
@@ -89,13 +89,13 @@ def stdout_ok() -> bool:
 
     A read-only command can stop early once a write has failed.
     """
-    return _failure() is None
+    return _stdout_error() is None
 
 
-def _failure() -> OSError | None:
+def _stdout_error() -> OSError | None:
     sys.stdout.flush()
     raw = getattr(getattr(sys.stdout, "buffer", None), "raw", None)
-    return raw.failure if isinstance(raw, Output) else None
+    return raw.failure if isinstance(raw, NonRaisingOutput) else None
 
 
 def text_stream(raw: io.RawIOBase, original: TextIO | None) -> TextIO:

@@ -71,15 +71,15 @@ def suggest_commands(name: str, names: Sequence[str], ctx: click.Context) -> lis
         ctx: The context of that group.
     """
     name = name.lower()
-    prefix = " ".join(["paxos", *_path(ctx)])
+    prefix = " ".join(["paxos", *_command_path(ctx)])
     synonyms = [other for other in SYNONYMS.get(name, ()) if other in names][:1]
     matches = synonyms or ([name] if name in names else get_close_matches(name, names, n=1))
     return [f"{prefix} {each}" for each in matches] or _find_in_all_groups(name, ctx.find_root())
 
 
-def _path(ctx: click.Context) -> list[str]:
+def _command_path(ctx: click.Context) -> list[str]:
     """Return the group names from the root to ``ctx``, without the program name."""
-    return [] if ctx.parent is None else [*_path(ctx.parent), ctx.info_name or ""]
+    return [] if ctx.parent is None else [*_command_path(ctx.parent), ctx.info_name or ""]
 
 
 def _find_in_all_groups(name: str, root: click.Context) -> list[str]:

@@ -16,7 +16,7 @@ import trio
 from paxos.cli import watchdog
 from paxos.exception_groups import unwrap_groups
 
-EXTEND_S_MIN, EXTEND_S_MAX = 0.005, 1.0
+EXTEND_INTERVAL_MIN_S, EXTEND_INTERVAL_MAX_S = 0.005, 1.0
 """Minimum and maximum interval between deadline updates to the watchdog, in seconds."""
 
 
@@ -33,12 +33,12 @@ class SupervisedProcess:
     """
 
     def __init__(
-        self, process: trio.Process, control: trio.socket.SocketType, *, own_group: bool
+        self, process: trio.Process, control: trio.socket.SocketType, *, new_process_group: bool
     ) -> None:
         self.process = process
         self.expired = False
         self._control = control
-        self._own_group = own_group
+        self._new_process_group = new_process_group
         self._pid = 0
         self._errno: int | None = None
         self._status: int | None = None
@@ -60,13 +60,13 @@ class SupervisedProcess:
             with suppress(OSError):  # the command has ended, and ``_listen`` reports how
                 await self._control.send(f"{message}\n".encode())
 
-    async def _extend(self, seconds_left: Callable[[], float]) -> None:
+    async def _extend_deadline(self, seconds_left: Callable[[], float]) -> None:
         while True:
             # Read the clock before the remaining time. If this process pauses between the two
             # calls, the deadline then becomes earlier, never later.
             now, remaining = watchdog.now(), seconds_left()
             await self._send(f"deadline {now + remaining}")
-            await trio.sleep(min(max(remaining / 10, EXTEND_S_MIN), EXTEND_S_MAX))
+            await trio.sleep(min(max(remaining / 10, EXTEND_INTERVAL_MIN_S), EXTEND_INTERVAL_MAX_S))
 
     async def _listen(self) -> None:
         received = b""
@@ -79,7 +79,7 @@ class SupervisedProcess:
             failure = await self.process.wait()
         if failure and self._pid and self._status is None:  # the watchdog was killed
             with suppress(ProcessLookupError, PermissionError):
-                os.kill(-self._pid if self._own_group else self._pid, signal.SIGKILL)
+                os.kill(-self._pid if self._new_process_group else self._pid, signal.SIGKILL)
         elif failure and not self._pid:
             self._status = failure  # for example Ctrl-C before the command started
         self._started.set()
@@ -105,8 +105,8 @@ async def open_supervised(
     *,
     seconds_left: Callable[[], float] = lambda: math.inf,
     grace_s: float = 0.0,
-    own_group: bool = True,
-    piped: bool = False,
+    new_process_group: bool = True,
+    use_pipes: bool = False,
 ) -> AsyncIterator[SupervisedProcess]:
     """Run a command for the duration of the context. Exiting waits for its processes to end.
 
@@ -116,8 +116,9 @@ async def open_supervised(
         seconds_left: Called periodically. Returns how much longer the command may run if this
             process is suspended now.
         grace_s: Time from SIGTERM to SIGKILL.
-        own_group: Run the command in its own process group. It then cannot read from the terminal.
-        piped: Connect the command's standard streams to pipes. Otherwise they are inherited.
+        new_process_group: Run the command in its own process group. It then cannot read from the
+            terminal.
+        use_pipes: Connect the command's standard streams to pipes. Otherwise they are inherited.
 
     Raises:
         StartFailed: The command could not be started.
@@ -134,10 +135,10 @@ async def open_supervised(
             child_end.fileno(),
             watchdog.now() + seconds_left(),
             grace_s,
-            int(own_group),
+            int(new_process_group),
             ctype,
         )
-        stream = subprocess.PIPE if piped else None
+        stream = subprocess.PIPE if use_pipes else None
         try:
             process = await trio.lowlevel.open_process(
                 [sys.executable, "-I", "-S", watchdog.__file__, *map(str, settings), *command],
@@ -146,17 +147,17 @@ async def open_supervised(
                 stderr=stream,
                 env=dict(environment),
                 pass_fds=[child_end.fileno()],
-                process_group=0 if own_group else None,
+                process_group=0 if new_process_group else None,
             )
         except OSError as error:
             raise StartFailed(f"{command[0]} cannot be started: {error.strerror}") from error
         child_end.close()
-        child = SupervisedProcess(process, control, own_group=own_group)
+        child = SupervisedProcess(process, control, new_process_group=new_process_group)
         try:
             with unwrap_groups():
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(child._listen)
-                    nursery.start_soon(child._extend, seconds_left)
+                    nursery.start_soon(child._extend_deadline, seconds_left)
                     try:
                         await child._started.wait()
                         if child._errno is not None:

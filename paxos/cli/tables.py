@@ -17,7 +17,7 @@ from rich.text import Text
 from paxos.cli.styled_cell import StyledCell
 from paxos.logging.escape import escape
 
-_GAP: Final = 2
+_COLUMN_GAP: Final = 2
 """Spaces between columns, including the invisible border."""
 
 _WRAP_WIDTH_MIN: Final = 20
@@ -45,7 +45,7 @@ def render_table(
         optional: Columns to drop, in this order, if the table is too wide.
         wrap: The column whose long text may wrap.
     """
-    cells = [[_text(cell) for cell in row] for row in rows]
+    cells = [[_to_rich_text(cell) for cell in row] for row in rows]
     widths = [
         max([Text(name).cell_len, *(row[index].cell_len for row in cells)])
         for index, name in enumerate(columns)
@@ -55,26 +55,28 @@ def render_table(
         for name, each in zip(columns, widths, strict=True)
     ]
     visible = list(range(len(columns)))
-    omitted = []
+    omitted_columns = []
     for name in optional:
-        if sum(min_widths[index] + _GAP for index in visible) - _GAP <= width:
+        if sum(min_widths[index] + _COLUMN_GAP for index in visible) - _COLUMN_GAP <= width:
             break
         visible.remove(columns.index(name))
-        omitted.append(name)
-    table = Table(box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False, padding=(0, _GAP - 1, 0, 0))
-    fits = sum(min_widths[index] + _GAP for index in visible) - _GAP <= width
+        omitted_columns.append(name)
+    table = Table(
+        box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False, padding=(0, _COLUMN_GAP - 1, 0, 0)
+    )
+    fits = sum(min_widths[index] + _COLUMN_GAP for index in visible) - _COLUMN_GAP <= width
     for index in visible:
         table.add_column(columns[index], overflow="fold", no_wrap=fits and columns[index] != wrap)
     for row in cells:
         table.add_row(*(row[index] for index in visible))
     lines: list[RenderableType] = [Text(escape(title))] if title else []
     lines.append(table)
-    if omitted:
-        lines.append(Text(f"a wider terminal shows {', '.join(omitted)} too", "dim"))
+    if omitted_columns:
+        lines.append(Text(f"a wider terminal shows {', '.join(omitted_columns)} too", "dim"))
     if caption:
         lines.append(Text(escape(caption)))
     return Group(*lines)
 
 
-def _text(cell: str) -> Text:
+def _to_rich_text(cell: str) -> Text:
     return Text(escape(cell), cell.style if isinstance(cell, StyledCell) else "")

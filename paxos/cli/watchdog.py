@@ -27,10 +27,10 @@ import signal
 import sys
 import time
 
-POLL_S = 0.01
+POLL_INTERVAL_S = 0.01
 """Interval at which the watchdog checks whether processes have exited."""
 
-SLEEP_S_MAX = 0.25
+SLEEP_MAX_S = 0.25
 """Maximum sleep. Timers pause while the machine is suspended, but the lease keeps expiring."""
 
 LINGER_FACTOR = 2
@@ -39,9 +39,9 @@ LINGER_FACTOR = 2
 They may need this time, for example to flush a pipe.
 """
 
-_LINUX = sys.platform == "linux"
+_IS_LINUX = sys.platform == "linux"
 _PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
-_TRIPWIRE_FD_MIN = 100  # above the descriptors that shell scripts use
+_LIVENESS_FD_MIN = 100  # above the descriptors that shell scripts use
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC_RAW", time.CLOCK_MONOTONIC))
 
 
@@ -57,24 +57,26 @@ class Watchdog:
         control: File descriptor of the socket to the lease holder.
         deadline: When the command gets SIGTERM, unless the holder extends it.
         grace_s: Time from SIGTERM to SIGKILL.
-        own_group: Whether the command gets its own process group. Otherwise it stays in the
+        new_process_group: Whether the command gets its own process group. Otherwise it stays in the
             holder's, so that it can use the terminal.
     """
 
-    def __init__(self, control: int, deadline: float, grace_s: float, *, own_group: bool) -> None:
+    def __init__(
+        self, control: int, deadline: float, grace_s: float, *, new_process_group: bool
+    ) -> None:
         self._control = control
         self._poller = select.poll()  # ``select`` fails on the high descriptors of a busy worker
         self._poller.register(control, select.POLLIN)
         self._deadline = deadline
         self._grace_s = grace_s
-        self._own_group = own_group
+        self._new_process_group = new_process_group
         self._session = os.getsid(0)
         self._pid = 0
         self._status: int | None = None
         self._signaled = False
-        self._received = b""
+        self._recv_buffer = b""
         self._descendants: set[int] = set()  # descendants seen so far, which may be orphans by now
-        self._unkillable: set[int] = set()
+        self._unkillable_pids: set[int] = set()
 
     def run(self, command: list[str]) -> None:
         """Run ``command``, and return when it and its descendants have ended."""
@@ -104,19 +106,19 @@ class Watchdog:
         # All other signals stay blocked here: `pkill` and Ctrl-C are meant for the other processes.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
         failure, report = os.pipe()
-        tripwire, _tripwire_writer = os.pipe()
+        liveness_fd, _liveness_write_fd = os.pipe()
         watchdog = os.getpid()
         self._pid = os.fork()
         if not self._pid:
             try:
-                self._prepare_child(watchdog, tripwire)
+                self._prepare_child(watchdog, liveness_fd)
                 signal.pthread_sigmask(signal.SIG_SETMASK, mask)
                 os.execvp(command[0], command)  # noqa: S606 - the user's own command
             except OSError as error:
                 os.write(report, b"%d" % (error.errno or 0))
             finally:
                 os._exit(127)
-        if not self._own_group:
+        if not self._new_process_group:
             os.setsid()  # so that Ctrl-Z and signals to the shell job miss the watchdog
         signal.set_wakeup_fd(notify, warn_on_full_buffer=False)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
@@ -130,23 +132,23 @@ class Watchdog:
         self._send("started", self._pid)
         return wakeup
 
-    def _prepare_child(self, watchdog: int, tripwire: int) -> None:
+    def _prepare_child(self, watchdog: int, liveness_fd: int) -> None:
         """Restore the signals that Python changed, and make the child die if the watchdog dies."""
         for number in (signal.SIGPIPE, signal.SIGXFSZ):
             signal.signal(number, signal.SIG_DFL)
         if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
             signal.signal(signal.SIGINT, signal.SIG_DFL)
-        if self._own_group:
+        if self._new_process_group:
             os.setpgid(0, 0)
-        if self._own_group and sys.platform == "linux":
+        if self._new_process_group and sys.platform == "linux":
             # The watchdog is the only writer of this pipe. When the watchdog dies, the pipe closes
             # and the kernel sends SIGKILL to the command's process group. This works even after
             # `pkill -9 -f paxos`, which kills both the holder and the watchdog.
-            fcntl.fcntl(tripwire, fcntl.F_SETOWN, -os.getpid())
-            fcntl.fcntl(tripwire, fcntl.F_SETSIG, signal.SIGKILL)
-            fcntl.fcntl(tripwire, fcntl.F_SETFL, os.O_ASYNC)
+            fcntl.fcntl(liveness_fd, fcntl.F_SETOWN, -os.getpid())
+            fcntl.fcntl(liveness_fd, fcntl.F_SETSIG, signal.SIGKILL)
+            fcntl.fcntl(liveness_fd, fcntl.F_SETFL, os.O_ASYNC)
             highest = os.sysconf("SC_OPEN_MAX") - 1
-            fcntl.fcntl(tripwire, fcntl.F_DUPFD, min(_TRIPWIRE_FD_MIN, highest))
+            fcntl.fcntl(liveness_fd, fcntl.F_DUPFD, min(_LIVENESS_FD_MIN, highest))
         _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
         if os.getppid() != watchdog:
             os._exit(127)
@@ -155,7 +157,7 @@ class Watchdog:
         """Serve the holder until the command exits, the holder is gone or the deadline passes."""
         self._poller.register(wakeup, select.POLLIN)
         while True:
-            ready = dict(self._poller.poll(1000 * min(max(self._deadline - now(), 0), SLEEP_S_MAX)))
+            ready = dict(self._poller.poll(1000 * min(max(self._deadline - now(), 0), SLEEP_MAX_S)))
             if wakeup in ready:
                 os.read(wakeup, 4096)
             self._reap()
@@ -174,13 +176,13 @@ class Watchdog:
             data = os.read(self._control, 4096)
         except ConnectionError:
             return False
-        *lines, self._received = (self._received + data).split(b"\n")
+        *lines, self._recv_buffer = (self._recv_buffer + data).split(b"\n")
         for word, number in map(bytes.split, lines):
             if word == b"deadline":
                 self._deadline = float(number)
             else:
                 self._signaled = True
-                self._kill(-self._pid if self._own_group else self._pid, int(number))
+                self._kill(-self._pid if self._new_process_group else self._pid, int(number))
         return bool(data)
 
     def _send(self, word: str, number: int) -> None:
@@ -194,27 +196,27 @@ class Watchdog:
         # A command that ends normally may have started a service, as `pg_ctl start` does.
         skip_daemons = self._status is not None and self._status >= 0 and not self._signaled
         if self._status is not None:
-            linger = now() + LINGER_FACTOR * self._grace_s
-            self._wait(min(linger, self._deadline), skip_daemons)
+            linger_deadline = now() + LINGER_FACTOR * self._grace_s
+            self._wait(min(linger_deadline, self._deadline), skip_daemons)
         kill_at = min(now(), self._deadline) + self._grace_s
         if now() < kill_at:
-            for pid in self._remaining(skip_daemons):
+            for pid in self._running_pids(skip_daemons):
                 self._kill(pid, signal.SIGTERM)
                 self._kill(pid, signal.SIGCONT)  # a stopped process cannot handle SIGTERM
             self._wait(kill_at, skip_daemons)
-        if self._own_group:
+        if self._new_process_group:
             self._kill(-self._pid, signal.SIGKILL)
-        while remaining := self._remaining(skip_daemons):
+        while remaining := self._running_pids(skip_daemons):
             for pid in remaining:
                 self._kill(pid, signal.SIGKILL)
-            time.sleep(POLL_S)
+            time.sleep(POLL_INTERVAL_S)
         self._reap()
-        for pid in sorted(self._unkillable):
+        for pid in sorted(self._unkillable_pids):
             os.write(2, b"paxos: no permission to end process %d of the command\n" % pid)
 
     def _wait(self, until: float, skip_daemons: bool) -> None:
-        while now() < until and self._remaining(skip_daemons):
-            time.sleep(POLL_S)
+        while now() < until and self._running_pids(skip_daemons):
+            time.sleep(POLL_INTERVAL_S)
 
     def _reap(self) -> bool:
         """Collect exited children; return whether any child is left."""
@@ -229,27 +231,27 @@ class Watchdog:
                 self._status = os.waitstatus_to_exitcode(status)
                 self._send("exited", self._status)
 
-    def _remaining(self, skip_daemons: bool) -> set[int]:
+    def _running_pids(self, skip_daemons: bool) -> set[int]:
         """Return the command's running processes.
 
         With ``skip_daemons``, omit daemons, which are the processes in another session.
         """
-        if not self._reap() and _LINUX:
+        if not self._reap() and _IS_LINUX:
             return set()
         table = process_table()
         children: dict[int, list[int]] = {}
         for pid, (parent, _, _) in table.items():
             children.setdefault(parent, []).append(pid)
         pending = [*children.get(os.getpid(), ()), *(self._descendants & table.keys())]
-        if self._own_group:
+        if self._new_process_group:
             pending += [pid for pid, (_, group, _) in table.items() if group == self._pid]
         self._descendants = set()
         while pending:
             if (pid := pending.pop()) not in self._descendants:
                 self._descendants.add(pid)
                 pending += children.get(pid, ())
-        running = {pid for pid in self._descendants - self._unkillable if table[pid][2]}
-        if self._status is None and self._pid not in self._unkillable:
+        running = {pid for pid in self._descendants - self._unkillable_pids if table[pid][2]}
+        if self._status is None and self._pid not in self._unkillable_pids:
             running.add(self._pid)  # even if the process table does not list it
         return {pid for pid in running if not skip_daemons or _session(pid) == self._session}
 
@@ -260,15 +262,15 @@ class Watchdog:
             pass  # it has exited
         except PermissionError:
             if pid > 0 and number == signal.SIGKILL:
-                self._unkillable.add(pid)
+                self._unkillable_pids.add(pid)
 
 
 def process_table() -> dict[int, tuple[int, int, bool]]:
     """Return for each process ID its parent, its process group, and whether it still runs."""
-    return _table_from_proc() if _LINUX else _table_from_ps()
+    return _read_proc_table() if _IS_LINUX else _read_ps_table()
 
 
-def _table_from_proc() -> dict[int, tuple[int, int, bool]]:
+def _read_proc_table() -> dict[int, tuple[int, int, bool]]:
     table = {}
     for name in filter(str.isdigit, os.listdir("/proc")):
         try:
@@ -283,7 +285,7 @@ def _table_from_proc() -> dict[int, tuple[int, int, bool]]:
     return table
 
 
-def _table_from_ps() -> dict[int, tuple[int, int, bool]]:
+def _read_ps_table() -> dict[int, tuple[int, int, bool]]:
     import subprocess
 
     command = ["/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat="]
@@ -304,7 +306,7 @@ def _session(pid: int) -> int | None:
 
 
 def _prctl(option: int, value: int) -> None:
-    if _LINUX:
+    if _IS_LINUX:
         import ctypes
 
         if ctypes.CDLL(None, use_errno=True).prctl(option, ctypes.c_ulong(value), 0, 0, 0):
@@ -312,14 +314,16 @@ def _prctl(option: int, value: int) -> None:
 
 
 def _main(
-    control: str, deadline: str, grace_s: str, own_group: str, ctype: str, *command: str
+    control: str, deadline: str, grace_s: str, new_process_group: str, ctype: str, *command: str
 ) -> None:
     # Python sets LC_CTYPE when it starts in the C locale. ``ctype`` is "=VALUE", or empty if unset.
     if ctype:
         os.environ["LC_CTYPE"] = ctype[1:]
     else:
         os.environ.pop("LC_CTYPE", None)
-    watchdog = Watchdog(int(control), float(deadline), float(grace_s), own_group=own_group == "1")
+    watchdog = Watchdog(
+        int(control), float(deadline), float(grace_s), new_process_group=new_process_group == "1"
+    )
     watchdog.run(list(command))
 
 

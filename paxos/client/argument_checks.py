@@ -16,12 +16,12 @@ from typing import Any
 import trio
 from trio.lowlevel import current_trio_token
 
-from paxos.core.client.urgency import Urgent
+from paxos.core.client.urgency import UrgentCommand
 
-_BYTES_ONLY = frozenset({bytes})
+_BYTES_TYPE_SET = frozenset({bytes})
 
 
-class OwningRun:
+class EventLoopGuard:
     """The trio run that a client belongs to. It must be created inside that run."""
 
     def __init__(self) -> None:
@@ -29,7 +29,7 @@ class OwningRun:
         self._clock = trio.lowlevel.current_clock()
         self._thread = threading.current_thread().name
         self._pid = os.getpid()
-        _owning_runs.add(self)
+        _loop_guards.add(self)
 
     def now(self) -> float:
         """Return the run's current time.
@@ -72,11 +72,11 @@ class OwningRun:
         )
 
 
-_owning_runs: weakref.WeakSet[OwningRun] = weakref.WeakSet()
+_loop_guards: weakref.WeakSet[EventLoopGuard] = weakref.WeakSet()
 
 
 def _invalidate_all() -> None:
-    for run in _owning_runs:
+    for run in _loop_guards:
         run.invalidate()
 
 
@@ -103,22 +103,22 @@ def validate_item(machine: object, item: object, label: str) -> bytes:
         raise TypeError(f"a state machine's name must be a str, not {_type_name(machine)}")
     if not isinstance(item, bytes | bytearray | memoryview):
         raise TypeError(_type_error_text(item, label))
-    return item if isinstance(item, Urgent) else bytes(memoryview(item))
+    return item if isinstance(item, UrgentCommand) else bytes(memoryview(item))
 
 
 def validate_items(machine: object, items: Sequence[Any], label: str) -> list[bytes]:
     """Like ``validate_item``, for a sequence of commands or queries, which is copied too."""
     if isinstance(items, str | bytes | bytearray | memoryview):
         raise TypeError(
-            f"expected a list of {_plural(label)} as bytes, not a single {_type_name(items)}:"
+            f"expected a list of {_pluralize(label)} as bytes, not a single {_type_name(items)}:"
             " put it in a list"
         )
     if not isinstance(machine, str):
         raise TypeError(f"a state machine's name must be a str, not {_type_name(machine)}")
-    copied = [*items]
-    if _BYTES_ONLY.issuperset(map(type, copied)):
-        return copied
-    return [validate_item(machine, item, label) for item in copied]
+    item_list = [*items]
+    if _BYTES_TYPE_SET.issuperset(map(type, item_list)):
+        return item_list
+    return [validate_item(machine, item, label) for item in item_list]
 
 
 def check_choice(value: str, choices: Collection[str], label: str) -> None:
@@ -136,7 +136,7 @@ def _type_error_text(item: object, label: str) -> str:
     return f"{text}: encode it, as in text.encode()" if isinstance(item, str) else text
 
 
-def _plural(label: str) -> str:
+def _pluralize(label: str) -> str:
     return "queries" if label == "query" else f"{label}s"
 
 

@@ -25,18 +25,18 @@ from trio.lowlevel import reschedule, wait_task_rescheduled
 
 from paxos import codec
 from paxos.client.admin.methods import AdminMixin
-from paxos.client.argument_checks import OwningRun, validate_item, validate_items
+from paxos.client.argument_checks import EventLoopGuard, validate_item, validate_items
 
 # These are also re-exported from this module.
 from paxos.client.freshness import LEVELS as LEVELS
 from paxos.client.freshness import Answer as Answer
-from paxos.client.freshness import Freshness, freshness
+from paxos.client.freshness import Freshness, resolve_consistency
 from paxos.client.freshness import LevelName as LevelName
-from paxos.client.grant_advice import with_valid_advice
-from paxos.client.pending_call import AwaitedCall, PendingCall, ThreadBridge, collector
+from paxos.client.grant_advice import fix_grant_hint
+from paxos.client.pending_call import AwaitedCall, PendingCall, ThreadBridge, make_outcome_collector
 from paxos.client.pending_call import Callback as Callback
 from paxos.client.platforms import check_platform
-from paxos.client.reachability import Reachability
+from paxos.client.reachability import ReachabilityTracker
 from paxos.client.recipes import RecipesMixin
 from paxos.client.undoable import execute_or_undo
 from paxos.clocks import read_suspended_us
@@ -78,14 +78,14 @@ from paxos.errors import (
     RequestFailed,
     RequestForbidden,
     RequestRefused,
-    decode_failed,
+    decode_request_error,
 )
 from paxos.exception_groups import unwrap_groups
 from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind
 from paxos.net.poller import Poller
-from paxos.net.status import MEMBERSHIP_UPDATE, parse_members
-from paxos.net.urls import distinct, normalize_url, without_secrets
+from paxos.net.status import MEMBERSHIP_UPDATE_ID, parse_members
+from paxos.net.urls import deduplicate_urls, normalize_url, redact_url
 from paxos.transport import Channel, ChannelClosed, Transport, TransportError
 
 if TYPE_CHECKING:
@@ -106,7 +106,7 @@ This applies only if the client serves other threads and has the event loop to i
 responses arrive sooner.
 """
 
-FLUSH_COUNT = 256
+FLUSH_THRESHOLD = 256
 """The queue length that triggers a flush, so that replicas can start on a large burst early."""
 
 _NO_MACHINE = ""  # not a valid state machine name
@@ -116,11 +116,11 @@ LocalReader = Callable[[str, bytes, float, Slot], Done | None]
 
 
 @runtime_checkable
-class HostChannel(Protocol):
+class EmbeddedNodeChannel(Protocol):
     """A channel to a node in this trio run, whose task can run the client's iterations."""
 
-    def host(self, iterate: Callable[[], None]) -> Callable[[], None]:
-        """Call ``iterate`` when frames arrive, and return a thread-safe way to request a call.
+    def host(self, run_once: Callable[[], None]) -> Callable[[], None]:
+        """Call ``run_once`` when frames arrive, and return a thread-safe way to request a call.
 
         The poller still returns the channel for what happens outside the node's iterations, such
         as the node's shutdown.
@@ -149,7 +149,7 @@ async def running(
     """
     check_platform()
     with unwrap_groups(), Poller() as poller:
-        endpoints = distinct(endpoints)
+        endpoints = deduplicate_urls(endpoints)
         core = pure.Client(endpoints, rng, options)
         client = Client(
             core, endpoints, transport_for, poller, cluster=cluster, timeout_s=timeout_s
@@ -197,10 +197,10 @@ class Client(RecipesMixin, AdminMixin):
     ) -> None:
         self.endpoints = tuple(endpoints)
         """The URLs that the client was opened with, without duplicates."""
-        self._owning_run = OwningRun()
+        self._loop_guard = EventLoopGuard()
         self._now = trio.lowlevel.current_clock().current_time
         self._core = core
-        self._transport_for = transport_for
+        self._get_transport = transport_for
         self._poller = poller
         self._cluster = cluster
         self._timeout_s = timeout_s
@@ -208,26 +208,30 @@ class Client(RecipesMixin, AdminMixin):
         self._waiters: dict[int, PendingCall] = {}
         # Requests from tasks that have not been passed to the core yet. They share one machine,
         # timeout, freshness and deadline.
-        self._calls: dict[AwaitedCall, None] = {}
-        self._calls_target: tuple[str, float | None, Freshness | None] = ("", None, None)
-        self._calls_deadline = 0.0
-        self._threads: ThreadBridge | None = None
+        self._queued_calls: dict[AwaitedCall, None] = {}
+        self._batch_target: tuple[str, float | None, Freshness | None] = ("", None, None)
+        self._batch_deadline = 0.0
+        self._thread_bridge: ThreadBridge | None = None
         self._flush_requested = False
         self._is_waiting = False  # the client task is blocked, so new work must wake it
-        self._wake: Callable[[], None] = poller.wake  # requests an iteration; see ``HostChannel``
+        self._wake: Callable[[], None] = (
+            poller.wake
+        )  # requests an iteration; see ``EmbeddedNodeChannel``
         self._wake_at = math.inf
-        self._threads_deadline = math.inf
-        self._hosted_error: Exception | None = None  # for the client task to raise
+        self._bridge_deadline = math.inf
+        self._callback_error: Exception | None = None  # for the client task to raise
         self._closed = False
         self._node_failure: tuple[NodeId, BaseException] | None = None
         self._connection: _Connection | None = None
         self._member_urls: tuple[str, ...] = ()  # the most recently reported member URLs
         self._proxy_urls: dict[NodeId, str] = {}
         """Proxy URLs by node ID: configured URLs that reach a node but are not advertised."""
-        self._reachability = Reachability()
+        self._reachability = ReachabilityTracker()
         self._member_count = 0  # as last reported
         self._nursery: trio.Nursery | None = None
-        self._background: trio.Nursery | None = None  # for background tasks, while ``run`` runs
+        self._background_nursery: trio.Nursery | None = (
+            None  # for background tasks, while ``run`` runs
+        )
         self._leases: Leases | None = None
         self._reader: Client | None = None  # a second client for follower reads and watches
         self._local_reader: LocalReader | None = None
@@ -243,8 +247,8 @@ class Client(RecipesMixin, AdminMixin):
         if self._closed:
             state = "closed" if self._node_failure is None else "its node has failed"
         elif connection is not None and connection.is_established:
-            state = f"connected to {without_secrets(connection.endpoint)}"
-        return f"<{kind} of {','.join(map(without_secrets, self.endpoints))}, {state}>"
+            state = f"connected to {redact_url(connection.endpoint)}"
+        return f"<{kind} of {','.join(map(redact_url, self.endpoints))}, {state}>"
 
     @property
     def cluster(self) -> str:
@@ -254,7 +258,7 @@ class Client(RecipesMixin, AdminMixin):
     @property
     def urls(self) -> tuple[str, ...]:
         """All known replica URLs: the configured ones, then those learned from the cluster."""
-        return distinct(url for url in (*self.endpoints, *self._member_urls) if url)
+        return deduplicate_urls(url for url in (*self.endpoints, *self._member_urls) if url)
 
     @property
     def seen_through(self) -> Slot:
@@ -290,7 +294,7 @@ class Client(RecipesMixin, AdminMixin):
         await wait_task_rescheduled(call)
         if type(call.outcome) is Done:
             return call.outcome
-        raise self._error_of(call)
+        raise self._call_error(call)
 
     async def submit_many(
         self, machine: str, commands: Sequence[bytes], *, timeout: float | None = None
@@ -362,20 +366,20 @@ class Client(RecipesMixin, AdminMixin):
             RequestRefused: The read timed out.
         """
         query = validate_item(machine, query, "query")
-        consistency = freshness(level, max_age)
+        consistency = resolve_consistency(level, max_age)
         if max_age and self._local_reader is not None:
             self._deadline(timeout)  # raises if the client is closed or in another run
             await trio.lowlevel.checkpoint()
-            answer = self._read_local(machine, query, max_age)
-            if answer is not None:
-                return answer
+            result = self._read_local(machine, query, max_age)
+            if result is not None:
+                return result
         reader = self
         if self._reader is not None:
             reader = self._reader
             reader.saw(self._core.seen_through)
         call = reader._queue_call(machine, query, timeout, consistency)
         await wait_task_rescheduled(call)
-        return reader._answer(call.outcome)
+        return reader._unwrap_read(call.outcome)
 
     def _begin_reads(
         self, machine: str, queries: Sequence[bytes], consistency: Freshness, deadline: float
@@ -407,7 +411,7 @@ class Client(RecipesMixin, AdminMixin):
             One outcome per query: ``Done`` with the result, ``Failed`` or ``Refused``. A query that
                 does not succeed raises no exception.
         """
-        consistency = freshness(level, max_age)
+        consistency = resolve_consistency(level, max_age)
         return await self._gather(
             len(queries),
             lambda on_outcome: self._begin_queries(
@@ -435,7 +439,9 @@ class Client(RecipesMixin, AdminMixin):
             max_age: See ``read``.
             timeout: The timeout in seconds. None uses the client's default.
         """
-        self._begin_queries(machine, queries, callback, freshness(level, max_age), timeout)
+        self._begin_queries(
+            machine, queries, callback, resolve_consistency(level, max_age), timeout
+        )
 
     async def read_barrier(self, *, timeout: float | None = None) -> Slot:
         """Perform a read barrier (ReadIndex in Raft) and return its slot.
@@ -480,7 +486,7 @@ class Client(RecipesMixin, AdminMixin):
         self._waiters[call.token] = call
         self._request_flush()
         await wait_task_rescheduled(call)
-        return self._answer(call.outcome)
+        return self._unwrap_read(call.outcome)
 
     # --- the interface used by clients of specific state machines ------------
 
@@ -513,11 +519,11 @@ class Client(RecipesMixin, AdminMixin):
         Later commands of this client wait for the response, so the result does not reflect them.
         """
         query = validate_item(machine, query, "query")
-        pure.check_name(machine)
+        pure.check_machine_name(machine)
         if self._closed:
             return partial(self.read, machine, query)  # raises the reason
-        self._owning_run.check()
-        self._begin_calls()
+        self._loop_guard.check()
+        self._submit_queued_calls()
         hold, done = self._core.hold_commands(), trio.Event()
         outcomes: list[Outcome] = []
 
@@ -529,16 +535,16 @@ class Client(RecipesMixin, AdminMixin):
 
         async def result() -> Answer:
             await done.wait()
-            return (self._reader or self)._answer(outcomes[0])
+            return (self._reader or self)._unwrap_read(outcomes[0])
 
         self._begin_queries(machine, [query], on_outcome, "linearizable", None)
         return result
 
     # --- requests from other threads -----------------------------------------
 
-    def _attach_threads(self, threads: ThreadBridge) -> None:
+    def _attach_bridge(self, threads: ThreadBridge) -> None:
         """Collect requests from ``threads`` in every loop iteration; see ``_request_iteration``."""
-        self._threads = threads
+        self._thread_bridge = threads
 
     def _request_iteration(self) -> None:
         """Request an event loop iteration. This is thread-safe."""
@@ -582,7 +588,7 @@ class Client(RecipesMixin, AdminMixin):
 
     def rest(self) -> None:
         """Close the connection if no request is pending. The next request reconnects."""
-        if self._connection is not None and not (self._waiters or self._calls):
+        if self._connection is not None and not (self._waiters or self._queued_calls):
             self._on_connection_lost(self._connection, "the idle connection was closed")
 
     # --- leases, for recipes -------------------------------------------------
@@ -594,7 +600,7 @@ class Client(RecipesMixin, AdminMixin):
 
         with _leases_lock:  # other threads also use this property
             if self._leases is None:
-                self._leases = Leases(self, self._owning_run.call_soon, self._begin_task)
+                self._leases = Leases(self, self._loop_guard.call_soon, self._start_task)
             return self._leases
 
     def cancelled_with(self, lease: KeptLease) -> AbstractContextManager[object]:
@@ -616,16 +622,16 @@ class Client(RecipesMixin, AdminMixin):
         if not self._closed:
             await wait_for_cleanup(cleanup)
 
-    def _begin_task(self, task: Callable[[], Awaitable[None]]) -> None:
-        if self._background is not None:
-            self._background.start_soon(task)
+    def _start_task(self, task: Callable[[], Awaitable[None]]) -> None:
+        if self._background_nursery is not None:
+            self._background_nursery.start_soon(task)
 
     # --- pending requests ----------------------------------------------------
 
     def _deadline(self, timeout: float | None) -> float:
         if self._closed:
             raise self._closed_error()
-        return self._owning_run.now() + (self._timeout_s if timeout is None else timeout)
+        return self._loop_guard.now() + (self._timeout_s if timeout is None else timeout)
 
     def _begin_commands(
         self,
@@ -638,7 +644,7 @@ class Client(RecipesMixin, AdminMixin):
         """Like ``submit_nowait``, but return one token per command for ``_cancel``."""
         commands = validate_items(machine, commands, "command")
         deadline = self._deadline(timeout)
-        self._begin_calls()  # preserves the submission order
+        self._submit_queued_calls()  # preserves the submission order
         tokens = self._core.submit(machine, commands, deadline, is_awaited)
         for position, token in enumerate(tokens):
             self._waiters[token] = (callback, position)
@@ -679,7 +685,7 @@ class Client(RecipesMixin, AdminMixin):
             results = outcomes
             done.set()
 
-        tokens = start(collector(count, finish))
+        tokens = start(make_outcome_collector(count, finish))
         try:
             await done.wait()
         finally:
@@ -700,31 +706,31 @@ class Client(RecipesMixin, AdminMixin):
         """Queue a command, or a query if ``consistency`` is not None. The caller must then wait."""
         # Requests from one loop iteration go to the core as one batch, which is cheaper.
         if (
-            self._calls
+            self._queued_calls
             and type(item) is bytes
-            and self._calls_target == (machine, timeout, consistency)
+            and self._batch_target == (machine, timeout, consistency)
         ):
-            self._owning_run.check()
-            if len(self._calls) >= FLUSH_COUNT and self._connection is not None:
+            self._loop_guard.check()
+            if len(self._queued_calls) >= FLUSH_THRESHOLD and self._connection is not None:
                 self._flush()
         else:
             item = validate_item(machine, item, "command" if consistency is None else "query")
-            pure.check_name(machine)
+            pure.check_machine_name(machine)
             deadline = self._deadline(timeout)
-            self._begin_calls()
-            self._calls_target, self._calls_deadline = (machine, timeout, consistency), deadline
+            self._submit_queued_calls()
+            self._batch_target, self._batch_deadline = (machine, timeout, consistency), deadline
         call = AwaitedCall(self._cancel_call, item)
-        self._calls[call] = None
+        self._queued_calls[call] = None
         if not self._flush_requested:
             self._request_flush()
         return call
 
-    def _begin_calls(self) -> None:
+    def _submit_queued_calls(self) -> None:
         """Pass the queued requests to the core client, in order."""
-        if not self._calls:
+        if not self._queued_calls:
             return
-        calls, self._calls = self._calls, {}
-        (machine, _, consistency), deadline = self._calls_target, self._calls_deadline
+        calls, self._queued_calls = self._queued_calls, {}
+        (machine, _, consistency), deadline = self._batch_target, self._batch_deadline
         items = [call.item for call in calls]
         if consistency is not None:
             tokens: Iterable[int] = self._begin_reads(machine, items, consistency, deadline)
@@ -739,8 +745,8 @@ class Client(RecipesMixin, AdminMixin):
 
     def _cancel_call(self, call: AwaitedCall) -> None:
         """Drop the request of a cancelled task."""
-        if call in self._calls:
-            del self._calls[call]
+        if call in self._queued_calls:
+            del self._queued_calls[call]
         else:
             self._cancel((call.token,))
 
@@ -753,7 +759,7 @@ class Client(RecipesMixin, AdminMixin):
         if self._reader is not None:
             self._reader._cancel([~token for token in tokens if token < 0])
 
-    def _answer(self, outcome: Outcome | None) -> Answer:
+    def _unwrap_read(self, outcome: Outcome | None) -> Answer:
         assert outcome is not None
         if isinstance(outcome, Done):
             return Answer.of(outcome)
@@ -762,7 +768,7 @@ class Client(RecipesMixin, AdminMixin):
             raise self._closed_error() if self._closed else RequestRefused(outcome.reason)
         raise self.error(outcome)
 
-    def _error_of(self, call: AwaitedCall) -> PaxosError:
+    def _call_error(self, call: AwaitedCall) -> PaxosError:
         assert isinstance(call.outcome, Failed | Refused | Unknown)
         return self.error(call.outcome)
 
@@ -770,9 +776,9 @@ class Client(RecipesMixin, AdminMixin):
         """Return the exception that ``submit`` raises for ``outcome``."""
         if not isinstance(outcome, Unknown) and outcome.reason.startswith(NOT_ALLOWED):
             slot = outcome.slot if isinstance(outcome, Failed) else 0
-            return RequestForbidden(with_valid_advice(outcome.reason), slot)
+            return RequestForbidden(fix_grant_hint(outcome.reason), slot)
         if isinstance(outcome, Failed):
-            return decode_failed(outcome.reason, outcome.slot)
+            return decode_request_error(outcome.reason, outcome.slot)
         if self._closed and self._node_failure is not None:
             return self._closed_error(in_flight=isinstance(outcome, Unknown))
         if isinstance(outcome, Unknown):
@@ -786,7 +792,9 @@ class Client(RecipesMixin, AdminMixin):
         is_connected = connection is not None and connection.is_established
         if self._reader is not None and not reachability.has_errors and not is_connected:
             return self._reader.error(outcome)
-        return reachability.refusal(outcome.reason, self._member_count, is_connected=is_connected)
+        return reachability.rejection_error(
+            outcome.reason, self._member_count, is_connected=is_connected
+        )
 
     def _record_node_failure(self, node: NodeId, error: BaseException) -> None:
         """Record that the client is about to be closed because its embedded node failed."""
@@ -816,11 +824,11 @@ class Client(RecipesMixin, AdminMixin):
         """Serve requests until cancelled. ``open_client`` calls this, so programs must not."""
         if self._nursery is not None:
             raise RuntimeError("the client is already running")
-        self._nursery = self._background = nursery
+        self._nursery = self._background_nursery = nursery
         try:
             await self._serve()
         finally:
-            self._background = None  # the nursery closes once its running tasks have ended
+            self._background_nursery = None  # the nursery closes once its running tasks have ended
 
     async def _serve(self) -> None:
         core = self._core
@@ -830,12 +838,12 @@ class Client(RecipesMixin, AdminMixin):
             deadline = core.next_deadline()
             self._poller.patience_s = SOCKET_WAIT_S if self._can_block else 0.0
             self._is_waiting = True
-            self._wake_at = min(deadline, self._threads_deadline)
+            self._wake_at = min(deadline, self._bridge_deadline)
             ready = await self._poller.wait(self._wake_at)
             self._is_waiting = False
-            if self._hosted_error is not None:
-                raise self._hosted_error
-            connection, threads = self._connection, self._threads
+            if self._callback_error is not None:
+                raise self._callback_error
+            connection, threads = self._connection, self._thread_bridge
             if threads is not None:
                 threads.begin_iteration()
             if connection is not None and connection.channel in ready:
@@ -851,13 +859,17 @@ class Client(RecipesMixin, AdminMixin):
                 self._flush()
             self._transmit()
             if threads is not None:
-                self._threads_deadline = threads.end_iteration()
+                self._bridge_deadline = threads.end_iteration()
 
-    def _iterate_hosted(self) -> None:
+    def _run_once_embedded(self) -> None:
         """Receive and send in the task of the embedded node. Deadlines stay with ``_serve``."""
-        connection, threads = self._connection, self._threads
+        connection, threads = self._connection, self._thread_bridge
         assert connection is not None  # leaving the connection ends the hosting
-        if not self._is_waiting or self._background is None or self._hosted_error is not None:
+        if (
+            not self._is_waiting
+            or self._background_nursery is None
+            or self._callback_error is not None
+        ):
             self._poller.wake(connection.channel)  # the client task is busy or is ending
             return
         self._is_waiting = False
@@ -871,20 +883,24 @@ class Client(RecipesMixin, AdminMixin):
                 self._flush()
             self._transmit()
             if threads is not None:
-                self._threads_deadline = threads.end_iteration()
+                self._bridge_deadline = threads.end_iteration()
         except Exception as error:  # noqa: BLE001 - a callback's error is raised by the client task
-            self._hosted_error = error
+            self._callback_error = error
             self._poller.wake()
         self._is_waiting = True
         if self._flush_requested:
             self._wake()  # a callback made a request after the flush
-        if min(self._core.next_deadline(), self._threads_deadline) < self._wake_at:
+        if min(self._core.next_deadline(), self._bridge_deadline) < self._wake_at:
             self._poller.wake()
 
     @property
     def _can_block(self) -> bool:
         """Whether the client can block on its socket without delaying other tasks."""
-        if self._threads is None or self._reader is not None or not self._threads.can_block:
+        if (
+            self._thread_bridge is None
+            or self._reader is not None
+            or not self._thread_bridge.can_block
+        ):
             return False
         return self._connection is not None and self._connection.is_established
 
@@ -901,7 +917,7 @@ class Client(RecipesMixin, AdminMixin):
     def _flush(self) -> None:
         """Send the queued requests."""
         self._flush_requested = False
-        self._begin_calls()
+        self._submit_queued_calls()
         self._execute(self._core.flush(self._now(), self._suspended_s()))
         self._transmit()
 
@@ -935,7 +951,7 @@ class Client(RecipesMixin, AdminMixin):
         if self._reader is not None:
             self._reader.close()
         self._disconnect()
-        self._begin_calls()
+        self._submit_queued_calls()
         unknown = Unknown(self._closed_error(in_flight=True).reason)
         self._execute([Ended(token, unknown) for token in self._waiters])
 
@@ -945,7 +961,7 @@ class Client(RecipesMixin, AdminMixin):
         previous = self._connection
         if previous is not None and not previous.is_established:
             reason = "connection timed out"
-            self._reachability.record_lost(previous.endpoint, reason, self._now())
+            self._reachability.record_disconnect(previous.endpoint, reason, self._now())
         self._disconnect()
         assert self._nursery is not None
         self._connection = connection = _Connection(endpoint)
@@ -955,15 +971,15 @@ class Client(RecipesMixin, AdminMixin):
         url = connection.endpoint
         with connection.dial_scope:
             try:
-                transport = self._transport_for(url)
+                transport = self._get_transport(url)
                 channel = await transport.connect(url, self._poller, nursery)
                 if connection is not self._connection:
                     # The client switched to another replica while this one was connecting.
                     channel.close()
                     return
                 connection.channel = channel
-                if isinstance(channel, HostChannel):
-                    self._wake = channel.host(self._iterate_hosted)
+                if isinstance(channel, EmbeddedNodeChannel):
+                    self._wake = channel.host(self._run_once_embedded)
                 hello = Hello(self._cluster, Kind.CLIENT, feature=FEATURE)
                 channel.send_nowait([handshake.encode(hello)])
             except (TransportError, ChannelClosed) as error:
@@ -987,7 +1003,7 @@ class Client(RecipesMixin, AdminMixin):
         if connection is not self._connection:
             return
         now = self._now()
-        self._reachability.record_lost(connection.endpoint, reason, now)
+        self._reachability.record_disconnect(connection.endpoint, reason, now)
         self._disconnect()
         if denial := self._reachability.denial_reason(self.endpoints, self.urls, now):
             self._execute(self._core.abandon(denial))
@@ -1011,7 +1027,7 @@ class Client(RecipesMixin, AdminMixin):
             self._on_connection_lost(connection, str(error))
 
     def _finish_handshake(self, connection: _Connection, frame: bytes) -> None:
-        welcome = handshake.decode_answer(frame)
+        welcome = handshake.decode_hello_response(frame)
         if self._cluster and welcome.cluster != self._cluster:
             raise handshake.HandshakeInvalid(
                 f"reached a node of cluster {welcome.cluster}, not of {self._cluster}"
@@ -1023,8 +1039,8 @@ class Client(RecipesMixin, AdminMixin):
         self._proxy_urls = {
             node: url for node, url in self._proxy_urls.items() if url != connection.endpoint
         }
-        advertised = welcome.members.get(welcome.node, "")
-        if connection.endpoint in self.endpoints and normalize_url(advertised) != normalize_url(
+        advertised_url = welcome.members.get(welcome.node, "")
+        if connection.endpoint in self.endpoints and normalize_url(advertised_url) != normalize_url(
             connection.endpoint
         ):
             self._proxy_urls[welcome.node] = connection.endpoint
@@ -1044,15 +1060,15 @@ class Client(RecipesMixin, AdminMixin):
             node: self._proxy_urls.get(node) or configured.get(normalize_url(url), url)
             for node, url in members.items()
         }
-        untried: list[str] = []
+        untried_urls: list[str] = []
         if connection.endpoint in self._proxy_urls.values():
-            untried = [url for url in self.endpoints if url not in members.values()]
+            untried_urls = [url for url in self.endpoints if url not in members.values()]
         connection.members = members
-        if untried:
+        if untried_urls:
             connection.members = {
                 node: url for node, url in members.items() if url in self.endpoints
             }
-        self._member_urls = (*untried, *members.values())
+        self._member_urls = (*untried_urls, *members.values())
         self._core.update_endpoints(self._member_urls)
 
     def _on_responses(self, connection: _Connection, messages: Sequence[ClientAnswer]) -> None:
@@ -1065,7 +1081,7 @@ class Client(RecipesMixin, AdminMixin):
         for message in messages:
             if connection is not self._connection:
                 return  # an earlier frame redirected the client to another replica
-            if isinstance(message, StatusAnswer) and message.number == MEMBERSHIP_UPDATE:
+            if isinstance(message, StatusAnswer) and message.number == MEMBERSHIP_UPDATE_ID:
                 members = parse_members(message.document)
                 if members is not None:
                     self._update_members(connection, members)
@@ -1079,9 +1095,9 @@ class Client(RecipesMixin, AdminMixin):
         if isinstance(message, Redirect) or (
             isinstance(message, ReadAnswer) and message.status == Status.REFUSED
         ):
-            self._reachability.record_declined(url)
+            self._reachability.record_rejection(url)
         elif self._reachability.has_errors and not isinstance(message, StatusAnswer | Overloaded):
-            self._reachability.record_served()
+            self._reachability.record_success()
 
     def _transmit(self) -> None:
         connection = self._connection

@@ -18,16 +18,16 @@ def async_entry_point(
     manager = asynccontextmanager(function)
 
     @wraps(function)
-    def call(*args: P.args, **kwargs: P.kwargs) -> _AsyncOnly[T]:
-        return _AsyncOnly(manager(*args, **kwargs), function.__name__)
+    def call(*args: P.args, **kwargs: P.kwargs) -> _AsyncOnlyContext[T]:
+        return _AsyncOnlyContext(manager(*args, **kwargs), function.__name__)
 
     return call
 
 
-class _AsyncOnly(Generic[T]):
+class _AsyncOnlyContext(Generic[T]):
     def __init__(self, manager: AbstractAsyncContextManager[T], name: str) -> None:
         self._manager = manager
-        self._advice = (
+        self._usage_hint = (
             f"paxos.{name}() is an async context manager: use `async with paxos.{name}(...)`, or"
             f" `with paxos.blocking.{name}(...)` in code without an event loop"
         )
@@ -39,7 +39,7 @@ class _AsyncOnly(Generic[T]):
         return self._manager.__aexit__(*error)
 
     def __enter__(self, *_: object) -> NoReturn:
-        raise TypeError(self._advice)
+        raise TypeError(self._usage_hint)
 
     __exit__ = __await__ = __enter__
 
@@ -48,10 +48,10 @@ class _AsyncOnly(Generic[T]):
         return self._manager(function)  # type: ignore[operator]
 
     def __getattr__(self, name: str) -> NoReturn:
-        raise AttributeError(f"no attribute {name!r}: {self._advice}")
+        raise AttributeError(f"no attribute {name!r}: {self._usage_hint}")
 
 
-def refuse_async_with(self: Any, *_: object) -> NoReturn:
+def reject_async_with(self: Any, *_: object) -> NoReturn:
     """Close a blocking client or node, and raise. Use this as its ``__aenter__``."""
     self.close()
     raise TypeError(

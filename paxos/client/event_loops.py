@@ -26,19 +26,19 @@ def in_trio() -> bool:
     return True
 
 
-def in_any_loop(function: Callable[P, Awaitable[R]]) -> Callable[P, Coroutine[Any, Any, R]]:
+def asyncio_compatible(function: Callable[P, Awaitable[R]]) -> Callable[P, Coroutine[Any, Any, R]]:
     """Let asyncio tasks await and cancel a trio function too."""
 
     @wraps(function)
     async def call(*args: P.args, **kwargs: P.kwargs) -> R:
         if in_trio():
             return await function(*args, **kwargs)
-        return await _in_trio_thread(lambda: function(*args, **kwargs))
+        return await _run_in_trio_thread(lambda: function(*args, **kwargs))
 
     return call
 
 
-async def _in_trio_thread(function: Callable[[], Awaitable[R]]) -> R:
+async def _run_in_trio_thread(function: Callable[[], Awaitable[R]]) -> R:
     import asyncio  # lazy: trio programs do not need it
 
     scope = trio.CancelScope()

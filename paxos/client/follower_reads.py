@@ -31,7 +31,7 @@ FAILBACK_INTERVAL_S = 5.0
 
 @asynccontextmanager
 async def open_with_follower_reads(
-    near_url: str,
+    preferred_url: str,
     endpoints: Sequence[str],
     transport_for: Callable[[str], Transport],
     rng: random.Random,
@@ -40,16 +40,16 @@ async def open_with_follower_reads(
     timeout_s: float,
     options: ClientOptions,
 ) -> AsyncIterator[Client]:
-    """Run a client like ``running``, but send reads and watches to the replica at ``near_url``."""
+    """Run a client like ``running``, but send reads and watches to ``preferred_url``."""
     run = partial(running, cluster=cluster, timeout_s=timeout_s, options=options)
     async with (
         run(endpoints, transport_for, rng) as client,
-        run((near_url, *endpoints), transport_for, rng) as reader,
+        run((preferred_url, *endpoints), transport_for, rng) as reader,
     ):
         client._set_reader(reader)
         with unwrap_groups():
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_fail_back, reader, near_url, transport_for, cluster)
+                nursery.start_soon(_fail_back, reader, preferred_url, transport_for, cluster)
                 try:
                     yield client
                 finally:
@@ -58,19 +58,19 @@ async def open_with_follower_reads(
 
 
 async def _fail_back(
-    reader: Client, near_url: str, transport_for: Callable[[str], Transport], cluster: str
+    reader: Client, preferred_url: str, transport_for: Callable[[str], Transport], cluster: str
 ) -> None:
     """Move reads back to the nearby replica whenever it can serve them."""
     while True:
         await trio.sleep(FAILBACK_INTERVAL_S)
-        if reader.connected_to in (None, near_url):
+        if reader.connected_to in (None, preferred_url):
             continue
         try:
             status = await node_status(
-                near_url, transport_for, cluster=cluster, timeout_s=FAILBACK_INTERVAL_S
+                preferred_url, transport_for, cluster=cluster, timeout_s=FAILBACK_INTERVAL_S
             )
         except NoReplicaReachable:
             continue
         # A replica with no leader, or below the required feature level, would redirect the reads.
         if status["leader"] and status["configuration"]["feature"] >= FEATURE_FOLLOWER_READS:
-            reader.move(near_url)
+            reader.move(preferred_url)

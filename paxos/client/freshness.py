@@ -23,7 +23,7 @@ MAX_AGE_S = 1e9
 """The largest valid ``max_age``, about 31 years."""
 
 
-def freshness(level: LevelName, max_age: float | None) -> Freshness:
+def resolve_consistency(level: LevelName, max_age: float | None) -> Freshness:
     """Validate ``level`` and ``max_age``, and return the one that applies.
 
     Raises:

@@ -12,26 +12,26 @@ from itertools import takewhile
 
 from paxos.core.acl import ADMINISTER, IMPERSONATE, MEMBER, PATH_CHARS_MAX, Grant, grant_fault
 
-STORE = "config"
+CONFIG_MACHINE = "config"
 """The state machine that ``paxos access`` assumes for ``KEY_PERMISSIONS`` on a path."""
 
 KEY_PERMISSIONS = ("read", "write", "lease")
 
-_ADVICE = re.compile(
+_GRANT_HINT_PATTERN = re.compile(
     r"(.*?; an administrator can )(allow it|grant some): paxos access grant (.+)", re.DOTALL
 )
 
 
-def with_valid_advice(reason: str) -> str:
+def fix_grant_hint(reason: str) -> str:
     """Return a permission error with advice that the command line accepts."""
-    match = _ADVICE.fullmatch(reason)
+    match = _GRANT_HINT_PATTERN.fullmatch(reason)
     missing = _parse_grant(match[3]) if match else None
     if match is None or missing is None:
         return reason
     if missing.path and missing.right in KEY_PERMISSIONS:
         _, separator, machine = match[1].partition(f" may not {missing.right} {missing.path} in ")
         machine = machine.removesuffix("; an administrator can ")
-        if separator and machine != STORE:
+        if separator and machine != CONFIG_MACHINE:
             missing = missing._replace(machine=machine)
     grant, action = narrowest_grant(missing), match[2]
     if grant.right != ADMINISTER and grant.path != missing.path.removesuffix("/"):

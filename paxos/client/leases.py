@@ -18,29 +18,29 @@ from types import TracebackType
 
 import trio
 
-from paxos.client.undoable import CLEANUP_S
+from paxos.client.undoable import CLEANUP_TIMEOUT_S
 from paxos.clocks import read_elapsed_s
 from paxos.core.errors import PaxosError
 from statemachines.common.client import MachineClient
 from statemachines.edge_config.client import EdgeConfigClient, LeaseEnded
 from statemachines.recipes.protocols import Cleanup, Renewed
-from statemachines.recipes.protocols import KeptLease as KeptLeasePort
+from statemachines.recipes.protocols import KeptLease as LeaseProtocol
 
 CallSoon = Callable[[Callable[[], object]], None]
 
-RENEWALS = 3
+RENEWALS_PER_TTL = 3
 """The number of renewals per lease duration."""
 
-TRUSTED_FRACTION = 0.9
+TRUSTED_TTL_FRACTION = 0.9
 """The fraction of a lease's duration that its holder relies on, allowing for 10% clock drift."""
 
-RETRY_S = 0.2
+RETRY_DELAY_S = 0.2
 """The delay before a failed request is retried."""
 
-SLEEP_MAX_S = 1.0
+SUSPEND_CHECK_INTERVAL_S = 1.0
 """The interval between checks for a system suspend, during which timers stop but leases expire."""
 
-SUSPEND_S_MIN = 0.01
+SUSPEND_THRESHOLD_S = 0.01
 """How far timers must lag behind elapsed time before they are set again."""
 
 CLOSE_TIMEOUT_S = 1.0
@@ -52,7 +52,7 @@ UNDO_CLOSE_TIMEOUT_S = 4.0
 This is long enough for a failover, because an undo that does not complete can lose data.
 """
 
-UNDO_BACKOFF_S_MAX = 2.0
+UNDO_BACKOFF_MAX_S = 2.0
 """The maximum backoff between two attempts to undo a cancelled call."""
 
 
@@ -79,7 +79,7 @@ class KeptLease:
     ) -> None:
         self.lease = lease
         self._store = store
-        self._seconds = seconds
+        self._ttl_s = seconds
         self._sent_at = sent_at  # when the last acknowledged grant or renewal was sent
         self._restore = restore
         self._call_soon = call_soon
@@ -106,7 +106,7 @@ class KeptLease:
     @property
     def seconds_left(self) -> float:
         """Seconds until the lease is lost unless it is renewed, or 0 if it is lost."""
-        return 0.0 if self.lost else max(self._trusted_until() - read_elapsed_s(), 0.0)
+        return 0.0 if self.lost else max(self._local_expiry() - read_elapsed_s(), 0.0)
 
     def when_lost(self, tell: Callable[[], object]) -> None:
         """Call ``tell`` in the client thread when the lease is lost, or now if it already is."""
@@ -131,12 +131,12 @@ class KeptLease:
             self._call_soon(self.wake)
 
     def _is_expired(self) -> bool:
-        return self._expired or read_elapsed_s() >= self._trusted_until()
+        return self._expired or read_elapsed_s() >= self._local_expiry()
 
-    def _trusted_until(self) -> float:
+    def _local_expiry(self) -> float:
         if self._restore is not None:
             return math.inf  # an expired lease is replaced, so it is never lost
-        return self._sent_at + TRUSTED_FRACTION * self._seconds
+        return self._sent_at + TRUSTED_TTL_FRACTION * self._ttl_s
 
     # --- in the client's event loop -----------------------------------------------------------
 
@@ -150,7 +150,9 @@ class KeptLease:
             while not (self._released or self._lost):
                 if self._is_expired():
                     self._mark_lost()
-                elif (delay := self._sent_at + self._seconds / RENEWALS - read_elapsed_s()) > 0:
+                elif (
+                    delay := self._sent_at + self._ttl_s / RENEWALS_PER_TTL - read_elapsed_s()
+                ) > 0:
                     with trio.move_on_after(delay) as self._sleep_scope:
                         await trio.sleep_forever()
                 else:
@@ -163,13 +165,13 @@ class KeptLease:
 
     async def _renew(self) -> None:
         sent_at = read_elapsed_s()
-        with trio.move_on_after(self._trusted_until() - sent_at):
+        with trio.move_on_after(self._local_expiry() - sent_at):
             try:
                 await self._store.renew(self.lease)
             except LeaseEnded:
                 await self._replace()
             except PaxosError:
-                await trio.sleep(RETRY_S)  # refused or unknown; the next attempt may succeed
+                await trio.sleep(RETRY_DELAY_S)  # refused or unknown; the next attempt may succeed
             else:
                 with self._lock:
                     if not self._is_expired():
@@ -181,19 +183,19 @@ class KeptLease:
             return
         try:
             sent_at = read_elapsed_s()
-            grant = await self._store.grant(self._seconds)
+            grant = await self._store.grant(self._ttl_s)
             await self._restore(self._store, grant.lease)
             self.lease, self._sent_at = grant.lease, sent_at
         except PaxosError:
-            await trio.sleep(RETRY_S)  # the next renewal fails again and retries this
+            await trio.sleep(RETRY_DELAY_S)  # the next renewal fails again and retries this
 
     async def _revoke(self) -> None:
-        expires_at = read_elapsed_s() + self._seconds
+        expires_at = read_elapsed_s() + self._ttl_s
         while read_elapsed_s() < expires_at:
             try:
                 await self._store.end(self.lease)
             except PaxosError:
-                await trio.sleep(RETRY_S)
+                await trio.sleep(RETRY_DELAY_S)
             else:
                 return
 
@@ -212,8 +214,8 @@ async def wake_after_suspend(leases: Collection[KeptLease]) -> None:
     """
     lag = read_elapsed_s() - trio.current_time()
     while leases:
-        await trio.sleep(SLEEP_MAX_S)
-        if (current_lag := read_elapsed_s() - trio.current_time()) > lag + SUSPEND_S_MIN:
+        await trio.sleep(SUSPEND_CHECK_INTERVAL_S)
+        if (current_lag := read_elapsed_s() - trio.current_time()) > lag + SUSPEND_THRESHOLD_S:
             lag = current_lag
             for handle in leases:
                 handle.wake()
@@ -237,8 +239,8 @@ class Leases:
         self._client = client
         self._call_soon = call_soon
         self._start_task = start_task
-        self._active: set[KeptLease] = set()
-        self._checks_suspend = False
+        self._active_leases: set[KeptLease] = set()
+        self._is_monitoring_suspend = False
         self._pending_undos: set[trio.Event] = set()
         self._all_released = trio.Event()
 
@@ -261,22 +263,22 @@ class Leases:
         return handle
 
     def _start(self, handle: KeptLease) -> None:
-        self._active.add(handle)
+        self._active_leases.add(handle)
         self._start_task(partial(self._run, handle))
-        if not self._checks_suspend:
-            self._checks_suspend = True
+        if not self._is_monitoring_suspend:
+            self._is_monitoring_suspend = True
             self._start_task(self._check_suspend)
 
     async def _check_suspend(self) -> None:
-        await wake_after_suspend(self._active)
-        self._checks_suspend = False
+        await wake_after_suspend(self._active_leases)
+        self._is_monitoring_suspend = False
 
     async def _run(self, handle: KeptLease) -> None:
         try:
             await handle.run()
         finally:
-            self._active.discard(handle)
-            if not self._active:
+            self._active_leases.discard(handle)
+            if not self._active_leases:
                 self._all_released.set()
 
     def undo(
@@ -287,7 +289,7 @@ class Leases:
         store = EdgeConfigClient(self._client, machine)
 
         async def retry() -> None:
-            backoff_s, reason = RETRY_S, "no answer"
+            backoff_s, reason = RETRY_DELAY_S, "no answer"
             try:
                 while True:
                     try:
@@ -295,7 +297,7 @@ class Leases:
                     except PaxosError as error:
                         reason = str(error)
                     await trio.sleep(backoff_s)
-                    backoff_s = min(2 * backoff_s, UNDO_BACKOFF_S_MAX)
+                    backoff_s = min(2 * backoff_s, UNDO_BACKOFF_MAX_S)
             except trio.Cancelled:
                 logging.getLogger("paxos").warning(
                     "the client was closed before it could %s (%s); check that key", what, reason
@@ -318,24 +320,24 @@ class Leases:
             with trio.move_on_after(UNDO_CLOSE_TIMEOUT_S):
                 for finished in self._pending_undos.copy():
                     await finished.wait()
-        if self._active:
+        if self._active_leases:
             self._all_released = trio.Event()
-            for handle in self._active:
+            for handle in self._active_leases:
                 handle.drop()
             with trio.move_on_after(CLOSE_TIMEOUT_S):
                 await self._all_released.wait()
 
 
 async def wait_for_cleanup(cleanup: Cleanup) -> None:
-    """Wait up to CLEANUP_S for ``cleanup``, shielded from cancellation."""
-    with trio.move_on_after(CLEANUP_S, shield=True):
+    """Wait up to CLEANUP_TIMEOUT_S for ``cleanup``, shielded from cancellation."""
+    with trio.move_on_after(CLEANUP_TIMEOUT_S, shield=True):
         await cleanup.wait()
 
 
 class LeaseCancelScope:
     """A trio cancel scope that is cancelled when a lease is lost."""
 
-    def __init__(self, lease: KeptLeasePort) -> None:
+    def __init__(self, lease: LeaseProtocol) -> None:
         self._lease = lease
         self._scope = trio.CancelScope()
 

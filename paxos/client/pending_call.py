@@ -63,7 +63,7 @@ class AwaitedCall:
 PendingCall = tuple[Callback, int] | AwaitedCall
 
 
-def collector(count: int, finish: Callable[[list[Outcome]], object]) -> Callback:
+def make_outcome_collector(count: int, finish: Callable[[list[Outcome]], object]) -> Callback:
     """Return a callback that gathers ``count`` outcomes in order and passes them to ``finish``."""
     outcomes: list[Any] = [None] * count
     remaining = count

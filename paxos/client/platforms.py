@@ -19,7 +19,7 @@ def check_platform() -> None:
     Raises:
         PlatformUnsupported: They cannot.
     """
-    if library := _green_threads():
+    if library := _detect_monkey_patching():
         raise PlatformUnsupported(
             f"multipaxos does not work under {library}'s monkey patching: its I/O needs a real"
             " thread and the unpatched select module. Use threads instead, such as gunicorn's"
@@ -33,7 +33,7 @@ def check_platform() -> None:
         )
 
 
-def _green_threads() -> str:
+def _detect_monkey_patching() -> str:
     """Return the library that has replaced threads or removed epoll and kqueue, or ""."""
     can_poll = hasattr(select, "epoll") or hasattr(select, "kqueue")
     gevent = sys.modules.get("gevent.monkey")

@@ -23,19 +23,19 @@ certificates do not reach every host at the same moment.
 """
 
 # Replicas and TLS report their reasons only as text.
-_DENIAL = re.compile(
+_DENIAL_PATTERN = re.compile(
     r"peer certificate|peer rejected our certificate|peer requires a certificate"
     r"|presented no certificate|rejected the server|the server authenticated as|invalid token"
     r"|\bits certificate\b|\bits CA\b|belongs to cluster|a node of cluster|speaks protocol version"
 )
 
 
-def is_denial(reason: str) -> bool:
+def is_permanent_error(reason: str) -> bool:
     """Return whether a connection error is permanent."""
-    return _DENIAL.search(reason) is not None
+    return _DENIAL_PATTERN.search(reason) is not None
 
 
-class Reachability:
+class ReachabilityTracker:
     """What a client has learned about the replicas since one of them last served a request.
 
     Attributes:
@@ -45,7 +45,7 @@ class Reachability:
     def __init__(self) -> None:
         self.has_errors = False
         self._errors: dict[str, str] = {}  # the last connection error, by URL
-        self._declined: dict[str, None] = {}  # URLs that respond, but redirect or refuse
+        self._rejecting_urls: dict[str, None] = {}  # URLs that respond, but redirect or refuse
         self._denied_since = math.inf
 
     def record_connected(self, url: str) -> None:
@@ -53,22 +53,22 @@ class Reachability:
         self._errors.pop(url, None)
         self._denied_since = math.inf
 
-    def record_lost(self, url: str, reason: str, now: float) -> None:
+    def record_disconnect(self, url: str, reason: str, now: float) -> None:
         """Record a connection that failed or ended."""
         self.has_errors = True
         self._errors[url] = reason
-        self._declined.pop(url, None)
-        if is_denial(reason):
+        self._rejecting_urls.pop(url, None)
+        if is_permanent_error(reason):
             self._denied_since = min(self._denied_since, now)
 
-    def record_declined(self, url: str) -> None:
+    def record_rejection(self, url: str) -> None:
         """Record a redirect or a refused read."""
         self.has_errors = True
-        self._declined[url] = None
+        self._rejecting_urls[url] = None
 
-    def record_served(self) -> None:
+    def record_success(self) -> None:
         """Record any other response. The earlier problems may have ended too."""
-        self.has_errors, self._errors, self._declined = False, {}, {}
+        self.has_errors, self._errors, self._rejecting_urls = False, {}, {}
 
     def denial_reason(self, configured: Collection[str], known: Collection[str], now: float) -> str:
         """Return why retrying is pointless, or "" if a replica may still accept the client.
@@ -82,23 +82,26 @@ class Reachability:
         errors = self._errors
         if now < self._denied_since + DENIAL_GRACE_S or not all(url in errors for url in known):
             return ""
-        if 2 * sum(map(is_denial, errors.values())) < len(configured):
+        if 2 * sum(map(is_permanent_error, errors.values())) < len(configured):
             return ""
-        return f"{_DENIED} ({format_url_errors(errors)})"
+        return f"{_DENIED_MESSAGE} ({format_url_errors(errors)})"
 
     def quorum_error(self, members: int) -> str:
         """Say which replicas respond and which do not, if a majority is missing, or return ""."""
-        errors, declined = dict(self._errors), list(self._declined)  # other threads call this too
-        if not declined or 2 * len(errors) < max(members, 1):
+        errors, rejecting_urls = (
+            dict(self._errors),
+            list(self._rejecting_urls),
+        )  # other threads call this too
+        if not rejecting_urls or 2 * len(errors) < max(members, 1):
             return ""
         return (
-            f"no quorum (responding: {', '.join(declined)}; not responding:"
+            f"no quorum (responding: {', '.join(rejecting_urls)}; not responding:"
             f" {format_url_errors(errors)})"
         )
 
-    def refusal(self, reason: str, members: int, *, is_connected: bool) -> RequestRefused:
+    def rejection_error(self, reason: str, members: int, *, is_connected: bool) -> RequestRefused:
         """Return the exception for a request that was refused for ``reason``."""
-        if reason.startswith(_DENIED):
+        if reason.startswith(_DENIED_MESSAGE):
             return ConnectionDenied(reason)
         if quorum_error := self.quorum_error(members):
             return NoQuorum(f"{quorum_error}; {reason.removesuffix(': no replica answered')}")
@@ -106,7 +109,7 @@ class Reachability:
             return RequestRefused(reason)
         errors = format_url_errors(dict(self._errors))
         text = f"{reason} ({errors})" if errors else reason
-        return RequestRefused(text) if self._declined else NoReplicaReachable(text)
+        return RequestRefused(text) if self._rejecting_urls else NoReplicaReachable(text)
 
 
-_DENIED = "the connection was denied"
+_DENIED_MESSAGE = "the connection was denied"

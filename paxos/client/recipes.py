@@ -7,7 +7,7 @@ from __future__ import annotations
 from functools import cached_property
 from typing import TYPE_CHECKING, Protocol, overload
 
-from statemachines.recipes import SECONDS
+from statemachines.recipes import DEFAULT_TTL_S
 
 if TYPE_CHECKING:
     from paxos.core.ids import Slot
@@ -81,7 +81,7 @@ class RecipesMixin:
 
         return Rollouts(self)
 
-    def lease(self: RecipeClient, seconds: float = SECONDS) -> Lease:
+    def lease(self: RecipeClient, seconds: float = DEFAULT_TTL_S) -> Lease:
         """Return a lease to use as a context manager. Its keys are deleted when it ends."""
         from statemachines.recipes.lease import Lease
 
@@ -92,7 +92,7 @@ class RecipesMixin:
         name: str,
         *,
         shared: bool = False,
-        seconds: float = SECONDS,
+        seconds: float = DEFAULT_TTL_S,
         wait: float | None = None,
     ) -> Lock:
         """Return the distributed lock ``name``, to use as a context manager.
@@ -114,7 +114,7 @@ class RecipesMixin:
         name: str,
         value: object = "",
         *,
-        seconds: float = SECONDS,
+        seconds: float = DEFAULT_TTL_S,
         wait: float | None = None,
     ) -> Election:
         """Return the leader election ``name``.
@@ -139,7 +139,7 @@ class RecipesMixin:
         name: str,
         places: int,
         *,
-        seconds: float = SECONDS,
+        seconds: float = DEFAULT_TTL_S,
         wait: float | None = None,
     ) -> Semaphore:
         """Return a semaphore that admits ``places`` holders. Use it like ``lock``."""
@@ -153,7 +153,7 @@ class RecipesMixin:
         name: str,
         count: int,
         *,
-        seconds: float = SECONDS,
+        seconds: float = DEFAULT_TTL_S,
         wait: float | None = None,
     ) -> None: ...
 
@@ -165,7 +165,7 @@ class RecipesMixin:
         name: str | None = None,
         count: int | None = None,
         *,
-        seconds: float = SECONDS,
+        seconds: float = DEFAULT_TTL_S,
         wait: float | None = None,
         timeout: float | None = None,
     ) -> Slot | None:
@@ -190,7 +190,7 @@ class RecipesMixin:
         name: str,
         size: int,
         *,
-        seconds: float = SECONDS,
+        seconds: float = DEFAULT_TTL_S,
         wait: float | None = None,
     ) -> None:
         """The former name of ``barrier(name, size)``, kept for backward compatibility.
@@ -235,7 +235,7 @@ async def call_barrier(
     Raises:
         TypeError: The call mixes arguments of the barrier recipe and of the read barrier.
     """
-    if name is None and count is None and seconds == SECONDS and wait is None:
+    if name is None and count is None and seconds == DEFAULT_TTL_S and wait is None:
         return await client.read_barrier(timeout=timeout)
     if name is None or count is None:
         raise TypeError("barrier() needs a name and a count, as in barrier('start', 3)")

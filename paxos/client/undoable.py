@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from paxos.client.client import Client
     from statemachines.common.client import Undo
 
-CLEANUP_S = 1.0
+CLEANUP_TIMEOUT_S = 1.0
 """How long a cancelled call waits for its cleanup."""
 
 ClientRunner = Callable[[Callable[["Client"], Awaitable[Any]]], Awaitable[Any]]
@@ -37,7 +37,7 @@ async def execute_or_undo(
     timeout_s: float | None = None,
 ) -> tuple[Slot, bytes]:
     """Implement ``UndoingClient.execute_or_undo`` for trio, asyncio and plain threads."""
-    request = _Request(machine, validate_item(machine, command, "command"), undo, timeout_s)
+    request = _UndoableRequest(machine, validate_item(machine, command, "command"), undo, timeout_s)
     try:
         done: Done = await run_with_client(request.send)
         return done.slot, done.data
@@ -49,7 +49,7 @@ async def execute_or_undo(
         raise
 
 
-class _Request:
+class _UndoableRequest:
     """An undoable command. ``send`` and ``abandon`` run in the client's loop, in either order."""
 
     def __init__(self, machine: str, command: bytes, undo: Undo, timeout_s: float | None) -> None:
@@ -79,7 +79,7 @@ class _Request:
     async def abandon(self, client: Client) -> None:
         if not self._tokens:
             return  # ``send`` was cancelled before it started
-        with trio.move_on_after(CLEANUP_S, shield=True):
+        with trio.move_on_after(CLEANUP_TIMEOUT_S, shield=True):
             if client.connected_to is not None:
                 await self._done.wait()
             if isinstance(self._outcome, Done):

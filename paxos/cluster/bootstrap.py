@@ -109,7 +109,7 @@ def bootstrap_cluster(
     except BaseException:
         for entry in nodes:
             shutil.rmtree(cluster.data_directory(entry.id), ignore_errors=True)
-        shutil.rmtree(directory / authority.DIRECTORY, ignore_errors=True)
+        shutil.rmtree(directory / authority.TLS_DIRECTORY, ignore_errors=True)
         with contextlib.suppress(FileNotFoundError):
             cluster.path.unlink()
         raise

@@ -11,7 +11,7 @@ import transports
 from paxos.security.credentials import Credentials
 from paxos.security.settings import CredentialsInvalid
 from paxos.security.tokens import TOKEN_ENV_VAR
-from transports.tls_only import tls_only
+from transports.tls_only import enforce_tls
 
 if TYPE_CHECKING:
     from paxos.cluster import ClusterFile
@@ -66,4 +66,4 @@ def transports_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable[
         forwarders=cluster.serving.forwarded_by,
         proxy=cluster.serving.connect_proxy,
     )
-    return tls_only(factory) if cluster.requires_tls else factory
+    return enforce_tls(factory) if cluster.requires_tls else factory

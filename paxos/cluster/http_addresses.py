@@ -13,11 +13,11 @@ from urllib.parse import urlsplit
 
 from paxos.cluster.model import ClusterFile, NodeEntry
 
-_PORTS = range(1024, 65536)
+_UNPRIVILEGED_PORTS = range(1024, 65536)
 _GENERIC_HOSTS = ("0.0.0.0", "::", "127.0.0.1", "::1", "localhost")  # noqa: S104 - only compared
 
 
-def with_http(
+def with_http_address(
     entry: NodeEntry,
     template: ClusterFile,
     others: Sequence[NodeEntry],
@@ -31,27 +31,35 @@ def with_http(
         others: The nodes whose ports are in use.
         replaced_id: The ID of the node that it replaces.
     """
-    monitored = [each for each in template.entries if template.http(each.id)]
-    if not monitored:
+    monitored_nodes = [each for each in template.entries if template.http(each.id)]
+    if not monitored_nodes:
         return entry
-    reference = next((each for each in monitored if each.id == replaced_id), monitored[0])
+    reference = next(
+        (each for each in monitored_nodes if each.id == replaced_id), monitored_nodes[0]
+    )
     url, reference_url = urlsplit(entry.url), urlsplit(reference.url)
-    neighbors = [each for each in others if urlsplit(each.url).hostname == url.hostname]
-    if not reference.http and not neighbors:
+    same_host_nodes = [each for each in others if urlsplit(each.url).hostname == url.hostname]
+    if not reference.http and not same_host_nodes:
         return entry
     host, _, port = template.http(reference.id).rpartition(":")
     if url.hostname != reference_url.hostname and host.strip("[]") not in _GENERIC_HOSTS:
         # The endpoints have no authentication, so never guess another network to serve them on.
         is_node_host = host.strip("[]") == reference_url.hostname and url.hostname
         host = url.netloc.rpartition(":")[0] if is_node_host and url.port else "127.0.0.1"
-    used_ports = {url.port, *(urlsplit(each.url).port for each in neighbors)}
-    used_ports |= {urlsplit(f"//{each.http or template.serving.http}").port for each in neighbors}
-    preferred = int(port) + (
+    used_ports = {url.port, *(urlsplit(each.url).port for each in same_host_nodes)}
+    used_ports |= {
+        urlsplit(f"//{each.http or template.serving.http}").port for each in same_host_nodes
+    }
+    preferred_port = int(port) + (
         url.port - reference_url.port if url.port and reference_url.port else 0
     )
-    first = preferred if preferred in _PORTS else int(port)
-    free = next(each for each in chain(range(first, _PORTS.stop), _PORTS) if each not in used_ports)
-    return replace(entry, http=f"{host}:{free}")
+    first = preferred_port if preferred_port in _UNPRIVILEGED_PORTS else int(port)
+    free_port = next(
+        each
+        for each in chain(range(first, _UNPRIVILEGED_PORTS.stop), _UNPRIVILEGED_PORTS)
+        if each not in used_ports
+    )
+    return replace(entry, http=f"{host}:{free_port}")
 
 
 def with_consecutive_ports(nodes: Sequence[NodeEntry], http: str) -> tuple[NodeEntry, ...]:

@@ -47,9 +47,13 @@ StorageKind = Literal["segments", "sqlite"]
 
 PartName = Literal["voter", "witness", "learner"]
 
-_TABLES = {"limits": fields(Limits), "timing": fields(Timing), "serving": fields(NodeOptions)}
+_FIELDS_BY_TABLE = {
+    "limits": fields(Limits),
+    "timing": fields(Timing),
+    "serving": fields(NodeOptions),
+}
 
-SETTINGS = {each.name: each for table in _TABLES.values() for each in table}
+SETTING_FIELDS = {each.name: each for table in _FIELDS_BY_TABLE.values() for each in table}
 """The declaration of each optional key; see ``paxos.core.settings``."""
 
 KEYS: Mapping[str, Mapping[str, str]] = {
@@ -77,7 +81,7 @@ KEYS: Mapping[str, Mapping[str, str]] = {
     },
     **{
         table: {each.name: each.metadata["comment"] for each in settings}
-        for table, settings in _TABLES.items()
+        for table, settings in _FIELDS_BY_TABLE.items()
     },
     "machines": {},
 }
@@ -87,7 +91,7 @@ The ``machines`` table has no entries here because it accepts any key.
 """
 
 
-LATER_KEYS = frozenset(key for key, each in SETTINGS.items() if each.metadata["omit_default"])
+LATER_KEYS = frozenset(key for key, each in SETTING_FIELDS.items() if each.metadata["omit_default"])
 """Keys that release 0.2.0 does not support.
 
 While they have their default value they are written as comments, so that a 0.2.0 node can still
@@ -95,7 +99,7 @@ read the file.
 """
 
 
-SECRET_KEYS = frozenset(key for key, each in SETTINGS.items() if each.metadata["secret"])
+SECRET_KEYS = frozenset(key for key, each in SETTING_FIELDS.items() if each.metadata["secret"])
 """Keys whose values must never appear in an error message."""
 
 
@@ -180,11 +184,11 @@ class ClusterFile:
         Raises:
             ClusterFileInvalid: The cluster requires TLS, and the URL is a Unix socket.
         """
-        configured = self.node(node).url
-        listen_url = self.member_url(url or configured)
+        configured_url = self.node(node).url
+        listen_url = self.member_url(url or configured_url)
         return (
             to_tls_url(listen_url)
-            if self.tls is not None or is_encrypted(configured)
+            if self.tls is not None or is_encrypted(configured_url)
             else listen_url
         )
 

@@ -43,7 +43,7 @@ from paxos.input.toml_document import parse_toml
 from paxos.runtime.options import NodeOptions
 from paxos.security.settings import TlsSettings, read_settings
 from paxos.transport import FRAME_BYTES_MAX
-from transports.address import WEB_PORTS
+from transports.address import DEFAULT_WEBSOCKET_PORTS
 from transports.forwarded_for import Forwarders
 from transports.http_proxy import parse_proxy
 
@@ -83,50 +83,50 @@ def parse(text: str, path: Path) -> ClusterFile:
         raise ClusterFileInvalid(f"{path}: {error}") from error
     root = _Table(path, "", document)
     root.reject_unknown_keys({*KEYS[""], *(name for name in KEYS if name), "tls"})
-    nodes = _nodes(root)
-    joined = _joined_nodes(root, nodes)
-    limits = root.dataclass("limits", Limits)
+    nodes = _parse_nodes(root)
+    joined = _parse_joined_nodes(root, nodes)
+    limits = root.read_dataclass("limits", Limits)
     _check_sizes(path, limits)
     cluster = ClusterFile(
         path=path,
         cluster=root.read("cluster", check_cluster_id),
         nodes=nodes,
-        machines=_machines(root),
-        alpha=root.read("alpha", partial(_integer, at_least=1), ALPHA),
+        machines=_parse_machines(root),
+        alpha=root.read("alpha", partial(_parse_integer, at_least=1), ALPHA),
         limits=limits,
-        timing=root.dataclass("timing", Timing),
-        serving=root.dataclass("serving", NodeOptions),
-        storage=root.read("storage", partial(_one_of, get_args(StorageKind)), "segments"),
+        timing=root.read_dataclass("timing", Timing),
+        serving=root.read_dataclass("serving", NodeOptions),
+        storage=root.read("storage", partial(_parse_choice, get_args(StorageKind)), "segments"),
         # A hand-written file may omit the key. The cluster then starts at the first feature level.
-        feature=root.read("feature", _feature, FEATURE_FIRST),
+        feature=root.read("feature", _parse_feature_level, FEATURE_FIRST),
         joined=joined,
-        tls=_tls(root),
+        tls=_parse_tls(root),
     )
     _check_roles(root, cluster)
     return cluster
 
 
-def _tls(root: _Table) -> TlsSettings | None:
+def _parse_tls(root: _Table) -> TlsSettings | None:
     table = root.table("tls")
     if not table.values:
         return None
     try:
         return read_settings(table.values)
     except ValueError as error:
-        raise table.invalid(str(error)) from error
+        raise table.make_error(str(error)) from error
 
 
 def _check_roles(root: _Table, cluster: ClusterFile) -> None:
     for entry in cluster.nodes:
         if cluster.feature < FEATURE_MEMBERSHIP and entry.part != "voter":
-            raise root.invalid(
+            raise root.make_error(
                 f"node {entry.id} is a {entry.part}, which is not supported at feature level"
                 f" {cluster.feature}"
             )
     try:
         cluster.configurations()
     except ConfigurationInvalid as error:
-        raise root.invalid(f"the nodes do not form a valid cluster: {error}") from error
+        raise root.make_error(f"the nodes do not form a valid cluster: {error}") from error
 
 
 _REQUIRED: Any = object()
@@ -140,12 +140,12 @@ class _Table:
         self.path = path
         self._name = name
 
-    def invalid(self, text: str) -> ClusterFileInvalid:
+    def make_error(self, text: str) -> ClusterFileInvalid:
         location = f"{self.path}: {self._name}" if self._name else f"{self.path}"
         return ClusterFileInvalid(f"{location}: {text}")
 
-    def reject_unknown_keys(self, known: Iterable[str]) -> None:
-        names = sorted(known)
+    def reject_unknown_keys(self, known_keys: Iterable[str]) -> None:
+        names = sorted(known_keys)
         for key in self.values:
             if key not in names:
                 matches = difflib.get_close_matches(key, names, n=1)
@@ -154,29 +154,29 @@ class _Table:
                     if matches
                     else f"valid keys: {', '.join(names)}"
                 )
-                raise self.invalid(f"unknown key {key!r}; {hint}")
+                raise self.make_error(f"unknown key {key!r}; {hint}")
 
     def read(self, key: str, check: Callable[[Any], T], default: T = _REQUIRED) -> T:
         """Return the value of ``key``, validated by ``check``, which raises ValueError."""
         if key not in self.values:
             if default is _REQUIRED:
-                raise self.invalid(f"key {key!r} is missing")
+                raise self.make_error(f"key {key!r} is missing")
             return default
         value = self.values[key]
         try:
             return check(value)
         except ValueError as error:
             if key in SECRET_KEYS:
-                raise self.invalid(f"key {key!r} is invalid; {error}") from None
-            raise self.invalid(f"key {key!r} is {value!r}; {error}") from error
+                raise self.make_error(f"key {key!r} is invalid; {error}") from None
+            raise self.make_error(f"key {key!r} is {value!r}; {error}") from error
 
     def table(self, key: str) -> _Table:
         value = self.values.get(key, {})
         if not isinstance(value, dict):
-            raise self.invalid(f"{key!r} must be a table: write [{key}] on a line of its own")
+            raise self.make_error(f"{key!r} must be a table: write [{key}] on a line of its own")
         return _Table(self.path, f"[{key}]", value)
 
-    def dataclass(self, key: str, kind: Callable[..., T]) -> T:
+    def read_dataclass(self, key: str, kind: Callable[..., T]) -> T:
         """Build a settings dataclass from the table ``key``. Omitted keys get defaults."""
         table = self.table(key)
         kinds = {each.name: each.metadata["kind"] for each in fields(kind)}  # type: ignore[arg-type]
@@ -189,32 +189,32 @@ class _Table:
         try:
             return kind(**settings)
         except ConfigurationInvalid as error:
-            raise table.invalid(str(error)) from error
+            raise table.make_error(str(error)) from error
 
 
 def _validator_for(kind: SettingKind | tuple[str, ...]) -> Callable[[Any], Any]:
     if isinstance(kind, tuple):
-        return partial(_one_of, kind)
+        return partial(_parse_choice, kind)
     validators: dict[SettingKind, Callable[[Any], Any]] = {
-        "count": partial(_integer, at_least=1),
-        "bytes": _bytes,
-        "seconds": _seconds,
-        "address": check_http,
-        "networks": _forwarders,
-        "origins": _origins,
-        "proxy": _connect_proxy,
+        "count": partial(_parse_integer, at_least=1),
+        "bytes": _parse_byte_size,
+        "seconds": _parse_duration,
+        "address": check_http_address,
+        "networks": _parse_forwarders,
+        "origins": _parse_origins,
+        "proxy": _parse_connect_proxy,
     }
     return validators[kind]
 
 
-def _integer(value: object, at_least: int) -> int:
+def _parse_integer(value: object, at_least: int) -> int:
     if isinstance(value, bool) or not isinstance(value, int) or not at_least <= value < 2**63:
         raise ValueError(f"it must be an integer of at least {at_least}")
     return value
 
 
-def _feature(value: object) -> int:
-    feature = _integer(value, at_least=FEATURE_FIRST)
+def _parse_feature_level(value: object) -> int:
+    feature = _parse_integer(value, at_least=FEATURE_FIRST)
     if feature > FEATURE:
         raise ValueError(
             f"this release supports feature levels up to {FEATURE}; upgrade to a later release"
@@ -222,16 +222,16 @@ def _feature(value: object) -> int:
     return feature
 
 
-def _bytes(value: object) -> int:
+def _parse_byte_size(value: object) -> int:
     if isinstance(value, str):
         try:
             value = parse_size(value)
         except QuantityInvalid as error:
             raise ValueError(str(error)) from error
-    return _integer(value, at_least=1)
+    return _parse_integer(value, at_least=1)
 
 
-def _seconds(value: object) -> float:
+def _parse_duration(value: object) -> float:
     if isinstance(value, str):
         try:
             value = parse_seconds(value)
@@ -242,13 +242,13 @@ def _seconds(value: object) -> float:
     return float(value)
 
 
-def _text(value: object) -> str:
+def _parse_text(value: object) -> str:
     if not isinstance(value, str) or not value:
         raise ValueError("it must be a non-empty string")
     return value
 
 
-def _origins(value: object) -> tuple[str, ...]:
+def _parse_origins(value: object) -> tuple[str, ...]:
     hint = 'it must be a list of browser origins, like ["https://console.example"]'
     if not isinstance(value, list):
         raise ValueError(hint)
@@ -259,7 +259,7 @@ def _origins(value: object) -> tuple[str, ...]:
     return tuple(value)
 
 
-def _forwarders(value: object) -> tuple[str, ...]:
+def _parse_forwarders(value: object) -> tuple[str, ...]:
     try:
         if isinstance(value, list) and all(isinstance(each, str) for each in value):
             Forwarders(value)
@@ -269,7 +269,7 @@ def _forwarders(value: object) -> tuple[str, ...]:
     raise ValueError('it must be a list of addresses, like ["10.0.0.5", "10.0.1.0/24"]')
 
 
-def _connect_proxy(value: object) -> str:
+def _parse_connect_proxy(value: object) -> str:
     if not isinstance(value, str):
         raise ValueError("it must be a string")
     if value:
@@ -277,7 +277,7 @@ def _connect_proxy(value: object) -> str:
     return value
 
 
-def _one_of(choices: tuple[str, ...], value: object) -> Any:
+def _parse_choice(choices: tuple[str, ...], value: object) -> Any:
     if value not in choices:
         raise ValueError(f"it must be one of: {', '.join(map(repr, choices))}")
     return value
@@ -285,7 +285,7 @@ def _one_of(choices: tuple[str, ...], value: object) -> Any:
 
 def check_cluster_id(value: object) -> str:
     """Return a valid cluster ID, or raise ``ValueError``."""
-    text = _text(value)
+    text = _parse_text(value)
     if len(text) != 32 or any(c not in "0123456789abcdef" for c in text):
         raise ValueError("it must be 32 lowercase hex digits, as generated by 'paxos init'")
     return text
@@ -293,28 +293,28 @@ def check_cluster_id(value: object) -> str:
 
 def check_url(value: object) -> str:
     """Return a valid node URL, or raise ``ValueError``."""
-    text = _text(value)
+    text = _parse_text(value)
     hint = "write it like tcp://127.0.0.1:7001"
     parts = urlsplit(text)
-    known = transports.schemes()
-    if parts.scheme not in known:
-        raise ValueError(f"its scheme must be one of {', '.join(known)}: {hint}")
+    known_schemes = transports.schemes()
+    if parts.scheme not in known_schemes:
+        raise ValueError(f"its scheme must be one of {', '.join(known_schemes)}: {hint}")
     if parts.scheme not in HOST_AND_PORT:
         return text  # the transport validates the rest of the URL
-    is_web = parts.scheme in WEB_PORTS
+    is_websocket = parts.scheme in DEFAULT_WEBSOCKET_PORTS
     try:
         port = parts.port
     except ValueError as error:
         raise ValueError(f"its port must be between 1 and 65535: {hint}") from error
-    if not parts.hostname or not (port or (is_web and port is None)):
+    if not parts.hostname or not (port or (is_websocket and port is None)):
         raise ValueError(f"it needs a host and a port from 1 to 65535: {hint}")
-    has_path = parts.path not in ("", "/") and not is_web
+    has_path = parts.path not in ("", "/") and not is_websocket
     if has_path or parts.query or parts.fragment or parts.username:
         raise ValueError(f"nothing may follow the port or precede the host: {hint}")
     return text
 
 
-def check_http(value: object) -> str:
+def check_http_address(value: object) -> str:
     """Return a valid ``host:port`` or an empty string, or raise ``ValueError``."""
     hint = 'it must be a host and a port, like "127.0.0.1:9101" or "[::1]:9101"'
     if not isinstance(value, str):
@@ -329,10 +329,10 @@ def check_http(value: object) -> str:
     return value
 
 
-def _machine_class(value: object) -> str:
+def _parse_machine_class(value: object) -> str:
     if value == "":
         return ""  # the application passes an instance
-    text = _text(value)
+    text = _parse_text(value)
     module, _, name = text.partition(":")
     parts = module.split(".")
     if not name.isidentifier() or not all(part.isidentifier() for part in parts):
@@ -340,64 +340,68 @@ def _machine_class(value: object) -> str:
     return text
 
 
-def _nodes(root: _Table) -> tuple[NodeEntry, ...]:
+def _parse_nodes(root: _Table) -> tuple[NodeEntry, ...]:
     entries = root.values.get("nodes")
     if not isinstance(entries, list) or not entries:
-        raise root.invalid("no nodes are defined: write one [[nodes]] table for each")
+        raise root.make_error("no nodes are defined: write one [[nodes]] table for each")
     if len(entries) > FOUNDERS_MAX:
-        raise root.invalid(
+        raise root.make_error(
             f"it has {len(entries)} nodes; more than {FOUNDERS_MAX} are not supported"
         )
-    nodes = [_node(root, "nodes", position, entry) for position, entry in enumerate(entries, 1)]
+    nodes = [
+        _parse_node(root, "nodes", position, entry) for position, entry in enumerate(entries, 1)
+    ]
     _reject_duplicates(root, "nodes", "id", [node.id for node in nodes])
     _reject_duplicates(root, "nodes", "url", [node.url.rstrip("/") for node in nodes])
     _reject_duplicates(root, "nodes", "data", [os.path.normpath(node.data) for node in nodes])
     missing = sorted(set(range(1, len(nodes) + 1)) - {node.id for node in nodes})
     if missing:
-        raise root.invalid(
+        raise root.make_error(
             f"node {missing[0]} is missing: {len(nodes)} nodes need the IDs 1 to {len(nodes)}"
         )
     return tuple(sorted(nodes, key=lambda node: node.id))
 
 
-def _joined_nodes(root: _Table, nodes: Sequence[NodeEntry]) -> tuple[NodeEntry, ...]:
+def _parse_joined_nodes(root: _Table, nodes: Sequence[NodeEntry]) -> tuple[NodeEntry, ...]:
     entries = root.values.get("joined", [])
     if not isinstance(entries, list):
-        raise root.invalid("'joined' must be tables: write [[joined]] on a line of its own")
+        raise root.make_error("'joined' must be tables: write [[joined]] on a line of its own")
     if len(nodes) + len(entries) > MEMBERS_MAX:
-        raise root.invalid(f"it lists more than {MEMBERS_MAX} nodes")
-    joined = [_node(root, "joined", position, entry) for position, entry in enumerate(entries, 1)]
+        raise root.make_error(f"it lists more than {MEMBERS_MAX} nodes")
+    joined = [
+        _parse_node(root, "joined", position, entry) for position, entry in enumerate(entries, 1)
+    ]
     _reject_duplicates(root, "joined", "id", [node.id for node in joined])
     # A removed node's URL may be reused, but its data directory may not.
     directories = [os.path.normpath(node.data) for node in nodes]
     _reject_duplicates(root, "joined", "data", [os.path.normpath(node.data) for node in joined])
     for position, node in enumerate(joined, 1):
         if node.id <= len(nodes):
-            raise root.invalid(
+            raise root.make_error(
                 f"[[joined]] number {position} has the ID {node.id} of an initial node; IDs are"
                 " never reused"
             )
         if os.path.normpath(node.data) in directories:
-            raise root.invalid(
+            raise root.make_error(
                 f"[[joined]] number {position} has the 'data' of an initial node, {node.data!r};"
                 " give it its own directory"
             )
     return tuple(sorted(joined, key=lambda node: node.id))
 
 
-def _node(root: _Table, kind: str, position: int, entry: object) -> NodeEntry:
+def _parse_node(root: _Table, kind: str, position: int, entry: object) -> NodeEntry:
     name = f"[[{kind}]] number {position}"
     if not isinstance(entry, dict):
-        raise root.invalid(f"{name} must be a table: write [[{kind}]] on a line of its own")
+        raise root.make_error(f"{name} must be a table: write [[{kind}]] on a line of its own")
     table = _Table(root.path, name, entry)
     table.reject_unknown_keys(KEYS[kind])
     return NodeEntry(
-        id=table.read("id", partial(_integer, at_least=1)),
+        id=table.read("id", partial(_parse_integer, at_least=1)),
         url=table.read("url", check_url),
-        data=table.read("data", _text),
-        incarnation=table.read("incarnation", partial(_integer, at_least=0)),
-        part=table.read("part", partial(_one_of, get_args(PartName)), "voter"),
-        http=table.read("http", check_http, ""),
+        data=table.read("data", _parse_text),
+        incarnation=table.read("incarnation", partial(_parse_integer, at_least=0)),
+        part=table.read("part", partial(_parse_choice, get_args(PartName)), "voter"),
+        http=table.read("http", check_http_address, ""),
     )
 
 
@@ -405,43 +409,44 @@ def _reject_duplicates(root: _Table, kind: str, key: str, values: list[Any]) -> 
     for position, value in enumerate(values):
         if value in values[:position]:
             first = values.index(value) + 1
-            raise root.invalid(
+            raise root.make_error(
                 f"[[{kind}]] number {first} and number {position + 1} have the same {key!r},"
                 f" {value!r}; give each node its own"
             )
 
 
-def _machines(root: _Table) -> dict[str, str]:
+def _parse_machines(root: _Table) -> dict[str, str]:
     table = root.table("machines")
     if not table.values:
-        raise table.invalid('no state machine is defined: write name = "module:Class"')
-    return {name: table.read(name, _machine_class) for name in table.values}
+        raise table.make_error('no state machine is defined: write name = "module:Class"')
+    return {name: table.read(name, _parse_machine_class) for name in table.values}
 
 
 def _check_sizes(path: Path, limits: Limits) -> None:
-    def invalid(text: str) -> ClusterFileInvalid:
+    def make_error(text: str) -> ClusterFileInvalid:
         return ClusterFileInvalid(f"{path}: [limits]: {text}")
 
     # A batch exceeds batch_bytes_max only if it holds a single larger submission.
-    largest = max(limits.batch_bytes_max, limits.submission_bytes_max)
-    if limits.promise_bytes_max + largest + FRAME_SLACK > FRAME_BYTES_MAX:
-        raise invalid(
+    largest_batch_bytes = max(limits.batch_bytes_max, limits.submission_bytes_max)
+    if limits.promise_bytes_max + largest_batch_bytes + FRAME_SLACK > FRAME_BYTES_MAX:
+        raise make_error(
             "promise_bytes_max and the larger of batch_bytes_max and submission_bytes_max add up"
-            f" to {limits.promise_bytes_max + largest} bytes, which does not fit a frame of"
+            f" to {limits.promise_bytes_max + largest_batch_bytes} bytes, which does not fit"
+            " a frame of"
             f" {FRAME_BYTES_MAX} bytes; lower one of them"
         )
     if limits.submission_bytes_max < limits.command_bytes_max + FRAME_SLACK:
-        raise invalid(
+        raise make_error(
             f"submission_bytes_max must be at least {FRAME_SLACK} bytes above command_bytes_max,"
             " so that the largest command fits in a submission; raise it"
         )
     if limits.pending_bytes_max < limits.submission_bytes_max:
-        raise invalid(
+        raise make_error(
             "pending_bytes_max is below submission_bytes_max, so the largest submission would"
             " always be rejected; raise it"
         )
     if limits.snapshot_chunk_bytes > SNAPSHOT_CHUNK_BYTES_MAX:
-        raise invalid(
+        raise make_error(
             f"snapshot_chunk_bytes is above {SNAPSHOT_CHUNK_BYTES_MAX}, the largest chunk that"
             " fits in a frame; lower it"
         )

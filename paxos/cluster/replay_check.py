@@ -27,16 +27,16 @@ from paxos.core.consensus.value import Value
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Slot
 from paxos.core.messages import Activate, Submit
-from paxos.core.serving.roster import ROSTER, names_in
-from paxos.core.serving.versions import VERSIONS, Versions
-from paxos.core.snapshot import SESSIONS, Snapshot
+from paxos.core.serving.roster import ROSTER_NAME, decode_roster
+from paxos.core.serving.versions import VERSIONS_SECTION, VersionRegistry
+from paxos.core.snapshot import SESSIONS_SECTION, Snapshot
 from paxos.core.state_machine import StateMachine
 from paxos.storage.base import StorageError
 from paxos.storage.read_only import open_snapshot, read_directory
 
-SCHEMAS_NAME = "machines.json"
+SCHEMAS_FILE_NAME = "machines.json"
 
-Schemas = dict[str, dict[str, Any] | None]
+CommandSchemas = dict[str, dict[str, Any] | None]
 """The command schema of each state machine; None for a machine that has none."""
 
 
@@ -61,7 +61,7 @@ def check_directory(directory: Path, machines: Mapping[str, StateMachine]) -> No
         ConfigurationInvalid: The code cannot replay the log. Nothing was changed.
         StorageError: The directory cannot be read.
     """
-    current = _schemas_of(machines)
+    current = _command_schemas(machines)
     previous = _read_schemas(directory)
     if previous == current:
         return
@@ -85,7 +85,7 @@ def record_schemas(directory: Path, machines: Mapping[str, StateMachine]) -> Non
     Raises:
         StorageError: The file cannot be written.
     """
-    current, path = _schemas_of(machines), directory / SCHEMAS_NAME
+    current, path = _command_schemas(machines), directory / SCHEMAS_FILE_NAME
     if current == _read_schemas(directory):
         return
     try:
@@ -111,9 +111,13 @@ def check_values(
         StorageError: The recorded schemas cannot be read.
     """
     previous = _read_schemas(directory)
-    typed = {name: each for name, each in machines.items() if isinstance(each, HasCommandSchema)}
-    activations = _activations_in(snapshot)
-    typed = {n: m for n, m in typed.items() if n not in activations or not activations[n].schema}
+    typed_machines = {
+        name: each for name, each in machines.items() if isinstance(each, HasCommandSchema)
+    }
+    activations = _read_activations(snapshot)
+    typed_machines = {
+        n: m for n, m in typed_machines.items() if n not in activations or not activations[n].schema
+    }
     is_first = snapshot is None or not snapshot.head.results_digest
     for slot, value in sorted(values.items()):
         if value.stamp is None:
@@ -123,11 +127,11 @@ def check_values(
             if isinstance(submit, Activate) and (submit.epoch or is_first):
                 activations.setdefault(submit.machine, submit)
                 if submit.schema:
-                    typed.pop(submit.machine, None)
+                    typed_machines.pop(submit.machine, None)
             if not isinstance(submit, Submit):
                 continue
             name = submit.machine
-            if ROSTER in activations and name not in names_in(activations[ROSTER]):
+            if ROSTER_NAME in activations and name not in decode_roster(activations[ROSTER_NAME]):
                 continue  # it is pending, or was added with an activation entry
             if previous is not None and name not in previous:
                 continue
@@ -135,37 +139,39 @@ def check_values(
                 raise _replay_error(
                     directory, name, slot, "this node does not run it", is_certain=True
                 )
-            if name in typed:
+            if name in typed_machines:
                 schema = None if previous is None else previous[name]
                 for command in submit.commands:
-                    if reason := typed[name].replay_error(command, schema):
+                    if reason := typed_machines[name].replay_error(command, schema):
                         raise _replay_error(
                             directory, name, slot, reason, is_certain=schema is not None
                         )
         is_first = False
 
 
-def _activations_in(snapshot: Snapshot | None) -> dict[str, Activate]:
+def _read_activations(snapshot: Snapshot | None) -> dict[str, Activate]:
     """Return the activation entries that are in force in a snapshot."""
     parts = () if snapshot is None else snapshot.parts()
-    before_machines = takewhile(lambda part: part.section in (SESSIONS, ACCESS, VERSIONS), parts)
-    versions = Versions({})
-    versions.restore(part.chunk for part in before_machines if part.section == VERSIONS)
+    system_parts = takewhile(
+        lambda part: part.section in (SESSIONS_SECTION, ACCESS, VERSIONS_SECTION), parts
+    )
+    versions = VersionRegistry({})
+    versions.restore(part.chunk for part in system_parts if part.section == VERSIONS_SECTION)
     return {name: active.entry for name, active in versions.active.items()}
 
 
-def _schemas_of(machines: Mapping[str, StateMachine]) -> Schemas:
+def _command_schemas(machines: Mapping[str, StateMachine]) -> CommandSchemas:
     return {
         name: machine.command_schema() if isinstance(machine, HasCommandSchema) else None
         for name, machine in machines.items()
     }
 
 
-def _read_schemas(directory: Path) -> Schemas | None:
+def _read_schemas(directory: Path) -> CommandSchemas | None:
     """Return the recorded schemas: None if the file is missing or corrupt, {} if it is empty."""
-    path = directory / SCHEMAS_NAME
+    path = directory / SCHEMAS_FILE_NAME
     try:
-        schemas: Schemas = json.loads(path.read_bytes().strip() or b"{}")
+        schemas: CommandSchemas = json.loads(path.read_bytes().strip() or b"{}")
     except (FileNotFoundError, ValueError):
         return None  # without a usable record the check is stricter, and the file is rewritten
     except OSError as error:
@@ -185,6 +191,6 @@ def _replay_error(
     if not is_certain:
         text += (
             ". If the state machine is unchanged, the command was refused when it was sent: confirm"
-            f" that by creating the empty file {directory / SCHEMAS_NAME}"
+            f" that by creating the empty file {directory / SCHEMAS_FILE_NAME}"
         )
     return ConfigurationInvalid(text)

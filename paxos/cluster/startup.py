@@ -14,15 +14,15 @@ from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
 from paxos.logging import setup as log_setup
 from paxos.replay.history import read_history
-from paxos.replay.record import Run, is_built_in, read_record
-from paxos.replay.recorder import Recording
-from paxos.replay.startup import can_observe, check_at_startup, is_enforced
+from paxos.replay.record import NodeRun, is_built_in, read_record
+from paxos.replay.recorder import RecordingConfig
+from paxos.replay.startup import check_at_startup, requires_exact_replay, supports_replay_observer
 from paxos.storage.base import Storage, StorageError
 
 
 async def open_validated_storage(
     cluster: ClusterFile, node: NodeId, machines: Mapping[str, StateMachine]
-) -> tuple[Storage, Recording | None]:
+) -> tuple[Storage, RecordingConfig | None]:
     """Open the log of ``node``. Return it, and where the node records its results, if at all.
 
     If the node has a part of the check left to do, call ``record_schemas`` once that has passed.
@@ -38,7 +38,7 @@ async def open_validated_storage(
     try:
         await trio.to_thread.run_sync(check_directory, directory, machines)
         recording = await _check_results(cluster, node, machines)
-        if recording is None or not recording.observed:
+        if recording is None or not recording.observed_machines:
             await trio.to_thread.run_sync(record_schemas, directory, machines)
     except BaseException:
         storage.close()
@@ -48,27 +48,29 @@ async def open_validated_storage(
 
 async def _check_results(
     cluster: ClusterFile, node: NodeId, machines: Mapping[str, StateMachine]
-) -> Recording | None:
-    built_in = tuple(name for name, machine in machines.items() if is_built_in(machine))
-    custom = tuple(name for name in machines if name not in built_in)
-    if not custom:
+) -> RecordingConfig | None:
+    built_in_names = tuple(name for name, machine in machines.items() if is_built_in(machine))
+    custom_names = tuple(name for name in machines if name not in built_in_names)
+    if not custom_names:
         return None
-    run = Run(
+    run = NodeRun(
         secrets.randbits(62),
         cluster.cluster,
         cluster.feature,
         cluster.alpha,
         cluster.limits.sessions_max,
         cluster.limits.session_requests_max,
-        custom,
-        built_in,
+        custom_names,
+        built_in_names,
     )
     directory = cluster.data_directory(node)
-    enforced = tuple(name for name, machine in machines.items() if is_enforced(machine))
-    is_observable = cluster.storage == "segments" and all(
-        can_observe(machines[n]) for n in enforced
+    enforced_names = tuple(
+        name for name, machine in machines.items() if requires_exact_replay(machine)
     )
-    if enforced and not is_observable:
+    is_observable = cluster.storage == "segments" and all(
+        supports_replay_observer(machines[n]) for n in enforced_names
+    )
+    if enforced_names and not is_observable:
         try:
             history = await trio.to_thread.run_sync(read_history, directory)
         except (StorageError, OSError) as error:
@@ -77,6 +79,8 @@ async def _check_results(
         else:
             # Not in a worker thread: a state machine is only ever used by its node's thread.
             check_at_startup(history, run, machines)
-            return Recording(directory, run, history.record)
+            return RecordingConfig(directory, run, history.record)
     record = await trio.to_thread.run_sync(read_record, directory, cluster.cluster)
-    return Recording(directory, run, record, enforced if is_observable and record.run else ())
+    return RecordingConfig(
+        directory, run, record, enforced_names if is_observable and record.run else ()
+    )

@@ -20,7 +20,7 @@ def open_storage(cluster: ClusterFile, node: NodeId) -> Storage:
     """
     identity = cluster.identity(node)
     if cluster.storage == "memory":
-        return _open_memory(identity)
+        return _open_memory_storage(identity)
     directory = cluster.data_directory(node)
     if cluster.storage == "sqlite":
         from paxos.storage.sqlite import open_sqlite
@@ -38,7 +38,7 @@ A node that restarted with an empty log would forget its votes and could undo de
 """
 
 
-def _open_memory(identity: Identity) -> Storage:
+def _open_memory_storage(identity: Identity) -> Storage:
     from paxos.storage.memory import MemoryStorage
 
     previous = _memory_logs.get(identity)

@@ -35,7 +35,7 @@ QUORUM_SETS_MAX = 256
 The limit exists because the intersection check is quadratic.
 """
 
-_NUMBER_MAX = 2**63 - 1
+_INTEGER_MAX = 2**63 - 1
 _FIELDS_MAX = 7
 
 
@@ -116,33 +116,39 @@ def _decode(packed: bytes) -> Configuration:
     if type(head) is not tuple:
         raise ValueError("the header is not an array")
     version, feature, next_node, count, phase1, phase2, *hold_flag = head
-    if not 1 <= len(rows) <= NODES_MAX or len(rows) != _number(count):
+    if not 1 <= len(rows) <= NODES_MAX or len(rows) != _check_integer(count):
         raise ValueError(f"found {len(rows)} members, expected {count} (1 to {NODES_MAX} allowed)")
-    members = tuple(map(_member, rows))
+    members = tuple(map(_decode_member, rows))
     return Configuration(
-        _number(version),
-        _quorums(phase1, phase2, members),
+        _check_integer(version),
+        _decode_quorums(phase1, phase2, members),
         members,
-        _number(feature),
-        _number(next_node),
+        _check_integer(feature),
+        _check_integer(next_node),
         bool(hold_flag),
     )
 
 
-def _member(row: object) -> Member:
+def _decode_member(row: object) -> Member:
     if type(row) is not tuple:
         raise ValueError("a member is not an array")
     node, incarnation, role, url, priority = row
     if type(url) is not str:
         raise ValueError("a member's URL is not a string")
-    return Member(_number(node), _number(incarnation), Part(_number(role)), url, _number(priority))
+    return Member(
+        _check_integer(node),
+        _check_integer(incarnation),
+        Part(_check_integer(role)),
+        url,
+        _check_integer(priority),
+    )
 
 
-def _quorums(phase1: Any, phase2: Any, members: Sequence[Member]) -> QuorumSystem:
+def _decode_quorums(phase1: Any, phase2: Any, members: Sequence[Member]) -> QuorumSystem:
     voters = frozenset(member.voter for member in members if member.part)
     if type(phase1) is bytes and type(phase2) is bytes:
         return QuorumSets(voters, _decode_sets(phase1, members), _decode_sets(phase2, members))
-    return Quorums(voters, _number(phase1), _number(phase2))
+    return Quorums(voters, _check_integer(phase1), _check_integer(phase2))
 
 
 def _decode_sets(encoded: bytes, members: Sequence[Member]) -> frozenset[frozenset[Voter]]:
@@ -160,8 +166,8 @@ def _decode_sets(encoded: bytes, members: Sequence[Member]) -> frozenset[frozens
     return frozenset(quorums)
 
 
-def _number(value: object) -> int:
+def _check_integer(value: object) -> int:
     # isinstance would also accept bool.
-    if type(value) is not int or not 0 <= value <= _NUMBER_MAX:
+    if type(value) is not int or not 0 <= value <= _INTEGER_MAX:
         raise ValueError(f"expected a number from 0 to 2**63-1, found {value!r:.40}")
     return value

@@ -41,10 +41,13 @@ def configuration_fields(active: Governing) -> dict[str, Any]:
 def _quorum_fields(quorums: QuorumSystem) -> dict[str, Any]:
     if isinstance(quorums, Quorums):
         return {"phase1": quorums.phase1, "phase2": quorums.phase2}
-    return {"phase1_sets": _sets(quorums.phase1_sets), "phase2_sets": _sets(quorums.phase2_sets)}
+    return {
+        "phase1_sets": _encode_quorum_sets(quorums.phase1_sets),
+        "phase2_sets": _encode_quorum_sets(quorums.phase2_sets),
+    }
 
 
-def _sets(sets: frozenset[frozenset[Voter]]) -> list[list[int]]:
+def _encode_quorum_sets(sets: frozenset[frozenset[Voter]]) -> list[list[int]]:
     return sorted(sorted(voter.node for voter in quorum) for quorum in sets)
 
 
@@ -67,7 +70,7 @@ def configuration_from_fields(fields: Mapping[str, Any]) -> Governing:
         )
         configuration = Configuration(
             int(fields["version"]),
-            _quorums_from(fields["quorums"], {m.node: m.voter for m in members if m.part}),
+            _decode_quorums(fields["quorums"], {m.node: m.voter for m in members if m.part}),
             members,
             int(fields["feature"]),
             int(fields["next_node"]),
@@ -80,16 +83,16 @@ def configuration_from_fields(fields: Mapping[str, Any]) -> Governing:
         ) from error
 
 
-def _quorums_from(fields: Mapping[str, Any], voters: Mapping[int, Voter]) -> QuorumSystem:
+def _decode_quorums(fields: Mapping[str, Any], voters: Mapping[int, Voter]) -> QuorumSystem:
     all_voters = frozenset(voters.values())
     if "phase1" in fields:
         return Quorums(all_voters, int(fields["phase1"]), int(fields["phase2"]))
     return QuorumSets(
         all_voters,
-        _sets_from(fields["phase1_sets"], voters),
-        _sets_from(fields["phase2_sets"], voters),
+        _decode_quorum_sets(fields["phase1_sets"], voters),
+        _decode_quorum_sets(fields["phase2_sets"], voters),
     )
 
 
-def _sets_from(sets: Any, voters: Mapping[int, Voter]) -> frozenset[frozenset[Voter]]:
+def _decode_quorum_sets(sets: Any, voters: Mapping[int, Voter]) -> frozenset[frozenset[Voter]]:
     return frozenset(frozenset(voters[node] for node in quorum) for quorum in sets)

@@ -51,7 +51,7 @@ SNAPSHOT_CHUNK_BYTES_MAX = 4 * 1024 * 1024
 
 _M = TypeVar("_M")
 
-Wire: TypeAlias = Any
+WireValue: TypeAlias = Any
 """An object decoded by msgpack that has not been validated yet."""
 
 
@@ -61,19 +61,19 @@ class ProtocolError(PaxosError):
 
 # --- field validators ---------------------------------------------------------------------------
 
-_ARRAY_MAX = 8
+_ARRAY_LENGTH_MAX = 8
 """Maximum array length: the number of fields in a HeartbeatAnswer or Promise.
 
 The limit stops nested array headers from allocating memory for elements that never arrive.
 """
 
 
-NIL = b"\xc0"
+MSGPACK_NIL = b"\xc0"
 
-BYTES_ONLY = {bytes}
+BYTES_TYPE_SET = {bytes}
 
 
-_READ_BYTES = 64 * 1024
+_READ_BUFFER_BYTES = 64 * 1024
 """The initial buffer size of an Unpacker. The buffer grows with its input."""
 
 
@@ -83,7 +83,7 @@ DECODE_ERRORS = (ProtocolError, ConfigurationInvalid, ValueError, UnpackExceptio
 
 STATUS_MAX = int(max(Status))
 
-_LEVELS = {level.value: level for level in Level}
+_LEVELS_BY_VALUE = {level.value: level for level in Level}
 
 
 _new_ballot: Callable[[tuple[int, int]], Ballot] = partial(tuple.__new__, Ballot)
@@ -96,7 +96,7 @@ def field_error(expected: str, raw: object) -> ProtocolError:
     return ProtocolError(f"expected {expected}, found {type(raw).__name__} {raw!r:.40}")
 
 
-def check_integer(raw: Wire) -> int:
+def check_integer(raw: WireValue) -> int:
     """Validate an integer from 0 to ``INTEGER_MAX``."""
     # The shift is 0 exactly for 0..2**63-1 (and -1 for every negative number in msgpack's range).
     if type(raw) is not int or raw >> 63:
@@ -104,49 +104,49 @@ def check_integer(raw: Wire) -> int:
     return raw
 
 
-def check_positive(raw: Wire) -> int:
+def check_positive(raw: WireValue) -> int:
     """Validate an integer from 1 to ``INTEGER_MAX``."""
     if type(raw) is not int or raw >> 63 or not raw:
         raise field_error("a number from 1 to 2**63-1", raw)
     return raw
 
 
-def check_bool(raw: Wire) -> bool:
+def check_bool(raw: WireValue) -> bool:
     """Validate a boolean."""
     if type(raw) is not bool:
         raise field_error("true or false", raw)
     return raw
 
 
-def check_bytes(raw: Wire) -> bytes:
+def check_bytes(raw: WireValue) -> bytes:
     """Validate a byte string."""
     if type(raw) is not bytes:
         raise field_error("bytes", raw)
     return raw
 
 
-def check_text(raw: Wire) -> str:
+def check_text(raw: WireValue) -> str:
     """Validate a string. The unpacker has already limited it to ``TEXT_BYTES_MAX`` bytes."""
     if type(raw) is not str:
         raise field_error("a string", raw)
     return raw
 
 
-def check_status(raw: Wire) -> int:
+def check_status(raw: WireValue) -> int:
     """Validate the number of a ``Status``."""
     if type(raw) is not int or not 0 <= raw <= STATUS_MAX:
         raise field_error("a status", raw)
     return raw
 
 
-def check_level(raw: Wire) -> Level:
+def check_level(raw: WireValue) -> Level:
     """Validate a read consistency level."""
-    if type(raw) is not int or raw not in _LEVELS:
+    if type(raw) is not int or raw not in _LEVELS_BY_VALUE:
         raise field_error("a read level", raw)
-    return _LEVELS[raw]
+    return _LEVELS_BY_VALUE[raw]
 
 
-def check_ballot(raw: Wire) -> Ballot:
+def check_ballot(raw: WireValue) -> Ballot:
     """Validate a ballot: a round and a node."""
     if type(raw) is not tuple:
         raise field_error("a ballot", raw)
@@ -156,7 +156,7 @@ def check_ballot(raw: Wire) -> Ballot:
     return _new_ballot(raw)
 
 
-def check_value(raw: Wire) -> Value:
+def check_value(raw: WireValue) -> Value:
     """Validate the value of a slot."""
     if type(raw) is not tuple:
         raise field_error("a value", raw)
@@ -181,7 +181,7 @@ def check_value(raw: Wire) -> Value:
     return Value(check_integer(stamp), commands)
 
 
-def _check_extended_value(raw: tuple[Wire, Wire, Wire]) -> Value:
+def _check_extended_value(raw: tuple[WireValue, WireValue, WireValue]) -> Value:
     stamp, commands, packed = raw
     if stamp is not None:
         return Value(check_integer(stamp), check_bytes(commands), None, check_integer(packed))
@@ -196,7 +196,7 @@ def pack_items(items: Sequence[object]) -> bytes:
     return packer.pack(items)[header:]
 
 
-def wire_value(value: Value) -> tuple[object, ...]:
+def value_to_wire(value: Value) -> tuple[object, ...]:
     """Return the fields that represent a slot value on the wire."""
     if value.follows is not None:
         return (value.stamp, value.commands, value.calendar, value.follows)
@@ -207,7 +207,7 @@ def wire_value(value: Value) -> tuple[object, ...]:
     return (None, value.commands, configuration_codec.pack(value.change.configuration))
 
 
-def check_name(raw: Wire) -> SnapshotName:
+def check_snapshot_name(raw: WireValue) -> SnapshotName:
     """Validate a snapshot name."""
     if type(raw) is not tuple:
         raise field_error("a snapshot's name", raw)
@@ -217,7 +217,7 @@ def check_name(raw: Wire) -> SnapshotName:
     return SnapshotName(check_positive(through), check_positive(size), digest)
 
 
-def check_log_end(raw: Wire) -> LogEnd:
+def check_log_end(raw: WireValue) -> LogEnd:
     """Validate a log position."""
     if type(raw) is not tuple:
         raise field_error("the end of a log", raw)
@@ -227,14 +227,14 @@ def check_log_end(raw: Wire) -> LogEnd:
     return LogEnd(check_positive(batch), location_id)
 
 
-def read_fields(payload: bytes) -> Wire:
+def read_fields(payload: bytes) -> WireValue:
     """Return the array of fields after the tag byte. The caller checks its length."""
     # The limits are written out both here and in new_unpacker, because passing them as a shared
     # dict of keyword arguments is slower.
     fields = unpackb(
         memoryview(payload)[1:],
         use_list=False,
-        max_array_len=_ARRAY_MAX,
+        max_array_len=_ARRAY_LENGTH_MAX,
         max_map_len=0,
         max_ext_len=0,
         max_str_len=TEXT_BYTES_MAX,
@@ -246,32 +246,32 @@ def read_fields(payload: bytes) -> Wire:
 
 def new_unpacker(size: int) -> Unpacker:
     """Return an empty Unpacker with capacity for ``size`` bytes and a trailing nil."""
-    capacity = size + len(NIL)
+    capacity = size + len(MSGPACK_NIL)
     return Unpacker(
         None,
-        read_size=min(capacity, _READ_BYTES),
+        read_size=min(capacity, _READ_BUFFER_BYTES),
         max_buffer_size=capacity,
         use_list=False,
-        max_array_len=_ARRAY_MAX,
+        max_array_len=_ARRAY_LENGTH_MAX,
         max_map_len=0,
         max_ext_len=0,
         max_str_len=TEXT_BYTES_MAX,
     )
 
 
-def read_objects(unpacker: Unpacker, body: memoryview) -> list[Wire]:
+def read_objects(unpacker: Unpacker, body: memoryview) -> list[WireValue]:
     """Return all msgpack objects in ``body``. After an error, the Unpacker is unusable."""
     unpacker.feed(body)
     # A trailing nil detects truncation: a truncated object either consumes the nil or stays
     # incomplete.
-    unpacker.feed(NIL)
+    unpacker.feed(MSGPACK_NIL)
     objects = list(unpacker)
     if not objects or objects.pop() is not None:
         raise ProtocolError("the data is truncated")
     return objects
 
 
-def read_fields_and_items(payload: bytes) -> tuple[Wire, list[Wire]]:
+def read_fields_and_items(payload: bytes) -> tuple[WireValue, list[WireValue]]:
     """Return the array of fields after the tag byte, and the items that follow it."""
     fields, *items = read_objects(new_unpacker(len(payload)), memoryview(payload)[1:])
     if type(fields) is not tuple:
@@ -281,18 +281,18 @@ def read_fields_and_items(payload: bytes) -> tuple[Wire, list[Wire]]:
 
 # --- plain messages and records -----------------------------------------------------------------
 
-_Check: TypeAlias = Callable[[Wire], Any]
+_FieldValidator: TypeAlias = Callable[[WireValue], Any]
 
-Row: TypeAlias = tuple[type[Any], tuple[_Check, ...]]
+CodecSpec: TypeAlias = tuple[type[Any], tuple[_FieldValidator, ...]]
 """A class whose fields are encoded as one array, and a validator for each field."""
 
 
-def check_configuration(raw: Wire) -> Configuration:
+def check_configuration(raw: WireValue) -> Configuration:
     """Validate an encoded configuration."""
     return configuration_codec.unpack(check_bytes(raw))
 
 
-def check_peer(raw: Wire) -> Voter:
+def check_peer(raw: WireValue) -> Voter:
     """Validate a node ID with its incarnation."""
     if type(raw) is not tuple:
         raise field_error("a node and its incarnation", raw)
@@ -307,19 +307,21 @@ def check_text_length(text: str) -> str:
     return text
 
 
-_FIELD_ENCODERS: dict[_Check, Callable[[Any], object]] = {
+_FIELD_ENCODERS: dict[_FieldValidator, Callable[[Any], object]] = {
     check_configuration: configuration_codec.pack,
     check_text: check_text_length,
 }
 """Encoders for fields that msgpack cannot serialize directly or that have a size limit."""
 
 
-def table_encoders(rows: Mapping[int, Row]) -> dict[type[Any], Callable[[Any], bytes]]:
+def build_encoders(rows: Mapping[int, CodecSpec]) -> dict[type[Any], Callable[[Any], bytes]]:
     """Return an encoder for each class in a table."""
-    return {kind: _encoder(tag, kind, checks) for tag, (kind, checks) in rows.items()}
+    return {kind: _make_encoder(tag, kind, checks) for tag, (kind, checks) in rows.items()}
 
 
-def _encoder(tag: int, kind: type[Any], checks: Sequence[_Check]) -> Callable[[Any], bytes]:
+def _make_encoder(
+    tag: int, kind: type[Any], checks: Sequence[_FieldValidator]
+) -> Callable[[Any], bytes]:
     first = bytes((tag,))
     names = [field.name for field in dataclasses.fields(kind)]
     parts = [(name, _FIELD_ENCODERS.get(check)) for name, check in zip(names, checks, strict=True)]
@@ -334,12 +336,12 @@ def _encoder(tag: int, kind: type[Any], checks: Sequence[_Check]) -> Callable[[A
     return encode
 
 
-def table_decoders(rows: Mapping[int, Row]) -> dict[int, Callable[[bytes], Any]]:
+def build_decoders(rows: Mapping[int, CodecSpec]) -> dict[int, Callable[[bytes], Any]]:
     """Return a decoder for each tag in a table."""
-    return {tag: partial(_decode_row, kind, checks) for tag, (kind, checks) in rows.items()}
+    return {tag: partial(_decode_from_spec, kind, checks) for tag, (kind, checks) in rows.items()}
 
 
-def _decode_row(kind: type[_M], checks: Sequence[_Check], payload: bytes) -> _M:
+def _decode_from_spec(kind: type[_M], checks: Sequence[_FieldValidator], payload: bytes) -> _M:
     fields = read_fields(payload)
     return kind(*[check(raw) for check, raw in zip(checks, fields, strict=True)])
 
@@ -385,7 +387,7 @@ def decode_configurations(packed: bytes) -> tuple[Governing, ...]:
     return timeline
 
 
-def _check_timeline_entry(raw: Wire) -> Governing:
+def _check_timeline_entry(raw: WireValue) -> Governing:
     if type(raw) is not tuple:
         raise field_error("a configuration with its first slot", raw)
     first, packed = raw

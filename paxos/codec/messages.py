@@ -12,9 +12,11 @@ from paxos.codec.fields import (
     STATE_DIGEST_BYTES_MAX,
     STATUS_MAX,
     TEXT_BYTES_MAX,
+    CodecSpec,
     ProtocolError,
-    Row,
-    Wire,
+    WireValue,
+    build_decoders,
+    build_encoders,
     check_ballot,
     check_bool,
     check_bytes,
@@ -22,8 +24,8 @@ from paxos.codec.fields import (
     check_integer,
     check_level,
     check_log_end,
-    check_name,
     check_positive,
+    check_snapshot_name,
     check_status,
     check_text,
     check_text_length,
@@ -34,9 +36,7 @@ from paxos.codec.fields import (
     pack_items,
     read_fields,
     read_fields_and_items,
-    table_decoders,
-    table_encoders,
-    wire_value,
+    value_to_wire,
 )
 from paxos.codec.packer import packer
 from paxos.codec.submissions import (
@@ -113,13 +113,13 @@ PROTOCOL_VERSION = 1
 """The message format version. Later additions are sent only to peers that support them."""
 
 
-def _check_offset(offset: Wire, name: SnapshotName) -> int:
+def _check_offset(offset: WireValue, name: SnapshotName) -> int:
     if check_integer(offset) > name.size:
         raise ProtocolError(f"offset {offset} is beyond the end of a snapshot of {name.size} bytes")
     return int(offset)
 
 
-def _wire_digests(m: Heartbeat | HeartbeatAnswer) -> tuple[object, ...]:
+def _encode_digests(m: Heartbeat | HeartbeatAnswer) -> tuple[object, ...]:
     """Return the trailing digest fields of a heartbeat or its response, if it has any."""
     snapshot = None if m.snapshot == NO_DIGEST else m.snapshot
     if m.results == NO_DIGEST:
@@ -127,35 +127,37 @@ def _wire_digests(m: Heartbeat | HeartbeatAnswer) -> tuple[object, ...]:
     return (snapshot, m.results)
 
 
-def _wire_tail(m: Heartbeat) -> tuple[object, ...]:
+def _encode_heartbeat_tail(m: Heartbeat) -> tuple[object, ...]:
     """Return the trailing fields of a heartbeat: the digests and the log end."""
-    digests = _wire_digests(m)
+    digests = _encode_digests(m)
     if m.log_end == NO_LOG_END:
         return digests
     return (*digests, *(None,) * (2 - len(digests)), m.log_end)
 
 
-def _tail(raw: Sequence[Wire]) -> tuple[StateDigest, StateDigest, LogEnd]:
+def _decode_heartbeat_tail(raw: Sequence[WireValue]) -> tuple[StateDigest, StateDigest, LogEnd]:
     if len(raw) < 3:
-        return (*_digests(raw), NO_LOG_END)
+        return (*_decode_digests(raw), NO_LOG_END)
     snapshot, results, end = raw
     return (
-        NO_DIGEST if snapshot is None else _state_digest(snapshot),
-        NO_DIGEST if results is None else _state_digest(results),
+        NO_DIGEST if snapshot is None else _decode_state_digest(snapshot),
+        NO_DIGEST if results is None else _decode_state_digest(results),
         check_log_end(end),
     )
 
 
-def _digests(raw: Sequence[Wire]) -> tuple[StateDigest, StateDigest]:
+def _decode_digests(raw: Sequence[WireValue]) -> tuple[StateDigest, StateDigest]:
     if not raw:
         return NO_DIGEST, NO_DIGEST
     if len(raw) == 1:
-        return _state_digest(raw[0]), NO_DIGEST
+        return _decode_state_digest(raw[0]), NO_DIGEST
     snapshot, results = raw
-    return NO_DIGEST if snapshot is None else _state_digest(snapshot), _state_digest(results)
+    return NO_DIGEST if snapshot is None else _decode_state_digest(snapshot), _decode_state_digest(
+        results
+    )
 
 
-def _state_digest(raw: Wire) -> StateDigest:
+def _decode_state_digest(raw: WireValue) -> StateDigest:
     if type(raw) is not tuple:
         raise field_error("a state digest", raw)
     slot, digest = raw
@@ -164,32 +166,32 @@ def _state_digest(raw: Wire) -> StateDigest:
     return StateDigest(check_positive(slot), digest)
 
 
-_RANGE = struct.Struct(">QQ")
+_SLOT_RANGE_STRUCT = struct.Struct(">QQ")
 
 
-def _wire_ranges(ranges: Sequence[tuple[Slot, Slot]]) -> tuple[bytes, ...]:
+def _encode_slot_ranges(ranges: Sequence[tuple[Slot, Slot]]) -> tuple[bytes, ...]:
     """Return the trailing field of a promise, which is omitted if no slots are unknown."""
-    return (b"".join(_RANGE.pack(*each) for each in ranges),) if ranges else ()
+    return (b"".join(_SLOT_RANGE_STRUCT.pack(*each) for each in ranges),) if ranges else ()
 
 
-def _ranges(raw: Sequence[Wire]) -> tuple[tuple[Slot, Slot], ...]:
+def _decode_slot_ranges(raw: Sequence[WireValue]) -> tuple[tuple[Slot, Slot], ...]:
     if not raw:
         return ()
     (packed,) = raw
-    if not check_bytes(packed) or len(packed) % _RANGE.size:
+    if not check_bytes(packed) or len(packed) % _SLOT_RANGE_STRUCT.size:
         raise ProtocolError(f"invalid length for slot ranges: {len(packed)} bytes")
-    ranges = tuple(_RANGE.iter_unpack(packed))
-    previous_last = 0
+    ranges = tuple(_SLOT_RANGE_STRUCT.iter_unpack(packed))
+    previous_end = 0
     for first, last in ranges:
-        if not previous_last < first <= last <= INTEGER_MAX:
+        if not previous_end < first <= last <= INTEGER_MAX:
             raise ProtocolError(
-                f"slot range {first} to {last} is invalid or does not follow slot {previous_last}"
+                f"slot range {first} to {last} is invalid or does not follow slot {previous_end}"
             )
-        previous_last = last
+        previous_end = last
     return ranges
 
 
-def _report(raw: Wire) -> Report:
+def _decode_report(raw: WireValue) -> Report:
     if type(raw) is not tuple:
         raise field_error("a report", raw)
     slot, ballot, value = raw
@@ -198,7 +200,7 @@ def _report(raw: Wire) -> Report:
     )
 
 
-def _results(raw: list[Wire]) -> tuple[Result, ...]:
+def _decode_result_items(raw: list[WireValue]) -> tuple[Result, ...]:
     for result in raw:
         if type(result) is not tuple:
             raise field_error("a result", result)
@@ -218,10 +220,12 @@ def _results(raw: list[Wire]) -> tuple[Result, ...]:
 # Messages on the per-command hot path have dedicated functions below, which are faster than the
 # table-driven ones.
 
-_SNAPSHOT_ROWS: dict[int, Row] = {0x1B: (SnapshotOffer, (check_name, check_integer))}
+_SNAPSHOT_MESSAGE_SPECS: dict[int, CodecSpec] = {
+    0x1B: (SnapshotOffer, (check_snapshot_name, check_integer))
+}
 
 
-_PEER_ROWS: dict[int, Row] = {
+_PEER_MESSAGE_SPECS: dict[int, CodecSpec] = {
     0x10: (TakeOver, (check_ballot,)),
     0x11: (Prepare, (check_ballot, check_integer)),
     0x15: (Nack, (check_ballot, check_ballot, check_ballot, check_integer)),
@@ -233,11 +237,11 @@ _PEER_ROWS: dict[int, Row] = {
     0x31: (BarrierAnswer, (check_integer, check_ballot, check_integer)),
     0x32: (GaveResults, (check_positive, check_bytes, check_integer, check_bytes)),
     0x34: (Rehearsed, (check_text, check_integer, check_integer, check_integer, check_bytes)),
-    **_SNAPSHOT_ROWS,
+    **_SNAPSHOT_MESSAGE_SPECS,
 }
 
 
-_CLIENT_ROWS: dict[int, Row] = {
+_REQUEST_SPECS: dict[int, CodecSpec] = {
     0x04: (Watch, (check_integer, check_text, check_bytes, check_integer)),
     0x05: (CancelWatch, (check_integer,)),
     0x06: (StatusRequest, (check_integer,)),
@@ -248,12 +252,12 @@ _CLIENT_ROWS: dict[int, Row] = {
 }
 
 
-_ANSWER_ROWS: dict[int, Row] = {
+_RESPONSE_SPECS: dict[int, CodecSpec] = {
     0x21: (SessionOpened, (check_integer, check_integer)),
     0x23: (Redirect, (check_integer,)),
     0x24: (Overloaded, (check_integer, check_integer, check_integer, check_text)),
     0x26: (StatusAnswer, (check_integer, check_bytes)),
-    **_SNAPSHOT_ROWS,
+    **_SNAPSHOT_MESSAGE_SPECS,
 }
 
 
@@ -263,8 +267,8 @@ _ANSWER_ROWS: dict[int, Row] = {
 def _encode_promise(m: Promise) -> bytes:
     fields = (m.ballot, m.above, m.through)
     progress = (m.decided_through, m.compacted_through, m.clock)
-    reports = [(r.slot, r.ballot, wire_value(r.value)) for r in m.reports]
-    unknown = _wire_ranges(m.unknown)
+    reports = [(r.slot, r.ballot, value_to_wire(r.value)) for r in m.reports]
+    unknown = _encode_slot_ranges(m.unknown)
     return b"".join((b"\x12", packer.pack(fields + progress + unknown), pack_items(reports)))
 
 
@@ -280,13 +284,13 @@ def _decode_promise(payload: bytes) -> Promise:
         check_integer(decided_through),
         check_integer(compacted_through),
         check_integer(clock),
-        tuple(map(_report, items)),
-        _ranges(unknown),
+        tuple(map(_decode_report, items)),
+        _decode_slot_ranges(unknown),
     )
 
 
 def _encode_accept(m: Accept) -> bytes:
-    return b"\x13" + packer.pack((m.ballot, m.slot, wire_value(m.value), m.decided_through))
+    return b"\x13" + packer.pack((m.ballot, m.slot, value_to_wire(m.value), m.decided_through))
 
 
 def _decode_accept(payload: bytes) -> Accept:
@@ -310,7 +314,7 @@ def _decode_accepted(payload: bytes) -> Accepted:
 
 def _encode_heartbeat(m: Heartbeat) -> bytes:
     fields = (m.number, m.ballot, m.connected, m.decided_through)
-    return b"\x16" + packer.pack(fields + _wire_tail(m))
+    return b"\x16" + packer.pack(fields + _encode_heartbeat_tail(m))
 
 
 def _decode_heartbeat(payload: bytes) -> Heartbeat:
@@ -320,16 +324,16 @@ def _decode_heartbeat(payload: bytes) -> Heartbeat:
         check_ballot(ballot),
         check_bool(connected),
         check_integer(decided_through),
-        *_tail(tail),
+        *_decode_heartbeat_tail(tail),
     )
 
 
-def _encode_heartbeat_answer(m: HeartbeatAnswer) -> bytes:
+def _encode_heartbeat_response(m: HeartbeatAnswer) -> bytes:
     fields = (m.number, m.promised, m.leader, m.sound, m.decided_through, m.clock)
-    return b"\x17" + packer.pack(fields + _wire_digests(m))
+    return b"\x17" + packer.pack(fields + _encode_digests(m))
 
 
-def _decode_heartbeat_answer(payload: bytes) -> HeartbeatAnswer:
+def _decode_heartbeat_response(payload: bytes) -> HeartbeatAnswer:
     number, promised, leader, can_vote, decided_through, clock, *digests = read_fields(payload)
     return HeartbeatAnswer(
         check_integer(number),
@@ -338,12 +342,12 @@ def _decode_heartbeat_answer(payload: bytes) -> HeartbeatAnswer:
         check_bool(can_vote),
         check_integer(decided_through),
         check_integer(clock),
-        *_digests(digests),
+        *_decode_digests(digests),
     )
 
 
 def _encode_decided(m: Decided) -> bytes:
-    values = [wire_value(value) for value in m.values]
+    values = [value_to_wire(value) for value in m.values]
     return b"".join((b"\x19", packer.pack((m.first, m.decided_through)), pack_items(values)))
 
 
@@ -362,10 +366,10 @@ def _encode_supports(m: Supports) -> bytes:
 
 def _decode_supports(payload: bytes) -> Supports:
     (wants_answer,), items = read_fields_and_items(payload)
-    return Supports(check_bool(wants_answer), tuple(map(_support, items)))
+    return Supports(check_bool(wants_answer), tuple(map(_decode_support_item, items)))
 
 
-def _support(raw: Wire) -> Support:
+def _decode_support_item(raw: WireValue) -> Support:
     if type(raw) is not tuple:
         raise field_error("the versions of a state machine", raw)
     machine, oldest, newest, schema = raw
@@ -383,7 +387,7 @@ def _encode_snapshot_request(m: SnapshotRequest) -> bytes:
 
 def _decode_snapshot_request(payload: bytes) -> SnapshotRequest:
     fields, offset = read_fields(payload)
-    name = check_name(fields)
+    name = check_snapshot_name(fields)
     return SnapshotRequest(name, _check_offset(offset, name))
 
 
@@ -395,7 +399,7 @@ def _encode_snapshot_chunk(m: SnapshotChunk) -> bytes:
 
 def _decode_snapshot_chunk(payload: bytes) -> SnapshotChunk:
     fields, offset, data = read_fields(payload)
-    name = check_name(fields)
+    name = check_snapshot_name(fields)
     if len(check_bytes(data)) > SNAPSHOT_CHUNK_BYTES_MAX:
         raise ProtocolError(f"the snapshot chunk is too large: {len(data)} bytes")
     _check_offset(check_integer(offset) + len(data), name)
@@ -444,25 +448,25 @@ def _encode_results(m: Results) -> bytes:
 
 def _decode_results(payload: bytes) -> Results:
     (session,), items = read_fields_and_items(payload)
-    return Results(check_integer(session), _results(items))
+    return Results(check_integer(session), _decode_result_items(items))
 
 
-def _encode_read_answer(m: ReadAnswer) -> bytes:
+def _encode_read_response(m: ReadAnswer) -> bytes:
     return b"\x25" + packer.pack((m.number, m.status, m.slot, m.data))
 
 
-def _decode_read_answer(payload: bytes) -> ReadAnswer:
+def _decode_read_response(payload: bytes) -> ReadAnswer:
     number, status, slot, data = read_fields(payload)
     return ReadAnswer(
         check_integer(number), check_status(status), check_integer(slot), check_bytes(data)
     )
 
 
-def _encode_fresh_answer(m: FreshAnswer) -> bytes:
+def _encode_fresh_read_response(m: FreshAnswer) -> bytes:
     return b"\x28" + packer.pack((m.number, m.status, m.slot, m.data, m.age))
 
 
-def _decode_fresh_answer(payload: bytes) -> FreshAnswer:
+def _decode_fresh_read_response(payload: bytes) -> FreshAnswer:
     number, status, slot, data, age = read_fields(payload)
     return FreshAnswer(
         check_integer(number),
@@ -473,13 +477,13 @@ def _decode_fresh_answer(payload: bytes) -> FreshAnswer:
     )
 
 
-def _encode_admin_answer(m: AdminAnswer) -> bytes:
+def _encode_admin_response(m: AdminAnswer) -> bytes:
     # Truncate instead of raising: the text is only for display, and may list many nodes.
     text = m.text.encode()[:TEXT_BYTES_MAX].decode(errors="ignore")
     return b"\x27" + packer.pack((m.number, m.status, m.slot, text))
 
 
-def _decode_admin_answer(payload: bytes) -> AdminAnswer:
+def _decode_admin_response(payload: bytes) -> AdminAnswer:
     number, status, slot, text = read_fields(payload)
     return AdminAnswer(
         check_integer(number), check_status(status), check_integer(slot), check_text(text)
@@ -488,12 +492,12 @@ def _decode_admin_answer(payload: bytes) -> AdminAnswer:
 
 # --- dispatch tables ----------------------------------------------------------------------------
 
-_ENCODE: dict[type[Message], Callable[[Any], bytes]] = {
+_MESSAGE_ENCODERS: dict[type[Message], Callable[[Any], bytes]] = {
     Promise: _encode_promise,
     Accept: _encode_accept,
     Accepted: _encode_accepted,
     Heartbeat: _encode_heartbeat,
-    HeartbeatAnswer: _encode_heartbeat_answer,
+    HeartbeatAnswer: _encode_heartbeat_response,
     Decided: _encode_decided,
     Supports: _encode_supports,
     SnapshotRequest: _encode_snapshot_request,
@@ -504,17 +508,17 @@ _ENCODE: dict[type[Message], Callable[[Any], bytes]] = {
     Read: _encode_read,
     FreshRead: _encode_fresh_read,
     Results: _encode_results,
-    ReadAnswer: _encode_read_answer,
-    FreshAnswer: _encode_fresh_answer,
-    AdminAnswer: _encode_admin_answer,
-    **table_encoders(_PEER_ROWS),
-    **table_encoders(_CLIENT_ROWS),
-    **table_encoders(_ANSWER_ROWS),
+    ReadAnswer: _encode_read_response,
+    FreshAnswer: _encode_fresh_read_response,
+    AdminAnswer: _encode_admin_response,
+    **build_encoders(_PEER_MESSAGE_SPECS),
+    **build_encoders(_REQUEST_SPECS),
+    **build_encoders(_RESPONSE_SPECS),
 }
 
 
-_DECODE_CLIENT: dict[int, Callable[[bytes], ClientMessage]] = {
-    **table_decoders(_CLIENT_ROWS),
+_REQUEST_DECODERS: dict[int, Callable[[bytes], ClientMessage]] = {
+    **build_decoders(_REQUEST_SPECS),
     SUBMIT: decode_submit,
     SUBMIT_NAMED: decode_submit,
     SUBMIT_URGENT: decode_urgent_submit,
@@ -525,13 +529,13 @@ _DECODE_CLIENT: dict[int, Callable[[bytes], ClientMessage]] = {
 }
 
 
-_DECODE_PEER: dict[int, Callable[[bytes], PeerMessage]] = {
-    **table_decoders(_PEER_ROWS),
+_PEER_DECODERS: dict[int, Callable[[bytes], PeerMessage]] = {
+    **build_decoders(_PEER_MESSAGE_SPECS),
     0x12: _decode_promise,
     0x13: _decode_accept,
     0x14: _decode_accepted,
     0x16: _decode_heartbeat,
-    0x17: _decode_heartbeat_answer,
+    0x17: _decode_heartbeat_response,
     0x19: _decode_decided,
     0x33: _decode_supports,
     0x1C: _decode_snapshot_request,
@@ -539,20 +543,20 @@ _DECODE_PEER: dict[int, Callable[[bytes], PeerMessage]] = {
 }
 
 
-_DECODE_ANSWER: dict[int, Callable[[bytes], ClientAnswer]] = {
-    **table_decoders(_ANSWER_ROWS),
+_RESPONSE_DECODERS: dict[int, Callable[[bytes], ClientAnswer]] = {
+    **build_decoders(_RESPONSE_SPECS),
     0x22: _decode_results,
-    0x25: _decode_read_answer,
-    0x27: _decode_admin_answer,
-    0x28: _decode_fresh_answer,
+    0x25: _decode_read_response,
+    0x27: _decode_admin_response,
+    0x28: _decode_fresh_read_response,
     0x1D: _decode_snapshot_chunk,
 }
 
 
-_DECODE: dict[int, Callable[[bytes], Message]] = {
-    **_DECODE_CLIENT,
-    **_DECODE_PEER,
-    **_DECODE_ANSWER,
+_MESSAGE_DECODERS: dict[int, Callable[[bytes], Message]] = {
+    **_REQUEST_DECODERS,
+    **_PEER_DECODERS,
+    **_RESPONSE_DECODERS,
 }
 
 
@@ -565,7 +569,7 @@ def encode(message: Message) -> bytes:
     Raises:
         ValueError: A string exceeds ``TEXT_BYTES_MAX``. This is a bug in the caller.
     """
-    return _ENCODE[type(message)](message)
+    return _MESSAGE_ENCODERS[type(message)](message)
 
 
 def decode(payload: bytes) -> Message:
@@ -574,7 +578,7 @@ def decode(payload: bytes) -> Message:
     Raises:
         ProtocolError: The payload is invalid. No other exception is raised for any input.
     """
-    return decode_tagged(_DECODE, payload, "message")
+    return decode_tagged(_MESSAGE_DECODERS, payload, "message")
 
 
 def decode_peer(payload: bytes) -> PeerMessage:
@@ -583,7 +587,7 @@ def decode_peer(payload: bytes) -> PeerMessage:
     Raises:
         ProtocolError: The payload is invalid or is another kind of message.
     """
-    return decode_tagged(_DECODE_PEER, payload, "message between replicas")
+    return decode_tagged(_PEER_DECODERS, payload, "message between replicas")
 
 
 def decode_client(payload: bytes) -> ClientMessage:
@@ -592,7 +596,7 @@ def decode_client(payload: bytes) -> ClientMessage:
     Raises:
         ProtocolError: The payload is invalid or is another kind of message.
     """
-    return decode_tagged(_DECODE_CLIENT, payload, "client request")
+    return decode_tagged(_REQUEST_DECODERS, payload, "client request")
 
 
 def decode_answer(payload: bytes) -> ClientAnswer:
@@ -601,4 +605,4 @@ def decode_answer(payload: bytes) -> ClientAnswer:
     Raises:
         ProtocolError: The payload is invalid or is another kind of message.
     """
-    return decode_tagged(_DECODE_ANSWER, payload, "response to a client")
+    return decode_tagged(_RESPONSE_DECODERS, payload, "response to a client")

@@ -12,10 +12,10 @@ from collections.abc import Callable
 from msgpack import Packer
 
 
-class _Packers(threading.local):
+class _ThreadLocalPacker(threading.local):
     def __init__(self) -> None:
         self.pack: Callable[[object], bytes] = Packer().pack
 
 
-packer = _Packers()
+packer = _ThreadLocalPacker()
 """Call ``packer.pack`` at each use. A saved reference could end up in another thread."""

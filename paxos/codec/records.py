@@ -6,9 +6,11 @@ from collections.abc import Callable
 from typing import Any
 
 from paxos.codec.fields import (
+    CodecSpec,
     ProtocolError,
-    Row,
-    Wire,
+    WireValue,
+    build_decoders,
+    build_encoders,
     check_ballot,
     check_integer,
     check_log_end,
@@ -17,9 +19,7 @@ from paxos.codec.fields import (
     check_value,
     decode_tagged,
     read_fields,
-    table_decoders,
-    table_encoders,
-    wire_value,
+    value_to_wire,
 )
 from paxos.codec.packer import packer
 from paxos.core.consensus.records import (
@@ -56,7 +56,7 @@ RECORD_VERSION_CHAINED_TIME = 4
 """The format of records whose value has ``follows``."""
 
 
-_RECORD_ROWS: dict[int, Row] = {
+_RECORD_SPECS: dict[int, CodecSpec] = {
     0x11: (PromisedRecord, (check_ballot,)),
     0x12: (IssuedRecord, (check_ballot,)),
     0x36: (PeerLogRecord, (check_peer, check_log_end)),
@@ -67,35 +67,35 @@ _RECORD_ROWS: dict[int, Row] = {
 
 
 def _encode_accepted_record(r: AcceptedRecord) -> bytes:
-    return _tag(r.value, 0x3) + packer.pack((r.ballot, r.slot, wire_value(r.value)))
+    return _encode_tag(r.value, 0x3) + packer.pack((r.ballot, r.slot, value_to_wire(r.value)))
 
 
 def _decode_accepted_record(payload: bytes) -> AcceptedRecord:
     ballot, slot, raw = read_fields(payload)
     return AcceptedRecord(
-        check_ballot(ballot), check_positive(slot), _value_in_record(payload, raw)
+        check_ballot(ballot), check_positive(slot), _decode_record_value(payload, raw)
     )
 
 
 def _encode_decided_record(r: DecidedRecord) -> bytes:
-    return _tag(r.value, 0x4) + packer.pack((r.slot, wire_value(r.value)))
+    return _encode_tag(r.value, 0x4) + packer.pack((r.slot, value_to_wire(r.value)))
 
 
 def _decode_decided_record(payload: bytes) -> DecidedRecord:
     slot, raw = read_fields(payload)
-    return DecidedRecord(check_positive(slot), _value_in_record(payload, raw))
+    return DecidedRecord(check_positive(slot), _decode_record_value(payload, raw))
 
 
-def _value_in_record(payload: bytes, raw: Wire) -> Value:
+def _decode_record_value(payload: bytes, raw: WireValue) -> Value:
     # The format number must match the content, so that an older release can tell from the number
     # alone that it cannot decode a record.
     value = check_value(raw)
-    if payload[0] >> 4 != _version_of(value):
+    if payload[0] >> 4 != _record_version(value):
         raise ProtocolError(f"{value} is not allowed in a record of this format")
     return value
 
 
-def _version_of(value: Value) -> int:
+def _record_version(value: Value) -> int:
     if value.follows is not None:
         return RECORD_VERSION_CHAINED_TIME
     if value.calendar is not None:
@@ -105,9 +105,9 @@ def _version_of(value: Value) -> int:
     return RECORD_VERSION_CALENDAR if value.commands else RECORD_VERSION_CHANGES
 
 
-def _tag(value: Value, kind: int) -> bytes:
+def _encode_tag(value: Value, kind: int) -> bytes:
     """Return the tag byte for a record of the given kind that contains ``value``."""
-    return bytes((_version_of(value) << 4 | kind,))
+    return bytes((_record_version(value) << 4 | kind,))
 
 
 def _encode_watermark_record(r: WatermarkRecord) -> bytes:
@@ -119,8 +119,8 @@ def _decode_watermark_record(payload: bytes) -> WatermarkRecord:
     return WatermarkRecord(check_ballot(ballot), check_integer(through))
 
 
-_ENCODE_RECORD: dict[type[Record], Callable[[Any], bytes]] = {
-    **table_encoders(_RECORD_ROWS),
+_RECORD_ENCODERS: dict[type[Record], Callable[[Any], bytes]] = {
+    **build_encoders(_RECORD_SPECS),
     AcceptedRecord: _encode_accepted_record,
     DecidedRecord: _encode_decided_record,
     WatermarkRecord: _encode_watermark_record,
@@ -128,8 +128,8 @@ _ENCODE_RECORD: dict[type[Record], Callable[[Any], bytes]] = {
 
 
 # The upper four bits of the tag are the format number. All readable formats are listed here.
-_DECODE_RECORD: dict[int, Callable[[bytes], Record]] = {
-    **table_decoders(_RECORD_ROWS),
+_RECORD_DECODERS: dict[int, Callable[[bytes], Record]] = {
+    **build_decoders(_RECORD_SPECS),
     0x13: _decode_accepted_record,
     0x14: _decode_decided_record,
     0x15: _decode_watermark_record,
@@ -144,7 +144,7 @@ _DECODE_RECORD: dict[int, Callable[[bytes], Record]] = {
 
 def encode_record(record: Record) -> bytes:
     """Encode a record in the lowest format that can represent it."""
-    return _ENCODE_RECORD[type(record)](record)
+    return _RECORD_ENCODERS[type(record)](record)
 
 
 def decode_record(payload: bytes) -> Record:
@@ -153,4 +153,4 @@ def decode_record(payload: bytes) -> Record:
     Raises:
         ProtocolError: The payload is invalid. No other exception is raised for any input.
     """
-    return decode_tagged(_DECODE_RECORD, payload, "record")
+    return decode_tagged(_RECORD_DECODERS, payload, "record")

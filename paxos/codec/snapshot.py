@@ -38,18 +38,18 @@ All but the last are at least half this size.
 """
 
 _MAGIC = b"paxsnap"
-_VERSIONS = (SNAPSHOT_VERSION, SNAPSHOT_VERSION_CALENDAR)
-_RECORD = struct.Struct(">BII")  # kind, body length, running checksum
-_RECORD_PREFIX = struct.Struct(">BI")
-_HEAD_FIELDS = struct.Struct(">QQQB")  # through, time, log_bytes, length of the results digest
-_CALENDAR = struct.Struct(">Q")
-_END = struct.Struct(">QQ")
+_SUPPORTED_VERSIONS = (SNAPSHOT_VERSION, SNAPSHOT_VERSION_CALENDAR)
+_RECORD_HEADER_STRUCT = struct.Struct(">BII")  # kind, body length, running checksum
+_RECORD_PREFIX_STRUCT = struct.Struct(">BI")
+_HEADER_STRUCT = struct.Struct(">QQQB")  # through, time, log_bytes, length of the results digest
+_CALENDAR_TIME_STRUCT = struct.Struct(">Q")
+_TRAILER_STRUCT = struct.Struct(">QQ")
 
-_KIND_HEAD, _KIND_SECTION, _KIND_PIECE, _KIND_CHUNK, _KIND_END = range(1, 6)
+_KIND_HEADER, _KIND_SECTION, _KIND_FRAGMENT, _KIND_CHUNK, _KIND_END = range(1, 6)
 
 _BODY_BYTES_MAX = PIECE_BYTES_MAX // 2 - 4096  # leaves space for record headers and section names
-_HEAD_BYTES_MAX = 64 * 1024 * 1024
-_READ_BYTES = 256 * 1024
+_HEADER_BYTES_MAX = 64 * 1024 * 1024
+_READ_BUFFER_BYTES = 256 * 1024
 
 
 class SnapshotInvalid(PaxosError):
@@ -63,29 +63,29 @@ def encode(snapshot: Snapshot) -> Iterator[bytes]:
     writer = _Writer(magic)
     pending = bytearray(magic)
     section: str | None = None
-    pending += writer.record(_KIND_HEAD, _encode_head(snapshot.head))
+    pending += writer.encode_record(_KIND_HEADER, _encode_header(snapshot.head))
     while len(pending) > PIECE_BYTES_MAX:
         yield bytes(pending[:PIECE_BYTES_MAX])
         del pending[:PIECE_BYTES_MAX]
     for part in snapshot.parts():
         if part.section != section:
             section = part.section
-            pending += writer.record(_KIND_SECTION, section.encode())
+            pending += writer.encode_record(_KIND_SECTION, section.encode())
         rest = memoryview(part.chunk)
         while True:
             is_last = len(rest) <= _BODY_BYTES_MAX
-            kind = _KIND_CHUNK if is_last else _KIND_PIECE
+            kind = _KIND_CHUNK if is_last else _KIND_FRAGMENT
             if len(pending) > PIECE_BYTES_MAX // 2:
                 yield bytes(pending)
                 pending.clear()
-            pending += writer.record(kind, rest[:_BODY_BYTES_MAX])
+            pending += writer.encode_record(kind, rest[:_BODY_BYTES_MAX])
             if is_last:
                 break
             rest = rest[_BODY_BYTES_MAX:]
     if len(pending) > PIECE_BYTES_MAX // 2:
         yield bytes(pending)
         pending.clear()
-    yield bytes(pending + writer.end())
+    yield bytes(pending + writer.encode_trailer())
 
 
 def read(size: int, read_at: Callable[[int, int], bytes]) -> Snapshot:
@@ -106,7 +106,7 @@ def read(size: int, read_at: Callable[[int, int], bytes]) -> Snapshot:
     def pieces() -> Iterator[bytes]:
         offset = 0
         while offset < size:
-            piece = read_at(offset, min(_READ_BYTES, size - offset))
+            piece = read_at(offset, min(_READ_BUFFER_BYTES, size - offset))
             if not piece:
                 raise SnapshotInvalid(f"the snapshot ends at byte {offset}, not at {size}")
             yield piece
@@ -120,10 +120,10 @@ def read_stream(pieces: Callable[[], Iterable[bytes]]) -> Snapshot:
 
     def parts() -> Iterator[SnapshotPart]:
         reader = _Reader(pieces())
-        reader.head()
-        return reader.parts()
+        reader.read_header()
+        return reader.read_parts()
 
-    return Snapshot(_Reader(pieces()).head(), parts)
+    return Snapshot(_Reader(pieces()).read_header(), parts)
 
 
 def verify(pieces: Iterable[bytes]) -> SnapshotHead:
@@ -133,28 +133,28 @@ def verify(pieces: Iterable[bytes]) -> SnapshotHead:
         SnapshotInvalid: The snapshot is corrupt.
     """
     reader = _Reader(pieces)
-    head = reader.head()
-    for _ in reader.parts():
+    head = reader.read_header()
+    for _ in reader.read_parts():
         pass
     return head
 
 
-def _encode_head(head: SnapshotHead) -> bytes:
+def _encode_header(head: SnapshotHead) -> bytes:
     digest = head.results_digest
-    numbers = _HEAD_FIELDS.pack(head.through, head.time, head.log_bytes, len(digest))
-    calendar = b"" if head.calendar is None else _CALENDAR.pack(head.calendar)
+    numbers = _HEADER_STRUCT.pack(head.through, head.time, head.log_bytes, len(digest))
+    calendar = b"" if head.calendar is None else _CALENDAR_TIME_STRUCT.pack(head.calendar)
     return numbers + digest + calendar + encode_configurations(head.governing)
 
 
-def _decode_head(body: bytes, version: int) -> SnapshotHead:
+def _decode_header(body: bytes, version: int) -> SnapshotHead:
     try:
-        through, time, log_bytes, length = _HEAD_FIELDS.unpack_from(body)
-        timeline_offset = _HEAD_FIELDS.size + length
-        digest = body[_HEAD_FIELDS.size : timeline_offset]
+        through, time, log_bytes, length = _HEADER_STRUCT.unpack_from(body)
+        timeline_offset = _HEADER_STRUCT.size + length
+        digest = body[_HEADER_STRUCT.size : timeline_offset]
         calendar: int | None = None
         if version == SNAPSHOT_VERSION_CALENDAR:
-            (calendar,) = _CALENDAR.unpack_from(body, timeline_offset)
-            timeline_offset += _CALENDAR.size
+            (calendar,) = _CALENDAR_TIME_STRUCT.unpack_from(body, timeline_offset)
+            timeline_offset += _CALENDAR_TIME_STRUCT.size
     except struct.error:
         raise SnapshotInvalid("the snapshot's header is too short") from None
     try:
@@ -169,18 +169,20 @@ class _Writer:
 
     def __init__(self, magic: bytes) -> None:
         self._checksum = zlib.crc32(magic)
-        self._records = 0
-        self._bytes = 0
+        self._record_count = 0
+        self._body_bytes = 0
 
-    def record(self, kind: int, body: bytes | memoryview) -> bytes:
-        start = _RECORD_PREFIX.pack(kind, len(body))
+    def encode_record(self, kind: int, body: bytes | memoryview) -> bytes:
+        start = _RECORD_PREFIX_STRUCT.pack(kind, len(body))
         self._checksum = zlib.crc32(body, zlib.crc32(start, self._checksum))
-        self._records += 1
-        self._bytes += len(body)
-        return b"".join((_RECORD.pack(kind, len(body), self._checksum), body))
+        self._record_count += 1
+        self._body_bytes += len(body)
+        return b"".join((_RECORD_HEADER_STRUCT.pack(kind, len(body), self._checksum), body))
 
-    def end(self) -> bytes:
-        return self.record(_KIND_END, _END.pack(self._records, self._bytes))
+    def encode_trailer(self) -> bytes:
+        return self.encode_record(
+            _KIND_END, _TRAILER_STRUCT.pack(self._record_count, self._body_bytes)
+        )
 
 
 class _Reader:
@@ -192,35 +194,35 @@ class _Reader:
         self._position = 0
         self._offset = 0  # position in the whole stream
         self._checksum = 0
-        self._records = 0
-        self._bytes = 0
+        self._record_count = 0
+        self._body_bytes = 0
 
-    def head(self) -> SnapshotHead:
-        magic = self._take(len(_MAGIC) + 1)
+    def read_header(self) -> SnapshotHead:
+        magic = self._read_exactly(len(_MAGIC) + 1)
         if magic[:-1] != _MAGIC:
             raise SnapshotInvalid("not a snapshot: the magic bytes are missing")
-        if magic[-1] not in _VERSIONS:
-            supported = " and ".join(map(str, _VERSIONS))
+        if magic[-1] not in _SUPPORTED_VERSIONS:
+            supported = " and ".join(map(str, _SUPPORTED_VERSIONS))
             raise SnapshotInvalid(
                 f"the snapshot has format {magic[-1]}; this release reads {supported}"
             )
         self._checksum = zlib.crc32(magic)
-        kind, body = self._record(_HEAD_BYTES_MAX)
-        if kind != _KIND_HEAD:
+        kind, body = self._read_record(_HEADER_BYTES_MAX)
+        if kind != _KIND_HEADER:
             raise SnapshotInvalid("the snapshot does not start with a header")
-        return _decode_head(body, magic[-1])
+        return _decode_header(body, magic[-1])
 
-    def parts(self) -> Iterator[SnapshotPart]:
+    def read_parts(self) -> Iterator[SnapshotPart]:
         section: str | None = None
         chunk: list[bytes] = []
         while True:
-            record_offset, records, total = self._offset, self._records, self._bytes
-            kind, body = self._record(_BODY_BYTES_MAX)
-            if kind == _KIND_END and body == _END.pack(records, total) and not chunk:
+            record_offset, records, total = self._offset, self._record_count, self._body_bytes
+            kind, body = self._read_record(_BODY_BYTES_MAX)
+            if kind == _KIND_END and body == _TRAILER_STRUCT.pack(records, total) and not chunk:
                 break
             if kind == _KIND_SECTION and not chunk:
                 section = body.decode(errors="replace")
-            elif kind == _KIND_PIECE and section is not None:
+            elif kind == _KIND_FRAGMENT and section is not None:
                 chunk.append(body)
             elif kind == _KIND_CHUNK and section is not None:
                 chunk.append(body)
@@ -233,21 +235,23 @@ class _Reader:
         if self._position < len(self._buffer) or any(self._pieces):
             raise SnapshotInvalid(f"the snapshot has trailing data at byte {self._offset}")
 
-    def _record(self, body_bytes_max: int) -> tuple[int, bytes]:
+    def _read_record(self, body_bytes_max: int) -> tuple[int, bytes]:
         record_offset = self._offset
-        kind, length, checksum = _RECORD.unpack(self._take(_RECORD.size))
+        kind, length, checksum = _RECORD_HEADER_STRUCT.unpack(
+            self._read_exactly(_RECORD_HEADER_STRUCT.size)
+        )
         if length > body_bytes_max:
             raise SnapshotInvalid(f"the snapshot is corrupt at byte {record_offset}")
-        body = self._take(length)
-        start = _RECORD_PREFIX.pack(kind, length)
+        body = self._read_exactly(length)
+        start = _RECORD_PREFIX_STRUCT.pack(kind, length)
         self._checksum = zlib.crc32(body, zlib.crc32(start, self._checksum))
         if checksum != self._checksum:
             raise SnapshotInvalid(f"the snapshot is corrupt at byte {record_offset}")
-        self._records += 1
-        self._bytes += length
+        self._record_count += 1
+        self._body_bytes += length
         return kind, body
 
-    def _take(self, length: int) -> bytes:
+    def _read_exactly(self, length: int) -> bytes:
         end = self._position + length
         if end > len(self._buffer):
             pieces, missing = [self._buffer[self._position :]], end - len(self._buffer)

@@ -7,12 +7,12 @@ import struct
 from msgpack import Unpacker
 
 from paxos.codec.fields import (
-    BYTES_ONLY,
+    BYTES_TYPE_SET,
     DECODE_ERRORS,
     INTEGER_MAX,
-    NIL,
+    MSGPACK_NIL,
     ProtocolError,
-    Wire,
+    WireValue,
     check_bytes,
     check_integer,
     check_positive,
@@ -55,25 +55,25 @@ SUBMIT_URGENT = 0x0D
 
 # --- from a client to a replica -----------------------------------------------------------------
 
-_HEADER = struct.Struct(">BQQ")
+_HEADER_STRUCT = struct.Struct(">BQQ")
 
 
 def encode_open_session(m: OpenSession) -> bytes:
     """Encode a request to open a session."""
-    return _HEADER.pack(OPEN_SESSION, m.nonce, 0)
+    return _HEADER_STRUCT.pack(OPEN_SESSION, m.nonce, 0)
 
 
 def decode_open_session(payload: bytes) -> OpenSession:
     """Decode a request to open a session."""
-    nonce, zero = submission_header(payload)
-    if len(payload) != _HEADER.size or zero:
+    nonce, padding = submission_header(payload)
+    if len(payload) != _HEADER_STRUCT.size or padding:
         raise ProtocolError("an OpenSession has unexpected data after its nonce")
     return OpenSession(check_integer(nonce))
 
 
 def encode_submit(m: Submit) -> bytes:
     """Encode a submission of commands."""
-    head = _HEADER.pack(SUBMIT if m.machine != ACCESS else SUBMIT_NAMED, m.session, m.first)
+    head = _HEADER_STRUCT.pack(SUBMIT if m.machine != ACCESS else SUBMIT_NAMED, m.session, m.first)
     return b"".join(
         (
             head,
@@ -86,7 +86,7 @@ def encode_submit(m: Submit) -> bytes:
 
 def decode_submit(payload: bytes) -> Submit:
     """Decode a submission of commands."""
-    return _submit(payload, new_unpacker(len(payload)))
+    return _unpack_submit(payload, new_unpacker(len(payload)))
 
 
 def encode_urgent_submit(m: UrgentSubmit) -> bytes:
@@ -100,9 +100,9 @@ def decode_urgent_submit(payload: bytes) -> UrgentSubmit:
     return UrgentSubmit(m.session, m.first, m.acked_through, m.machine, m.commands)
 
 
-def _submit(payload: bytes, unpacker: Unpacker) -> Submit:
+def _unpack_submit(payload: bytes, unpacker: Unpacker) -> Submit:
     session, first = submission_header(payload)
-    objects = read_objects(unpacker, memoryview(payload)[_HEADER.size :])
+    objects = read_objects(unpacker, memoryview(payload)[_HEADER_STRUCT.size :])
     acked_through, machine, *rest = objects
     commands = tuple(rest)
     if not commands:
@@ -111,7 +111,7 @@ def _submit(payload: bytes, unpacker: Unpacker) -> Submit:
         raise ProtocolError(
             f"{len(commands)} requests starting at {first} exceed the maximum request number"
         )
-    if set(map(type, commands)) != BYTES_ONLY:
+    if set(map(type, commands)) != BYTES_TYPE_SET:
         other = next(each for each in commands if type(each) is not bytes)
         raise field_error("a command as bytes", other)
     return Submit(
@@ -138,9 +138,9 @@ def submission_header(payload: bytes) -> tuple[SessionId, RequestNumber]:
     Raises:
         ProtocolError: The header is truncated.
     """
-    if len(payload) < _HEADER.size:
+    if len(payload) < _HEADER_STRUCT.size:
         raise ProtocolError(f"a submission of {len(payload)} bytes is shorter than its header")
-    _, session, first = _HEADER.unpack_from(payload)
+    _, session, first = _HEADER_STRUCT.unpack_from(payload)
     return session, first
 
 
@@ -181,28 +181,28 @@ def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Pro
     body becomes ``Malformed`` and does not affect the others. Invalid framing ends the batch with
     one ``Malformed(0, 0)``.
     """
-    payloads, is_complete = _payloads(commands)
+    payloads, is_complete = _split_batch(commands)
     unpacker = new_unpacker(len(commands))
     items: list[Submit | OpenSession | Malformed | Proved | VersionEntry] = []
-    is_named = False
+    has_sender = False
     for payload in payloads:
         if type(payload) is str:
             items.append(Proved(payload))
-            is_named = True
+            has_sender = True
             continue
         if type(payload) is not bytes:
-            entry = _version_entry(payload)
+            entry = _decode_version_entry(payload)
             if entry is None:
                 is_complete = False
                 break
             items.append(entry)
             continue
         try:
-            items.append(_submission(payload, unpacker))
+            items.append(_decode_submission(payload, unpacker))
         except DECODE_ERRORS:
-            items.append(_malformed(payload))
+            items.append(_make_malformed(payload))
             unpacker = new_unpacker(len(commands))
-    if is_named and type(items[-1]) is Proved:
+    if has_sender and type(items[-1]) is Proved:
         items.pop()  # a name with no submission after it
         is_complete = False
     if not is_complete:
@@ -210,13 +210,13 @@ def unpack_batch(commands: bytes) -> list[Submit | OpenSession | Malformed | Pro
     return items
 
 
-def session_submits(session: SessionId, commands: bytes) -> list[Submit]:
+def find_session_submits(session: SessionId, commands: bytes) -> list[Submit]:
     """Return the Submits of one session in a batch, in order."""
     items = unpack_batch(commands)
     return [each for each in items if isinstance(each, Submit) and each.session == session]
 
 
-def first_requests(session_bytes: bytes, commands: bytes) -> list[RequestNumber]:
+def scan_request_numbers(session_bytes: bytes, commands: bytes) -> list[RequestNumber]:
     """Return the first request number of each of a session's Submits in a batch.
 
     This is a fast byte search without decoding, so the result may include false positives.
@@ -232,32 +232,32 @@ def first_requests(session_bytes: bytes, commands: bytes) -> list[RequestNumber]
     return numbers
 
 
-def _payloads(commands: bytes) -> tuple[list[Wire], bool]:
+def _split_batch(commands: bytes) -> tuple[list[WireValue], bool]:
     """Return a batch's objects up to the first invalid one, and whether all were valid."""
     unpacker = new_unpacker(len(commands))
     unpacker.feed(commands)
-    payloads: list[Wire] = []
+    payloads: list[WireValue] = []
     try:
         payloads.extend(unpacker)  # keeps the objects decoded before an error
         # Append a nil to detect truncation. If the batch ends inside an object, the nil is not
         # decoded as a separate object.
-        unpacker.feed(NIL)
+        unpacker.feed(MSGPACK_NIL)
         return payloads, list(unpacker) == [None]
     except DECODE_ERRORS:
         return payloads, False
 
 
-def _submission(payload: bytes, unpacker: Unpacker) -> Submit | OpenSession:
+def _decode_submission(payload: bytes, unpacker: Unpacker) -> Submit | OpenSession:
     """Decode one submission. The Unpacker must be empty, and is left empty unless this raises."""
     tag = payload[0] if payload else None
     if tag in (SUBMIT, SUBMIT_NAMED):
-        return _submit(payload, unpacker)
+        return _unpack_submit(payload, unpacker)
     if tag == OPEN_SESSION:
         return decode_open_session(payload)
     raise ProtocolError("not a submission")
 
 
-def _version_entry(item: Wire) -> VersionEntry | None:
+def _decode_version_entry(item: WireValue) -> VersionEntry | None:
     """Decode an item of a batch that ``versions.encode_batch_item`` wrote, or return None."""
     try:
         return versions.decode_batch_item(*map(check_bytes, item)) if type(item) is tuple else None
@@ -265,8 +265,8 @@ def _version_entry(item: Wire) -> VersionEntry | None:
         return None
 
 
-def _malformed(payload: bytes) -> Malformed:
+def _make_malformed(payload: bytes) -> Malformed:
     """Return a ``Malformed`` with the session and request from the header, if readable."""
-    if len(payload) < _HEADER.size or payload[0] not in (SUBMIT, OPEN_SESSION, SUBMIT_NAMED):
+    if len(payload) < _HEADER_STRUCT.size or payload[0] not in (SUBMIT, OPEN_SESSION, SUBMIT_NAMED):
         return Malformed(0, 0)
     return Malformed(*submission_header(payload))

@@ -22,7 +22,13 @@ from typing import Any, NamedTuple
 from paxos.core.config import FEATURE, FEATURE_KV, FEATURE_OWNERS
 from paxos.core.errors import ensure
 from paxos.core.ids import SessionId, Slot
-from paxos.core.state_machine import CommandFailed, Ownership, RequiredPermission, Stamp, WorkerNeed
+from paxos.core.state_machine import (
+    CommandFailed,
+    Ownership,
+    RequiredPermission,
+    Stamp,
+    WorkerPermission,
+)
 
 ACCESS = ".access"
 """The reserved state machine name for changing and querying the ACL.
@@ -90,10 +96,12 @@ GRANTS_MAX = 10_000
 DID_MAX = 1_000
 """The number of most recent changes that the audit log keeps."""
 
-_SHELL_SAFE = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789@%+=:,./-_")
+_SHELL_SAFE_CHARS = frozenset(
+    "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789@%+=:,./-_"
+)
 """Characters that need no shell quoting."""
 
-_GRANT, _REVOKE, _AUDIT, _OWNER = "grant", "revoke", "did", "owns"
+_GRANT_TAG, _REVOKE_TAG, _AUDIT_TAG, _OWNER_TAG = "grant", "revoke", "did", "owns"
 
 
 class Grant(NamedTuple):
@@ -173,10 +181,10 @@ class AccessControlList:
         # Indexes derived from the grants.
         self._groups: dict[str, list[str]] = {}  # the groups of each name, sorted
         # (who, right, machine) -> path -> grant
-        self._paths: dict[tuple[str, str, str], dict[str, Grant]] = {}
+        self._grant_index: dict[tuple[str, str, str], dict[str, Grant]] = {}
         self._permission_counts: Counter[str] = Counter()  # the permissions of each name and group
         self._token_names: dict[str, list[str]] = {}  # the names of each token hash, oldest first
-        self._administrators = 0  # client names only
+        self._admin_count = 0  # client names only
 
     # --- permission checks ---
 
@@ -216,7 +224,7 @@ class AccessControlList:
         """
         principals = (name,) if self.administers(name) else self.speaks_for(name)
         for who in self.speaks_for(gateway):
-            paths = self._paths.get((who, IMPERSONATE, ""), {})
+            paths = self._grant_index.get((who, IMPERSONATE, ""), {})
             for each in principals:
                 if each in paths:
                     return paths[each]
@@ -234,16 +242,16 @@ class AccessControlList:
     def why(self, name: str, machine: str, need: RequiredPermission) -> Grant | None:
         """Return a grant that satisfies ``need``, or None if access is denied."""
         right, path = need
-        has_implied = machine in self.task_logs or self.feature < FEATURE_OWNERS
-        sufficient = (right, *INCLUDED_IN.get(right, ())) if has_implied else (right,)
-        if isinstance(need, WorkerNeed):
-            sufficient = (right, "claim")
+        allows_implied = machine in self.task_logs or self.feature < FEATURE_OWNERS
+        accepted_permissions = (right, *INCLUDED_IN.get(right, ())) if allows_implied else (right,)
+        if isinstance(need, WorkerPermission):
+            accepted_permissions = (right, "claim")
         for who in self.speaks_for(name):
-            if (who, ADMINISTER, "") in self._paths:
+            if (who, ADMINISTER, "") in self._grant_index:
                 return Grant(who, ADMINISTER)
-            for each in sufficient:
+            for each in accepted_permissions:
                 for scope in (machine, ""):
-                    paths = self._paths.get((who, each, scope))
+                    paths = self._grant_index.get((who, each, scope))
                     grant = None if paths is None else _covering_grant(paths, path)
                     if grant is not None:
                         return grant
@@ -261,7 +269,7 @@ class AccessControlList:
         changes = list(_parse_changes(command, self.feature))
         if self.grants and not self.administers(name):
             raise refusal(name, Grant(name, ADMINISTER))
-        if not self.grants and changes[0] != (_GRANT, Grant(name, ADMINISTER)):
+        if not self.grants and changes[0] != (_GRANT_TAG, Grant(name, ADMINISTER)):
             raise CommandFailed(
                 "there are no rights yet, and everybody may do everything: the first is your own to"
                 f" administer (paxos access grant {Grant(name, ADMINISTER)})"
@@ -269,7 +277,7 @@ class AccessControlList:
         self._validate(changes)
         self.version += 1
         for verb, grant in changes:
-            if verb == _GRANT:
+            if verb == _GRANT_TAG:
                 self._add(grant)
             else:
                 self._remove(grant)
@@ -280,13 +288,13 @@ class AccessControlList:
         """Check the table that ``changes`` would produce, without changing or copying this one."""
         exists: dict[Grant, bool] = {}
         for verb, grant in changes:
-            if verb == _REVOKE and not exists.get(grant, grant in self.grants):
+            if verb == _REVOKE_TAG and not exists.get(grant, grant in self.grants):
                 raise CommandFailed(f"there is no such grant: {grant}")
-            exists[grant] = verb == _GRANT
+            exists[grant] = verb == _GRANT_TAG
         added = {grant: after - (grant in self.grants) for grant, after in exists.items()}
         if len(self.grants) + sum(added.values()) > GRANTS_MAX:
             raise CommandFailed(f"too many grants: the limit is {GRANTS_MAX}")
-        if not self._administrators + sum(n for g, n in added.items() if _is_admin_grant(g)):
+        if not self._admin_count + sum(n for g, n in added.items() if _is_admin_grant(g)):
             raise CommandFailed(
                 "somebody must be able to change rights: grant another name to administer first"
             )
@@ -310,10 +318,12 @@ class AccessControlList:
         if query == b"mine":
             principals = self.speaks_for(name)
             own_grants = sorted(grant for grant in self.grants if grant.who in principals)
-            return _encode_lines([("", plain(name)), *((_GRANT, *grant) for grant in own_grants)])
+            return _encode_lines(
+                [("", plain(name)), *((_GRANT_TAG, *grant) for grant in own_grants)]
+            )
         if self.grants and not self.administers(name):
             raise refusal(name, Grant(name, ADMINISTER))
-        return _encode_lines([("", plain(name)), *self._lines()])
+        return _encode_lines([("", plain(name)), *self._to_rows()])
 
     def name_administrator(self, name: str) -> None:
         """Make ``name`` an administrator, when a cluster is bootstrapped with an existing ACL."""
@@ -327,10 +337,10 @@ class AccessControlList:
 
         Equal tables produce equal bytes.
         """
-        lines = self._lines()
+        lines = self._to_rows()
         return (
             _encode_lines(each)
-            for each in [(*lines, *((_OWNER, who, str(s)) for s, who in owners))]
+            for each in [(*lines, *((_OWNER_TAG, who, str(s)) for s, who in owners))]
         )
 
     def restore(self, chunks: Iterable[bytes]) -> dict[SessionId, str]:
@@ -341,28 +351,35 @@ class AccessControlList:
         text = b"".join(chunks).decode()
         for line in text.split("\n") if text else ():
             kind, *fields = line.split("\t")
-            if kind == _GRANT:
+            if kind == _GRANT_TAG:
                 grants[Grant(*fields)] = None
-            elif kind == _AUDIT:
+            elif kind == _AUDIT_TAG:
                 slot, calendar, author, action = fields
                 self.did.append(AuditEntry(int(slot), int(calendar), author, action))
             else:
-                ensure(kind == _OWNER, f"the snapshot's ACL has an unknown entry type {kind!r}")
+                ensure(kind == _OWNER_TAG, f"the snapshot's ACL has an unknown entry type {kind!r}")
                 *name, session = fields
                 owners[int(session)] = PROVED_BY.join(name)
         self._replace_grants(grants)
         return owners
 
-    def _lines(self) -> list[tuple[str, ...]]:
+    def _to_rows(self) -> list[tuple[str, ...]]:
         audit_lines = [
-            (_AUDIT, str(slot), str(at), author, action) for slot, at, author, action in self.did
+            (_AUDIT_TAG, str(slot), str(at), author, action)
+            for slot, at, author, action in self.did
         ]
-        return [*((_GRANT, *grant) for grant in sorted(self.grants)), *audit_lines]
+        return [*((_GRANT_TAG, *grant) for grant in sorted(self.grants)), *audit_lines]
 
     def _replace_grants(self, grants: Iterable[Grant]) -> None:
         self.version += 1
-        self.grants, self.tokens, self._paths, self._groups, self._token_names = {}, {}, {}, {}, {}
-        self._permission_counts, self._administrators = Counter(), 0
+        self.grants, self.tokens, self._grant_index, self._groups, self._token_names = (
+            {},
+            {},
+            {},
+            {},
+            {},
+        )
+        self._permission_counts, self._admin_count = Counter(), 0
         for grant in grants:
             self._add(grant)
 
@@ -371,8 +388,8 @@ class AccessControlList:
             return
         who, right, _, path = grant
         self.grants[grant] = None
-        self._paths.setdefault(grant[:3], {})[path] = grant
-        self._administrators += _is_admin_grant(grant)
+        self._grant_index.setdefault(grant[:3], {})[path] = grant
+        self._admin_count += _is_admin_grant(grant)
         if right == MEMBER:
             insort(self._groups.setdefault(who, []), GROUP + path)
         elif right == BEARER:
@@ -383,9 +400,9 @@ class AccessControlList:
 
     def _remove(self, grant: Grant) -> None:
         who, right, _, path = grant
-        del self.grants[grant], self._paths[grant[:3]][path]
-        _drop_if_empty(self._paths, grant[:3])
-        self._administrators -= _is_admin_grant(grant)
+        del self.grants[grant], self._grant_index[grant[:3]][path]
+        _drop_if_empty(self._grant_index, grant[:3])
+        self._admin_count -= _is_admin_grant(grant)
         if right == MEMBER:
             self._groups[who].remove(GROUP + path)
             _drop_if_empty(self._groups, who)
@@ -493,7 +510,11 @@ def _has_control_chars(text: str) -> bool:
 
 def _shell_quote(word: str) -> str:
     """Quote a word for a POSIX shell."""
-    return word if word and _SHELL_SAFE.issuperset(word) else "'" + word.replace("'", "'\\''") + "'"
+    return (
+        word
+        if word and _SHELL_SAFE_CHARS.issuperset(word)
+        else "'" + word.replace("'", "'\\''") + "'"
+    )
 
 
 def _encode_lines(lines: Iterable[Iterable[str]]) -> bytes:
@@ -506,7 +527,7 @@ def _parse_changes(command: bytes, feature: int) -> Iterator[tuple[str, Grant]]:
         raise CommandFailed(f"too many changes at once: the limit is {CHANGES_MAX}")
     for line in lines:
         verb, *fields = line.split("\t")
-        if verb not in (_GRANT, _REVOKE) or len(fields) != len(Grant._fields):
+        if verb not in (_GRANT_TAG, _REVOKE_TAG) or len(fields) != len(Grant._fields):
             raise CommandFailed("malformed: not a change of rights")
         grant = Grant(*fields)
         error = grant_fault(grant, feature)
@@ -535,8 +556,13 @@ def grant_fault(grant: Grant, feature: int = FEATURE) -> str:
         return "names are members of groups: write the name, member, and the group"
     if right == ADMINISTER and (machine or path):
         return f"to {ADMINISTER} is a right in the whole cluster: leave out where"
-    trimmed = path.rstrip("/") if feature >= FEATURE_KV else path.strip("/")
-    if trimmed != path or "//" in path or len(path) > PATH_CHARS_MAX or _has_control_chars(path):
+    trimmed_path = path.rstrip("/") if feature >= FEATURE_KV else path.strip("/")
+    if (
+        trimmed_path != path
+        or "//" in path
+        or len(path) > PATH_CHARS_MAX
+        or _has_control_chars(path)
+    ):
         return f"no right counts below {path!r}: a path is segments between single slashes"
     return ""
 

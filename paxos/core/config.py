@@ -46,12 +46,12 @@ Any replica serves them, and requests only a read barrier from the leader.
 """
 FEATURE_ACL = 3
 """The feature level that adds ACLs. The log records permissions and each submission's sender."""
-FEATURE_REQUESTS = 4
+FEATURE_REQUEST_LOOKUP = 4
 """The feature level at which replicas can report the outcome of a given request.
 
-``FEATURE_RESULTS`` is the same level. It lets diverged replicas identify the differing command.
+``FEATURE_RESULT_DIFF`` is the same level. It lets diverged replicas identify the differing command.
 """
-FEATURE_RESULTS = 4
+FEATURE_RESULT_DIFF = 4
 FEATURE_OWNERS = 5
 """The feature level at which commands carry their caller's name and leases have owners.
 
@@ -85,7 +85,7 @@ FEATURE_CHAINED_TIME = 8
 """The feature level at which a pipelined batch names the timestamp that it was measured from."""
 FEATURE_SCHEDULER = 8
 """The feature level at which the task log binds tasks to nodes late, and has schedules."""
-FEATURE_URGENT = 8
+FEATURE_URGENT_SUBMIT = 8
 """The feature level of the first release whose nodes accept ``UrgentSubmit``."""
 FEATURE_DELETIONS = 8
 """The feature level at which the configuration store records the keys of compacted deletions."""
@@ -251,14 +251,14 @@ class Configurations:
         if alpha < 1:
             raise ConfigurationInvalid(f"alpha must be at least 1, not {alpha}")
         self.alpha = alpha
-        self._bootstrap = founding
+        self._initial_configuration = founding
         self._timeline = [Governing(1, founding)]  # sorted by first slot, and so by version
         self._first_slots = [1]
         self._update_latest()
 
     def _update_latest(self) -> None:
         self.latest_first, self.latest = self._timeline[-1]
-        self._latest_only = (self.latest,)
+        self._latest_as_tuple = (self.latest,)
 
     def at(self, slot: Slot) -> Configuration:
         """Return the configuration that governs ``slot``.
@@ -272,7 +272,7 @@ class Configurations:
     def live(self, decided_through: Slot) -> tuple[Configuration, ...]:
         """Return the configurations that govern the alpha slots above ``decided_through``."""
         if decided_through + 1 >= self.latest_first:
-            return self._latest_only
+            return self._latest_as_tuple
         return tuple(each.configuration for each in self.governing(decided_through))
 
     def after(self, version: int) -> tuple[Governing, ...]:
@@ -301,7 +301,7 @@ class Configurations:
         """
         return tuple(
             Governing(first, configuration.at_addresses({}))
-            if configuration.version == self._bootstrap.version
+            if configuration.version == self._initial_configuration.version
             else Governing(first, configuration)
             for first, configuration in self.governing(through)
         )
@@ -342,10 +342,10 @@ class Configurations:
             "a snapshot's configurations are out of order",
         )
         # Snapshots omit the bootstrap URLs, so take them from this node's cluster file.
-        urls = {member.voter: member.url for member in self._bootstrap.members}
+        urls = {member.voter: member.url for member in self._initial_configuration.members}
         self._timeline = [
             Governing(first, configuration.at_addresses(urls))
-            if configuration.version == self._bootstrap.version
+            if configuration.version == self._initial_configuration.version
             else Governing(first, configuration)
             for first, configuration in governing
         ]

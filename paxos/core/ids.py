@@ -23,7 +23,7 @@ RequestNumber = int
 """The sequence number of a request within its session, starting at 1."""
 
 
-_NAME = re.compile(r"[0-9]{1,19}\.[0-9]{1,19}")
+_REQUEST_NAME_PATTERN = re.compile(r"[0-9]{1,19}\.[0-9]{1,19}")
 
 
 class RequestName(NamedTuple):
@@ -42,7 +42,10 @@ class RequestName(NamedTuple):
         Raises:
             ValueError: ``text`` is not a valid request name.
         """
-        if not _NAME.fullmatch(text) or max(name := cls(*map(int, text.split(".")))) >> 63:
+        if (
+            not _REQUEST_NAME_PATTERN.fullmatch(text)
+            or max(name := cls(*map(int, text.split(".")))) >> 63
+        ):
             raise ValueError(f"{text!r} is not a request name: use the form 17.42, as in errors")
         return name
 

@@ -212,8 +212,8 @@ class Heartbeat:
 
     def __str__(self) -> str:
         claim = "" if self.ballot.round == 0 else f" leads={self.ballot}"
-        lost = "" if self.ballot.round == 0 or self.connected else " unconnected"
-        return f"Heartbeat(#{self.number}{claim}{lost} decided={self.decided_through})"
+        connection_text = "" if self.ballot.round == 0 or self.connected else " unconnected"
+        return f"Heartbeat(#{self.number}{claim}{connection_text} decided={self.decided_through})"
 
 
 @dataclass(slots=True)
@@ -419,8 +419,8 @@ class Supports:
     machines: tuple[Support, ...]
 
     def __str__(self) -> str:
-        listed = " ".join(f"{m.machine}={m.oldest}..{m.newest}" for m in self.machines)
-        return f"Supports({listed}){'?' if self.wants_answer else ''}"
+        machines_text = " ".join(f"{m.machine}={m.oldest}..{m.newest}" for m in self.machines)
+        return f"Supports({machines_text}){'?' if self.wants_answer else ''}"
 
 
 @dataclass(slots=True)

@@ -25,8 +25,8 @@ from paxos.core.config import (
 from paxos.core.consensus.agreement import Agreement, Decisions
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.catch_up import CatchUpTracker
-from paxos.core.consensus.elector import Elector, Verdict
-from paxos.core.consensus.peer_log_positions import PeerLogs
+from paxos.core.consensus.elector import ElectionAction, Elector
+from paxos.core.consensus.peer_log_positions import PeerLogTracker
 from paxos.core.consensus.proposer import Phase
 from paxos.core.consensus.records import Recovered
 from paxos.core.consensus.value import Value
@@ -87,15 +87,15 @@ from paxos.core.messages import (
     TakeOver,
     TakeSnapshot,
 )
-from paxos.core.serving.administration import Administration
+from paxos.core.serving.administration import AdminHandler
 from paxos.core.serving.client_connections import ClientRouting
 from paxos.core.serving.divergence.result_diff import Difference
 from paxos.core.serving.executor import NO_SIZE_LIMIT, Executor, OnResults, Unpack
 from paxos.core.serving.reads.handler import ReadHandler
-from paxos.core.serving.reads.staleness import Staleness
+from paxos.core.serving.reads.staleness import StalenessTracker
 from paxos.core.serving.results import Applied
-from paxos.core.serving.snapshots.coordinator import Snapshots
-from paxos.core.serving.version_activation import Activation, MachineStatus
+from paxos.core.serving.snapshots.coordinator import SnapshotCoordinator
+from paxos.core.serving.version_activation import MachineStatus, VersionActivator
 from paxos.core.state_machine import StateMachine
 
 if TYPE_CHECKING:
@@ -219,10 +219,10 @@ class Replica:
         self._configurations = configurations
         self._limits = limits
         self._is_executor = Role.EXECUTOR in roles
-        self._dropped: Counter[str] = Counter()
+        self._drop_counts: Counter[str] = Counter()
         is_acceptor = Role.ACCEPTOR in roles
         self.agreement = Agreement(
-            me, is_acceptor, configurations, recovered, limits, timing, self._dropped
+            me, is_acceptor, configurations, recovered, limits, timing, self._drop_counts
         )
         # Shortcuts. Any operation that involves more than one of them goes through ``agreement``.
         self.acceptor = self.agreement.acceptor
@@ -234,8 +234,10 @@ class Replica:
         self.executor.on_results = on_results
         self.executor.acl.feature = configurations.at(1).feature
         timeout_s = timing.election_timeout_s
-        self.activation = Activation(me, self.agreement, self.elector, self.executor, timeout_s)
-        self.snapshots = Snapshots(
+        self.activation = VersionActivator(
+            me, self.agreement, self.elector, self.executor, timeout_s
+        )
+        self.snapshots = SnapshotCoordinator(
             me if self._is_executor else None,
             self.agreement,
             self.executor,
@@ -243,14 +245,12 @@ class Replica:
             timing=timing,
             recovered=recovered,
         )
-        self.administration = Administration(
-            me, is_acceptor, self.agreement, self.elector, timeout_s
-        )
-        self.peer_logs = PeerLogs(recovered.peer_logs)
+        self.administration = AdminHandler(me, is_acceptor, self.agreement, self.elector, timeout_s)
+        self.peer_logs = PeerLogTracker(recovered.peer_logs)
         self._peer_logs_rewritten_at: Slot = (
             recovered.compacted_through
         )  # when peer_logs was last rewritten
-        self._catch_up = CatchUpTracker(me, self.agreement, self.elector)
+        self._catch_up_tracker = CatchUpTracker(me, self.agreement, self.elector)
         self._clients = ClientRouting(limits)
         self.reads = ReadHandler(
             me,
@@ -265,11 +265,11 @@ class Replica:
             redirect=self._redirect,
         )
         self.backpressure = self.reads.backpressure
-        self._unapplied: list[tuple[Slot, Value]] = []  # ready slots, left for ``execute``
+        self._unapplied_slots: list[tuple[Slot, Value]] = []  # ready slots, left for ``execute``
         self._results: dict[tuple[ClientId, SessionId], list[Result]] = {}  # not yet sent
-        self._opened: list[tuple[ClientId, SessionOpened]] = []
-        self._on_event = self._event_handlers()
-        self._on_message = self._message_handlers()
+        self._opened_sessions: list[tuple[ClientId, SessionOpened]] = []
+        self._event_dispatch = self._build_event_handlers()
+        self._message_dispatch = self._build_message_handlers()
         decided = self.agreement.recover_decisions(recovered.held).ready
         for slot, value in decided if self._is_executor else ():
             applied = self.executor.apply(slot, value, configurations.at(slot).feature)
@@ -278,26 +278,26 @@ class Replica:
         self.executor.versions.on_rehearse = self.activation.rehearsals.begin
         self.proposer.record_applied_time(self.executor.moment, now)
 
-    def _event_handlers(self) -> dict[type, Callable[[Any, Instant, list[Effect]], None]]:
+    def _build_event_handlers(self) -> dict[type, Callable[[Any, Instant, list[Effect]], None]]:
         return {
             ReadsRequested: self.reads.on_reads,
             WatchRequested: self.reads.on_watch,
             WatchCancelled: self.reads.on_watch_cancelled,
             ClientProved: self._on_client_authenticated,
-            ClientGone: self._on_client_gone,
+            ClientGone: self._on_client_disconnected,
             PeerConnected: self._on_peer_connected,
             PeerDisconnected: self._on_peer_disconnected,
             PeerWentBack: self.snapshots.on_rollback,
             DeadlinePassed: self._on_deadline,
             DiskFull: self._on_disk_full,
-            AdminRequested: self._on_admin,
+            AdminRequested: self._on_admin_request,
             SnapshotSaved: self.snapshots.on_saved,
-            SnapshotNotSaved: self.snapshots.on_not_saved,
+            SnapshotNotSaved: self.snapshots.on_save_failed,
             SnapshotFetched: self._on_snapshot_fetched,
             SnapshotSpoilt: self.snapshots.on_corrupt,
         }
 
-    def _message_handlers(
+    def _build_message_handlers(
         self,
     ) -> dict[type, Callable[[Voter, Any, Instant, list[Effect]], None]]:
         return {
@@ -306,7 +306,7 @@ class Replica:
             Nack: self._on_nack,
             Compacted: self._on_compacted,
             Heartbeat: self._on_heartbeat,
-            HeartbeatAnswer: self._on_heartbeat_answer,
+            HeartbeatAnswer: self._on_heartbeat_response,
             CatchUp: self._on_catch_up,
             Decided: self._on_decided,
             SnapshotOffer: self.snapshots.on_offer,
@@ -316,7 +316,7 @@ class Replica:
             Settled: self._on_settled,
             TakeOver: self._on_take_over,
             BarrierRequest: self._on_barrier_request,
-            BarrierAnswer: self._on_barrier_answer,
+            BarrierAnswer: self._on_barrier_response,
             GaveResults: self.snapshots.on_results,
             Supports: self._on_supports,
             Rehearsed: self._on_rehearsed,
@@ -364,7 +364,7 @@ class Replica:
             self._on_submitted(event, now, out)
         else:
             self._apply_all(now, out)
-            self._on_event[type(event)](event, now, out)
+            self._event_dispatch[type(event)](event, now, out)
         # The event may have unblocked other work. The order of these steps matters. Request
         # promises from new members first, because proposals for their slots need them.
         if self._configurations.latest is not self.administration.seen_configuration:
@@ -381,22 +381,22 @@ class Replica:
             else:
                 self._apply_all(now, out)  # the permission check needs the current ACL
                 self._propose_during_change(now, out)
-            if self.reads.barrier.wants_round:
+            if self.reads.barrier.needs_round:
                 self.reads.begin_round(now, out)
         elif phase is Phase.READING:
-            if self.reads.barrier.wants_round:
+            if self.reads.barrier.needs_round:
                 self.reads.begin_round(now, out)
         elif self.elector.is_campaign_due:
             self._maybe_campaign(now, out)
         # This step comes after proposing, because an Accept carries the watermark (commit index)
         # and so makes a separate heartbeat unnecessary.
-        if self.learner.decided_through > before and not self._unapplied:
-            self._after_deciding(now, out)
-        if self.reads.staleness.wants_barrier:
+        if self.learner.decided_through > before and not self._unapplied_slots:
+            self._on_slots_decided(now, out)
+        if self.reads.staleness.needs_barrier:
             self.reads.request_barrier(now, out)
         # Finally, emit any captured snapshot, and the records that piggyback on other writes.
         self.snapshots.flush(out)
-        if self.peer_logs.has_unwritten:
+        if self.peer_logs.has_pending_records:
             self._write_peer_logs(out)
         return _without_replies(out) if self.snapshots.must_stop else out
 
@@ -408,21 +408,21 @@ class Replica:
             early: If true, apply the slots only on a leader, whose clients wait for the results.
         """
         out: list[Effect] = []
-        if self._unapplied and (not early or self.proposer.phase is Phase.LEADING):
+        if self._unapplied_slots and (not early or self.proposer.phase is Phase.LEADING):
             self._apply_all(now, out)
             self.snapshots.flush(out)
         return _without_replies(out) if self.snapshots.must_stop else out
 
     def _apply_all(self, now: Instant, out: list[Effect]) -> None:
-        if self._unapplied:
-            ready, self._unapplied = self._unapplied, []
+        if self._unapplied_slots:
+            ready, self._unapplied_slots = self._unapplied_slots, []
             self._apply(ready)
-            self._after_deciding(now, out)
+            self._on_slots_decided(now, out)
 
     def _write_peer_logs(self, out: list[Effect]) -> None:
         """Add the peers' log positions to another write, or write them alone if it is urgent."""
-        needs_own_write = self.peer_logs.is_urgent and not self.agreement.disk_full
-        if not needs_own_write and not any(
+        needs_dedicated_write = self.peer_logs.is_urgent and not self.agreement.disk_full
+        if not needs_dedicated_write and not any(
             isinstance(each, Persist) and each.records for each in out
         ):
             return
@@ -440,15 +440,15 @@ class Replica:
 
     def leader(self, now: Instant) -> NodeId:
         """Return the presumed leader, or 0 if none is known."""
-        return self._leader(now).node
+        return self._leader_ballot(now).node
 
     @property
-    def staleness(self) -> Staleness:
+    def staleness(self) -> StalenessTracker:
         """The staleness tracker for reads. An edge replaces it to track its own copy instead."""
         return self.reads.staleness
 
     @staleness.setter
-    def staleness(self, staleness: Staleness) -> None:
+    def staleness(self, staleness: StalenessTracker) -> None:
         self.reads.staleness = staleness
 
     def is_waiting(self, client: ClientId) -> bool:
@@ -471,7 +471,7 @@ class Replica:
             disk_full=self.agreement.disk_full,
             sessions=self.executor.sessions,
             pending_bytes=self.proposer.pending_bytes,
-            dropped=dict(self._dropped),
+            dropped=dict(self._drop_counts),
             waiting=self.waiting(now),
             machines=self.activation.status(),
             **self._membership_status(now),
@@ -509,7 +509,7 @@ class Replica:
             "lags": {v.node: max(0, through - a.decided_through) for v, a in reachable},
             "compacted_through": self.acceptor.compacted_through,
             "snapshot_through": self.snapshots.digest.slot,
-            "differs": {voter.node: slot for voter, slot in self.snapshots.differing.items()},
+            "differs": {voter.node: slot for voter, slot in self.snapshots.diverged_peers.items()},
             "differences": {
                 voter.node: difference
                 for voter, difference in self.snapshots.differences.items()
@@ -528,42 +528,42 @@ class Replica:
     # --- messages from replicas ---
 
     def _receive(self, sender: Voter, message: Any, now: Instant, out: list[Effect]) -> None:
-        handler = self._on_message.get(type(message))
+        handler = self._message_dispatch.get(type(message))
         if handler is None:
-            self._drop("not a message between replicas")
+            self._count_dropped_message("not a message between replicas")
         else:
             handler(sender, message, now, out)
 
     def _on_prepare(self, sender: Voter, m: Prepare, now: Instant, out: list[Effect]) -> None:
-        self.agreement.on_prepare(sender, m, self._leader(now), now.wall, out)
+        self.agreement.on_prepare(sender, m, self._leader_ballot(now), now.wall, out)
         self._check_preempted(self.acceptor.promised, BALLOT_ZERO, now, out)
 
     def _on_promise(self, sender: Voter, m: Promise, now: Instant, out: list[Effect]) -> None:
         self._handle_decisions(self.agreement.on_promise(sender, m, now), now, out)
-        self._catch_up.on_peer_progress(sender, m.decided_through, now, out)
+        self._catch_up_tracker.on_peer_progress(sender, m.decided_through, now, out)
 
     def _on_accept(self, sender: Voter, m: Accept, now: Instant, out: list[Effect]) -> None:
-        if not self.agreement.on_accept(sender, m, self._leader(now), out):
+        if not self.agreement.on_accept(sender, m, self._leader_ballot(now), out):
             return
         self._check_preempted(self.acceptor.promised, BALLOT_ZERO, now, out)
         decisions = self.agreement.on_watermark(m.ballot, m.decided_through)
         if decisions is not None:
             self._queue_decisions(decisions, now, out)
         if m.decided_through > self.learner.decided_through:
-            self._catch_up.on_accept(sender, m.decided_through, out)
+            self._catch_up_tracker.on_accept(sender, m.decided_through, out)
 
     def _on_nack(self, sender: Voter, m: Nack, now: Instant, out: list[Effect]) -> None:
         self.elector.observe_promise(m.promised)
         if m.ballot == self.proposer.ballot:
             self._check_preempted(m.promised, m.leader, now, out)
-        self._catch_up.on_peer_progress(sender, m.decided_through, now, out)
+        self._catch_up_tracker.on_peer_progress(sender, m.decided_through, now, out)
 
     def _on_compacted(self, sender: Voter, m: Compacted, now: Instant, out: list[Effect]) -> None:
         self.elector.observe_promise(m.promised)
         self.agreement.on_compacted(m)
         if m.ballot == self.proposer.ballot:
             self._check_preempted(m.promised, BALLOT_ZERO, now, out)
-        self._catch_up.on_peer_progress(sender, max(m.through, m.decided_through), now, out)
+        self._catch_up_tracker.on_peer_progress(sender, max(m.through, m.decided_through), now, out)
 
     def _on_heartbeat(self, sender: Voter, m: Heartbeat, now: Instant, out: list[Effect]) -> None:
         self.elector.handle_heartbeat(sender, m, now)
@@ -571,30 +571,30 @@ class Replica:
             self._check_preempted(m.ballot, m.ballot, now, out)
         self._handle_decisions(self.agreement.on_watermark(m.ballot, m.decided_through), now, out)
         through = self.learner.decided_through
-        answer = HeartbeatAnswer(
+        response = HeartbeatAnswer(
             m.number,
             self.acceptor.promised,
-            self._leader(now),
+            self._leader_ballot(now),
             not self.agreement.disk_full,
             through,
             now.wall,
             self.snapshots.digest,
             self.snapshots.results(sender),
         )
-        out.append(Send(sender.node, answer))
+        out.append(Send(sender.node, response))
         if m.log_end.batch and self._tracks_peer_logs:
             self.peer_logs.update(sender, m.log_end)
         self._compare_digests(sender, m, now, out)
-        self._catch_up.on_peer_progress(sender, m.decided_through, now, out)
+        self._catch_up_tracker.on_peer_progress(sender, m.decided_through, now, out)
 
     @property
     def _tracks_peer_logs(self) -> bool:
         return self._configurations.latest.feature >= FEATURE_ROLLBACK_DETECTION
 
-    def _on_heartbeat_answer(
+    def _on_heartbeat_response(
         self, sender: Voter, m: HeartbeatAnswer, now: Instant, out: list[Effect]
     ) -> None:
-        if self.elector.handle_answer(sender, m, now):
+        if self.elector.handle_heartbeat_response(sender, m, now):
             self.proposer.read_clock(sender, m, now)
         if self.activation.on_progress(sender, m.decided_through):
             self._plan_activation(now)
@@ -603,18 +603,18 @@ class Replica:
         if self.proposer.can_confirm_reads and self.elector.has_sent(m.number):
             self.reads.confirm(sender, m.number, now, out)
         self._compare_digests(sender, m, now, out)
-        self._catch_up.on_peer_progress(sender, m.decided_through, now, out)
+        self._catch_up_tracker.on_peer_progress(sender, m.decided_through, now, out)
 
     def _compare_digests(
         self, sender: Voter, m: Heartbeat | HeartbeatAnswer, now: Instant, out: list[Effect]
     ) -> None:
         if self.snapshots.on_heartbeat(sender, m, now, out):
-            self._drop("another state at an equal slot")
+            self._count_dropped_message("another state at an equal slot")
 
     def _on_catch_up(self, sender: Voter, m: CatchUp, now: Instant, out: list[Effect]) -> None:
-        values, through = self.agreement.decided_above(m.after), self.learner.decided_through
+        values, through = self.agreement.decided_values_after(m.after), self.learner.decided_through
         if values and not self.snapshots.should_send_snapshot(
-            m.after, self.activation.may_lack_code(sender)
+            m.after, self.activation.may_be_incompatible(sender)
         ):
             out.append(Send(sender.node, Decided(m.after + 1, values, through)))
         else:
@@ -625,8 +625,8 @@ class Replica:
         if decisions is None:
             return  # the disk is full; the values will be requested again
         self._handle_decisions(decisions, now, out)
-        self._catch_up.on_response()
-        self._catch_up.on_peer_progress(sender, m.decided_through, now, out)
+        self._catch_up_tracker.on_response()
+        self._catch_up_tracker.on_peer_progress(sender, m.decided_through, now, out)
 
     # --- snapshots ---
 
@@ -643,7 +643,9 @@ class Replica:
         decisions = self.snapshots.on_fetched(event, now, out)
         self._handle_decisions(decisions, now, out)
         if decisions is not None and source is not None:
-            self._catch_up.enqueue(source, out)  # the others may have compacted the next slots
+            self._catch_up_tracker.request_values(
+                source, out
+            )  # the others may have compacted the next slots
 
     # --- deciding ---
 
@@ -653,7 +655,7 @@ class Replica:
         """Handle newly learned decisions, if any, and apply the ready slots."""
         if decisions is not None:
             self._queue_decisions(decisions, now, out)
-            ready, self._unapplied = self._unapplied, []
+            ready, self._unapplied_slots = self._unapplied_slots, []
             self._apply(ready)
 
     def _queue_decisions(self, decisions: Decisions, now: Instant, out: list[Effect]) -> None:
@@ -662,7 +664,7 @@ class Replica:
             self._stop_proposing(now, out)
             self.elector.on_preempted(self.proposer.ballot, BALLOT_ZERO, now)
         out.extend(decisions.writes)
-        self._unapplied += decisions.ready
+        self._unapplied_slots += decisions.ready
 
     def _apply(self, ready: Iterable[tuple[Slot, Value]]) -> None:
         if not self._is_executor:
@@ -680,11 +682,11 @@ class Replica:
                     if client is not None:
                         self._results.setdefault((client, key[0]), []).extend(results)
             for nonce, session in applied.opened:
-                client = self._clients.pending_opens.owner(nonce)
+                client = self._clients.pending_sessions.owner(nonce)
                 if client is not None:
-                    self._opened.append((client, SessionOpened(nonce, session)))
+                    self._opened_sessions.append((client, SessionOpened(nonce, session)))
 
-    def _after_deciding(self, now: Instant, out: list[Effect]) -> None:
+    def _on_slots_decided(self, now: Instant, out: list[Effect]) -> None:
         """Update timers and respond to waiting clients after the decided prefix has grown."""
         self.proposer.record_applied_time(self.executor.moment, now)
         phase, through = self.proposer.phase, self.learner.decided_through
@@ -695,16 +697,16 @@ class Replica:
             self.proposer.owe_notice(through, now)
             if self.activation.is_needed and self.proposer.is_activating:
                 self._plan_activation(now)
-        if self._opened:
-            out.extend([Reply(client, opened) for client, opened in self._opened])
-            self._opened = []
+        if self._opened_sessions:
+            out.extend([Reply(client, opened) for client, opened in self._opened_sessions])
+            self._opened_sessions = []
         if self._results:
             for (client, session), results in self._results.items():
                 out.append(Reply(client, Results(session, tuple(results))))
             self._results = {}
         self.snapshots.on_progress()
         if self._clients.waiting:
-            self.reads.serve_ready(out)
+            self.reads.serve_ready_reads(out)
         if self._clients.watches_by_client:
             self.reads.poll_watches(out)
 
@@ -725,8 +727,8 @@ class Replica:
         if not self.proposer.is_outbid_by(ballot):
             return
         was_leader, old_ballot = self.proposer.leading, self.proposer.ballot
-        is_transfer, answers = self.administration.on_preempted(ballot)
-        out.extend(answers)
+        is_transfer, responses = self.administration.on_preempted(ballot)
+        out.extend(responses)
         self._stop_proposing(now, out)
         if was_leader and is_transfer:
             self.elector.on_step_down(now)
@@ -748,7 +750,7 @@ class Replica:
             return
         through = self.learner.decided_through
         verdict = self.elector.check_follower(through, now)
-        if verdict is not Verdict.CAMPAIGN or not self.agreement.may_campaign:
+        if verdict is not ElectionAction.CAMPAIGN or not self.agreement.may_campaign:
             has_timed_out = self.elector.is_campaign_due or not self.elector.is_eligible(through)
             if has_timed_out and self.proposer.phase is Phase.PREPARING:
                 # The campaign timed out. Continuing it could depose a newly elected leader when a
@@ -810,20 +812,20 @@ class Replica:
         if self.proposer.can_confirm_reads:
             self.reads.on_barrier_request(sender, m, out)
         else:
-            self._drop("asked for a barrier, and does not lead")
+            self._count_dropped_message("asked for a barrier, and does not lead")
 
-    def _on_barrier_answer(
+    def _on_barrier_response(
         self, sender: Voter, m: BarrierAnswer, now: Instant, out: list[Effect]
     ) -> None:
         self._handle_decisions(self.agreement.on_watermark(m.ballot, m.decided_through), now, out)
-        self._catch_up.on_peer_progress(sender, m.decided_through, now, out)
-        self.reads.on_barrier_answer(m, out)
+        self._catch_up_tracker.on_peer_progress(sender, m.decided_through, now, out)
+        self.reads.on_barrier_response(m, out)
 
     # --- membership ---
 
     def _request_settle(self, is_retry: bool, now: Instant, out: list[Effect]) -> None:
         """Send Settle once all slots before the latest configuration takes effect are decided."""
-        if self.administration.must_settle(is_retry):
+        if self.administration.should_send_settle(is_retry):
             if not is_retry:
                 self._send_heartbeats(now, out)  # tell the voters the watermark first
             settle, voters = self.administration.request_settle()
@@ -846,11 +848,11 @@ class Replica:
         busy = self.proposer.phase is not Phase.IDLE or not self.agreement.may_campaign
         eligible = self.elector.is_eligible(self.learner.decided_through)
         if m.ballot.node != sender.node or stale or busy or not eligible:
-            self._drop("not to take over now")
+            self._count_dropped_message("not to take over now")
         else:
             self._campaign(now, out)
 
-    def _on_admin(self, event: AdminRequested, now: Instant, out: list[Effect]) -> None:
+    def _on_admin_request(self, event: AdminRequested, now: Instant, out: list[Effect]) -> None:
         client, request = event.client, event.request
         is_handled_locally = self.proposer.leading or isinstance(request, TakeSnapshot)
         if is_handled_locally and not self.may_administer(client):
@@ -906,7 +908,7 @@ class Replica:
                 if first:
                     self._clients.sessions.add(client, key)
                 else:
-                    self._clients.pending_opens.add(client, session)
+                    self._clients.pending_sessions.add(client, session)
             else:
                 text = "the leader holds too much that waits for a slot"
                 out.append(Reply(client, Overloaded(session, first, 100, text)))
@@ -917,7 +919,7 @@ class Replica:
         configuration = self._configurations.at(self.learner.decided_through + 1)
         return configuration.feature >= FEATURE_ACL
 
-    def _on_client_gone(self, event: ClientGone, now: Instant, out: list[Effect]) -> None:
+    def _on_client_disconnected(self, event: ClientGone, now: Instant, out: list[Effect]) -> None:
         self._clients.remove_client(event.client)
         self.reads.on_client_closed(event.client)
         self.proposer.forget(event.client)
@@ -926,7 +928,7 @@ class Replica:
 
     def _redirect(self, clients: list[ClientId], now: Instant, out: list[Effect]) -> None:
         """Redirect each client once to the presumed leader."""
-        hint = Redirect(self._leader(now).node)
+        hint = Redirect(self._leader_ballot(now).node)
         out.extend(Reply(client, hint) for client in dict.fromkeys(clients))
 
     # --- connections, time, disk ---
@@ -946,16 +948,16 @@ class Replica:
         self.administration.on_disconnected(event.peer)
         self.activation.on_disconnected(event.peer)
         self._plan_activation(now)
-        if self.reads.barrier.in_round:
+        if self.reads.barrier.is_round_active:
             self._send_heartbeats(now, out)  # the barrier may be waiting for this peer, so ask all
         reachable = sorted(voter for voter in self.elector.reachable(now) if voter != event.peer)
         self.snapshots.on_disconnected(event.peer, reachable, now, out)
-        self._catch_up.on_disconnected(event.peer)
+        self._catch_up_tracker.on_disconnected(event.peer)
 
     def _on_deadline(self, event: DeadlinePassed, now: Instant, out: list[Effect]) -> None:
         if self.proposer.can_confirm_reads:
             self._maybe_step_down(now, out)
-        is_heartbeat = self.elector.heartbeat_due(now)
+        is_heartbeat = self.elector.is_heartbeat_due(now)
         if self.activation.is_needed and self.activation.on_deadline(is_heartbeat, now, out):
             self._plan_activation(now)
         if is_heartbeat:
@@ -967,7 +969,7 @@ class Replica:
                 if (due := self.executor.next_batch_at) is not None:
                     self.proposer.request_timer_batch(due, self.executor.time, now)
                 if self.activation.is_needed:
-                    self.activation.enqueue(now, out)
+                    self.activation.request_reports(now, out)
         elif self.proposer.notice_due(now):
             self._send_heartbeats(now, out, event.log_end)
         out.extend(self.agreement.resend(now))
@@ -984,11 +986,11 @@ class Replica:
             now,
             disk_full=self.agreement.disk_full,
         )
-        has_space_again = verdict is Verdict.WAIT and not self.proposer.leading
-        if verdict is Verdict.STEP_DOWN or has_space_again:
+        is_disk_recovered = verdict is ElectionAction.WAIT and not self.proposer.leading
+        if verdict is ElectionAction.STEP_DOWN or is_disk_recovered:
             self._stop_proposing(now, out)
             self.elector.on_step_down(now)
-        elif verdict is Verdict.READ_ONLY and self.proposer.leading:
+        elif verdict is ElectionAction.READ_ONLY and self.proposer.leading:
             self.proposer.enter_read_only()
             self._redirect([*self._clients.routed_clients(), *self.administration.stop()], now, out)
             self._send_heartbeats(now, out)  # prompt a node that can lead to campaign
@@ -1003,7 +1005,7 @@ class Replica:
 
     # --- helpers ---
 
-    def _leader(self, now: Instant) -> Ballot:
+    def _leader_ballot(self, now: Instant) -> Ballot:
         """Return the ballot of the presumed leader, which may be this node."""
         return (
             self.proposer.ballot
@@ -1011,8 +1013,8 @@ class Replica:
             else self.elector.leader(now)
         )
 
-    def _drop(self, reason: str) -> None:
-        self._dropped[reason] += 1
+    def _count_dropped_message(self, reason: str) -> None:
+        self._drop_counts[reason] += 1
 
 
 def _without_replies(effects: list[Effect]) -> list[Effect]:

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from paxos.core.config import Governing
 from paxos.core.ids import Slot
 
-SESSIONS = ""
+SESSIONS_SECTION = ""
 """The name of the session table's snapshot section. No state machine may use it."""
 
 

@@ -84,13 +84,13 @@ class Stamp(_StampFields):
         return "calendar" in self.__dict__
 
 
-UNKNOWN_MACHINE = "no state machine is named"
+UNKNOWN_MACHINE_PREFIX = "no state machine is named"
 """The start of the error for a state machine that the cluster does not run."""
 
-CHECKED_BYTES = 256 * 1024
+MIGRATION_CHECK_BYTES = 256 * 1024
 """How much of a migrated snapshot the digest in an activation covers. It must never change."""
 
-CRASHED = "unhandled exception in the state machine: "
+CRASH_PREFIX = "unhandled exception in the state machine: "
 """From feature level 6 on, precedes the class name of any exception but ``CommandFailed``."""
 
 
@@ -219,7 +219,7 @@ class RequiredPermission(NamedTuple):
     path: str | None = ""
 
 
-class StoredNeed(RequiredPermission):
+class StoredPathPermission(RequiredPermission):
     """A ``RequiredPermission`` whose path comes from the state, not from the request.
 
     A refusal names the path only if the caller may read it.
@@ -228,7 +228,7 @@ class StoredNeed(RequiredPermission):
     __slots__ = ()
 
 
-class WorkerNeed(RequiredPermission):
+class WorkerPermission(RequiredPermission):
     """The permission to read about a task log's workers, which ``submit`` does not imply."""
 
     __slots__ = ()
@@ -254,26 +254,26 @@ class SharedUse(Ownership):
     __slots__ = ()
 
 
-class FromFeature(Ownership):
-    """A marker among a command's needs; see ``FROM_FEATURE_KV``."""
+class FeatureGate(Ownership):
+    """A marker among a command's needs; see ``KV_FEATURE_GATE``."""
 
     __slots__ = ()
     feature = FEATURE_KV
 
 
-class _FromExactRequests(FromFeature):
+class _ExactRequestsGate(FeatureGate):
     __slots__ = ()
     feature = FEATURE_EXACT_REQUESTS
 
 
-FROM_FEATURE_KV = FromFeature("", "")
+KV_FEATURE_GATE = FeatureGate("", "")
 """Marks a command that ``apply`` must reject below feature level 7. For built-in state machines.
 
 Below that level, the needs that follow it are not checked. The command then fails as malformed, as
 it does on the nodes of earlier releases, instead of being denied on only some replicas.
 """
 
-FROM_FEATURE_EXACT = _FromExactRequests("", "")
+EXACT_REQUESTS_GATE = _ExactRequestsGate("", "")
 """The same for feature level 8, and a typed command in request format 2."""
 
 
@@ -308,7 +308,7 @@ class Batched(StateMachine, Protocol):
         """
 
 
-def batched(machine: StateMachine) -> Batched | None:
+def as_batch_machine(machine: StateMachine) -> Batched | None:
     """Return ``machine`` if the class that defines its ``apply`` also defines ``apply_all``."""
     owner = next((each for each in type(machine).__mro__ if "apply" in vars(each)), object)
     return machine if "apply_all" in vars(owner) and isinstance(machine, Batched) else None
@@ -390,7 +390,7 @@ def migrate(machine: object, before: int, version: int, at: Stamp) -> None:
             step(at.at_version(each))
 
 
-def start_at_newest(machine: object) -> int:
+def migrate_to_newest(machine: object) -> int:
     """Bring a new state machine that runs without a node to its newest version, and return that."""
     oldest, newest = supported_versions(machine)
     if not isinstance(machine, HasSchema):

@@ -22,7 +22,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import assert_never
 
-from paxos.core.consensus.thrifty import Thrifty
+from paxos.core.consensus.thrifty import ThriftyRouter
 from paxos.core.effects import (
     Compact,
     Effect,
@@ -57,13 +57,13 @@ class StepOrder:
     """Calls ``Replica.take``."""
     _execute: Callable[[Instant, bool], list[Effect]]
     """Calls ``Replica.execute``. The second argument is ``early``."""
-    _post: Callable[[Send], None]
+    _buffer_message: Callable[[Send], None]
     """Buffers a message until ``_flush``. A message to this node goes to ``_loopback``."""
-    _answer: Callable[[ClientId, ClientAnswer], None]
+    _buffer_response: Callable[[ClientId, ClientAnswer], None]
     """Buffers a client response until ``_flush``."""
     _flush: Callable[[], None]
     """Sends everything that is buffered."""
-    _stage: Callable[[Persist], None]
+    _stage_write: Callable[[Persist], None]
     """Queues records, and the messages that depend on them, after all earlier ones."""
     _write: Callable[[], Sequence[Send]]
     """Starts writing the staged records, unless a write is in flight.
@@ -77,7 +77,9 @@ class StepOrder:
         self._me = me
         self._now = now
         self._loopback: deque[PeerMessage] = deque()
-        self._thrifty: Thrifty | None = None  # set by a subclass that wakes at its deadline
+        self._thrifty_router: ThriftyRouter | None = (
+            None  # set by a subclass that wakes at its deadline
+        )
 
     def _run_iteration(self) -> bool:
         """Run one event loop iteration.
@@ -86,9 +88,9 @@ class StepOrder:
         """
         self._process_input()
         self._process_deadline()
-        if self._thrifty is not None and self._thrifty.has_work:
-            for send in self._thrifty.expire(self._now.monotonic):
-                self._post(send)
+        if self._thrifty_router is not None and self._thrifty_router.has_work:
+            for send in self._thrifty_router.expire(self._now.monotonic):
+                self._buffer_message(send)
         return self._send_and_write()
 
     def _send_and_write(self) -> bool:
@@ -99,17 +101,17 @@ class StepOrder:
         self._flush()
         if effects := self._execute(self._now, True):
             self._respond(effects)
-        released = self._write()
-        if released:
-            for send in released:
-                self._post(send)
+        durable_sends = self._write()
+        if durable_sends:
+            for send in durable_sends:
+                self._buffer_message(send)
             if self._loopback:
                 self._now = self._read_clocks()  # the write may have been slow
                 self._deliver_to_self()
             self._flush()
         if effects := self._execute(self._now, False):
             self._respond(effects)
-        return bool(released)
+        return bool(durable_sends)
 
     def _respond(self, effects: list[Effect]) -> None:
         """Carry out the effects of applying slots."""
@@ -131,15 +133,15 @@ class StepOrder:
     def _run_effects(self, effects: Iterable[Effect]) -> None:
         for effect in effects:
             if isinstance(effect, Send):
-                if self._thrifty is None:
-                    self._post(effect)
+                if self._thrifty_router is None:
+                    self._buffer_message(effect)
                 else:
-                    for send in self._thrifty.route(effect, self._now.monotonic):
-                        self._post(send)
+                    for send in self._thrifty_router.route(effect, self._now.monotonic):
+                        self._buffer_message(send)
             elif isinstance(effect, Persist):
-                self._stage(effect)
+                self._stage_write(effect)
             elif isinstance(effect, Reply):
-                self._answer(effect.client, effect.message)
+                self._buffer_response(effect.client, effect.message)
             elif isinstance(effect, SaveSnapshot | Compact | ServeSnapshot | StoreChunk):
                 self._run_snapshot_effect(effect)
             else:

@@ -14,19 +14,19 @@ from paxos import cluster as cluster_file
 from paxos.cluster import FILE_NAME, ClusterFile
 from paxos.cluster.storage import open_storage
 from paxos.core.errors import ConfigurationInvalid
-from paxos.edge.follower import MACHINE
-from paxos.fleet.key_layout import site_of
+from paxos.edge.follower import CONFIG_MACHINE
+from paxos.fleet.key_layout import site_from_scope
 from paxos.storage.base import Storage, StorageError
-from paxos.storage.deferred_start import open_deferrable
+from paxos.storage.deferred_start import open_deferrable_storage
 
-COPY_MACHINE = "statemachines.config_copy:ConfigCopy"
+COPY_MACHINE_CLASS = "statemachines.config_copy:ConfigCopy"
 """The state machine of an edge. The text is stored in every edge's cluster file."""
 
-SITE_NAME: Final = "site.json"
-SCOPE_NAME: Final = "scope.json"
+SITE_FILE_NAME: Final = "site.json"
+SCOPE_FILE_NAME: Final = "scope.json"
 """Written by releases up to 0.4.0, which named the site after the first prefix in this file."""
 
-_NODE_NAME: Final = "node-1"
+_NODE_DIRECTORY_NAME: Final = "node-1"
 _UNUSED_LOG_FILES: Final = frozenset({"lock", "identity", "segment-0000000001"})
 """The file stems of a log that was never opened. Opening a log creates its second segment."""
 
@@ -45,12 +45,12 @@ def bootstrap_or_load(data: Path) -> ClusterFile:
                 if not (data / FILE_NAME).exists():
                     _remove_interrupted_bootstrap(data)
                     return cluster_file.bootstrap_cluster(
-                        data, replicas=1, machines={MACHINE: COPY_MACHINE}
+                        data, replicas=1, machines={CONFIG_MACHINE: COPY_MACHINE_CLASS}
                     )
         except OSError as error:
             raise StorageError(f"{data}: cannot be created: {error.strerror or error}") from error
     cluster = cluster_file.load(data / FILE_NAME)
-    if cluster.machines.get(MACHINE) != COPY_MACHINE:
+    if cluster.machines.get(CONFIG_MACHINE) != COPY_MACHINE_CLASS:
         raise ConfigurationInvalid(
             f"{data} holds a replica of a cluster, not an edge: name another directory"
         )
@@ -72,11 +72,11 @@ def _lock_directory(directory: Path) -> Iterator[None]:
 
 def _remove_interrupted_bootstrap(data: Path) -> None:
     """Empty the directory if it holds nothing but an unused log and an unfinished cluster file."""
-    log, temporary = data / _NODE_NAME, (data / FILE_NAME).with_suffix(".tmp")
-    if not log.is_dir() or not set(data.iterdir()) <= {log, temporary}:
+    log, temp_path = data / _NODE_DIRECTORY_NAME, (data / FILE_NAME).with_suffix(".tmp")
+    if not log.is_dir() or not set(data.iterdir()) <= {log, temp_path}:
         return
     if all(path.stem in _UNUSED_LOG_FILES for path in log.iterdir()):
-        temporary.unlink(missing_ok=True)
+        temp_path.unlink(missing_ok=True)
         shutil.rmtree(log)
 
 
@@ -84,19 +84,19 @@ def open_log(cluster: ClusterFile) -> Storage:
     """Open the edge's log. Unlike a replica's log, it can be loaded while the disk is full."""
     if cluster.storage != "segments":
         return open_storage(cluster, 1)
-    return open_deferrable(cluster.data_directory(1), cluster.identity(1))
+    return open_deferrable_storage(cluster.data_directory(1), cluster.identity(1))
 
 
-def stored_site(data: Path) -> str | None:
+def read_site_name(data: Path) -> str | None:
     """Return the name that the edge has used for its site so far, or None for a new edge.
 
     Raises:
         ConfigurationInvalid: The file that holds the name is corrupt.
     """
-    for name in (SITE_NAME, SCOPE_NAME):
+    for name in (SITE_FILE_NAME, SCOPE_FILE_NAME):
         try:
             stored = json.loads((data / name).read_bytes())
-            return str(stored["site"]) if name == SITE_NAME else site_of(stored)
+            return str(stored["site"]) if name == SITE_FILE_NAME else site_from_scope(stored)
         except (FileNotFoundError, NotADirectoryError):
             continue
         except (ValueError, LookupError, TypeError) as error:
@@ -106,9 +106,9 @@ def stored_site(data: Path) -> str | None:
     return None
 
 
-def store_site(data: Path, site: str) -> None:
+def write_site_name(data: Path, site: str) -> None:
     """Durably record the name of the edge's site. The caller must hold the lock of the log."""
-    path = data / SITE_NAME
+    path = data / SITE_FILE_NAME
     try:
         path.with_suffix(".tmp").unlink(missing_ok=True)  # left by an interrupted start
         cluster_file.write_durably(path, json.dumps({"site": site}))

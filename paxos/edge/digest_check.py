@@ -59,7 +59,7 @@ async def find_mismatch(
         start: str | None = ""
         while start is not None:
             # Compare each page at its own revision: a large scope could outlast the history.
-            local_revision = await _revision(machine, local)
+            local_revision = await _read_revision(machine, local)
             query = digest_query(prefix, start, None, None, query_format)
             revision, digest, stop = decode_digest(
                 (await cluster.read(machine, query, max_age=0.0)).data
@@ -108,7 +108,7 @@ async def _check_range(
     return "the copy does not catch up with the cluster"
 
 
-async def _revision(machine: str, local: Client) -> int:
+async def _read_revision(machine: str, local: Client) -> int:
     return decode_status((await local.read(machine, status_query())).data).position.revision
 
 
@@ -119,9 +119,9 @@ async def _digest_matches(
 
     If the copy has not reached that revision, its current revision is compared instead.
     """
-    revision = min(revision, await _revision(machine, local))
+    revision = min(revision, await _read_revision(machine, local))
     query = digest_query(
         expected.prefix, expected.start, expected.stop, revision, expected.query_format
     )
-    answer = await local.read(machine, query)
-    return decode_digest(answer.data)[1:] == (expected.digest, None)
+    response = await local.read(machine, query)
+    return decode_digest(response.data)[1:] == (expected.digest, None)

@@ -11,7 +11,7 @@ from paxos.core.state_machine import CommandFailed
 from paxos.errors import NoReplicaReachable, OutcomeUnknown, RequestForbidden, RequestRefused
 from paxos.security.settings import CredentialsInvalid
 from statemachines.common.client import MachineClient
-from statemachines.common.quota import QUOTA_EXCEEDED
+from statemachines.common.quota import QUOTA_EXCEEDED_PREFIX
 from statemachines.common.requests import AnswerInvalid, RequestInvalid
 
 _TOO_LONG = re.compile(r"a (command|submission) may have \d+ bytes, not \d+").search
@@ -22,7 +22,7 @@ class StoreFailed(PaxosError):
     """The edge could not write to its own log, typically because its disk is full."""
 
 
-FAILURES: Final = (
+RECOVERABLE_ERRORS: Final = (
     RequestRefused,
     OutcomeUnknown,
     CommandFailed,
@@ -34,7 +34,7 @@ FAILURES: Final = (
 """The errors that an edge survives. Any other exception is a bug, and stops the edge."""
 
 
-class Cause(StrEnum):
+class FailureCause(StrEnum):
     """Why a request failed. The values appear in an edge's status and metrics."""
 
     UNREACHABLE = "unreachable"
@@ -46,28 +46,28 @@ class Cause(StrEnum):
     """The only permanent cause: the request itself is unacceptable, so a retry cannot succeed."""
 
 
-def cause_of(error: BaseException) -> Cause:
-    """Classify one of the ``FAILURES``."""
+def classify_error(error: BaseException) -> FailureCause:
+    """Classify one of the ``RECOVERABLE_ERRORS``."""
     match error:
         case StoreFailed():
-            return Cause.DISK
+            return FailureCause.DISK
         case CredentialsInvalid():
-            return Cause.CERTIFICATE
+            return FailureCause.CERTIFICATE
         case NoReplicaReachable() if "certificate" in error.reason:
-            return Cause.CERTIFICATE  # the TLS handshake failed, on either side
+            return FailureCause.CERTIFICATE  # the TLS handshake failed, on either side
         case RequestForbidden():
-            return Cause.DENIED
-        case CommandFailed() if str(error).startswith(QUOTA_EXCEEDED):
-            return Cause.QUOTA
+            return FailureCause.DENIED
+        case CommandFailed() if str(error).startswith(QUOTA_EXCEEDED_PREFIX):
+            return FailureCause.QUOTA
         case CommandFailed() | RequestInvalid():
-            return Cause.REJECTED
+            return FailureCause.REJECTED
         case RequestRefused() if _TOO_LONG(error.reason):
-            return Cause.REJECTED
+            return FailureCause.REJECTED
         case _:
-            return Cause.UNREACHABLE
+            return FailureCause.UNREACHABLE
 
 
-async def store(local: MachineClient, machine: str, command: bytes) -> None:
+async def apply_locally(local: MachineClient, machine: str, command: bytes) -> None:
     """Apply a command to the edge's own replica.
 
     Raises:

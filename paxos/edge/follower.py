@@ -23,27 +23,27 @@ from paxos.client.client import Client
 from paxos.core.state_machine import CommandFailed
 from paxos.edge.conflicts import Rules, UploadResult
 from paxos.edge.digest_check import find_mismatch, is_complete
-from paxos.edge.failures import FAILURES, Cause, cause_of, store
-from paxos.edge.formats import format_of, read_full_revisions
+from paxos.edge.failures import RECOVERABLE_ERRORS, FailureCause, apply_locally, classify_error
+from paxos.edge.formats import detect_query_format, read_full_revisions
 from paxos.edge.reporting import Reporter
 from paxos.edge.resync import RateLimiter, Resynchronizer
-from paxos.edge.staleness import CopyStaleness, elapsed
+from paxos.edge.staleness import EdgeStalenessTracker, elapsed_us
 from paxos.edge.uplink import Uplink
 from paxos.edge.uploader import Uploader
 from paxos.edge.upstream import ClientFactory
 from paxos.errors import RequestForbidden, RequestRefused, ResultTooLarge
-from paxos.fleet.key_layout import SCHEMAS, internal_prefix, report_key
+from paxos.fleet.key_layout import SCHEMAS_KEY, internal_prefix, report_key
 from paxos.logging.setup import NodeLog
-from statemachines.config_copy.machine import REPAIR, REPLACE, UPDATE
+from statemachines.config_copy.machine import MODE_REPAIR, MODE_REPLACE, MODE_UPDATE
 from statemachines.config_copy.requests import (
     CopyPosition,
     apply_changes_command,
     apply_changes_commands,
-    confirm_command,
-    decode_names,
+    changes_since_query,
+    confirm_complete_command,
+    decode_key_infos,
     decode_status,
-    names_query,
-    since_query,
+    key_info_query,
     status_query,
 )
 from statemachines.edge_config.client import (
@@ -52,12 +52,12 @@ from statemachines.edge_config.client import (
     decode_failure,
 )
 from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT
-from statemachines.edge_config.request_formats import prefix_format
+from statemachines.edge_config.request_formats import format_for_prefix
 
-MACHINE = "config"
+CONFIG_MACHINE = "config"
 """The state machine name of the configuration store, in the cluster and at the edge."""
 
-REFRESH_S = 5.0
+POLL_INTERVAL_S = 5.0
 """The polling interval when nothing changes. It roughly limits the staleness of the copy."""
 
 POLL_MAX_AGE_S = 1.0
@@ -75,14 +75,14 @@ RELAY_BYPASS_S = 3600.0
 CONNECT_TIMEOUT_S = 5.0
 """The timeout of the first request on a new connection."""
 
-CHECKPOINT_REVISIONS, CHECKPOINT_S = 1000, 60.0
+CHECKPOINT_REVISIONS, CHECKPOINT_INTERVAL_S = 1000, 60.0
 """Thresholds for storing a newer revision when no key in scope has changed.
 
 Storing a revision costs a disk write, so the edge does so only when the stored revision is more
-than ``CHECKPOINT_REVISIONS`` behind and more than ``CHECKPOINT_S`` seconds old.
+than ``CHECKPOINT_REVISIONS`` behind and more than ``CHECKPOINT_INTERVAL_S`` seconds old.
 """
 
-IDLE_CLOSE_S = 10.0
+IDLE_CLOSE_INTERVAL_S = 10.0
 """The interval at which the upload connection is closed, if it is idle.
 
 All edges upload to the same leader. There, an idle connection uses as much memory as a connection
@@ -92,7 +92,7 @@ that watches for changes.
 STOP_TIMEOUT_S = 1.0
 """How long a stopping edge waits for the cluster to store its last report."""
 
-SCAN_MAX = DEFAULT_LIMITS.scan_max
+SCAN_REVISIONS_MAX = DEFAULT_LIMITS.scan_max
 """The maximum number of revisions scanned for one response."""
 
 QUOTA_RETRY_S, FORBIDDEN_RETRY_S = 5.0, 60.0
@@ -154,7 +154,7 @@ class Follower:
         name: str,
         local: Client,
         rate: int,
-        staleness: CopyStaleness,
+        staleness: EdgeStalenessTracker,
         uplink: Uplink,
         log: NodeLog,
         rng: random.Random,
@@ -167,10 +167,10 @@ class Follower:
         self._internal_prefix = f"{internal_prefix(site)}{name}/"
         self._local = local
         self._rate_limiter = RateLimiter(rate)
-        self._resynchronizer = Resynchronizer(MACHINE, local, self._rate_limiter, log)
+        self._resynchronizer = Resynchronizer(CONFIG_MACHINE, local, self._rate_limiter, log)
         self._staleness = staleness
         self._reporter = Reporter(
-            local, MACHINE, report_key(site, name, is_edge=True), staleness, log, rng
+            local, CONFIG_MACHINE, report_key(site, name, is_edge=True), staleness, log, rng
         )
         self._log = log
         self._rng = rng
@@ -181,8 +181,8 @@ class Follower:
         self._format = FORMAT  # in which the current connection replicates
         self._seen_revision = 0  # the last revision seen, which may be ahead of the stored one
         self._stored_at = trio.current_time()  # when the copy was last updated
-        self._advanced = trio.Event()  # set when ``_seen_revision`` changes
-        self._changed = trio.Event()  # set when the copy changes
+        self._revision_event = trio.Event()  # set when ``_seen_revision`` changes
+        self._change_event = trio.Event()  # set when the copy changes
         self._needs_repair = False  # a relay failed verification, so the copy must be replaced
         self._bypass_until = 0.0  # when the relay may be used again
         self._backoff_s = RETRY_MIN_S
@@ -198,9 +198,9 @@ class Follower:
                 self._log.error("the relay was wrong: this edge follows the cluster", why=reason)
                 self._needs_repair, self._backoff_s = True, RETRY_MIN_S
                 self._bypass_until = trio.current_time() + RELAY_BYPASS_S
-            except* FAILURES as errors:
+            except* RECOVERABLE_ERRORS as errors:
                 error, advice = _first_error(errors), ""  # concurrent errors have the same cause
-                if isinstance(error, RequestForbidden) and not self._has_whole_segments:
+                if isinstance(error, RequestForbidden) and not self._is_scope_segment_aligned:
                     advice = "; or end the scope with a slash, or else it also matches sibling keys"
                 self._uplink.record_failure(error, advice)
             await trio.sleep(self._backoff_s * (0.5 + self._rng.random()))
@@ -214,12 +214,12 @@ class Follower:
             try:
                 async with self._cluster() as cluster:
                     await self._reporter.report_stop(cluster)
-            except* FAILURES as errors:
+            except* RECOVERABLE_ERRORS as errors:
                 self._log.info("stop not reported", why=str(_first_error(errors)))
 
     @property
-    def _has_whole_segments(self) -> bool:
-        return all(prefix[-1:] in "/" or prefix == SCHEMAS for prefix in self._scope)
+    def _is_scope_segment_aligned(self) -> bool:
+        return all(prefix[-1:] in "/" or prefix == SCHEMAS_KEY for prefix in self._scope)
 
     async def _connect(self) -> None:
         """Connect, resynchronize if necessary, and follow the cluster until an error occurs."""
@@ -239,7 +239,7 @@ class Follower:
                 if await upstream_cluster_id(source) != cluster.cluster:
                     raise RequestRefused("the relay has no copy of this cluster yet")
             position = decode_status(
-                (await self._local.read(MACHINE, status_query())).data
+                (await self._local.read(CONFIG_MACHINE, status_query())).data
             ).position
             scope = await self._readable_scope(source)
             # Keep the copy if only the order of the prefixes differs.
@@ -247,9 +247,9 @@ class Follower:
             target = CopyPosition(cluster.cluster, scope, 0)
             upstream = (cluster, source) if is_relayed else (cluster,)
             self._format = await _common_format(upstream, scope)
-            mode: int | None = REPAIR if self._needs_repair else REPLACE
+            mode: int | None = MODE_REPAIR if self._needs_repair else MODE_REPLACE
             if not self._needs_repair and position._replace(revision=0) == target:
-                mode = await self._convert(cluster, position)
+                mode = await self._convert_copy_format(cluster, position)
             if mode is not None:
                 max_age = None if is_relayed else 0.0
                 position = await self._resynchronizer.load(
@@ -260,7 +260,7 @@ class Follower:
             uploader = Uploader(
                 writer,
                 self._local,
-                MACHINE,
+                CONFIG_MACHINE,
                 self._internal_prefix,
                 self._log,
                 self._rules,
@@ -269,7 +269,7 @@ class Follower:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._upload, uploader)
                 nursery.start_soon(_close_when_idle, writer)
-                nursery.start_soon(self._reporter.run, writer, lambda: self._changed)
+                nursery.start_soon(self._reporter.run, writer, lambda: self._change_event)
                 nursery.start_soon(self._follow, source, position, is_relayed)
                 if is_relayed:
                     nursery.start_soon(self._verify_relay, cluster, position.scope)
@@ -285,28 +285,28 @@ class Follower:
             if await _common_format(upstream, scope) != FORMAT:
                 return
 
-    async def _convert(self, cluster: Client, position: CopyPosition) -> int | None:
+    async def _convert_copy_format(self, cluster: Client, position: CopyPosition) -> int | None:
         """Adapt the copy to the upstream's format. Return how to reload it, if that is necessary.
 
         A copy from which nothing was hidden keeps its history, so its watches are not interrupted.
         """
-        if await format_of(self._local, MACHINE, position.scope) == self._format:
+        if await detect_query_format(self._local, CONFIG_MACHINE, position.scope) == self._format:
             return None
         if self._format == FORMAT:
             # Mark the copy as incomplete now, because hidden changes would never do so.
-            await store(
-                self._local, MACHINE, apply_changes_command(position, position.revision, ())
+            await apply_locally(
+                self._local, CONFIG_MACHINE, apply_changes_command(position, position.revision, ())
             )
             return None
         try:
-            if not await is_complete(MACHINE, position, cluster, self._local):
-                return REPLACE
+            if not await is_complete(CONFIG_MACHINE, position, cluster, self._local):
+                return MODE_REPLACE
         except CommandFailed as failure:
             reason = decode_failure(failure)
             if not isinstance(reason, RevisionCompacted | RevisionInFuture):
                 raise
-            return REPAIR if isinstance(reason, RevisionInFuture) else REPLACE
-        await store(self._local, MACHINE, confirm_command(position))
+            return MODE_REPAIR if isinstance(reason, RevisionInFuture) else MODE_REPLACE
+        await apply_locally(self._local, CONFIG_MACHINE, confirm_complete_command(position))
         return None
 
     async def _readable_scope(self, source: Client) -> tuple[str, ...]:
@@ -314,17 +314,19 @@ class Follower:
 
         Replicas up to release 0.4.0 require permission to read all keys for that prefix.
         """
-        if SCHEMAS not in self._scope:
+        if SCHEMAS_KEY not in self._scope:
             return self._scope
-        prefix = f"{SCHEMAS}/"
+        prefix = f"{SCHEMAS_KEY}/"
         try:
-            await source.read(MACHINE, names_query(SCHEMAS, "", 1, None), level="session")
+            await source.read(
+                CONFIG_MACHINE, key_info_query(SCHEMAS_KEY, "", 1, None), level="session"
+            )
         except CommandFailed as failure:
-            await source.read(MACHINE, names_query(prefix, "", 1, None), level="session")
+            await source.read(CONFIG_MACHINE, key_info_query(prefix, "", 1, None), level="session")
             self._log.warning(
                 "schemas do not apply until the upstream is upgraded", why=str(failure)
             )
-            return tuple(prefix if each == SCHEMAS else each for each in self._scope)
+            return tuple(prefix if each == SCHEMAS_KEY else each for each in self._scope)
         return self._scope
 
     async def _upload(self, uploader: Uploader) -> None:
@@ -332,12 +334,14 @@ class Follower:
         while True:
             try:
                 await uploader.send_next()
-            except FAILURES as error:
-                cause = cause_of(error)
-                if cause in (Cause.UNREACHABLE, Cause.DISK):
+            except RECOVERABLE_ERRORS as error:
+                cause = classify_error(error)
+                if cause in (FailureCause.UNREACHABLE, FailureCause.DISK):
                     raise
                 self._uplink.record_upload_failure(error)
-                await trio.sleep(QUOTA_RETRY_S if cause is Cause.QUOTA else FORBIDDEN_RETRY_S)
+                await trio.sleep(
+                    QUOTA_RETRY_S if cause is FailureCause.QUOTA else FORBIDDEN_RETRY_S
+                )
             else:
                 self._uplink.record_upload()
 
@@ -349,27 +353,27 @@ class Follower:
         target: _CatchUpTarget | None = None
 
         async def read(query: bytes) -> bytes:
-            return (await source.read(MACHINE, query, max_age=max_age)).data
+            return (await source.read(CONFIG_MACHINE, query, max_age=max_age)).data
 
         while True:
-            requested_at, is_due = elapsed(), trio.current_time() >= poll_at
+            requested_at, is_due = elapsed_us(), trio.current_time() >= poll_at
             is_live = (
                 poll_at > -math.inf
             )  # the rate limit applies only until the copy has caught up
-            query = since_query(position.scope, self._seen_revision, self._format)
+            query = changes_since_query(position.scope, self._seen_revision, self._format)
             try:
                 if is_due:
-                    answer = await source.read(MACHINE, query, max_age=max_age)
-                    data = answer.data
-                    if answer.age is not None:  # the replica responded without a new read barrier
-                        requested_at = elapsed() - int(answer.age * 1e6)
+                    response = await source.read(CONFIG_MACHINE, query, max_age=max_age)
+                    data = response.data
+                    if response.age is not None:  # the replica responded without a new read barrier
+                        requested_at = elapsed_us() - int(response.age * 1e6)
                 elif not (data := await _watch_changes(source, query, poll_at)):
                     continue  # the watch timed out, so poll now
                 revision, items, size = await read_full_revisions(data, position.scope, read)
                 if not is_live and size > self._rate_limiter.rate:
                     # This fails if the source retains these changes only for its readers. At the
                     # rate limit, so long a backlog takes more time than a resynchronization.
-                    await read(names_query(position.scope[0], "", 1, revision, self._format))
+                    await read(key_info_query(position.scope[0], "", 1, revision, self._format))
             except CommandFailed as failure:
                 reason = decode_failure(failure)
                 # An old release cannot split a large revision. Resynchronization reads single keys.
@@ -383,7 +387,7 @@ class Follower:
                     continue
                 # A replica has every real revision, so a future revision must have been forged.
                 mode, max_age = (
-                    REPAIR if isinstance(reason, RevisionInFuture) else UPDATE,
+                    MODE_REPAIR if isinstance(reason, RevisionInFuture) else MODE_UPDATE,
                     initial_max_age,
                 )
                 position, target = await self._resynchronize(source, position, mode, max_age), None
@@ -391,14 +395,14 @@ class Follower:
             now = trio.current_time()
             needs_checkpoint = (
                 revision - position.revision > CHECKPOINT_REVISIONS
-                and now > self._stored_at + CHECKPOINT_S
+                and now > self._stored_at + CHECKPOINT_INTERVAL_S
             )
             if items or needs_checkpoint:
                 for command in apply_changes_commands(position, revision, items, self._format):
-                    await store(self._local, MACHINE, command)
+                    await apply_locally(self._local, CONFIG_MACHINE, command)
                 position, self._stored_at = position._replace(revision=revision), now
                 self._notify_change()
-            is_caught_up = not items and revision - self._seen_revision != SCAN_MAX
+            is_caught_up = not items and revision - self._seen_revision != SCAN_REVISIONS_MAX
             if not is_due and revision <= self._seen_revision:
                 await trio.sleep(RETRY_MIN_S)  # an empty watch response means a faulty relay
             if revision > self._seen_revision:
@@ -437,10 +441,15 @@ class Follower:
     async def _verify_relay(self, cluster: Client, scope: Sequence[str]) -> None:
         """Periodically verify the relay's data against the cluster."""
         while True:
-            requested_at = elapsed()
+            requested_at = elapsed_us()
             try:
                 mismatch = await find_mismatch(
-                    MACHINE, scope, cluster, self._local, self._wait_for_revision, self._format
+                    CONFIG_MACHINE,
+                    scope,
+                    cluster,
+                    self._local,
+                    self._wait_for_revision,
+                    self._format,
                 )
             except CommandFailed as failure:
                 if not isinstance(decode_failure(failure), RevisionCompacted):
@@ -462,12 +471,12 @@ class Follower:
 
     def _advance(self, through: int) -> None:
         self._seen_revision = through
-        self._advanced.set()
-        self._advanced = trio.Event()
+        self._revision_event.set()
+        self._revision_event = trio.Event()
 
     def _notify_change(self) -> None:
-        self._changed.set()
-        self._changed = trio.Event()
+        self._change_event.set()
+        self._change_event = trio.Event()
 
     async def _wait_for_revision(self, revision: int) -> bool:
         """Wait for the copy to advance, unless it has already reached ``revision``.
@@ -475,11 +484,11 @@ class Follower:
         Return whether the copy has now reached that revision.
         """
         if self._seen_revision < revision:
-            await self._advanced.wait()
+            await self._revision_event.wait()
         return self._seen_revision >= revision
 
     def _next_poll_time(self) -> float:
-        return trio.current_time() + REFRESH_S * (0.75 + self._rng.random() / 2)
+        return trio.current_time() + POLL_INTERVAL_S * (0.75 + self._rng.random() / 2)
 
 
 async def _common_format(upstream: Sequence[Client], scope: Sequence[str]) -> int:
@@ -488,9 +497,11 @@ async def _common_format(upstream: Sequence[Client], scope: Sequence[str]) -> in
     Raises:
         CommandFailed: That format cannot name the keys of ``scope``.
     """
-    query_format = min([await format_of(each, MACHINE, scope) for each in upstream])
+    query_format = min(
+        [await detect_query_format(each, CONFIG_MACHINE, scope) for each in upstream]
+    )
     for prefix in scope if query_format == FORMAT else ():
-        if prefix_format(prefix, DEFAULT_LIMITS) != FORMAT:
+        if format_for_prefix(prefix, DEFAULT_LIMITS) != FORMAT:
             raise CommandFailed(
                 f"the scope {prefix} needs release 0.6.0 or later: upgrade all replicas and relays"
             )
@@ -499,22 +510,24 @@ async def _common_format(upstream: Sequence[Client], scope: Sequence[str]) -> in
 
 async def _fetch_target(cluster: Client, scope: Sequence[str]) -> _CatchUpTarget:
     """Fetch the cluster's current revision."""
-    requested_at = elapsed()
-    answer = await cluster.read(MACHINE, names_query(scope[0], "", 1, None), max_age=0.0)
-    return _CatchUpTarget(decode_names(answer.data)[0], requested_at)
+    requested_at = elapsed_us()
+    response = await cluster.read(
+        CONFIG_MACHINE, key_info_query(scope[0], "", 1, None), max_age=0.0
+    )
+    return _CatchUpTarget(decode_key_infos(response.data)[0], requested_at)
 
 
 async def _close_when_idle(writer: Client) -> None:
     """Periodically close the connection to the leader if no upload is in flight."""
     while True:
-        await trio.sleep(IDLE_CLOSE_S)
+        await trio.sleep(IDLE_CLOSE_INTERVAL_S)
         writer.rest()
 
 
 async def _watch_changes(source: Client, query: bytes, poll_at: float) -> bytes:
     """Watch for changes until the deadline ``poll_at``. Return empty bytes on timeout."""
     with trio.move_on_at(poll_at):
-        _, data = await source.watch_once(MACHINE, query)
+        _, data = await source.watch_once(CONFIG_MACHINE, query)
         return data
     return b""
 
@@ -522,12 +535,12 @@ async def _watch_changes(source: Client, query: bytes, poll_at: float) -> bytes:
 async def upstream_cluster_id(client: Client) -> str | None:
     """Return the ID of the cluster that the server follows, or None if it is not an edge."""
     try:
-        answer = await client.read(
-            MACHINE, status_query(), level="local", timeout=CONNECT_TIMEOUT_S
+        response = await client.read(
+            CONFIG_MACHINE, status_query(), level="local", timeout=CONNECT_TIMEOUT_S
         )
     except CommandFailed:
         return None  # only an edge supports this query
-    return decode_status(answer.data).position.cluster_id
+    return decode_status(response.data).position.cluster_id
 
 
 def _first_error(errors: BaseException) -> BaseException:

@@ -11,18 +11,23 @@ from collections.abc import Awaitable, Callable, Sequence
 from paxos.client.client import Client
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.requests import AnswerInvalid
-from statemachines.config_copy.machine import PATHS_ONLY
-from statemachines.config_copy.requests import Item, decode_since_part, names_query, since_query
+from statemachines.config_copy.machine import INCOMPLETE_COPY_ERROR
+from statemachines.config_copy.requests import (
+    Item,
+    changes_since_query,
+    decode_changes_part,
+    key_info_query,
+)
 from statemachines.edge_config.format import FORMAT, FORMAT_WITH_LEASES
 
 
-async def format_of(client: Client, machine: str, scope: Sequence[str]) -> int:
+async def detect_query_format(client: Client, machine: str, scope: Sequence[str]) -> int:
     """Return the newest format in which a replica or an edge can serve ``scope``."""
     try:
-        query = names_query(scope[0], "", 1, None, FORMAT_WITH_LEASES)
+        query = key_info_query(scope[0], "", 1, None, FORMAT_WITH_LEASES)
         await client.read(machine, query, level="session")
     except CommandFailed as failure:
-        if str(failure).startswith(("malformed: unknown format", PATHS_ONLY)):
+        if str(failure).startswith(("malformed: unknown format", INCOMPLETE_COPY_ERROR)):
             return FORMAT
         raise
     return FORMAT_WITH_LEASES
@@ -36,13 +41,13 @@ async def read_full_revisions(
     Returns:
         The last revision that is covered, the changes, and the number of bytes received.
     """
-    through, items, skip = decode_since_part(data)
+    through, items, skip = decode_changes_part(data)
     size = len(data)
     while skip:
         if skip != len(items):
             raise AnswerInvalid("invalid response: the parts of a revision do not fit together")
-        data = await read(since_query(scope, through, FORMAT_WITH_LEASES, skip))
-        through, next_items, skip = decode_since_part(data)
+        data = await read(changes_since_query(scope, through, FORMAT_WITH_LEASES, skip))
+        through, next_items, skip = decode_changes_part(data)
         if not next_items:
             raise AnswerInvalid("invalid response: a part of a revision is empty")
         items += next_items

@@ -27,7 +27,7 @@ from paxos.client.freshness import MAX_AGE_S, LevelName
 from paxos.core.acl import ACCESS
 from paxos.core.client.events import Done, Failed, Outcome, Unknown
 from paxos.core.client.protocol import MACHINE_NAME_LENGTH_MAX
-from paxos.core.client.urgency import Urgent
+from paxos.core.client.urgency import UrgentCommand
 from paxos.core.ids import ClientId, RequestNumber, SessionId
 from paxos.core.messages import (
     CancelWatch,
@@ -48,7 +48,7 @@ from paxos.core.messages import (
     Watch,
 )
 from paxos.edge.upstream import ClientFactory
-from paxos.errors import RequestFailed, RequestRefused, encode_failed
+from paxos.errors import RequestFailed, RequestRefused, encode_request_error
 from paxos.runtime.node import Node
 from paxos.security.settings import CredentialsInvalid
 
@@ -62,7 +62,7 @@ connection would make the outcome of the client's in-flight commands unknown.
 PROBE_INTERVAL_S = 1.0
 """The liveness check is skipped for this long after an upstream response."""
 
-RETRY_MS = 500
+RETRY_DELAY_MS = 500
 """The delay after which a client should retry a rejected command."""
 
 CERTIFICATE_RETRY_S = 5.0
@@ -72,12 +72,12 @@ SESSIONS_MAX = 1000
 REQUESTS_MAX = 10_000
 """The limit on unacknowledged requests per session, which matches that of a replica."""
 
-UNREACHABLE = "this edge cannot reach the cluster"
-STARTING = "this edge is starting"
+UNREACHABLE_MESSAGE = "this edge cannot reach the cluster"
+STARTING_MESSAGE = "this edge is starting"
 
 NodeConnector = Callable[[], AbstractAsyncContextManager[NodeConnection]]
 
-_LEVELS: Mapping[Level, LevelName] = {
+_LEVEL_NAMES: Mapping[Level, LevelName] = {
     Level.LOCAL: "local",
     Level.SESSION: "session",
     Level.LINEARIZABLE: "linearizable",
@@ -120,8 +120,8 @@ class UpstreamForwarder:
         self._is_probing = False  # a background liveness check is running
         self._cluster: Client | None = None
         self._nursery: trio.Nursery | None = None
-        self._requested = trio.Event()  # set by the first request to forward
-        self._is_ready = trio.Event()
+        self._first_request_event = trio.Event()  # set by the first request to forward
+        self._ready_event = trio.Event()
 
     async def run(self, cluster: ClientFactory, connect: NodeConnector) -> NoReturn:
         """Forward requests until cancelled. The upstream client opens on the first request.
@@ -131,23 +131,23 @@ class UpstreamForwarder:
             connect: Opens a connection to the edge's node.
         """
         async with trio.open_nursery() as self._nursery:
-            await self._requested.wait()
+            await self._first_request_event.wait()
             self._evicted_through = await _new_session(connect)
             while True:
                 try:
                     async with cluster() as self._cluster:
                         self._open_error = ""
-                        self._is_ready.set()
+                        self._ready_event.set()
                         await trio.sleep_forever()
                 except CredentialsInvalid as error:
-                    self._open_error = f"{UNREACHABLE}: {error}"
+                    self._open_error = f"{UNREACHABLE_MESSAGE}: {error}"
                 await trio.sleep(CERTIFICATE_RETRY_S)
 
     # --- called by the node -----------------------------------------------------------------------
 
     def take(self, client: ClientId, frames: Sequence[bytes]) -> Sequence[bytes]:
         """Consume the frames to be forwarded, and return those that the node must handle."""
-        return [unhandled for frame in frames if (unhandled := self._intercept(client, frame))]
+        return [local_frame for frame in frames if (local_frame := self._intercept(client, frame))]
 
     def forget(self, client: ClientId) -> None:
         """Cancel the reads and watches of a disconnected client. Its commands continue."""
@@ -174,14 +174,14 @@ class UpstreamForwarder:
             # ``at_least`` may be a slot of the cluster, which the edge's log might never reach.
             if isinstance(message, Submit) or message.at_least <= self._node.applied_through:
                 return frame
-            return codec.encode(_localize(message))
+            return codec.encode(_strip_min_slot(message))
         if isinstance(message, Submit):
             self._submit(client, message)
         elif self._nursery is None or self._open_error:
-            self._refuse(client, message.number, self._open_error or STARTING)
+            self._refuse(client, message.number, self._open_error or STARTING_MESSAGE)
         elif self._is_offline and isinstance(message, Read):
             self._nursery.start_soon(self._probe)
-            self._refuse(client, message.number, UNREACHABLE)
+            self._refuse(client, message.number, UNREACHABLE_MESSAGE)
         else:
             self._nursery.start_soon(self._forward_read, client, message)
         return b""
@@ -189,16 +189,16 @@ class UpstreamForwarder:
     # --- commands ---------------------------------------------------------------------------------
 
     def _submit(self, client: ClientId, submit: Submit) -> None:
-        if self._nursery is None or not self._is_ready.is_set():
-            self._requested.set()
-            retry_ms = RETRY_MS if self._open_error else 0
-            self._reject_for_retry(client, submit, self._open_error or STARTING, retry_ms)
+        if self._nursery is None or not self._ready_event.is_set():
+            self._first_request_event.set()
+            retry_ms = RETRY_DELAY_MS if self._open_error else 0
+            self._reject_for_retry(client, submit, self._open_error or STARTING_MESSAGE, retry_ms)
             return
         if self._is_offline:  # reject now: after a timeout, the outcome would be unknown
             self._nursery.start_soon(self._probe)
-            self._reject_for_retry(client, submit, UNREACHABLE)
+            self._reject_for_retry(client, submit, UNREACHABLE_MESSAGE)
             return
-        session = self._session(submit.session)
+        session = self._get_or_create_session(submit.session)
         if session is None:
             numbers = range(submit.first, submit.first + len(submit.commands))
             reason = b"this edge has restarted, or has evicted the session"
@@ -223,7 +223,7 @@ class UpstreamForwarder:
             results.update(dict.fromkeys(new_commands))
             self._nursery.start_soon(self._forward_commands, session, submit, new_commands)
 
-    def _session(self, number: SessionId) -> _Session | None:
+    def _get_or_create_session(self, number: SessionId) -> _Session | None:
         """Look up or create a session. Return None if it may have been lost."""
         session = self._sessions.pop(number, None)
         assert self._evicted_through is not None  # set by ``run``
@@ -251,13 +251,13 @@ class UpstreamForwarder:
                 results.pop(number, None)
             self._reject_for_retry(session.client, submit, str(error))
             return
-        kind = Urgent if isinstance(submit, UrgentSubmit) else bytes
+        kind = UrgentCommand if isinstance(submit, UrgentSubmit) else bytes
         outcomes = await self._cluster.submit_many(submit.machine, [*map(kind, commands.values())])
         replies: list[Result] = []
         for number, outcome in zip(commands, outcomes, strict=True):
             if number not in results:
                 continue  # the client has cancelled it
-            results[number] = result = _result(number, outcome)
+            results[number] = result = _outcome_to_result(number, outcome)
             if isinstance(outcome, Done | Failed):
                 self._last_response_at = trio.current_time()
             # The protocol has no "unknown" status. Send nothing now, and refuse the client's retry.
@@ -266,7 +266,7 @@ class UpstreamForwarder:
         self._node.answer(session.client, Results(submit.session, tuple(replies)))
 
     def _reject_for_retry(
-        self, client: ClientId, submit: Submit, reason: str, retry_ms: int = RETRY_MS
+        self, client: ClientId, submit: Submit, reason: str, retry_ms: int = RETRY_DELAY_MS
     ) -> None:
         self._node.answer(client, Overloaded(submit.session, submit.first, retry_ms, reason))
 
@@ -277,21 +277,21 @@ class UpstreamForwarder:
         key = (client, request.number)
         with trio.CancelScope() as scope:
             self._pending_reads[key] = scope
-            self._requested.set()
-            await self._is_ready.wait()
+            self._first_request_event.set()
+            await self._ready_event.wait()
             assert self._cluster is not None
             try:
-                self._node.answer(client, await self._answer(self._cluster, request))
+                self._node.answer(client, await self._read_upstream(self._cluster, request))
             except RequestFailed as error:
-                text = encode_failed(error).encode()
-                answer = ReadAnswer(request.number, Status.FAILED, error.slot, text)
-                self._node.answer(client, answer)
+                text = encode_request_error(error).encode()
+                response = ReadAnswer(request.number, Status.FAILED, error.slot, text)
+                self._node.answer(client, response)
             except RequestRefused as error:
                 self._refuse(client, request.number, str(error))
         if self._pending_reads.get(key) is scope:
             del self._pending_reads[key]
 
-    async def _answer(self, cluster: Client, request: Read | Watch) -> ClientAnswer:
+    async def _read_upstream(self, cluster: Client, request: Read | Watch) -> ClientAnswer:
         number, machine, query = request.number, request.machine, request.query
         if isinstance(request, Watch):
             event = await cluster.watch_once(machine, query)
@@ -299,11 +299,11 @@ class UpstreamForwarder:
         await self._check_reachable(cluster)
         if isinstance(request, FreshRead):
             max_age = min(request.max_age / 1e6, MAX_AGE_S)
-            answer = await cluster.read(machine, query, max_age=max_age)
-            age = int((answer.age or 0) * 1e6)
-            return FreshAnswer(number, Status.DONE, answer.slot, answer.data, age)
-        answer = await cluster.read(machine, query, level=_LEVELS[request.level])
-        return ReadAnswer(number, Status.DONE, answer.slot, answer.data)
+            response = await cluster.read(machine, query, max_age=max_age)
+            age = int((response.age or 0) * 1e6)
+            return FreshAnswer(number, Status.DONE, response.slot, response.data, age)
+        response = await cluster.read(machine, query, level=_LEVEL_NAMES[request.level])
+        return ReadAnswer(number, Status.DONE, response.slot, response.data)
 
     def _refuse(self, client: ClientId, number: int, reason: str) -> None:
         self._node.answer(client, ReadAnswer(number, Status.REFUSED, 0, reason.encode()))
@@ -320,7 +320,7 @@ class UpstreamForwarder:
             await cluster.read_barrier(timeout=PROBE_TIMEOUT_S)
         except RequestRefused:
             self._is_offline = True
-            raise RequestRefused(UNREACHABLE) from None
+            raise RequestRefused(UNREACHABLE_MESSAGE) from None
         self._is_offline, self._last_response_at = False, trio.current_time()
 
     async def _probe(self) -> None:
@@ -337,14 +337,14 @@ class UpstreamForwarder:
             self._is_probing = False
 
 
-def _localize(request: Read | Watch) -> Read | Watch:
+def _strip_min_slot(request: Read | Watch) -> Read | Watch:
     """Return the request without its minimum slot, which refers to the cluster's log."""
     if isinstance(request, Read) and request.level is Level.SESSION:
         return replace(request, level=Level.LINEARIZABLE, at_least=0)  # at least as fresh
     return replace(request, at_least=0)
 
 
-def _result(number: RequestNumber, outcome: Outcome) -> Result:
+def _outcome_to_result(number: RequestNumber, outcome: Outcome) -> Result:
     match outcome:
         case Done(slot, data):
             return Result(number, Status.DONE, slot, data)
@@ -359,7 +359,7 @@ async def _new_session(connect: NodeConnector) -> SessionId:
     async with connect() as node:
         while True:
             node.send(OpenSession(1))
-            answer = await node.receive()
-            if isinstance(answer, SessionOpened):
-                return answer.session
-            await trio.sleep(RETRY_MS / 1000)
+            response = await node.receive()
+            if isinstance(response, SessionOpened):
+                return response.session
+            await trio.sleep(RETRY_DELAY_MS / 1000)

@@ -26,7 +26,7 @@ from transports.address import Address
 from transports.framing import FrameDecoder, encode_frames
 from transports.isolation import serve_isolated
 
-COPY_TARGET = Address("copy.invalid", 1)
+LOCAL_COPY_ADDRESS = Address("copy.invalid", 1)
 """The CONNECT target that selects the edge's own copy. It cannot be a real host name."""
 
 CONNECTIONS_MAX = 4096
@@ -39,7 +39,7 @@ REQUEST_BYTES_MAX = 16 * 1024
 TIMEOUT_S = 5.0
 """The timeout for receiving the CONNECT request, and again for connecting to the target."""
 
-READ_BYTES = 64 * 1024
+READ_BUFFER_BYTES = 64 * 1024
 
 QUERY_BYTES_MAX = 2 * 1024 * 1024
 """The size limit of one request to the copy. The largest request lists all prefixes of a scope."""
@@ -54,19 +54,19 @@ class RelayProxy:
     Args:
         copy: The edge's listen address.
         replicas: Returns the currently known replica URLs.
-        dial_for: Returns the function that connects to replicas, for a URL scheme.
+        dialer_factory: Returns the function that connects to replicas, for a URL scheme.
     """
 
     def __init__(
         self,
         copy: Address,
         replicas: Callable[[], Collection[str]],
-        dial_for: Callable[[str], address.Dial],
+        dialer_factory: Callable[[str], address.Dial],
     ) -> None:
-        self._copy = copy
+        self._copy_address = copy
         self._replicas = replicas
-        self._dial_for = dial_for
-        self._connections = 0
+        self._dialer_factory = dialer_factory
+        self._connection_count = 0
 
     async def run(
         self, url: str, *, task_status: trio.TaskStatus[str] = trio.TASK_STATUS_IGNORED
@@ -81,19 +81,19 @@ class RelayProxy:
         await serve_isolated(sock, self._serve)
 
     async def _serve(self, client: trio.SocketStream) -> None:
-        self._connections += 1
+        self._connection_count += 1
         try:
-            if self._connections <= CONNECTIONS_MAX:
-                await self._tunnel(client)
+            if self._connection_count <= CONNECTIONS_MAX:
+                await self._run_tunnel(client)
         finally:
-            self._connections -= 1
+            self._connection_count -= 1
 
-    async def _tunnel(self, client: trio.SocketStream) -> None:
+    async def _run_tunnel(self, client: trio.SocketStream) -> None:
         address.configure_socket(client.socket)
         http = h11.Connection(h11.SERVER, max_incomplete_event_size=REQUEST_BYTES_MAX)
         with trio.move_on_after(TIMEOUT_S) as timeout_scope:
             try:
-                target = await _target(client, http)
+                target = await _read_connect_target(client, http)
             except h11.RemoteProtocolError:
                 return
         if timeout_scope.cancelled_caught or target is None:
@@ -112,9 +112,9 @@ class RelayProxy:
             address.configure_socket(server.socket)
             await client.send_all(http.send(h11.Response(status_code=200, headers=[])) or b"")
             async with trio.open_nursery() as nursery:
-                upstream = _copy_reads if target == str(COPY_TARGET) else _copy
+                upstream = _pipe_read_requests if target == str(LOCAL_COPY_ADDRESS) else _pipe_bytes
                 nursery.start_soon(upstream, client, server, nursery.cancel_scope)
-                nursery.start_soon(_copy, server, client, nursery.cancel_scope)
+                nursery.start_soon(_pipe_bytes, server, client, nursery.cancel_scope)
 
     async def _dial_target(self, target: str) -> trio.SocketStream | str:
         """Connect to ``target``. If it is not allowed, return the reason instead.
@@ -122,8 +122,8 @@ class RelayProxy:
         Raises:
             TransportError: The target is allowed but unreachable.
         """
-        if target == str(COPY_TARGET):
-            return await address.dial(target, self._copy, TIMEOUT_S)
+        if target == str(LOCAL_COPY_ADDRESS):
+            return await address.dial(target, self._copy_address, TIMEOUT_S)
         for url in self._replicas():
             scheme = urlsplit(url).scheme
             try:
@@ -131,11 +131,11 @@ class RelayProxy:
             except TransportError:
                 continue  # a Unix socket, for example: CONNECT can name only a host and a port
             if target == str(replica):
-                return await self._dial_for(scheme)(url, replica, TIMEOUT_S)
+                return await self._dialer_factory(scheme)(url, replica, TIMEOUT_S)
         return "Not a known replica"
 
 
-async def _target(stream: trio.SocketStream, http: h11.Connection) -> str | None:
+async def _read_connect_target(stream: trio.SocketStream, http: h11.Connection) -> str | None:
     """Read a CONNECT request and return its target.
 
     Return an empty string for any other HTTP method, and None if the client sent no request.
@@ -143,14 +143,14 @@ async def _target(stream: trio.SocketStream, http: h11.Connection) -> str | None
     while True:
         event = http.next_event()
         if event is h11.NEED_DATA:
-            http.receive_data(await stream.receive_some(READ_BYTES))
+            http.receive_data(await stream.receive_some(READ_BUFFER_BYTES))
         elif isinstance(event, h11.Request) and event.method == b"CONNECT":
             return event.target.decode("ascii", "replace")
         else:
             return "" if isinstance(event, h11.Request) else None
 
 
-async def _copy(
+async def _pipe_bytes(
     source: trio.SocketStream, sink: trio.SocketStream, cancel_scope: trio.CancelScope
 ) -> None:
     try:
@@ -161,17 +161,17 @@ async def _copy(
     cancel_scope.cancel()
 
 
-async def _copy_reads(
+async def _pipe_read_requests(
     source: trio.SocketStream, sink: trio.SocketStream, cancel_scope: trio.CancelScope
 ) -> None:
     """Forward a handshake and then reads and watches. Anything else ends the tunnel."""
-    splitter, handshakes = FrameDecoder(QUERY_BYTES_MAX, READ_BYTES), 1
-    while data := await source.receive_some(READ_BYTES):
-        frames = splitter.feed(data)
-        if splitter.error or not all(map(_is_read, frames[handshakes:])):
+    decoder, handshake_frames = FrameDecoder(QUERY_BYTES_MAX, READ_BUFFER_BYTES), 1
+    while data := await source.receive_some(READ_BUFFER_BYTES):
+        frames = decoder.feed(data)
+        if decoder.error or not all(map(_is_read, frames[handshake_frames:])):
             break
         if frames:
-            handshakes = 0
+            handshake_frames = 0
             await sink.send_all(encode_frames(frames))
     cancel_scope.cancel()
 

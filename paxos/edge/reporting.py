@@ -17,18 +17,18 @@ import trio
 
 from paxos.client.client import Client
 from paxos.core.state_machine import CommandFailed
-from paxos.edge.failures import FAILURES, Cause, cause_of
-from paxos.edge.formats import format_of
-from paxos.edge.staleness import CopyStaleness, elapsed
+from paxos.edge.failures import RECOVERABLE_ERRORS, FailureCause, classify_error
+from paxos.edge.formats import detect_query_format
+from paxos.edge.staleness import EdgeStalenessTracker, elapsed_us
 from paxos.fleet.reports import EdgeReport
-from paxos.fleet.sync_status import SyncStatus, sync_status_of
+from paxos.fleet.sync_status import SyncStatus, compute_sync_status
 from paxos.logging.setup import NodeLog
 from statemachines.common.client import MachineClient
 from statemachines.config_copy.requests import (
     CopyPosition,
-    decode_names,
+    decode_key_infos,
     decode_status,
-    names_query,
+    key_info_query,
     status_query,
 )
 from statemachines.edge_config.client import (
@@ -48,7 +48,7 @@ JITTER_S: Final = 8.0
 INTERVAL_MIN_S: Final = 60.0
 """The minimum interval between reports."""
 
-HEARTBEAT_S: Final = 600.0
+HEARTBEAT_INTERVAL_S: Final = 600.0
 """The longest interval between reports. It is long because each report uses up a revision."""
 
 
@@ -69,7 +69,7 @@ class Reporter:
         local: Client,
         machine: str,
         key: str,
-        staleness: CopyStaleness,
+        staleness: EdgeStalenessTracker,
         log: NodeLog,
         rng: random.Random,
     ) -> None:
@@ -79,7 +79,7 @@ class Reporter:
         self._staleness = staleness
         self._log = log
         self._rng = rng
-        self._next_at = 0.0  # the earliest time of the next report
+        self._next_report_at = 0.0  # the earliest time of the next report
         self._is_refused = False  # the cluster refused the last report
         self._last_report: EdgeReport | None = None  # the last report that the cluster has stored
         self._reported_at = _now()
@@ -87,7 +87,9 @@ class Reporter:
         self._status = SyncStatus()  # the last observed status; ``_status_since`` is when it began
         self._status_since = _now()
         self._covers_all_keys = True  # whether ``_status`` covers the keys that are not paths
-        self._previous: tuple[SyncStatus, float] | None = None  # as of the last run, and since when
+        self._previous_status: tuple[SyncStatus, float] | None = (
+            None  # as of the last run, and since when
+        )
 
     async def run(self, upstream: MachineClient, next_change: Callable[[], trio.Event]) -> None:
         """Send reports until the connection fails.
@@ -102,7 +104,7 @@ class Reporter:
         last_revision = -1
         while True:
             changed = next_change()  # get the event before reading, so that no change is missed
-            if last_revision == (await self._position()).revision and not self._is_due:
+            if last_revision == (await self._read_position()).revision and not self._is_due:
                 with trio.move_on_after(max(0.0, self._heartbeat_at - _now())):
                     await changed.wait()
                 continue
@@ -110,8 +112,8 @@ class Reporter:
             await trio.sleep(DEBOUNCE_S + self._rng.random() * JITTER_S)
             last_revision = await self._refresh(changed_at)
             if self._is_due:
-                await trio.sleep(max(0.0, self._next_at - _now()))
-                await self._report(config)
+                await trio.sleep(max(0.0, self._next_report_at - _now()))
+                await self._send_report(config)
 
     async def report_stop(self, upstream: MachineClient) -> None:
         """Repeat the last report, if there is one, with the mark that the edge has stopped."""
@@ -131,45 +133,49 @@ class Reporter:
             or _now() >= self._heartbeat_at
         )
 
-    async def _report(self, config: EdgeConfigClient) -> None:
+    async def _send_report(self, config: EdgeConfigClient) -> None:
         now = _now()
         through = await self._refresh(now)
-        scope, status_age_s = (await self._position()).scope, now - self._status_since
-        since = self._previous[1] if self._previous and self._previous[0] == self._status else None
+        scope, status_age_s = (await self._read_position()).scope, now - self._status_since
+        since = (
+            self._previous_status[1]
+            if self._previous_status and self._previous_status[0] == self._status
+            else None
+        )
         report = EdgeReport(
             self._status,
             through,
             scope,
             status_age_s,
             self._staleness.age_s(),
-            HEARTBEAT_S,
+            HEARTBEAT_INTERVAL_S,
             since,
             any_key=self._covers_all_keys,
         )
-        self._next_at = now + INTERVAL_MIN_S
+        self._next_report_at = now + INTERVAL_MIN_S
         try:
             await config.put(self._key, report.encode(), JSON)
-        except FAILURES as error:
-            if cause_of(error) is Cause.UNREACHABLE:
+        except RECOVERABLE_ERRORS as error:
+            if classify_error(error) is FailureCause.UNREACHABLE:
                 raise
             if not self._is_refused:
-                is_denied = cause_of(error) is Cause.DENIED
+                is_denied = classify_error(error) is FailureCause.DENIED
                 event = "this site may not say what it runs" if is_denied else "report refused"
                 self._log.warning(event, why=str(error))
             self._is_refused = True
         else:
             self._last_report, self._reported_at, self._is_refused = report, now, False
-            self._heartbeat_at = now + HEARTBEAT_S
+            self._heartbeat_at = now + HEARTBEAT_INTERVAL_S
 
     async def _load_last_report(self) -> None:
         """Read the report that this edge wrote before it was restarted."""
         item = (await EdgeConfigClient(self._local, self._machine).get(self._key)).item
         report = item and EdgeReport.decode(item.value)
         if item and report:
-            self._previous = report.sync_status, report.received_at(item.time / 1e6)
-            self._last_report = replace(report, since=self._previous[1])
+            self._previous_status = report.sync_status, report.received_at(item.time / 1e6)
+            self._last_report = replace(report, since=self._previous_status[1])
 
-    async def _position(self) -> CopyPosition:
+    async def _read_position(self) -> CopyPosition:
         return decode_status((await self._local.read(self._machine, status_query())).data).position
 
     async def _refresh(self, since: float) -> int:
@@ -179,7 +185,7 @@ class Reporter:
         """
         while True:
             try:
-                revision, status = await self._read()
+                revision, status = await self._read_sync_status()
             except CommandFailed as failure:
                 if not isinstance(decode_failure(failure), RevisionCompacted | RevisionInFuture):
                     raise
@@ -188,24 +194,24 @@ class Reporter:
                 self._status, self._status_since = status, since
             return revision
 
-    async def _read(self) -> tuple[int, SyncStatus]:
+    async def _read_sync_status(self) -> tuple[int, SyncStatus]:
         status = SyncStatus()
         revision: int | None = None
-        scope = (await self._position()).scope
-        query_format = await format_of(self._local, self._machine, scope)
+        scope = (await self._read_position()).scope
+        query_format = await detect_query_format(self._local, self._machine, scope)
         self._covers_all_keys = query_format != FORMAT
         for prefix in scope:
             start: str | None = ""
             while start is not None:
-                query = names_query(
+                query = key_info_query(
                     prefix, start, DEFAULT_LIMITS.answer_items_max, revision, query_format
                 )
-                answer = await self._local.read(self._machine, query)
-                revision, names, start = decode_names(answer.data)
-                status += sync_status_of((name.key, name.revision) for name in names)
+                response = await self._local.read(self._machine, query)
+                revision, names, start = decode_key_infos(response.data)
+                status += compute_sync_status((name.key, name.revision) for name in names)
         assert revision is not None  # a scope is never empty
         return revision, status
 
 
 def _now() -> float:
-    return elapsed() / 1e6
+    return elapsed_us() / 1e6

@@ -18,24 +18,24 @@ import trio
 from paxos.client.client import Client
 from paxos.core.client.events import Done
 from paxos.core.state_machine import CommandFailed
-from paxos.edge.failures import store
+from paxos.edge.failures import apply_locally
 from paxos.edge.formats import read_full_revisions
 from paxos.logging.setup import NodeLog
-from statemachines.config_copy.machine import ALL_DELETIONS, UPDATE
+from statemachines.config_copy.machine import ALL_DELETIONS_MARKER, MODE_UPDATE
 from statemachines.config_copy.requests import (
     CopyPosition,
     Item,
     KeyInfo,
-    decode_deleted,
+    changes_since_query,
+    decode_deleted_keys,
     decode_item,
-    decode_names,
-    deleted_query,
+    decode_key_infos,
+    deleted_keys_query,
     item_query,
-    names_query,
-    since_query,
-    switch_commands,
+    key_info_query,
+    switch_state_commands,
 )
-from statemachines.edge_config.format import DEFAULT_LIMITS, UNKNOWN_QUERY, parse_compacted
+from statemachines.edge_config.format import DEFAULT_LIMITS, UNKNOWN_QUERY, parse_compacted_error
 from statemachines.edge_config.mvcc import KEY, REVISION
 
 FETCH_BATCH_SIZE = 256
@@ -63,7 +63,7 @@ class RateLimiter:
         await trio.sleep(max(0.0, self._available_at - now - 1))
 
 
-class _Source:
+class _ResyncSource:
     """The cluster or a relay during one resynchronization, and the changes that it has reported.
 
     Attributes:
@@ -92,8 +92,8 @@ class _Source:
         self, prefix: str, start: str, limit: int
     ) -> tuple[list[KeyInfo], str | None, int]:
         """Return one page of current keys, the start of the next page, and the bytes received."""
-        data = await self._read(names_query(prefix, start, limit, None, self._format))
-        revision, names, next_start = decode_names(data)
+        data = await self._read(key_info_query(prefix, start, limit, None, self._format))
+        revision, names, next_start = decode_key_infos(data)
         self.max_revision = max(self.max_revision, revision)
         return names, next_start, len(data)
 
@@ -111,38 +111,43 @@ class _Source:
         for outcome in await self._client.read_many(self._machine, queries, max_age=self._max_age):
             if not isinstance(outcome, Done):
                 raise self._client.error(outcome)
-            read_at, item = decode_item(outcome.data)
-            self.max_revision, size = max(self.max_revision, read_at), size + len(outcome.data)
+            read_revision, item = decode_item(outcome.data)
+            self.max_revision, size = (
+                max(self.max_revision, read_revision),
+                size + len(outcome.data),
+            )
             if item is not None:
                 items.append(item)
         return items, size
 
     async def deletions(self, after: int) -> list[Item]:
-        """Return all deletions after a revision and ``ALL_DELETIONS``, or nothing if unknown.
+        """Return the deletions after a revision and ``ALL_DELETIONS_MARKER``, if they are known.
 
         A comparison of keys misses those that were created and deleted in between.
         """
         try:
-            keys = decode_deleted(await self._read(deleted_query(self._scope, after, self._format)))
+            keys = decode_deleted_keys(
+                await self._read(deleted_keys_query(self._scope, after, self._format))
+            )
         except CommandFailed as failure:
-            if str(failure) == UNKNOWN_QUERY or parse_compacted(str(failure)):
+            if str(failure) == UNKNOWN_QUERY or parse_compacted_error(str(failure)):
                 return []  # the source runs an earlier release, or is a relay that followed one
             raise
-        return [] if keys is None else [ALL_DELETIONS, *map(_deletion, keys)]
+        return [] if keys is None else [ALL_DELETIONS_MARKER, *map(_make_tombstone, keys)]
 
     async def watch(self) -> None:
         """Collect changes until cancelled. A pending watch survives compaction."""
         while True:
-            query = since_query(self._scope, self.through, self._format)
-            await self._collect((await self._client.watch_once(self._machine, query))[1])
+            query = changes_since_query(self._scope, self.through, self._format)
+            await self._collect_changes((await self._client.watch_once(self._machine, query))[1])
 
     async def catch_up(self) -> None:
         """Collect the changes up to the highest revision seen."""
         while self.through < self.max_revision:
-            query = since_query(self._scope, self.through, self._format)
-            await self._collect(await self._read(query))
+            query = changes_since_query(self._scope, self.through, self._format)
+            await self._collect_changes(await self._read(query))
 
-    async def _collect(self, data: bytes) -> None:
+    async def _collect_changes(self, data: bytes) -> None:
         through, items, _ = await read_full_revisions(data, self._scope, self._read)
         if through <= self.through:
             await trio.sleep(RETRY_DELAY_S)
@@ -173,7 +178,7 @@ class Resynchronizer:
         self._log = log
         # The values of an interrupted attempt, which the next one reuses if they are still current.
         self._fetched: dict[str, Item] = {}
-        self._fetched_from = ("", False, 0)  # the cluster ID, whether it was a relay, the format
+        self._fetch_origin = ("", False, 0)  # the cluster ID, whether it was a relay, the format
 
     async def load(
         self,
@@ -188,48 +193,52 @@ class Resynchronizer:
 
         Args:
             client: A client of the source: the cluster or a relay.
-            target: The cluster ID and scope, and for ``UPDATE`` the revision that the copy
+            target: The cluster ID and scope, and for ``MODE_UPDATE`` the revision that the copy
                 reflects.
-            mode: The resynchronization mode; see ``switch_commands``.
+            mode: The resynchronization mode; see ``switch_state_commands``.
             query_format: The format in which to replicate.
             max_age: The maximum staleness of the source, in seconds. None if the source is a relay.
         """
-        if self._fetched_from != (origin := (target.cluster_id, max_age is None, query_format)):
-            self._fetched, self._fetched_from = {}, origin
-        local_names = await self._local_names(target.scope, query_format) if mode == UPDATE else {}
-        source = _Source(client, self._machine, target.scope, max_age, query_format)
+        if self._fetch_origin != (origin := (target.cluster_id, max_age is None, query_format)):
+            self._fetched, self._fetch_origin = {}, origin
+        local_keys = (
+            await self._list_local_keys(target.scope, query_format) if mode == MODE_UPDATE else {}
+        )
+        source = _ResyncSource(client, self._machine, target.scope, max_age, query_format)
         source.through = await source.revision()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(source.watch)
-            items = await self._differences(source, target.scope, local_names)
+            items = await self._fetch_differences(source, target.scope, local_keys)
             nursery.cancel_scope.cancel()
         await source.catch_up()
         items |= source.changes
-        deletions = await source.deletions(target.revision) if mode == UPDATE else []
+        deletions = await source.deletions(target.revision) if mode == MODE_UPDATE else []
         # A key that exists in the new state was deleted later, or its revision shows the change.
-        transient = [
-            each for each in deletions if each[KEY] not in local_names and each[KEY] not in items
+        transient_deletions = [
+            each for each in deletions if each[KEY] not in local_keys and each[KEY] not in items
         ]
         target = target._replace(revision=source.through)
-        for command in switch_commands(target, [*items.values(), *transient], mode, query_format):
-            await store(self._local, self._machine, command)
+        for command in switch_state_commands(
+            target, [*items.values(), *transient_deletions], mode, query_format
+        ):
+            await apply_locally(self._local, self._machine, command)
         self._fetched = {}
         self._log.info("copy brought up to date", revision=target.revision, changed=len(items))
         return target
 
-    async def _local_names(self, scope: Sequence[str], query_format: int) -> dict[str, KeyInfo]:
+    async def _list_local_keys(self, scope: Sequence[str], query_format: int) -> dict[str, KeyInfo]:
         """Return the keys of the copy, which does not change during a resynchronization."""
-        local = _Source(self._local, self._machine, scope, None, query_format)
-        return await _all_names(local, scope, DEFAULT_LIMITS.answer_items_max, None)
+        local = _ResyncSource(self._local, self._machine, scope, None, query_format)
+        return await _list_all_keys(local, scope, DEFAULT_LIMITS.answer_items_max, None)
 
-    async def _differences(
-        self, source: _Source, scope: Sequence[str], local_names: Mapping[str, KeyInfo]
+    async def _fetch_differences(
+        self, source: _ResyncSource, scope: Sequence[str], local_keys: Mapping[str, KeyInfo]
     ) -> dict[str, Item]:
         """Return the versions that the copy lacks, and a deletion for each key that is gone."""
         rate = self._rate_limiter.rate
         limit = max(1, min(rate // 100, DEFAULT_LIMITS.answer_items_max))
-        remote_names = await _all_names(source, scope, limit, self._rate_limiter)
-        missing = [name for key, name in remote_names.items() if local_names.get(key) != name]
+        remote_keys = await _list_all_keys(source, scope, limit, self._rate_limiter)
+        missing = [name for key, name in remote_keys.items() if local_keys.get(key) != name]
         fetched = self._fetched
         sizes = {
             key: len(key) + size
@@ -242,15 +251,15 @@ class Resynchronizer:
             await self._rate_limiter.consume(size)
         # A key that was deleted after it was listed is among the source's changes.
         items = {name.key: fetched[name.key] for name in missing if name.key in fetched}
-        return items | {key: _deletion(key) for key in local_names if key not in remote_names}
+        return items | {key: _make_tombstone(key) for key in local_keys if key not in remote_keys}
 
 
-def _deletion(key: str) -> Item:
+def _make_tombstone(key: str) -> Item:
     return key, None, "", 0, 0, 0, 0
 
 
-async def _all_names(
-    source: _Source, scope: Sequence[str], limit: int, limiter: RateLimiter | None
+async def _list_all_keys(
+    source: _ResyncSource, scope: Sequence[str], limit: int, limiter: RateLimiter | None
 ) -> dict[str, KeyInfo]:
     by_key: dict[str, KeyInfo] = {}
     for prefix in scope:

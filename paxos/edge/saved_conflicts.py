@@ -16,7 +16,7 @@ from statemachines.edge_config.client import EdgeConfigClient, Put, json_value
 from statemachines.edge_config.format import JSON
 
 
-def conflict_puts(record_key: str, changes: Sequence[Change]) -> tuple[Put, list[Put]]:
+def build_conflict_puts(record_key: str, changes: Sequence[Change]) -> tuple[Put, list[Put]]:
     """Return the operations that save the index of a write under ``record_key``, and its values."""
     names = {
         key: None if value is None else f"{record_key}/{position}"
@@ -47,16 +47,16 @@ async def read_conflict(store: EdgeConfigClient, record_key: str) -> dict[str, b
     if index is None:
         return {}
     names: dict[str, str | None] = json.loads(index.value)
-    names = names or json.loads(await _value(store, f"{record_key}/index") or b"{}")
+    names = names or json.loads(await _read_saved_value(store, f"{record_key}/index") or b"{}")
     return {
-        key: None if value_key is None else await _value(store, value_key)
+        key: None if value_key is None else await _read_saved_value(store, value_key)
         for key, value_key in names.items()
     }
 
 
-async def _value(store: EdgeConfigClient, value_key: str) -> bytes | None:
-    unsplit = (await store.get(value_key)).item
-    if unsplit is not None:
-        return unsplit.value
+async def _read_saved_value(store: EdgeConfigClient, value_key: str) -> bytes | None:
+    whole_item = (await store.get(value_key)).item
+    if whole_item is not None:
+        return whole_item.value
     parts = [item.value async for item in store.items(f"{value_key}/")]
     return b"".join(parts) if parts else None

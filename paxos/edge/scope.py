@@ -6,11 +6,11 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from paxos.core.errors import ConfigurationInvalid
-from paxos.fleet.key_layout import SCHEMAS, internal_prefix, is_setting
+from paxos.fleet.key_layout import SCHEMAS_KEY, internal_prefix, is_setting
 from statemachines.common.requests import RequestInvalid, as_name_tuple, check
 from statemachines.edge_config.format import DEFAULT_LIMITS, check_prefixes
-from statemachines.edge_config.inheritance import DEFAULTS
-from statemachines.edge_config.keys import key_problem, prefix_problem
+from statemachines.edge_config.inheritance import DEFAULTS_SEGMENT
+from statemachines.edge_config.keys import find_key_error, find_prefix_error
 
 SITE_BYTES_MAX: Final = DEFAULT_LIMITS.key_bytes_max - 100
 """The length limit of a site's name, which leaves space for the edge's internal keys below it."""
@@ -21,7 +21,9 @@ def normalize_scope(scope: Iterable[str]) -> tuple[str, ...]:
 
     Validation also needs the key ``.schemas`` itself, which lists the schemas.
     """
-    return tuple(dict.fromkeys(SCHEMAS if each == f"{SCHEMAS}/" else each for each in scope))
+    return tuple(
+        dict.fromkeys(SCHEMAS_KEY if each == f"{SCHEMAS_KEY}/" else each for each in scope)
+    )
 
 
 def validate_scope(prefixes: Sequence[str], rule_prefixes: Iterable[str]) -> tuple[str, ...]:
@@ -36,8 +38,8 @@ def validate_scope(prefixes: Sequence[str], rule_prefixes: Iterable[str]) -> tup
     except RequestInvalid as error:
         raise ConfigurationInvalid(f"invalid scope: {error}") from None
     for prefix in scope:
-        if fault := prefix_problem(prefix, DEFAULT_LIMITS):
-            raise ConfigurationInvalid(f"invalid scope: {fault}")
+        if problem := find_prefix_error(prefix, DEFAULT_LIMITS):
+            raise ConfigurationInvalid(f"invalid scope: {problem}")
     for prefix in rule_prefixes:
         if not any(prefix.startswith(each) or each.startswith(prefix) for each in scope):
             raise ConfigurationInvalid(
@@ -48,24 +50,24 @@ def validate_scope(prefixes: Sequence[str], rule_prefixes: Iterable[str]) -> tup
 
 
 def choose_site(
-    scope: tuple[str, ...], configured: str | None, stored: str | None
+    scope: tuple[str, ...], configured_site: str | None, stored_site: str | None
 ) -> tuple[str, str]:
     """Return the name of an edge's site, and a warning if that name may not be the intended one.
 
     Args:
         scope: The edge's key prefixes.
-        configured: The name that the operator gave, if any.
-        stored: The name that the edge has used so far, if any.
+        configured_site: The name that the operator gave, if any.
+        stored_site: The name that the edge has used so far, if any.
 
     Raises:
         ConfigurationInvalid: The name is invalid, outside the scope, or ambiguous.
     """
-    if configured is not None:
-        return _validate_site(configured.removesuffix("/"), scope), ""
+    if configured_site is not None:
+        return _validate_site(configured_site.removesuffix("/"), scope), ""
     paths = [prefix.removesuffix("/") for prefix in scope]
     candidates = [path for path in paths if not _is_shared(path)]
-    if stored is not None and internal_prefix(stored).startswith(scope):
-        site, is_guess = stored, False
+    if stored_site is not None and internal_prefix(stored_site).startswith(scope):
+        site, is_inferred = stored_site, False
     elif len(candidates) > 1 and candidates[0] != paths[0]:
         raise ConfigurationInvalid(
             "the name of this edge's site is ambiguous: it could be"
@@ -74,15 +76,18 @@ def choose_site(
         )
     else:
         # With several candidates, the first prefix wins, because released programs rely on that.
-        site, is_guess = _validate_site((candidates or paths)[0], scope), len(candidates) > 1
+        site, is_inferred = _validate_site((candidates or paths)[0], scope), len(candidates) > 1
     if _is_shared(site):
         return site, "this prefix is shared by all sites: name the site with --site"
-    return site, "it is the first prefix of the scope: confirm it with --site" if is_guess else ""
+    return (
+        site,
+        "it is the first prefix of the scope: confirm it with --site" if is_inferred else "",
+    )
 
 
 def _is_shared(path: str) -> bool:
     """Return whether a path holds inherited settings or reserved keys, and so is not a site."""
-    return DEFAULTS in path.split("/") or not is_setting(path)
+    return DEFAULTS_SEGMENT in path.split("/") or not is_setting(path)
 
 
 def _validate_site(site: str, scope: tuple[str, ...]) -> str:
@@ -91,8 +96,8 @@ def _validate_site(site: str, scope: tuple[str, ...]) -> str:
             f"invalid site: its name (by default a prefix of the scope) is limited to"
             f" {SITE_BYTES_MAX} bytes, because the edge stores internal keys below it"
         )
-    if site and (fault := key_problem(site, DEFAULT_LIMITS)):
-        raise ConfigurationInvalid(f"invalid site: {fault}")
+    if site and (problem := find_key_error(site, DEFAULT_LIMITS)):
+        raise ConfigurationInvalid(f"invalid site: {problem}")
     if not site and "/" in scope and not internal_prefix(site).startswith(scope):
         raise ConfigurationInvalid(
             "the scope / cannot name this edge's site: choose a path below it with --site (in"

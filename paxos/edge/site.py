@@ -28,11 +28,11 @@ from paxos.core.errors import ConfigurationInvalid
 from paxos.core.limits import Timing
 from paxos.edge import data_directory
 from paxos.edge.conflicts import Rule, Rules, UploadResult
-from paxos.edge.follower import MACHINE, Follower
+from paxos.edge.follower import CONFIG_MACHINE, Follower
 from paxos.edge.forwarder import UpstreamForwarder
 from paxos.edge.relay_proxy import RelayProxy
 from paxos.edge.scope import choose_site, normalize_scope, validate_scope
-from paxos.edge.staleness import CopyStaleness
+from paxos.edge.staleness import EdgeStalenessTracker
 from paxos.edge.uplink import Uplink
 from paxos.edge.upstream import UpstreamRoutes, find_routes
 from paxos.exception_groups import unwrap_groups
@@ -53,7 +53,7 @@ RATE = 256 * 1024
 _INTERNAL_URL = "memory://edge"
 """The internal URL of the local replica, which works before the edge accepts other clients."""
 
-_TIMING = Timing(heartbeat_interval_s=10.0, election_timeout_s=25.0)
+_EDGE_TIMING = Timing(heartbeat_interval_s=10.0, election_timeout_s=25.0)
 """Long intervals, because a single replica has no peers and should stay idle between requests."""
 
 _IDLE_TIMEOUT_S = 3600.0
@@ -145,7 +145,7 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
     settings = _Settings(
         Path(data), scope, site, listen, pass_on, http, rate, Rules(rules), on_result, routes
     )
-    edge_factory = partial(_open, settings)
+    edge_factory = partial(_run_edge, settings)
     if trio.lowlevel.in_trio_task():
         async with edge_factory() as edge:
             yield edge
@@ -157,23 +157,23 @@ async def open_edge(  # noqa: D417 - ``tell`` is only for backward compatibility
 
 
 @asynccontextmanager
-async def _open(settings: _Settings) -> AsyncIterator[Node]:
-    stored = await trio.to_thread.run_sync(data_directory.stored_site, settings.data)
+async def _run_edge(settings: _Settings) -> AsyncIterator[Node]:
+    stored = await trio.to_thread.run_sync(data_directory.read_site_name, settings.data)
     site, warning = choose_site(settings.scope, settings.site, stored)
     if warning:
         log_setup.logger(node="edge").warning("check the site's name", site=site, why=warning)
     cluster = await trio.to_thread.run_sync(data_directory.bootstrap_or_load, settings.data)
     edge = _Edge(settings, cluster, site)
     with unwrap_groups():
-        async with edge.replica() as node, trio.open_nursery() as nursery:
+        async with edge.open_replica() as node, trio.open_nursery() as nursery:
             if site != stored:
-                await trio.to_thread.run_sync(data_directory.store_site, settings.data, site)
+                await trio.to_thread.run_sync(data_directory.write_site_name, settings.data, site)
             follower = await edge.follow(node, nursery)
             await node.listen(settings.listen, nursery)
             if settings.relay_listen:
                 local_address = address.parse(node.url, urlsplit(node.url).scheme)
                 proxy = RelayProxy(
-                    local_address, lambda: follower.replicas, settings.routes.dial_for
+                    local_address, lambda: follower.replicas, settings.routes.dialer_factory
                 )
                 await nursery.start(proxy.run, settings.relay_listen)
             try:
@@ -190,19 +190,19 @@ class _Edge:
         serving = replace(cluster.serving, http=settings.http or cluster.serving.http)
         if settings.routes.is_secure and serving.http_values == "auto":
             serving = replace(serving, http_values="hide")
-        self._cluster = replace(cluster, timing=_TIMING, serving=serving)
+        self._cluster = replace(cluster, timing=_EDGE_TIMING, serving=serving)
         self._settings = settings
         self._site = site
         self._log = log_setup.logger(node="edge")
         self._machines = service.load_machines(cluster.machines)
         self._network = MemoryNetwork()
-        self._staleness = CopyStaleness(settings.routes.source)
+        self._staleness = EdgeStalenessTracker(settings.routes.source)
         self._uplink = Uplink(self._log)
         self._forwarder: UpstreamForwarder
         self._is_serving = False
 
     @asynccontextmanager
-    async def replica(self) -> AsyncIterator[Node]:
+    async def open_replica(self) -> AsyncIterator[Node]:
         """Run the local replica, which has replayed its log but accepts no external client yet."""
         storage = await trio.to_thread.run_sync(data_directory.open_log, self._cluster)
         async with (
@@ -212,7 +212,7 @@ class _Edge:
                 machines=self._machines,
                 storage=storage,
                 url=self._settings.listen,
-                prepare=self._prepare,
+                prepare=self._configure_node,
                 transport_for=self._transport_for,
             ) as node,
             service.open_client(
@@ -231,7 +231,7 @@ class _Edge:
     async def follow(self, node: Node, nursery: trio.Nursery) -> Follower:
         """Start following the cluster, and wait until the edge has a complete copy."""
         settings, routes = self._settings, self._settings.routes
-        has_copy = set(normalize_scope(self._copy().position.scope)) == set(settings.scope)
+        has_copy = set(normalize_scope(self._copy_status().position.scope)) == set(settings.scope)
         if not has_copy:
             async with routes.cluster():
                 pass  # there is nothing to serve yet, so an unusable certificate is an error
@@ -259,8 +259,8 @@ class _Edge:
         self._is_serving = True
         return follower
 
-    def _prepare(self, node: Node) -> None:
-        self._forwarder = UpstreamForwarder(node, MACHINE)
+    def _configure_node(self, node: Node) -> None:
+        self._forwarder = UpstreamForwarder(node, CONFIG_MACHINE)
         node.forward_to(self._forwarder)
         node.set_staleness(self._staleness)
         node.edge_status = self._status
@@ -274,12 +274,12 @@ class _Edge:
             url, serving.origins, forwarders=serving.forwarded_by, proxy=serving.connect_proxy
         )
 
-    def _copy(self) -> CopyStatus:
-        return decode_status(self._machines[MACHINE].query(status_query()))
+    def _copy_status(self) -> CopyStatus:
+        return decode_status(self._machines[CONFIG_MACHINE].query(status_query()))
 
     def _status(self) -> dict[str, Any]:
         """Return the ``edge`` field of the node's status. Scripts rely on its names."""
-        copy = self._copy()
+        copy = self._copy_status()
         return {
             "site": self._site,
             "scope": list(self._settings.scope),

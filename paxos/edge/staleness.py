@@ -12,10 +12,10 @@ import trio
 
 from paxos.clocks import read_suspended_us
 from paxos.core.ids import Instant, NodeId, Slot
-from paxos.core.serving.reads.staleness import NEVER, Staleness, TimedRead
+from paxos.core.serving.reads.staleness import NEVER_SYNCED_US, StalenessTracker, TimedRead
 
 
-class CopyStaleness(Staleness):
+class EdgeStalenessTracker(StalenessTracker):
     """The staleness tracker of an edge's replica.
 
     Args:
@@ -25,12 +25,12 @@ class CopyStaleness(Staleness):
     def __init__(self, source: str) -> None:
         super().__init__(0)
         self._source = source
-        self._synced_at = NEVER
+        self._synced_at = NEVER_SYNCED_US
 
     def mark_synced(self, timestamp: int) -> None:
         """Record that the copy has every write acknowledged before a given time.
 
-        ``timestamp`` is that time, as returned by ``elapsed()``.
+        ``timestamp`` is that time, as returned by ``elapsed_us()``.
         """
         self._synced_at = max(self._synced_at, timestamp)
 
@@ -40,7 +40,11 @@ class CopyStaleness(Staleness):
 
     def age_s(self) -> float | None:
         """Return an upper bound on the copy's staleness now, in seconds, or None if unknown."""
-        return None if self._synced_at == NEVER else round(self.age(elapsed(), 0) / 1e6, 3)
+        return (
+            None
+            if self._synced_at == NEVER_SYNCED_US
+            else round(self.age(elapsed_us(), 0) / 1e6, 3)
+        )
 
     def is_fresh_enough(self, read: TimedRead, applied_through: Slot) -> bool:
         """Return whether the copy is fresh enough for ``read``.
@@ -51,15 +55,15 @@ class CopyStaleness(Staleness):
 
     def is_overdue(self, now: Instant) -> bool:
         """Return True if a read needs a fresher copy, so that it is refused without waiting."""
-        return self.wants_barrier
+        return self.needs_barrier
 
     def describe_failure(self, leader: NodeId, now: Instant, applied_through: Slot) -> str:
         """Return the reason that a read was refused."""
         age = self.age(now.elapsed, applied_through)
-        age_text = "of unknown age" if age >= -NEVER else f"up to {age / 1e6:.1f} s old"
+        age_text = "of unknown age" if age >= -NEVER_SYNCED_US else f"up to {age / 1e6:.1f} s old"
         return f"is an edge of {self._source}, and its copy is {age_text}"
 
 
-def elapsed() -> int:
+def elapsed_us() -> int:
     """Return the time in microseconds used to measure staleness; see ``Instant.elapsed``."""
     return int(trio.current_time() * 1e6) + read_suspended_us()

@@ -4,25 +4,25 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
-from paxos.edge.failures import Cause, cause_of
+from paxos.edge.failures import FailureCause, classify_error
 from paxos.logging.setup import NodeLog
 
-_FOLLOW_EVENTS: Final = {
-    Cause.UNREACHABLE: "cluster not reached: this edge goes on by itself",
-    Cause.CERTIFICATE: "certificate unusable: this edge cannot connect to the cluster",
-    Cause.DENIED: "permission denied: this edge cannot read its scope",
-    Cause.DISK: "data directory not writable: this edge cannot update its copy",
+_FOLLOW_LOG_MESSAGES: Final = {
+    FailureCause.UNREACHABLE: "cluster not reached: this edge goes on by itself",
+    FailureCause.CERTIFICATE: "certificate unusable: this edge cannot connect to the cluster",
+    FailureCause.DENIED: "permission denied: this edge cannot read its scope",
+    FailureCause.DISK: "data directory not writable: this edge cannot update its copy",
 }
-_UPLOAD_EVENTS: Final = {
-    Cause.DENIED: "this site may not write: its writes wait",
-    Cause.QUOTA: "upload postponed",
+_UPLOAD_LOG_MESSAGES: Final = {
+    FailureCause.DENIED: "this site may not write: its writes wait",
+    FailureCause.QUOTA: "upload postponed",
 }
 
 
 class UplinkFailure(NamedTuple):
     """A failure that has not been resolved yet: its cause, and the error message."""
 
-    cause: Cause
+    cause: FailureCause
     why: str
 
 
@@ -61,10 +61,10 @@ class Uplink:
 
     def record_failure(self, error: BaseException, advice: str = "") -> None:
         """Record that the edge has stopped following the cluster."""
-        failure = UplinkFailure(cause_of(error), f"{error}{advice}")
+        failure = UplinkFailure(classify_error(error), f"{error}{advice}")
         if self.follow_failure is None or self.follow_failure.cause != failure.cause:
             fallback = "request rejected: this edge cannot update its copy"
-            self._log.warning(_FOLLOW_EVENTS.get(failure.cause, fallback), why=failure.why)
+            self._log.warning(_FOLLOW_LOG_MESSAGES.get(failure.cause, fallback), why=failure.why)
         self.is_up, self.follow_failure = False, failure
 
     def record_upload(self) -> None:
@@ -75,8 +75,8 @@ class Uplink:
 
     def record_upload_failure(self, error: BaseException) -> None:
         """Record that the cluster has refused an upload, which stays pending."""
-        failure = UplinkFailure(cause_of(error), str(error))
+        failure = UplinkFailure(classify_error(error), str(error))
         if self.upload_failure is None or self.upload_failure.cause != failure.cause:
             fallback = "uploads rejected: this site's writes wait"
-            self._log.warning(_UPLOAD_EVENTS.get(failure.cause, fallback), why=failure.why)
+            self._log.warning(_UPLOAD_LOG_MESSAGES.get(failure.cause, fallback), why=failure.why)
         self.upload_failure = failure

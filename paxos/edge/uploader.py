@@ -21,11 +21,16 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from paxos.edge.conflicts import Conflict, Rules, UploadResult, value_of
-from paxos.edge.failures import FAILURES, Cause, cause_of, store
-from paxos.edge.saved_conflicts import conflict_puts, split_index, split_value
+from paxos.edge.failures import RECOVERABLE_ERRORS, FailureCause, apply_locally, classify_error
+from paxos.edge.saved_conflicts import build_conflict_puts, split_index, split_value
 from paxos.logging.setup import NodeLog
 from statemachines.common.client import MachineClient
-from statemachines.config_copy.requests import Item, decode_head, head_query, record_outcome_command
+from statemachines.config_copy.requests import (
+    Item,
+    decode_outbox_head,
+    outbox_head_query,
+    record_outcome_command,
+)
 from statemachines.edge_config.client import (
     Condition,
     Delete,
@@ -39,7 +44,7 @@ from statemachines.edge_config.format import BYTES
 from statemachines.edge_config.json_client import plain
 from statemachines.edge_config.keys import VerbatimKey
 
-APPLIED, RESOLVED, CONFLICTED = b"w", b"o", b"a"
+OUTCOME_APPLIED, OUTCOME_RESOLVED, OUTCOME_CONFLICTED = b"w", b"o", b"a"
 """The outcome byte of a mark: applied as written, changed by a rule, or saved as a conflict."""
 
 
@@ -106,44 +111,44 @@ class Uploader:
 
     async def send_next(self) -> None:
         """Wait for a pending write, and try to upload it."""
-        _, data = await self._local.watch_once(self._machine, head_query())
-        await self.send(PendingWrite(*decode_head(data)))
+        _, data = await self._local.watch_once(self._machine, outbox_head_query())
+        await self.send(PendingWrite(*decode_outbox_head(data)))
 
     async def send(self, write: PendingWrite) -> None:
         """Try to upload one write. If it remains pending, the next call continues with it."""
         try:
             if all(base is not None for _, base in write.bases):
                 conditions = [Condition(key, "revision", "==", base) for key, base in write.bases]
-                if await self._try_upload(write, conditions, write.operations(), APPLIED):
+                if await self._try_upload(write, conditions, write.operations(), OUTCOME_APPLIED):
                     return
-            if write.is_plain and await self._resolve(write):
+            if write.is_plain and await self._resolve_conflicts(write):
                 return
-        except FAILURES as error:
+        except RECOVERABLE_ERRORS as error:
             # If the ACL denies all writes of the site, saving the conflict fails too, and the write
             # stays pending.
-            if cause_of(error) not in (Cause.REJECTED, Cause.DENIED):
+            if classify_error(error) not in (FailureCause.REJECTED, FailureCause.DENIED):
                 raise
             self._log.warning("a write of this site was refused", why=str(error))
         await self._save_as_conflict(write)
 
     async def _save_as_conflict(self, write: PendingWrite) -> None:
         """Save a write as a conflict: in one transaction if possible, otherwise value by value."""
-        index, values = conflict_puts(self._conflict_key(write), write.changes)
-        if await self._try_save(write, [index, *values]):
+        index, values = build_conflict_puts(self._conflict_key(write), write.changes)
+        if await self._try_save_conflict(write, [index, *values]):
             return
         for value in values:
             await self._save_value(write, value)
-        if not await self._try_save(write, [index]):
+        if not await self._try_save_conflict(write, [index]):
             index, names = split_index(index)
             await self._save_value(write, names)
-            await self._try_upload(write, [], [index], CONFLICTED)
+            await self._try_upload(write, [], [index], OUTCOME_CONFLICTED)
 
-    async def _try_save(self, write: PendingWrite, puts: Sequence[Put]) -> bool:
+    async def _try_save_conflict(self, write: PendingWrite, puts: Sequence[Put]) -> bool:
         """Finish saving a conflict. Return False if the cluster rejects the transaction."""
         try:
-            await self._try_upload(write, [], puts, CONFLICTED)
-        except FAILURES as error:
-            if cause_of(error) is not Cause.REJECTED:
+            await self._try_upload(write, [], puts, OUTCOME_CONFLICTED)
+        except RECOVERABLE_ERRORS as error:
+            if classify_error(error) is not FailureCause.REJECTED:
                 raise
             return False
         return True
@@ -151,25 +156,25 @@ class Uploader:
     async def _save_value(self, write: PendingWrite, put: Put) -> None:
         """Save one value of a conflict, in as many parts as the cluster's limits require."""
         try:
-            await self._transaction(write, [], [put])
-        except FAILURES as error:
-            is_smallest = len(put.value) <= 1 and put.content_type == BYTES
-            if cause_of(error) is not Cause.REJECTED or is_smallest:
+            await self._run_transaction(write, [], [put])
+        except RECOVERABLE_ERRORS as error:
+            is_indivisible = len(put.value) <= 1 and put.content_type == BYTES
+            if classify_error(error) is not FailureCause.REJECTED or is_indivisible:
                 raise
             for half in split_value(put):
                 await self._save_value(write, half)
 
-    async def _transaction(
+    async def _run_transaction(
         self,
         write: PendingWrite,
         conditions: Sequence[Condition],
         operations: Sequence[Put | Delete],
     ) -> TransactionResult:
         """Run a transaction that has no effect once ``write`` has been processed."""
-        is_next = Condition(self._marker_key, "value", "==", write.previous_marker)
-        return await self._config.transaction([is_next, *conditions], operations)
+        marker_condition = Condition(self._marker_key, "value", "==", write.previous_marker)
+        return await self._config.transaction([marker_condition, *conditions], operations)
 
-    async def _resolve(self, write: PendingWrite) -> bool:
+    async def _resolve_conflicts(self, write: PendingWrite) -> bool:
         """Apply the conflict rules to the modified keys. Return whether they resolved the write."""
         bases = dict(write.bases)
         while True:
@@ -182,20 +187,22 @@ class Uploader:
                 conditions.append(Condition(key, "revision", "==", revision))
                 resolved: Put | Delete | None = operation
                 if bases[key] != revision:
-                    resolved = self._rules.settle(await self._conflict(write, operation, current))
+                    resolved = self._rules.settle(
+                        await self._build_conflict(write, operation, current)
+                    )
                 if resolved is None:
                     return False
                 operations.append(resolved)
-            outcome = APPLIED if operations == write.operations() else RESOLVED
+            outcome = OUTCOME_APPLIED if operations == write.operations() else OUTCOME_RESOLVED
             if await self._try_upload(write, conditions, operations, outcome):
                 return True
 
-    async def _conflict(
+    async def _build_conflict(
         self, write: PendingWrite, operation: Put | Delete, current: KeyValue | None
     ) -> Conflict:
         changed_at = None if current is None else current.time / 1e6
         if current is None:
-            for event in await self._history(operation.key):
+            for event in await self._read_history(operation.key):
                 changed_at = event.time / 1e6  # the last event is the deletion
         return Conflict(operation, _decode_value(current), write.time / 1e6, changed_at)
 
@@ -214,7 +221,7 @@ class Uploader:
         ):
             return True
         marker = write.idempotency_key + outcome
-        result = await self._transaction(
+        result = await self._run_transaction(
             write, conditions, [*operations, Put(self._marker_key, marker)]
         )
         if result.succeeded:
@@ -224,7 +231,7 @@ class Uploader:
 
     async def _check_marker(self, write: PendingWrite) -> bool:
         """Check the mark's history. Return True if the write was processed or the mark changed."""
-        events = await self._history(self._marker_key)
+        events = await self._read_history(self._marker_key)
         matches = [
             event for event in events if _idempotency_key(event.value) == write.idempotency_key
         ]
@@ -261,7 +268,7 @@ class Uploader:
             return False
         last = matches[-1]
         if (
-            last.value == write.digest + CONFLICTED
+            last.value == write.digest + OUTCOME_CONFLICTED
         ):  # the name of a saved conflict has the write's number
             return (await self._config.get(self._conflict_key(write))).item is not None
         # Each upload changes the mark once, so the mark's version is the number of the last upload.
@@ -271,7 +278,7 @@ class Uploader:
             len(matches) == 1 and last.value != write.previous_marker
         )
 
-    async def _history(self, key: str) -> list[Event]:
+    async def _read_history(self, key: str) -> list[Event]:
         events: list[Event] = []
         after: int | None = 0
         while after is not None:
@@ -286,13 +293,13 @@ class Uploader:
         ``marker`` is the value that the upload wrote to the site's mark, at revision ``revision``.
         """
         site_values = {each.key: value_of(each) for each in write.operations()}
-        if marker.endswith(APPLIED):
+        if marker.endswith(OUTCOME_APPLIED):
             self._on_result(UploadResult(site_values, revision, {}))
             await self._store_outcome(write.number, revision, marker)
             return
         current = {key: _decode_value((await self._config.get(key)).item) for key in site_values}
         keys = ", ".join(site_values)
-        if marker.endswith(RESOLVED):
+        if marker.endswith(OUTCOME_RESOLVED):
             self._log.info("a write came too late, and a rule settled it", keys=keys)
             self._on_result(UploadResult(site_values, revision, current))
         else:
@@ -304,7 +311,7 @@ class Uploader:
     async def _store_outcome(
         self, number: int, revision: int | None, previous_marker: bytes | None
     ) -> None:
-        await store(
+        await apply_locally(
             self._local, self._machine, record_outcome_command(number, revision, previous_marker)
         )
 

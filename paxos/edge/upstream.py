@@ -13,7 +13,7 @@ import transports
 from paxos import service
 from paxos.client.client import Client
 from paxos.cluster import ClusterFile
-from paxos.edge.relay_proxy import COPY_TARGET
+from paxos.edge.relay_proxy import LOCAL_COPY_ADDRESS
 from transports import address
 from transports.http_proxy import Proxy, dial_via_proxy
 from transports.tls_only import is_encrypted
@@ -35,14 +35,14 @@ class UpstreamRoutes:
     Attributes:
         cluster: Opens a client of the replicas.
         relay: Opens a client of the relay's copy. None if there is no relay.
-        dial_for: Returns the function that connects to replicas, for a URL scheme.
+        dialer_factory: Returns the function that connects to replicas, for a URL scheme.
         source: A description of the upstream, for error messages.
         is_secure: Whether the cluster uses TLS.
     """
 
     cluster: ClientFactory
     relay: ClientFactory | None
-    dial_for: Callable[[str], address.Dial]
+    dialer_factory: Callable[[str], address.Dial]
     source: str
     is_secure: bool = False
 
@@ -79,7 +79,7 @@ def find_routes(
         partial(_open_cluster, target, relayed_transport),
         partial(
             service.open_client,
-            [f"tcp://{COPY_TARGET}"],
+            [f"tcp://{LOCAL_COPY_ADDRESS}"],
             watch_silence=IDLE_TIMEOUT_S,
             transport_for=partial(transports.transport_for, dial=dial),
         ),

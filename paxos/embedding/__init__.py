@@ -103,7 +103,9 @@ async def open_node(
         InvariantBroken: The node detected a violation of its own invariants and stopped.
         TimeoutError: The node did not stop within ``STOP_TIMEOUT_S`` (asyncio only).
     """
-    source = _source(cluster, node, url, data=data, peers=peers, listen=listen, http=http, **tls)
+    source = _resolve_node_source(
+        cluster, node, url, data=data, peers=peers, listen=listen, http=http, **tls
+    )
     options: dict[str, Any] = {"machines": machines, "wall_clock_us": wall_clock_us}
     if storage is not None:
         if isinstance(source, NodeSettings):
@@ -135,7 +137,7 @@ def open_blocking(
     """Run a node in a background thread; see ``paxos.blocking.open_node``."""
     from paxos.embedding.node_thread import BlockingNode
 
-    source = _source(cluster, node, url, **peer_options)
+    source = _resolve_node_source(cluster, node, url, **peer_options)
     _check_thread_target(source)
     node_factory = partial(_open_with_client, source, transports.transport_for, None)
     return BlockingNode(partial(node_factory, exit_on_failure, machines=machines))
@@ -149,7 +151,7 @@ class _FileSource(NamedTuple):
     url: str | None
 
 
-def _source(
+def _resolve_node_source(
     cluster: ClusterFile | str | os.PathLike[str] | None,
     node: NodeId | None,
     url: str | None,
@@ -170,11 +172,13 @@ def _source(
 
 
 def _check_thread_target(source: _FileSource | NodeSettings) -> None:
-    service.for_threads(source.file if isinstance(source, _FileSource) else source.placement.peers)
+    service.load_thread_target(
+        source.file if isinstance(source, _FileSource) else source.placement.peers
+    )
 
 
 @asynccontextmanager
-async def _open(
+async def _open_from_source(
     source: _FileSource | NodeSettings, transport_for: service.TransportFor, **options: Any
 ) -> AsyncIterator[tuple[Node, ClusterFile]]:
     if isinstance(source, NodeSettings):
@@ -198,18 +202,18 @@ async def _open_with_client(
 ) -> AsyncIterator[Node]:
     # A custom transport may authenticate, record or partition, so it is never bypassed.
     is_custom = transport_for is not transports.transport_for
-    async with _open(source, transport_for, rng=rng, **options) as (replica, cluster):
+    async with _open_from_source(source, transport_for, rng=rng, **options) as (replica, cluster):
         transport_for = service.transports_for(cluster, transport_for, replica.id)
         own_entry = replace(cluster.node(replica.id), url=replica.url)
         others = (entry for entry in cluster.entries if entry.id != replica.id)
         target = replace(cluster, nodes=(own_entry, *others), joined=())
-        near_url = None if replica.part is Part.WITNESS else replica.url
+        read_replica_url = None if replica.part is Part.WITNESS else replica.url
         if not is_custom:
             transport_for = with_direct_transport(replica, transport_for)
         async with service.open_client(
-            target, near=near_url, transport_for=transport_for, rng=rng
+            target, near=read_replica_url, transport_for=transport_for, rng=rng
         ) as client:
-            if near_url is not None:
+            if read_replica_url is not None:
                 client._set_local_reader(replica.read_nowait)
             replica.client = client
             replica.lifecycle.on_failure = partial(_report_failure, replica, exit_on_failure)

@@ -26,11 +26,11 @@ def with_direct_transport(node: Node, transport_for: TransportFor) -> TransportF
     if node_url.partition("://")[0] not in SOCKET_SCHEMES:
         return transport_for
 
-    def find(url: str) -> Transport:
+    def select_transport(url: str) -> Transport:
         transport = transport_for(url)
         return _DirectTransport(node, transport) if normalize_url(url) == node_url else transport
 
-    return find
+    return select_transport
 
 
 class _DirectTransport:

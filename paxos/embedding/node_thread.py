@@ -21,14 +21,14 @@ from paxos.client.aio.client import AsyncioClient
 from paxos.client.bridge.requests import CallRequest, ImmediateRequest
 from paxos.client.bridge.thread import ClientThread
 from paxos.client.client import Client
-from paxos.client.entry_points import refuse_async_with
+from paxos.client.entry_points import reject_async_with
 from paxos.client.sync.client import Client as BlockingClient
 from paxos.core.config import Part
 from paxos.core.ids import NodeId, Slot
 from paxos.core.replica import ReplicaStatus
 from paxos.errors import OutcomeUnknown, RequestRefused
 from paxos.exception_groups import unwrap_groups
-from paxos.runtime.lifecycle import Leadership
+from paxos.runtime.lifecycle import LeadershipIterator
 from paxos.runtime.node import Node
 from paxos.runtime.removal import Removal
 
@@ -121,13 +121,13 @@ class _NodeFacade:
     @property
     def applied_through(self) -> Slot:
         """The last slot applied to this node's state machines."""
-        return self._read(lambda: self._node.applied_through)
+        return self._call_in_node_thread(lambda: self._node.applied_through)
 
     def status(self) -> dict[str, Any]:
         """Return the node's status, as shown by ``paxos status``."""
-        return self._read(self._node.status)
+        return self._call_in_node_thread(self._node.status)
 
-    def _read(self, function: Callable[[], R]) -> R:
+    def _call_in_node_thread(self, function: Callable[[], R]) -> R:
         """Call a function in the node's thread, between two event loop iterations."""
         self._thread.check_process()
         self._thread.check_can_wait()
@@ -180,39 +180,39 @@ class AsyncioNode(_NodeFacade):
 
     def __init__(self, opener: _NodeOpener, thread: ClientThread) -> None:
         super().__init__(opener, thread)
-        self.client = cast(Client, AsyncioClient(thread, has_node=True))
+        self.client = cast(Client, AsyncioClient(thread, has_embedded_node=True))
         """A client of the cluster that reads from this node."""
 
     async def wait_applied(self, slot: Slot) -> None:
         """Wait until this node has applied ``slot``."""
-        await self._in_thread(lambda: self._node.wait_applied(slot))
+        await self._run_in_node_thread(lambda: self._node.wait_applied(slot))
 
     async def wait_leader(self) -> NodeId:
         """Wait until this node knows a leader, and return its ID, which may be out of date."""
-        return await self._in_thread(self._node.wait_leader)
+        return await self._run_in_node_thread(self._node.wait_leader)
 
     async def wait_status(self, condition: Callable[[ReplicaStatus], bool]) -> None:
         """Wait until ``condition`` returns true. It runs in the node's thread; see ``Node``."""
-        await self._in_thread(lambda: self._node.wait_status(condition))
+        await self._run_in_node_thread(lambda: self._node.wait_status(condition))
 
     async def released(self) -> Removal:
         """Wait until this node has been removed and is safe to stop; see ``Node``."""
-        return await self._in_thread(self._node.released)
+        return await self._run_in_node_thread(self._node.released)
 
     def leadership(self) -> AsyncIterator[bool]:
         """Iterate over the values of ``is_leader``; see ``paxos.Node.leadership``."""
-        return Leadership(self._wait_leadership)
+        return LeadershipIterator(self._wait_leadership)
 
     async def _wait_leadership(self, last_value: bool | None) -> bool | None:
         lifecycle = self._node.lifecycle
         try:
-            return await self._in_thread(lambda: lifecycle.wait_leadership(last_value))
+            return await self._run_in_node_thread(lambda: lifecycle.wait_leadership(last_value))
         except Exception:
             if lifecycle.is_running:
                 raise
         return lifecycle.next_leadership(last_value)
 
-    async def _in_thread(self, function: Callable[[], Awaitable[R]]) -> R:
+    async def _run_in_node_thread(self, function: Callable[[], Awaitable[R]]) -> R:
         call, future = self._start_call(function)
         try:
             return await asyncio.wrap_future(future)
@@ -247,11 +247,11 @@ async def open_asyncio_node(node_factory: NodeFactory) -> AsyncIterator[AsyncioN
     node = AsyncioNode(opener, thread)
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
     assert task is not None
-    in_body, is_cancelled = True, False
+    is_body_running, is_cancelled = True, False
 
     def cancel() -> None:
         nonlocal is_cancelled
-        is_cancelled = in_body and task.cancel()
+        is_cancelled = is_body_running and task.cancel()
 
     def on_stopped(future: Future[None]) -> None:  # runs in the node's thread
         if future.exception() is not None:
@@ -262,7 +262,7 @@ async def open_asyncio_node(node_factory: NodeFactory) -> AsyncIterator[AsyncioN
     try:
         yield node
     finally:
-        in_body = False
+        is_body_running = False
         if is_cancelled:
             task.uncancel()
         thread.stop()
@@ -290,19 +290,19 @@ class BlockingNode(_NodeFacade):
 
     def wait_applied(self, slot: Slot) -> None:
         """Block until this node has applied ``slot``."""
-        self._in_thread(lambda: self._node.wait_applied(slot))
+        self._run_in_node_thread(lambda: self._node.wait_applied(slot))
 
     def wait_leader(self) -> NodeId:
         """Block until this node knows a leader, and return its ID, which may be out of date."""
-        return self._in_thread(self._node.wait_leader)
+        return self._run_in_node_thread(self._node.wait_leader)
 
     def wait_status(self, condition: Callable[[ReplicaStatus], bool]) -> None:
         """Block until ``condition`` returns true. It runs in the node's thread; see ``Node``."""
-        self._in_thread(lambda: self._node.wait_status(condition))
+        self._run_in_node_thread(lambda: self._node.wait_status(condition))
 
     def released(self) -> Removal:
         """Block until this node has been removed and is safe to stop; see ``Node``."""
-        return self._in_thread(self._node.released)
+        return self._run_in_node_thread(self._node.released)
 
     def leadership(self) -> Iterator[bool]:
         """Iterate over the values of ``is_leader``; see ``paxos.Node.leadership``."""
@@ -313,13 +313,13 @@ class BlockingNode(_NodeFacade):
     def _wait_leadership(self, last_value: bool | None) -> bool | None:
         lifecycle = self._node.lifecycle
         try:
-            return self._in_thread(lambda: lifecycle.wait_leadership(last_value))
+            return self._run_in_node_thread(lambda: lifecycle.wait_leadership(last_value))
         except Exception:
             if lifecycle.is_running:
                 raise
         return lifecycle.next_leadership(last_value)
 
-    def _in_thread(self, function: Callable[[], Awaitable[R]]) -> R:
+    def _run_in_node_thread(self, function: Callable[[], Awaitable[R]]) -> R:
         call, future = self._start_call(function)
         try:
             return future.result()
@@ -343,7 +343,7 @@ class BlockingNode(_NodeFacade):
             self._wait_stopped()
 
     if not TYPE_CHECKING:
-        __aenter__ = __aexit__ = refuse_async_with
+        __aenter__ = __aexit__ = reject_async_with
 
     def __enter__(self) -> Self:
         return self

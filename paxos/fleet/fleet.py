@@ -9,10 +9,10 @@ from typing import Any, Final, get_args
 
 from paxos.fleet.key_layout import report_key, reports_prefix
 from paxos.fleet.reports import Health, ProgramReport
-from paxos.fleet.sites import FleetClient, Site, Sites
+from paxos.fleet.sites import FleetClient, Site, SiteStatusReader
 from statemachines.edge_config.client import Delete, EdgeConfigClient, RequestInvalid
 from statemachines.edge_config.format import DEFAULT_LIMITS, JSON
-from statemachines.edge_config.keys import key_problem
+from statemachines.edge_config.keys import find_key_error
 
 REPORT_INTERVAL_S: Final = 60.0
 """Minimum seconds between two reports of a program. A change to bad health is exempt."""
@@ -34,7 +34,7 @@ class Fleet:
 
     def __init__(self, client: FleetClient, machine: str = "config") -> None:
         self._store = EdgeConfigClient(client, machine)
-        self._sites = Sites(client, machine)
+        self._site_reader = SiteStatusReader(client, machine)
 
     async def sites(self, below: str = "") -> tuple[Site, ...]:
         """Return the sites that have reported, sorted by severity and then by name.
@@ -42,7 +42,7 @@ class Fleet:
         Args:
             below: Include only sites whose path starts with this prefix.
         """
-        return await self._sites.read(below)
+        return await self._site_reader.read(below)
 
     async def report(
         self,
@@ -79,7 +79,7 @@ class Fleet:
         if "/" in program:
             raise RequestInvalid(f"a program name must not contain a slash: {program!r}")
         key = report_key(site, program, is_edge=False)
-        if error := key_problem(key, DEFAULT_LIMITS):
+        if error := find_key_error(key, DEFAULT_LIMITS):
             raise RequestInvalid(f"invalid report key for {program!r} at {site!r}: {error}")
         value = ProgramReport(health, detail, runs).encode()
         if len(value) > REPORT_BYTES_MAX:

@@ -28,7 +28,7 @@ _MESSAGE_LENGTH_MAX: Final = 200
 _EXPONENT_MAX: Final = 1000
 """Maximum decimal exponent of a number. An exact 1e999999999 would take gigabytes."""
 
-_DIALECTS: Final = {
+_VALIDATORS_BY_DIALECT: Final = {
     "draft-03": "Draft3Validator",
     "draft-04": "Draft4Validator",
     "draft-06": "Draft6Validator",
@@ -91,15 +91,15 @@ class Validator:
             ) from None
         if not isinstance(schema, dict | bool):
             raise SchemaInvalid('a schema must be a JSON object, such as {"type": "integer"}')
-        validator_class = _dialect(schema) or Draft202012Validator
+        validator_class = _find_validator_class(schema) or Draft202012Validator
         # In drafts 3 and 4, 1.0 is not an integer.
         self._parse_number = partial(
-            _parse_exact, whole_as_int=validator_class.TYPE_CHECKER.is_type(1.0, "integer")
+            _parse_exact_number, coerce_to_int=validator_class.TYPE_CHECKER.is_type(1.0, "integer")
         )
         try:
             _check_schema(validator_class, schema)
             normalized = json.loads(json_text(schema), parse_float=self._parse_number)
-            _prepare(normalized, validator_class, strict=strict)
+            _prepare_schema(normalized, validator_class, strict=strict)
         except RecursionError:
             raise SchemaInvalid("the schema is nested too deeply; move parts to $defs") from None
         except (ValueError, TypeError) as error:
@@ -135,13 +135,13 @@ class Validator:
     def _validate_document(self, document: Any) -> list[Fault]:
         from referencing.exceptions import Unresolvable
 
-        from paxos.fleet.schema_references import unresolved_message
+        from paxos.fleet.schema_references import unresolved_ref_message
 
         try:
             errors = islice(self._validator.iter_errors(document), ERRORS_MAX)
             return [_convert_error(error) for error in errors]
         except Unresolvable as error:
-            raise SchemaInvalid(unresolved_message(error.ref)) from None
+            raise SchemaInvalid(unresolved_ref_message(error.ref)) from None
         except MatchTimedOut as error:
             return [Fault("", str(error))]
         except RecursionError:
@@ -163,21 +163,25 @@ class _Decimal(Fraction):
         return format(self.text, spec)
 
 
-def _parse_exact(text: str, *, whole_as_int: bool) -> Fraction | int:
+def _parse_exact_number(text: str, *, coerce_to_int: bool) -> Fraction | int:
     if abs(int(text.lower().partition("e")[2] or 0)) > _EXPONENT_MAX:
         raise ValueError(f"the exponent of {text[:40]} is beyond {_EXPONENT_MAX}")
     number = _Decimal(text)
     number.text = text
-    return number.numerator if whole_as_int and number.denominator == 1 else number
+    return number.numerator if coerce_to_int and number.denominator == 1 else number
 
 
-def _dialect(schema: Any) -> Any:
+def _find_validator_class(schema: Any) -> Any:
     """Return the library's class for a schema's ``$schema``, or None if it is absent or unknown."""
     import jsonschema
 
     uri = schema.get("$schema") if isinstance(schema, dict) else None
     match = re.fullmatch(r"https?://json-schema\.org/(.*)/schema#?", str(uri), re.I)
-    return getattr(jsonschema, _DIALECTS[match[1]]) if match and match[1] in _DIALECTS else None
+    return (
+        getattr(jsonschema, _VALIDATORS_BY_DIALECT[match[1]])
+        if match and match[1] in _VALIDATORS_BY_DIALECT
+        else None
+    )
 
 
 def _check_schema(validator_class: Any, schema: object) -> None:
@@ -189,7 +193,7 @@ def _check_schema(validator_class: Any, schema: object) -> None:
         raise SchemaInvalid(f"invalid JSON Schema: {_convert_error(error)}") from None
 
 
-def _prepare(schema: Any, validator_class: Any, *, strict: bool) -> None:
+def _prepare_schema(schema: Any, validator_class: Any, *, strict: bool) -> None:
     """Remove each redundant ``$schema``, at which the library would drop our keywords."""
     from referencing.jsonschema import specification_with
 
@@ -197,13 +201,14 @@ def _prepare(schema: Any, validator_class: Any, *, strict: bool) -> None:
 
     specification = specification_with(validator_class.META_SCHEMA["$schema"])
     for subschema in subschemas(schema, specification):
-        if _dialect(subschema) is validator_class:
+        if _find_validator_class(subschema) is validator_class:
             del subschema["$schema"]
-        elif strict and "$schema" in subschema and _dialect(subschema) is None:
+        elif strict and "$schema" in subschema and _find_validator_class(subschema) is None:
             raise SchemaInvalid(
                 f"unknown $schema {subschema['$schema']!r}; remove it to use draft 2020-12,"
                 " or write"
-                f" https://json-schema.org/DRAFT/schema with one of {', '.join(_DIALECTS)}"
+                " https://json-schema.org/DRAFT/schema with one of"
+                f" {', '.join(_VALIDATORS_BY_DIALECT)}"
             )
     if strict:
         check_references(schema, specification, partial(_check_schema, validator_class))

@@ -10,14 +10,14 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from statemachines.edge_config.format import DEFAULT_LIMITS
-from statemachines.edge_config.format import EDGE as EDGE
-from statemachines.edge_config.format import SCHEMAS as SCHEMAS
-from statemachines.edge_config.keys import is_binary, key_problem
+from statemachines.edge_config.format import EDGE_SEGMENT as EDGE_SEGMENT
+from statemachines.edge_config.format import SCHEMAS_KEY as SCHEMAS_KEY
+from statemachines.edge_config.keys import find_key_error, is_binary
 
-ROLLOUTS: Final = ".rollouts"
+ROLLOUTS_ROOT: Final = ".rollouts"
 """The parent of all rollout keys, with one child segment per rollout."""
 
-_RESERVED_SEGMENTS: Final = frozenset({SCHEMAS, ROLLOUTS, EDGE})
+_RESERVED_SEGMENTS: Final = frozenset({SCHEMAS_KEY, ROLLOUTS_ROOT, EDGE_SEGMENT})
 
 
 def is_setting(key: str) -> bool:
@@ -28,7 +28,7 @@ def is_setting(key: str) -> bool:
 # --- report keys: SITE/.edge/reports/edges/NAME and SITE/.edge/reports/programs/NAME -------------
 
 _MATCH_REPORT_KEY = re.compile(
-    rf"(?:(.+)/)?{re.escape(EDGE)}/reports/(edges|programs)/([^/]+)"
+    rf"(?:(.+)/)?{re.escape(EDGE_SEGMENT)}/reports/(edges|programs)/([^/]+)"
 ).fullmatch
 
 
@@ -40,14 +40,14 @@ class ReportKey(NamedTuple):
     name: str
 
 
-def site_of(scope: Sequence[str]) -> str:
+def site_from_scope(scope: Sequence[str]) -> str:
     """Return the site of an edge up to release 0.4.0: the first prefix of its ``scope``."""
     return scope[0].removesuffix("/")
 
 
 def internal_prefix(site: str) -> str:
     """Return the prefix of a site's internal keys."""
-    return f"{site}/{EDGE}/" if site else f"{EDGE}/"
+    return f"{site}/{EDGE_SEGMENT}/" if site else f"{EDGE_SEGMENT}/"
 
 
 def reports_prefix(site: str) -> str:
@@ -63,6 +63,6 @@ def report_key(site: str, name: str, *, is_edge: bool) -> str:
 def parse_report_key(key: str) -> ReportKey | None:
     """Parse a report key. Return None if the key is not a report key."""
     match = _MATCH_REPORT_KEY(key)
-    if match is None or key_problem(key, DEFAULT_LIMITS) or is_binary(key):
+    if match is None or find_key_error(key, DEFAULT_LIMITS) or is_binary(key):
         return None  # only an etcd client could have written such a key
     return ReportKey(match[1] or "", match[2] == "edges", match[3])

@@ -79,7 +79,7 @@ class EdgeReport:
     @classmethod
     def decode(cls, value: bytes) -> Self | None:
         """Decode a report. Return None if the value is not a valid edge report."""
-        fields = _fields(value)
+        fields = _decode_fields(value)
         try:
             sync_status = SyncStatus(int(fields["revision"]), int(fields["keys"]))
             scope = tuple(map(str, fields["scope"]))
@@ -129,7 +129,7 @@ class ProgramReport:
     @classmethod
     def decode(cls, value: bytes) -> Self | None:
         """Decode a report. Return None if the value is not a valid program report."""
-        fields = _fields(value)
+        fields = _decode_fields(value)
         health, detail, running_values = (fields.get(name) for name in ("health", "detail", "runs"))
         if (
             health not in ("ok", "bad")
@@ -144,7 +144,7 @@ def _optional_float(number: Any) -> float | None:
     return None if number is None else float(number)
 
 
-def _fields(value: bytes) -> dict[str, Any]:
+def _decode_fields(value: bytes) -> dict[str, Any]:
     try:
         document = json.loads(value)
     except (ValueError, RecursionError):

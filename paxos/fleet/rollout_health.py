@@ -14,7 +14,7 @@ from paxos.core.client.events import Done
 from paxos.errors import RequestRefused
 from paxos.fleet.key_layout import parse_report_key, reports_prefix
 from paxos.fleet.reports import EdgeReport, ProgramReport
-from paxos.fleet.rollout_plan import previous_prefix
+from paxos.fleet.rollout_plan import backup_prefix
 from paxos.fleet.rollout_steps import ObservedRollout
 from paxos.fleet.sites import READ_BATCH_MAX, FleetClient
 from statemachines.edge_config.client import EdgeConfigClient, KeyValue, decode_page, range_query
@@ -39,8 +39,8 @@ class Health:
     def told(self) -> str:
         """Return a one-line summary of the unhealthy sites."""
         labels = [f"{site} ({detail})" if detail else site for site, detail in self.ill.items()]
-        omitted = len(labels) - SUMMARY_SITES_MAX
-        suffix = f" and {omitted} more" if omitted > 0 else ""
+        omitted_count = len(labels) - SUMMARY_SITES_MAX
+        suffix = f" and {omitted_count} more" if omitted_count > 0 else ""
         return f"bad health at {', '.join(labels[:SUMMARY_SITES_MAX])}{suffix}"
 
     def __bool__(self) -> bool:
@@ -77,44 +77,46 @@ class HealthMonitor:
             self._healthy_since = now
         return self._healthy_since
 
-    async def poll(self, observed: ObservedRollout) -> Health:
+    async def poll(self, rollout: ObservedRollout) -> Health:
         """Return the health of the sites to which the change has been written."""
-        if self._sites_reached != observed.state.reached:
-            self._change_revisions = await self._revisions(observed)
-            self._sites_reached, self._healthy_since = observed.state.reached, None
-        unhealthy: dict[str, str] = {}
-        lagging: list[str] = []
+        if self._sites_reached != rollout.state.reached:
+            self._change_revisions = await self._read_change_revisions(rollout)
+            self._sites_reached, self._healthy_since = rollout.state.reached, None
+        unhealthy_sites: dict[str, str] = {}
+        lagging_sites: list[str] = []
         sites = list(self._change_revisions)
         for start in range(0, len(sites), READ_BATCH_MAX):
             batch = sites[start : start + READ_BATCH_MAX]
-            for site, items in zip(batch, await self._reports(batch), strict=True):
+            for site, items in zip(batch, await self._read_reports(batch), strict=True):
                 detail = _bad_health_detail(
-                    items, max(self._change_revisions[site], observed.state.known)
+                    items, max(self._change_revisions[site], rollout.state.known)
                 )
                 if detail is not None:
-                    unhealthy[site] = detail
+                    unhealthy_sites[site] = detail
                 if _is_lagging(items, self._change_revisions[site]):
-                    lagging.append(site)
-        return Health(unhealthy, tuple(lagging))
+                    lagging_sites.append(site)
+        return Health(unhealthy_sites, tuple(lagging_sites))
 
-    async def _revisions(self, observed: ObservedRollout) -> dict[str, int]:
+    async def _read_change_revisions(self, rollout: ObservedRollout) -> dict[str, int]:
         """Return the revision of each site's change, omitting sites that needed no change."""
-        prefix = previous_prefix(observed.name)
-        written: dict[str, int] = {}
+        prefix = backup_prefix(rollout.name)
+        revisions_by_key: dict[str, int] = {}
         start: str | None = ""
         while start is not None:
             page = await self._store.summary_page(prefix, start=start)
-            written |= {item.key.removeprefix(prefix): item.mod_revision for item in page.items}
+            revisions_by_key |= {
+                item.key.removeprefix(prefix): item.mod_revision for item in page.items
+            }
             start = page.next_key
         by_site: dict[str, int] = {}
-        for site in observed.plan.sites[: observed.state.reached]:
-            keys = (f"{site}/{setting}" for setting in (*observed.plan.put, *observed.plan.delete))
-            revisions = [written[key] for key in keys if key in written]
+        for site in rollout.plan.sites[: rollout.state.reached]:
+            keys = (f"{site}/{setting}" for setting in (*rollout.plan.put, *rollout.plan.delete))
+            revisions = [revisions_by_key[key] for key in keys if key in revisions_by_key]
             if revisions:
                 by_site[site] = max(revisions)
         return by_site
 
-    async def _reports(self, sites: Sequence[str]) -> list[tuple[KeyValue, ...]]:
+    async def _read_reports(self, sites: Sequence[str]) -> list[tuple[KeyValue, ...]]:
         queries = [range_query(reports_prefix(site)) for site in sites]
         reports = []
         for outcome in await self._client.read_many(self._machine, queries):

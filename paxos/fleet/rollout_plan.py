@@ -20,10 +20,10 @@ from math import ceil
 from typing import Any, Final, Literal, Self, get_args
 
 from paxos.core.state_machine import CommandFailed
-from paxos.fleet.key_layout import ROLLOUTS
+from paxos.fleet.key_layout import ROLLOUTS_ROOT
 from statemachines.edge_config.client import KeyValue, Put, RequestInvalid, json_value
 from statemachines.edge_config.format import DEFAULT_LIMITS, JSON
-from statemachines.edge_config.keys import key_problem, path_problem
+from statemachines.edge_config.keys import find_key_error, find_path_error
 
 Phase = Literal["running", "paused", "stopped", "done", "rolling back", "rolled back", "forgotten"]
 """The phase of a rollout. An operator causes "paused"; bad health causes "stopped"."""
@@ -31,15 +31,15 @@ Phase = Literal["running", "paused", "stopped", "done", "rolling back", "rolled 
 ACTIVE_PHASES: Final = ("running", "rolling back")
 """The phases in which a driver (a client that executes the rollout) has work to do."""
 
-CANARY: Final = "canary"
+CANARY_STAGE: Final = "canary"
 """The name of the first stage, if the operator has chosen canary sites."""
 
 SITES_MAX: Final = 20_000
 SETTINGS_MAX: Final = 50
 VALUES_BYTES_MAX: Final = 512 * 1024
-NAME_MAX: Final = 64
+NAME_LENGTH_MAX: Final = 64
 
-ABSENT: Final = "application/vnd.multipaxos.absent"
+ABSENT_CONTENT_TYPE: Final = "application/vnd.multipaxos.absent"
 """The content type of a saved previous value if the key did not exist before the rollout."""
 
 
@@ -89,7 +89,7 @@ class Plan:
         except (ValueError, TypeError, KeyError):
             raise corrupt_rollout_error(name) from None
 
-    def deletes(self, key: str) -> bool:
+    def deletes_key(self, key: str) -> bool:
         """Return True if the plan deletes ``key``. Each site and setting pair has a unique key."""
         suffixes = (setting for setting in self.delete if key.endswith(f"/{setting}"))
         return any(key[: -len(setting) - 1] in self.sites for setting in suffixes)
@@ -140,25 +140,25 @@ def corrupt_rollout_error(name: str) -> CommandFailed:
 
 def plan_key(name: str) -> str:
     """Return the key of a rollout's plan."""
-    return f"{ROLLOUTS}/{name}"
+    return f"{ROLLOUTS_ROOT}/{name}"
 
 
 def state_key(name: str) -> str:
     """Return the key of a rollout's state."""
-    return f"{ROLLOUTS}/{name}/state"
+    return f"{ROLLOUTS_ROOT}/{name}/state"
 
 
 def value_key(name: str, setting: str) -> str:
     """Return the key that holds the new value of a setting."""
-    return f"{ROLLOUTS}/{name}/put/{setting}"
+    return f"{ROLLOUTS_ROOT}/{name}/put/{setting}"
 
 
-def previous_prefix(name: str) -> str:
+def backup_prefix(name: str) -> str:
     """Return the prefix of the saved previous values.
 
     Each is stored at this prefix plus its key.
     """
-    return f"{ROLLOUTS}/{name}/was/"
+    return f"{ROLLOUTS_ROOT}/{name}/was/"
 
 
 def check_name(name: str) -> None:
@@ -167,10 +167,10 @@ def check_name(name: str) -> None:
     Raises:
         RequestInvalid: The name is not a valid key, contains a slash or is too long.
     """
-    error = path_problem(name, DEFAULT_LIMITS)
-    if error or "/" in name or len(name) > NAME_MAX:
+    error = find_path_error(name, DEFAULT_LIMITS)
+    if error or "/" in name or len(name) > NAME_LENGTH_MAX:
         raise RequestInvalid(
-            f"invalid rollout name {name!r}: use up to {NAME_MAX} characters without a"
+            f"invalid rollout name {name!r}: use up to {NAME_LENGTH_MAX} characters without a"
             " slash, such as faster-cameras"
         )
 
@@ -189,12 +189,12 @@ def order_sites(name: str, sites: Sequence[str], canary: Sequence[str]) -> tuple
     return first + tuple(sorted({*sites}.difference(first), key=sort_key))
 
 
-def build_stages(percentages: Sequence[float], canaries: int, sites: int) -> tuple[Stage, ...]:
+def build_stages(percentages: Sequence[float], canary_count: int, sites: int) -> tuple[Stage, ...]:
     """Build the stages of a rollout, omitting any stage that would add no site.
 
     Args:
         percentages: Increasing percentages of all sites.
-        canaries: The number of canary sites.
+        canary_count: The number of canary sites.
         sites: The total number of sites.
 
     Raises:
@@ -208,7 +208,7 @@ def build_stages(percentages: Sequence[float], canaries: int, sites: int) -> tup
         raise RequestInvalid(
             f"stages must be increasing percentages up to 100%, such as 1%, 10%, 100%; got {text}"
         )
-    stages = [Stage(CANARY, canaries)] if canaries else []
+    stages = [Stage(CANARY_STAGE, canary_count)] if canary_count else []
     for percent in percentages:
         count = ceil(round(sites * percent / 100, 6))  # so that 7.000000000000001 gives 7, not 8
         if count > (stages[-1].sites if stages else 0):
@@ -263,8 +263,8 @@ def check_sites(name: str, sites: Sequence[str], settings: Sequence[str]) -> Non
         )
     seen: set[str] = set()
     for key in (f"{site}/{setting}" for site in sites for setting in settings):
-        backup_key = previous_prefix(name) + key.removeprefix("/")
-        error = key_problem(key, DEFAULT_LIMITS) or key_problem(backup_key, DEFAULT_LIMITS)
+        backup_key = backup_prefix(name) + key.removeprefix("/")
+        error = find_key_error(key, DEFAULT_LIMITS) or find_key_error(backup_key, DEFAULT_LIMITS)
         if error is not None:
             raise RequestInvalid(f"a rollout cannot change {key!r}: {error}")
         if key in seen:

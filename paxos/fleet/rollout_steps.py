@@ -17,7 +17,14 @@ from typing import Final
 
 from paxos.core.client.events import Done
 from paxos.errors import RequestRefused
-from paxos.fleet.rollout_plan import ABSENT, Plan, State, previous_prefix, state_key, value_key
+from paxos.fleet.rollout_plan import (
+    ABSENT_CONTENT_TYPE,
+    Plan,
+    State,
+    backup_prefix,
+    state_key,
+    value_key,
+)
 from paxos.fleet.sites import FleetClient
 from paxos.fleet.validating_store import ValidatingStore
 from statemachines.edge_config.client import (
@@ -32,10 +39,10 @@ from statemachines.edge_config.client import (
 )
 from statemachines.edge_config.keys import VerbatimKey
 
-KEYS_MAX: Final = 60
+STEP_KEYS_MAX: Final = 60
 """Maximum number of keys per step. Each key uses two of a transaction's 128 operations."""
 
-BYTES_MAX: Final = 512 * 1024
+STEP_BYTES_MAX: Final = 512 * 1024
 """Maximum total size of the values in a step. A larger value is written in its own step."""
 
 
@@ -69,34 +76,36 @@ class StepExecutor:
         # New values are validated against their schemas. Restored values are not.
         self._validating_store = ValidatingStore(client, machine)
 
-    async def advance(self, observed: ObservedRollout) -> None:
+    async def advance(self, rollout: ObservedRollout) -> None:
         """Write the change to the next sites of the current stage, up to the limits of one step.
 
         Raises:
             ValueRefused: A schema has changed, and a new value is no longer valid.
         """
-        plan, state = observed.plan, observed.state
-        values = await self._values(observed)
-        count = max(1, KEYS_MAX // len(values))
+        plan, state = rollout.plan, rollout.state
+        values = await self._read_new_values(rollout)
+        count = max(1, STEP_KEYS_MAX // len(values))
         stop = min(plan.stages[state.stage].sites, state.reached + count)
         sites = plan.sites[state.reached : stop]
         existing = await self.read([f"{site}/{setting}" for site in sites for setting in values])
-        conditions, operations = [observed.unchanged_condition], list[Operation]()
-        remaining_bytes = BYTES_MAX
+        conditions, operations = [rollout.unchanged_condition], list[Operation]()
+        remaining_bytes = STEP_BYTES_MAX
         reached = state.reached
         for site in sites:
             for setting, value in values.items():
                 key = f"{site}/{setting}"
                 current = existing.get(key)
-                if _is_same(current, value):
+                if _has_same_value(current, value):
                     continue
-                remaining_bytes -= _size(current) + _size(value)
+                remaining_bytes -= _value_size(current) + _value_size(value)
                 if remaining_bytes < 0 and operations:
                     break  # the next step writes this site's remaining settings
-                conditions.append(Condition(key, "revision", "==", _revision(current)))
+                conditions.append(Condition(key, "revision", "==", _mod_revision(current)))
                 # Verbatim, because the key may start with a slash and the value may be an etcd
                 # client's, which can exceed the native limit.
-                previous = Put(VerbatimKey(f"{previous_prefix(observed.name)}{key}"), b"", ABSENT)
+                previous = Put(
+                    VerbatimKey(f"{backup_prefix(rollout.name)}{key}"), b"", ABSENT_CONTENT_TYPE
+                )
                 if current is not None:
                     previous = replace(
                         previous, value=current.value, content_type=current.content_type
@@ -106,32 +115,32 @@ class StepExecutor:
                 reached += 1
                 continue
             break
-        operations.append(replace(state, reached=reached).put(observed.name))
+        operations.append(replace(state, reached=reached).put(rollout.name))
         await self._validating_store.transaction(conditions, operations)
 
-    async def roll_back(self, observed: ObservedRollout) -> bool:
+    async def roll_back(self, rollout: ObservedRollout) -> bool:
         """Scan the saved previous values once, and restore every key that can be restored.
 
         Returns:
             True if nothing was left to restore. Otherwise, reread the rollout and call again.
         """
-        prefix = previous_prefix(observed.name)
+        prefix = backup_prefix(rollout.name)
         start: str | None = ""
         is_done = True
         while start is not None:
-            page = await self._store.page(prefix, start=start, limit=KEYS_MAX)
+            page = await self._store.page(prefix, start=start, limit=STEP_KEYS_MAX)
             start = page.next_key
-            conditions, operations = [observed.unchanged_condition], list[Operation]()
-            remaining_bytes = BYTES_MAX
-            for previous, current in await self.unmodified_keys(observed, page.items):
+            conditions, operations = [rollout.unchanged_condition], list[Operation]()
+            remaining_bytes = STEP_BYTES_MAX
+            for previous, current in await self.unmodified_keys(rollout, page.items):
                 key = previous.key.removeprefix(prefix)
-                remaining_bytes -= _size(previous)
+                remaining_bytes -= _value_size(previous)
                 if remaining_bytes < 0 and operations:
                     start = previous.key
                     break
-                conditions.append(Condition(key, "revision", "==", _revision(current)))
+                conditions.append(Condition(key, "revision", "==", _mod_revision(current)))
                 conditions.append(Condition(previous.key, "revision", "==", previous.mod_revision))
-                original = None if previous.content_type == ABSENT else previous
+                original = None if previous.content_type == ABSENT_CONTENT_TYPE else previous
                 operations += [_write_operation(VerbatimKey(key), original), Delete(previous.key)]
             if operations:
                 is_done = False
@@ -140,20 +149,18 @@ class StepExecutor:
         return is_done
 
     async def unmodified_keys(
-        self, observed: ObservedRollout, saved_values: Sequence[KeyValue]
+        self, rollout: ObservedRollout, saved_values: Sequence[KeyValue]
     ) -> list[tuple[KeyValue, KeyValue | None]]:
         """Return the keys that no other client has modified since the rollout changed them.
 
         Args:
-            observed: The rollout.
+            rollout: The rollout.
             saved_values: The rollout's saved previous values.
 
         Returns:
             A (saved value, current value) pair for each such key. A deleted key's value is None.
         """
-        keys = [
-            previous.key.removeprefix(previous_prefix(observed.name)) for previous in saved_values
-        ]
+        keys = [previous.key.removeprefix(backup_prefix(rollout.name)) for previous in saved_values]
         existing = await self.read(keys)
         pairs: list[tuple[KeyValue, KeyValue | None]] = []
         for previous, key in zip(saved_values, keys, strict=True):
@@ -161,7 +168,7 @@ class StepExecutor:
             if current is not None:
                 if current.mod_revision == previous.mod_revision:
                     pairs.append((previous, current))
-            elif observed.plan.deletes(key) and not await self._was_recreated(previous, key):
+            elif rollout.plan.deletes_key(key) and not await self._was_recreated(previous, key):
                 pairs.append((previous, None))
         return pairs
 
@@ -183,16 +190,16 @@ class StepExecutor:
                 items[item.key] = item
         return items
 
-    async def _values(self, observed: ObservedRollout) -> dict[str, KeyValue | None]:
+    async def _read_new_values(self, rollout: ObservedRollout) -> dict[str, KeyValue | None]:
         """Return the new value of each setting, or None for a setting to delete."""
-        keys = {setting: value_key(observed.name, setting) for setting in observed.plan.put}
+        keys = {setting: value_key(rollout.name, setting) for setting in rollout.plan.put}
         existing = await self.read(list(keys.values()))
         return {setting: existing[key] for setting, key in keys.items()} | dict.fromkeys(
-            observed.plan.delete
+            rollout.plan.delete
         )
 
 
-def _is_same(current: KeyValue | None, value: KeyValue | None) -> bool:
+def _has_same_value(current: KeyValue | None, value: KeyValue | None) -> bool:
     if current is None or value is None:
         return current is value
     return (current.value, current.content_type) == (value.value, value.content_type)
@@ -202,9 +209,9 @@ def _write_operation(key: str, value: KeyValue | None) -> Operation:
     return Delete(key) if value is None else Put(key, value.value, value.content_type)
 
 
-def _revision(item: KeyValue | None) -> int:
+def _mod_revision(item: KeyValue | None) -> int:
     return 0 if item is None else item.mod_revision
 
 
-def _size(item: KeyValue | None) -> int:
+def _value_size(item: KeyValue | None) -> int:
     return 0 if item is None else len(item.value)

@@ -15,15 +15,16 @@ from typing import Any, Final
 
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import OutcomeUnknown, RequestRefused
-from paxos.fleet.key_layout import ROLLOUTS, parse_report_key
+from paxos.fleet.key_layout import ROLLOUTS_ROOT, parse_report_key
 from paxos.fleet.rollout_health import Health, HealthMonitor
 from paxos.fleet.rollout_plan import (
-    ABSENT,
+    ABSENT_CONTENT_TYPE,
     ACTIVE_PHASES,
     Phase,
     Plan,
     Stage,
     State,
+    backup_prefix,
     build_stages,
     check_name,
     check_settings,
@@ -31,7 +32,6 @@ from paxos.fleet.rollout_plan import (
     corrupt_rollout_error,
     order_sites,
     plan_key,
-    previous_prefix,
     state_key,
     value_key,
 )
@@ -55,7 +55,7 @@ from statemachines.edge_config.listing import read_listing
 DEFAULT_STAGES: Final = (1.0, 10.0, 100.0)
 """The default stages after the canary stage, as percentages of all sites."""
 
-SOAK_S: Final = 600.0
+DEFAULT_SOAK_S: Final = 600.0
 """The default number of seconds that a stage must stay healthy.
 
 The period is long because an edge reports only once a minute.
@@ -116,7 +116,7 @@ class Rollouts:
         self._client = client
         self._machine = machine
         self._store = EdgeConfigClient(client, machine)
-        self._steps = StepExecutor(client, machine)
+        self._step_executor = StepExecutor(client, machine)
         # Plans can be large and are immutable, so cache them: name -> (create revision, plan).
         self._plans: dict[str, tuple[int, Plan]] = {}
 
@@ -130,7 +130,7 @@ class Rollouts:
         canary: Sequence[str] = (),
         stages: Sequence[float] = DEFAULT_STAGES,
         by_hand: bool = False,
-        soak: float = SOAK_S,
+        soak: float = DEFAULT_SOAK_S,
         tolerate: float = 0.0,
     ) -> Rollout:
         """Create a rollout. Call ``drive`` to execute it.
@@ -195,7 +195,7 @@ class Rollouts:
 
     async def get(self, name: str) -> Rollout:
         """Return the named rollout. Raise ``CommandFailed`` if it does not exist."""
-        return _rollout(*await self._load(name))
+        return _build_rollout(*await self._load(name))
 
     async def health(self, name: str) -> Health:
         """Return the sites that became unhealthy after the change or have not received it yet."""
@@ -205,25 +205,25 @@ class Rollouts:
     async def kept(self, name: str) -> tuple[Kept, ...]:
         """Return the keys that a rollback skips because another client has modified them."""
         observed, _ = await self._load(name)
-        prefix = previous_prefix(name)
+        prefix = backup_prefix(name)
         skipped = []
         start: str | None = ""
         while start is not None:
             page = await self._store.page(prefix, start=start)
             start = page.next_key
-            unmodified = {
+            unmodified_keys = {
                 previous.key
-                for previous, _ in await self._steps.unmodified_keys(observed, page.items)
+                for previous, _ in await self._step_executor.unmodified_keys(observed, page.items)
             }
-            modified = {
+            modified_items = {
                 previous.key.removeprefix(prefix): previous
                 for previous in page.items
-                if previous.key not in unmodified
+                if previous.key not in unmodified_keys
             }
-            existing = await self._steps.read(list(modified))
+            existing = await self._step_executor.read(list(modified_items))
             skipped += [
                 Kept(key, _decode_value(previous), _decode_value(existing.get(key)))
-                for key, previous in modified.items()
+                for key, previous in modified_items.items()
             ]
         return tuple(skipped)
 
@@ -334,25 +334,25 @@ class Rollouts:
         last_reported: Rollout | None = None
         while True:
             observed, item = await self._load(name)
-            rollout = _rollout(observed, item)
+            rollout = _build_rollout(observed, item)
             if rollout != last_reported:
                 tell(rollout)
                 last_reported = rollout
             if observed.state.phase not in ACTIVE_PHASES:
                 return rollout
             try:
-                await self._step(observed, monitor)
+                await self._run_step(observed, monitor)
             except OutcomeUnknown:
                 continue  # rereading the state shows whether the step committed
 
-    async def _step(self, observed: ObservedRollout, monitor: HealthMonitor) -> None:
+    async def _run_step(self, observed: ObservedRollout, monitor: HealthMonitor) -> None:
         plan, state = observed.plan, observed.state
         if state.phase == "rolling back":
-            if await self._steps.roll_back(observed):
+            if await self._step_executor.roll_back(observed):
                 await self._write_state(observed, replace(state, phase="rolled back"))
         elif state.reached < plan.stages[state.stage].sites:
             try:
-                await self._steps.advance(observed)
+                await self._step_executor.advance(observed)
             except ValueRefused as error:
                 await self._write_state(observed, replace(state, phase="stopped", why=str(error)))
         elif plan.by_hand:
@@ -364,12 +364,14 @@ class Rollouts:
         """Check the stage's health, then stop the rollout, start the next stage or wait."""
         plan, state = observed.plan, observed.state
         health = await monitor.poll(observed)
-        allowed = int(plan.tolerate * state.reached)
-        if len(health.ill) > allowed:
+        tolerated_count = int(plan.tolerate * state.reached)
+        if len(health.ill) > tolerated_count:
             await self._write_state(observed, replace(state, phase="stopped", why=health.told()))
             return
         now = self._client.leases.now()
-        healthy_since = monitor.healthy_since(now, is_healthy=len(health.lacking) <= allowed)
+        healthy_since = monitor.healthy_since(
+            now, is_healthy=len(health.lacking) <= tolerated_count
+        )
         delay = max(HEALTH_CHECK_INTERVAL_S, state.reached / 500)
         if healthy_since is not None:
             remaining = healthy_since + plan.soak - now
@@ -377,9 +379,9 @@ class Rollouts:
                 await self._write_state(observed, _next_stage(plan, state))
                 return
             delay = min(remaining, delay)
-        await self._wait(observed, delay)
+        await self._wait_for_state_change(observed, delay)
 
-    async def _wait(self, observed: ObservedRollout, seconds: float) -> None:
+    async def _wait_for_state_change(self, observed: ObservedRollout, seconds: float) -> None:
         """Wait for ``seconds``, or until the rollout state changes."""
         deadline = self._client.leases.now() + seconds
         query = watch_query(state_key(observed.name), observed.revision, exact=True)
@@ -420,9 +422,9 @@ class Rollouts:
     async def list(self) -> tuple[Rollout, ...]:
         """Return all rollouts, sorted by name."""
         names: dict[str, None] = {}
-        start: str | None = f"{ROLLOUTS}/"
+        start: str | None = f"{ROLLOUTS_ROOT}/"
         while start is not None:
-            page = await self._store.summary_page(f"{ROLLOUTS}/", start=start, limit=1)
+            page = await self._store.summary_page(f"{ROLLOUTS_ROOT}/", start=start, limit=1)
             start = page.next_key
             for item in page.items:
                 name = item.key.split("/")[1]
@@ -447,7 +449,7 @@ def _finish_manual_stage(plan: Plan, state: State) -> State:
     return replace(state, phase="paused", why=f"{plan.stages[state.stage].name} is written")
 
 
-def _rollout(observed: ObservedRollout, item: KeyValue) -> Rollout:
+def _build_rollout(observed: ObservedRollout, item: KeyValue) -> Rollout:
     plan, state = observed.plan, observed.state
     return Rollout(
         observed.name,
@@ -462,6 +464,6 @@ def _rollout(observed: ObservedRollout, item: KeyValue) -> Rollout:
 
 
 def _decode_value(item: KeyValue | None) -> Any:
-    if item is None or item.content_type == ABSENT:
+    if item is None or item.content_type == ABSENT_CONTENT_TYPE:
         return None
     return plain(item.value, item.content_type)

@@ -25,9 +25,11 @@ def keywords_with_timeout(builtin: dict[str, Any]) -> dict[str, Callable[..., It
     except ModuleNotFoundError:
         return {}  # the `schemas` extra of releases before 0.5.0 did not install it
     return {
-        "pattern": _pattern,
-        "patternProperties": _pattern_properties,
-        "additionalProperties": partial(_additional_properties, builtin["additionalProperties"]),
+        "pattern": _validate_pattern,
+        "patternProperties": _validate_pattern_properties,
+        "additionalProperties": partial(
+            _validate_extra_properties, builtin["additionalProperties"]
+        ),
     }
 
 
@@ -43,14 +45,14 @@ def _matches(pattern: str, text: str) -> bool:
         ) from None
 
 
-def _pattern(_validator: Any, pattern: str, instance: Any, _schema: Any) -> Iterator[Any]:
+def _validate_pattern(_validator: Any, pattern: str, instance: Any, _schema: Any) -> Iterator[Any]:
     from jsonschema import ValidationError
 
     if isinstance(instance, str) and not _matches(pattern, instance):
         yield ValidationError(f"{instance!r} does not match {pattern!r}")
 
 
-def _pattern_properties(
+def _validate_pattern_properties(
     validator: Any, patterns: Any, instance: Any, _schema: Any
 ) -> Iterator[Any]:
     if not isinstance(instance, dict):
@@ -60,11 +62,11 @@ def _pattern_properties(
             yield from validator.descend(instance[name], subschema, path=name, schema_path=pattern)
 
 
-def _additional_properties(
-    builtin: Any, validator: Any, additional: Any, instance: Any, schema: Any
+def _validate_extra_properties(
+    builtin: Any, validator: Any, additional_schema: Any, instance: Any, schema: Any
 ) -> Iterator[Any]:
     patterns = schema.get("patternProperties")
     if patterns and isinstance(instance, dict):
         matched = [name for name in instance if any(_matches(each, name) for each in patterns)]
         schema = {"properties": dict.fromkeys([*schema.get("properties", ()), *matched], True)}
-    yield from builtin(validator, additional, instance, schema)
+    yield from builtin(validator, additional_schema, instance, schema)

@@ -36,7 +36,7 @@ def check_references(schema: Any, specification: Any, check_target: Callable[[An
     Raises:
         ValueError: A check failed. The message gives the fix.
     """
-    covered = {id(each) for each in subschemas(schema, specification)}
+    validated_ids = {id(each) for each in subschemas(schema, specification)}
     in_place_graph: dict[int, list[int]] = {}  # the schemas that each one applies to the same value
     pending = [(schema, REGISTRY.resolver_with_root(specification.create_resource(schema)))]
     while pending:
@@ -46,12 +46,12 @@ def check_references(schema: Any, specification: Any, check_target: Callable[[An
         _check_patterns(each)
         in_place_graph[id(each)] = list(map(id, _in_place_subschemas(each)))
         for keyword in each.keys() & {"$ref", "$dynamicRef"}:
-            target = _resolve(resolver, each[keyword])
-            if id(target.contents) not in covered and not _is_standard(each[keyword]):
+            target = _resolve_reference(resolver, each[keyword])
+            if id(target.contents) not in validated_ids and not _is_meta_schema_ref(each[keyword]):
                 check_target(target.contents)
             if keyword == "$ref":  # the target of $dynamicRef depends on the path to it
                 in_place_graph[id(each)].append(id(target.contents))
-            if not _is_standard(each[keyword]):
+            if not _is_meta_schema_ref(each[keyword]):
                 pending.append((target.contents, target.resolver))
         for inner in specification.subresources_of(each):
             if isinstance(inner, dict):
@@ -66,18 +66,18 @@ def check_references(schema: Any, specification: Any, check_target: Callable[[An
         ) from None
 
 
-def _is_standard(reference: str) -> bool:
+def _is_meta_schema_ref(reference: str) -> bool:
     return reference.partition("#")[0] in REGISTRY
 
 
-def _resolve(resolver: Any, reference: Any) -> Any:
+def _resolve_reference(resolver: Any, reference: Any) -> Any:
     try:
         return resolver.lookup(reference)
     except (Unresolvable, ValueError, TypeError, AttributeError):  # a pointer into a non-object
-        raise ValueError(unresolved_message(reference)) from None
+        raise ValueError(unresolved_ref_message(reference)) from None
 
 
-def unresolved_message(reference: object) -> str:
+def unresolved_ref_message(reference: object) -> str:
     """Return the error message for a reference that cannot be resolved."""
     return f"the schema refers to {reference!r}, which it does not contain; add it to $defs"
 

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from paxos.fleet.json_schema import Validator
-from paxos.fleet.key_layout import SCHEMAS
+from paxos.fleet.key_layout import SCHEMAS_KEY
 from paxos.fleet.validating_store import (
-    ANY,
+    WILDCARD,
     SchemaViolation,
     find_violations,
     parse_prefixes,
@@ -30,7 +30,7 @@ from statemachines.edge_config.client import (
     json_value,
 )
 from statemachines.edge_config.format import DEFAULT_LIMITS, JSON
-from statemachines.edge_config.keys import VerbatimKey, key_problem
+from statemachines.edge_config.keys import VerbatimKey, find_key_error
 from statemachines.edge_config.listing import read_listing
 
 SCHEMAS_MAX: Final = 1000
@@ -79,11 +79,11 @@ class Schemas:
             if prefix not in prefixes and len(prefixes) >= SCHEMAS_MAX:
                 raise RequestInvalid(
                     f"there are already {len(prefixes)} schemas, which is the limit; use one"
-                    f" schema for several prefixes, with {ANY} as a wildcard segment"
+                    f" schema for several prefixes, with {WILDCARD} as a wildcard segment"
                 )
-            index_put = Put(SCHEMAS, json_value(sorted({*prefixes, prefix})), JSON)
+            index_put = Put(SCHEMAS_KEY, json_value(sorted({*prefixes, prefix})), JSON)
             result = await self._store.transaction(
-                [condition], [index_put, Put(VerbatimKey(f"{SCHEMAS}/{prefix}"), value, JSON)]
+                [condition], [index_put, Put(VerbatimKey(f"{SCHEMAS_KEY}/{prefix}"), value, JSON)]
             )
             if result.succeeded:
                 return SchemaSet(result.revision, await self._find_violations(prefix, validator))
@@ -127,26 +127,28 @@ class Schemas:
                 return False
             remaining = [each for each in prefixes if each != prefix]
             # Keep the list even if it is empty: validated writes are conditional on its revision.
-            index_put = Put(SCHEMAS, json_value(remaining), JSON)
+            index_put = Put(SCHEMAS_KEY, json_value(remaining), JSON)
             result = await self._store.transaction(
-                [condition], [index_put, Delete(f"{SCHEMAS}/{prefix}")]
+                [condition], [index_put, Delete(f"{SCHEMAS_KEY}/{prefix}")]
             )
             if result.succeeded:
                 return True
 
     async def _get(self, prefix: str) -> KeyValue | None:
-        return (await self._store.get(f"{SCHEMAS}/{prefix}")).item
+        return (await self._store.get(f"{SCHEMAS_KEY}/{prefix}")).item
 
     async def _read_prefixes(self) -> tuple[Condition, tuple[str, ...]]:
         """Read the prefix list. Return a condition that it is unchanged, and the prefixes."""
-        item = (await self._store.get(SCHEMAS)).item
+        item = (await self._store.get(SCHEMAS_KEY)).item
         revision, prefixes = (0, ()) if item is None else (item.mod_revision, parse_prefixes(item))
-        return Condition(SCHEMAS, "revision", "==", revision), prefixes
+        return Condition(SCHEMAS_KEY, "revision", "==", revision), prefixes
 
     async def _find_violations(
         self, prefix: str, validator: Validator
     ) -> tuple[SchemaViolation, ...]:
-        literal_prefix = prefix.partition(ANY)[0]  # the literal prefix shared by all matching keys
+        literal_prefix = prefix.partition(WILDCARD)[
+            0
+        ]  # the literal prefix shared by all matching keys
         listing = await read_listing(self._store, [literal_prefix])
         return tuple(find_violations(listing.items, prefix, validator))
 
@@ -154,8 +156,8 @@ class Schemas:
 def _normalize_prefix(prefix: str) -> str:
     """Validate a prefix, and return it in stored form, without a trailing slash."""
     prefix = prefix.removesuffix("/")
-    key = f"{SCHEMAS}/{prefix.removeprefix('/')}"
-    error = key_problem(prefix, DEFAULT_LIMITS) or key_problem(key, DEFAULT_LIMITS)
+    key = f"{SCHEMAS_KEY}/{prefix.removeprefix('/')}"
+    error = find_key_error(prefix, DEFAULT_LIMITS) or find_key_error(key, DEFAULT_LIMITS)
     if error is not None:
         raise RequestInvalid(f"invalid schema prefix: {error}")
     return prefix

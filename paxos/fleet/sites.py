@@ -18,7 +18,7 @@ from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestRefused
 from paxos.fleet.key_layout import ReportKey, parse_report_key
 from paxos.fleet.reports import EdgeReport, ProgramReport, values_match
-from paxos.fleet.sync_status import SyncStatus, SyncStatuses
+from paxos.fleet.sync_status import SyncStatus, SyncStatusIndex
 from statemachines.common.client import Level
 from statemachines.edge_config.client import (
     EdgeConfigClient,
@@ -29,7 +29,7 @@ from statemachines.edge_config.client import (
     decode_get,
     get_query,
 )
-from statemachines.edge_config.inheritance import DEFAULTS
+from statemachines.edge_config.inheritance import DEFAULTS_SEGMENT
 from statemachines.edge_config.json_client import plain
 from statemachines.edge_config.kv.keys import is_path
 from statemachines.edge_config.listing import read_listing
@@ -48,9 +48,16 @@ State = Literal["bad", "lags", "offline", "drifts", "changing", "fine"]
 - "fine": none of the above.
 """
 
-STATES: Final[tuple[State, ...]] = ("bad", "lags", "offline", "drifts", "changing", "fine")
+STATES_BY_SEVERITY: Final[tuple[State, ...]] = (
+    "bad",
+    "lags",
+    "offline",
+    "drifts",
+    "changing",
+    "fine",
+)
 
-GRACE_S: Final = 150.0
+LAG_GRACE_PERIOD_S: Final = 150.0
 """The seconds after a change until a site that has not received it counts as lagging.
 
 The grace period is needed because sites report only once a minute.
@@ -129,7 +136,7 @@ async def _run_inline(function: Callable[..., T], *arguments: Any) -> T:
     return function(*arguments)
 
 
-class Sites:
+class SiteStatusReader:
     """A reader of site status that caches values between calls.
 
     Args:
@@ -152,7 +159,7 @@ class Sites:
         self._level: Level = level
         self._store = EdgeConfigClient(client, machine)
         self._run = run
-        self._values: dict[str, KeyValue] = {}  # cache of the values used by the last read
+        self._value_cache: dict[str, KeyValue] = {}  # cache of the values used by the last read
 
     async def read(self, prefix: str = "") -> tuple[Site, ...]:
         """Return the sites whose path starts with ``prefix``, sorted by severity, then name."""
@@ -162,14 +169,14 @@ class Sites:
         values = await self._read(listing.revision, report_keys)
         reports = [each for each in map(_decode_report, values.values()) if each is not None]
         settings = await self._run(_setting_sources, reports, keys)
-        configured = await self._read(
+        configured_items = await self._read(
             listing.revision, map(keys.__getitem__, dict.fromkeys(settings.values()))
         )
-        self._values = values | configured
+        self._value_cache = values | configured_items
         desired = {
-            name: plain(configured[key].value, configured[key].content_type)
+            name: plain(configured_items[key].value, configured_items[key].content_type)
             for name, key in settings.items()
-            if key in configured
+            if key in configured_items
         }
         return await self._run(_evaluate_sites, keys, reports, desired) if reports else ()
 
@@ -178,7 +185,7 @@ class Sites:
         values: dict[str, KeyValue] = {}
         missing: list[str] = []
         for each in summaries:
-            cached = self._values.get(each.key)
+            cached = self._value_cache.get(each.key)
             if cached is not None and cached.mod_revision == each.mod_revision:
                 values[each.key] = cached
             else:
@@ -186,13 +193,13 @@ class Sites:
         for start in range(0, len(missing), READ_BATCH_MAX):
             batch = missing[start : start + READ_BATCH_MAX]
             try:
-                values |= await self._values_at(revision, batch)
+                values |= await self._fetch_values(revision, batch)
             except RevisionCompacted:
                 # Current values can only make a site look out of sync until the next read.
-                values |= await self._values_at(None, batch)
+                values |= await self._fetch_values(None, batch)
         return values
 
-    async def _values_at(self, revision: int | None, keys: Sequence[str]) -> dict[str, KeyValue]:
+    async def _fetch_values(self, revision: int | None, keys: Sequence[str]) -> dict[str, KeyValue]:
         level: Level = "local" if self._level == "local" else "session"
         queries = [get_query(key, revision) for key in keys]
         values: dict[str, KeyValue] = {}
@@ -247,7 +254,7 @@ def _evaluate_sites(
         by_site[each.reporter.site].append(each)
     evaluator = _SiteEvaluator(keys, desired, time.time())
     sites = [evaluator.site(name, reports) for name, reports in by_site.items()]
-    return tuple(sorted(sites, key=lambda site: (STATES.index(site.state), site.name)))
+    return tuple(sorted(sites, key=lambda site: (STATES_BY_SEVERITY.index(site.state), site.name)))
 
 
 def _effective_key(name: str, keys: Mapping[str, object]) -> str | None:
@@ -255,7 +262,8 @@ def _effective_key(name: str, keys: Mapping[str, object]) -> str | None:
     device, _, setting = name.rpartition("/")
     segments = device.split("/") if device else []
     default_keys = (
-        "/".join([*segments[:depth], DEFAULTS, setting]) for depth in reversed(range(len(segments)))
+        "/".join([*segments[:depth], DEFAULTS_SEGMENT, setting])
+        for depth in reversed(range(len(segments)))
     )
     return next((key for key in (name, *default_keys) if key in keys), None)
 
@@ -272,12 +280,12 @@ class _SiteEvaluator:
     def __init__(
         self, keys: Mapping[str, KeySummary], desired: Mapping[str, Any], now: float
     ) -> None:
-        self._statuses = SyncStatuses((key, item.mod_revision) for key, item in keys.items())
-        self._path_statuses = SyncStatuses(
+        self._statuses = SyncStatusIndex((key, item.mod_revision) for key, item in keys.items())
+        self._path_statuses = SyncStatusIndex(
             (key, item.mod_revision) for key, item in keys.items() if is_path(key)
         )
-        self._times = {item.mod_revision: item.time / 1e6 for item in keys.values()}
-        self._desired = desired
+        self._revision_times = {item.mod_revision: item.time / 1e6 for item in keys.values()}
+        self._desired_values = desired
         self._now = now
 
     def site(self, name: str, reports: Sequence[_StoredReport]) -> Site:
@@ -289,28 +297,28 @@ class _SiteEvaluator:
         ]
         programs = [each.report for each in reports if isinstance(each.report, ProgramReport)]
         running = {name: value for each in programs for name, value in each.running_values.items()}
-        drifts = tuple(self._drifts(name, running))
-        unhealthy = [each for each in programs if each.health == "bad"]
+        drifts = tuple(self._find_drifts(name, running))
+        unhealthy_reports = [each for each in programs if each.health == "bad"]
         lag: State = "fine"
         revision = desired = since = age = None
         if edges:
             # With several edges, the one furthest behind determines the site's status.
             report, written_at = min(edges, key=lambda edge: (edge[0].through, edge[1]))
-            status = (self._statuses if report.any_key else self._path_statuses).for_scope(
+            status = (self._statuses if report.any_key else self._path_statuses).scope_status(
                 report.scope
             )
-            lag = self._lag(report.sync_status, status)
+            lag = self._lag_state(report.sync_status, status)
             revision, desired = report.sync_status.revision, status.revision
             since, age = report.received_at(written_at), report.age
         state_flags = {
             lag: True,
-            "bad": bool(unhealthy),
+            "bad": bool(unhealthy_reports),
             "offline": any(
                 report.is_offline(self._now - written_at) for report, written_at in edges
             ),
             "drifts": bool(drifts),
         }
-        state = next(each for each in STATES if state_flags.get(each))
+        state = next(each for each in STATES_BY_SEVERITY if state_flags.get(each))
         return Site(
             name=name,
             state=state,
@@ -318,26 +326,30 @@ class _SiteEvaluator:
             wanted=desired,
             since=since,
             age=age,
-            health=("bad" if unhealthy else "ok") if programs else None,
-            detail="; ".join(each.detail for each in unhealthy or programs if each.detail),
+            health=("bad" if unhealthy_reports else "ok") if programs else None,
+            detail="; ".join(each.detail for each in unhealthy_reports or programs if each.detail),
             drifts=drifts,
             runs=running,
             told=max(each.written_at for each in reports),
             seen=min((written_at for _, written_at in edges), default=None),
         )
 
-    def _lag(self, actual: SyncStatus, desired: SyncStatus) -> State:
+    def _lag_state(self, actual: SyncStatus, desired: SyncStatus) -> State:
         if actual == desired:
             return "fine"
-        changed_at = self._times.get(desired.revision, 0.0)
-        is_recent = desired.revision > actual.revision and self._now - changed_at < GRACE_S
+        changed_at = self._revision_times.get(desired.revision, 0.0)
+        is_recent = (
+            desired.revision > actual.revision and self._now - changed_at < LAG_GRACE_PERIOD_S
+        )
         return "changing" if is_recent else "lags"
 
-    def _drifts(self, site: str, running: Mapping[str, Any]) -> Iterable[Drift]:
+    def _find_drifts(self, site: str, running: Mapping[str, Any]) -> Iterable[Drift]:
         for name, value in running.items():
             setting = _setting_key(site, name)
-            if setting in self._desired and not values_match(self._desired[setting], value):
-                yield Drift(name, self._desired[setting], value)
+            if setting in self._desired_values and not values_match(
+                self._desired_values[setting], value
+            ):
+                yield Drift(name, self._desired_values[setting], value)
 
 
 def site_fields(site: Site) -> dict[str, Any]:
@@ -352,7 +364,7 @@ def site_fields(site: Site) -> dict[str, Any]:
         "health": site.health,
         "detail": site.detail,
         "drifts": [
-            {"name": each.name, "wanted": _json(each.wanted), "runs": each.runs}
+            {"name": each.name, "wanted": _to_json_value(each.wanted), "runs": each.runs}
             for each in site.drifts
         ],
         "runs": dict(site.runs),
@@ -361,5 +373,5 @@ def site_fields(site: Site) -> dict[str, Any]:
     }
 
 
-def _json(value: Any) -> Any:
+def _to_json_value(value: Any) -> Any:
     return f"({len(value)} bytes)" if isinstance(value, bytes) else value

@@ -32,13 +32,13 @@ class SyncStatus(NamedTuple):
         return SyncStatus(max(self.revision, other.revision), self.keys + other.keys)
 
 
-def sync_status_of(key_revisions: Iterable[tuple[str, int]]) -> SyncStatus:
+def compute_sync_status(key_revisions: Iterable[tuple[str, int]]) -> SyncStatus:
     """Return the sync status of (key, revision) pairs, ignoring reserved keys."""
     revisions = [revision for key, revision in key_revisions if is_setting(key)]
     return SyncStatus(max(revisions, default=0), len(revisions))
 
 
-class SyncStatuses:
+class SyncStatusIndex:
     """An index of the cluster's keys that computes the sync status of any scope.
 
     Args:
@@ -51,16 +51,16 @@ class SyncStatuses:
         self._revisions = [revision for _, revision in settings]
         self._cache: dict[str, SyncStatus] = {}  # cached because many sites share a prefix
 
-    def for_scope(self, scope: Sequence[str]) -> SyncStatus:
+    def scope_status(self, scope: Sequence[str]) -> SyncStatus:
         """Return the sync status of a scope."""
         total = SyncStatus()
         for prefix in scope:
             if prefix not in self._cache:
-                self._cache[prefix] = self._for_prefix(prefix)
+                self._cache[prefix] = self._prefix_status(prefix)
             total += self._cache[prefix]
         return total
 
-    def _for_prefix(self, prefix: str) -> SyncStatus:
+    def _prefix_status(self, prefix: str) -> SyncStatus:
         start = bisect_left(self._keys, prefix)
         stop = bisect_left(self._keys, True, start, key=lambda key: not key.startswith(prefix))
         return SyncStatus(max(self._revisions[start:stop], default=0), stop - start)

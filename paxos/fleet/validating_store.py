@@ -16,7 +16,7 @@ from typing import Any, Final
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import NoReplicaReachable, RequestRefused
 from paxos.fleet.json_schema import Fault, SchemaInvalid, Validator
-from paxos.fleet.key_layout import SCHEMAS, is_setting
+from paxos.fleet.key_layout import SCHEMAS_KEY, is_setting
 from paxos.input.json_document import parse_json
 from statemachines.common.client import Level, MachineClient
 from statemachines.edge_config.client import (
@@ -39,7 +39,7 @@ from statemachines.edge_config.client import (
 from statemachines.edge_config.format import BYTES, DEFAULT_LIMITS, EdgeConfigLimits
 from statemachines.edge_config.keys import printable_key
 
-ANY: Final = "*"
+WILDCARD: Final = "*"
 """The wildcard that matches one segment in a schema prefix."""
 
 VIOLATIONS_MAX: Final = 100
@@ -73,29 +73,30 @@ class ValueRefused(RequestInvalid):
     """
 
     def __init__(self, misfits: Sequence[SchemaViolation]) -> None:
-        omitted = len(misfits) - 1
-        suffix = f" (and {omitted} more)" if omitted else ""
+        omitted_count = len(misfits) - 1
+        suffix = f" (and {omitted_count} more)" if omitted_count else ""
         super().__init__(f"{misfits[0]}{suffix}")
         self.misfits = tuple(misfits)
 
 
-def covers(prefix: str, key: str) -> bool:
+def prefix_covers_key(prefix: str, key: str) -> bool:
     """Return True if ``key`` is a setting at or under ``prefix``, so that its schema applies."""
     if not is_setting(key):
         return False
     prefix_segments, key_segments = prefix.split("/"), key.split("/")
     return len(prefix_segments) <= len(key_segments) and all(
-        each in (ANY, segment) for each, segment in zip(prefix_segments, key_segments, strict=False)
+        each in (WILDCARD, segment)
+        for each, segment in zip(prefix_segments, key_segments, strict=False)
     )
 
 
 class _SchemaCache:
-    """The cached schemas at one revision of the ``SCHEMAS`` key.
+    """The cached schemas at one revision of the ``SCHEMAS_KEY`` key.
 
     Args:
         prefixes: The prefixes that have a schema.
         guards: The conditions to add to a write that was validated against these schemas.
-        revision: The modification revision of ``SCHEMAS``.
+        revision: The modification revision of ``SCHEMAS_KEY``.
     """
 
     def __init__(self, prefixes: Sequence[str], guards: Sequence[Condition], revision: int) -> None:
@@ -109,7 +110,7 @@ class _SchemaCache:
         if not self.prefixes:
             return []
         keys = [put.key for put in puts]
-        return [each for each in self.prefixes if any(covers(each, key) for key in keys)]
+        return [each for each in self.prefixes if any(prefix_covers_key(each, key) for key in keys)]
 
 
 class ValidatingStore(EdgeConfigClient):
@@ -141,7 +142,7 @@ class ValidatingStore(EdgeConfigClient):
         """Write a value; see ``EdgeConfigClient.put``."""
         put_command(key, value, content_type, self._limits)  # validate before any network request
         put = Put(key, value, content_type, lease)
-        cache = await self._check([put])
+        cache = await self._validate_puts([put])
         if not cache.guards:
             return await super().put(key, value, content_type, lease)
         result = await self.transaction([], [put])
@@ -153,7 +154,7 @@ class ValidatingStore(EdgeConfigClient):
         """Write a value if the key is as expected; see ``EdgeConfigClient.compare_and_set``."""
         compare_and_set_command(key, expected, value, content_type, self._limits)
         put = Put(key, value, content_type)
-        cache = await self._check([put])
+        cache = await self._validate_puts([put])
         if not cache.guards:
             return await super().compare_and_set(key, expected, value, content_type)
         field = "revision" if type(expected) is int else "value"
@@ -179,24 +180,25 @@ class ValidatingStore(EdgeConfigClient):
         transaction_command(conditions, then, otherwise, self._limits)
         puts = [each for each in (*then, *otherwise) if isinstance(each, Put)]
         while True:
-            cache = await self._check(puts)
+            cache = await self._validate_puts(puts)
             if not puts or not cache.guards:
                 return await super().transaction(conditions, then, otherwise)
             if any(not isinstance(each, Get) for each in otherwise):
-                covered = cache.matching_prefixes(puts)
-                if covered:
+                schema_prefixes = cache.matching_prefixes(puts)
+                if schema_prefixes:
                     raise RequestInvalid(
-                        f"{covered[0]} has a schema, and a transaction whose else branch writes"
+                        f"{schema_prefixes[0]} has a schema, and a transaction whose else"
+                        " branch writes"
                         " cannot be validated; move those writes to a separate transaction"
                     )
                 return await super().transaction(conditions, then, otherwise)
             result = await super().transaction(
-                [*conditions, *cache.guards], then, [*otherwise, Get(SCHEMAS)]
+                [*conditions, *cache.guards], then, [*otherwise, Get(SCHEMAS_KEY)]
             )
             if result.succeeded:
                 return result
             *results, latest = result.results
-            if _revision(latest) == cache.revision:
+            if _mod_revision(latest) == cache.revision:
                 return TransactionResult(False, result.revision, tuple(results), result.slot)
             self._cache, self._level = None, "linearizable"  # a schema changed: validate again
 
@@ -210,7 +212,7 @@ class ValidatingStore(EdgeConfigClient):
         for batch in batches:
             transaction_command((), batch, (), self._limits)
         entries = [entry for batch in batches for entry in batch]
-        cache = await self._check(entries)
+        cache = await self._validate_puts(entries)
         if not cache.guards:
             return await super().import_entries(entries, progress)
         written = 0
@@ -226,11 +228,11 @@ class ValidatingStore(EdgeConfigClient):
         Raises:
             ValueRefused: At least one value is invalid.
         """
-        await self._check(list(puts))
+        await self._validate_puts(list(puts))
 
     # --- schema loading and validation ------------------------------------------------------------
 
-    async def _check(self, puts: Sequence[Put]) -> _SchemaCache:
+    async def _validate_puts(self, puts: Sequence[Put]) -> _SchemaCache:
         """Load the schemas unless they are cached, validate the values, and return the cache."""
         if self._cache is None:
             try:
@@ -256,7 +258,7 @@ class ValidatingStore(EdgeConfigClient):
 
     async def _load_schemas(self) -> _SchemaCache:
         try:
-            item = (await self.get(SCHEMAS, level=self._level)).item
+            item = (await self.get(SCHEMAS_KEY, level=self._level)).item
         except CommandFailed:
             # The schemas are outside this edge's scope, or the ACL denies reading them.
             return _SchemaCache((), (), 0)
@@ -266,16 +268,16 @@ class ValidatingStore(EdgeConfigClient):
             guards = (
                 ()
                 if await self.is_edge(self._level)
-                else (Condition(SCHEMAS, "revision", "==", 0),)
+                else (Condition(SCHEMAS_KEY, "revision", "==", 0),)
             )
             return _SchemaCache((), guards, 0)
-        guards = (Condition(SCHEMAS, "revision", "==", item.mod_revision),)
+        guards = (Condition(SCHEMAS_KEY, "revision", "==", item.mod_revision),)
         return _SchemaCache(parse_prefixes(item), guards, item.mod_revision)
 
     async def _load_validator(self, prefix: str) -> Validator:
         # A session read is at least as recent as the prefix list, so it cannot return a schema that
         # had already been replaced.
-        item = (await self.get(f"{SCHEMAS}/{prefix}", level="session")).item
+        item = (await self.get(f"{SCHEMAS_KEY}/{prefix}", level="session")).item
         if item is None:
             # the schema was just removed, so the write's condition will fail
             return Validator(True)
@@ -288,7 +290,7 @@ def find_violations(
     """Return a violation for each value that the schema applies to and rejects."""
     violations = []
     for put in puts:
-        if covers(prefix, put.key):
+        if prefix_covers_key(prefix, put.key):
             errors = validator.validate(put.value, put.content_type)
             if errors:
                 violations.append(SchemaViolation(put.key, prefix, tuple(errors)))
@@ -310,7 +312,7 @@ def parse_schema(prefix: str, item: KeyValue) -> Validator:
 
 
 def parse_prefixes(item: KeyValue) -> tuple[str, ...]:
-    """Return the prefixes listed in the ``SCHEMAS`` key.
+    """Return the prefixes listed in the ``SCHEMAS_KEY`` key.
 
     Raises:
         SchemaInvalid: The value is not a JSON list of strings.
@@ -321,12 +323,12 @@ def parse_prefixes(item: KeyValue) -> tuple[str, ...]:
         prefixes = None
     if not isinstance(prefixes, list) or not all(isinstance(each, str) for each in prefixes):
         raise SchemaInvalid(
-            f"the key {SCHEMAS} is not a list of prefixes: delete it and set the schemas again"
+            f"the key {SCHEMAS_KEY} is not a list of prefixes: delete it and set the schemas again"
         )
     return tuple(prefixes)
 
 
-def _revision(item: object) -> int:
+def _mod_revision(item: object) -> int:
     return item.mod_revision if isinstance(item, KeyValue) else 0
 
 

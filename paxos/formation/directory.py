@@ -21,7 +21,7 @@ from random import Random
 from paxos.cluster import FILE_NAME, ClusterFile, dump
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
-from paxos.formation.files import Files
+from paxos.formation.files import NodeFileSystem
 from paxos.formation.messages import (
     Candidate,
     FormatInvalid,
@@ -29,19 +29,19 @@ from paxos.formation.messages import (
     decode_candidate,
     encode_candidate,
 )
-from paxos.formation.records import file_of, record_of, settings_of
+from paxos.formation.records import file_from_record, inherited_settings, record_from_file
 from paxos.formation.rules import Formation, Install, Placement, address
 from paxos.storage.base import DataDamaged, StorageError, WrongIdentity
-from paxos.storage.directory import IDENTITY_NAME
+from paxos.storage.directory import IDENTITY_FILE_NAME
 
-CANDIDATE = "candidate"
-JOINING = "joining"
-OLD_SUFFIX = ".old"
+CANDIDATE_FILE = "candidate"
+JOINING_FILE = "joining"
+OLD_LOG_SUFFIX = ".old"
 
 OLD_LOGS_MAX = 2
 """A node with this many old logs stops instead of replacing itself: its disk is probably faulty."""
 
-_LOG = re.compile(r"node-\d+")
+_LOG_NAME_PATTERN = re.compile(r"node-\d+")
 
 
 class NodeDirectory:
@@ -65,7 +65,7 @@ class NodeDirectory:
     """
 
     def __init__(
-        self, files: Files, placement: Placement, defaults: ClusterFile, rng: Random
+        self, files: NodeFileSystem, placement: Placement, defaults: ClusterFile, rng: Random
     ) -> None:
         self._files = files
         self._placement = placement
@@ -74,14 +74,14 @@ class NodeDirectory:
         self.file = files.load() if files.exists(FILE_NAME) else defaults
         self.node: NodeId | None = None
         self._check_cluster(self.file.cluster)
-        if files.exists(CANDIDATE):
+        if files.exists(CANDIDATE_FILE):
             self.me = self._read_candidate()
             self._check_candidate()
         elif not self.file.nodes:
-            self._refuse_orphans()
-            self._store(Candidate(self._new_incarnation()))
+            self._reject_orphaned_logs()
+            self._write_candidate(Candidate(self._new_incarnation()))
         elif (node := self._find_log()) is not None:
-            self._adopt(node)
+            self._assume_identity(node)
         else:
             self.abandon_log(
                 WrongIdentity(
@@ -93,38 +93,38 @@ class NodeDirectory:
     @property
     def is_joining(self) -> bool:
         """Whether the node has a log, and has yet to get its vote."""
-        return self.node is not None and self._files.exists(JOINING)
+        return self.node is not None and self._files.exists(JOINING_FILE)
 
     def formation(self) -> Formation:
         """Return the rules for the current state, without any answers."""
-        settings = settings_of(self.file)
+        settings = inherited_settings(self.file)
         return Formation(self._placement, self.me, settings, self._rng, is_joining=self.is_joining)
 
     def bind(self, record: Record) -> None:
         """Bind the candidate to a cluster for good."""
-        file_of(record, self.file)  # an invalid record must not be stored
-        self._store(self.me._replace(record=record))
+        file_from_record(record, self.file)  # an invalid record must not be stored
+        self._write_candidate(self.me._replace(record=record))
 
     def install(self, step: Install) -> None:
         """Turn the candidate into a node with a log. After a crash, this starts over."""
         assert self.me.record is not None
         files, node = self._files, step.member.node
-        file = file_of(self.me.record, self.file, step.members)
+        file = file_from_record(self.me.record, self.file, step.members)
         own_log = file.node(node).data
         for name in files.names():
             if name == own_log:
                 files.remove(name)  # from an interrupted attempt, so it was never opened
-            elif _LOG.fullmatch(name):
-                files.rename(name, f"{name}{OLD_SUFFIX}")
+            elif _LOG_NAME_PATTERN.fullmatch(name):
+                files.rename(name, f"{name}{OLD_LOG_SUFFIX}")
         files.create_log(file, node)
         files.write(FILE_NAME, dump(file))
-        files.rename(CANDIDATE, JOINING)
+        files.rename(CANDIDATE_FILE, JOINING_FILE)
         self.file = file
-        self._adopt(node)
+        self._assume_identity(node)
 
     def finish_joining(self) -> None:
         """Record that the node has got its vote."""
-        self._files.remove(JOINING)
+        self._files.remove(JOINING_FILE)
 
     def abandon_log(self, cause: StorageError) -> None:
         """Become a candidate with a new incarnation, in the same cluster. The log is kept.
@@ -134,7 +134,7 @@ class NodeDirectory:
         """
         if len(self._placement.peers) == 1:
             raise cause
-        old = [name for name in self._files.names() if name.endswith(OLD_SUFFIX)]
+        old = [name for name in self._files.names() if name.endswith(OLD_LOG_SUFFIX)]
         if len(old) >= OLD_LOGS_MAX:
             raise DataDamaged(
                 f"{self._path}: this node has already replaced itself {len(old)} times, so check"
@@ -142,7 +142,9 @@ class NodeDirectory:
             ) from cause
         own_address = address(self._placement.url)
         was_member = any(address(entry.url) == own_address for entry in self.file.entries)
-        self._store(Candidate(self._new_incarnation(), record_of(self.file), was_member))
+        self._write_candidate(
+            Candidate(self._new_incarnation(), record_from_file(self.file), was_member)
+        )
         self.node = None
 
     def record_machines(self, machines: dict[str, str]) -> None:
@@ -151,12 +153,12 @@ class NodeDirectory:
             self.file = replace(self.file, machines=machines)
             self._files.write(FILE_NAME, dump(self.file))
 
-    def _adopt(self, node: NodeId) -> None:
+    def _assume_identity(self, node: NodeId) -> None:
         self.node = node
-        self.me = Candidate(self.file.node(node).incarnation, record_of(self.file))
+        self.me = Candidate(self.file.node(node).incarnation, record_from_file(self.file))
 
-    def _store(self, candidate: Candidate) -> None:
-        self._files.write(CANDIDATE, encode_candidate(candidate))
+    def _write_candidate(self, candidate: Candidate) -> None:
+        self._files.write(CANDIDATE_FILE, encode_candidate(candidate))
         self.me = candidate
 
     def _new_incarnation(self) -> int:
@@ -164,10 +166,11 @@ class NodeDirectory:
 
     def _read_candidate(self) -> Candidate:
         try:
-            return decode_candidate(self._files.read(CANDIDATE))
+            return decode_candidate(self._files.read(CANDIDATE_FILE))
         except FormatInvalid as error:
             raise DataDamaged(
-                f"{self._path / CANDIDATE} is corrupt ({error}). This node has not voted since it"
+                f"{self._path / CANDIDATE_FILE} is corrupt ({error}). This node has not voted"
+                " since it"
                 " wrote the file: delete it, and restart the node"
             ) from error
 
@@ -178,10 +181,10 @@ class NodeDirectory:
         if self.file.nodes and self.file.cluster != cluster:
             raise ConfigurationInvalid(
                 f"{self._path} has the {FILE_NAME} of cluster {self.file.cluster}, and a file"
-                f" '{CANDIDATE}' from before: delete that file to use the cluster's data"
+                f" '{CANDIDATE_FILE}' from before: delete that file to use the cluster's data"
             )
         if not cluster:
-            self._refuse_orphans()
+            self._reject_orphaned_logs()
 
     def _check_cluster(self, cluster: str) -> None:
         expected = self._placement.cluster
@@ -191,21 +194,23 @@ class NodeDirectory:
                 " ID, or empty the directory to join that cluster"
             )
 
-    def _refuse_orphans(self) -> None:
+    def _reject_orphaned_logs(self) -> None:
         """Refuse to treat a directory as empty while it has data."""
-        if self._files.exists(IDENTITY_NAME):
+        if self._files.exists(IDENTITY_FILE_NAME):
             raise ConfigurationInvalid(
                 f"{self._path} is the log of a node: use the directory that has its {FILE_NAME},"
                 " usually the parent directory"
             )
-        if logs := list(filter(_LOG.fullmatch, self._files.names())):
+        if logs := list(filter(_LOG_NAME_PATTERN.fullmatch, self._files.names())):
             raise ConfigurationInvalid(
                 f"{self._path} has the log {logs[0]}, but no {FILE_NAME}: put that file back, or"
                 f" move {logs[0]} elsewhere to start as an empty node"
             )
 
     def _find_log(self) -> NodeId | None:
-        entries = [e for e in self.file.entries if self._files.exists(f"{e.data}/{IDENTITY_NAME}")]
+        entries = [
+            e for e in self.file.entries if self._files.exists(f"{e.data}/{IDENTITY_FILE_NAME}")
+        ]
         if len(entries) > 1:
             raise ConfigurationInvalid(
                 f"{self._path} has the logs of several nodes"

@@ -16,8 +16,8 @@ from paxos.formation.messages import View
 from paxos.formation.rules import Formation, Propose, Step, Wait
 from paxos.logging.setup import logger
 
-PAUSE_FIRST_S = 0.05
-PAUSE_MAX_S = 0.5
+PROBE_INTERVAL_MIN_S = 0.05
+PROBE_INTERVAL_MAX_S = 0.5
 """The interval between rounds of probes doubles up to this while the node waits."""
 
 CHANGE_TIMEOUT_S = 10.0
@@ -30,7 +30,7 @@ LOG_INTERVAL_S = 30.0
 """An unchanged reason to wait is logged again at this interval."""
 
 
-class Driver:
+class FormationDriver:
     """Runs the steps of ``Formation`` that need the network.
 
     Attributes:
@@ -56,37 +56,37 @@ class Driver:
         self.reason = self.reason or "looking for its peers"
         self._last_logged = ("", trio.current_time())
         in_flight: set[str] = set()
-        all_answered = trio.Event()
+        probes_done = trio.Event()
 
         async def probe_peer(url: str) -> None:
             epoch = formation.epoch
-            answer = await probes.probe(url, self._transport_for, may_form=formation.may_form)
-            formation.record_answer(url, epoch, answer)
+            response = await probes.probe(url, self._transport_for, may_form=formation.may_form)
+            formation.record_response(url, epoch, response)
             in_flight.remove(url)
             if not in_flight:
-                all_answered.set()
+                probes_done.set()
 
-        pause_s = PAUSE_FIRST_S
+        pause_s = PROBE_INTERVAL_MIN_S
         with unwrap_groups():
             async with trio.open_nursery() as nursery:
                 while True:
-                    all_answered, deadline = trio.Event(), trio.current_time() + pause_s
+                    probes_done, deadline = trio.Event(), trio.current_time() + pause_s
                     for url in formation.targets(own_view()):
                         if url not in in_flight:
                             in_flight.add(url)
                             nursery.start_soon(probe_peer, url)
                     with trio.move_on_at(deadline):
-                        await all_answered.wait()
+                        await probes_done.wait()
                     step = formation.decide(own_view())
                     if isinstance(step, Propose):
                         step = await self._propose(step, cluster) or step
                         formation.forget_leader()
                     if isinstance(step, Propose):
-                        pause_s = PAUSE_FIRST_S
+                        pause_s = PROBE_INTERVAL_MIN_S
                     elif isinstance(step, Wait):
                         self._log_wait(step.reason)
                         await trio.sleep_until(deadline)
-                        pause_s = min(2 * pause_s, PAUSE_MAX_S)
+                        pause_s = min(2 * pause_s, PROBE_INTERVAL_MAX_S)
                     else:
                         nursery.cancel_scope.cancel()
                         return step

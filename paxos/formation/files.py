@@ -15,14 +15,14 @@ from paxos.storage.base import StorageError
 from paxos.storage.directory import TEMPORARY_SUFFIX
 from paxos.storage.disk import (
     RealDisk,
-    create_private,
+    create_private_file,
     flush_and_fsync,
     fsync_directory,
     rename_durably,
 )
 
 
-class Files(Protocol):
+class NodeFileSystem(Protocol):
     """The contents of a node's directory, by relative name. The simulator has its own."""
 
     def names(self) -> list[str]:
@@ -51,36 +51,36 @@ class Files(Protocol):
 
 
 @contextmanager
-def locked_files(directory: Path) -> Iterator[Files]:
+def open_locked_directory(directory: Path) -> Iterator[NodeFileSystem]:
     """Create a directory if it is absent, and lock it for the duration of the context.
 
     Raises:
         StorageError: The directory is in use, or cannot be written.
     """
     disk = RealDisk()
-    with _storage_errors(directory):
+    with _wrap_storage_errors(directory):
         disk.make_directory(directory)
         lock = disk.lock(directory)
     try:
-        with _storage_errors(directory):
+        with _wrap_storage_errors(directory):
             # A killed process may have renamed a file without making the new name durable.
             fsync_directory(directory)
-        yield _RealFiles(directory)
+        yield _RealFileSystem(directory)
     finally:
         lock.release()
 
 
-class _RealFiles:
+class _RealFileSystem:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
 
     def names(self) -> list[str]:
-        with _storage_errors(self._directory):
+        with _wrap_storage_errors(self._directory):
             return sorted(os.listdir(self._directory))
 
     def exists(self, name: str) -> bool:
         # Only absence counts: a failing disk must not look like a lost one.
-        with _storage_errors(self._directory / name):
+        with _wrap_storage_errors(self._directory / name):
             try:
                 (self._directory / name).stat()
             except FileNotFoundError:
@@ -88,28 +88,28 @@ class _RealFiles:
         return True
 
     def read(self, name: str) -> str:
-        with _storage_errors(self._directory / name):
+        with _wrap_storage_errors(self._directory / name):
             return (self._directory / name).read_text(encoding="utf-8", errors="replace")
 
     def load(self) -> ClusterFile:
         return load(self._directory / FILE_NAME)
 
     def write(self, name: str, text: str) -> None:
-        temporary = self._directory / f"{name}{TEMPORARY_SUFFIX}"
-        with _storage_errors(temporary):
-            temporary.unlink(missing_ok=True)
-            with create_private(temporary) as file:
+        temp_path = self._directory / f"{name}{TEMPORARY_SUFFIX}"
+        with _wrap_storage_errors(temp_path):
+            temp_path.unlink(missing_ok=True)
+            with create_private_file(temp_path) as file:
                 file.write(text.encode())
                 flush_and_fsync(file)
-            rename_durably(temporary, self._directory / name)
+            rename_durably(temp_path, self._directory / name)
 
     def rename(self, old: str, new: str) -> None:
-        with _storage_errors(self._directory / old):
+        with _wrap_storage_errors(self._directory / old):
             rename_durably(self._directory / old, self._directory / new)
 
     def remove(self, name: str) -> None:
         path = self._directory / name
-        with _storage_errors(path):
+        with _wrap_storage_errors(path):
             if path.is_dir():
                 shutil.rmtree(path)
             else:
@@ -121,7 +121,7 @@ class _RealFiles:
 
 
 @contextmanager
-def _storage_errors(path: Path) -> Iterator[None]:
+def _wrap_storage_errors(path: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:

@@ -96,14 +96,14 @@ class Answer:
     view: View | None = None
 
 
-def encode_answer(answer: Answer) -> bytes:
+def encode_response(response: Answer) -> bytes:
     """Return the body of the frame that answers a probe."""
-    view = answer.view
+    view = response.view
     fields = {
-        "url": answer.url,
-        "incarnation": answer.incarnation,
-        "peers": answer.peers,
-        "record": answer.record and _record_fields(answer.record),
+        "url": response.url,
+        "incarnation": response.incarnation,
+        "peers": response.peers,
+        "record": response.record and _record_fields(response.record),
         "view": view
         and {
             "node": view.node,
@@ -117,23 +117,23 @@ def encode_answer(answer: Answer) -> bytes:
     return json.dumps(fields, separators=(",", ":")).encode()
 
 
-def decode_answer(body: bytes) -> Answer:
+def decode_response(body: bytes) -> Answer:
     """Decode the answer to a probe.
 
     Raises:
         FormatInvalid: The body is malformed.
     """
-    with _format_errors():
+    with _wrap_format_errors():
         fields = json.loads(body)
         record, view = fields["record"], fields["view"]
         if view is not None and record is None:
             raise ValueError("a running node without a record")
         return Answer(
-            _checked(fields["url"], str),
-            _checked(fields["incarnation"], int),
-            tuple(_checked(url, str) for url in _checked(fields["peers"], list)),
-            None if record is None else _record(record),
-            None if view is None else _view(view),
+            _validate_field(fields["url"], str),
+            _validate_field(fields["incarnation"], int),
+            tuple(_validate_field(url, str) for url in _validate_field(fields["peers"], list)),
+            None if record is None else _decode_record(record),
+            None if view is None else _decode_view(view),
         )
 
 
@@ -150,15 +150,15 @@ def decode_candidate(data: str) -> Candidate:
     Raises:
         FormatInvalid: The file is corrupt.
     """
-    with _format_errors():
+    with _wrap_format_errors():
         text, _, checksum = data.partition("\n")
         if checksum.strip() != _checksum(text):
             raise ValueError("the checksum does not match")
         fields = json.loads(text)
         return Candidate(
-            _checked(fields["incarnation"], int),
-            None if fields["record"] is None else _record(fields["record"]),
-            _checked(fields["was_member"], bool),
+            _validate_field(fields["incarnation"], int),
+            None if fields["record"] is None else _decode_record(fields["record"]),
+            _validate_field(fields["was_member"], bool),
         )
 
 
@@ -171,35 +171,38 @@ def _record_fields(record: Record) -> dict[str, Any]:
     return asdict(record) | {"founders": initial_members}
 
 
-def _record(fields: Any) -> Record:
+def _decode_record(fields: Any) -> Record:
     initial_members = tuple(
         Member(
-            _checked(node, int), _checked(incarnation, int), Part[role.upper()], _checked(url, str)
+            _validate_field(node, int),
+            _validate_field(incarnation, int),
+            Part[role.upper()],
+            _validate_field(url, str),
         )
         for node, incarnation, role, url in fields["founders"]
     )
     settings = {
-        key: value if type(value) in (int, float) else _checked(value, str)
+        key: value if type(value) in (int, float) else _validate_field(value, str)
         for key, value in fields["settings"].items()
     }
-    return Record(_checked(fields["cluster"], str), initial_members, settings)
+    return Record(_validate_field(fields["cluster"], str), initial_members, settings)
 
 
-def _view(fields: Any) -> View:
+def _decode_view(fields: Any) -> View:
     configuration = configuration_from_fields(fields["configuration"]).configuration
     for member in configuration.members:
-        _checked(member.url, str)
+        _validate_field(member.url, str)
     return View(
-        _checked(fields["node"], int),
+        _validate_field(fields["node"], int),
         configuration,
-        _checked(fields["leader"], int),
-        _checked(fields["is_settled"], bool),
-        tuple(_checked(node, int) for node in fields["connected"]),
-        _checked(fields["applied_through"], int),
+        _validate_field(fields["leader"], int),
+        _validate_field(fields["is_settled"], bool),
+        tuple(_validate_field(node, int) for node in fields["connected"]),
+        _validate_field(fields["applied_through"], int),
     )
 
 
-def _checked(value: object, kind: type[T]) -> T:
+def _validate_field(value: object, kind: type[T]) -> T:
     if not isinstance(value, kind) or type(value) is not kind:
         raise TypeError(f"expected {kind.__name__}, not {type(value).__name__}")
     if isinstance(value, str) and not value.isprintable():
@@ -210,7 +213,7 @@ def _checked(value: object, kind: type[T]) -> T:
 
 
 @contextmanager
-def _format_errors() -> Iterator[None]:
+def _wrap_format_errors() -> Iterator[None]:
     try:
         yield
     except (

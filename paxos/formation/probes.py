@@ -14,35 +14,37 @@ from paxos.formation.messages import (
     FormatInvalid,
     Record,
     View,
-    decode_answer,
-    encode_answer,
+    decode_response,
+    encode_response,
 )
 from paxos.net import handshake
-from paxos.net.connection_quota import ConnectionQuota, host_of
+from paxos.net.connection_quota import ConnectionQuota, parse_host
 from paxos.net.poller import Poller
 from paxos.runtime.admission import PENDING_HANDSHAKES_MAX
 from paxos.runtime.connections import HANDSHAKE_TIMEOUT_S
 from paxos.runtime.node import Node
 from paxos.transport import Channel, ChannelClosed, TransportError
 
-TIMEOUT_S = 3.0
+PROBE_TIMEOUT_S = 3.0
 """The timeout of a probe. A silent peer does not delay the probes of the others."""
 
 
 async def probe(url: str, transport_for: TransportFor, *, may_form: bool) -> Answer | str:
     """Return the answer of the node at ``url``, or the reason that there is none."""
     try:
-        with trio.move_on_after(TIMEOUT_S):
-            frame = await _exchange(url, transport_for, handshake.encode_probe(may_form=may_form))
-            return decode_answer(handshake.decode_probe_answer(frame))
+        with trio.move_on_after(PROBE_TIMEOUT_S):
+            frame = await _send_request(
+                url, transport_for, handshake.encode_probe(may_form=may_form)
+            )
+            return decode_response(handshake.decode_probe_response(frame))
     except (ChannelClosed, TransportError, handshake.HandshakeRefused) as error:
         return str(error)
     except (FormatInvalid, handshake.HandshakeInvalid) as error:
         return f"the answer is malformed: {error}"
-    return f"no answer within {TIMEOUT_S:g} s"
+    return f"no answer within {PROBE_TIMEOUT_S:g} s"
 
 
-async def _exchange(url: str, transport_for: TransportFor, request: bytes) -> bytes:
+async def _send_request(url: str, transport_for: TransportFor, request: bytes) -> bytes:
     with unwrap_groups(), Poller() as poller:
         async with trio.open_nursery() as nursery:
             channel = await transport_for(url).connect(url, poller, nursery)
@@ -56,7 +58,7 @@ async def _exchange(url: str, transport_for: TransportFor, request: bytes) -> by
     return frames[0]
 
 
-def view_of(node: Node) -> View:
+def build_view(node: Node) -> View:
     """Return what a running node knows about its cluster."""
     replica, runtime = node.metrics()
     return View(
@@ -71,16 +73,16 @@ def view_of(node: Node) -> View:
 
 def probe_response(record: Record, url: str, incarnation: int, node: Node) -> bytes:
     """Return a running node's answer. ``url`` applies unless the configuration has another."""
-    view = view_of(node)
+    view = build_view(node)
     member = view.configuration.member(node.id)
     url = member.url if member and member.url else url
-    return encode_answer(Answer(url, incarnation, (), record, view))
+    return encode_response(Answer(url, incarnation, (), record, view))
 
 
 async def listen(
     url: str,
     transport_for: TransportFor,
-    answer: Callable[[bool], Answer],
+    get_response: Callable[[bool], Answer],
     reason: Callable[[], str],
     *,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
@@ -90,7 +92,7 @@ async def listen(
     Args:
         url: The URL to listen on.
         transport_for: Returns the transport for a URL.
-        answer: Returns the answer, given the probe's ``may_form``.
+        get_response: Returns the answer, given the probe's ``may_form``.
         reason: Returns why the node is waiting.
         task_status: For ``nursery.start``.
 
@@ -108,7 +110,7 @@ async def listen(
     def accept(channel: Channel) -> None:
         deadlines[channel] = trio.current_time() + HANDSHAKE_TIMEOUT_S
         poller.wake(channel)
-        if (evicted := quota.acquire(channel, host_of(channel.remote))) is not None:
+        if (evicted := quota.acquire(channel, parse_host(channel.remote))) is not None:
             close(evicted)
 
     def respond(channel: Channel) -> None:
@@ -118,9 +120,9 @@ async def listen(
                 return
             may_form = handshake.decode_probe(frames[0]) if frames else None
             if may_form is None:
-                frame = handshake.encode(handshake.Rejected(handshake.WAITING + reason()))
+                frame = handshake.encode(handshake.Rejected(handshake.WAITING_PREFIX + reason()))
             else:
-                frame = handshake.encode_probe_answer(encode_answer(answer(may_form)))
+                frame = handshake.encode_probe_response(encode_response(get_response(may_form)))
             channel.send_nowait([frame])
         close(channel)
 

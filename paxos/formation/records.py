@@ -11,7 +11,7 @@ from paxos.core.config import Member, Part
 from paxos.core.limits import Limits, Timing
 from paxos.formation.messages import Record, Setting
 
-_TOP_KEYS = ("alpha", "feature", "storage")
+_TOP_LEVEL_KEYS = ("alpha", "feature", "storage")
 _ROLE_NAMES: Mapping[Part, PartName] = {
     Part.LEARNER: "learner",
     Part.VOTER: "voter",
@@ -19,18 +19,20 @@ _ROLE_NAMES: Mapping[Part, PartName] = {
 }
 
 
-def settings_of(file: ClusterFile) -> dict[str, Setting]:
+def inherited_settings(file: ClusterFile) -> dict[str, Setting]:
     """Return the settings that a new node inherits from its peers."""
-    top = {key: getattr(file, key) for key in _TOP_KEYS}
-    return top | asdict(file.limits) | asdict(file.timing)
+    top_level_settings = {key: getattr(file, key) for key in _TOP_LEVEL_KEYS}
+    return top_level_settings | asdict(file.limits) | asdict(file.timing)
 
 
-def record_of(file: ClusterFile) -> Record:
+def record_from_file(file: ClusterFile) -> Record:
     """Return the record of the cluster in a file."""
-    return Record(file.cluster, file.configurations().latest.members, settings_of(file))
+    return Record(file.cluster, file.configurations().latest.members, inherited_settings(file))
 
 
-def file_of(record: Record, local: ClusterFile, members: Iterable[Member] = ()) -> ClusterFile:
+def file_from_record(
+    record: Record, local: ClusterFile, members: Iterable[Member] = ()
+) -> ClusterFile:
     """Return a validated cluster file.
 
     Args:
@@ -42,7 +44,7 @@ def file_of(record: Record, local: ClusterFile, members: Iterable[Member] = ()) 
         ConfigurationInvalid: The record is invalid, or needs a later release.
     """
 
-    def inherited(defaults: Mapping[str, Any]) -> dict[str, Any]:
+    def inherit_settings(defaults: Mapping[str, Any]) -> dict[str, Any]:
         settings = record.settings
         return {k: settings[k] for k, v in defaults.items() if type(settings.get(k)) is type(v)}
 
@@ -50,14 +52,16 @@ def file_of(record: Record, local: ClusterFile, members: Iterable[Member] = ()) 
     merged = replace(
         local,
         cluster=record.cluster,
-        nodes=tuple(_entry(each, _ROLE_NAMES[each.part]) for each in record.founders),
-        joined=tuple(_entry(m, "voter") for m in members if m.node > initial_count and m.url),
-        limits=Limits(**inherited(asdict(local.limits))),
-        timing=Timing(**inherited(asdict(local.timing))),
-        **inherited({key: getattr(local, key) for key in _TOP_KEYS}),
+        nodes=tuple(_make_node_entry(each, _ROLE_NAMES[each.part]) for each in record.founders),
+        joined=tuple(
+            _make_node_entry(m, "voter") for m in members if m.node > initial_count and m.url
+        ),
+        limits=Limits(**inherit_settings(asdict(local.limits))),
+        timing=Timing(**inherit_settings(asdict(local.timing))),
+        **inherit_settings({key: getattr(local, key) for key in _TOP_LEVEL_KEYS}),
     )
     return parse(dump(merged), merged.path)
 
 
-def _entry(member: Member, role: PartName) -> NodeEntry:
+def _make_node_entry(member: Member, role: PartName) -> NodeEntry:
     return NodeEntry(member.node, member.url, f"node-{member.node}", member.incarnation, role)

@@ -1,7 +1,7 @@
 """The rules by which nodes form a cluster, join it, and replace their former selves.
 
 This module does no I/O. A driver probes the URLs in ``Formation.targets``, reports the answers to
-``record_answer``, and carries out the step that ``decide`` returns.
+``record_response``, and carries out the step that ``decide`` returns.
 
 Two clusters never share a disk, because a disk stores one record for good, and a cluster starts
 only after the disks at all its URLs have stored its record. Silence never counts as an answer. A
@@ -107,7 +107,7 @@ class Formation:
             itself, so a restart cannot undo an operator's demotion.
 
     Attributes:
-        epoch: Read it before sending a probe, and pass it to ``record_answer`` with the answer.
+        epoch: Read it before sending a probe, and pass it to ``record_response`` with the answer.
     """
 
     def __init__(
@@ -125,7 +125,7 @@ class Formation:
         self._settings = settings
         self._rng = rng
         self._is_joining = is_joining
-        self._answers: dict[str, Answer] = {}  # all three by address
+        self._responses: dict[str, Answer] = {}  # all three by address
         self._errors: dict[str, str] = {}
         self._epochs: dict[str, int] = {}
         self.epoch = 0
@@ -149,31 +149,31 @@ class Formation:
 
     def targets(self, own_view: View | None = None) -> tuple[str, ...]:
         """Return the URLs to probe. ``own_view`` is this node's view, once it runs."""
-        record, latest = self._me.record, self._latest(own_view)
+        record, latest = self._me.record, self._latest_configuration(own_view)
         members = latest.members if latest else record.founders if record else ()
         urls = (*(each.url for each in members if each.url), *self._placement.peers)
         return tuple({address(url): url for url in urls}.values())
 
-    def record_answer(self, url: str, epoch: int, answer: Answer | str) -> None:
+    def record_response(self, url: str, epoch: int, response: Answer | str) -> None:
         """Record the answer from ``url``, or the reason that there was none."""
         key = address(url)
         incarnation = self._me.incarnation
         if (
-            isinstance(answer, Answer)
-            and answer.incarnation != incarnation
-            and address(answer.url) != key
+            isinstance(response, Answer)
+            and response.incarnation != incarnation
+            and address(response.url) != key
         ):
-            answer = f"the node there calls itself {answer.url}; use one spelling everywhere"
-        if isinstance(answer, str):
-            self._answers.pop(key, None)
-            self._errors[key] = answer
+            response = f"the node there calls itself {response.url}; use one spelling everywhere"
+        if isinstance(response, str):
+            self._responses.pop(key, None)
+            self._errors[key] = response
         else:
-            self._answers[key], self._epochs[key] = answer, epoch
+            self._responses[key], self._epochs[key] = response, epoch
 
     def forget_leader(self) -> None:
         """Discard the leader's answer, which is out of date after a ``Propose``."""
-        if (leader := self._leader()) is not None:
-            del self._answers[address(leader[0])]
+        if (leader := self._find_leader()) is not None:
+            del self._responses[address(leader[0])]
 
     # --- decisions --------------------------------------------------------------------------------
 
@@ -184,16 +184,16 @@ class Formation:
             return self._decide_unbound()
         if own_view is not None:
             return self._decide_running(record, own_view)
-        initial_member = self._find_me(record.founders)
+        initial_member = self._find_own_member(record.founders)
         if initial_member is not None:
             return self._decide_bootstrap(record, initial_member)
         return self._decide_join(record)
 
     def _decide_unbound(self) -> Step:
         peers, cluster = self._placement.peers, self._placement.cluster
-        for key, answer in self._answers.items():
-            if answer.record and self._epochs[key] == self.epoch and self._may_bind(answer):
-                return Bind(answer.record)
+        for key, response in self._responses.items():
+            if response.record and self._epochs[key] == self.epoch and self._may_bind(response):
+                return Bind(response.record)
         blockers = self._bootstrap_blockers()
         if cluster:
             return Wait(
@@ -211,12 +211,12 @@ class Formation:
             return Wait(f"every peer is empty, and {peers[0]} is about to form the cluster")
         return Bind(self._new_record())
 
-    def _may_bind(self, answer: Answer) -> bool:
+    def _may_bind(self, response: Answer) -> bool:
         """Whether a peer's cluster is ours, and not a stranger's at a reused address."""
-        assert answer.record is not None
+        assert response.record is not None
         if self._placement.cluster:
-            return answer.record.cluster == self._placement.cluster
-        members = answer.view.configuration.members if answer.view else answer.record.founders
+            return response.record.cluster == self._placement.cluster
+        members = response.view.configuration.members if response.view else response.record.founders
         peer_addresses = [address(url) for url in self._placement.peers]
         voters = [address(each.url) in peer_addresses for each in members if each.part and each.url]
         return self._url_owner(members) is not None or 2 * sum(voters) > len(voters)
@@ -225,22 +225,24 @@ class Formation:
         peers = self._placement.peers
         blockers = {}
         for url in peers if len(peers) > 1 else ():
-            answer = self._answers.get(address(url))
+            response = self._responses.get(address(url))
             if url == self._placement.url:
                 if reason := self._unreachable_reason():
                     blockers[url] = reason
-            elif answer is None:
-                blockers[url] = self._error(url)
-            elif answer.record is not None:
-                blockers[url] = f"is in cluster {answer.record.cluster}" + (
-                    "" if self._may_bind(answer) else ", which is not this node's; check the peers"
+            elif response is None:
+                blockers[url] = self._probe_error(url)
+            elif response.record is not None:
+                blockers[url] = f"is in cluster {response.record.cluster}" + (
+                    ""
+                    if self._may_bind(response)
+                    else ", which is not this node's; check the peers"
                 )
-            elif list(map(address, answer.peers)) != list(map(address, peers)):
-                blockers[url] = f"has another peer list: {','.join(answer.peers)}"
+            elif list(map(address, response.peers)) != list(map(address, peers)):
+                blockers[url] = f"has another peer list: {','.join(response.peers)}"
         return blockers
 
     def _new_record(self) -> Record:
-        incarnations = {key: answer.incarnation for key, answer in self._answers.items()}
+        incarnations = {key: response.incarnation for key, response in self._responses.items()}
         incarnations[self._address] = self._me.incarnation
         initial_members = tuple(
             Member(node, incarnations[address(url)], Part.VOTER, url)
@@ -251,19 +253,21 @@ class Formation:
     def _decide_bootstrap(self, record: Record, initial_member: Member) -> Step:
         # If two founders served and were then wiped, a third that had never stored the record
         # would form a second cluster with them.
-        unbound = self._unbound_reasons(each for each in record.founders if each != initial_member)
-        if unbound and self._latest() is None:
+        unbound_reasons = self._unbound_reasons(
+            each for each in record.founders if each != initial_member
+        )
+        if unbound_reasons and self._latest_configuration() is None:
             return Wait(
                 f"cluster {record.cluster} starts when every founder has stored its ID"
-                f" ({format_url_errors(unbound)})"
+                f" ({format_url_errors(unbound_reasons)})"
             )
         return Install(initial_member, record.founders)
 
     def _decide_join(self, record: Record) -> Step:
-        latest = self._latest()
-        if latest is not None and (member := self._find_me(latest.members)) is not None:
+        latest = self._latest_configuration()
+        if latest is not None and (member := self._find_own_member(latest.members)) is not None:
             return Install(member, latest.members)
-        leader = self._leader()
+        leader = self._find_leader()
         if leader is None:
             return self._wait_for_leader(record, latest)
         url, view = leader
@@ -277,23 +281,23 @@ class Formation:
             return Wait(reason)
         node = view.configuration.next_node
         learner = Member(node, self._me.incarnation, Part.LEARNER, self._placement.url)
-        proposed = plans.with_member(self._with_url_released(view.configuration), learner)
-        return Propose(url, proposed, f"add this node as learner {node}")
+        new_config = plans.with_member(self._with_url_released(view.configuration), learner)
+        return Propose(url, new_config, f"add this node as learner {node}")
 
     def _decide_running(self, record: Record, own_view: View) -> Step:
-        leader = self._leader()
+        leader = self._find_leader()
         if leader is None:
-            return self._wait_for_leader(record, self._latest(own_view))
+            return self._wait_for_leader(record, self._latest_configuration(own_view))
         url, view = leader
         latest = view.configuration
-        me = self._find_me(latest.members)
+        me = self._find_own_member(latest.members)
         if me is None:
             if own_view.node >= latest.next_node or not view.is_settled:
                 return Wait(f"configuration {latest.version} does not list this node")
             return Removed() if self._url_owner(latest.members) is None else Replaced()
-        if leftovers := [each.node for each in latest.members if not (each.part or each.url)]:
-            text = f"remove the replaced node {', '.join(map(str, leftovers))}"
-            return Propose(url, plans.without_members(latest, leftovers), text)
+        if replaced_nodes := [each.node for each in latest.members if not (each.part or each.url)]:
+            text = f"remove the replaced node {', '.join(map(str, replaced_nodes))}"
+            return Propose(url, plans.without_members(latest, replaced_nodes), text)
         if not me.url:
             # This disk was away, and a successor began to replace it.
             if reason := self._url_conflict(view):
@@ -301,7 +305,7 @@ class Formation:
             restored = [me._replace(url=self._placement.url)]
             return Propose(
                 url,
-                plans.with_changed(self._with_url_released(latest), restored),
+                plans.with_updated_members(self._with_url_released(latest), restored),
                 "restore its URL",
             )
         if self._is_joining and not me.part:
@@ -318,26 +322,28 @@ class Formation:
             return Wait(f"node {me.node} is catching up with the leader")
         for each in latest.members:
             if each.part is Part.VOTER and not each.url:
-                proposed = plans.with_replaced(latest, {each.node: me})
-                return Propose(url, proposed, f"take over the vote of node {each.node}")
+                new_config = plans.with_replacements(latest, {each.node: me})
+                return Propose(url, new_config, f"take over the vote of node {each.node}")
         try:
-            proposed = plans.with_changed(latest, [me._replace(part=Part.VOTER)])
+            new_config = plans.with_updated_members(latest, [me._replace(part=Part.VOTER)])
         except plans.PlanRefused as error:
             return Wait(f"{error.reason}: run `paxos member promote {me.node}` with new quorums")
-        return Propose(url, proposed, "promote this node to a voter")
+        return Propose(url, new_config, "promote this node to a voter")
 
     def _wait_for_leader(self, record: Record, latest: Configuration | None) -> Wait:
         voters = [each for each in (latest.members if latest else record.founders) if each.part]
-        absent = {
+        reasons_by_url = {
             each.url or f"node {each.node}": reason
             for each in voters
             if (reason := self._down_reason(each))
         }
-        if 2 * len(absent) < len(voters):
+        if 2 * len(reasons_by_url) < len(voters):
             return Wait(f"cluster {record.cluster} has no leader yet")
         return Wait(
-            f"cluster {record.cluster} has no quorum: {len(voters) - len(absent)} of {len(voters)}"
-            f" voters are running ({format_url_errors(absent)}). Start the others. If their data is"
+            f"cluster {record.cluster} has no quorum: {len(voters) - len(reasons_by_url)} of"
+            f" {len(voters)}"
+            f" voters are running ({format_url_errors(reasons_by_url)}). Start the others. If"
+            " their data is"
             " lost for good, see `paxos recover --help`"
         )
 
@@ -368,70 +374,70 @@ class Formation:
         return ""
 
     def _unreachable_reason(self) -> str:
-        for key, answer in self._answers.items():
-            if answer.incarnation == self._me.incarnation and key != self._address:
+        for key, response in self._responses.items():
+            if response.incarnation == self._me.incarnation and key != self._address:
                 return f"this node is also listed as {key}; use one spelling everywhere"
-        own_answer = self._answers.get(self._address)
-        if own_answer is None:
-            return self._error(self._placement.url)
+        own_response = self._responses.get(self._address)
+        if own_response is None:
+            return self._probe_error(self._placement.url)
         return (
             ""
-            if own_answer.incarnation == self._me.incarnation
+            if own_response.incarnation == self._me.incarnation
             else "another process answers there"
         )
 
     # --- answers ----------------------------------------------------------------------------------
 
-    def _find_me(self, members: Iterable[Member]) -> Member | None:
+    def _find_own_member(self, members: Iterable[Member]) -> Member | None:
         return next((each for each in members if each.incarnation == self._me.incarnation), None)
 
-    def _error(self, url: str) -> str:
+    def _probe_error(self, url: str) -> str:
         return self._errors.get(address(url), "no answer yet")
 
-    def _is_same_cluster(self, answer: Answer) -> bool:
-        local, remote = self._me.record, answer.record
+    def _is_same_cluster(self, response: Answer) -> bool:
+        local, remote = self._me.record, response.record
         return local is not None and remote is not None and local.cluster == remote.cluster
 
     def _unbound_reasons(self, members: Iterable[Member]) -> dict[str, str]:
         """Return why each member's URL is not bound to this node's cluster, if it is not."""
-        absent = {}
+        reasons_by_url = {}
         for member in members:
-            answer = self._answers.get(address(member.url))
-            if answer is None:
-                absent[member.url] = self._error(member.url)
-            elif answer.record is None:
-                absent[member.url] = "is empty"
-            elif not self._is_same_cluster(answer):
-                absent[member.url] = (
-                    f"is in cluster {answer.record.cluster}; to join that one, empty this node's"
+            response = self._responses.get(address(member.url))
+            if response is None:
+                reasons_by_url[member.url] = self._probe_error(member.url)
+            elif response.record is None:
+                reasons_by_url[member.url] = "is empty"
+            elif not self._is_same_cluster(response):
+                reasons_by_url[member.url] = (
+                    f"is in cluster {response.record.cluster}; to join that one, empty this node's"
                     " data directory"
                 )
-        return absent
+        return reasons_by_url
 
     def _down_reason(self, member: Member) -> str:
         if not member.url:
             return "is being replaced"
-        if absent := self._unbound_reasons([member]):
-            return absent[member.url]
-        answer = self._answers[address(member.url)]
-        if answer.incarnation != member.incarnation:
+        if reasons_by_url := self._unbound_reasons([member]):
+            return reasons_by_url[member.url]
+        response = self._responses[address(member.url)]
+        if response.incarnation != member.incarnation:
             return "has lost its data"
-        return "" if answer.view else "is starting"
+        return "" if response.view else "is starting"
 
-    def _views(self) -> list[tuple[str, View]]:
+    def _peer_views(self) -> list[tuple[str, View]]:
         return [
-            (a.url, a.view) for a in self._answers.values() if a.view and self._is_same_cluster(a)
+            (a.url, a.view) for a in self._responses.values() if a.view and self._is_same_cluster(a)
         ]
 
-    def _latest(self, own_view: View | None = None) -> Configuration | None:
-        configurations = [view.configuration for _, view in self._views()]
+    def _latest_configuration(self, own_view: View | None = None) -> Configuration | None:
+        configurations = [view.configuration for _, view in self._peer_views()]
         configurations += [own_view.configuration] if own_view else []
         return max(configurations, key=lambda each: each.version, default=None)
 
-    def _leader(self) -> tuple[str, View] | None:
+    def _find_leader(self) -> tuple[str, View] | None:
         """Return the URL and view of a leader that knows the latest configuration."""
-        latest = self._latest()
-        for url, view in self._views():
+        latest = self._latest_configuration()
+        for url, view in self._peer_views():
             if latest and view.leader == view.node and view.configuration.version == latest.version:
                 return url, view
         return None

@@ -10,14 +10,14 @@ from typing import Unpack
 from urllib.parse import urlsplit
 
 from paxos.cluster import FOUNDERS_MAX
-from paxos.cluster.reader import check_cluster_id, check_http, check_url
+from paxos.cluster.reader import check_cluster_id, check_http_address, check_url
 from paxos.core.errors import ConfigurationInvalid
 from paxos.formation.rules import Placement, address
 from paxos.net.urls import normalize_url
 from paxos.security.options import TlsOptions, read_options
 from paxos.security.settings import TlsSettings
 
-_WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
+_WILDCARD_HOSTS = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,8 +66,10 @@ def read_settings(
         )
     if peers is None or isinstance(peers, str):
         peers = _value_or_env("peers", peers).replace(",", " ").split()
-    own_url = _node_url("url", own_url)
-    urls = {address(each): each for each in (*(_node_url("peers", p) for p in peers), own_url)}
+    own_url = _parse_node_url("url", own_url)
+    urls = {
+        address(each): each for each in (*(_parse_node_url("peers", p) for p in peers), own_url)
+    }
     cluster, listen = _value_or_env("cluster", cluster), _value_or_env("listen", listen)
     if len(urls) > FOUNDERS_MAX:
         raise ConfigurationInvalid(
@@ -78,10 +80,10 @@ def read_settings(
         Placement(
             own_url,
             tuple(urls[key] for key in sorted(urls)),
-            cluster and _checked("cluster", cluster, check_cluster_id),
+            cluster and _validate_setting("cluster", cluster, check_cluster_id),
         ),
-        _checked("listen", listen, check_url) if listen else own_url,
-        _checked("http", _value_or_env("http", http), check_http),
+        _validate_setting("listen", listen, check_url) if listen else own_url,
+        _validate_setting("http", _value_or_env("http", http), check_http_address),
         tls=read_options(tls),
     )
 
@@ -90,8 +92,8 @@ def _value_or_env(name: str, value: str | None) -> str:
     return os.environ.get(f"PAXOS_{name.upper()}", "").strip() if value is None else value
 
 
-def _node_url(name: str, url: str) -> str:
-    if urlsplit(_checked(name, url, check_url)).hostname in _WILDCARDS:
+def _parse_node_url(name: str, url: str) -> str:
+    if urlsplit(_validate_setting(name, url, check_url)).hostname in _WILDCARD_HOSTS:
         raise ConfigurationInvalid(
             f"{name} has {url!r}, which no other node can dial: use this host's name or address,"
             " and pass the wildcard as listen (PAXOS_LISTEN)"
@@ -99,7 +101,7 @@ def _node_url(name: str, url: str) -> str:
     return normalize_url(url)
 
 
-def _checked(name: str, value: str, check: Callable[[object], str]) -> str:
+def _validate_setting(name: str, value: str, check: Callable[[object], str]) -> str:
     try:
         return check(value)
     except ValueError as error:

@@ -26,41 +26,41 @@ from paxos.connect import TransportFor, open_client
 from paxos.core.acl import ACCESS, BEARER, IMPERSONATE
 from paxos.errors import RequestFailed, RequestForbidden, RequestRefused
 from paxos.exception_groups import unwrap_groups
-from paxos.gateway.tls import GatewayTls, tls_of
+from paxos.gateway.tls import GatewayTls, load_gateway_tls
 from paxos.gateway.wire import messages
 from paxos.gateway.wire.rpc import Call, Code, Handlers, Message, RpcError
 from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import logger
 from paxos.net.peer_identity import Identity
 from paxos.security.credentials import Credentials
-from paxos.security.impersonation import impersonation_fault
+from paxos.security.impersonation import impersonation_error
 from paxos.security.token_credentials import TokenCredentials
-from paxos.security.tokens import hash_of
+from paxos.security.tokens import hash_token
 from statemachines.edge_config.kv.client import KvClient
 from transports.tls.stream import monitor_certificates
-from transports.tls_only import tls_only
+from transports.tls_only import enforce_tls
 
 IDENTITIES_MAX = 256
 """The limit for identities with a client. Each uses one of a replica's client connections."""
 
-IDLE_S = 60.0
+IDLE_TIMEOUT_S = 60.0
 """An identity's client is closed after this long without a call."""
 
-RECHECK_S = 1.0
+RECHECK_INTERVAL_S = 1.0
 """The interval between checks that an identity's token or ``impersonate`` grant still exists."""
 
-GRACE_S = 0.5
+REVOCATION_GRACE_S = 0.5
 """How long the calls of a revoked identity have to report their outcome before they are ended."""
 
-LOGINS_MAX = 16
+CONCURRENT_LOGINS_MAX = 16
 """The limit for concurrent checks of new credentials, so that they cannot crowd out other reads."""
 
-FAILED_LOGIN_S = 0.1
+FAILED_LOGIN_DELAY_S = 0.1
 """The delay after a failed login. A connection attempts one login at a time."""
 
 # Clients match these texts. The first makes them continue without a token, and the last two make
 # them log in again.
-NOT_ENABLED = "etcdserver: authentication is not enabled"
+AUTH_NOT_ENABLED = "etcdserver: authentication is not enabled"
 LOGIN_FAILED = "etcdserver: authentication failed, invalid user ID or password"
 NO_CREDENTIALS = "etcdserver: user name is empty"
 INVALID_TOKEN = "etcdserver: invalid auth token"  # noqa: S105 - an error text
@@ -89,7 +89,7 @@ class _Credential(NamedTuple):
 
 
 @dataclass(slots=True, eq=False)
-class _Entry:
+class _CallerEntry:
     """An identity in the table, and its calls in progress."""
 
     idle_since: float
@@ -101,9 +101,9 @@ class _Entry:
 
 
 @asynccontextmanager
-async def open_callers(
+async def open_caller_registry(
     target: ClusterFile | Sequence[str], *, timeout_s: float
-) -> AsyncIterator[Callers]:
+) -> AsyncIterator[CallerRegistry]:
     """Prepare to serve callers from a cluster. Nothing connects before the first request.
 
     Args:
@@ -113,10 +113,10 @@ async def open_callers(
     Raises:
         ConfigurationInvalid: The cluster uses TLS, and the gateway's certificate is unusable.
     """
-    tls = tls_of(target)
+    tls = load_gateway_tls(target)
     if tls is None:
         _warn_about_unix_sockets(target)
-    own_transports = transports.transport_for if tls is None else _transports(target, tls)
+    own_transports = transports.transport_for if tls is None else _make_tls_transports(target, tls)
     with unwrap_groups():
         async with (
             open_client(target, timeout=timeout_s, transport_for=own_transports) as client,
@@ -125,7 +125,7 @@ async def open_callers(
             if tls is not None:
                 nursery.start_soon(monitor_certificates, tls)
             caller = Caller("" if tls is None else tls.own.name, client, KvClient(client))
-            yield Callers(caller, tls, target, timeout_s, nursery)
+            yield CallerRegistry(caller, tls, target, timeout_s, nursery)
             nursery.cancel_scope.cancel()
 
 
@@ -139,36 +139,41 @@ def _warn_about_unix_sockets(target: ClusterFile | Sequence[str]) -> None:
             )
 
 
-def _transports(target: ClusterFile | Sequence[str], credentials: Credentials) -> TransportFor:
+def _make_tls_transports(
+    target: ClusterFile | Sequence[str], credentials: Credentials
+) -> TransportFor:
     """Return transports that always use TLS and present ``credentials``."""
     proxy = target.serving.connect_proxy if isinstance(target, ClusterFile) else ""
-    return tls_only(partial(transports.transport_for, credentials=lambda: credentials, proxy=proxy))
+    return enforce_tls(
+        partial(transports.transport_for, credentials=lambda: credentials, proxy=proxy)
+    )
 
 
-class Callers:
-    """The callers of one gateway. Use ``open_callers`` to create it.
+class CallerRegistry:
+    """The callers of one gateway. Use ``open_caller_registry`` to create it.
 
     Attributes:
-        own: The gateway's own client. In a secure cluster, it must never serve a caller's data.
+        gateway_caller: The gateway's own client. In a secure cluster, it must never serve a
+            caller's data.
         tls: The server side of TLS, or None if the gateway serves plaintext.
     """
 
     def __init__(
         self,
-        own: Caller,
+        gateway_caller: Caller,
         tls: GatewayTls | None,
         target: ClusterFile | Sequence[str],
         timeout_s: float,
         nursery: trio.Nursery,
     ) -> None:
-        self.own = own
+        self.gateway_caller = gateway_caller
         self.tls = tls
         self._target = target
         self._timeout_s = timeout_s
         self._nursery = nursery
-        self._tokens = None if tls is None else TokenCredentials(tls.files, "")
-        self._entries: dict[_Credential, _Entry] = {}
-        self._logins = trio.Semaphore(LOGINS_MAX)
+        self._token_credentials = None if tls is None else TokenCredentials(tls.files, "")
+        self._entries: dict[_Credential, _CallerEntry] = {}
+        self._login_semaphore = trio.Semaphore(CONCURRENT_LOGINS_MAX)
         self._log_limiter = LogRateLimiter(logger())
 
     def handlers(self) -> Handlers:
@@ -177,7 +182,7 @@ class Callers:
 
     def lacks_credentials(self, call: Call) -> bool:
         """Return whether credentials are required, and ``call`` has no token or certificate."""
-        return self.tls is not None and not _token_of(call) and call.connection.peer is None
+        return self.tls is not None and not _extract_token(call) and call.connection.peer is None
 
     @asynccontextmanager
     async def authenticate(self, call: Call) -> AsyncIterator[Caller]:
@@ -189,11 +194,11 @@ class Callers:
             RequestRefused: The cluster is unavailable, so new credentials cannot be checked.
         """
         if self.tls is None:
-            yield self.own
+            yield self.gateway_caller
             return
-        token = _token_of(call)
-        credential = self._credential(call, token)
-        entry = self._entries.get(credential) or await self._admit(call, credential, token)
+        token = _extract_token(call)
+        credential = self._extract_credential(call, token)
+        entry = self._entries.get(credential) or await self._admit_caller(call, credential, token)
         scope = trio.CancelScope()
         entry.calls.add(scope)
         try:
@@ -205,7 +210,7 @@ class Callers:
                 return
         except RequestForbidden:
             # Replicas report revoked credentials like a missing grant, but clients must know which.
-            await self._recheck(credential, entry, "linearizable")
+            await self._recheck_credential(credential, entry, "linearizable")
             if entry.revocation is None:
                 raise
         except RequestRefused:
@@ -221,10 +226,10 @@ class Callers:
 
     async def _authenticate(self, call: Call, request: Message) -> Message:
         if self.tls is None:
-            raise RpcError(Code.FAILED_PRECONDITION, NOT_ENABLED)
-        _certificate_of(call)
-        async with self._login(call):
-            credential = _Credential(BEARER, hash_of(request.password))
+            raise RpcError(Code.FAILED_PRECONDITION, AUTH_NOT_ENABLED)
+        _verify_peer_identity(call)
+        async with self._throttle_login(call):
+            credential = _Credential(BEARER, hash_token(request.password))
             name = await self._token_name(credential, "linearizable")
             if not name or name != request.name:
                 raise RpcError(Code.INVALID_ARGUMENT, LOGIN_FAILED)
@@ -233,34 +238,34 @@ class Callers:
             header=messages.ResponseHeader(), token=request.password
         )
 
-    def _credential(self, call: Call, token: str) -> _Credential:
+    def _extract_credential(self, call: Call, token: str) -> _Credential:
         """Return what a call presents. A token takes precedence over a certificate, as in etcd."""
-        identity = _certificate_of(call)
+        identity = _verify_peer_identity(call)
         if token:
-            return _Credential(BEARER, hash_of(token))
+            return _Credential(BEARER, hash_token(token))
         if identity is None:
             raise RpcError(Code.INVALID_ARGUMENT, NO_CREDENTIALS)
         return _Credential(IMPERSONATE, identity.proved_name)
 
     @asynccontextmanager
-    async def _login(self, call: Call) -> AsyncIterator[None]:
+    async def _throttle_login(self, call: Call) -> AsyncIterator[None]:
         """Limit the rate of a credential check, and log its failure."""
-        async with call.connection.state.setdefault(Callers, trio.Lock()):
+        async with call.connection.state.setdefault(CallerRegistry, trio.Lock()):
             try:
-                async with self._logins:
+                async with self._login_semaphore:
                     yield
             except RpcError as error:
                 # The user name is not logged, because it may be a token in the wrong field.
                 self._warn("login failed", error.message, remote=call.connection.remote)
-                await trio.sleep(FAILED_LOGIN_S)
+                await trio.sleep(FAILED_LOGIN_DELAY_S)
                 raise
 
     async def _token_name(self, credential: _Credential, level: LevelName) -> str:
         """Return the name of a token, or "" if it is invalid."""
         query = "\t".join(credential).encode()
-        return (await self.own.client.read(ACCESS, query, level=level))[1].decode()
+        return (await self.gateway_caller.client.read(ACCESS, query, level=level))[1].decode()
 
-    async def _check(self, credential: _Credential, level: LevelName) -> str:
+    async def _check_credential(self, credential: _Credential, level: LevelName) -> str:
         """Return the caller's name if the replicas accept ``credential``.
 
         A local read keeps working without a quorum. It may be stale, so a denial is confirmed.
@@ -273,33 +278,37 @@ class Callers:
             if name := await self._token_name(credential, level):
                 return name
             denial = RpcError(Code.UNAUTHENTICATED, INVALID_TOKEN)
-        elif fault := impersonation_fault(self.tls.own, credential.value):
+        elif fault := impersonation_error(self.tls.own, credential.value):
             raise RpcError(Code.PERMISSION_DENIED, fault)
         else:
             try:
-                await self.own.client.read(ACCESS, "\t".join(credential).encode(), level=level)
+                await self.gateway_caller.client.read(
+                    ACCESS, "\t".join(credential).encode(), level=level
+                )
             except RequestForbidden as error:
                 denial = RpcError(Code.PERMISSION_DENIED, error.reason)
             else:
                 return credential.value
         if level == "linearizable":
             raise denial
-        return await self._check(credential, "linearizable")
+        return await self._check_credential(credential, "linearizable")
 
     # --- the table of identities ---
 
-    async def _admit(self, call: Call, credential: _Credential, token: str) -> _Entry:
+    async def _admit_caller(self, call: Call, credential: _Credential, token: str) -> _CallerEntry:
         """Check new credentials, and start a client for them."""
-        assert self.tls is not None and self._tokens is not None
-        async with self._login(call):
+        assert self.tls is not None and self._token_credentials is not None
+        async with self._throttle_login(call):
             if credential in self._entries:  # an earlier call was waiting for the same check
                 return self._entries[credential]
-            name = await self._check(credential, "local")
+            name = await self._check_credential(credential, "local")
         if credential not in self._entries:
             self._evict_if_full()
-            credentials = self._tokens.with_token(token) if token else self.tls.acting_for(name)
-            entry = self._entries[credential] = _Entry(trio.current_time())
-            self._nursery.start_soon(self._run, credential, entry, name, credentials)
+            credentials = (
+                self._token_credentials.with_token(token) if token else self.tls.acting_for(name)
+            )
+            entry = self._entries[credential] = _CallerEntry(trio.current_time())
+            self._nursery.start_soon(self._run_client, credential, entry, name, credentials)
         return self._entries[credential]
 
     def _evict_if_full(self) -> None:
@@ -318,29 +327,31 @@ class Callers:
             raise RpcError(Code.RESOURCE_EXHAUSTED, reason)
         self._entries.pop(min(idle)[1]).run_scope.cancel()
 
-    async def _run(
-        self, credential: _Credential, entry: _Entry, name: str, credentials: Credentials
+    async def _run_client(
+        self, credential: _Credential, entry: _CallerEntry, name: str, credentials: Credentials
     ) -> None:
         """Keep an identity's client open until it is idle, evicted or revoked."""
-        transport_for = _transports(self._target, credentials)
+        transport_for = _make_tls_transports(self._target, credentials)
         async with open_client(
             self._target, timeout=self._timeout_s, transport_for=transport_for
         ) as client:
             entry.caller = Caller(name, client, KvClient(client))
             entry.ready.set()
             with entry.run_scope:
-                while entry.calls or trio.current_time() < entry.idle_since + IDLE_S:
-                    await trio.sleep(RECHECK_S)
-                    await self._recheck(credential, entry, "local")
+                while entry.calls or trio.current_time() < entry.idle_since + IDLE_TIMEOUT_S:
+                    await trio.sleep(RECHECK_INTERVAL_S)
+                    await self._recheck_credential(credential, entry, "local")
             if self._entries.get(credential) is entry:
                 del self._entries[credential]
 
-    async def _recheck(self, credential: _Credential, entry: _Entry, level: LevelName) -> None:
+    async def _recheck_credential(
+        self, credential: _Credential, entry: _CallerEntry, level: LevelName
+    ) -> None:
         """End an identity's client and calls if its credentials have been revoked."""
         try:
             # Without an answer, the identity stays. The replicas still check its every request.
             with suppress(RequestRefused, RequestFailed):
-                await self._check(credential, level)
+                await self._check_credential(credential, level)
         except RpcError as error:
             if self._entries.get(credential) is not entry:
                 return
@@ -351,7 +362,7 @@ class Callers:
             # Closing the client ends a write in flight with an unknown outcome, which is accurate.
             entry.run_scope.cancel()
             for scope in entry.calls:
-                scope.deadline = trio.current_time() + GRACE_S
+                scope.deadline = trio.current_time() + REVOCATION_GRACE_S
 
     def _warn(self, event: str, reason: str, **fields: str) -> None:
         now = trio.current_time()
@@ -359,13 +370,13 @@ class Callers:
         self._log_limiter.warn(event, reason, now, **fields)
 
 
-def _token_of(call: Call) -> str:
+def _extract_token(call: Call) -> str:
     """Return the token in a call's metadata, under either of the names that etcd accepts."""
     text = call.metadata.get("token") or call.metadata.get("authorization", "")
     return text.removeprefix("Bearer ")
 
 
-def _certificate_of(call: Call) -> Identity | None:
+def _verify_peer_identity(call: Call) -> Identity | None:
     """Return the identity in the connection's client certificate, if it has one.
 
     Raises:

@@ -12,11 +12,11 @@ from collections.abc import Mapping, Sequence
 from functools import cache
 from typing import Any
 
-from paxos.gateway.callers import Callers
+from paxos.gateway.callers import CallerRegistry
 from paxos.gateway.errors import NO_LEADER
 from paxos.gateway.leader_probe import LeaderProbe
 from paxos.gateway.wire import messages
-from paxos.gateway.wire.rpc import Call, Code, Handlers, Message, Pages, RpcError
+from paxos.gateway.wire.rpc import Call, Code, Handlers, Message, PageHandlers, RpcError
 
 ETCD_VERSION = "3.5.13"
 """The version reported to clients, which choose routes and features by it.
@@ -24,10 +24,10 @@ ETCD_VERSION = "3.5.13"
 It is the first 3.5 release from which Kubernetes requests progress notifications.
 """
 
-_TERM = 1  # constant, because Patroni avoids a member whose term is below one that it has seen
+_RAFT_TERM = 1  # constant, because Patroni avoids a member whose term is below one that it has seen
 
 
-class Cluster:
+class ClusterService:
     """This gateway's view of the cluster, in etcd's terms.
 
     Args:
@@ -39,38 +39,38 @@ class Cluster:
     """
 
     def __init__(
-        self, callers: Callers, leader: LeaderProbe, url: str, advertise: Sequence[str]
+        self, callers: CallerRegistry, leader: LeaderProbe, url: str, advertise: Sequence[str]
     ) -> None:
         self._callers = callers
-        self._client = callers.own.client
+        self._client = callers.gateway_caller.client
         self._leader = leader
-        self._advertise = tuple(dict.fromkeys(advertise))
-        self._member_id = _id_of(advertise[0] if advertise else f"{socket.gethostname()} {url}")
+        self._advertised_urls = tuple(dict.fromkeys(advertise))
+        self._member_id = _stable_id(advertise[0] if advertise else f"{socket.gethostname()} {url}")
 
     def header(self, revision: int) -> Message:
         """Return the header of a response at ``revision``."""
         return messages.ResponseHeader(
-            cluster_id=_id_of(self._client.cluster),
+            cluster_id=_stable_id(self._client.cluster),
             member_id=self._member_id,
             revision=revision,
-            raft_term=_TERM,
+            raft_term=_RAFT_TERM,
         )
 
     def handlers(self) -> Handlers:
         """Return the handlers of the Cluster and Maintenance services."""
         return {
-            "/etcdserverpb.Cluster/MemberList": self._member_list,
-            "/etcdserverpb.Maintenance/Status": self._status,
-            "/etcdserverpb.Maintenance/Alarm": self._alarm,
+            "/etcdserverpb.Cluster/MemberList": self._handle_member_list,
+            "/etcdserverpb.Maintenance/Status": self._handle_status,
+            "/etcdserverpb.Maintenance/Alarm": self._handle_alarm,
         }
 
-    def pages(self) -> Pages:
+    def pages(self) -> PageHandlers:
         """Return the pages, which need no authentication."""
-        return {"/version": self._version}
+        return {"/version": self._handle_version}
 
-    async def _member_list(self, call: Call, _request: Message) -> Message:
+    async def _handle_member_list(self, call: Call, _request: Message) -> Message:
         # No authentication, as in etcd: some clients read the list before they log in.
-        members = {_id_of(url): [url] for url in self._advertise}
+        members = {_stable_id(url): [url] for url in self._advertised_urls}
         members = members or {self._member_id: _own_urls(call)}
         return messages.MemberListResponse(
             header=self.header(0),
@@ -82,11 +82,14 @@ class Cluster:
             ],
         )
 
-    async def _status(self, call: Call, _request: Message) -> Message:
+    async def _handle_status(self, call: Call, _request: Message) -> Message:
         async with self._callers.authenticate(call) as caller:
             if not await self._leader.has_leader():
                 return messages.StatusResponse(
-                    header=self.header(0), version=ETCD_VERSION, raftTerm=_TERM, errors=[NO_LEADER]
+                    header=self.header(0),
+                    version=ETCD_VERSION,
+                    raftTerm=_RAFT_TERM,
+                    errors=[NO_LEADER],
                 )
             status = await caller.kv.status()
         return messages.StatusResponse(
@@ -97,17 +100,17 @@ class Cluster:
             leader=self._member_id,
             raftIndex=status.slot,
             raftAppliedIndex=status.slot,
-            raftTerm=_TERM,
+            raftTerm=_RAFT_TERM,
         )
 
-    async def _alarm(self, call: Call, request: Message) -> Message:
+    async def _handle_alarm(self, call: Call, request: Message) -> Message:
         # A full quota needs no alarm: writes succeed again as soon as there is room.
         if request.action == messages.AlarmRequest.ACTIVATE:
             raise RpcError(Code.UNIMPLEMENTED, "paxos: alarms cannot be activated")
         async with self._callers.authenticate(call):
             return messages.AlarmResponse(header=self.header(0))
 
-    async def _version(self, _call: Call) -> tuple[int, Mapping[str, Any]]:
+    async def _handle_version(self, _call: Call) -> tuple[int, Mapping[str, Any]]:
         return 200, {"etcdserver": ETCD_VERSION, "etcdcluster": "3.5.0"}
 
 
@@ -129,6 +132,6 @@ def _usable_authority(authority: str) -> str:
 
 
 @cache
-def _id_of(name: str) -> int:
+def _stable_id(name: str) -> int:
     """Return a stable ID of 63 bits, which also fits a signed integer, or 0 for an empty name."""
     return int.from_bytes(hashlib.sha256(name.encode()).digest()[:8]) >> 1 if name else 0

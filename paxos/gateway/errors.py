@@ -29,7 +29,7 @@ LEASE_NOT_FOUND = "etcdserver: requested lease not found"
 PERMISSION_DENIED = "etcdserver: permission denied"
 
 # A text of None stands for the exception's own: etcd has no such error.
-_STATUSES: dict[type[Exception], tuple[Code, str | None]] = {
+_STATUS_BY_ERROR: dict[type[Exception], tuple[Code, str | None]] = {
     types.KeyCompacted: (
         Code.OUT_OF_RANGE,
         "etcdserver: mvcc: required revision has been compacted",
@@ -71,7 +71,7 @@ def to_rpc_error(error: Exception) -> RpcError | None:
     if isinstance(error, RpcError):
         return error
     for kind in type(error).__mro__:
-        if kind in _STATUSES:
-            code, text = _STATUSES[kind]
+        if kind in _STATUS_BY_ERROR:
+            code, text = _STATUS_BY_ERROR[kind]
             return RpcError(code, text or f"paxos: {error}")
     return None

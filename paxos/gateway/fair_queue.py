@@ -16,10 +16,10 @@ import trio
 
 from paxos.core.client.protocol import WINDOW_BYTES
 from paxos.gateway.wire.exchange import overload_error
-from paxos.gateway.wire.limits import BULK_BYTES
+from paxos.gateway.wire.limits import BULK_THRESHOLD_BYTES
 from paxos.gateway.wire.rpc import Call, Message
 
-WRITE_BYTES: Final = 1024
+WRITE_OVERHEAD_BYTES: Final = 1024
 """What a write counts besides its data. This limits the number of small writes in flight."""
 
 T = TypeVar("T")
@@ -34,12 +34,12 @@ class FairQueue:
 
     def __init__(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
-        self._in_flight = 0
+        self._in_flight_bytes = 0
         self._virtual_time = (
             0  # the bytes that a flow with a constant backlog would have sent by now
         )
-        self._succeeded_at = -timeout_s
-        self._arrivals = count()
+        self._last_success_at = -timeout_s
+        self._arrival_counter = count()
         self._heap: list[tuple[int, int, trio.Event]] = []  # a heap
         self._sizes: dict[trio.Event, int] = {}  # of the writes that still wait
 
@@ -49,16 +49,16 @@ class FairQueue:
         Raises:
             RpcError: The queue has stalled. The write had no effect.
         """
-        size = WRITE_BYTES + request.ByteSize()
+        size = WRITE_OVERHEAD_BYTES + request.ByteSize()
         ticket = None
         try:
-            if self._in_flight < WINDOW_BYTES:
-                self._in_flight += size
+            if self._in_flight_bytes < WINDOW_BYTES:
+                self._in_flight_bytes += size
             else:
                 ticket = self._enqueue(call, size)
                 await self._wait(ticket)
             result = await write()
-            self._succeeded_at = trio.current_time()
+            self._last_success_at = trio.current_time()
             return result
         finally:
             if ticket is None or ticket.is_set():
@@ -68,9 +68,13 @@ class FairQueue:
 
     def _enqueue(self, call: Call, size: int) -> trio.Event:
         # A connection has two flows, because a program's locks share it with its bulk writes.
-        state, flow, ticket = call.connection.state, (self, size >= BULK_BYTES), trio.Event()
+        state, flow, ticket = (
+            call.connection.state,
+            (self, size >= BULK_THRESHOLD_BYTES),
+            trio.Event(),
+        )
         state[flow] = max(state.get(flow, 0), self._virtual_time) + size
-        heappush(self._heap, (state[flow], next(self._arrivals), ticket))
+        heappush(self._heap, (state[flow], next(self._arrival_counter), ticket))
         self._sizes[ticket] = size
         return ticket
 
@@ -79,14 +83,14 @@ class FairQueue:
         while True:
             with trio.move_on_at(since + self._timeout_s):
                 return await ticket.wait()
-            if self._succeeded_at <= since:
+            if self._last_success_at <= since:
                 raise overload_error()
-            since = self._succeeded_at
+            since = self._last_success_at
 
     def _release(self, size: int) -> None:
-        self._in_flight -= size
-        while self._heap and self._in_flight < WINDOW_BYTES:
+        self._in_flight_bytes -= size
+        while self._heap and self._in_flight_bytes < WINDOW_BYTES:
             self._virtual_time, _, ticket = heappop(self._heap)
             if ticket in self._sizes:
-                self._in_flight += self._sizes.pop(ticket)
+                self._in_flight_bytes += self._sizes.pop(ticket)
                 ticket.set()

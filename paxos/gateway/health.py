@@ -8,30 +8,30 @@ from typing import Any
 
 from paxos.gateway.cluster import ETCD_VERSION
 from paxos.gateway.leader_probe import LeaderProbe
-from paxos.gateway.wire.rpc import Call, Page, Pages
+from paxos.gateway.wire.rpc import Call, PageHandler, PageHandlers
 
-Checks = Mapping[str, Callable[[], Awaitable[bool]]]
+HealthChecks = Mapping[str, Callable[[], Awaitable[bool]]]
 
 
-def pages(leader: LeaderProbe) -> Pages:
+def pages(leader: LeaderProbe) -> PageHandlers:
     """Return ``/health``, ``/livez``, ``/readyz``, their single checks, and ``/metrics``."""
-    routes: dict[str, Page] = {
-        "/health": partial(_health, leader),
-        "/metrics": partial(_metrics, leader),
+    routes: dict[str, PageHandler] = {
+        "/health": partial(_handle_health, leader),
+        "/metrics": partial(_handle_metrics, leader),
     }
-    probes: dict[str, Checks] = {
+    probes: dict[str, HealthChecks] = {
         # A failed liveness probe restarts the gateway, which would not bring a replica back.
         "/livez": {"serializable_read": _always_pass},
         "/readyz": {
             "data_corruption": _always_pass,  # a gateway stores nothing
-            "serializable_read": leader.reaches_replica,
+            "serializable_read": leader.is_replica_reachable,
             "linearizable_read": leader.probe,
         },
     }
     for path, checks in probes.items():
-        routes[path] = partial(_probe, checks)
+        routes[path] = partial(_handle_probe, checks)
         for name, check in checks.items():
-            routes[f"{path}/{name}"] = partial(_probe, {name: check})
+            routes[f"{path}/{name}"] = partial(_handle_probe, {name: check})
     return routes
 
 
@@ -39,15 +39,15 @@ async def _always_pass() -> bool:
     return True
 
 
-async def _health(leader: LeaderProbe, call: Call) -> tuple[int, Mapping[str, Any]]:
+async def _handle_health(leader: LeaderProbe, call: Call) -> tuple[int, Mapping[str, Any]]:
     if "true" in call.query.get("serializable", ()):
-        reason = "" if await leader.reaches_replica() else "RANGE ERROR:no replica responds"
+        reason = "" if await leader.is_replica_reachable() else "RANGE ERROR:no replica responds"
     else:
         reason = "" if await leader.probe() else "RAFT NO LEADER"
     return 503 if reason else 200, {"health": "false" if reason else "true", "reason": reason}
 
 
-async def _probe(checks: Checks, call: Call) -> tuple[int, str]:
+async def _handle_probe(checks: HealthChecks, call: Call) -> tuple[int, str]:
     excluded = call.query.get("exclude", ())
     results = {name: await check() for name, check in checks.items() if name not in excluded}
     report = "".join(
@@ -59,7 +59,7 @@ async def _probe(checks: Checks, call: Call) -> tuple[int, str]:
     return 200, f"{report}ok\n" if "verbose" in call.query else "ok\n"
 
 
-async def _metrics(leader: LeaderProbe, _call: Call) -> tuple[int, str]:
+async def _handle_metrics(leader: LeaderProbe, _call: Call) -> tuple[int, str]:
     return 200, (
         "# HELP etcd_server_has_leader 1 if this gateway reaches a leader with a quorum.\n"
         "# TYPE etcd_server_has_leader gauge\n"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeAlias
 
-from paxos.gateway.callers import Callers
+from paxos.gateway.callers import CallerRegistry
 from paxos.gateway.errors import PERMISSION_DENIED
 from paxos.gateway.fair_queue import FairQueue
 from paxos.gateway.wire import messages
@@ -28,20 +28,22 @@ from statemachines.edge_config.kv.types import (
     TxnResult,
 )
 
-Header: TypeAlias = Callable[[int], Message]
+HeaderFactory: TypeAlias = Callable[[int], Message]
 """Builds the ``ResponseHeader`` for a revision."""
 
 # The field that holds the operand, by compare target.
-_OPERANDS = ("version", "create_revision", "mod_revision", "value", "lease")
+_OPERAND_FIELDS = ("version", "create_revision", "mod_revision", "value", "lease")
 
 
-def handlers(callers: Callers, header: Header, writes: FairQueue) -> Handlers:
+def handlers(callers: CallerRegistry, header: HeaderFactory, writes: FairQueue) -> Handlers:
     """Return the handlers of the KV service."""
 
     async def range_(call: Call, request: Message) -> Message:
         try:
             async with callers.authenticate(call) as caller:
-                result = await caller.kv.range(_range(request), serializable=request.serializable)
+                result = await caller.kv.range(
+                    _decode_range(request), serializable=request.serializable
+                )
         except OutOfScope:
             if (request.key, request.range_end) != (b"health", b""):
                 raise
@@ -51,12 +53,14 @@ def handlers(callers: Callers, header: Header, writes: FairQueue) -> Handlers:
 
     async def put(call: Call, request: Message) -> Message:
         async with callers.authenticate(call) as caller:
-            result = await writes.run(call, request, lambda: caller.kv.put(_put(request)))
+            result = await writes.run(call, request, lambda: caller.kv.put(_decode_put(request)))
         return _put_response(result, header)
 
     async def delete_range(call: Call, request: Message) -> Message:
         async with callers.authenticate(call) as caller:
-            result = await writes.run(call, request, lambda: caller.kv.delete(_delete(request)))
+            result = await writes.run(
+                call, request, lambda: caller.kv.delete(_decode_delete(request))
+            )
         return _delete_response(result, header)
 
     async def txn(call: Call, request: Message) -> Message:
@@ -64,9 +68,11 @@ def handlers(callers: Callers, header: Header, writes: FairQueue) -> Handlers:
             operations = [*request.success, *request.failure]
             if all(each.HasField("request_range") for each in operations):
                 flags = {each.request_range.serializable for each in operations}
-                result = await caller.kv.txn(_txn(request), serializable=flags == {True})
+                result = await caller.kv.txn(_decode_txn(request), serializable=flags == {True})
             else:
-                result = await writes.run(call, request, lambda: caller.kv.txn(_txn(request)))
+                result = await writes.run(
+                    call, request, lambda: caller.kv.txn(_decode_txn(request))
+                )
         return _txn_response(result, header)
 
     async def compact(call: Call, request: Message) -> Message:
@@ -83,7 +89,7 @@ def handlers(callers: Callers, header: Header, writes: FairQueue) -> Handlers:
     }
 
 
-def key_value(item: KeyValue) -> Message:
+def encode_key_value(item: KeyValue) -> Message:
     """Return the message for a key and its value."""
     return messages.KeyValue(
         key=item.key,
@@ -98,7 +104,7 @@ def key_value(item: KeyValue) -> Message:
 # --- requests ---
 
 
-def _range(request: Message) -> Range:
+def _decode_range(request: Message) -> Range:
     if not (
         0 <= request.sort_order < len(SortOrder) and 0 <= request.sort_target < len(SortTarget)
     ):
@@ -119,7 +125,7 @@ def _range(request: Message) -> Range:
     )
 
 
-def _put(request: Message) -> Put:
+def _decode_put(request: Message) -> Put:
     return Put(
         request.key,
         request.value,
@@ -130,35 +136,37 @@ def _put(request: Message) -> Put:
     )
 
 
-def _delete(request: Message) -> DeleteRange:
+def _decode_delete(request: Message) -> DeleteRange:
     return DeleteRange(request.key, request.range_end, prev_kv=request.prev_kv)
 
 
-def _txn(request: Message) -> Txn:
+def _decode_txn(request: Message) -> Txn:
     return Txn(
-        tuple(map(_compare, request.compare)),
-        tuple(map(_operation, request.success)),
-        tuple(map(_operation, request.failure)),
+        tuple(map(_decode_compare, request.compare)),
+        tuple(map(_decode_operation, request.success)),
+        tuple(map(_decode_operation, request.failure)),
     )
 
 
-def _compare(request: Message) -> Compare:
-    if not (0 <= request.target < len(_OPERANDS) and 0 <= request.result < len(CompareResult)):
+def _decode_compare(request: Message) -> Compare:
+    if not (
+        0 <= request.target < len(_OPERAND_FIELDS) and 0 <= request.result < len(CompareResult)
+    ):
         raise RpcError(Code.INVALID_ARGUMENT, "paxos: unknown compare target or result")
-    operand = getattr(request, _OPERANDS[request.target])  # zero if unset, as in etcd
+    operand = getattr(request, _OPERAND_FIELDS[request.target])  # zero if unset, as in etcd
     return Compare(request.key, request.range_end, request.target, request.result, operand)
 
 
-def _operation(request: Message) -> Range | Put | DeleteRange | Txn:
+def _decode_operation(request: Message) -> Range | Put | DeleteRange | Txn:
     match request.WhichOneof("request"):
         case "request_range":
-            return _range(request.request_range)
+            return _decode_range(request.request_range)
         case "request_put":
-            return _put(request.request_put)
+            return _decode_put(request.request_put)
         case "request_delete_range":
-            return _delete(request.request_delete_range)
+            return _decode_delete(request.request_delete_range)
         case "request_txn":
-            return _txn(request.request_txn)
+            return _decode_txn(request.request_txn)
         case _:
             raise KeyNotFound("a transaction has an empty operation")  # etcd's error for this
 
@@ -166,29 +174,29 @@ def _operation(request: Message) -> Range | Put | DeleteRange | Txn:
 # --- responses ---
 
 
-def _range_response(result: RangeResult, header: Header) -> Message:
+def _range_response(result: RangeResult, header: HeaderFactory) -> Message:
     return messages.RangeResponse(
         header=header(result.revision),
-        kvs=map(key_value, result.kvs),
+        kvs=map(encode_key_value, result.kvs),
         more=result.more,
         count=result.count,
     )
 
 
-def _put_response(result: PutResult, header: Header) -> Message:
-    previous = None if result.prev_kv is None else key_value(result.prev_kv)
+def _put_response(result: PutResult, header: HeaderFactory) -> Message:
+    previous = None if result.prev_kv is None else encode_key_value(result.prev_kv)
     return messages.PutResponse(header=header(result.revision), prev_kv=previous)
 
 
-def _delete_response(result: DeleteResult, header: Header) -> Message:
+def _delete_response(result: DeleteResult, header: HeaderFactory) -> Message:
     return messages.DeleteRangeResponse(
         header=header(result.revision),
         deleted=result.deleted,
-        prev_kvs=map(key_value, result.prev_kvs),
+        prev_kvs=map(encode_key_value, result.prev_kvs),
     )
 
 
-def _txn_response(result: TxnResult, header: Header) -> Message:
+def _txn_response(result: TxnResult, header: HeaderFactory) -> Message:
     return messages.TxnResponse(
         header=header(result.revision),
         succeeded=result.succeeded,
@@ -197,7 +205,7 @@ def _txn_response(result: TxnResult, header: Header) -> Message:
 
 
 def _operation_response(
-    result: RangeResult | PutResult | DeleteResult | TxnResult, header: Header
+    result: RangeResult | PutResult | DeleteResult | TxnResult, header: HeaderFactory
 ) -> Message:
     match result:
         case RangeResult():

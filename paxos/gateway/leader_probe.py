@@ -14,13 +14,13 @@ from paxos.gateway.errors import NO_LEADER
 from paxos.gateway.wire.rpc import Code, RpcError
 from paxos.logging.setup import logger
 
-INTERVAL_S = 0.5
+PROBE_INTERVAL_S = 0.5
 """The pause between two probes."""
 
-TIMEOUT_S = 3.0
+PROBE_TIMEOUT_S = 3.0
 """How long a probe waits. It spans several elections, so that a failover ends no stream."""
 
-RECHECK_S = 0.5
+RECHECK_TIMEOUT_S = 0.5
 """How long a call waits for a probe of its own while the cluster is considered unavailable."""
 
 
@@ -33,24 +33,26 @@ class LeaderProbe:
         self._log = logger()
         self._is_available = True
         self._is_denied = False
-        self._successes = 0
+        self._success_count = 0
 
     async def run(self) -> NoReturn:
         """Probe until cancelled."""
         while True:
-            await self._probe(TIMEOUT_S)
-            await trio.sleep(INTERVAL_S)
+            await self._probe(PROBE_TIMEOUT_S)
+            await trio.sleep(PROBE_INTERVAL_S)
 
     async def probe(self) -> bool:
         """Perform a read barrier, and return whether there is a leader."""
-        return await self._probe(TIMEOUT_S if self._is_available else RECHECK_S)
+        return await self._probe(PROBE_TIMEOUT_S if self._is_available else RECHECK_TIMEOUT_S)
 
     async def _probe(self, timeout_s: float) -> bool:
-        successes = self._successes
+        success_count = self._success_count
         try:
             await self._client.read_barrier(timeout=timeout_s)
         except RequestRefused as error:
-            if self._is_available and self._successes == successes:  # no other probe succeeded
+            if (
+                self._is_available and self._success_count == success_count
+            ):  # no other probe succeeded
                 self._log.warning("the cluster is unavailable", why=error.reason)
                 self._is_available = False
                 for stream in self._streams:
@@ -68,13 +70,13 @@ class LeaderProbe:
             if not self._is_available:
                 self._log.info("the cluster is available again")
             self._is_available, self._is_denied = True, False
-            self._successes += 1
+            self._success_count += 1
         return self._is_available
 
-    async def reaches_replica(self) -> bool:
+    async def is_replica_reachable(self) -> bool:
         """Return whether a replica serves local reads, which need no leader."""
         try:
-            await self._client.read("", b"", level="local", timeout=TIMEOUT_S)
+            await self._client.read("", b"", level="local", timeout=PROBE_TIMEOUT_S)
         except RequestRefused:
             return False
         except RequestFailed:

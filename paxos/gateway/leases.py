@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator
 
 import trio
 
-from paxos.gateway.callers import Callers
-from paxos.gateway.kv import Header
+from paxos.gateway.callers import CallerRegistry
+from paxos.gateway.kv import HeaderFactory
 from paxos.gateway.wire import messages
 from paxos.gateway.wire.rpc import Call, Handlers, Message, Send
 
@@ -18,7 +18,7 @@ A client renews all its leases on one stream. One consensus round per lease woul
 """
 
 
-def handlers(callers: Callers, header: Header) -> Handlers:
+def handlers(callers: CallerRegistry, header: HeaderFactory) -> Handlers:
     """Return the handlers of the Lease service."""
 
     async def grant(call: Call, request: Message) -> Message:

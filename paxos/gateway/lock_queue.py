@@ -21,7 +21,7 @@ from statemachines.common.quota import ENTRY_BYTES
 from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.types import Event, KeyCompacted, KeyValue, Range
 
-RETRY_S = 0.5
+RETRY_DELAY_S = 0.5
 """The pause before a request is repeated while the cluster is unavailable."""
 
 QUEUES_MAX = 16_000
@@ -36,7 +36,7 @@ def key_range(name: bytes) -> tuple[bytes, bytes]:
     return name + b"/", name + b"0"
 
 
-class Queue:
+class LockQueue:
     """A copy of one queue.
 
     Attributes:
@@ -75,7 +75,7 @@ class Queue:
                 raise
             except RequestRefused:
                 wait = False  # a replica at its limit of watches still serves queries
-                await trio.sleep(RETRY_S)
+                await trio.sleep(RETRY_DELAY_S)
 
     async def _load(self) -> None:
         # Any revision will do, because the copy follows all changes from there.
@@ -105,48 +105,48 @@ class _Waiter:
     acquired_revision: int | None = None
 
 
-class Observer:
+class LeaderObserver:
     """The changes of an election's leader that one call has yet to send."""
 
     def __init__(self, shared: _SharedQueue) -> None:
-        self._shared = shared
+        self._shared_queue = shared
         self._leaders: deque[tuple[int, KeyValue]] = deque()
-        self._bytes = 0
+        self._backlog_bytes = 0
 
     async def wait_loaded(self) -> None:
         """Wait until every later change is certain to be reported."""
-        while not self._shared.queue.revision:
-            await self._shared.next_change()
+        while not self._shared_queue.queue.revision:
+            await self._shared_queue.wait_for_change()
 
     async def next_leader(self) -> tuple[int, KeyValue]:
         """Wait for a new leader or a proclamation, and return its revision and the leader."""
         while not self._leaders:
-            await self._shared.next_change()
+            await self._shared_queue.wait_for_change()
         return self._pop()
 
     def add(self, revision: int, leader: KeyValue) -> None:
         """Queue a change."""
-        while self._bytes > OBSERVER_BYTES_MAX:
+        while self._backlog_bytes > OBSERVER_BYTES_MAX:
             self._pop()
         self._leaders.append((revision, leader))
-        self._bytes += _size(leader)
+        self._backlog_bytes += _entry_size(leader)
 
     def _pop(self) -> tuple[int, KeyValue]:
-        self._bytes -= _size(self._leaders[0][1])
+        self._backlog_bytes -= _entry_size(self._leaders[0][1])
         return self._leaders.popleft()
 
 
-def _size(entry: KeyValue) -> int:
+def _entry_size(entry: KeyValue) -> int:
     return ENTRY_BYTES + len(entry.key) + len(entry.value)
 
 
 class _SharedQueue:
     """A queue and the calls that wait in it or observe it."""
 
-    def __init__(self, queue: Queue) -> None:
+    def __init__(self, queue: LockQueue) -> None:
         self.queue = queue
         self.waiters: dict[bytes, list[_Waiter]] = {}
-        self.observers: set[Observer] = set()
+        self.observers: set[LeaderObserver] = set()
         self._leader: KeyValue | None = None
         self._changed = trio.lowlevel.ParkingLot()
         self.follow_scope = trio.CancelScope()
@@ -162,7 +162,7 @@ class _SharedQueue:
                         if first := self.queue.first:
                             self.wake(first.key)
                         if changed is None or first is not self._leader:
-                            self._announce(first)
+                            self._announce_leader(first)
             except Exception as error:  # noqa: BLE001 - every waiter raises it
                 self.error = error
                 self._changed.unpark_all()
@@ -170,14 +170,14 @@ class _SharedQueue:
                     for waiter in waiters:
                         waiter.done.set()
 
-    def _announce(self, leader: KeyValue | None) -> None:
+    def _announce_leader(self, leader: KeyValue | None) -> None:
         self._leader = leader
         if leader is not None:
             for observer in self.observers:
                 observer.add(self.queue.revision, leader)
         self._changed.unpark_all()
 
-    async def next_change(self) -> None:
+    async def wait_for_change(self) -> None:
         """Wait until the queue is loaded, has another leader, or fails. Raise a past failure."""
         if self.error is not None:
             raise self.error
@@ -198,7 +198,7 @@ class _SharedQueue:
                 waiter.done.set()
 
 
-class Queues:
+class LockQueueRegistry:
     """The queues in which this gateway's callers wait.
 
     Args:
@@ -207,8 +207,8 @@ class Queues:
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
-        self._shared: dict[tuple[KvClient, bytes], _SharedQueue] = {}
-        self._counts: Counter[KvClient] = Counter()
+        self._shared_queues: dict[tuple[KvClient, bytes], _SharedQueue] = {}
+        self._queue_counts: Counter[KvClient] = Counter()
 
     async def wait(self, kv: KvClient, name: bytes, key: bytes, create_revision: int) -> int | None:
         """Wait until ``key``, which was created at ``create_revision``, is first in its queue.
@@ -232,10 +232,10 @@ class Queues:
         return waiter.acquired_revision
 
     @contextmanager
-    def observe(self, kv: KvClient, name: bytes) -> Iterator[Observer]:
+    def observe(self, kv: KvClient, name: bytes) -> Iterator[LeaderObserver]:
         """Collect the changes of an election's leader for the duration of the context."""
         shared = self._open(kv, name)
-        shared.observers.add(observer := Observer(shared))
+        shared.observers.add(observer := LeaderObserver(shared))
         try:
             yield observer
         finally:
@@ -243,22 +243,22 @@ class Queues:
             self._close_if_unused(kv, name, shared)
 
     def _open(self, kv: KvClient, name: bytes) -> _SharedQueue:
-        shared = self._shared.get((kv, name))
+        shared = self._shared_queues.get((kv, name))
         if shared is None or shared.error is not None:
-            if self._counts[kv] >= QUEUES_MAX:
+            if self._queue_counts[kv] >= QUEUES_MAX:
                 raise RpcError(
                     Code.RESOURCE_EXHAUSTED,
                     f"paxos: this gateway follows {QUEUES_MAX} locks and elections for the caller,"
                     " its limit: use another gateway",
                 )
-            self._counts[kv] += 1
-            shared = self._shared[kv, name] = _SharedQueue(Queue(kv, name))
+            self._queue_counts[kv] += 1
+            shared = self._shared_queues[kv, name] = _SharedQueue(LockQueue(kv, name))
             self._nursery.start_soon(shared.follow)
         return shared
 
     def _close_if_unused(self, kv: KvClient, name: bytes, shared: _SharedQueue) -> None:
         if not (shared.waiters or shared.observers):
             shared.follow_scope.cancel()
-            self._counts -= Counter([kv])
-            if self._shared.get((kv, name)) is shared:
-                del self._shared[kv, name]
+            self._queue_counts -= Counter([kv])
+            if self._shared_queues.get((kv, name)) is shared:
+                del self._shared_queues[kv, name]

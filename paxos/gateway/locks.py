@@ -7,14 +7,14 @@ from typing import NamedTuple
 
 import trio
 
-from paxos.client.undoable import CLEANUP_S
+from paxos.client.undoable import CLEANUP_TIMEOUT_S
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import ConnectionDenied, OutcomeUnknown, RequestRefused
-from paxos.gateway.callers import Callers
+from paxos.gateway.callers import CallerRegistry
 from paxos.gateway.errors import LEASE_NOT_FOUND
-from paxos.gateway.kv import Header, key_value
-from paxos.gateway.lock_queue import RETRY_S, Queues, key_range
+from paxos.gateway.kv import HeaderFactory, encode_key_value
+from paxos.gateway.lock_queue import RETRY_DELAY_S, LockQueueRegistry, key_range
 from paxos.gateway.watch_feeds import retry_read
 from paxos.gateway.wire import messages
 from paxos.gateway.wire.rpc import Call, Code, Handlers, Message, RpcError, Send
@@ -40,9 +40,9 @@ _CREATE, _MOD = CompareTarget.CREATE, CompareTarget.MOD
 _EQUAL, _GREATER = CompareResult.EQUAL, CompareResult.GREATER
 
 
-def handlers(callers: Callers, header: Header, nursery: trio.Nursery) -> Handlers:
+def handlers(callers: CallerRegistry, header: HeaderFactory, nursery: trio.Nursery) -> Handlers:
     """Return the handlers of both services. Their background tasks run in ``nursery``."""
-    service = _Service(callers, header, nursery)
+    service = _LockService(callers, header, nursery)
     return {
         "/v3lockpb.Lock/Lock": service.lock,
         "/v3lockpb.Lock/Unlock": service.unlock,
@@ -54,7 +54,7 @@ def handlers(callers: Callers, header: Header, nursery: trio.Nursery) -> Handler
     }
 
 
-class _Entry(NamedTuple):
+class _QueueEntry(NamedTuple):
     """A call's key in a queue, with the revisions of its creation and of this call's write."""
 
     name: bytes
@@ -78,14 +78,16 @@ class _Entry(NamedTuple):
         return Txn((is_latest,), (Txn((is_first,), (), delete),), ())
 
 
-class _Service:
+class _LockService:
     """The handlers. Errors have the code UNKNOWN, as in etcd, where a client runs these calls."""
 
-    def __init__(self, callers: Callers, header: Header, nursery: trio.Nursery) -> None:
+    def __init__(
+        self, callers: CallerRegistry, header: HeaderFactory, nursery: trio.Nursery
+    ) -> None:
         self._callers = callers
         self._header = header
         self._nursery = nursery
-        self._queues = Queues(nursery)
+        self._queues = LockQueueRegistry(nursery)
 
     async def lock(self, call: Call, request: Message) -> Message:
         entry, revision = await self._acquire(call, request, b"", "mutex")
@@ -104,30 +106,32 @@ class _Service:
         return messages.CampaignResponse(header=self._header(revision), leader=leader)
 
     async def proclaim(self, call: Call, request: Message) -> Message:
-        leader = _leader_of(request)
+        leader = _require_leader_key(request)
         put = Put(leader.key, request.value, ignore_lease=True)
         exists = Compare(leader.key, b"", _CREATE, _GREATER, 0)
         async with self._callers.authenticate(call) as caller:
-            result = await caller.kv.txn(Txn((_is_current(leader), exists), (put,), ()))
+            result = await caller.kv.txn(
+                Txn((_compare_leader_revision(leader), exists), (put,), ())
+            )
         if not result.succeeded:
             raise RpcError(Code.UNKNOWN, "election: not leader")
         return messages.ProclaimResponse(header=self._header(result.revision))
 
     async def resign(self, call: Call, request: Message) -> Message:
-        leader = _leader_of(request)
+        leader = _require_leader_key(request)
         async with self._callers.authenticate(call) as caller:
             result = await caller.kv.txn(
-                Txn((_is_current(leader),), (DeleteRange(leader.key),), ())
+                Txn((_compare_leader_revision(leader),), (DeleteRange(leader.key),), ())
             )
         return messages.ResignResponse(header=self._header(result.revision))
 
     async def leader(self, call: Call, request: Message) -> Message:
         async with self._callers.authenticate(call) as caller:
-            result = await caller.kv.range(_oldest(request.name))
+            result = await caller.kv.range(_oldest_key_query(request.name))
         if not result.kvs:
             raise RpcError(Code.UNKNOWN, "election: no leader")
         return messages.LeaderResponse(
-            header=self._header(result.revision), kv=key_value(result.kvs[0])
+            header=self._header(result.revision), kv=encode_key_value(result.kvs[0])
         )
 
     async def observe(self, call: Call, requests: AsyncIterator[Message], send: Send) -> None:
@@ -138,17 +142,19 @@ class _Service:
             with self._queues.observe(caller.kv, request.name) as observer:
                 await observer.wait_loaded()
                 # The shared copy may lag, and the first response must be current.
-                start = await retry_read(lambda: caller.kv.range(_oldest(request.name)))
+                start = await retry_read(lambda: caller.kv.range(_oldest_key_query(request.name)))
                 revision, first, reported = start.revision, next(iter(start.kvs), None), None
                 while True:
                     if first is not None and first != reported and revision >= start.revision:
                         reported, header = first, self._header(revision)
-                        await send(messages.LeaderResponse(header=header, kv=key_value(first)))
+                        await send(
+                            messages.LeaderResponse(header=header, kv=encode_key_value(first))
+                        )
                     revision, first = await observer.next_leader()
 
     async def _acquire(
         self, call: Call, request: Message, value: bytes, kind: str
-    ) -> tuple[_Entry, int]:
+    ) -> tuple[_QueueEntry, int]:
         """Join a queue. Return the entry once it is first, with a revision at which it was."""
         async with self._callers.authenticate(call) as caller:
             lease = request.lease or (await caller.kv.grant(DEFAULT_TTL_S))[1]
@@ -162,24 +168,24 @@ class _Service:
             except GeneratorExit:
                 raise
             except BaseException:
-                await self._withdraw(call, caller.kv, entry)
+                await self._dequeue(call, caller.kv, entry)
                 raise
         if revision is None:
             raise RpcError(Code.UNKNOWN, f"{kind}: session is expired")
         return entry, max(revision, entry.mod_revision)
 
-    async def _withdraw(self, call: Call, kv: KvClient, entry: _Entry) -> None:
+    async def _dequeue(self, call: Call, kv: KvClient, entry: _QueueEntry) -> None:
         """Remove an abandoned key. It would block the queue for as long as its lease is renewed."""
-        with trio.move_on_after(CLEANUP_S, shield=True):
+        with trio.move_on_after(CLEANUP_TIMEOUT_S, shield=True):
             try:
                 await kv.txn(entry.cleanup_txn())
             except (PaxosError, CommandFailed) as error:
                 logger().debug("a cancelled lock request is removed later", why=str(error))
             else:
                 return
-        self._nursery.start_soon(self._withdraw_later, call, entry)
+        self._nursery.start_soon(self._retry_dequeue, call, entry)
 
-    async def _withdraw_later(self, call: Call, entry: _Entry) -> None:
+    async def _retry_dequeue(self, call: Call, entry: _QueueEntry) -> None:
         try:
             async with self._callers.authenticate(call) as caller:
                 while True:
@@ -188,7 +194,7 @@ class _Service:
                     except ConnectionDenied:
                         raise
                     except (RequestRefused, OutcomeUnknown):
-                        await trio.sleep(RETRY_S)
+                        await trio.sleep(RETRY_DELAY_S)
                     else:
                         return
         except (PaxosError, CommandFailed, RpcError) as error:
@@ -199,7 +205,7 @@ class _Service:
             )
 
 
-async def _enqueue(kv: KvClient, name: bytes, lease: int, value: bytes) -> _Entry:
+async def _enqueue(kv: KvClient, name: bytes, lease: int, value: bytes) -> _QueueEntry:
     """Write the key of ``lease``. A key that already exists keeps its place in the queue."""
     key = b"%s/%x" % (name, lease)
     try:
@@ -207,20 +213,20 @@ async def _enqueue(kv: KvClient, name: bytes, lease: int, value: bytes) -> _Entr
     except LeaseNotFound:
         raise RpcError(Code.UNKNOWN, LEASE_NOT_FOUND) from None
     create_revision = result.revision if result.prev_kv is None else result.prev_kv.create_revision
-    return _Entry(name, key, lease, create_revision, result.revision)
+    return _QueueEntry(name, key, lease, create_revision, result.revision)
 
 
-def _oldest(name: bytes) -> Range:
+def _oldest_key_query(name: bytes) -> Range:
     return Range(
         *key_range(name), limit=1, sort_order=SortOrder.ASCEND, sort_target=SortTarget.CREATE
     )
 
 
-def _leader_of(request: Message) -> Message:
+def _require_leader_key(request: Message) -> Message:
     if not request.HasField("leader"):
         raise RpcError(Code.UNKNOWN, '"leader" field must be provided')
     return request.leader
 
 
-def _is_current(leader: Message) -> Compare:
+def _compare_leader_revision(leader: Message) -> Compare:
     return Compare(leader.key, b"", _CREATE, _EQUAL, leader.rev)

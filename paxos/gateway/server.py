@@ -17,25 +17,25 @@ from paxos.core.errors import PaxosError
 from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused
 from paxos.exception_groups import unwrap_groups
 from paxos.gateway import health, kv, leases, locks, watch
-from paxos.gateway.callers import Callers, open_callers
-from paxos.gateway.cluster import Cluster
+from paxos.gateway.callers import CallerRegistry, open_caller_registry
+from paxos.gateway.cluster import ClusterService
 from paxos.gateway.errors import NO_LEADER, to_rpc_error
 from paxos.gateway.fair_queue import FairQueue
 from paxos.gateway.leader_probe import LeaderProbe
-from paxos.gateway.wire.rpc import Call, Code, Message, RpcError, Stream, Unary
+from paxos.gateway.wire.rpc import Call, Code, Message, RpcError, StreamHandler, UnaryHandler
 from paxos.gateway.wire.server import Limits, serve
 from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import logger
 from statemachines.edge_config.kv.types import QuotaExceeded
 from transports import address
 
-BACKLOG = 1024
+LISTEN_BACKLOG = 1024
 """The length of the listen queue. After a restart, all clients reconnect at once."""
 
-STARTUP_CHECK_S = 1.0
+STARTUP_CHECK_TIMEOUT_S = 1.0
 """How long a starting gateway waits for the feature level. It also starts without an answer."""
 
-DRAIN_S = 2.0
+DRAIN_TIMEOUT_S = 2.0
 """How long a stopping gateway waits for the calls in flight. It must exit within 5 seconds."""
 
 
@@ -56,7 +56,7 @@ async def open_gateway(
     Args:
         target: The cluster file, or the URLs of replicas or of an edge. They may be down.
         listen: The ``host:port`` to listen on.
-        advertise: The URLs for the member list; see ``Cluster``.
+        advertise: The URLs for the member list; see ``ClusterService``.
         timeout_s: The timeout of each request to the cluster.
 
     Raises:
@@ -69,8 +69,8 @@ async def open_gateway(
 
     async def run(task_status: trio.TaskStatus[str]) -> None:
         with run_scope:
-            async with open_callers(target, timeout_s=timeout_s) as callers:
-                await _check_feature_level(callers.own.client)
+            async with open_caller_registry(target, timeout_s=timeout_s) as callers:
+                await _check_feature_level(callers.gateway_caller.client)
                 await _serve(
                     callers, listen_address, advertise, timeout_s, stop, task_status.started
                 )
@@ -87,20 +87,22 @@ async def open_gateway(
 
 
 async def _serve(
-    callers: Callers,
+    callers: CallerRegistry,
     listen_address: address.Address,
     advertise: Sequence[str],
     timeout_s: float,
     stop: trio.Event,
-    ready: Callable[[str], None],
+    on_ready: Callable[[str], None],
 ) -> None:
     scheme = "http" if callers.tls is None else "https"
-    with await address.bind(f"{scheme}://{listen_address}", listen_address, BACKLOG) as listener:
+    with await address.bind(
+        f"{scheme}://{listen_address}", listen_address, LISTEN_BACKLOG
+    ) as listener:
         url = address.bound_url(scheme, listener)
         async with trio.open_nursery() as nursery:
-            leader = LeaderProbe(callers.own.client)
+            leader = LeaderProbe(callers.gateway_caller.client)
             nursery.start_soon(leader.run)
-            cluster = Cluster(callers, leader, url, advertise)
+            cluster = ClusterService(callers, leader, url, advertise)
             services = {
                 **kv.handlers(callers, cluster.header, FairQueue(timeout_s)),
                 **leases.handlers(callers, cluster.header),
@@ -110,12 +112,12 @@ async def _serve(
                 **callers.handlers(),
             }
             interceptor = _Interceptor(leader)
-            ready(url)
+            on_ready(url)
             await serve(
                 [listener],
                 {path: partial(interceptor.run, handler) for path, handler in services.items()},
                 {**cluster.pages(), **health.pages(leader)},
-                Limits(shutdown_timeout_s=DRAIN_S),
+                Limits(shutdown_timeout_s=DRAIN_TIMEOUT_S),
                 secure=None if callers.tls is None else callers.tls.accept,
                 stop=stop,
             )
@@ -123,7 +125,7 @@ async def _serve(
 
 
 async def _check_feature_level(client: Client) -> None:
-    statuses = (await client.status(timeout=STARTUP_CHECK_S)).values()
+    statuses = (await client.status(timeout=STARTUP_CHECK_TIMEOUT_S)).values()
     # An edge serves only reads, which work at any level.
     replicas = [each for each in statuses if each["reachable"] and not each.get("is_edge")]
     # Any other node may lag behind an upgrade.
@@ -140,9 +142,11 @@ class _Interceptor:
 
     def __init__(self, leader: LeaderProbe) -> None:
         self._leader = leader
-        self._warnings = LogRateLimiter(logger())
+        self._warning_limiter = LogRateLimiter(logger())
 
-    async def run(self, handler: Unary | Stream, call: Call, *arguments: Any) -> Message:
+    async def run(
+        self, handler: UnaryHandler | StreamHandler, call: Call, *arguments: Any
+    ) -> Message:
         try:
             if call.metadata.get("hasleader") != "true":
                 return await handler(call, *arguments)
@@ -153,7 +157,7 @@ class _Interceptor:
             with self._leader.require_leader() if is_stream else nullcontext():
                 return await handler(call, *arguments)
         except Exception as error:
-            causes = list(_leaves(error))
+            causes = list(_leaf_exceptions(error))
             statuses = [to_rpc_error(each) for each in causes]
             if statuses[0] is None or None in statuses:
                 raise  # a bug, which the server logs
@@ -164,11 +168,13 @@ class _Interceptor:
         """Log the details that etcd's error text has no room for."""
         if isinstance(error, RequestForbidden | RequestRefused | OutcomeUnknown | QuotaExceeded):
             now = trio.current_time()
-            self._warnings.flush(now)
-            self._warnings.warn("a call failed", type(error).__name__, now, detail=str(error))
+            self._warning_limiter.flush(now)
+            self._warning_limiter.warn(
+                "a call failed", type(error).__name__, now, detail=str(error)
+            )
 
 
-def _leaves(error: Exception) -> list[Exception]:
+def _leaf_exceptions(error: Exception) -> list[Exception]:
     if isinstance(error, ExceptionGroup):
-        return [leaf for each in error.exceptions for leaf in _leaves(each)]
+        return [leaf for each in error.exceptions for leaf in _leaf_exceptions(each)]
     return [error]

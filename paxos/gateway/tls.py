@@ -23,11 +23,11 @@ from paxos.security.settings import CredentialFiles, CredentialsInvalid
 from paxos.transport import AuthenticationFailed
 from transports.address import remote_address
 from transports.rejection_log import log_rejection
-from transports.tls.session import FIRST_BYTE, NOT_TLS, Session
-from transports.tls.stream import READ_BYTES, TlsStream
+from transports.tls.session import NOT_TLS_ERROR, TLS_HANDSHAKE_BYTE, Session
+from transports.tls.stream import READ_BUFFER_BYTES, TlsStream
 from transports.tls_only import is_encrypted
 
-_ADVICE = "run `paxos cert issue gateway NAME DIR --host HOST`, and use DIR/cluster.toml"
+_ISSUE_CERT_HINT = "run `paxos cert issue gateway NAME DIR --host HOST`, and use DIR/cluster.toml"
 
 _NOT_TLS_TEXT = b"this gateway requires TLS: connect with https://\n"
 _NOT_TLS_RESPONSE = (
@@ -35,11 +35,11 @@ _NOT_TLS_RESPONSE = (
     % (len(_NOT_TLS_TEXT), _NOT_TLS_TEXT)
 )
 
-_DRAIN_S = 1.0
+_DRAIN_TIMEOUT_S = 1.0
 """How long a refused client has to read the reason before its connection is closed."""
 
 
-def tls_of(target: ClusterFile | Sequence[str]) -> GatewayTls | None:
+def load_gateway_tls(target: ClusterFile | Sequence[str]) -> GatewayTls | None:
     """Load the gateway's certificate, or return None if the target does not use TLS.
 
     A cluster that still accepts plaintext (``plain = true``) counts as secure. Otherwise, callers
@@ -58,7 +58,7 @@ def tls_of(target: ClusterFile | Sequence[str]) -> GatewayTls | None:
     credentials = transports.default_credentials()
     if credentials is None:
         raise CredentialsInvalid(
-            f"the cluster uses TLS, so the gateway needs a certificate: {_ADVICE}"
+            f"the cluster uses TLS, so the gateway needs a certificate: {_ISSUE_CERT_HINT}"
         )
     return GatewayTls(credentials.files)
 
@@ -75,13 +75,13 @@ class GatewayTls(Credentials):
         identity = Credentials(files).own
         if identity.fault:
             raise CredentialsInvalid(
-                f"{files.certificate}: {identity}: {identity.fault}; {_ADVICE}"
+                f"{files.certificate}: {identity}: {identity.fault}; {_ISSUE_CERT_HINT}"
             )
         if identity.role is not Role.GATEWAY:
             raise CredentialsInvalid(
                 f"{files.certificate}: this is the certificate of {identity}, but a gateway"
                 " needs its"
-                f" own: {_ADVICE}"
+                f" own: {_ISSUE_CERT_HINT}"
             )
         super().__init__(replace(files, listens=True))
 
@@ -104,19 +104,19 @@ class GatewayTls(Credentials):
             trio.BrokenResourceError: The handshake failed.
         """
         remote = remote_address(stream.socket)
-        data = bytes(await stream.receive_some(READ_BYTES))
-        if data and not data.startswith(FIRST_BYTE):
-            await _refuse(stream, remote, NOT_TLS, _NOT_TLS_RESPONSE)
+        data = bytes(await stream.receive_some(READ_BUFFER_BYTES))
+        if data and not data.startswith(TLS_HANDSHAKE_BYTE):
+            await _reject_connection(stream, remote, NOT_TLS_ERROR, _NOT_TLS_RESPONSE)
         session = Session(self, server_side=True)
         while data:
             try:
                 is_complete = session.handshake(data)
             except AuthenticationFailed as error:
-                await _refuse(stream, remote, str(error), session.outgoing.read())
+                await _reject_connection(stream, remote, str(error), session.outgoing.read())
             await stream.send_all(session.outgoing.read())
             if is_complete:
                 break
-            data = bytes(await stream.receive_some(READ_BYTES))
+            data = bytes(await stream.receive_some(READ_BUFFER_BYTES))
         else:
             raise trio.BrokenResourceError("the client disconnected during the TLS handshake")
         tls_stream = _CallerStream(stream, session)
@@ -160,12 +160,14 @@ class _CallerStream(TlsStream):
         return data
 
 
-async def _refuse(stream: trio.SocketStream, remote: str, reason: str, answer: bytes) -> NoReturn:
+async def _reject_connection(
+    stream: trio.SocketStream, remote: str, reason: str, response: bytes
+) -> NoReturn:
     """Send the reason and drain the input, because closing at once could discard the reason."""
     log_rejection(remote, reason)
-    with contextlib.suppress(trio.BrokenResourceError), trio.move_on_after(_DRAIN_S):
-        await stream.send_all(answer)
+    with contextlib.suppress(trio.BrokenResourceError), trio.move_on_after(_DRAIN_TIMEOUT_S):
+        await stream.send_all(response)
         await stream.send_eof()
-        while await stream.receive_some(READ_BYTES):
+        while await stream.receive_some(READ_BUFFER_BYTES):
             pass
     raise trio.BrokenResourceError(reason)

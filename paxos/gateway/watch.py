@@ -17,20 +17,20 @@ import trio
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
 from paxos.exception_groups import unwrap_groups
-from paxos.gateway.callers import NO_CREDENTIALS, Callers
+from paxos.gateway.callers import NO_CREDENTIALS, CallerRegistry
 from paxos.gateway.errors import to_rpc_error
-from paxos.gateway.kv import Header
+from paxos.gateway.kv import HeaderFactory
 from paxos.gateway.watch_backlog import Backlog, WatchOptions
 from paxos.gateway.watch_feeds import (
-    RETRY_S,
-    UNREADABLE,
+    READ_DENIED_ERRORS,
+    RETRY_DELAY_S,
     Feed,
-    Feeds,
-    changes_after,
+    FeedPool,
     current_revision,
+    fetch_changes,
     retry_read,
 )
-from paxos.gateway.watch_ranges import UNBOUNDED, KeyRange
+from paxos.gateway.watch_ranges import UNBOUNDED_END, KeyRange
 from paxos.gateway.wire import messages
 from paxos.gateway.wire.rpc import Call, Handlers, Message
 from statemachines.edge_config.kv.client import KvClient
@@ -39,42 +39,42 @@ from statemachines.edge_config.kv.types import Event, KeyCompacted
 WATCHES_MAX: Final = 100_000
 """The limit on watches per stream. Each takes a few kilobytes."""
 
-PROGRESS_S: Final = 10.0
+PROGRESS_INTERVAL_S: Final = 10.0
 """The interval of progress notifications.
 
 It is shorter than etcd's ten minutes because the store compacts its history automatically, and a
 client can resume only from a revision that is still retained.
 """
 
-NO_WATCH: Final = -1
+NO_WATCH_ID: Final = -1
 """The watch ID of a refusal, and of a progress notification for all watches of the stream."""
 
-_NO_PUT, _NO_DELETE = 0, 1  # etcd's filters
+_FILTER_NO_PUT, _FILTER_NO_DELETE = 0, 1  # etcd's filters
 
 Send = Callable[[messages.WatchResponse], Awaitable[None]]
 
 
-def handlers(callers: Callers, header: Header, nursery: trio.Nursery) -> Handlers:
+def handlers(callers: CallerRegistry, header: HeaderFactory, nursery: trio.Nursery) -> Handlers:
     """Return the handlers of the Watch service. ``nursery`` runs the polls that streams share."""
     # Each entry refers to its caller's client, so the client's ``id`` cannot be reused meanwhile.
-    shared: WeakValueDictionary[int, Feeds] = WeakValueDictionary()
+    feeds_by_client: WeakValueDictionary[int, FeedPool] = WeakValueDictionary()
 
     async def watch(call: Call, requests: AsyncIterator[messages.WatchRequest], send: Send) -> None:
         if callers.lacks_credentials(call):
             # Like etcd, refuse each watch. If the stream fails, some clients silently reconnect.
             async for request in requests:
                 if request.HasField("create_request"):
-                    await send(_refusal_response(NO_CREDENTIALS, header=header(0)))
+                    await send(_rejection_response(NO_CREDENTIALS, header=header(0)))
             return
         async with callers.authenticate(call) as caller:
-            feeds = shared.setdefault(id(caller.kv), Feeds(caller.kv, nursery))
+            feeds = feeds_by_client.setdefault(id(caller.kv), FeedPool(caller.kv, nursery))
             with unwrap_groups():
-                await _Stream(caller.kv, feeds, header).run(requests, send)
+                await _WatchStream(caller.kv, feeds, header).run(requests, send)
 
     return {"/etcdserverpb.Watch/Watch": watch}
 
 
-class _Stream:
+class _WatchStream:
     """The watches of one call.
 
     Attributes:
@@ -83,7 +83,7 @@ class _Stream:
         catch_up_lock: Lets one watch query at a time, which bounds the backlog.
     """
 
-    def __init__(self, kv: KvClient, feeds: Feeds, header: Header) -> None:
+    def __init__(self, kv: KvClient, feeds: FeedPool, header: HeaderFactory) -> None:
         self.kv = kv
         self.feeds = feeds
         self.backlog = Backlog(header)
@@ -92,7 +92,7 @@ class _Stream:
         self._watches: dict[int, _Watch] = {}
         self._next_id = 0
         self._revision = 0  # the latest revision that a query has returned
-        self._barrier_lifted = trio.Event()
+        self._barrier_released = trio.Event()
 
     async def run(self, requests: AsyncIterator[messages.WatchRequest], send: Send) -> None:
         """Serve the stream until it is cancelled, even after the client has finished sending."""
@@ -119,36 +119,38 @@ class _Stream:
     async def wait_for_barrier(self, after: int) -> None:
         """Wait until events after the revision ``after`` may be queued."""
         while self.barrier is not None and after >= self.barrier:
-            await self._barrier_lifted.wait()
+            await self._barrier_released.wait()
 
     async def _create(self, request: messages.WatchCreateRequest, nursery: trio.Nursery) -> None:
-        keys = KeyRange(request.key or UNBOUNDED, request.range_end)
+        keys = KeyRange(request.key or UNBOUNDED_END, request.range_end)
         try:
             revision = await self.current_revision(None if keys.is_empty else keys)
-            refusal = self._refusal(keys, request.watch_id)
+            refusal = self._rejection_reason(keys, request.watch_id)
         except CommandFailed as failure:
-            revision, refusal = self._revision, _reason(failure)
+            revision, refusal = self._revision, _cancel_reason(failure)
         if refusal:
-            self.backlog.add_notice(revision, _refusal_response(refusal))
+            self.backlog.add_control_response(revision, _rejection_response(refusal))
             return
-        watch_id = request.watch_id or self._unused_id()
+        watch_id = request.watch_id or self._allocate_watch_id()
         watch = self._watches[watch_id] = _Watch(self, watch_id, keys, request, revision)
-        self.backlog.add_notice(revision, messages.WatchResponse(watch_id=watch_id, created=True))
+        self.backlog.add_control_response(
+            revision, messages.WatchResponse(watch_id=watch_id, created=True)
+        )
         nursery.start_soon(self._serve, watch, revision)
 
-    def _refusal(self, keys: KeyRange, watch_id: int) -> str:
+    def _rejection_reason(self, keys: KeyRange, watch_id: int) -> str:
         """Return why a watch cannot be created, in etcd's words where it has them, or ""."""
         if keys.is_empty:
             return "mvcc: watcher range is empty"
         if watch_id and watch_id in self._watches:
             return "mvcc: duplicate watch ID provided on the WatchStream"
-        if watch_id == NO_WATCH:
-            return f"the watch ID {NO_WATCH} is reserved: choose another"
+        if watch_id == NO_WATCH_ID:
+            return f"the watch ID {NO_WATCH_ID} is reserved: choose another"
         if len(self._watches) >= WATCHES_MAX:
             return f"too many watches on one stream: the limit is {WATCHES_MAX}"
         return ""
 
-    def _unused_id(self) -> int:
+    def _allocate_watch_id(self) -> int:
         while self._next_id in self._watches:
             self._next_id += 1
         self._next_id += 1
@@ -158,60 +160,64 @@ class _Stream:
         try:
             await watch.run(revision)
         except KeyCompacted as compacted:
-            self._end(watch, messages.WatchResponse(compact_revision=compacted.oldest))
+            self._end_watch(watch, messages.WatchResponse(compact_revision=compacted.oldest))
         except CommandFailed as failure:
-            self._end(watch, messages.WatchResponse(cancel_reason=_reason(failure)))
+            self._end_watch(watch, messages.WatchResponse(cancel_reason=_cancel_reason(failure)))
 
     def _cancel(self, watch_id: int) -> None:
         if watch_id in self._watches:  # like etcd, do not respond to an unknown ID
-            self._end(self._watches[watch_id], messages.WatchResponse())
+            self._end_watch(self._watches[watch_id], messages.WatchResponse())
 
-    def _end(self, watch: _Watch, response: messages.WatchResponse) -> None:
+    def _end_watch(self, watch: _Watch, response: messages.WatchResponse) -> None:
         if not watch.has_ended:
             watch.end()
             del self._watches[watch.id]
             response.watch_id, response.canceled = watch.id, True
-            self.backlog.add_notice(max(self._revision, self.backlog.max_revision), response)
+            self.backlog.add_control_response(
+                max(self._revision, self.backlog.max_revision), response
+            )
 
     async def _report_progress(self) -> None:
         """Report the current revision, once every watch has queued its events up to it."""
         revision = await self.current_revision()
         self.barrier = revision = max(revision, self.backlog.max_revision)
-        started = await _advance(self._watches.values(), revision)
+        started = await _advance_watches(self._watches.values(), revision)
         # A client resumes from the reported revision, which must not precede a watch's start.
-        is_broadcast = all(watch.starts_after <= revision for watch in self._watches.values())
-        for watch_id in [NO_WATCH] if is_broadcast else [watch.id for watch in started]:
+        is_broadcast = all(watch.base_revision <= revision for watch in self._watches.values())
+        for watch_id in [NO_WATCH_ID] if is_broadcast else [watch.id for watch in started]:
             self.backlog.add_progress(revision, watch_id)
         self.barrier = None
-        self._barrier_lifted.set()
-        self._barrier_lifted = trio.Event()
+        self._barrier_released.set()
+        self._barrier_released = trio.Event()
 
     async def _notify_periodically(self) -> NoReturn:
         while True:
-            await trio.sleep(PROGRESS_S)
+            await trio.sleep(PROGRESS_INTERVAL_S)
             await self.backlog.wait_for_capacity()
-            idle = [watch for watch in self._watches.values() if watch.take_progress_due()]
+            idle = [watch for watch in self._watches.values() if watch.pop_progress_due()]
             if idle:
-                reached = await _advance(idle, await self.current_revision())
-                for watch in reached if self.barrier is None else ():  # else one is on its way
+                synced_watches = await _advance_watches(idle, await self.current_revision())
+                for watch in (
+                    synced_watches if self.barrier is None else ()
+                ):  # else one is on its way
                     self.backlog.add_progress(watch.position, watch.id)
 
 
-def _refusal_response(reason: str, header: Message = None) -> messages.WatchResponse:
+def _rejection_response(reason: str, header: Message = None) -> messages.WatchResponse:
     return messages.WatchResponse(
-        header=header, watch_id=NO_WATCH, created=True, canceled=True, cancel_reason=reason
+        header=header, watch_id=NO_WATCH_ID, created=True, canceled=True, cancel_reason=reason
     )
 
 
-def _reason(failure: CommandFailed) -> str:
+def _cancel_reason(failure: CommandFailed) -> str:
     status = to_rpc_error(failure)
     assert status is not None  # every ``CommandFailed`` has one
     return status.message
 
 
-async def _advance(watches: Collection[_Watch], revision: int) -> list[_Watch]:
+async def _advance_watches(watches: Collection[_Watch], revision: int) -> list[_Watch]:
     """Wait until the watches that start by ``revision`` reach it. Return those that still run."""
-    started = [watch for watch in watches if watch.starts_after <= revision]
+    started = [watch for watch in watches if watch.base_revision <= revision]
     for watch in started:
         watch.advance_to(revision)
     for watch in started:
@@ -224,7 +230,7 @@ class _Watch:
 
     def __init__(
         self,
-        stream: _Stream,
+        stream: _WatchStream,
         watch_id: int,
         keys: KeyRange,
         request: messages.WatchCreateRequest,
@@ -232,14 +238,14 @@ class _Watch:
     ) -> None:
         self.id = watch_id
         start: int = request.start_revision
-        self.starts_after = max(start - 1, 0) if start else revision
+        self.base_revision = max(start - 1, 0) if start else revision
         self._stream = stream
         self._keys = keys
-        self._format = WatchOptions(watch_id, request.prev_kv, request.fragment)
+        self._options = WatchOptions(watch_id, request.prev_kv, request.fragment)
         self._filters = frozenset(request.filters)
         self._wants_progress: bool = request.progress_notify
         self._is_idle = True  # no event since the last interval
-        self._position = self.starts_after  # the position, apart from the feed's
+        self._position = self.base_revision  # the position, apart from the feed's
         self._feed: Feed | None = None  # set while subscribed
         self._changed = trio.lowlevel.ParkingLot()
         self._run_scope = trio.CancelScope()
@@ -260,11 +266,11 @@ class _Watch:
             while True:
                 async with self._stream.feeds.acquire(self._keys, revision) as feed:
                     error = await self._follow(feed)
-                if not isinstance(error, (KeyCompacted, *UNREADABLE)):
+                if not isinstance(error, (KeyCompacted, *READ_DENIED_ERRORS)):
                     raise error
                 # The feed may be wider than this watch, or further behind. Only a query for this
                 # watch's own range and position shows whether the error applies to it.
-                await trio.sleep(RETRY_S)
+                await trio.sleep(RETRY_DELAY_S)
                 revision = await self._stream.current_revision(self._keys)
 
     def end(self) -> None:
@@ -272,7 +278,7 @@ class _Watch:
         self._run_scope.cancel()
         self._unsubscribe()
 
-    def take_progress_due(self) -> bool:
+    def pop_progress_due(self) -> bool:
         """Return whether a periodic progress notification is due, and start a new interval."""
         was_idle, self._is_idle = self._is_idle, True
         return was_idle and self._wants_progress
@@ -286,7 +292,7 @@ class _Watch:
         """Wait until the watch has reached an existing revision, or has ended."""
         while self.position < revision and not self.has_ended:
             self.advance_to(revision)
-            await (self._changed.park() if self._feed is None else self._feed.wait_advanced())
+            await (self._changed.park() if self._feed is None else self._feed.wait_for_progress())
 
     @property
     def has_capacity(self) -> bool:
@@ -303,10 +309,10 @@ class _Watch:
             event
             for event in events
             if self._position < event.kv.mod_revision <= through
-            and (_NO_DELETE if event.deleted else _NO_PUT) not in self._filters
+            and (_FILTER_NO_DELETE if event.deleted else _FILTER_NO_PUT) not in self._filters
         ]
         if matching:
-            self._stream.backlog.add_events(matching, self._format)
+            self._stream.backlog.add_events(matching, self._options)
             self._is_idle = False
         self._position = max(self._position, through)
         return is_complete
@@ -337,7 +343,7 @@ class _Watch:
         await stream.wait_for_barrier(self._position)
         async with stream.catch_up_lock:
             await stream.backlog.wait_for_capacity()
-            changes = await changes_after(stream.kv, self._keys, self._position)
+            changes = await fetch_changes(stream.kv, self._keys, self._position)
         if not self.has_ended:
             self.deliver(changes.events, changes.through)
             self._changed.unpark_all()

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple, NoReturn
 
 import trio
 
-from paxos.gateway.kv import Header, key_value
+from paxos.gateway.kv import HeaderFactory, encode_key_value
 from paxos.gateway.wire import messages
 from statemachines.edge_config.kv.types import Event
 
@@ -19,7 +19,7 @@ BACKLOG_BYTES_MAX: Final = 4 * 1024 * 1024
 RESPONSE_BYTES_MAX: Final = 1024 * 1024
 """The size limit for merged revisions and for fragments. gRPC clients accept 4 MiB by default."""
 
-SEPARATE_REVISIONS_MAX: Final = 8
+UNMERGED_REVISIONS_MAX: Final = 8
 """A batch of up to this many revisions gets one response per revision, like etcd's live events."""
 
 _OVERHEAD_BYTES = 256  # an upper bound on the framing of an event, and roughly its memory
@@ -40,25 +40,25 @@ class Backlog:
         max_revision: The highest revision of any event or progress notification that was queued.
     """
 
-    def __init__(self, header: Header) -> None:
+    def __init__(self, header: HeaderFactory) -> None:
         self.max_revision = 0
         self._header = header
         self._entries: deque[tuple[Iterable[messages.WatchResponse], int]] = deque()
-        self._bytes = 0
-        self._added = trio.lowlevel.ParkingLot()
-        self._drained = trio.lowlevel.ParkingLot()
+        self._queued_bytes = 0
+        self._send_waiters = trio.lowlevel.ParkingLot()
+        self._capacity_waiters = trio.lowlevel.ParkingLot()
 
     @property
     def has_capacity(self) -> bool:
         """Whether the backlog is below its limit."""
-        return self._bytes < BACKLOG_BYTES_MAX
+        return self._queued_bytes < BACKLOG_BYTES_MAX
 
     async def wait_for_capacity(self) -> None:
         """Wait until the backlog is below its limit."""
         while not self.has_capacity:
-            await self._drained.park()
+            await self._capacity_waiters.park()
 
-    def add_notice(self, revision: int, response: messages.WatchResponse) -> None:
+    def add_control_response(self, revision: int, response: messages.WatchResponse) -> None:
         """Queue a response without events."""
         response.header.CopyFrom(self._header(revision))
         self._add((response,), _OVERHEAD_BYTES)
@@ -66,35 +66,37 @@ class Backlog:
     def add_progress(self, revision: int, watch_id: int) -> None:
         """Queue a progress notification: a promise that no event up to ``revision`` follows."""
         self.max_revision = max(self.max_revision, revision)
-        self.add_notice(revision, messages.WatchResponse(watch_id=watch_id))
+        self.add_control_response(revision, messages.WatchResponse(watch_id=watch_id))
 
     def add_events(self, events: Sequence[Event], options: WatchOptions) -> None:
         """Queue the events of whole revisions."""
         self.max_revision = max(self.max_revision, events[-1].kv.mod_revision)
-        self._add(self._responses(events, options), _size(events, prev_kv=True))
+        self._add(self._build_responses(events, options), _events_size(events, prev_kv=True))
 
     async def send_all(self, send: Callable[[messages.WatchResponse], Awaitable[None]]) -> NoReturn:
         """Send responses as they are queued. Clients require consecutive fragments."""
         while True:
             while not self._entries:
-                await self._added.park()
+                await self._send_waiters.park()
             responses, size = self._entries.popleft()
             for response in responses:
                 await send(response)
-            self._bytes -= size
-            if self._bytes < BACKLOG_BYTES_MAX // 2:  # so that a query is worth its round trip
-                self._drained.unpark_all()
+            self._queued_bytes -= size
+            if (
+                self._queued_bytes < BACKLOG_BYTES_MAX // 2
+            ):  # so that a query is worth its round trip
+                self._capacity_waiters.unpark_all()
 
     def _add(self, responses: Iterable[messages.WatchResponse], size: int) -> None:
         self._entries.append((responses, size))
-        self._bytes += size
-        self._added.unpark()
+        self._queued_bytes += size
+        self._send_waiters.unpark()
 
-    def _responses(
+    def _build_responses(
         self, events: Sequence[Event], options: WatchOptions
     ) -> Iterator[messages.WatchResponse]:
         revisions = [list(each) for _, each in groupby(events, lambda e: e.kv.mod_revision)]
-        if len(revisions) > SEPARATE_REVISIONS_MAX:
+        if len(revisions) > UNMERGED_REVISIONS_MAX:
             revisions = list(_merge_groups(revisions, options))
         for batch in revisions:
             # Some clients resume after the header's revision, so it must not pass the events.
@@ -109,7 +111,7 @@ class Backlog:
                     header=header,
                     watch_id=options.watch_id,
                     fragment=part is not parts[-1],
-                    events=[_event(each, options) for each in part],
+                    events=[_event_message(each, options) for each in part],
                 )
 
 
@@ -118,7 +120,7 @@ def _merge_groups(groups: Iterable[list[Event]], options: WatchOptions) -> Itera
     merged: list[Event] = []
     total = 0
     for group in groups:
-        size = _size(group, prev_kv=options.prev_kv)
+        size = _events_size(group, prev_kv=options.prev_kv)
         if merged and total + size > RESPONSE_BYTES_MAX:
             yield merged
             merged, total = [], 0
@@ -127,7 +129,7 @@ def _merge_groups(groups: Iterable[list[Event]], options: WatchOptions) -> Itera
     yield merged
 
 
-def _size(events: Sequence[Event], *, prev_kv: bool) -> int:
+def _events_size(events: Sequence[Event], *, prev_kv: bool) -> int:
     size = _OVERHEAD_BYTES * len(events)
     for event in events:
         size += len(event.kv.key) + len(event.kv.value)
@@ -136,6 +138,6 @@ def _size(events: Sequence[Event], *, prev_kv: bool) -> int:
     return size
 
 
-def _event(event: Event, options: WatchOptions) -> messages.Event:
-    previous = key_value(event.prev_kv) if options.prev_kv and event.prev_kv else None
-    return messages.Event(type=int(event.deleted), kv=key_value(event.kv), prev_kv=previous)
+def _event_message(event: Event, options: WatchOptions) -> messages.Event:
+    previous = encode_key_value(event.prev_kv) if options.prev_kv and event.prev_kv else None
+    return messages.Event(type=int(event.deleted), kv=encode_key_value(event.kv), prev_kv=previous)

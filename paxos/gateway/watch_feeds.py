@@ -34,10 +34,10 @@ from statemachines.edge_config.kv.types import (
 NARROW_FEEDS_MAX: Final = 32
 """The number of feeds from which a caller's new feeds cover whole paths."""
 
-RETRY_S: Final = 0.25
+RETRY_DELAY_S: Final = 0.25
 """The delay before a failed request is repeated."""
 
-UNREADABLE: Final = (RequestForbidden, OutOfScope)
+READ_DENIED_ERRORS: Final = (RequestForbidden, OutOfScope)
 """The errors for a range that the caller may not read, or that an edge does not replicate."""
 
 T = TypeVar("T")
@@ -62,22 +62,24 @@ class Feed:
 
     Attributes:
         keys: The range that the feed follows.
-        omits_large: Whether the feed omits large values.
+        omits_large_values: Whether the feed omits large values.
         through: The revision up to which every subscriber has received its events.
         error: Why the feed has failed, or None.
         ref_count: The number of watches that are subscribed, or are catching up to subscribe.
     """
 
-    def __init__(self, kv: KvClient, keys: KeyRange, through: int, omits_large: bool) -> None:
+    def __init__(
+        self, kv: KvClient, keys: KeyRange, through: int, omits_large_values: bool
+    ) -> None:
         self.keys = keys
-        self.omits_large = omits_large
+        self.omits_large_values = omits_large_values
         self.through = through
         self.error: Exception | None = None
         self.ref_count = 0
         self._kv = kv
         self._subscribers: RangeIndex[Subscriber] = RangeIndex()
         self._target_revision = 0  # the revision to reach even if no key in the range changes
-        self._advanced = trio.Event()
+        self._progress_event = trio.Event()
         self._run_scope = trio.CancelScope()
         self._poll_scope = trio.CancelScope()  # the long poll
 
@@ -95,14 +97,14 @@ class Feed:
             self._target_revision = revision
             self._poll_scope.cancel()
 
-    async def wait_advanced(self) -> None:
+    async def wait_for_progress(self) -> None:
         """Wait until the feed advances or ends."""
-        await self._advanced.wait()
+        await self._progress_event.wait()
 
     def close(self) -> None:
         """Stop polling."""
         self._run_scope.cancel()
-        self._advanced.set()
+        self._progress_event.set()
 
     async def run(self) -> None:
         """Poll until the feed is closed or fails."""
@@ -114,48 +116,50 @@ class Feed:
                 self.error = error
                 for keys, subscriber in list(self._subscribers):
                     self._drop(keys, subscriber)
-                self._advanced.set()
+                self._progress_event.set()
 
     async def _poll(self) -> Changes:
         if self.through >= self._target_revision:
             with trio.CancelScope() as self._poll_scope:
                 try:
                     return await self._kv.changes(
-                        *self.keys, self.through, wait=True, brief=self.omits_large
+                        *self.keys, self.through, wait=True, brief=self.omits_large_values
                     )
                 except ConnectionDenied:
                     raise
                 except RequestRefused:
-                    await trio.sleep(RETRY_S)  # too many pending watches, so use a query instead
-        return await changes_after(self._kv, self.keys, self.through, brief=self.omits_large)
+                    await trio.sleep(
+                        RETRY_DELAY_S
+                    )  # too many pending watches, so use a query instead
+        return await fetch_changes(self._kv, self.keys, self.through, brief=self.omits_large_values)
 
     def _publish(self, changes: Changes) -> None:
         matches: dict[KeyRange, list[Event]] = {}
-        incomplete: set[KeyRange] = set()
+        incomplete_ranges: set[KeyRange] = set()
         for event in changes.events:
             for keys in self._subscribers.ranges_containing(event.kv.key):
                 matches.setdefault(keys, []).append(event)
                 if type(event) is LargeEvent:
-                    incomplete.add(keys)
+                    incomplete_ranges.add(keys)
         # Check all backlogs first: watches share the events, so one batch is in memory only once.
-        offers = [
-            (keys, subscriber, subscriber.has_capacity and keys not in incomplete)
+        deliveries = [
+            (keys, subscriber, subscriber.has_capacity and keys not in incomplete_ranges)
             for keys in matches
-            for subscriber in self._subscribers.items_of(keys)
+            for subscriber in self._subscribers.items_for_range(keys)
         ]
-        for keys, subscriber, can_take in offers:
-            if not (can_take and subscriber.deliver(matches[keys], changes.through)):
+        for keys, subscriber, can_deliver in deliveries:
+            if not (can_deliver and subscriber.deliver(matches[keys], changes.through)):
                 self._drop(keys, subscriber)
         self.through = max(self.through, changes.through)
-        self._advanced.set()
-        self._advanced = trio.Event()
+        self._progress_event.set()
+        self._progress_event = trio.Event()
 
     def _drop(self, keys: KeyRange, subscriber: Subscriber) -> None:
         self.unsubscribe(keys, subscriber)
         subscriber.on_dropped(self.through)
 
 
-class Feeds:
+class FeedPool:
     """The feeds of one caller.
 
     Args:
@@ -166,17 +170,21 @@ class Feeds:
     def __init__(self, kv: KvClient, nursery: trio.Nursery) -> None:
         self._kv = kv
         self._nursery = nursery
-        self._feeds: dict[tuple[KeyRange, bool], Feed] = {}  # by range and ``omits_large``
+        self._feeds: dict[tuple[KeyRange, bool], Feed] = {}  # by range and ``omits_large_values``
 
     @asynccontextmanager
     async def acquire(self, keys: KeyRange, revision: int) -> AsyncIterator[Feed]:
         """Use a feed that covers ``keys``. A new one starts after ``revision``, a recent one."""
         feed = self._find(keys)
         if feed is None:
-            wide = (
-                keys if len(self._feeds) < NARROW_FEEDS_MAX else await self._widest_readable(keys)
+            feed_range = (
+                keys
+                if len(self._feeds) < NARROW_FEEDS_MAX
+                else await self._widest_readable_range(keys)
             )
-            feed = self._find(keys) or self._open(wide, revision, omits_large=wide != keys)
+            feed = self._find(keys) or self._open(
+                feed_range, revision, omits_large_values=feed_range != keys
+            )
         feed.ref_count += 1
         try:
             yield feed
@@ -184,8 +192,8 @@ class Feeds:
             feed.ref_count -= 1
             if not feed.ref_count:
                 feed.close()
-                if self._feeds.get((feed.keys, feed.omits_large)) is feed:
-                    del self._feeds[feed.keys, feed.omits_large]
+                if self._feeds.get((feed.keys, feed.omits_large_values)) is feed:
+                    del self._feeds[feed.keys, feed.omits_large_values]
 
     def _find(self, keys: KeyRange) -> Feed | None:
         candidates = map(
@@ -193,16 +201,18 @@ class Feeds:
         )
         return next((feed for feed in candidates if feed and feed.error is None), None)
 
-    def _open(self, keys: KeyRange, revision: int, *, omits_large: bool) -> Feed:
-        feed = self._feeds[keys, omits_large] = Feed(self._kv, keys, revision, omits_large)
+    def _open(self, keys: KeyRange, revision: int, *, omits_large_values: bool) -> Feed:
+        feed = self._feeds[keys, omits_large_values] = Feed(
+            self._kv, keys, revision, omits_large_values
+        )
         self._nursery.start_soon(feed.run)
         return feed
 
-    async def _widest_readable(self, keys: KeyRange) -> KeyRange:
+    async def _widest_readable_range(self, keys: KeyRange) -> KeyRange:
         for parent in keys.parents():
             try:
                 await retry_read(partial(current_revision, self._kv, parent))
-            except UNREADABLE:
+            except READ_DENIED_ERRORS:
                 continue
             return parent
         return keys
@@ -217,7 +227,7 @@ async def current_revision(kv: KvClient, readable: KeyRange | None = None) -> in
     return (await kv.txn(Txn(failure=reads))).revision
 
 
-async def changes_after(
+async def fetch_changes(
     kv: KvClient, keys: KeyRange, after: int, *, brief: bool = False
 ) -> Changes:
     """Query the next changes of a range, and wait out an outage."""
@@ -232,4 +242,4 @@ async def retry_read(read: Callable[[], Awaitable[T]]) -> T:
         except ConnectionDenied:
             raise
         except (RequestRefused, FutureRevision):  # a replaced edge can be behind its predecessor
-            await trio.sleep(RETRY_S)
+            await trio.sleep(RETRY_DELAY_S)

@@ -17,20 +17,20 @@ from paxos.input.text import InputInvalid, decode_text
 DEPTH_MAX: Final = 500
 """Maximum nesting depth. It is fixed here because Python's own limit varies between versions."""
 
-_TOKEN = re.compile(r'"(?:[^"\\]|\\.)*"|[{}\[\]]|(?P<comma>,)|[^\s"{}\[\]:,]+')
-_WORD = re.compile(r"[^\s,:\[\]{}\"']{1,40}")
+_TOKEN_PATTERN = re.compile(r'"(?:[^"\\]|\\.)*"|[{}\[\]]|(?P<comma>,)|[^\s"{}\[\]:,]+')
+_WORD_PATTERN = re.compile(r"[^\s,:\[\]{}\"']{1,40}")
 _WHITESPACE = re.compile(r"[ \t\r\n\ufeff]*")
-_COLON = re.compile(r"\s*:")
-_OPENING: Final[dict[str, str | int]] = {"{": "", "[": 0}
+_COLON_PATTERN = re.compile(r"\s*:")
+_OPENING_BRACKETS: Final[dict[str, str | int]] = {"{": "", "[": 0}
 """The initial path element inside each kind of opening bracket."""
-_CLOSING = ("}", "]")
-_CONSTANTS = ("NaN", "Infinity", "-Infinity")
-_ADVICE_BY_MESSAGE = {
+_CLOSING_BRACKETS = ("}", "]")
+_NON_FINITE_LITERALS = ("NaN", "Infinity", "-Infinity")
+_HINTS_BY_MESSAGE = {
     "Unterminated string": 'the string that starts here is not closed: a " is missing',
     "Invalid control character": r"a string contains a line break or a tab; write \n or \t instead",
     "Invalid \\": r"a backslash in a string must be escaped: \\",
 }
-_ADVICE_BY_TEXT = (
+_HINTS_BY_PATTERN = (
     (re.compile("```"), "remove the Markdown code fences (```)"),
     (re.compile("['`\u2018\u2019\u201c\u201d\u201e]"), 'strings need double quotes: "like this"'),
     (re.compile(r"#|//|/\*"), "JSON has no comments; remove them"),
@@ -53,7 +53,7 @@ class ExactNumber(float):
         return number
 
 
-def exact_number(text: str) -> float:
+def parse_exact_number(text: str) -> float:
     """Parse a JSON number with a fraction or an exponent, preserving its exact digits."""
     value = float(text)
     return value if repr(value) == text else ExactNumber(text)
@@ -66,7 +66,7 @@ def parse_json(text: str | bytes) -> Any:
         InputInvalid: The text is not valid JSON, or is ambiguous (it has duplicate member names).
     """
     text = decode_text(text) if isinstance(text, bytes) else text
-    document, end = _read(text, _skip_whitespace(text, 0))
+    document, end = _parse_document(text, _skip_whitespace(text, 0))
     end = _skip_whitespace(text, end)
     if end < len(text):
         raise _syntax_error(text, end, "Extra data")
@@ -83,12 +83,12 @@ def parse_json_lines(text: str | bytes) -> Iterator[tuple[int, Any]]:
     """
     text = decode_text(text) if isinstance(text, bytes) else text
     try:
-        yield from _documents(text)
+        yield from _iter_documents(text)
     except InputInvalid as error:
-        raise _error_in_json_lines(text) or error from None
+        raise _find_json_lines_error(text) or error from None
 
 
-def _error_in_json_lines(text: str) -> InputInvalid | None:
+def _find_json_lines_error(text: str) -> InputInvalid | None:
     """Return the first error of JSON Lines, or None if the text looks like a multi-line document.
 
     For a truncated line, a parser of the whole text reports the error on the following line.
@@ -99,7 +99,7 @@ def _error_in_json_lines(text: str) -> InputInvalid | None:
     first, any_valid = None, False
     for number, line in enumerate(lines, 1):
         try:
-            any_valid |= bool(list(_documents(line)))
+            any_valid |= bool(list(_iter_documents(line)))
         except InputInvalid as error:
             first = first or InputInvalid(error.reason, number, error.column)
         if first and any_valid:
@@ -107,12 +107,12 @@ def _error_in_json_lines(text: str) -> InputInvalid | None:
     return None
 
 
-def _documents(text: str) -> Iterator[tuple[int, Any]]:
+def _iter_documents(text: str) -> Iterator[tuple[int, Any]]:
     """Yield (starting line number, document) for each of the consecutive documents."""
     number, offset, start = 1, 0, _skip_whitespace(text, 0)
     while start < len(text):
         number, offset = number + text.count("\n", offset, start), start
-        document, end = _read(text, start)
+        document, end = _parse_document(text, start)
         yield number, document
         start = _skip_whitespace(text, end)
 
@@ -127,14 +127,14 @@ def json_text(document: object) -> str:
     if isinstance(document, ExactNumber):
         return document.text
     if isinstance(document, dict | list):
-        json.dumps(document)  # rejects circular references, on which _levels would never end
-        if any(isinstance(each, ExactNumber) for level in _levels(document) for each in level):
-            return _text_with_digits(document)
-    return _plain_text(document)
+        json.dumps(document)  # rejects circular references, on which _iter_levels would never end
+        if any(isinstance(each, ExactNumber) for level in _iter_levels(document) for each in level):
+            return _encode_exact_numbers(document)
+    return _encode_compact(document)
 
 
 # Reuse one encoder. ``json.dumps`` would create a new one for each value.
-_plain_text = json.JSONEncoder(
+_encode_compact = json.JSONEncoder(
     allow_nan=False, ensure_ascii=False, separators=(",", ":"), sort_keys=True
 ).encode
 
@@ -145,7 +145,7 @@ class _Fragment(str):
     __slots__ = ()
 
 
-def _text_with_digits(document: object) -> str:
+def _encode_exact_numbers(document: object) -> str:
     pieces: list[str] = []
     pending = [document]
     while pending:
@@ -158,36 +158,38 @@ def _text_with_digits(document: object) -> str:
                 parts: list[object] = [_Fragment("{")]
                 for name in sorted(members):
                     comma = "," if len(parts) > 1 else ""
-                    parts += [_Fragment(f"{comma}{_plain_text(str(name))}:"), members[name]]
+                    parts += [_Fragment(f"{comma}{_encode_compact(str(name))}:"), members[name]]
                 pending += reversed([*parts, _Fragment("}")])
             case list() as items:
                 parts = [part for item in items for part in (_Fragment(","), item)]
                 pending += reversed([_Fragment("["), *parts[1:], _Fragment("]")])
             case other:
-                pieces.append(_plain_text(other))
+                pieces.append(_encode_compact(other))
     return "".join(pieces)
 
 
 # --- parsing --------------------------------------------------------------------------------------
 
 
-class _Rejected(Exception):
+class _StrictJsonError(Exception):
     """Raised by parser hooks to reject input that ``json`` would accept. It has no position."""
 
 
-def _constant(name: str) -> NoReturn:
-    raise _Rejected(name)
+def _reject_constant(name: str) -> NoReturn:
+    raise _StrictJsonError(name)
 
 
-def _members(members: list[tuple[str, Any]]) -> dict[str, Any]:
+def _reject_duplicate_keys(members: list[tuple[str, Any]]) -> dict[str, Any]:
     document = dict(members)
     if len(document) != len(members):
-        raise _Rejected
+        raise _StrictJsonError
     return document
 
 
 _DECODER = json.JSONDecoder(
-    object_pairs_hook=_members, parse_float=exact_number, parse_constant=_constant
+    object_pairs_hook=_reject_duplicate_keys,
+    parse_float=parse_exact_number,
+    parse_constant=_reject_constant,
 )
 
 
@@ -196,13 +198,13 @@ def _skip_whitespace(text: str, start: int) -> int:
     return start if match is None else match.end()
 
 
-def _read(text: str, start: int) -> tuple[Any, int]:
+def _parse_document(text: str, start: int) -> tuple[Any, int]:
     """Parse the document at ``start``, and return it with its end offset."""
     try:
         document, end = _DECODER.raw_decode(text, start)
     except json.JSONDecodeError as error:
         raise _syntax_error(text, error.pos, error.msg) from None
-    except _Rejected:
+    except _StrictJsonError:
         raise _rejection_error(text, start) from None
     except RecursionError:
         raise depth_error() from None
@@ -215,12 +217,12 @@ def _read(text: str, start: int) -> tuple[Any, int]:
 
 def check_depth(document: object) -> None:
     """Raise ``InputInvalid`` if a document is nested deeper than ``DEPTH_MAX`` levels."""
-    for depth, _ in enumerate(_levels(document)):
+    for depth, _ in enumerate(_iter_levels(document)):
         if depth > DEPTH_MAX:
             raise depth_error()
 
 
-def _levels(document: object) -> Iterator[list[Any]]:
+def _iter_levels(document: object) -> Iterator[list[Any]]:
     """Yield the values at each nesting level, breadth first."""
     level = [document]
     while level:
@@ -236,7 +238,7 @@ def _levels(document: object) -> Iterator[list[Any]]:
 # --- error messages and positions -----------------------------------------------------------------
 
 
-def line_of(text: str, path: Sequence[str | int]) -> int:
+def find_line_number(text: str, path: Sequence[str | int]) -> int:
     """Return the line on which a value starts.
 
     Args:
@@ -244,18 +246,18 @@ def line_of(text: str, path: Sequence[str | int]) -> int:
         path: The member names and zero-based list indexes that lead to the value.
     """
     current_path: list[str | int] = []
-    for match in _TOKEN.finditer(text):
+    for match in _TOKEN_PATTERN.finditer(text):
         token = match[0]
-        if token in _CLOSING:
+        if token in _CLOSING_BRACKETS:
             current_path.pop()
         elif match["comma"]:
             current_path[-1] = current_path[-1] + 1 if isinstance(current_path[-1], int) else ""
-        elif token[0] == '"' and _COLON.match(text, match.end()):
+        elif token[0] == '"' and _COLON_PATTERN.match(text, match.end()):
             current_path[-1] = json.loads(token)
         elif current_path == list(path):
             return text.count("\n", 0, match.start()) + 1
-        elif token in _OPENING:
-            current_path.append(_OPENING[token])
+        elif token in _OPENING_BRACKETS:
+            current_path.append(_OPENING_BRACKETS[token])
     raise LookupError(f"nothing is at {path}")
 
 
@@ -264,30 +266,30 @@ def depth_error() -> InputInvalid:
     return InputInvalid(f"the document is nested deeper than {DEPTH_MAX} levels")
 
 
-def _error_at(text: str, position: int, reason: str) -> InputInvalid:
+def _located_error(text: str, position: int, reason: str) -> InputInvalid:
     line = text.count("\n", 0, position) + 1
     return InputInvalid(reason, line, position - text.rfind("\n", 0, position))
 
 
 def _rejection_error(text: str, start: int) -> InputInvalid:
-    """Locate the cause of ``_Rejected``: the first duplicate member name, NaN or infinity."""
+    """Locate the cause of ``_StrictJsonError``: the first duplicate key, NaN or infinity."""
     names: list[set[str]] = []
-    for match in _TOKEN.finditer(text, start):
+    for match in _TOKEN_PATTERN.finditer(text, start):
         token = match[0]
-        if token in _OPENING:
+        if token in _OPENING_BRACKETS:
             names.append(set())
-        elif token in _CLOSING:
+        elif token in _CLOSING_BRACKETS:
             names.pop()
-        elif token in _CONSTANTS:
-            location = _location(text, match.start())
-            return _error_at(
+        elif token in _NON_FINITE_LITERALS:
+            location = _location_suffix(text, match.start())
+            return _located_error(
                 text, match.start(), f"not JSON{location}: use null or a string, not {token}"
             )
-        elif token[0] == '"' and _COLON.match(text, match.end()):
+        elif token[0] == '"' and _COLON_PATTERN.match(text, match.end()):
             name = json.loads(token, strict=False)
             if name in names[-1]:
                 reason = f"{token} appears twice in one object; remove the duplicate"
-                return _error_at(text, match.start(), reason)
+                return _located_error(text, match.start(), reason)
             names[-1].add(name)
     return InputInvalid("a member appears twice in one object")
 
@@ -296,36 +298,36 @@ def _syntax_error(text: str, position: int, message: str) -> InputInvalid:
     """Build an error with a suggested fix from the parser's ``message`` and ``position``."""
     if message.startswith("Illegal trailing comma"):  # only in some Python versions
         position = _skip_whitespace(text, position + 1)
-    advice = _advice(text, position, message)
-    return _error_at(text, position, f"not JSON{_location(text, position)}: {advice}")
+    hint = _syntax_hint(text, position, message)
+    return _located_error(text, position, f"not JSON{_location_suffix(text, position)}: {hint}")
 
 
-def _location(text: str, position: int) -> str:
+def _location_suffix(text: str, position: int) -> str:
     """Return a suffix that names the innermost member containing ``position``, if any."""
     names: list[str] = []
-    for match in _TOKEN.finditer(text, 0, position):
+    for match in _TOKEN_PATTERN.finditer(text, 0, position):
         token = match[0]
-        if token in _OPENING:
+        if token in _OPENING_BRACKETS:
             names.append("")
-        elif token in _CLOSING:
+        elif token in _CLOSING_BRACKETS:
             del names[-1:]
         elif names and match["comma"]:
             names[-1] = ""
-        elif names and token[0] == '"' and _COLON.match(text, match.end()):
+        elif names and token[0] == '"' and _COLON_PATTERN.match(text, match.end()):
             names[-1] = token
     return next((f" (in {name})" for name in reversed(names) if name), "")
 
 
-def _advice(text: str, position: int, message: str) -> str:
-    for start, advice in _ADVICE_BY_MESSAGE.items():
+def _syntax_hint(text: str, position: int, message: str) -> str:
+    for start, hint in _HINTS_BY_MESSAGE.items():
         if message.startswith(start):
-            return advice
+            return hint
     before, excerpt = text[:position].rstrip(), text[position : position + 80].partition("\n")[0]
     if not text[position:].strip():
         return "unexpected end of input; is it truncated?" if before else "the input is empty"
-    for pattern, advice in _ADVICE_BY_TEXT:
+    for pattern, hint in _HINTS_BY_PATTERN:
         if pattern.match(excerpt):
-            return advice
+            return hint
     if excerpt[0] in "]}" and before.endswith(","):
         return f"remove the comma before {excerpt[0]}"
     if not before:
@@ -336,7 +338,7 @@ def _advice(text: str, position: int, message: str) -> str:
         return "invalid number; write it like 25, -0.5 or 1e6"
     if "delimiter" in message:
         return f"{message.split()[1]} is missing before {excerpt[:20]!r}"
-    word = _WORD.match(excerpt)
+    word = _WORD_PATTERN.match(excerpt)
     if word is not None:
         return f'{word[0]!r} is not quoted; write strings and names as "{word[0]}"'
     return f"{excerpt[:20]!r} is not expected here"

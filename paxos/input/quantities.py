@@ -20,7 +20,7 @@ MICRO: Final = 1_000_000
 QUANTITY_MAX: Final = 2**63 - 1
 """The largest integer that a replicated field can hold."""
 
-DURATIONS: Final = {
+DURATION_UNITS: Final = {
     "us": 1,
     "ms": 1_000,
     "s": MICRO,
@@ -40,7 +40,7 @@ _UNIT_ALIASES: Final = {
 }
 """Alternative spellings accepted for each unit."""
 
-SIZES: Final = {
+SIZE_UNITS: Final = {
     "": 1,
     "B": 1,
     "KB": 1_000,
@@ -54,16 +54,18 @@ SIZES: Final = {
 }
 """Bytes per size unit."""
 
-_NUMBER = r"[0-9]+(?:\.[0-9]+)?"
-_AMOUNT = re.compile(_NUMBER, re.ASCII)
-_INTEGER = re.compile(r"-?[0-9]{1,18}")
+_NUMBER_PATTERN = r"[0-9]+(?:\.[0-9]+)?"
+_AMOUNT_PATTERN = re.compile(_NUMBER_PATTERN, re.ASCII)
+_INTEGER_PATTERN = re.compile(r"-?[0-9]{1,18}")
 _FLOAT_EXACT_MAX = 2**53
-_MICROS = DURATIONS | {
-    alias: DURATIONS[unit] for unit, spellings in _UNIT_ALIASES.items() for alias in spellings
+_MICROS_PER_UNIT = DURATION_UNITS | {
+    alias: DURATION_UNITS[unit] for unit, spellings in _UNIT_ALIASES.items() for alias in spellings
 }
-_DURATION_PART = re.compile(rf" *({_NUMBER}) *({'|'.join(sorted(_MICROS, reverse=True))})(?![a-z])")
-_SECONDS = re.compile(r"(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]{1,2})?")
-_SIZE = re.compile(rf"({_NUMBER}) *([A-Za-z]*)", re.ASCII)
+_DURATION_PATTERN = re.compile(
+    rf" *({_NUMBER_PATTERN}) *({'|'.join(sorted(_MICROS_PER_UNIT, reverse=True))})(?![a-z])"
+)
+_SECONDS_PATTERN = re.compile(r"(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]{1,2})?")
+_SIZE_PATTERN = re.compile(rf"({_NUMBER_PATTERN}) *([A-Za-z]*)", re.ASCII)
 _DIGITS_MAX = 40
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -83,7 +85,7 @@ def parse_amount(text: str) -> int:
             millionth, or is too large.
     """
     message = f"{text!r} is not an amount; write a decimal number like 2 or 0.25"
-    if len(text) > _DIGITS_MAX or _AMOUNT.fullmatch(text) is None:
+    if len(text) > _DIGITS_MAX or _AMOUNT_PATTERN.fullmatch(text) is None:
         raise QuantityInvalid(message)
     return _scale_exactly(text, MICRO, f"{text!r} is finer than a millionth")
 
@@ -98,7 +100,7 @@ def parse_count(value: object) -> int:
         return value
     if isinstance(value, float) and value.is_integer() and abs(value) <= _FLOAT_EXACT_MAX:
         return int(value)
-    if isinstance(value, str) and _INTEGER.fullmatch(value):
+    if isinstance(value, str) and _INTEGER_PATTERN.fullmatch(value):
         return int(value)
     raise QuantityInvalid(f"{value!r} is not a whole number")
 
@@ -112,15 +114,16 @@ def parse_duration(text: str) -> int:
     """
     precision_error = f"{text!r} is finer than a microsecond"
     if len(text) <= _DIGITS_MAX:
-        if _SECONDS.fullmatch(text):
+        if _SECONDS_PATTERN.fullmatch(text):
             return _scale_exactly(text, MICRO, precision_error)
-        parts = list(_DURATION_PART.finditer(text))
+        parts = list(_DURATION_PATTERN.finditer(text))
         if parts and "".join(part[0] for part in parts) == text:
             total = sum(
-                _scale_exactly(part[1], _MICROS[part[2]], precision_error) for part in parts
+                _scale_exactly(part[1], _MICROS_PER_UNIT[part[2]], precision_error)
+                for part in parts
             )
             return _check_range(total, text)
-    units = ", ".join(DURATIONS)
+    units = ", ".join(DURATION_UNITS)
     raise QuantityInvalid(
         f"{text!r} is not a duration; write it like 90, 90s or 1h30m, with the units {units}"
     )
@@ -177,13 +180,15 @@ def parse_size(text: str) -> int:
         QuantityInvalid: The text is not a number with an optional unit, is not a whole number of
             bytes, or is too large.
     """
-    match = _SIZE.fullmatch(text) if len(text) <= _DIGITS_MAX else None
-    if match is None or match[2] not in SIZES:
-        units = ", ".join(unit for unit in SIZES if unit)
+    match = _SIZE_PATTERN.fullmatch(text) if len(text) <= _DIGITS_MAX else None
+    if match is None or match[2] not in SIZE_UNITS:
+        units = ", ".join(unit for unit in SIZE_UNITS if unit)
         raise QuantityInvalid(
             f"{text!r} is not a size; write it like 64KiB or 1.5MB, with the units {units}"
         )
-    return _scale_exactly(match[1], SIZES[match[2]], f"{text!r} is not a whole number of bytes")
+    return _scale_exactly(
+        match[1], SIZE_UNITS[match[2]], f"{text!r} is not a whole number of bytes"
+    )
 
 
 def amount_text(micro: int) -> str:
@@ -197,16 +202,16 @@ def duration_text(micros: int) -> str:
     """Format a duration for display, rounded down: 1h5m, 42s, 1.5s, 250ms or 7us."""
     if micros < 0:
         return f"-{duration_text(-micros)}"
-    if micros < DURATIONS["ms"]:
+    if micros < DURATION_UNITS["ms"]:
         return f"{micros}us" if micros else "0s"
     if micros < MICRO:
-        return f"{micros // DURATIONS['ms']}ms"
+        return f"{micros // DURATION_UNITS['ms']}ms"
     if micros < 10 * MICRO:
         whole, tenths = divmod(micros // (MICRO // 10), 10)
         return f"{whole}.{tenths}s" if tenths else f"{whole}s"
     parts: list[str] = []
     for unit in ("d", "h", "m", "s"):
-        count, micros = divmod(micros, DURATIONS[unit])
+        count, micros = divmod(micros, DURATION_UNITS[unit])
         if count or parts:
             parts.append(f"{count}{unit}" if count else "")
     return "".join(parts[:2])

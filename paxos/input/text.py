@@ -33,10 +33,10 @@ _BOMS = (
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
-_WORD_END = re.compile(rb"[^\x00-\x20\"',:;=/]*\Z")
-_WORD_START = re.compile(rb"[^\x00-\x20\"',:;=/]{0,20}")
-_GZIP = b"\x1f\x8b"
-_ARCHIVES = {
+_TRAILING_WORD_PATTERN = re.compile(rb"[^\x00-\x20\"',:;=/]*\Z")
+_LEADING_WORD_PATTERN = re.compile(rb"[^\x00-\x20\"',:;=/]{0,20}")
+_GZIP_MAGIC = b"\x1f\x8b"
+_ARCHIVE_SIGNATURES = {
     b"PK\x03\x04": "a ZIP archive (possibly a spreadsheet)",
     b"\xfd7zXZ": "compressed with xz",
     b"BZh": "compressed with bzip2",
@@ -86,7 +86,7 @@ def decode_text(data: bytes | bytearray) -> str:
     Raises:
         InputInvalid: The data is binary or uses another encoding, such as a Windows code page.
     """
-    return _decode(data, _encoding(data))
+    return _decode(data, _detect_encoding(data))
 
 
 def read_lines(
@@ -101,7 +101,7 @@ def read_lines(
         OSError: The file cannot be read.
     """
     with _open_input(source) as file:
-        encoding = _encoding(file.peek(4)[:4])
+        encoding = _detect_encoding(file.peek(4)[:4])
         if encoding != "utf-8":
             # Line endings span several bytes here, so read the whole file. Such files are usually
             # saved from an editor and are small.
@@ -132,7 +132,7 @@ def _open_input(source: Path | BinaryIO) -> Iterator[io.BufferedReader[Any]]:
     with ExitStack() as stack:
         file = stack.enter_context(source.open("rb")) if isinstance(source, Path) else source
         buffered: io.BufferedReader[Any] = io.BufferedReader(_NonClosingReader(file))
-        if buffered.peek(2)[:2] != _GZIP:
+        if buffered.peek(2)[:2] != _GZIP_MAGIC:
             yield buffered
             return
         try:
@@ -168,7 +168,7 @@ def _read_bounded(file: BinaryIO, bytes_max: int) -> bytearray:
     return data
 
 
-def _encoding(data: bytes | bytearray) -> str:
+def _detect_encoding(data: bytes | bytearray) -> str:
     """Detect the encoding from the first bytes."""
     for bom, encoding in _BOMS:
         if data.startswith(bom):
@@ -197,7 +197,7 @@ def _decode(data: bytes | bytearray, encoding: str) -> str:
 
 
 def _decode_error(data: bytes, encoding: str, error: UnicodeDecodeError) -> InputInvalid:
-    for magic, description in _ARCHIVES.items():
+    for magic, description in _ARCHIVE_SIGNATURES.items():
         if data.startswith(magic):
             return InputInvalid(f"the input is {description}, not text; unpack or export it first")
     if encoding != "utf-8":
@@ -206,8 +206,8 @@ def _decode_error(data: bytes, encoding: str, error: UnicodeDecodeError) -> Inpu
     if b"\0" in data:
         return InputInvalid("the input is not text; is it an image, a program or an archive?", line)
     # Quote the whole word, so that the user can check whether the suggested encoding is right.
-    word = _WORD_END.search(data[max(0, error.start - 20) : error.start])
-    after = _WORD_START.match(data, error.start)
+    word = _TRAILING_WORD_PATTERN.search(data[max(0, error.start - 20) : error.start])
+    after = _LEADING_WORD_PATTERN.match(data, error.start)
     guess = ((word[0] if word else b"") + (after[0] if after else b"")).decode("cp1252", "replace")
     return InputInvalid(
         f"the byte 0x{data[error.start]:02x} is not UTF-8: save the file as UTF-8. If {guess!r}"

@@ -10,7 +10,9 @@ from typing import Any
 from paxos.input.json_document import DEPTH_MAX, check_depth, depth_error
 from paxos.input.text import InputInvalid
 
-_ERROR_LOCATION = re.compile(r"(.*) \(at (?:line (\d+), column (\d+)|end of document)\)", re.DOTALL)
+_ERROR_LOCATION_PATTERN = re.compile(
+    r"(.*) \(at (?:line (\d+), column (\d+)|end of document)\)", re.DOTALL
+)
 # Closing quotes are optional, so that scanning takes linear time on invalid input too.
 _STRING_OR_COMMENT = "|".join(
     (
@@ -21,10 +23,12 @@ _STRING_OR_COMMENT = "|".join(
         r"#.*",
     )
 )
-_DATE = r"\d{4}-\d\d-\d\d"
-_TIME = r"\d\d:\d\d(?::\d\d(?:\.\d+)?)?"
-_DATE_TIME = rf"{_DATE}(?:[Tt ]{_TIME}(?:[Zz]|[-+]\d\d:\d\d)?)?|{_TIME}"
-_EXCERPT_MAX = 60
+_DATE_PATTERN = r"\d{4}-\d\d-\d\d"
+_TIME_PATTERN = r"\d\d:\d\d(?::\d\d(?:\.\d+)?)?"
+_DATETIME_PATTERN = (
+    rf"{_DATE_PATTERN}(?:[Tt ]{_TIME_PATTERN}(?:[Zz]|[-+]\d\d:\d\d)?)?|{_TIME_PATTERN}"
+)
+_EXCERPT_CHARS_MAX = 60
 _MESSAGE_OVERRIDES = {
     "Cannot overwrite a value": "duplicate key",
     "Invalid value": "invalid value (strings need quotes)",
@@ -50,7 +54,7 @@ def parse_toml(text: str, parse_float: Callable[[str], Any] = float) -> dict[str
         document = tomllib.loads(text, parse_float=parse_float)
     except tomllib.TOMLDecodeError as error:
         reason, line = str(error), None
-        if match := _ERROR_LOCATION.fullmatch(reason):
+        if match := _ERROR_LOCATION_PATTERN.fullmatch(reason):
             reason = _MESSAGE_OVERRIDES.get(match[1], match[1])
             line = int(match[2]) if match[2] else text.rstrip("\n").count("\n") + 1
         if line is None:
@@ -58,14 +62,16 @@ def parse_toml(text: str, parse_float: Callable[[str], Any] = float) -> dict[str
         excerpt = text.split("\n")[line - 1].strip(" \t\r")
         if "\xa0" in re.sub(_STRING_OR_COMMENT, "", excerpt):
             reason = "a no-break space (use a normal space)"
-        raise InputInvalid(f"not TOML: {reason} in {excerpt[:_EXCERPT_MAX]!r}", line) from None
+        raise InputInvalid(
+            f"not TOML: {reason} in {excerpt[:_EXCERPT_CHARS_MAX]!r}", line
+        ) from None
     except RecursionError:
         raise InputInvalid("the document is nested too deeply") from None
     check_depth(document)
     return document
 
 
-def quote_times(text: str) -> str:
+def quote_datetimes(text: str) -> str:
     """Replace the dates and times in a valid TOML document with ISO 8601 strings.
 
     The ``datetime`` objects from ``tomllib`` would lose nanoseconds, trailing zeros and ``Z``. A
@@ -75,4 +81,4 @@ def quote_times(text: str) -> str:
     def quote(match: re.Match[str]) -> str:
         return '"' + match[1].upper().replace(" ", "T") + '"' if match[1] else match[0]
 
-    return re.sub(rf"{_STRING_OR_COMMENT}|(?<![\w-])({_DATE_TIME})(?![\w-])", quote, text)
+    return re.sub(rf"{_STRING_OR_COMMENT}|(?<![\w-])({_DATETIME_PATTERN})(?![\w-])", quote, text)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-_LINE_ENDS: Final = "\n\r\v\f\x1c-\x1e\x85\u2028\u2029"
+_LINE_BREAK_CHARS: Final = "\n\r\v\f\x1c-\x1e\x85\u2028\u2029"
 """Characters that some programs treat as a line break."""
 
 _CONTROL_CHARS: Final = "\x00-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff"
@@ -20,24 +20,24 @@ _UNICODE_ESCAPE_MIN = 0x7F
 
 _SHORT_ESCAPES: Final = {"\n": r"\n", "\r": r"\r", "\t": r"\t"}
 
-_unsafe_char = re.compile(f"[{_CONTROL_CHARS}{_SURROGATES}]")
-_unsafe_block_char = re.compile(f"(?![\n\t])[{_CONTROL_CHARS}{_SURROGATES}]")
-_line_end = re.compile(f"[{_LINE_ENDS}]")
+_UNSAFE_CHAR_PATTERN = re.compile(f"[{_CONTROL_CHARS}{_SURROGATES}]")
+_UNSAFE_MULTILINE_PATTERN = re.compile(f"(?![\n\t])[{_CONTROL_CHARS}{_SURROGATES}]")
+_LINE_BREAK_PATTERN = re.compile(f"[{_LINE_BREAK_CHARS}]")
 
 
 def escape(text: str) -> str:
     """Escape all control characters, so that the text is safe on one line of a terminal."""
-    return text if text.isprintable() else _unsafe_char.sub(_escape, text)
+    return text if text.isprintable() else _UNSAFE_CHAR_PATTERN.sub(_escape, text)
 
 
-def escape_block(text: str) -> str:
+def escape_multiline(text: str) -> str:
     """Escape control characters for a terminal, but keep newlines and tabs."""
-    return _unsafe_block_char.sub(_escape, text)
+    return _UNSAFE_MULTILINE_PATTERN.sub(_escape, text)
 
 
-def one_line(text: str) -> str:
+def escape_line_breaks(text: str) -> str:
     """Escape only line breaks, so that the text takes one line in a file or pipe."""
-    return text if text.isprintable() else _line_end.sub(_escape, text)
+    return text if text.isprintable() else _LINE_BREAK_PATTERN.sub(_escape, text)
 
 
 def _escape(match: re.Match[str]) -> str:

@@ -12,8 +12,8 @@ import time
 from pathlib import Path
 from typing import Any
 
-EVENTS_NAME = "events.jsonl"
-ROTATED_NAME = "events.before.jsonl"
+EVENTS_FILE_NAME = "events.jsonl"
+ROTATED_FILE_NAME = "events.before.jsonl"
 
 FILE_BYTES_MAX = 512 * 1024
 """Size at which the file is rotated, replacing the previous one. Roughly 4,000 events."""
@@ -34,15 +34,15 @@ class FlightRecorder:
     """
 
     def __init__(self, directory: Path, bytes_max: int = FILE_BYTES_MAX) -> None:
-        self._path = directory / EVENTS_NAME
-        self._rotated_path = directory / ROTATED_NAME
+        self._path = directory / EVENTS_FILE_NAME
+        self._rotated_path = directory / ROTATED_FILE_NAME
         self._bytes_max = bytes_max
-        self._lost = 0
+        self._lost_events = 0
         self._context_lines: dict[str, str] = {}
 
     def record(self, event: str, **fields: object) -> None:
         """Record an event. Failed writes are counted in the ``lost`` field of the next event."""
-        lost = {"lost": self._lost} if self._lost else {}
+        lost = {"lost": self._lost_events} if self._lost_events else {}
         line = json.dumps({"at": time.time(), "event": event, **fields, **lost}, default=str)
         try:
             # Open the file each time: events are rare, and this recreates a deleted file.
@@ -53,9 +53,9 @@ class FlightRecorder:
                 is_full = file.tell() >= self._bytes_max
             if is_full:
                 self._path.replace(self._rotated_path)
-            self._lost = 0
+            self._lost_events = 0
         except OSError:  # for example, a full disk
-            self._lost += 1
+            self._lost_events += 1
         if event in CONTEXT_EVENTS:
             self._context_lines[event] = line
 
@@ -68,15 +68,15 @@ def read_events(directory: Path) -> list[dict[str, Any]]:
     Raises:
         OSError: The files do not exist or cannot be read.
     """
-    rotated, latest = directory / ROTATED_NAME, directory / EVENTS_NAME
+    rotated, latest = directory / ROTATED_FILE_NAME, directory / EVENTS_FILE_NAME
     texts = [path.read_text("utf-8", "replace") for path in (rotated, latest) if path.exists()]
     if not texts:
         raise FileNotFoundError(f"{directory}: no events are kept there")
     lines = dict.fromkeys(line for text in texts for line in text.splitlines())  # deduplicate
-    return [event for line in lines if (event := _event(line))]
+    return [event for line in lines if (event := _parse_event(line))]
 
 
-def _event(line: str) -> dict[str, Any] | None:
+def _parse_event(line: str) -> dict[str, Any] | None:
     try:
         event = json.loads(line)
     except ValueError:

@@ -16,16 +16,16 @@ from msgpack import OutOfData, Unpacker, UnpackException
 OUTPUT_CHARS_MAX = 160
 """Maximum length of the output, in characters."""
 
-_READ_MAX = 1024  # bytes to decode; more than is ever shown
-_CONTEXT = 16  # bytes shown on each side of the first difference
+_DECODE_BYTES_MAX = 1024  # bytes to decode; more than is ever shown
+_CONTEXT_BYTES = 16  # bytes shown on each side of the first difference
 _utf8_decoder = codecs.getincrementaldecoder("utf-8")
-_control = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")  # these indicate binary data
+_CONTROL_CHAR_PATTERN = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")  # these indicate binary data
 
 
 def format_bytes(data: bytes) -> str:
     """Return a readable, truncated form of ``data``."""
-    prefix = data[:_READ_MAX]
-    formatted = _text(prefix) or _array(prefix) or repr(prefix)
+    prefix = data[:_DECODE_BYTES_MAX]
+    formatted = _format_text(prefix) or _format_array(prefix) or repr(prefix)
     return (
         formatted
         if len(formatted) <= OUTPUT_CHARS_MAX
@@ -40,31 +40,31 @@ def format_pair(left: bytes, right: bytes) -> tuple[str, str]:
         return formatted
     pairs = enumerate(zip(left, right, strict=False))
     first = next((index for index, (a, b) in pairs if a != b), min(len(left), len(right)))
-    start = max(first - _CONTEXT, 0)
+    start = max(first - _CONTEXT_BYTES, 0)
     return _format_excerpt(left, start), _format_excerpt(right, start)
 
 
 def _format_excerpt(data: bytes, start: int) -> str:
-    return f"{data[start : start + 2 * _CONTEXT]!r} from byte {start} on"
+    return f"{data[start : start + 2 * _CONTEXT_BYTES]!r} from byte {start} on"
 
 
-def _text(data: bytes) -> str:
+def _format_text(data: bytes) -> str:
     """Return ``data`` as quoted text, or "" if it is binary. The last character may be partial."""
     try:
         text = _utf8_decoder().decode(data)
     except UnicodeDecodeError:
         return ""
-    return "" if _control.search(text) else repr(text)
+    return "" if _CONTROL_CHAR_PATTERN.search(text) else repr(text)
 
 
-def _array(data: bytes) -> str:
+def _format_array(data: bytes) -> str:
     """Format a possibly truncated msgpack array. Return "" if ``data`` is not one."""
-    unpacker = Unpacker(max_buffer_size=_READ_MAX, strict_map_key=False)
+    unpacker = Unpacker(max_buffer_size=_DECODE_BYTES_MAX, strict_map_key=False)
     unpacker.feed(data)
     formatted: list[str] = []
     try:
         for _ in range(unpacker.read_array_header()):
-            formatted.append(_item(unpacker.unpack()))
+            formatted.append(_format_item(unpacker.unpack()))
         if unpacker.tell() != len(data):
             return ""
     except OutOfData:
@@ -74,9 +74,9 @@ def _array(data: bytes) -> str:
     return f"[{', '.join(formatted)}]"
 
 
-def _item(item: Any) -> str:
+def _format_item(item: Any) -> str:
     if isinstance(item, bytes):
-        return _text(item) or repr(item)
+        return _format_text(item) or repr(item)
     if isinstance(item, list):
-        return f"[{', '.join(map(_item, item))}]"
+        return f"[{', '.join(map(_format_item, item))}]"
     return repr(item)

@@ -11,13 +11,13 @@ from paxos.logging.setup import NodeLog
 INTERVAL_S = 60.0
 """Each kind of warning is logged at most once in this interval."""
 
-KINDS_MAX = 100
+DISTINCT_WARNINGS_MAX = 100
 """Maximum number of distinct warnings that are tracked.
 
 The limit is needed because remote clients control parts of the warning texts.
 """
 
-_OTHER = ("more of many kinds", "")
+_OVERFLOW_KEY = ("more of many kinds", "")
 
 
 class LogRateLimiter:
@@ -41,8 +41,8 @@ class LogRateLimiter:
             fields: Additional fields for the first occurrence.
         """
         key = (event, why)
-        if key not in self._counts and len(self._counts) >= KINDS_MAX:
-            key = _OTHER
+        if key not in self._counts and len(self._counts) >= DISTINCT_WARNINGS_MAX:
+            key = _OVERFLOW_KEY
         entry = self._counts.get(key)
         if entry is None:
             self._counts[key] = (now, 0)

@@ -19,7 +19,7 @@ from typing import Any, Literal, TextIO
 
 import structlog
 
-from paxos.logging.escape import escape, escape_block
+from paxos.logging.escape import escape, escape_multiline
 from paxos.logging.flight_recorder import FlightRecorder
 
 LogFormat = Literal["console", "json"]
@@ -39,22 +39,22 @@ def configure(
     """
     stream = sys.stderr if stream is None else stream
     structlog.configure(
-        processors=_processors(log_format, colors=stream.isatty()),
+        processors=_build_processors(log_format, colors=stream.isatty()),
         wrapper_class=structlog.make_filtering_bound_logger(LEVELS[level]),
         logger_factory=structlog.WriteLoggerFactory(file=stream),
         cache_logger_on_first_use=False,
     )
 
 
-def log_line(log_format: LogFormat, event: str, **fields: object) -> str:
+def format_log_line(log_format: LogFormat, event: str, **fields: object) -> str:
     """Format a warning as ``configure`` would, for callers that write to the log directly."""
     line: Any = {"event": event, **fields}
-    for process in _processors(log_format, colors=False):
+    for process in _build_processors(log_format, colors=False):
         line = process(None, "warning", line)
     return str(line)
 
 
-def _processors(log_format: LogFormat, *, colors: bool) -> list[Any]:
+def _build_processors(log_format: LogFormat, *, colors: bool) -> list[Any]:
     return [
         structlog.processors.add_log_level,
         structlog.processors.TimeStamper(fmt="iso", utc=True),
@@ -72,7 +72,7 @@ def _escape_fields(_logger: object, _method: str, event: dict[str, Any]) -> dict
     return {
         name: value
         if not isinstance(value, str)
-        else escape_block(value)
+        else escape_multiline(value)
         if name in _MULTILINE_FIELDS
         else escape(value)
         for name, value in event.items()
@@ -87,37 +87,37 @@ class NodeLog:
     """A logger that does not raise when its output cannot be written.
 
     Args:
-        bound: The underlying structlog logger.
+        bound_logger: The underlying structlog logger.
         recorder: A flight recorder that also receives all events above debug level.
     """
 
     def __init__(
         self,
-        bound: structlog.typing.FilteringBoundLogger,
+        bound_logger: structlog.typing.FilteringBoundLogger,
         recorder: FlightRecorder | None = None,
     ) -> None:
-        self._bound = bound
+        self._bound_logger = bound_logger
         self._recorder = recorder
-        self._lost = 0
+        self._lost_lines = 0
 
     def debug(self, event: str, **fields: object) -> None:
         """Log a debugging detail."""
-        self._log(self._bound.debug, event, fields)
+        self._log(self._bound_logger.debug, event, fields)
 
     def info(self, event: str, **fields: object) -> None:
         """Log a normal event."""
         self._record(event, fields)
-        self._log(self._bound.info, event, fields)
+        self._log(self._bound_logger.info, event, fields)
 
     def warning(self, event: str, **fields: object) -> None:
         """Log an event that an operator should know about."""
         self._record(event, fields)
-        self._log(self._bound.warning, event, fields)
+        self._log(self._bound_logger.warning, event, fields)
 
     def error(self, event: str, **fields: object) -> None:
         """Log a problem that an operator should fix."""
         self._record(event, fields)
-        self._log(self._bound.error, event, fields)
+        self._log(self._bound_logger.error, event, fields)
 
     def _record(self, event: str, fields: dict[str, object]) -> None:
         if self._recorder is not None:
@@ -125,12 +125,12 @@ class NodeLog:
 
     def _log(self, log: Callable[..., object], event: str, fields: dict[str, object]) -> None:
         try:
-            if self._lost:
-                self._bound.warning("log lines were lost", lines=self._lost)
-                self._lost = 0
+            if self._lost_lines:
+                self._bound_logger.warning("log lines were lost", lines=self._lost_lines)
+                self._lost_lines = 0
             log(event, **fields)
         except (OSError, ValueError):  # full disk, broken pipe, closed file or encoding error
-            self._lost += 1
+            self._lost_lines += 1
 
 
 recorder: ContextVar[FlightRecorder | None] = ContextVar("recorder", default=None)
@@ -142,29 +142,29 @@ def logger(**fields: object) -> NodeLog:
     if structlog.is_configured():
         return NodeLog(structlog.get_logger().bind(**fields), recorder.get())
     stdlib_logger = structlog.wrap_logger(
-        _LOGGING,
-        processors=[structlog.stdlib.filter_by_level, _as_text],
+        _STDLIB_LOGGER,
+        processors=[structlog.stdlib.filter_by_level, _render_text],
         wrapper_class=structlog.stdlib.BoundLogger,
     )
     return NodeLog(stdlib_logger.bind(**fields), recorder.get())
 
 
-_LOGGING = logging.getLogger("paxos")
+_STDLIB_LOGGER = logging.getLogger("paxos")
 
 
 def _should_emit(record: logging.LogRecord) -> bool:
     """Keep warnings from Python's last-resort handler: an ordinary failover causes several."""
-    return record.levelno >= logging.ERROR or _LOGGING.hasHandlers()
+    return record.levelno >= logging.ERROR or _STDLIB_LOGGER.hasHandlers()
 
 
-_LOGGING.addFilter(_should_emit)
+_STDLIB_LOGGER.addFilter(_should_emit)
 
 
-def _as_text(_logger: object, _method: str, event: MutableMapping[str, Any]) -> str:
+def _render_text(_logger: object, _method: str, event: MutableMapping[str, Any]) -> str:
     """Format an event as one line, such as ``leader changed: node=1``, and then any traceback."""
     text = escape(str(event.pop("event")))
     blocks = [
-        escape_block(str(event.pop(name))) for name in sorted(_MULTILINE_FIELDS & event.keys())
+        escape_multiline(str(event.pop(name))) for name in sorted(_MULTILINE_FIELDS & event.keys())
     ]
     fields = " ".join(f"{name}={escape(str(each))}" for name, each in event.items())
     return "\n".join([f"{text}: {fields}", *blocks])

@@ -25,19 +25,19 @@ import trio
 from paxos import connect
 from paxos.core.state_machine import StateMachine
 from paxos.errors import NoReplicaReachable, RequestFailed, RequestRefused
-from paxos.fleet.sites import STATES as SITE_STATES
-from paxos.fleet.sites import Sites, site_fields
+from paxos.fleet.sites import STATES_BY_SEVERITY as SITE_STATES
+from paxos.fleet.sites import SiteStatusReader, site_fields
 from paxos.monitoring.http import Page
 from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose
 from paxos.operations.live import LiveCluster
 from paxos.operations.status import NodeResponse, cluster_document, match_responses
 from paxos.runtime.options import HttpValues
-from paxos.runtime.redaction import HIDDEN, redacted_status
-from paxos.runtime.request_stats import INTERVAL_S, INTERVALS_KEPT
+from paxos.runtime.redaction import REDACTED, redacted_status
+from paxos.runtime.request_stats import HISTORY_INTERVALS, INTERVAL_S
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.task_log.client import TaskLogClient
-from statemachines.task_log.format import MICRO, NODE_KINDS, NODE_STATES, STATES, Backlog
+from statemachines.task_log.format import MICRO, NODE_KINDS, NODE_STATES, STATE_NAMES, Backlog
 from statemachines.task_log.machine import TaskLog
 
 if TYPE_CHECKING:
@@ -59,14 +59,14 @@ SCAN_TTL_FACTOR = 50
 SITES_MAX = 100
 """Maximum number of sites shown. Unhealthy sites come first."""
 
-EXPIRED_VISIBLE_S = 3600
+EXPIRED_WORKER_DISPLAY_S = 3600
 """How long a lapsed worker is shown. A worker with a generated name never comes back."""
 
 TIMEOUT_S = 2.0
 """Timeout for each replica's status. The page does not wait longer for a replica to respond."""
 
 
-class ClusterPage:
+class Dashboard:
     """The dashboard that one node serves.
 
     Args:
@@ -85,21 +85,21 @@ class ClusterPage:
         transport_for: connect.TransportFor,
         values: HttpValues = "auto",
     ) -> None:
-        self._values = values
+        self._value_visibility = values
         self._node = node
         self._machines = machines
         self._client = client
         self._transport_for = transport_for
         self._html = files(__package__).joinpath("cluster.html").read_bytes()
-        self._policy = _policy(self._html.decode())
+        self._csp = _build_csp(self._html.decode())
         self._lock = trio.Lock()
-        self._cached = b""
+        self._cached_document = b""
         self._expires_at = 0.0
-        self._fleets: dict[str, _Fleet] = {}
+        self._fleets: dict[str, _FleetCache] = {}
 
     async def page(self) -> Page:
         """Return the HTML page, whose script polls the JSON document."""
-        return Page(200, self._html, "text/html; charset=utf-8", self._policy)
+        return Page(200, self._html, "text/html; charset=utf-8", self._csp)
 
     def backlogs(self) -> Backlogs:
         """Return the ready tasks of each task log, from this node's local state."""
@@ -111,18 +111,20 @@ class ClusterPage:
         async with self._lock:
             if trio.current_time() >= self._expires_at:
                 # ASCII, because a stored report may contain a lone surrogate, which UTF-8 cannot.
-                self._cached = json.dumps(await self._collect()).encode()
+                self._cached_document = json.dumps(await self._collect_status()).encode()
                 self._expires_at = trio.current_time() + CACHE_TTL_S
-            return Page(200, self._cached, "application/json")
+            return Page(200, self._cached_document, "application/json")
 
-    async def _collect(self) -> dict[str, Any]:
+    async def _collect_status(self) -> dict[str, Any]:
         status = self._node.status()
         live = LiveCluster([self._node.url], status["cluster_id"], TIMEOUT_S, self._transport_for)
         statuses = await live.ask_members()
-        machine_findings: list[Diagnostic] = []
-        machines = await self._machines_document(machine_findings)
+        machine_diagnostics: list[Diagnostic] = []
+        machines = await self._machines_document(machine_diagnostics)
         # Check for ACLs after all reads, so that no value written after the first grant is shown.
-        redact = self._values == "hide" or (self._values == "auto" and self._node.has_acls)
+        redact = self._value_visibility == "hide" or (
+            self._value_visibility == "auto" and self._node.has_acls
+        )
         if redact:
             statuses = {
                 url: each if isinstance(each, str) else redacted_status(each)
@@ -132,20 +134,20 @@ class ClusterPage:
                 name: fleet | {"sites": [_redacted_site(site) for site in fleet["sites"]]}
                 for name, fleet in machines["fleets"].items()
             }
-        answers = match_responses(statuses, {})
-        document = cluster_document(status["cluster_id"], answers)
-        diagnostics = diagnose(document, answers)
+        responses = match_responses(statuses, {})
+        document = cluster_document(status["cluster_id"], responses)
+        diagnostics = diagnose(document, responses)
         divergence = check_divergence(document)
         if divergence:
             diagnostics.insert(0, divergence)
-        diagnostics += machine_findings
+        diagnostics += machine_diagnostics
         return {
             **document,
             "asked": self._node.id,
             "time": time.time(),
             "values_hidden": redact,
             "findings": [finding._asdict() for finding in diagnostics],
-            "writes": _writes(answers),
+            "writes": _write_time_series(responses),
             **machines,
         }
 
@@ -163,11 +165,11 @@ class ClusterPage:
                 if isinstance(machine, EdgeConfig):
                     stats = await EdgeConfigClient(self._client, name).stats("local")
                     configurations[name] = {"keys": stats.keys, "revision": stats.revision}
-                    fleet = self._fleets.setdefault(name, _Fleet(self._client, name))
+                    fleet = self._fleets.setdefault(name, _FleetCache(self._client, name))
                     if sites := await fleet.document():
                         fleets[name] = sites
                 elif isinstance(machine, TaskLog):
-                    tasks[name] = await _tasks(TaskLogClient(self._client, name))
+                    tasks[name] = await _task_log_summary(TaskLogClient(self._client, name))
             except RequestFailed as error:  # no permission, or an edge that has only some keys
                 text, _, remedy = str(error).partition("; ")
                 diagnostics.append(Diagnostic(f"{name} is not shown: {text}", remedy))
@@ -176,7 +178,7 @@ class ClusterPage:
         return {"configurations": configurations, "fleets": fleets, "tasks": tasks}
 
 
-class _Fleet:
+class _FleetCache:
     """The cached site status of one configuration store, from this node's local state.
 
     Args:
@@ -186,8 +188,8 @@ class _Fleet:
 
     def __init__(self, client: Client, machine: str) -> None:
         # Process the keys in a thread, so that a large store does not stall the node.
-        self._sites = Sites(client, machine, "local", trio.to_thread.run_sync)
-        self._cached: dict[str, Any] = {}
+        self._sites = SiteStatusReader(client, machine, "local", trio.to_thread.run_sync)
+        self._cached_document: dict[str, Any] = {}
         self._expires_at = 0.0
 
     async def document(self) -> dict[str, Any]:
@@ -198,28 +200,28 @@ class _Fleet:
             counts = Counter(site.state for site in sites)
             states = {state: counts[state] for state in SITE_STATES if counts[state]}
             rows = [site_fields(site) for site in sites[:SITES_MAX]]
-            self._cached = {"states": states, "sites": rows} if sites else {}
+            self._cached_document = {"states": states, "sites": rows} if sites else {}
             now = trio.current_time()
             self._expires_at = now + max(SITES_TTL_S, SCAN_TTL_FACTOR * (now - start))
-        return self._cached
+        return self._cached_document
 
 
-def _writes(answers: Iterable[NodeResponse]) -> dict[str, Any]:
+def _write_time_series(responses: Iterable[NodeResponse]) -> dict[str, Any]:
     """Merge the nodes' recent commands into series for the plots, oldest first.
 
     Each node counts what it answered as the leader. An interval without commands therefore has no
     rate, rather than zero, if a node is unreachable or has restarted since.
     """
-    buckets: list[list[list[Any]]] = [[] for _ in range(INTERVALS_KEPT)]
-    covered = INTERVALS_KEPT
-    for answer in answers:
-        history = (answer.document or {}).get("writes", {})
-        covered = min(covered, history.get("covered", 0))
+    buckets: list[list[list[Any]]] = [[] for _ in range(HISTORY_INTERVALS)]
+    covered_intervals = HISTORY_INTERVALS
+    for response in responses:
+        history = (response.document or {}).get("writes", {})
+        covered_intervals = min(covered_intervals, history.get("covered", 0))
         for age, *values in history.get("intervals", ()):
-            buckets[INTERVALS_KEPT - age].append(values)
+            buckets[HISTORY_INTERVALS - age].append(values)
     rates, means, maxima = [], [], []
     for index, rows in enumerate(buckets):
-        is_known = rows or INTERVALS_KEPT - index <= covered
+        is_known = rows or HISTORY_INTERVALS - index <= covered_intervals
         samples = sum(row[1] for row in rows)
         rates.append(sum(row[0] for row in rows) / INTERVAL_S if is_known else None)
         means.append(sum(row[2] for row in rows) / samples if samples else None)
@@ -231,9 +233,9 @@ def _redacted_site(site: Mapping[str, Any]) -> dict[str, Any]:
     """Return a site with its setting names, but without values or application messages."""
     return {
         **site,
-        "detail": site["detail"] and HIDDEN,
-        "drifts": [drift | {"wanted": HIDDEN, "runs": HIDDEN} for drift in site["drifts"]],
-        "runs": dict.fromkeys(site["runs"], HIDDEN),
+        "detail": site["detail"] and REDACTED,
+        "drifts": [drift | {"wanted": REDACTED, "runs": REDACTED} for drift in site["drifts"]],
+        "runs": dict.fromkeys(site["runs"], REDACTED),
     }
 
 
@@ -247,11 +249,11 @@ def _backlog_fields(row: Backlog) -> dict[str, Any]:
     }
 
 
-async def _tasks(log: TaskLogClient) -> dict[str, Any]:
+async def _task_log_summary(log: TaskLogClient) -> dict[str, Any]:
     stats = await log.stats("local")
     nodes = (await log.nodes("local")).nodes
     return {
-        "states": dict(zip(STATES.values(), stats.states, strict=True)),
+        "states": dict(zip(STATE_NAMES.values(), stats.states, strict=True)),
         "backlog": [_backlog_fields(row) for row in await log.backlog("local")],
         "nodes": [
             {
@@ -262,12 +264,12 @@ async def _tasks(log: TaskLogClient) -> dict[str, Any]:
                 "queued": node.queued,
             }
             for node in nodes
-            if stats.time - node.until < EXPIRED_VISIBLE_S * MICRO
+            if stats.time - node.until < EXPIRED_WORKER_DISPLAY_S * MICRO
         ],
     }
 
 
-def _policy(html: str) -> str:
+def _build_csp(html: str) -> str:
     """Return a Content Security Policy that allows only the inline code and same-origin fetches."""
     allowed = {
         part: " ".join(
@@ -288,10 +290,10 @@ async def open_dashboard(
     machines: Mapping[str, StateMachine],
     transport_for: connect.TransportFor,
     values: HttpValues = "auto",
-) -> AsyncIterator[ClusterPage]:
+) -> AsyncIterator[Dashboard]:
     """Provide a node's dashboard for the duration of the context."""
     cluster = node.status()["cluster_id"]
     async with connect.open_client(
         [node.url], cluster=cluster, near=node.url, timeout=TIMEOUT_S, transport_for=transport_for
     ) as client:
-        yield ClusterPage(node, machines, client, transport_for, values)
+        yield Dashboard(node, machines, client, transport_for, values)

@@ -19,16 +19,16 @@ from paxos.monitoring.http import HttpServer, Page
 from transports.address import parse
 
 if TYPE_CHECKING:
-    from paxos.monitoring.dashboard import Backlogs, ClusterPage
+    from paxos.monitoring.dashboard import Backlogs, Dashboard
     from paxos.monitoring.metrics import StatusMetrics
     from paxos.runtime.metrics import NodeMetrics
 
-NO_CLIENT_LIBRARY = (
+NO_PROMETHEUS_MESSAGE = (
     "metrics require prometheus_client; install it with: pip install 'multipaxos[metrics]'"
 )
 
 
-class NodePages:
+class NodeEndpoints:
     """The handlers of the health, readiness and metrics endpoints.
 
     Args:
@@ -54,7 +54,7 @@ class NodePages:
     async def health(self) -> Page:
         """Liveness probe: always return 200. Restarting an offline edge would not help it."""
         edge = self._get_metrics().runtime.edge
-        return Page(200, b"ok\n" if edge is None else f"ok\n{_edge_text(edge)}".encode())
+        return Page(200, b"ok\n" if edge is None else f"ok\n{_format_edge_status(edge)}".encode())
 
     async def readiness(self) -> Page:
         """Readiness probe: return 200 if the node can serve clients, else 503 with the reason."""
@@ -64,7 +64,7 @@ class NodePages:
     async def metrics(self) -> Page:
         """Return the metrics in the Prometheus text format."""
         if self._metrics is None:
-            return Page(501, f"{NO_CLIENT_LIBRARY}\n".encode())
+            return Page(501, f"{NO_PROMETHEUS_MESSAGE}\n".encode())
         text = await trio.to_thread.run_sync(
             self._metrics.text,
             self._get_metrics(),
@@ -75,7 +75,7 @@ class NodePages:
         return Page(200, text, self._metrics.kind)
 
 
-def _edge_text(edge: Mapping[str, Any]) -> str:
+def _format_edge_status(edge: Mapping[str, Any]) -> str:
     down = f"down ({edge['trouble']['cause'] if edge['trouble'] else 'connecting'})"
     refused = f" (refused: {edge['upload_trouble']['cause']})" if edge["upload_trouble"] else ""
     staleness = "unknown" if edge["age_s"] is None else f"{edge['age_s']:.1f} s"
@@ -93,7 +93,7 @@ def not_ready_reason(metrics: NodeMetrics) -> str:
         return "" if runtime.edge["has_copy"] else "no copy yet"
     if replica.removed or runtime.removal is not None:
         return "removed from the cluster"
-    if runtime.fetching is not None:
+    if runtime.fetch_progress is not None:
         return "fetching a snapshot"
     if not replica.leader:
         return "no leader"
@@ -106,7 +106,7 @@ async def serve_endpoints(
     get_metrics: Callable[[], NodeMetrics],
     directory: Path | None,
     node: NodeId,
-    cluster: ClusterPage,
+    cluster: Dashboard,
     wait_reason: Callable[[], str] = lambda: "",
 ) -> AsyncIterator[str]:
     """Serve a node's HTTP endpoints for the duration of the context, and yield their URL.
@@ -117,7 +117,7 @@ async def serve_endpoints(
         directory: The node's data directory, or None if its log is not on disk.
         node: The node's ID, for logging.
         cluster: The dashboard.
-        wait_reason: See ``NodePages``.
+        wait_reason: See ``NodeEndpoints``.
 
     Raises:
         TransportError: Listening on the address failed.
@@ -125,8 +125,8 @@ async def serve_endpoints(
     log = logger(node=node)
     metrics = _metrics_or_none(directory)
     if metrics is None:
-        log.warning("no metrics", why=NO_CLIENT_LIBRARY)
-    pages = NodePages(get_metrics, metrics, wait_reason, cluster.backlogs)
+        log.warning("no metrics", why=NO_PROMETHEUS_MESSAGE)
+    pages = NodeEndpoints(get_metrics, metrics, wait_reason, cluster.backlogs)
     server = HttpServer(
         {
             "/": cluster.page,
@@ -150,14 +150,14 @@ def serve_startup_endpoints(
         TransportError: Listening on the address failed.
     """
 
-    async def alive() -> Page:
+    async def liveness() -> Page:
         return Page(200, b"ok\n")
 
     async def not_ready() -> Page:
         return Page(503, f"{reason()}\n".encode())
 
     log = logger()
-    pages = {"/": not_ready, "/metrics": not_ready, "/healthz": alive, "/readyz": not_ready}
+    pages = {"/": not_ready, "/metrics": not_ready, "/healthz": liveness, "/readyz": not_ready}
     return _listen(HttpServer(dict(pages), log), address, log)
 
 

@@ -51,7 +51,7 @@ class HttpServer:
     def __init__(self, pages: dict[str, Callable[[], Awaitable[Page]]], log: NodeLog) -> None:
         self._pages = pages
         self._log = log
-        self._connections = 0
+        self._connection_count = 0
 
     async def run(
         self, address: Address, *, task_status: trio.TaskStatus[str] = trio.TASK_STATUS_IGNORED
@@ -66,16 +66,16 @@ class HttpServer:
         await serve_isolated(sock, self._serve)
 
     async def _serve(self, stream: trio.SocketStream) -> None:
-        if self._connections >= CONNECTIONS_MAX:
+        if self._connection_count >= CONNECTIONS_MAX:
             return
-        self._connections += 1
+        self._connection_count += 1
         try:
             with trio.move_on_after(TIMEOUT_S):
                 await self._respond(stream)
         except h11.ProtocolError:
             pass  # the client disconnected, or cannot take a response
         finally:
-            self._connections -= 1
+            self._connection_count -= 1
 
     async def _respond(self, stream: trio.SocketStream) -> None:
         http = h11.Connection(h11.SERVER, max_incomplete_event_size=REQUEST_BYTES_MAX)
@@ -84,7 +84,7 @@ class HttpServer:
             request = await _next_request(stream, http)
             if request is None:
                 return
-            page = await self._page_for(request)
+            page = await self._route_request(request)
         except h11.RemoteProtocolError as error:
             page = Page(error.error_status_hint, f"invalid HTTP request: {error}\n".encode())
         headers = [
@@ -96,12 +96,12 @@ class HttpServer:
             ("Connection", "close"),
             *([("Allow", "GET, HEAD")] if page.status == 405 else []),
         ]
-        answer = http.send(h11.Response(status_code=page.status, headers=headers)) or b""
+        response_head = http.send(h11.Response(status_code=page.status, headers=headers)) or b""
         is_head = request is not None and request.method == b"HEAD"
-        await stream.send_all(answer if is_head else answer + page.text)
+        await stream.send_all(response_head if is_head else response_head + page.text)
         await _drain_before_close(stream)
 
-    async def _page_for(self, request: h11.Request) -> Page:
+    async def _route_request(self, request: h11.Request) -> Page:
         if request.method not in (b"GET", b"HEAD"):
             return Page(405, b"only GET and HEAD are allowed\n")
         path = request.target.partition(b"?")[0].decode("ascii", "replace")

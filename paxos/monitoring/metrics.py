@@ -30,7 +30,7 @@ from paxos.core.config import Part
 from paxos.core.messages import Status
 from paxos.release import version
 from paxos.runtime.request_stats import LATENCY_BOUNDS_S, RequestTotals
-from paxos.security.credentials import listening
+from paxos.security.credentials import listener_credentials
 
 if TYPE_CHECKING:
     from paxos.monitoring.dashboard import Backlogs
@@ -116,7 +116,7 @@ class StatusMetrics(Collector):
             "version": self._version,
         }
         yield InfoMetricFamily("paxos_node", "ID, member role and version of the node.", labels)
-        gauges = _gauges(self._metrics)
+        gauges = _node_gauges(self._metrics)
         if self._directory is not None:
             disk = os.statvfs(self._directory)
             gauges["paxos_disk_free_bytes"] = disk.f_bavail * disk.f_frsize
@@ -218,7 +218,7 @@ def _edge_gauges(edge: Mapping[str, Any] | None) -> dict[str, float]:
     }
 
 
-def _gauges(metrics: NodeMetrics) -> dict[str, float]:
+def _node_gauges(metrics: NodeMetrics) -> dict[str, float]:
     replica, runtime = metrics
     configuration = runtime.latest_configuration.configuration
     voters = {member.node for member in configuration.members if member.part is not Part.LEARNER}
@@ -242,6 +242,8 @@ def _gauges(metrics: NodeMetrics) -> dict[str, float]:
     }
     if runtime.initial_role is not Part.WITNESS:
         gauges["paxos_applied_slot"] = replica.applied_through
-    if runtime.url in listening:
-        gauges["paxos_certificate_end_timestamp_seconds"] = listening[runtime.url].own.ends
+    if runtime.url in listener_credentials:
+        gauges["paxos_certificate_end_timestamp_seconds"] = listener_credentials[
+            runtime.url
+        ].own.ends
     return gauges

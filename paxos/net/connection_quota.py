@@ -21,12 +21,12 @@ class ConnectionQuota(Generic[Holder]):
     """
 
     def __init__(self, count: int) -> None:
-        self._count = count
-        self._group_of: dict[Holder, str] = {}
+        self._limit = count
+        self._group_by_holder: dict[Holder, str] = {}
         self._holders: dict[str, dict[Holder, None]] = {}  # by party, oldest first
 
     def __len__(self) -> int:
-        return len(self._group_of)
+        return len(self._group_by_holder)
 
     def group_size(self, group: str) -> int:
         """Return the number of slots held by the connections of one address or client name."""
@@ -39,9 +39,9 @@ class ConnectionQuota(Generic[Holder]):
             If the limit is now exceeded, the connection to evict: the oldest one in the largest
                 group. Otherwise None.
         """
-        self._group_of[holder] = group
+        self._group_by_holder[holder] = group
         self._holders.setdefault(group, {})[holder] = None
-        if len(self._group_of) <= self._count:
+        if len(self._group_by_holder) <= self._limit:
             return None
         largest = max(self._holders.values(), key=len)
         evicted = next(iter(largest))
@@ -50,7 +50,7 @@ class ConnectionQuota(Generic[Holder]):
 
     def release(self, holder: Holder) -> None:
         """Release the holder's slot, if it has one."""
-        group = self._group_of.pop(holder, None)
+        group = self._group_by_holder.pop(holder, None)
         if group is not None:
             holders = self._holders[group]
             del holders[holder]
@@ -58,6 +58,6 @@ class ConnectionQuota(Generic[Holder]):
                 del self._holders[group]
 
 
-def host_of(remote: str) -> str:
+def parse_host(remote: str) -> str:
     """Return the host part of ``host:port``."""
     return remote.rpartition(":")[0]

@@ -9,9 +9,9 @@ release can read why it was refused. For any input, ``decode`` raises only ``Han
 allocates little memory.
 
 ``Hello`` and ``Welcome`` carry the sender's feature level (see ``paxos.core.config``). Level 1 is
-encoded as handshake version 1, which has no feature field; ``reply`` responds in the same form.
-Higher levels use version 2, which later releases may extend at the end. Replicas send their highest
-level on every connection, so peers see an upgrade as soon as the node reconnects.
+encoded as handshake version 1, which has no feature field; ``build_welcome`` responds in the same
+form. Higher levels use version 2, which later releases may extend at the end. Replicas send their
+highest level on every connection, so peers see an upgrade as soon as the node reconnects.
 
 Version 2 has these optional fields after the feature level, and ignores any others:
 
@@ -38,7 +38,7 @@ from paxos.core.errors import PaxosError
 from paxos.core.ids import NodeId, Voter
 from paxos.core.messages import NO_LOG_END, LogEnd
 from paxos.net.peer_identity import Identity, Role
-from paxos.net.shared_settings import fatal_differences
+from paxos.net.shared_settings import find_fatal_mismatches
 
 PROTOCOL_VERSION = 2
 """The handshake version of this release.
@@ -57,12 +57,12 @@ LOCATION_ID_BYTES_MAX = 16
 REASON_CHARS_MAX = 2_000
 MEMBERS_MAX = 100
 
-_VERSION_FIRST = 1
+_INITIAL_VERSION = 1
 """The handshake version without a feature level."""
 
 _MAGIC = b"mpaxos"
-_PREFIX = struct.Struct(">6sHB")
-_HELLO, _WELCOME, _REJECTED, _PROBE, _PROBE_ANSWER = 1, 2, 3, 4, 5
+_FRAME_HEADER = struct.Struct(">6sHB")
+_HELLO, _WELCOME, _REJECTED, _PROBE, _PROBE_RESPONSE = 1, 2, 3, 4, 5
 _NUMBER_MAX = 2**63 - 1
 
 
@@ -70,7 +70,7 @@ ROLLBACK_PREFIX = "this data directory went back"
 """Prefix of the refusal from a node that has detected its own rollback. Peers match on it."""
 
 
-WAITING = "waiting: "
+WAITING_PREFIX = "waiting: "
 """Prefix of the refusal from a node that has no log yet. The reason follows."""
 
 
@@ -119,7 +119,7 @@ class Hello:
             same node ID.
         expected: The ID of the node that the sender intends to reach.
         feature: The highest feature level that the sender supports.
-        machines: The names of the sender's state machines; see ``machines_text``.
+        machines: The names of the sender's state machines; see ``format_machine_names``.
         receiver_log_end: The end of the receiver's log, as the sender last knew it.
         settings: The settings that must match; see ``paxos.net.shared_settings``.
     """
@@ -147,7 +147,7 @@ class Welcome:
         boot: A random number generated at process start.
         members: URL by node ID, so that a client can follow a leader hint.
         feature: The highest feature level that the responding node supports.
-        machines: The names of the responding node's state machines; see ``machines_text``.
+        machines: The names of the responding node's state machines; see ``format_machine_names``.
         receiver_log_end: The end of the dialing side's log, as the responding node last knew it.
         settings: The settings that must match; see ``paxos.net.shared_settings``.
     """
@@ -177,7 +177,7 @@ class Rejected:
 Handshake = Hello | Welcome | Rejected
 
 
-def machines_text(names: Iterable[str]) -> str:
+def format_machine_names(names: Iterable[str]) -> str:
     """Return the names of state machines for a handshake: sorted, and truncated if too long.
 
     The field is empty on nodes that run none or whose log has a roster (see
@@ -190,7 +190,7 @@ def encode(handshake: Handshake) -> bytes:
     """Return the frame for ``handshake``."""
     match handshake:
         case Hello():
-            return _frame(
+            return _encode_frame(
                 _HELLO,
                 [
                     handshake.cluster,
@@ -204,7 +204,7 @@ def encode(handshake: Handshake) -> bytes:
             )
         case Welcome():
             members = [[node, url] for node, url in sorted(handshake.members.items())]
-            return _frame(
+            return _encode_frame(
                 _WELCOME,
                 [
                     handshake.cluster,
@@ -218,7 +218,7 @@ def encode(handshake: Handshake) -> bytes:
         case Rejected():
             # This must stay plain UTF-8 after the prefix, so that every version can read it.
             reason = handshake.reason[:REASON_CHARS_MAX]
-            return _PREFIX.pack(_MAGIC, handshake.version, _REJECTED) + reason.encode()
+            return _FRAME_HEADER.pack(_MAGIC, handshake.version, _REJECTED) + reason.encode()
 
 
 def decode(frame: bytes) -> Handshake:
@@ -230,20 +230,20 @@ def decode(frame: bytes) -> Handshake:
     """
     if len(frame) > HANDSHAKE_BYTES_MAX:
         raise HandshakeInvalid(f"{len(frame)} bytes are too many for a handshake")
-    if len(frame) < _PREFIX.size:
+    if len(frame) < _FRAME_HEADER.size:
         raise HandshakeInvalid("too short for a handshake: is the other side a paxos node?")
-    magic, version, kind = _PREFIX.unpack_from(frame)
+    magic, version, kind = _FRAME_HEADER.unpack_from(frame)
     if magic != _MAGIC:
         raise HandshakeInvalid("not a handshake: is the other side a paxos node?")
-    body = frame[_PREFIX.size :]
+    body = frame[_FRAME_HEADER.size :]
     if kind == _REJECTED:
         return Rejected(body.decode(errors="replace")[:REASON_CHARS_MAX], version)
-    if not _VERSION_FIRST <= version <= PROTOCOL_VERSION:
+    if not _INITIAL_VERSION <= version <= PROTOCOL_VERSION:
         raise VersionMismatch(version)
     if kind == _HELLO:
-        return _hello(*_fields(body, 6, version))
+        return _parse_hello(*_decode_fields(body, 6, version))
     if kind == _WELCOME:
-        return _welcome(*_fields(body, 5, version))
+        return _parse_welcome(*_decode_fields(body, 5, version))
     raise HandshakeInvalid(f"unknown kind of handshake {kind}")
 
 
@@ -259,7 +259,7 @@ def decode_hello(frame: bytes) -> Hello:
     raise HandshakeInvalid("the first frame from the dialing side must be a Hello")
 
 
-def decode_answer(frame: bytes) -> Welcome:
+def decode_hello_response(frame: bytes) -> Welcome:
     """Decode the response to a ``Hello``, and return it if it is a ``Welcome``.
 
     Raises:
@@ -276,28 +276,28 @@ def decode_answer(frame: bytes) -> Welcome:
 
 def encode_probe(*, may_form: bool) -> bytes:
     """Return a probe. ``may_form`` says whether its sender may form a new cluster."""
-    return _PREFIX.pack(_MAGIC, PROTOCOL_VERSION, _PROBE) + bytes([may_form])
+    return _FRAME_HEADER.pack(_MAGIC, PROTOCOL_VERSION, _PROBE) + bytes([may_form])
 
 
 def decode_probe(frame: bytes) -> bool | None:
     """Return the ``may_form`` of a probe, or None if the frame is not a probe."""
-    return frame[_PREFIX.size :].startswith(b"\x01") if _kind(frame) == _PROBE else None
+    return frame[_FRAME_HEADER.size :].startswith(b"\x01") if _frame_kind(frame) == _PROBE else None
 
 
-def encode_probe_answer(body: bytes) -> bytes:
+def encode_probe_response(body: bytes) -> bytes:
     """Return the frame that answers a probe."""
-    return _PREFIX.pack(_MAGIC, PROTOCOL_VERSION, _PROBE_ANSWER) + body
+    return _FRAME_HEADER.pack(_MAGIC, PROTOCOL_VERSION, _PROBE_RESPONSE) + body
 
 
-def decode_probe_answer(frame: bytes) -> bytes:
+def decode_probe_response(frame: bytes) -> bytes:
     """Return the body of the answer to a probe.
 
     Raises:
         HandshakeRefused: The response is a ``Rejected``.
         HandshakeInvalid: The frame is neither.
     """
-    if _kind(frame) == _PROBE_ANSWER:
-        return frame[_PREFIX.size :]
+    if _frame_kind(frame) == _PROBE_RESPONSE:
+        return frame[_FRAME_HEADER.size :]
     message = decode(frame)
     if not isinstance(message, Rejected):
         raise HandshakeInvalid("not the answer to a probe")
@@ -306,12 +306,12 @@ def decode_probe_answer(frame: bytes) -> bytes:
     raise HandshakeRefused(message.reason)
 
 
-def _kind(frame: bytes) -> int | None:
-    is_handshake = len(frame) >= _PREFIX.size and frame.startswith(_MAGIC)
-    return frame[_PREFIX.size - 1] if is_handshake else None
+def _frame_kind(frame: bytes) -> int | None:
+    is_handshake = len(frame) >= _FRAME_HEADER.size and frame.startswith(_MAGIC)
+    return frame[_FRAME_HEADER.size - 1] if is_handshake else None
 
 
-def late_refusal(frame: bytes) -> str | None:
+def decode_rejection(frame: bytes) -> str | None:
     """Return the reason if the frame is a ``Rejected``, otherwise None.
 
     Such a frame arrives after the handshake if the dialing side refuses the ``Welcome``.
@@ -323,7 +323,7 @@ def late_refusal(frame: bytes) -> str | None:
     return message.reason if isinstance(message, Rejected) else None
 
 
-def reply(hello: Hello, me: Welcome) -> Welcome:
+def build_welcome(hello: Hello, me: Welcome) -> Welcome:
     """Return this node's ``Welcome`` in a form that the sender of ``hello`` can decode."""
     return replace(me, feature=FEATURE_FIRST) if hello.feature == FEATURE_FIRST else me
 
@@ -372,7 +372,7 @@ def identity_mismatch(frame: bytes, identity: Identity) -> str:
     including a node, may connect as a client. Only nodes may send or answer a probe. A frame
     that is not a handshake claims no identity, so it passes.
     """
-    if _kind(frame) in (_PROBE, _PROBE_ANSWER):
+    if _frame_kind(frame) in (_PROBE, _PROBE_RESPONSE):
         is_node = identity.role is Role.NODE
         return "" if is_node else f"{identity} is not a node: only nodes may form or join a cluster"
     try:
@@ -425,7 +425,7 @@ def _compatibility_error(
     reason = _feature_error(member, remote.feature, feature)
     reason = reason or _machines_error(member, remote.machines, me, local.machines)
     if reason is None and feature >= FEATURE_ROLLBACK_DETECTION:
-        mismatches = fatal_differences(remote.settings, local.settings)
+        mismatches = find_fatal_mismatches(remote.settings, local.settings)
         reason = describe_mismatches(member.node, me, mismatches) if mismatches else None
     return reason
 
@@ -469,9 +469,9 @@ def _incarnation_error(member: Voter, incarnation: int) -> str:
     )
 
 
-def _frame(kind: int, fields: list[object], message: Hello | Welcome) -> bytes:
-    version = _VERSION_FIRST if message.feature == FEATURE_FIRST else PROTOCOL_VERSION
-    if version != _VERSION_FIRST:
+def _encode_frame(kind: int, fields: list[object], message: Hello | Welcome) -> bytes:
+    version = _INITIAL_VERSION if message.feature == FEATURE_FIRST else PROTOCOL_VERSION
+    if version != _INITIAL_VERSION:
         # Use only strings and numbers: earlier releases reject bytes, even in fields they ignore.
         batch, location_id = message.receiver_log_end
         optional: list[object] = [
@@ -483,7 +483,7 @@ def _frame(kind: int, fields: list[object], message: Hello | Welcome) -> bytes:
             optional.pop()
         fields = [*fields, message.feature, *optional]
     body: bytes = msgpack.packb(fields)
-    frame = _PREFIX.pack(_MAGIC, version, kind) + body
+    frame = _FRAME_HEADER.pack(_MAGIC, version, kind) + body
     if len(frame) > HANDSHAKE_BYTES_MAX:
         raise ValueError(f"a handshake of {len(frame)} bytes: too many members, or urls too long")
     return frame
@@ -497,7 +497,7 @@ _OPTIONAL_DEFAULTS: tuple[object, ...] = (FEATURE_FIRST, "", [], "")
 """Defaults for the optional fields that the sender omitted."""
 
 
-def _fields(body: bytes, count: int, version: int) -> tuple[list[object], _OptionalFields]:
+def _decode_fields(body: bytes, count: int, version: int) -> tuple[list[object], _OptionalFields]:
     """Return the ``count`` required fields, and the optional fields after them."""
     try:
         fields = msgpack.unpackb(
@@ -512,54 +512,54 @@ def _fields(body: bytes, count: int, version: int) -> tuple[list[object], _Optio
     except (ValueError, msgpack.UnpackException) as error:
         raise HandshakeInvalid(f"malformed: {error or type(error).__name__}") from error
     if isinstance(fields, list):
-        if version == _VERSION_FIRST and len(fields) == count:
+        if version == _INITIAL_VERSION and len(fields) == count:
             return fields, (FEATURE_FIRST, "", NO_LOG_END, "")
         # Fields after the settings come from a later release and are ignored.
-        if version != _VERSION_FIRST and len(fields) > count:
+        if version != _INITIAL_VERSION and len(fields) > count:
             feature, machines, receiver_log_end, settings = [
                 *fields[count:],
                 *_OPTIONAL_DEFAULTS[len(fields) - count :],
             ][:4]
             return fields[:count], (
-                max(FEATURE_FIRST, _number(feature)),
-                _text(machines, MACHINES_CHARS_MAX),
-                _log_end(receiver_log_end),
-                _text(settings, SETTINGS_CHARS_MAX),
+                max(FEATURE_FIRST, _require_int(feature)),
+                _require_str(machines, MACHINES_CHARS_MAX),
+                _parse_log_end(receiver_log_end),
+                _require_str(settings, SETTINGS_CHARS_MAX),
             )
     raise HandshakeInvalid("malformed: wrong number of fields")
 
 
-def _log_end(raw: object) -> LogEnd:
+def _parse_log_end(raw: object) -> LogEnd:
     if raw == []:
         return NO_LOG_END
     if not isinstance(raw, list) or len(raw) != 2:
         raise HandshakeInvalid("malformed: the end of a log is not a pair")
     try:
-        location_id = bytes.fromhex(_text(raw[1], 2 * LOCATION_ID_BYTES_MAX))
+        location_id = bytes.fromhex(_require_str(raw[1], 2 * LOCATION_ID_BYTES_MAX))
     except ValueError as error:
         raise HandshakeInvalid(f"malformed: {error}") from error
-    if not location_id or not _number(raw[0]):
+    if not location_id or not _require_int(raw[0]):
         raise HandshakeInvalid("malformed: the end of a log without a place or number")
-    return LogEnd(_number(raw[0]), location_id)
+    return LogEnd(_require_int(raw[0]), location_id)
 
 
-def _hello(fields: list[object], optional: _OptionalFields) -> Hello:
+def _parse_hello(fields: list[object], optional: _OptionalFields) -> Hello:
     cluster, kind, node, incarnation, boot, expected = fields
-    number = _number(kind)
+    number = _require_int(kind)
     if number not in (Kind.REPLICA.value, Kind.CLIENT.value):
         raise HandshakeInvalid(f"unknown kind of client {number}")
     return Hello(
-        _text(cluster, CLUSTER_CHARS_MAX),
+        _require_str(cluster, CLUSTER_CHARS_MAX),
         Kind(number),
-        _number(node),
-        _number(incarnation),
-        _number(boot),
-        _number(expected),
+        _require_int(node),
+        _require_int(incarnation),
+        _require_int(boot),
+        _require_int(expected),
         *optional,
     )
 
 
-def _welcome(fields: list[object], optional: _OptionalFields) -> Welcome:
+def _parse_welcome(fields: list[object], optional: _OptionalFields) -> Welcome:
     cluster, node, incarnation, boot, rows = fields
     members: dict[NodeId, str] = {}
     if not isinstance(rows, list):
@@ -567,25 +567,25 @@ def _welcome(fields: list[object], optional: _OptionalFields) -> Welcome:
     for row in rows:
         if not isinstance(row, list) or len(row) != 2:
             raise HandshakeInvalid("malformed: a member is not a pair")
-        members[_number(row[0])] = _text(row[1], URL_CHARS_MAX)
+        members[_require_int(row[0])] = _require_str(row[1], URL_CHARS_MAX)
     return Welcome(
-        _text(cluster, CLUSTER_CHARS_MAX),
-        _number(node),
-        _number(incarnation),
-        _number(boot),
+        _require_str(cluster, CLUSTER_CHARS_MAX),
+        _require_int(node),
+        _require_int(incarnation),
+        _require_int(boot),
         members,
         *optional,
     )
 
 
-def _number(value: object) -> int:
+def _require_int(value: object) -> int:
     # isinstance would accept a bool as an int.
     if type(value) is not int or not 0 <= value <= _NUMBER_MAX:
         raise HandshakeInvalid("malformed: not a number within 0..2**63-1")
     return value
 
 
-def _text(value: object, chars_max: int) -> str:
+def _require_str(value: object, chars_max: int) -> str:
     if not isinstance(value, str) or len(value) > chars_max:
         raise HandshakeInvalid(f"malformed: not a text of at most {chars_max} characters")
     return value

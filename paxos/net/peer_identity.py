@@ -19,14 +19,14 @@ from paxos.core.acl import PROVED_BY, THROUGH, is_name
 SCHEME = "paxos"
 NAME_CHARS_MAX = 64
 
-ANY = "any"
+WILDCARD_ID = "any"
 """In place of a node ID or a cluster ID, which are not known before a cluster forms by itself.
 
 Nodes trust each other anyway, and the handshake still checks their IDs and incarnations.
 """
 
 _NAME_PUNCTUATION = frozenset("._-@+")
-_NODE = "node "
+_NODE_PREFIX = "node "
 _IP_PATTERN = re.compile(r"[0-9*]+(\.[0-9*]*)+|[0-9a-f*]*(:[0-9a-f*]*)+", re.I).fullmatch
 _COMMON_NAME = "commonName"
 
@@ -50,7 +50,7 @@ class Identity:
 
     Attributes:
         role: The role, or None if the certificate is not accepted.
-        name: A node's ID or ``ANY``, or the name that was assigned.
+        name: A node's ID or ``WILDCARD_ID``, or the name that was assigned.
         ends: When the first certificate in its chain expires, in seconds since the Unix epoch.
         fault: Why the certificate is not accepted, or empty if it is.
         token: The hash of the token, if one was presented instead of a certificate.
@@ -89,17 +89,17 @@ class Identity:
 
     def is_node(self, node: int) -> bool:
         """Return whether this identity may act as ``node``."""
-        return self.role is Role.NODE and self.name in (str(node), ANY)
+        return self.role is Role.NODE and self.name in (str(node), WILDCARD_ID)
 
 
 def is_client_name(name: str) -> bool:
     """Whether a client may have this name. An external CA or a gateway could imitate a node's."""
-    return is_name(name) and not name.startswith(_NODE)
+    return is_name(name) and not name.startswith(_NODE_PREFIX)
 
 
 def node_name(node: int | str) -> str:
     """Return a node's name in ACL grants."""
-    return f"{_NODE}{node}"
+    return f"{_NODE_PREFIX}{node}"
 
 
 def uri(cluster: str, role: Role, name: str) -> str:
@@ -114,8 +114,8 @@ def check_name(role: Role, name: str) -> str:
         ValueError: The name is invalid.
     """
     if role is Role.NODE:
-        if name != ANY and not (name.isascii() and name.isdecimal() and name[0] != "0"):
-            raise ValueError(f"a node is named by its id, like 4, or {ANY}, not {name!r}")
+        if name != WILDCARD_ID and not (name.isascii() and name.isdecimal() and name[0] != "0"):
+            raise ValueError(f"a node is named by its id, like 4, or {WILDCARD_ID}, not {name!r}")
     elif not name or len(name) > NAME_CHARS_MAX or not all(map(_is_name_char, name)):
         punctuation = " ".join(sorted(_NAME_PUNCTUATION))
         raise ValueError(
@@ -155,14 +155,14 @@ def identify(certificate: Mapping[str, Any], cluster: str, names: Mapping[str, s
         names: Maps names from an external CA to identities. A key may have one ``*`` wildcard.
     """
     expires_at = ssl.cert_time_to_seconds(certificate["notAfter"])
-    cert_names = list(_names(certificate))
+    cert_names = list(_certificate_names(certificate))
     identities: dict[tuple[Role, str], None] = {}
     error = ""
     for kind, name in cert_names:
         if kind == "URI" and name.startswith(f"{SCHEME}://"):
             cert_cluster, _, rest = name.removeprefix(f"{SCHEME}://").partition("/")
             role_name, _, identity_name = rest.partition("/")
-            if cluster and cert_cluster not in (cluster, ANY):
+            if cluster and cert_cluster not in (cluster, WILDCARD_ID):
                 error = f"its certificate belongs to cluster {cert_cluster}, not {cluster}"
             elif role_name in {role.value for role in Role}:
                 identities[Role(role_name), identity_name] = None
@@ -188,12 +188,12 @@ def identify(certificate: Mapping[str, Any], cluster: str, names: Mapping[str, s
     return Identity(None, display_name, expires_at, error)
 
 
-def _names(certificate: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+def _certificate_names(certificate: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield the type and text of each subject alternative name (SAN), or else the common name."""
-    alternative = certificate.get("subjectAltName", ())
-    for kind, name in alternative:
+    alt_names = certificate.get("subjectAltName", ())
+    for kind, name in alt_names:
         yield kind, str(name)
-    if not alternative:
+    if not alt_names:
         for part in certificate.get("subject", ()):
             yield from ((key, str(value)) for key, value in part if key == _COMMON_NAME)
 

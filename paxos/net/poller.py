@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from paxos.transport import Channel
 
-YIELD_S = 0.005
+YIELD_INTERVAL_S = 0.005
 """With ``patience_s`` set, a busy poller yields to other tasks at this interval."""
 
 _READ = selectors.EVENT_READ
@@ -46,7 +46,7 @@ class _Registration:
         self.flush = flush
 
 
-class _Alarm:
+class _DeadlineTimer:
     """A timer whose deadline is cheap to postpone.
 
     A trio timeout around every wait would cost more than the wait itself. Instead, one task sleeps
@@ -59,15 +59,15 @@ class _Alarm:
     def __init__(self, callback: Callable[[], None]) -> None:
         self._callback = callback
         self._deadline = math.inf  # infinite after the timer has fired
-        self._sleep = trio.CancelScope()
+        self._sleep_scope = trio.CancelScope()
         self._cancel_scope = trio.CancelScope()
         trio.lowlevel.spawn_system_task(self._run)
 
     def set(self, deadline: float) -> None:
         """Fire at ``deadline``, replacing any previous deadline."""
         self._deadline = deadline
-        if deadline < self._sleep.deadline:  # comparing is cheaper than assigning
-            self._sleep.deadline = deadline
+        if deadline < self._sleep_scope.deadline:  # comparing is cheaper than assigning
+            self._sleep_scope.deadline = deadline
 
     def stop(self) -> None:
         """Stop the timer permanently."""
@@ -76,8 +76,8 @@ class _Alarm:
     async def _run(self) -> None:
         with self._cancel_scope:
             while True:
-                self._sleep = trio.CancelScope(deadline=self._deadline)
-                with self._sleep:
+                self._sleep_scope = trio.CancelScope(deadline=self._deadline)
+                with self._sleep_scope:
                     await trio.sleep_forever()
                 if self._deadline <= trio.current_time():
                     self._deadline = math.inf
@@ -101,16 +101,16 @@ class Poller:
         self.now: Callable[[], float] = trio.current_time
         """Reads trio's clock. Once a task has waited, it does so without looking up the run."""
         self._yielded_at = -math.inf  # when other tasks last had a chance to run
-        self._sockets: set[Channel] = set()  # channels that are registered in the selector
+        self._socket_channels: set[Channel] = set()  # channels that are registered in the selector
         self._task_channel: Channel | None = None  # the task-driven channel that was ready last
         self._selector = selectors.DefaultSelector()
         self._woken_channels: dict[Channel, None] = {}
         """Channels passed to ``wake`` since the last ``wait``, in order."""
         self._wakeup_pending = False
         """Whether ``wake`` was called without a channel, so that the next ``wait`` returns."""
-        self._sleeping = False
+        self._is_sleeping = False
         """Whether the waiting task may be asleep. If so, ``wake`` writes to the wake-up socket."""
-        self._alarm: _Alarm | None = None
+        self._timer: _DeadlineTimer | None = None
         self._wakeup_writer, self._wakeup_reader = socket.socketpair()
         for end in (self._wakeup_writer, self._wakeup_reader):
             end.setblocking(False)
@@ -127,16 +127,17 @@ class Poller:
             self._wakeup_pending = True
         else:
             self._woken_channels[channel] = None
-        # The order matters across threads: `ring` records the wake-up and then reads `_sleeping`,
-        # while `wait` sets `_sleeping` and then reads the wake-ups. At least one sees the other.
-        if self._sleeping:
+        # The order matters across threads: `ring` records the wake-up and then reads
+        # `_is_sleeping`, while `wait` sets `_is_sleeping` and then reads the wake-ups. At least one
+        # sees the other.
+        if self._is_sleeping:
             try:
-                self._sleeping = False
+                self._is_sleeping = False
                 self._wakeup_writer.send(b"\0")
             except BlockingIOError:
                 pass  # the socket is full of unread wake-ups, so the task will wake anyway
             except BaseException:
-                self._sleeping = True  # after Ctrl-C, the next caller must not skip the wake-up
+                self._is_sleeping = True  # after Ctrl-C, the next caller must not skip the wake-up
                 raise
 
     ring = wake  # the name in earlier releases
@@ -154,7 +155,7 @@ class Poller:
             flush: Called inside ``wait`` when the socket is writable, after ``want_writable``.
         """
         self._selector.register(sock, _READ, _Registration(channel, None, flush))
-        self._sockets.add(channel)
+        self._socket_channels.add(channel)
 
     def watch_readable(self, sock: socket.socket, readable: Callable[[], None]) -> None:
         """Register another socket. ``wait`` calls ``readable`` whenever the socket is readable."""
@@ -167,7 +168,7 @@ class Poller:
 
     def forget(self, sock: socket.socket) -> None:
         """Unregister ``sock``. Call it before closing the socket."""
-        self._sockets.discard(self._selector.unregister(sock).data.channel)
+        self._socket_channels.discard(self._selector.unregister(sock).data.channel)
 
     # --- waiting ------------------------------------------------------------------------------
 
@@ -175,7 +176,7 @@ class Poller:
         """Wait until a channel is ready, ``wake`` is called, or the deadline passes.
 
         This is a trio checkpoint, so a busy node does not starve other tasks. With ``patience_s``
-        set, a busy node yields only every ``YIELD_S``.
+        set, a busy node yields only every ``YIELD_INTERVAL_S``.
 
         Args:
             deadline: An absolute time on trio's clock, or ``math.inf`` for no deadline.
@@ -185,7 +186,7 @@ class Poller:
                 and a listed channel may turn out to have no complete frame yet.
         """
         ready: dict[Channel, None] = {}
-        self._sleeping = True
+        self._is_sleeping = True
         if self.now is trio.current_time:
             self.now = trio.lowlevel.current_clock().current_time
         now = self.now()
@@ -193,31 +194,31 @@ class Poller:
         timeout_s = self.patience_s
         if timeout_s and self._task_channel is not None and not self._task_channel.closed:
             timeout_s = 0.0
-        has_input = self._collect(ready, 0 if due else min(timeout_s, deadline - now))
+        has_input = self._poll_selector(ready, 0 if due else min(timeout_s, deadline - now))
         if has_input or due or self._woken_channels or self._wakeup_pending:
             # A checkpoint is much cheaper than sleeping and being woken immediately.
-            self._sleeping = False
-            if not timeout_s or now - self._yielded_at > YIELD_S:
+            self._is_sleeping = False
+            if not timeout_s or now - self._yielded_at > YIELD_INTERVAL_S:
                 self._yielded_at = now
                 await trio.lowlevel.checkpoint()
         else:
-            if self._alarm is None and deadline < math.inf:
-                self._alarm = _Alarm(self.wake)
-            if self._alarm is not None:
-                self._alarm.set(deadline)
+            if self._timer is None and deadline < math.inf:
+                self._timer = _DeadlineTimer(self.wake)
+            if self._timer is not None:
+                self._timer.set(deadline)
             await trio.lowlevel.wait_readable(self._selector.fileno())
-            self._sleeping, self._yielded_at = False, self.now()
-            self._collect(ready)
+            self._is_sleeping, self._yielded_at = False, self.now()
+            self._poll_selector(ready)
         self._wakeup_pending = False
         # Another thread may call `ring`, so iterate over a copy and delete entries one by one.
         for channel in list(self._woken_channels):
             del self._woken_channels[channel]
             ready[channel] = None
-            if channel not in self._sockets:
+            if channel not in self._socket_channels:
                 self._task_channel = channel
         return list(ready)
 
-    def _collect(self, ready: dict[Channel, None], timeout_s: float = 0) -> bool:
+    def _poll_selector(self, ready: dict[Channel, None], timeout_s: float = 0) -> bool:
         """Poll the selector for up to ``timeout_s``. Return whether any socket was ready."""
         keys = self._selector.select(timeout_s)
         for key, mask in keys:
@@ -243,9 +244,9 @@ class Poller:
 
     def close(self) -> None:
         """Release the selector and its registrations. Idempotent. Does not close any channel."""
-        self._sleeping = False
-        if self._alarm is not None:
-            self._alarm.stop()
+        self._is_sleeping = False
+        if self._timer is not None:
+            self._timer.stop()
         self._selector.close()
         self._wakeup_writer.close()
         self._wakeup_reader.close()

@@ -14,16 +14,16 @@ import sys
 
 from paxos.core.limits import Limits
 
-PYTHON = "python"
+PYTHON_VERSION_KEY = "python"
 
 STRICT_KEYS = ("alpha", "sessions_max", "session_requests_max")
 """If these differed, nodes would decide under different rules or return different results."""
 
-Difference = tuple[str, str, str]
+SettingMismatch = tuple[str, str, str]
 """A setting's key, the other node's value, and this node's value."""
 
 
-def settings_text(alpha: int, limits: Limits) -> str:
+def encode_settings(alpha: int, limits: Limits) -> str:
     """Return this node's settings, encoded for the handshake."""
     values = {
         "alpha": alpha,
@@ -31,20 +31,20 @@ def settings_text(alpha: int, limits: Limits) -> str:
         "session_requests_max": limits.session_requests_max,
         "snapshot_log_bytes": limits.snapshot_log_bytes,
         "snapshot_entries": limits.snapshot_entries,
-        PYTHON: "{}.{}".format(*sys.version_info),
+        PYTHON_VERSION_KEY: "{}.{}".format(*sys.version_info),
     }
     return " ".join(f"{key}={value}" for key, value in values.items())
 
 
-def differences(remote: str, local: str) -> list[Difference]:
+def find_mismatches(remote: str, local: str) -> list[SettingMismatch]:
     """Return the settings that differ, ignoring those that only one side sent."""
     other, own = _parse(remote), _parse(local)
     return [(key, other[key], own[key]) for key in own if other.get(key, own[key]) != own[key]]
 
 
-def fatal_differences(remote: str, local: str) -> list[Difference]:
+def find_fatal_mismatches(remote: str, local: str) -> list[SettingMismatch]:
     """Return the differences for which a member must be refused."""
-    return [each for each in differences(remote, local) if each[0] in STRICT_KEYS]
+    return [each for each in find_mismatches(remote, local) if each[0] in STRICT_KEYS]
 
 
 def _parse(text: str) -> dict[str, str]:

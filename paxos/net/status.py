@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     pass
 
 
-MEMBERSHIP_UPDATE = 0
+MEMBERSHIP_UPDATE_ID = 0
 """The request number of an unsolicited ``StatusAnswer`` that announces a membership change.
 
 Clients of earlier releases ignore it, because it matches none of their requests.

@@ -19,12 +19,12 @@ def normalize_url(url: str) -> str:
     return f"{parts.scheme}://{parts.netloc.lower()}{parts.path.rstrip('/')}"
 
 
-def without_secrets(url: str) -> str:
+def redact_url(url: str) -> str:
     """Remove the user, password and query, which the URL of a custom transport may have."""
     return re.sub(r"(?<=://)[^/]*@|[?#].*", "", url)
 
 
-def distinct(urls: Iterable[str]) -> tuple[str, ...]:
+def deduplicate_urls(urls: Iterable[str]) -> tuple[str, ...]:
     """Remove duplicate addresses, keeping the order and the first spelling of each."""
     unique: dict[str, str] = {}
     for url in urls:

@@ -19,7 +19,7 @@ from typing import Any, BinaryIO, Protocol
 
 import trio
 
-from paxos.client.admin.backup import acknowledged_through, wait_for_snapshot
+from paxos.client.admin.backup import required_backup_slot, wait_for_snapshot
 from paxos.client.admin.discovery import DiscoveryResult
 from paxos.client.admin.requests import AdminRefused
 from paxos.codec.snapshot import SnapshotInvalid, read, verify
@@ -31,14 +31,14 @@ from paxos.core.snapshot import Snapshot, SnapshotHead
 from paxos.errors import NoReplicaReachable, RequestRefused
 from paxos.operations import membership_plans as plans
 from paxos.operations.membership_plans import DirectoryTaken
-from paxos.storage.disk import create_private, flush_and_fsync, rename_durably
+from paxos.storage.disk import create_private_file, flush_and_fsync, rename_durably
 
 BACKUP_FORMAT = 1
 DIGEST_BYTES = 16
 HEADER_BYTES_MAX = 1024 * 1024
 """Maximum length of the JSON line, which includes a cluster file."""
 READ_BYTES = 1024 * 1024
-ATTEMPTS = 3
+DOWNLOAD_ATTEMPTS_MAX = 3
 """Maximum number of attempts when the node replaces its snapshot during the download."""
 STALL_TIMEOUT_S = 30.0
 """How long to wait for a lagging node that makes no progress."""
@@ -196,43 +196,45 @@ def verify_backup(path: Path, progress: Progress | None = None) -> tuple[Backup,
 # --- writing ------------------------------------------------------------------------------------
 
 
-class _Writer:
+class _BackupWriter:
     """A backup that is being written under a temporary name."""
 
     def __init__(self, path: Path, head: BackupHeader, progress: Progress | None) -> None:
         self._path = path
-        self._head = head
+        self._header = head
         self._progress = progress
-        self._written = 0
+        self._bytes_written = 0
         self._digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
-        self._temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}.tmp")
-        self._file: BinaryIO = create_private(self._temporary)
-        self._put(_MAGIC + json.dumps(asdict(head), separators=(",", ":")).encode() + b"\n")
+        self._temp_path = path.with_name(f".{path.name}.{secrets.token_hex(4)}.tmp")
+        self._file: BinaryIO = create_private_file(self._temp_path)
+        self._write_and_hash(
+            _MAGIC + json.dumps(asdict(head), separators=(",", ":")).encode() + b"\n"
+        )
 
-    def _put(self, data: bytes) -> None:
+    def _write_and_hash(self, data: bytes) -> None:
         self._file.write(data)
         self._digest.update(data)
 
     def write(self, data: bytes) -> None:
         """Append snapshot data."""
-        self._put(data)
-        self._written += len(data)
+        self._write_and_hash(data)
+        self._bytes_written += len(data)
         if self._progress is not None:
-            self._progress(self._written, self._head.size)
+            self._progress(self._bytes_written, self._header.size)
 
     def finish(self) -> None:
         """Fsync and verify the file, then rename it to its final name."""
         self._file.write(self._digest.digest())
         flush_and_fsync(self._file)
         self._file.close()
-        verify_backup(self._temporary)
+        verify_backup(self._temp_path)
         _check_absent(self._path)
-        rename_durably(self._temporary, self._path)
+        rename_durably(self._temp_path, self._path)
 
     def discard(self) -> None:
         """Delete the temporary file, if it still exists."""
         self._file.close()
-        self._temporary.unlink(missing_ok=True)
+        self._temp_path.unlink(missing_ok=True)
 
 
 def _check_absent(path: Path) -> None:
@@ -276,11 +278,11 @@ async def take_backup(
     required_slot = await _required_slot(cluster, discovery, node)
     cluster_id = next(iter(discovery.documents.values()))["cluster_id"]
     last_error: AdminRefused | NoReplicaReachable | None = None
-    for member in _sources(discovery, node):
+    for member in _source_members(discovery, node):
         template = BackupHeader(cluster_id, member.node, version, 0, 0, "", cluster_file)
         try:
             source = member._replace(url=discovery.url_of(member))
-            return await _back_up_from(cluster, source, required_slot, path, template, progress)
+            return await _back_up_member(cluster, source, required_slot, path, template, progress)
         except (AdminRefused, NoReplicaReachable) as error:
             last_error = error
     if last_error is not None:
@@ -288,18 +290,18 @@ async def take_backup(
     raise NoReplicaReachable("no member that stores the state responded")
 
 
-def _sources(discovery: DiscoveryResult, node: int | None) -> list[Member]:
+def _source_members(discovery: DiscoveryResult, node: int | None) -> list[Member]:
     """Return the members to back up from, in order of preference."""
     configuration = discovery.governing.configuration
     if node is not None:
         return [plans.require_member(configuration, node)]
-    usable = []
+    candidates = []
     for member in configuration.members:
         document = discovery.of(member)
         if document is not None and member.part is not Part.WITNESS:
             is_leader = member.node == discovery.leader
-            usable.append((is_leader, -document["applied_through"], member))
-    return [member for _, _, member in sorted(usable)]
+            candidates.append((is_leader, -document["applied_through"], member))
+    return [member for _, _, member in sorted(candidates)]
 
 
 async def _required_slot(
@@ -307,7 +309,7 @@ async def _required_slot(
 ) -> Slot:
     """Return the lowest slot that the backup must include."""
     try:
-        return await acknowledged_through(
+        return await required_backup_slot(
             discovery.decided_through, cluster.barrier, has_explicit_node=node is not None
         )
     except RequestRefused as error:
@@ -317,7 +319,7 @@ async def _required_slot(
         ) from error
 
 
-async def _back_up_from(
+async def _back_up_member(
     cluster: BackupSource,
     member: Member,
     required_slot: Slot,
@@ -326,14 +328,14 @@ async def _back_up_from(
     progress: Progress | None,
 ) -> BackupHeader:
     take_snapshot = partial(cluster.take_snapshot, member.url)
-    attempts = ATTEMPTS
+    attempts = DOWNLOAD_ATTEMPTS_MAX
     while True:
         name = await wait_for_snapshot(
             required_slot, take_snapshot, f"node {member.node}", STALL_TIMEOUT_S
         )
         head = replace(template, through=name.through, size=name.size, digest=name.digest.hex())
         try:
-            await _fetch(cluster, member, name, path, head, progress)
+            await _download_snapshot(cluster, member, name, path, head, progress)
         except LookupError as error:
             attempts -= 1
             if attempts == 0:
@@ -344,7 +346,7 @@ async def _back_up_from(
             return head
 
 
-async def _fetch(
+async def _download_snapshot(
     cluster: BackupSource,
     member: Member,
     name: SnapshotName,
@@ -352,7 +354,7 @@ async def _fetch(
     head: BackupHeader,
     progress: Progress | None,
 ) -> None:
-    writer = _Writer(path, head, progress)
+    writer = _BackupWriter(path, head, progress)
     try:
         await cluster.fetch_snapshot(member.url, name, writer.write)
         await trio.to_thread.run_sync(writer.finish)

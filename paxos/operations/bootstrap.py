@@ -26,7 +26,7 @@ from pathlib import Path
 
 from paxos import cluster as cluster_file
 from paxos.cluster import FILE_NAME, ClusterFile, NodeEntry, StorageKind
-from paxos.cluster.http_addresses import with_consecutive_ports, with_http
+from paxos.cluster.http_addresses import with_consecutive_ports, with_http_address
 from paxos.cluster.machines import MachineInvalid, load_machines
 from paxos.cluster.storage import open_storage
 from paxos.codec.snapshot import encode, read
@@ -36,19 +36,19 @@ from paxos.core.errors import ensure
 from paxos.core.messages import SnapshotName
 from paxos.core.serving import hooks, roster
 from paxos.core.serving.sessions import SessionTable
-from paxos.core.serving.versions import VERSIONS, ActiveVersion, Versions
-from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotPart
+from paxos.core.serving.versions import VERSIONS_SECTION, ActiveVersion, VersionRegistry
+from paxos.core.snapshot import SESSIONS_SECTION, Snapshot, SnapshotPart
 from paxos.core.state_machine import Numbered, StateMachine, supported_versions
 from paxos.operations.membership_plans import DirectoryTaken
-from paxos.security.authority import ADMINISTRATOR, DIRECTORY, INITIAL_SETTINGS, Authority
-from paxos.storage.disk import create_private
+from paxos.security.authority import INITIAL_ADMIN_NAME, INITIAL_SETTINGS, TLS_DIRECTORY, Authority
+from paxos.storage.disk import create_private_file
 
 SESSION_IDS_SKIPPED = 2**32
 """The number of session IDs that the new cluster skips.
 
 It exceeds the number that the old cluster could have issued after the snapshot.
 """
-STATE_NAME = "state.tmp"
+STATE_FILE_NAME = "state.tmp"
 
 Progress = Callable[[int, int], None]
 
@@ -76,7 +76,7 @@ class BootstrapPlan:
     http: str | None = None
 
 
-def bootstrap_from(
+def bootstrap_from_snapshot(
     state: Snapshot, plan: BootstrapPlan, progress: Progress | None = None
 ) -> ClusterFile:
     """Bootstrap a cluster whose log starts from ``state``. On failure, its files are deleted.
@@ -121,7 +121,7 @@ def bootstrap_from(
     text = cluster_file.dump(replace(draft, nodes=_assign_http_addresses(nodes, plan)))
     cluster = cluster_file.parse(text, draft.path)
     directory.mkdir(parents=True, exist_ok=True)
-    state_path = directory / STATE_NAME
+    state_path = directory / STATE_FILE_NAME
     try:
         size = _write_state(cluster, state, state_path, plan.acl)
         for entry in cluster.nodes:
@@ -136,7 +136,7 @@ def bootstrap_from(
     except BaseException:
         for entry in cluster.nodes:
             shutil.rmtree(cluster.data_directory(entry.id), ignore_errors=True)
-        shutil.rmtree(directory / DIRECTORY, ignore_errors=True)
+        shutil.rmtree(directory / TLS_DIRECTORY, ignore_errors=True)
         state_path.unlink(missing_ok=True)
         cluster.path.unlink(missing_ok=True)
         raise
@@ -154,7 +154,7 @@ def _assign_http_addresses(
         return with_consecutive_ports(nodes, template.serving.http)
     entries = list(nodes)
     for index, entry in enumerate(nodes):
-        entries[index] = with_http(
+        entries[index] = with_http_address(
             entry, template, entries[:index] + entries[index + 1 :], entry.id
         )
     return tuple(entries)
@@ -168,7 +168,7 @@ def _write_state(cluster: ClusterFile, state: Snapshot, path: Path, acl: AccessC
     initial = Governing(1, cluster.configurations().latest)
     head = state.head._replace(governing=(initial,))
     size = 0
-    with create_private(path) as file:
+    with create_private_file(path) as file:
         for chunk in encode(Snapshot(head, lambda: _initial_parts(cluster, state, acl))):
             size += file.write(chunk)
     return size
@@ -179,15 +179,19 @@ def _initial_parts(
 ) -> Iterator[SnapshotPart]:
     """Yield the parts of the initial snapshot. Newly added state machines start empty."""
     machines = load_machines(cluster.machines)
-    remaining, versions = sorted(machines), Versions(machines)
-    old_parts = _without_sessions(state, acl, cluster.tls is not None)
-    for section, parts in groupby(_with_roster(old_parts, machines), key=attrgetter("section")):
-        while section not in (SESSIONS, ACCESS, VERSIONS) and remaining and remaining[0] < section:
+    remaining, versions = sorted(machines), VersionRegistry(machines)
+    old_parts = _strip_sessions(state, acl, cluster.tls is not None)
+    for section, parts in groupby(_extend_roster(old_parts, machines), key=attrgetter("section")):
+        while (
+            section not in (SESSIONS_SECTION, ACCESS, VERSIONS_SECTION)
+            and remaining
+            and remaining[0] < section
+        ):
             name = remaining.pop(0)
             yield from _new_machine_parts(name, machines[name])
-        if section == VERSIONS:
+        if section == VERSIONS_SECTION:
             versions.restore(part.chunk for part in parts)
-            yield from (SnapshotPart(VERSIONS, chunk) for chunk in versions.capture())
+            yield from (SnapshotPart(VERSIONS_SECTION, chunk) for chunk in versions.capture())
         elif remaining and remaining[0] == section:
             if state.head.results_digest:  # before the first batch, no version is in force
                 versions.adopt(section, state.head.through)
@@ -198,22 +202,22 @@ def _initial_parts(
         yield from _new_machine_parts(name, machines[name])
 
 
-def _with_roster(parts: Iterator[SnapshotPart], names: Iterable[str]) -> Iterator[SnapshotPart]:
+def _extend_roster(parts: Iterator[SnapshotPart], names: Iterable[str]) -> Iterator[SnapshotPart]:
     """Yield a snapshot's parts, with ``names`` added to its roster."""
-    versions, chunks = Versions({}), []
+    versions, chunks = VersionRegistry({}), []
     for part in parts:
-        if part.section == VERSIONS:
+        if part.section == VERSIONS_SECTION:
             chunks.append(part.chunk)
-        elif part.section in (SESSIONS, ACCESS):
+        elif part.section in (SESSIONS_SECTION, ACCESS):
             yield part
         else:
             parts = chain([part], parts)
             break
     versions.restore(chunks)
-    previous = versions.active.get(roster.ROSTER)
-    names = {*names, *(roster.names_in(previous.entry) if previous else ())}
-    versions.active[roster.ROSTER] = ActiveVersion(roster.entry(0, names), 0)
-    yield from (SnapshotPart(VERSIONS, chunk) for chunk in versions.capture())
+    previous = versions.active.get(roster.ROSTER_NAME)
+    names = {*names, *(roster.decode_roster(previous.entry) if previous else ())}
+    versions.active[roster.ROSTER_NAME] = ActiveVersion(roster.make_entry(0, names), 0)
+    yield from (SnapshotPart(VERSIONS_SECTION, chunk) for chunk in versions.capture())
     yield from parts
 
 
@@ -250,29 +254,30 @@ def _snapshot_parts(name: str, machine: StateMachine) -> Iterator[SnapshotPart]:
         raise
     except Exception as error:
         raise MachineInvalid(
-            f"state machine {name!r} cannot take a snapshot: {hooks.summary(error)}. Correct"
+            f"state machine {name!r} cannot take a snapshot: {hooks.summarize_error(error)}."
+            " Correct"
             " snapshot() and repeat the command"
         ) from error
 
 
-def _without_sessions(
+def _strip_sessions(
     state: Snapshot, acl: AccessControlList, is_secure: bool
 ) -> Iterator[SnapshotPart]:
     for section, parts in groupby(state.parts(), key=attrgetter("section")):
         if section == ACCESS:
             acl.restore(part.chunk for part in parts)
             if is_secure:
-                acl.name_administrator(ADMINISTRATOR)
+                acl.name_administrator(INITIAL_ADMIN_NAME)
                 yield from (SnapshotPart(ACCESS, chunk) for chunk in acl.capture([]))
             continue
-        if section != SESSIONS:
+        if section != SESSIONS_SECTION:
             yield from parts
             continue
         table = SessionTable(1)
         table.restore(part.chunk for part in parts)
         table.clear(SESSION_IDS_SKIPPED)
         for chunk in table.chunks():
-            yield SnapshotPart(SESSIONS, chunk)
+            yield SnapshotPart(SESSIONS_SECTION, chunk)
 
 
 def _open_snapshot(path: Path, size: int) -> Snapshot:

@@ -139,7 +139,7 @@ class Changes:
         for _ in range(RACES_MAX):
             latest = (await self._cluster.survey()).governing.configuration
             planned = plan(latest)
-            if plans.same_members(latest, planned):
+            if plans.equal_except_version(latest, planned):
                 # Already decided, perhaps by an interrupted run. Wait until it is settled.
                 planned = latest
             try:
@@ -180,7 +180,7 @@ class Changes:
         """
         for _ in range(RACES_MAX):
             latest = (await self._cluster.survey()).governing.configuration
-            node = self._directory(file, latest, joining, instead_of)
+            node = self._prepare_directory(file, latest, joining, instead_of)
             member = node.member(joining.priority)
             existing = latest.member(member.node)
             if existing is None or existing.voter != member.voter:
@@ -221,42 +221,42 @@ class Changes:
             CatchUpTimeout: The witness did not respond in time.
         """
         latest = (await self._cluster.survey()).governing.configuration
-        node = self._directory(file, latest, joining, instead_of)
+        node = self._prepare_directory(file, latest, joining, instead_of)
         self._watcher.joined(node)
         member = node.member(joining.priority)
         await self.wait_caught_up([member])
         return member
 
-    def _directory(
+    def _prepare_directory(
         self,
         file: ClusterFile,
         latest: Configuration,
-        joining: JoinRequest,
+        request: JoinRequest,
         replaces: NodeId | None,
     ) -> NewNode:
         """Return the new node, reusing its directory from an earlier run or creating it."""
-        is_witness = joining.part is Part.WITNESS
-        node = load_directory(file, joining.directory)
+        is_witness = request.part is Part.WITNESS
+        node = load_directory(file, request.directory)
         if node is None:
-            _check_url_unused(latest, joining.url, replaces)
+            _check_url_unused(latest, request.url, replaces)
             return make_directory(
                 file,
                 latest,
-                joining.directory,
-                joining.url,
+                request.directory,
+                request.url,
                 is_witness=is_witness,
                 replaces=replaces,
             )
         if (node.member().part is Part.WITNESS) != is_witness:
             article = "not a" if is_witness else "a"
             raise PlanRefused(
-                f"{joining.directory} was created for a node that is {article} witness",
+                f"{request.directory} was created for a node that is {article} witness",
                 "Choose an empty directory, or request the same role as before.",
             )
-        if node.entry.url.rstrip("/") != joining.url.rstrip("/"):
+        if node.entry.url.rstrip("/") != request.url.rstrip("/"):
             raise PlanRefused(
-                f"{joining.directory} was created for node {node.entry.id} at {node.entry.url},"
-                f" not at {joining.url}",
+                f"{request.directory} was created for node {node.entry.id} at {node.entry.url},"
+                f" not at {request.url}",
                 f"Use that URL to resume. Otherwise run `paxos member remove {node.entry.id}` if"
                 " the node has joined, and choose an empty directory.",
             )
@@ -333,7 +333,7 @@ class Changes:
         for joining in joinings:
             if joining.part is Part.WITNESS:
                 witness = await self.prepare_witness(file, joining)
-                await self.apply(partial(_with_witness, witness=witness, quorums=quorums))
+                await self.apply(partial(_plan_add_witness, witness=witness, quorums=quorums))
         joined = {
             (await self.join(file, each)).node: (each.part, each.priority)
             for each in joinings
@@ -373,7 +373,7 @@ class Changes:
                         part=part, priority=member.priority if priority is None else priority
                     )
                 )
-            return plans.with_changed(latest, changed, quorums)
+            return plans.with_updated_members(latest, changed, quorums)
 
         # Validate the plan now instead of after hours of catching up.
         latest = (await self._cluster.survey()).governing.configuration
@@ -403,7 +403,7 @@ class Changes:
             return await self.settle()
         plans.without_members(latest, nodes, quorums)
         if any(plans.require_member(latest, node).part for node in nodes):
-            await self.apply(lambda current: plans.with_demoted(current, nodes, quorums))
+            await self.apply(lambda current: plans.with_demoted_members(current, nodes, quorums))
         return await self.apply(
             lambda current: plans.without_members(current, _remaining_members(current, nodes))
         )
@@ -427,13 +427,15 @@ class Changes:
         successors: dict[NodeId, Member] = {}
         for old, joining in joinings.items():
             if old_members[old].part is Part.WITNESS:
-                as_witness = replace(joining, part=Part.WITNESS)
-                successors[old] = await self.prepare_witness(file, as_witness, old)
-                await self.apply(partial(plans.with_replaced, successors={old: successors[old]}))
+                witness_request = replace(joining, part=Part.WITNESS)
+                successors[old] = await self.prepare_witness(file, witness_request, old)
+                await self.apply(
+                    partial(plans.with_replacements, successors={old: successors[old]})
+                )
             else:
                 successors[old] = await self.join(file, joining, old)
         await self.wait_caught_up(list(successors.values()))
-        await self.apply(lambda current: plans.with_replaced(current, successors))
+        await self.apply(lambda current: plans.with_replacements(current, successors))
         return await self.apply(
             lambda current: plans.without_members(current, _remaining_members(current, joinings))
         )
@@ -443,7 +445,7 @@ class Changes:
         return await self.apply(lambda current: current)
 
 
-def _with_witness(
+def _plan_add_witness(
     configuration: Configuration, witness: Member, quorums: QuorumChoice
 ) -> Configuration:
     if configuration.member(witness.node) == witness:

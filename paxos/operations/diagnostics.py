@@ -9,11 +9,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from paxos.core.config import FEATURE_OWNERS, FEATURE_QUOTAS, FEATURE_VERSIONS
-from paxos.net.handshake import MISMATCH_SUFFIX, ROLLBACK_PREFIX, WAITING
+from paxos.net.handshake import MISMATCH_SUFFIX, ROLLBACK_PREFIX, WAITING_PREFIX
 from paxos.operations.machine_versions import machine_versions
 from paxos.operations.status import NodeResponse, describe_divergence
 
-QUOTA_WARNING = 0.8
+QUOTA_WARNING_RATIO = 0.8
 """The fraction of a state quota above which a warning is reported."""
 
 _EDGE_REMEDIES = {
@@ -36,18 +36,18 @@ class Diagnostic(NamedTuple):
     is_urgent: bool = False
 
 
-def diagnose(document: Mapping[str, Any], answers: Sequence[NodeResponse]) -> list[Diagnostic]:
+def diagnose(document: Mapping[str, Any], responses: Sequence[NodeResponse]) -> list[Diagnostic]:
     """Return the diagnostics of a cluster, urgent ones first.
 
     Args:
         document: The result of ``status.cluster_document``.
-        answers: The node responses from which the document was built.
+        responses: The node responses from which the document was built.
     """
     diagnostics = [
-        *_check_cluster(document, answers),
+        *_check_cluster(document, responses),
         *_check_limits(document),
         *_check_versions(document),
-        *_check_nodes(answers),
+        *_check_nodes(responses),
     ]
     return sorted(diagnostics, key=lambda each: not each.is_urgent)
 
@@ -65,11 +65,11 @@ def check_divergence(document: Mapping[str, Any]) -> Diagnostic | None:
 
 
 def _check_cluster(
-    document: Mapping[str, Any], answers: Sequence[NodeResponse]
+    document: Mapping[str, Any], responses: Sequence[NodeResponse]
 ) -> Iterator[Diagnostic]:
     nodes = [node for node in document["nodes"] if node["reachable"]]
     members = {each["node"]: each for each in (document["configuration"] or {}).get("members", ())}
-    unreachable = {answer.node: answer for answer in answers if answer.document is None}
+    unreachable = {response.node: response for response in responses if response.document is None}
     # An edge lacks a leader only while its disk is full, which is reported separately.
     if not any(node["role"] == "leader" or node["is_edge"] for node in nodes):
         remedy = (
@@ -81,9 +81,9 @@ def _check_cluster(
     reachable = {node["node"] for node in nodes}
     for node in sorted(members.keys() - reachable):
         unreachable.setdefault(node, NodeResponse(members[node].get("url", ""), node, None, ""))
-    for node, answer in unreachable.items():
+    for node, response in unreachable.items():
         role = members.get(node, {}).get("part", "")
-        yield _unreachable(answer, role)
+        yield _diagnose_unreachable(response, role)
 
 
 def _check_limits(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
@@ -101,7 +101,7 @@ def _check_limits(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
     latest = max(nodes, key=lambda node: (bool(node["quotas"]), node["applied_through"]))
     for machine, usage in (latest["quotas"] or {}).items():
         fraction = usage["state_bytes"] / usage["state_bytes_max"]
-        if fraction > QUOTA_WARNING:
+        if fraction > QUOTA_WARNING_RATIO:
             is_full = fraction >= 1 and feature >= FEATURE_QUOTAS
             yield Diagnostic(
                 f"state machine {machine} uses {fraction:.0%} of its quota"
@@ -140,23 +140,23 @@ def _check_versions(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
             )
         elif is_behind or machine.latest["disabled"]:
             pending = [f"version {machine.newest}"] * is_behind + machine.latest["disabled"]
-            down = ", ".join(map(str, machine.unreachable))
+            unreachable_text = ", ".join(map(str, machine.unreachable))
             yield Diagnostic(
                 f"state machine {name}: not in force yet: {', '.join(pending)}",
                 "deploy the same code on every member"
-                + (f", and start or remove node {down}" if down else ""),
+                + (f", and start or remove node {unreachable_text}" if unreachable_text else ""),
             )
 
 
-def _unreachable(answer: NodeResponse, role: str) -> Diagnostic:
-    node, url = answer.node, answer.url
+def _diagnose_unreachable(response: NodeResponse, role: str) -> Diagnostic:
+    node, url = response.node, response.url
     label = url if node is None else f"{role or 'node'} {node}"
-    reason = answer.reason.removeprefix(f"{url}: ")
+    reason = response.reason.removeprefix(f"{url}: ")
     text = (f"{label} is unreachable") + (f" at {url}" * (node is not None) if url else "")
     return Diagnostic(
         f"{text}: {reason}" if reason else text,
         ""
-        if node is None or reason.startswith(WAITING)
+        if node is None or reason.startswith(WAITING_PREFIX)
         else (
             "start it as before, with its peer list (it replaces lost data itself) or with"
             f" `paxos serve --node {node}` (if its data is lost: `paxos member replace {node} --url"
@@ -166,13 +166,13 @@ def _unreachable(answer: NodeResponse, role: str) -> Diagnostic:
     )
 
 
-def _check_nodes(answers: Sequence[NodeResponse]) -> Iterator[Diagnostic]:
-    for answer in answers:
-        if answer.document is not None:
-            edge = answer.document.get("edge")
-            name = f"edge {edge['site']}".rstrip() if edge else f"node {answer.document['node']}"
-            for finding in check_node(answer.document):
-                yield finding._replace(text=f"{name}: {finding.text}")
+def _check_nodes(responses: Sequence[NodeResponse]) -> Iterator[Diagnostic]:
+    for response in responses:
+        if response.document is not None:
+            edge = response.document.get("edge")
+            name = f"edge {edge['site']}".rstrip() if edge else f"node {response.document['node']}"
+            for diagnostic in check_node(response.document):
+                yield diagnostic._replace(text=f"{name}: {diagnostic.text}")
 
 
 def check_edge(edge: Mapping[str, Any]) -> Iterator[Diagnostic]:
@@ -204,10 +204,10 @@ def check_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
         )
     if document.get("damage"):
         ranges = ", ".join(f"{first} to {last}" for first, last in document["unknown"])
-        affected = (f"; affected slots: {ranges}") if ranges else ""
+        affected_slots = (f"; affected slots: {ranges}") if ranges else ""
         count = len(document["damage"])
         yield Diagnostic(
-            f"corruption in {count} place{'s' * (count > 1)}, repair in progress{affected}",
+            f"corruption in {count} place{'s' * (count > 1)}, repair in progress{affected_slots}",
             f"run `paxos scrub --node {node}` on its host for details; replace the disk if this"
             " recurs",
         )

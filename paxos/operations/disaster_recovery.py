@@ -19,7 +19,7 @@ from pathlib import Path
 from paxos import codec
 from paxos.cluster import ClusterFile
 from paxos.cluster.machines import load_machines
-from paxos.cluster.replay_check import SCHEMAS_NAME, check_values
+from paxos.cluster.replay_check import SCHEMAS_FILE_NAME, check_values
 from paxos.core.config import Configuration, Governing
 from paxos.core.consensus.records import Held, replay
 from paxos.core.consensus.value import Value
@@ -111,7 +111,7 @@ class RecoveredState:
             state.
         values: The values of the consecutive slots after the snapshot, in order.
         decided_through: All slots through this one are known to be decided.
-        dropped: Slots that have a value but are discarded because an earlier slot is missing.
+        dropped_slots: Slots that have a value but are discarded because an earlier slot is missing.
         active_configurations: The configurations that are active after the recovered slots.
     """
 
@@ -119,30 +119,30 @@ class RecoveredState:
     base: RecoverySource | None
     values: dict[Slot, Value]
     decided_through: Slot
-    dropped: tuple[Slot, ...]
+    dropped_slots: tuple[Slot, ...]
     active_configurations: tuple[Configuration, ...]
 
     @property
     def through(self) -> Slot:
         """The last slot that the recovered state includes."""
-        return max(self.values, default=self.base_through)
+        return max(self.values, default=self.base_slot)
 
     @property
-    def base_through(self) -> Slot:
+    def base_slot(self) -> Slot:
         """The slot of the base snapshot, or 0 if there is none."""
         return 0 if self.base is None or self.base.snapshot is None else self.base.snapshot.through
 
     @property
-    def accepted_only(self) -> tuple[Slot, ...]:
+    def undecided_slots(self) -> tuple[Slot, ...]:
         """The recovered slots after ``decided_through``, which may never have been chosen."""
         return tuple(slot for slot in self.values if slot > self.decided_through)
 
     @property
-    def missing(self) -> tuple[NodeId, ...]:
+    def missing_nodes(self) -> tuple[NodeId, ...]:
         """The members with no surviving directory."""
-        present = {source.voter for source in self.sources}
+        present_voters = {source.voter for source in self.sources}
         members = {member for each in self.active_configurations for member in each.members}
-        return tuple(sorted({each.node for each in members if each.voter not in present}))
+        return tuple(sorted({each.node for each in members if each.voter not in present_voters}))
 
     @property
     def has_quorum(self) -> bool:
@@ -153,25 +153,25 @@ class RecoveredState:
         """
         if self._is_state_missing:
             return False
-        eligible = {
+        eligible_voters = {
             source.voter
             for source in self.sources
             if source.damage is None or not source.damage.hides_promise
         }
         return all(
-            each.quorums.is_phase1(eligible) and each.quorums.is_phase2(eligible)
+            each.quorums.is_phase1(eligible_voters) and each.quorums.is_phase2(eligible_voters)
             for each in self.active_configurations
         )
 
     @property
     def may_lose_writes(self) -> bool:
         """Whether an acknowledged write may be missing from the recovered state."""
-        intact = {source.voter for source in self.sources if source.is_complete}
+        intact_voters = {source.voter for source in self.sources if source.is_complete}
         has_lost_quorum = any(
-            each.quorums.is_phase2(each.quorums.voters - intact)
+            each.quorums.is_phase2(each.quorums.voters - intact_voters)
             for each in self.active_configurations
         )
-        return has_lost_quorum or bool(self.dropped) or self._is_state_missing
+        return has_lost_quorum or bool(self.dropped_slots) or self._is_state_missing
 
     @property
     def _is_state_missing(self) -> bool:
@@ -184,11 +184,11 @@ def merge_sources(file: ClusterFile, sources: Sequence[RecoverySource]) -> Recov
     Raises:
         PlanRefused: The directories contain no state.
     """
-    base = _base(sources)
+    base = _choose_base_source(sources)
     configurations = file.configurations()
     through = 0
     if base is not None:
-        head = _snapshot_of(base).head
+        head = _open_source_snapshot(base).head
         through = head.through
         configurations.install(head.governing)
     entries = _merge_entries(sources)
@@ -212,12 +212,12 @@ def merge_sources(file: ClusterFile, sources: Sequence[RecoverySource]) -> Recov
         base=base,
         values=values,
         decided_through=decided_through,
-        dropped=tuple(sorted(slot for slot in entries if slot > through)),
+        dropped_slots=tuple(sorted(slot for slot in entries if slot > through)),
         active_configurations=configurations.live(through),
     )
 
 
-def _base(sources: Sequence[RecoverySource]) -> RecoverySource | None:
+def _choose_base_source(sources: Sequence[RecoverySource]) -> RecoverySource | None:
     """Return the survivor with the latest snapshot, ignoring witnesses' stateless snapshots."""
 
     def latest(source: RecoverySource) -> SnapshotName:
@@ -226,7 +226,7 @@ def _base(sources: Sequence[RecoverySource]) -> RecoverySource | None:
     for source in sorted(sources, key=latest, reverse=True):
         if source.snapshot is None:
             break
-        if next(iter(_snapshot_of(source).parts()), None) is not None:
+        if next(iter(_open_source_snapshot(source).parts()), None) is not None:
             return source
     return None
 
@@ -245,7 +245,7 @@ def _merge_entries(sources: Sequence[RecoverySource]) -> dict[Slot, Held]:
     return best
 
 
-def _snapshot_of(source: RecoverySource) -> Snapshot:
+def _open_source_snapshot(source: RecoverySource) -> Snapshot:
     assert source.snapshot is not None
     return open_snapshot(source.directory, source.snapshot)
 
@@ -261,9 +261,11 @@ def build_snapshot(file: ClusterFile, recovered: RecoveredState) -> Snapshot:
     limits = file.limits
     machines = load_machines(file.machines)
     directories = [source.directory for source in recovered.sources]
-    snapshot = None if recovered.base is None else _snapshot_of(recovered.base)
+    snapshot = None if recovered.base is None else _open_source_snapshot(recovered.base)
     # A witness records no schemas; neither did release 0.3.0.
-    for directory in [d for d in directories if (d / SCHEMAS_NAME).exists()] or directories[:1]:
+    for directory in [d for d in directories if (d / SCHEMAS_FILE_NAME).exists()] or directories[
+        :1
+    ]:
         check_values(directory, machines, recovered.values, snapshot)
     for history in map(read_history, directories):
         if history.record.run is not None:

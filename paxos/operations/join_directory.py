@@ -13,7 +13,7 @@ from pathlib import Path
 
 from paxos import cluster as cluster_file
 from paxos.cluster import FILE_NAME, ClusterFile, NodeEntry, PartName
-from paxos.cluster.http_addresses import with_http
+from paxos.cluster.http_addresses import with_http_address
 from paxos.core.config import Configuration, Member, Part
 from paxos.core.ids import NodeId
 from paxos.net.peer_identity import Role
@@ -73,10 +73,10 @@ def make_directory(
     role: PartName = "witness" if is_witness else "voter"
     incarnation = secrets.randbelow(2**62) + 1
     entry = NodeEntry(node, url, f"node-{node}", incarnation, role)
-    members = _entries_of(file, configuration)
+    members = _member_entries(file, configuration)
     # A node that reuses a URL also takes over the ports of the node that had it.
-    entry = with_http(entry, file, [each for each in members if each.url != url], replaces)
-    text = cluster_file.dump(_file_for(file, members, directory / FILE_NAME, entry))
+    entry = with_http_address(entry, file, [each for each in members if each.url != url], replaces)
+    text = cluster_file.dump(_build_cluster_file(file, members, directory / FILE_NAME, entry))
     node_file = cluster_file.parse(text, directory / FILE_NAME)
     directory.mkdir(parents=True, exist_ok=True)
     try:
@@ -93,7 +93,7 @@ def make_directory(
     return NewNode(node_file, node_file.node(node))
 
 
-def _entries_of(file: ClusterFile, configuration: Configuration) -> list[NodeEntry]:
+def _member_entries(file: ClusterFile, configuration: Configuration) -> list[NodeEntry]:
     """Return an entry for each member that has a URL."""
     http = {each.id: each.http for each in file.entries}
     return [
@@ -103,7 +103,7 @@ def _entries_of(file: ClusterFile, configuration: Configuration) -> list[NodeEnt
     ]
 
 
-def _file_for(
+def _build_cluster_file(
     file: ClusterFile, members: list[NodeEntry], path: Path, entry: NodeEntry
 ) -> ClusterFile:
     """Return the joining node's cluster file: the initial nodes, plus later members."""

@@ -21,7 +21,7 @@ from paxos.client.admin.discovery import (
 )
 from paxos.client.admin.explain import Explanation, explain_request
 from paxos.client.admin.requests import AdminDone
-from paxos.client.event_loops import in_any_loop
+from paxos.client.event_loops import asyncio_compatible
 from paxos.core.config import Configuration
 from paxos.core.ids import NodeId, RequestName, Slot
 from paxos.core.messages import Reconfigure, SnapshotName, TransferLeader
@@ -61,7 +61,7 @@ class LiveCluster:
         self._status_timeout_s = min(timeout_s, status_timeout_s)
         self._transport_for = connect.transports_for(self._endpoints, transport_for)
 
-    @in_any_loop
+    @asyncio_compatible
     async def discover_members(self) -> DiscoveryResult:
         """Request the status of all members.
 
@@ -80,7 +80,7 @@ class LiveCluster:
 
     survey = discover_members  # the name in earlier releases, and in the ``Cluster`` protocols
 
-    @in_any_loop
+    @asyncio_compatible
     async def ask_members(self) -> dict[str, StatusResult]:
         """Return each member's status, or the reason that it did not respond, by URL.
 
@@ -88,7 +88,7 @@ class LiveCluster:
         """
         return await query_members(self._fetch_status, self._endpoints)
 
-    @in_any_loop
+    @asyncio_compatible
     async def explain(self, request: RequestName) -> Explanation:
         """Query all members for the outcome of a command, or for why it is still pending.
 
@@ -140,7 +140,7 @@ class LiveCluster:
         """
         return await self._send_to_leader(TransferLeader(1, to))
 
-    @in_any_loop
+    @asyncio_compatible
     async def _send_to_leader(self, request: Reconfigure | TransferLeader) -> AdminDone:
         return await admin.ask_leader(
             self._endpoints,
@@ -165,7 +165,7 @@ class LiveCluster:
         ) as client:
             return await client.barrier()
 
-    @in_any_loop
+    @asyncio_compatible
     async def take_snapshot(self, url: str) -> SnapshotName:
         """Make one node take a snapshot and compact its log.
 
@@ -176,7 +176,7 @@ class LiveCluster:
             url, self._transport_for, cluster=self._cluster, timeout=self._timeout_s
         )
 
-    @in_any_loop
+    @asyncio_compatible
     async def fetch_snapshot(
         self, url: str, name: SnapshotName, write: Callable[[bytes], None]
     ) -> None:

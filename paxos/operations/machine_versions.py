@@ -17,7 +17,7 @@ class MachineVersions(NamedTuple):
         supported: The oldest and newest version in the code of each reachable node.
         unreachable: The members whose code is unknown. Witnesses are not included.
         migration_error: Why a rehearsal of the migration failed, or empty.
-        rehearsed: The reachable nodes that have rehearsed the newest version successfully.
+        rehearsed_nodes: The reachable nodes that have rehearsed the newest version successfully.
     """
 
     name: str
@@ -25,7 +25,7 @@ class MachineVersions(NamedTuple):
     supported: Mapping[int, tuple[int, int]]
     unreachable: list[int]
     migration_error: str
-    rehearsed: tuple[int, ...] = ()
+    rehearsed_nodes: tuple[int, ...] = ()
 
     @property
     def newest(self) -> int:
@@ -34,25 +34,28 @@ class MachineVersions(NamedTuple):
 
     def __str__(self) -> str:
         if self.latest["version"] == 0:
-            deployed = _nodes(list(self.supported))
-            return f"state machine {self.name}: not added yet; deployed on {deployed}"
+            deployed_nodes = _format_nodes(list(self.supported))
+            return f"state machine {self.name}: not added yet; deployed on {deployed_nodes}"
         nodes: dict[tuple[int, int], list[int]] = {}
         for node, versions in self.supported.items():
             nodes.setdefault(versions, []).append(node)
         code = " and ".join(
-            f"{_range(*versions)} on {_nodes(ids)}" for versions, ids in nodes.items()
+            f"{_format_version_range(*versions)} on {_format_nodes(ids)}"
+            for versions, ids in nodes.items()
         )
         version = self.latest["version"]
         state = "not used yet" if version is None else f"version {version} in force"
-        rehearsed = f"; rehearsed on {_nodes(self.rehearsed)}" if self.rehearsed else ""
-        return f"state machine {self.name}: {state}; the code supports {code}{rehearsed}"
+        rehearsed_nodes = (
+            f"; rehearsed on {_format_nodes(self.rehearsed_nodes)}" if self.rehearsed_nodes else ""
+        )
+        return f"state machine {self.name}: {state}; the code supports {code}{rehearsed_nodes}"
 
 
-def _nodes(ids: Sequence[int]) -> str:
+def _format_nodes(ids: Sequence[int]) -> str:
     return f"node{'s' * (len(ids) > 1)} {', '.join(map(str, sorted(ids)))}"
 
 
-def _range(oldest: int, newest: int) -> str:
+def _format_version_range(oldest: int, newest: int) -> str:
     return str(newest) if oldest == newest else f"{oldest}-{newest}"
 
 
@@ -65,9 +68,11 @@ def machine_versions(document: Mapping[str, Any]) -> Iterator[MachineVersions]:
         m["node"] for m in members if m["part"] != "witness" and m["node"] not in reachable
     ]
     reports = {node["node"]: node.get("machines") or {} for node in nodes}
-    by_progress = sorted(nodes, key=lambda node: node["applied_through"])
+    nodes_by_progress = sorted(nodes, key=lambda node: node["applied_through"])
     for name in sorted({name for report in reports.values() for name in report}):
-        statuses = [reports[n["node"]][name] for n in by_progress if name in reports[n["node"]]]
+        statuses = [
+            reports[n["node"]][name] for n in nodes_by_progress if name in reports[n["node"]]
+        ]
         supported = {
             node: (report[name]["oldest"], report[name]["newest"]) if name in report else (1, 1)
             for node, report in reports.items()
@@ -79,7 +84,7 @@ def machine_versions(document: Mapping[str, Any]) -> Iterator[MachineVersions]:
         }
         error = next((each["migration_error"] for each in statuses if each["migration_error"]), "")
         newest = max(each["newest"] for each in statuses)
-        rehearsed = [
+        rehearsed_nodes = [
             n for n, each in reports.items() if each.get(name, {}).get("rehearsed") == newest
         ]
-        yield MachineVersions(name, latest, supported, unreachable, error, tuple(rehearsed))
+        yield MachineVersions(name, latest, supported, unreachable, error, tuple(rehearsed_nodes))

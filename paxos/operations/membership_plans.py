@@ -61,13 +61,13 @@ def with_member(
     A witness votes immediately, because it has no state to catch up on.
 
     Raises:
-        PlanRefused: The node ID is not the next unused one, or as for ``with_changed``.
+        PlanRefused: The node ID is not the next unused one, or as for ``with_updated_members``.
     """
     check_next_id(configuration, new_member)
     role = Part.WITNESS if new_member.part is Part.WITNESS else Part.LEARNER
     members = (*configuration.members, new_member._replace(part=role))
     choice = quorums if role else KEEP_QUORUMS
-    return _next(configuration, members, choice, next_node=new_member.node + 1)
+    return _next_configuration(configuration, members, choice, next_node=new_member.node + 1)
 
 
 def check_next_id(configuration: Configuration, new_member: Member) -> None:
@@ -85,7 +85,7 @@ def check_next_id(configuration: Configuration, new_member: Member) -> None:
         )
 
 
-def with_changed(
+def with_updated_members(
     configuration: Configuration, changed: Iterable[Member], quorums: QuorumChoice = KEEP_QUORUMS
 ) -> Configuration:
     """Return the next configuration, with updated members and optionally new quorums.
@@ -98,7 +98,7 @@ def with_changed(
     for member in changed:
         require_member(configuration, member.node)
         by_node[member.node] = member
-    return _next(configuration, tuple(by_node.values()), quorums)
+    return _next_configuration(configuration, tuple(by_node.values()), quorums)
 
 
 def without_members(
@@ -107,15 +107,15 @@ def without_members(
     """Return the next configuration, without the given members.
 
     Raises:
-        PlanRefused: No voter would remain, or as for ``with_changed``.
+        PlanRefused: No voter would remain, or as for ``with_updated_members``.
     """
     for node in nodes:
         require_member(configuration, node)
     remaining = tuple(member for member in configuration.members if member.node not in nodes)
-    return _next(configuration, remaining, quorums)
+    return _next_configuration(configuration, remaining, quorums)
 
 
-def with_demoted(
+def with_demoted_members(
     configuration: Configuration, nodes: Collection[NodeId], quorums: QuorumChoice = KEEP_QUORUMS
 ) -> Configuration:
     """Return the next configuration, in which the given members no longer vote.
@@ -131,10 +131,10 @@ def with_demoted(
         for each in configuration.members
         if each.node not in witnesses
     ]
-    return _next(configuration, members, quorums)
+    return _next_configuration(configuration, members, quorums)
 
 
-def with_replaced(
+def with_replacements(
     configuration: Configuration, successors: Mapping[NodeId, Member]
 ) -> Configuration:
     """Return the next configuration, in which new members take the place of old ones.
@@ -203,7 +203,7 @@ def with_feature(configuration: Configuration, feature: int) -> Configuration:
     return replace(configuration, version=configuration.version + 1, feature=feature)
 
 
-def with_hold(planned: Configuration, is_held: bool) -> Configuration:
+def with_version_hold(planned: Configuration, is_held: bool) -> Configuration:
     """Return a planned configuration that holds, or releases, new state machine versions.
 
     Raises:
@@ -245,12 +245,12 @@ def was_removed(configuration: Configuration, node: NodeId) -> bool:
     return 0 < node < configuration.next_node and configuration.member(node) is None
 
 
-def same_members(first: Configuration, second: Configuration) -> bool:
+def equal_except_version(first: Configuration, second: Configuration) -> bool:
     """Return whether two configurations are equal except for their versions."""
     return replace(first, version=second.version) == second
 
 
-def _next(
+def _next_configuration(
     configuration: Configuration,
     members: Sequence[Member],
     choice: QuorumChoice,
@@ -267,12 +267,14 @@ def _next(
         configuration,
         version=configuration.version + 1,
         members=tuple(sorted(members)),
-        quorums=_quorums(configuration.quorums, voters, choice),
+        quorums=_choose_quorums(configuration.quorums, voters, choice),
         next_node=next_node or configuration.next_node,
     )
 
 
-def _quorums(current: QuorumSystem, voters: frozenset[Voter], choice: QuorumChoice) -> QuorumSystem:
+def _choose_quorums(
+    current: QuorumSystem, voters: frozenset[Voter], choice: QuorumChoice
+) -> QuorumSystem:
     if choice.sizes is not None:
         return Quorums(voters, *choice.sizes)
     if choice.phase1_sets or choice.phase2_sets:
@@ -316,9 +318,12 @@ def quorums_text(quorums: QuorumSystem) -> str:
         if quorums == Quorums.majority(quorums.voters):
             return f"majority: any {quorums.phase1} of {count}"
         return f"phase 1: any {quorums.phase1} of {count}, phase 2: any {quorums.phase2}"
-    return f"phase 1: {_sets_text(quorums.phase1_sets)}; phase 2: {_sets_text(quorums.phase2_sets)}"
+    return (
+        f"phase 1: {_format_quorum_sets(quorums.phase1_sets)}; phase 2:"
+        f" {_format_quorum_sets(quorums.phase2_sets)}"
+    )
 
 
-def _sets_text(sets: frozenset[frozenset[Voter]]) -> str:
+def _format_quorum_sets(sets: frozenset[frozenset[Voter]]) -> str:
     names = sorted(tuple(sorted(voter.node for voter in quorum)) for quorum in sets)
     return " or ".join("{" + ",".join(map(str, quorum)) + "}" for quorum in names)

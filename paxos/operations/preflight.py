@@ -29,11 +29,11 @@ from transports import ENCRYPTED
 MEMORY_FILE_SYSTEMS = frozenset({"tmpfs", "ramfs"})
 NETWORK_FILE_SYSTEMS = frozenset({"nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "fuse.glusterfs"})
 
-MOUNTS = Path("/proc/self/mounts")
+MOUNT_TABLE_PATH = Path("/proc/self/mounts")
 """The Linux mount table."""
 
 FSYNC_SAMPLES = 20
-FSYNC_SLOW_S = 0.02
+SLOW_FSYNC_THRESHOLD_S = 0.02
 """The fsync latency above which to warn. Typical: 1 ms on an SSD, 10 ms on a hard disk."""
 
 FREE_BYTES_MIN = 1 << 30
@@ -49,7 +49,7 @@ Consensus does not depend on clocks, but the wall-clock time that state machines
 """
 
 
-class Check(NamedTuple):
+class PreflightResult(NamedTuple):
     """The result of one check: its subject, the observed value, and any diagnostics."""
 
     subject: str
@@ -60,11 +60,11 @@ class Check(NamedTuple):
 # --- the cluster file ---------------------------------------------------------------------------
 
 
-def check_addresses(cluster: ClusterFile) -> Check:
+def check_addresses(cluster: ClusterFile) -> PreflightResult:
     """Check for node addresses that other nodes cannot reach."""
     parts = {entry.id: urlsplit(entry.url) for entry in cluster.nodes}
     hosts = {node: part.hostname or "localhost" for node, part in parts.items()}
-    return Check(
+    return PreflightResult(
         "addresses",
         ", ".join(dict.fromkeys(hosts.values())),
         tuple(_diagnose_addresses(cluster, hosts)),
@@ -76,7 +76,7 @@ def _diagnose_addresses(cluster: ClusterFile, hosts: Mapping[int, str]) -> Itera
         if count > 1:
             yield Diagnostic(f"{count} nodes have the address {url}", "give each its own port")
     for node, host in hosts.items():
-        if _address_has(host, "is_unspecified"):
+        if _has_ip_property(host, "is_unspecified"):
             yield Diagnostic(
                 f"node {node} has the wildcard address {host}, which other hosts cannot connect to",
                 "use the host's name or address; `paxos serve --url` sets a different listen"
@@ -85,7 +85,7 @@ def _diagnose_addresses(cluster: ClusterFile, hosts: Mapping[int, str]) -> Itera
     local = [
         node
         for node, host in hosts.items()
-        if host == "localhost" or _address_has(host, "is_loopback")
+        if host == "localhost" or _has_ip_property(host, "is_loopback")
     ]
     if len(local) == len(hosts):
         return
@@ -103,7 +103,7 @@ def _diagnose_addresses(cluster: ClusterFile, hosts: Mapping[int, str]) -> Itera
         )
 
 
-def _address_has(host: str, attribute: str) -> bool:
+def _has_ip_property(host: str, attribute: str) -> bool:
     try:
         return bool(getattr(ipaddress.ip_address(host), attribute))
     except ValueError:
@@ -113,24 +113,24 @@ def _address_has(host: str, attribute: str) -> bool:
 # --- this machine -------------------------------------------------------------------------------
 
 
-def check_open_files(clients_max: int) -> Check:
+def check_open_files(clients_max: int) -> PreflightResult:
     """Check that the open file limit allows the maximum number of clients."""
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     needed = clients_max + RESERVED_FDS
     if limit == resource.RLIM_INFINITY:
-        return Check("open files", "unlimited")
-    finding = Diagnostic(
+        return PreflightResult("open files", "unlimited")
+    diagnostic = Diagnostic(
         f"the open file limit is {limit}, but a node with the maximum number of clients needs"
         f" {needed}",
         f"run `ulimit -n {needed}` before starting it, or set LimitNOFILE={needed} in its systemd"
         " unit",
     )
-    return Check("open files", f"{limit} allowed", (finding,) * (limit < needed))
+    return PreflightResult("open files", f"{limit} allowed", (diagnostic,) * (limit < needed))
 
 
-def check_disk(subject: str, directory: Path) -> Check:
+def check_disk(subject: str, directory: Path) -> PreflightResult:
     """Check a data directory's file system type, free space and fsync latency."""
-    kind = _file_system(directory, MOUNTS)
+    kind = _file_system_type(directory, MOUNT_TABLE_PATH)
     free = shutil.disk_usage(directory).free
     sync_s = _fsync_latency_s(directory)
     diagnostics = []
@@ -151,7 +151,7 @@ def check_disk(subject: str, directory: Path) -> Check:
     if free < FREE_BYTES_MIN:
         remedy = "free up disk space: a node with a full disk accepts no writes"
         diagnostics.append(Diagnostic(f"only {free >> 20} MiB are free", remedy))
-    if sync_s > FSYNC_SLOW_S:
+    if sync_s > SLOW_FSYNC_THRESHOLD_S:
         diagnostics.append(
             Diagnostic(
                 f"an fsync takes {1000 * sync_s:.0f} ms, and every write waits for one",
@@ -159,10 +159,10 @@ def check_disk(subject: str, directory: Path) -> Check:
             )
         )
     text = f"{kind + ', ' if kind else ''}{free / (1 << 30):.1f} GiB free, an fsync takes"
-    return Check(subject, f"{text} {1000 * sync_s:.1f} ms", tuple(diagnostics))
+    return PreflightResult(subject, f"{text} {1000 * sync_s:.1f} ms", tuple(diagnostics))
 
 
-def _file_system(directory: Path, mounts: Path) -> str:
+def _file_system_type(directory: Path, mounts: Path) -> str:
     """Return the file system type of a directory, or ``""`` if it is unknown."""
     try:
         lines = mounts.read_bytes().split(b"\n")[:-1]
@@ -170,18 +170,18 @@ def _file_system(directory: Path, mounts: Path) -> str:
         return ""
     ancestors = {directory.resolve(), *directory.resolve().parents}
     fs_type, depth = "", 0
-    for point, kind in map(_mount, lines):
+    for mount_point, kind in map(_parse_mount_line, lines):
         # The deepest mount point wins. If it is mounted more than once, the last entry wins.
-        if Path(point) in ancestors and len(point) >= depth:
-            fs_type, depth = kind, len(point)
+        if Path(mount_point) in ancestors and len(mount_point) >= depth:
+            fs_type, depth = kind, len(mount_point)
     return fs_type
 
 
-def _mount(line: bytes) -> tuple[str, str]:
-    _, point, kind, *_ = line.split(b" ")
+def _parse_mount_line(line: bytes) -> tuple[str, str]:
+    _, mount_point, kind, *_ = line.split(b" ")
     # The mount table escapes whitespace and backslashes as octal numbers.
-    point = re.sub(rb"\\([0-7]{3})", lambda match: bytes([int(match[1], 8)]), point)
-    return os.fsdecode(point), kind.decode()
+    mount_point = re.sub(rb"\\([0-7]{3})", lambda match: bytes([int(match[1], 8)]), mount_point)
+    return os.fsdecode(mount_point), kind.decode()
 
 
 def _fsync_latency_s(directory: Path) -> float:
@@ -200,31 +200,33 @@ def _fsync_latency_s(directory: Path) -> float:
 # --- node status --------------------------------------------------------------------------------
 
 
-def check_python_versions(documents: Sequence[Mapping[str, Any]]) -> Check:
+def check_python_versions(documents: Sequence[Mapping[str, Any]]) -> PreflightResult:
     """Check that all replicas run the same minor version of Python."""
     releases = {d["node"]: d.get("python") or "unknown" for d in documents}
     kinds = {release.rpartition(".")[0] for release in releases.values()}
     text = ", ".join(f"{release} on node {node}" for node, release in releases.items())
-    finding = Diagnostic(
+    diagnostic = Diagnostic(
         "the replicas run different Python versions; only a node with the most common one can lead",
         "switch the remaining nodes one at a time, without long pauses",
     )
-    return Check("Python", text, (finding,) * (len(kinds) > 1))
+    return PreflightResult("Python", text, (diagnostic,) * (len(kinds) > 1))
 
 
 RENEW_HINT = "run `paxos cert renew` on the host with the CA key"
 
 
-def check_certificate(identity: Identity, now: float) -> Check:
+def check_certificate(identity: Identity, now: float) -> PreflightResult:
     """Check whether a certificate is invalid or expires soon."""
     text = identity.fault or expiry_warning(identity, now)
-    finding = Diagnostic(text, RENEW_HINT)
-    return Check(
-        f"certificate of {identity}", f"until {format_date(identity.ends)}", (finding,) * bool(text)
+    diagnostic = Diagnostic(text, RENEW_HINT)
+    return PreflightResult(
+        f"certificate of {identity}",
+        f"until {format_date(identity.ends)}",
+        (diagnostic,) * bool(text),
     )
 
 
-def check_clocks(offsets: Mapping[int, float]) -> Check:
+def check_clocks(offsets: Mapping[int, float]) -> PreflightResult:
     """Check the clock skew between the replicas and this machine.
 
     Args:
@@ -239,6 +241,6 @@ def check_clocks(offsets: Mapping[int, float]) -> Check:
         if abs(offset) > CLOCK_SKEW_MAX_S
     ]
     max_skew = max(map(abs, offsets.values()), default=0.0)
-    return Check(
+    return PreflightResult(
         "clocks", f"{len(offsets)} within {max_skew:.1f} s of this one", tuple(diagnostics)
     )

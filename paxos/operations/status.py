@@ -15,7 +15,7 @@ from paxos.core.ids import NodeId, Slot
 from paxos.net.urls import normalize_url
 from paxos.runtime.command_errors import difference_text
 
-FIELDS = (
+NODE_STATUS_FIELDS = (
     "role",
     "ballot",
     "decided_through",
@@ -73,7 +73,7 @@ def match_responses(
         statuses: The result of ``LiveCluster.ask_members``.
         urls: The node URLs from the cluster file. Empty if the operator gave URLs directly.
     """
-    answers = [
+    responses = [
         NodeResponse(url, None, None, each)
         if isinstance(each, str)
         else NodeResponse(url, each["node"], dict(each), "")
@@ -83,35 +83,38 @@ def match_responses(
     if latest is None:
         nodes = {normalize_url(url): node for node, url in urls.items()}
         return [
-            each._replace(node=each.node or nodes.get(normalize_url(each.url))) for each in answers
+            each._replace(node=each.node or nodes.get(normalize_url(each.url)))
+            for each in responses
         ]
-    return _match_members(answers, latest.configuration.members, explicit_urls=not urls)
+    return _match_members(responses, latest.configuration.members, explicit_urls=not urls)
 
 
 def _match_members(
-    answers: list[NodeResponse], members: Sequence[Member], *, explicit_urls: bool
+    responses: list[NodeResponse], members: Sequence[Member], *, explicit_urls: bool
 ) -> list[NodeResponse]:
     """Match the responses to the members.
 
     Args:
-        answers: One response per URL.
+        responses: One response per URL.
         members: The members of the latest configuration.
         explicit_urls: Whether the operator gave the URLs directly. If so, unreachable URLs that
             belong to no member are included.
     """
-    present = {answer.node for answer in answers}
+    responding_nodes = {response.node for response in responses}
     rows: list[NodeResponse] = []
-    for answer in answers:
+    for response in responses:
         # List a node once, even if it responds both directly and through a proxy.
-        if answer.document is not None and answer.node not in {each.node for each in rows}:
-            rows.append(answer)
-        at_url = [each for each in members if normalize_url(each.url) == normalize_url(answer.url)]
-        for member in at_url:
-            if member.node not in present:
-                reason = answer.reason or f"node {answer.node} responds at that URL"
-                rows.append(NodeResponse(answer.url, member.node, None, reason))
-        if explicit_urls and not at_url and answer.document is None:
-            rows.append(answer)
+        if response.document is not None and response.node not in {each.node for each in rows}:
+            rows.append(response)
+        members_at_url = [
+            each for each in members if normalize_url(each.url) == normalize_url(response.url)
+        ]
+        for member in members_at_url:
+            if member.node not in responding_nodes:
+                reason = response.reason or f"node {response.node} responds at that URL"
+                rows.append(NodeResponse(response.url, member.node, None, reason))
+        if explicit_urls and not members_at_url and response.document is None:
+            rows.append(response)
     return rows
 
 
@@ -152,14 +155,14 @@ def _first_difference(nodes: Sequence[dict[str, Any]], slot: Slot) -> str:
     return ""
 
 
-def cluster_document(cluster: str | None, answers: Sequence[NodeResponse]) -> dict[str, Any]:
+def cluster_document(cluster: str | None, responses: Sequence[NodeResponse]) -> dict[str, Any]:
     """Combine the nodes' responses into the cluster status document.
 
     Args:
         cluster: The cluster ID from the cluster file, or None to use the ID that the nodes report.
-        answers: One response per node, in display order.
+        responses: One response per node, in display order.
     """
-    documents = [answer.document for answer in answers if answer.document is not None]
+    documents = [response.document for response in responses if response.document is not None]
     decided = max((document["decided_through"] for document in documents), default=0)
     if cluster is None and documents:
         cluster = documents[0]["cluster_id"]
@@ -169,17 +172,17 @@ def cluster_document(cluster: str | None, answers: Sequence[NodeResponse]) -> di
     return {
         "cluster_id": cluster,
         "configuration": max(configurations, key=lambda each: int(each["version"]), default=None),
-        "nodes": [_node_fields(answer, decided) for answer in answers],
+        "nodes": [_node_fields(response, decided) for response in responses],
     }
 
 
-def _node_fields(answer: NodeResponse, decided_through: int) -> dict[str, Any]:
-    document = answer.document
+def _node_fields(response: NodeResponse, decided_through: int) -> dict[str, Any]:
+    document = response.document
     if document is None:
-        absent: dict[str, Any] = dict.fromkeys(FIELDS)
-        return {"node": answer.node, "url": answer.url, "reachable": False} | absent
+        null_fields: dict[str, Any] = dict.fromkeys(NODE_STATUS_FIELDS)
+        return {"node": response.node, "url": response.url, "reachable": False} | null_fields
     # A witness runs no state machine, so its lag is measured in decided slots.
     progress_field = "decided_through" if document.get("part") == "witness" else "applied_through"
     status = document | {"lag": decided_through - document[progress_field]}
-    fields = {name: status.get(name) for name in FIELDS}
-    return {"node": document["node"], "url": answer.url, "reachable": True} | fields
+    fields = {name: status.get(name) for name in NODE_STATUS_FIELDS}
+    return {"node": document["node"], "url": response.url, "reachable": True} | fields

@@ -15,11 +15,11 @@ from paxos.core.messages import Activate, SnapshotName
 from paxos.core.serving.executor import Executor
 from paxos.core.serving.versions import encode_batch_item
 from paxos.core.state_machine import StateMachine, supported_versions
-from paxos.replay.comparison import Comparison, ResultDifference, StateDifference
-from paxos.replay.history import History, read_history, slot_of
-from paxos.replay.record import RESULTS_NAME, Run
+from paxos.replay.comparison import ReplayComparison, ResultDifference, StateDifference
+from paxos.replay.history import History, read_history, snapshot_slot
+from paxos.replay.record import RESULTS_FILE_NAME, NodeRun
 from paxos.replay.scratch import scratch_machines
-from paxos.replay.startup import python_advice
+from paxos.replay.startup import python_version_hint
 from paxos.storage.base import StorageError
 from statemachines.typed import NOT_KNOWN
 
@@ -79,7 +79,7 @@ class ReplayReport:
     notes: tuple[str, ...]
 
     def __str__(self) -> str:
-        count_text = _count_text(self.commands)
+        count_text = _format_command_count(self.commands)
         lines = [
             f"replayed slots {self.first} to {self.last}: {count_text} gave the recorded result"
         ]
@@ -91,36 +91,37 @@ class ReplayReport:
 def check_data_directory(directory: Path, machines: Mapping[str, StateMachine]) -> ReplayReport:
     """Replay a data directory through new state machines. See ``paxos.testing.replay``."""
     history = read_history(directory)
-    run = _run_of(history, machines)
+    run = _require_latest_run(history, machines)
     app_machines = {name: machines[name] for name in run.app_machines}
-    added = (name for name in machines if name not in run.app_machines + run.built_in)
+    added = (name for name in machines if name not in run.app_machines + run.builtin_machines)
     notes = [f"the node did not run a state machine named {name!r}" for name in added]
     if history.is_corrupt:
         notes.append("the log is corrupt or was copied during a write; see `paxos inspect`")
-    *older, latest = history.starting_points()
+    *older_snapshots, latest = history.starting_points()
     # A node does not replay what its latest snapshot covers, so that code may have been deleted.
-    for start in older:
+    for start in older_snapshots:
         with scratch_machines(app_machines) as scratch:
-            comparison = Comparison(history, run, scratch, history.record.entries)
+            comparison = ReplayComparison(history, run, scratch, history.record.entries)
             try:
                 _replay(comparison, start)
             except (ReplayFailed, StorageError) as error:
                 reason = str(error)
             else:
-                if not (reason := _removed_command(comparison, slot_of(latest))):
+                if not (reason := _describe_removed_command(comparison, snapshot_slot(latest))):
                     return _build_report(history, comparison, scratch, notes)
-        notes.append(f"the replay from slot {slot_of(start) + 1} was skipped: {reason}")
-    comparison = Comparison(history, run, app_machines, history.record.entries)
+        notes.append(f"the replay from slot {snapshot_slot(start) + 1} was skipped: {reason}")
+    comparison = ReplayComparison(history, run, app_machines, history.record.entries)
     _replay(comparison, latest)
     return _build_report(history, comparison, app_machines, notes)
 
 
-def _run_of(history: History, machines: Mapping[str, StateMachine]) -> Run:
+def _require_latest_run(history: History, machines: Mapping[str, StateMachine]) -> NodeRun:
     """Return the node's latest run, if it had the state machines that are to be checked."""
     run = history.record.run
     if run is None:
         raise NothingToReplay(
-            f"{history.directory} has no readable {RESULTS_NAME}. A node writes it from release"
+            f"{history.directory} has no readable {RESULTS_FILE_NAME}. A node writes it from"
+            " release"
             " 0.5.0 on, if it runs a state machine that is not built in and is not a witness."
             " Copy the whole data directory of such a node"
         )
@@ -133,7 +134,7 @@ def _run_of(history: History, machines: Mapping[str, StateMachine]) -> Run:
     return run
 
 
-def _replay(comparison: Comparison, start: SnapshotName | None) -> None:
+def _replay(comparison: ReplayComparison, start: SnapshotName | None) -> None:
     try:
         comparison.replay(start)
     except (StorageError, OSError, MemoryError):
@@ -143,13 +144,13 @@ def _replay(comparison: Comparison, start: SnapshotName | None) -> None:
     except ConfigurationInvalid as error:
         raise ReplayDiffers(str(error)) from error
     except Exception as error:  # from the application's ``restore`` or ``snapshot``
-        slot = max(comparison.executor.applied_through, slot_of(start))
+        slot = max(comparison.executor.applied_through, snapshot_slot(start))
         raise ReplayDiffers(
             f"this code cannot restore or snapshot the state after slot {slot}: {error!r}"
         ) from error
 
 
-def _removed_command(comparison: Comparison, snapshot_through: Slot) -> str:
+def _describe_removed_command(comparison: ReplayComparison, snapshot_through: Slot) -> str:
     """Describe the difference if it is a deleted command that a snapshot covers."""
     difference = comparison.result
     is_unknown = comparison.replayed_result.startswith(NOT_KNOWN.encode())
@@ -160,38 +161,48 @@ def _removed_command(comparison: Comparison, snapshot_through: Slot) -> str:
 
 def _build_report(
     history: History,
-    comparison: Comparison,
+    comparison: ReplayComparison,
     machines: Mapping[str, StateMachine],
     notes: list[str],
 ) -> ReplayReport:
     if comparison.differences:
         difference = ". Before that, in ".join(map(str, comparison.differences))
-        text = f"{difference}\n{FIX_HINT}{python_advice(history, comparison)}"
+        text = f"{difference}\n{FIX_HINT}{python_version_hint(history, comparison)}"
         raise ReplayDiffers(text, comparison.result, comparison.state)
     first, last = comparison.start + 1, comparison.executor.applied_through
-    unchecked = [n for n in machines if not comparison.compared[n] + comparison.verified_counts[n]]
-    if len(unchecked) == len(machines):
+    unchecked_machines = [
+        n for n in machines if not comparison.compared_counts[n] + comparison.verified_counts[n]
+    ]
+    if len(unchecked_machines) == len(machines):
         raise NothingToReplay("; ".join([_unchecked_reason(history, comparison), *notes]))
-    notes += [f"no command of {name!r} could be checked" for name in unchecked]
+    notes += [f"no command of {name!r} could be checked" for name in unchecked_machines]
     for name in machines:
-        if uncovered := comparison.replayed[name] - comparison.verified_counts[name]:
-            notes.append(f"no recorded state of {name!r} covers the last {_count_text(uncovered)}")
-    if comparison.unrecorded:
-        notes.append(f"no result is recorded for {_count_text(comparison.unrecorded)}")
+        if unverified_count := comparison.replayed_counts[name] - comparison.verified_counts[name]:
+            notes.append(
+                f"no recorded state of {name!r} covers the last"
+                f" {_format_command_count(unverified_count)}"
+            )
+    if comparison.unrecorded_count:
+        notes.append(
+            f"no result is recorded for {_format_command_count(comparison.unrecorded_count)}"
+        )
     return ReplayReport(
         first,
         last,
-        comparison.compared.total(),
-        comparison.unrecorded,
+        comparison.compared_counts.total(),
+        comparison.unrecorded_count,
         comparison.state_through,
         _migrate(comparison.executor, machines),
         tuple(notes),
     )
 
 
-def _unchecked_reason(history: History, comparison: Comparison) -> str:
-    if comparison.unrecorded:
-        reason = f"no result is recorded for the {_count_text(comparison.unrecorded)} in its log"
+def _unchecked_reason(history: History, comparison: ReplayComparison) -> str:
+    if comparison.unrecorded_count:
+        reason = (
+            "no result is recorded for the"
+            f" {_format_command_count(comparison.unrecorded_count)} in its log"
+        )
     elif comparison.start:
         reason = (
             f"its log has no command of these machines after the snapshot at {comparison.start}"
@@ -204,7 +215,7 @@ def _unchecked_reason(history: History, comparison: Comparison) -> str:
     )
 
 
-def _count_text(count: int) -> str:
+def _format_command_count(count: int) -> str:
     return f"{count} command{'' if count == 1 else 's'}"
 
 

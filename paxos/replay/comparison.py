@@ -16,14 +16,20 @@ from paxos.core.ids import RequestNumber, SessionId, Slot, Voter
 from paxos.core.messages import Proved, Result, SnapshotName, Submit
 from paxos.core.serving.executor import Executor
 from paxos.core.serving.hooks import read_snapshot
-from paxos.core.serving.results import REJECTED, Applied, comparable_result
+from paxos.core.serving.results import REJECTED_PLACEHOLDER, Applied, comparable_result
 from paxos.core.state_machine import Stamp, StateMachine
-from paxos.replay.descriptions import could_be_error_text, describe_command, describe_results
-from paxos.replay.history import History, slot_of
-from paxos.replay.record import Entries, Run, chunks_digest, shorten, value_checksum
+from paxos.replay.descriptions import describe_command, describe_results, is_printable_text
+from paxos.replay.history import History, snapshot_slot
+from paxos.replay.record import (
+    NodeRun,
+    RecordedEntries,
+    chunks_digest,
+    truncate_result,
+    value_checksum,
+)
 from paxos.storage.read_only import open_snapshot
 
-_Key = tuple[SessionId, str, RequestNumber]
+_RequestKey = tuple[SessionId, str, RequestNumber]
 """Identifies a request in a batch: its session, sender and number."""
 
 
@@ -84,7 +90,7 @@ class _StubMachine:
         pass
 
 
-class Comparison:
+class ReplayComparison:
     """Replays a log into some of a node's state machines, up to the first result that differs.
 
     Args:
@@ -100,19 +106,23 @@ class Comparison:
         state: The first state that differs. The replay continues after it, because a result that
             differs is more useful to know.
         start: The slot after which the replay started.
-        replayed: The number of commands that were replayed, by state machine.
-        compared: The number of commands whose result was compared, by state machine.
-        unrecorded: The number of replayed commands that have no recorded result.
+        replayed_counts: The number of commands that were replayed, by state machine.
+        compared_counts: The number of commands whose result was compared, by state machine.
+        unrecorded_count: The number of replayed commands that have no recorded result.
         state_through: The last slot at which the state matched, by state machine.
         verified_counts: The number of commands up to that slot, by state machine.
     """
 
     def __init__(
-        self, history: History, run: Run, machines: Mapping[str, StateMachine], expected: Entries
+        self,
+        history: History,
+        run: NodeRun,
+        machines: Mapping[str, StateMachine],
+        expected: RecordedEntries,
     ) -> None:
         self._history = history
         self._run = run
-        self._expected = expected
+        self._expected_entries = expected
         self._snapshots = {name.through: name for name in history.snapshots}
         self._set_machines(machines)
         # Only the feature level of each slot matters here, so any member will do.
@@ -121,18 +131,18 @@ class Comparison:
         self.result: ResultDifference | None = None
         self.replayed_result = b""
         self.state: StateDifference | None = None
-        self.compared: Counter[str] = Counter()
-        self.unrecorded = 0
+        self.compared_counts: Counter[str] = Counter()
+        self.unrecorded_count = 0
         self.state_through: dict[str, Slot] = {}
         self.verified_counts: Counter[str] = Counter()
-        self.replayed: Counter[str] = Counter()
+        self.replayed_counts: Counter[str] = Counter()
         self.start: Slot = 0
 
     def _set_machines(self, machines: Mapping[str, StateMachine]) -> None:
         run, self._machines = self._run, machines
-        all_machines = {name: _StubMachine() for name in run.app_machines + run.built_in} | dict(
-            machines
-        )
+        all_machines = {
+            name: _StubMachine() for name in run.app_machines + run.builtin_machines
+        } | dict(machines)
         self.executor = Executor(
             all_machines, codec.unpack_batch, run.sessions_max, run.session_requests_max
         )
@@ -150,13 +160,13 @@ class Comparison:
             ConfigurationInvalid: The state machines cannot load the snapshot or run a slot.
             StorageError, SnapshotInvalid: A snapshot is corrupt or was deleted.
         """
-        history, self.start = self._history, slot_of(start)
+        history, self.start = self._history, snapshot_slot(start)
         if start is not None:
             snapshot = open_snapshot(history.directory, start)
             if not self.executor.restore(snapshot):
                 return
             self._configurations.install(snapshot.head.governing)
-        self._replay_rest()
+        self._replay_remaining()
 
     def continue_on_copies(
         self, copies: Mapping[str, StateMachine], configurations: Configurations
@@ -166,10 +176,10 @@ class Comparison:
         self._set_machines(copies)
         self.executor.continue_from(original)
         self._configurations.install(configurations.governing(original.applied_through))
-        self._replay_rest()
+        self._replay_remaining()
 
-    def _replay_rest(self) -> None:
-        for slot, value in self._history.decided_after(self.executor.applied_through):
+    def _replay_remaining(self) -> None:
+        for slot, value in self._history.iter_decided_values(self.executor.applied_through):
             applied = self.executor.apply(slot, value, self._configurations.at(slot).feature)
             if value.change is not None:
                 self._configurations.decide(slot, value.change)
@@ -181,40 +191,40 @@ class Comparison:
         """Compare the results and states of the slot that ``executor`` has just applied."""
         slot = self.executor.applied_through
         self._compare_results(slot, value, applied, self.executor.acl.feature)
-        if not self.differences and slot in self._expected.states:
-            checksum = self._expected.state_checksums.get(slot)
+        if not self.differences and slot in self._expected_entries.states:
+            checksum = self._expected_entries.state_checksums.get(slot)
             if checksum is None or checksum == value_checksum(value):
-                self._compare_states(slot, self._expected.states[slot])
+                self._compare_states(slot, self._expected_entries.states[slot])
         if not self.differences and slot in self._snapshots:
-            self._compare_states(slot, self._digests_in(self._snapshots[slot]))
+            self._compare_states(slot, self._snapshot_digests(self._snapshots[slot]))
 
     def _compare_results(self, slot: Slot, value: Value, applied: Applied, feature: int) -> None:
         if not applied.results and not applied.results_by_sender:
             return
-        entry = self._expected.results.get(slot)
-        results = list(_in_recorded_order(applied))
+        entry = self._expected_entries.results.get(slot)
+        results = list(_iter_ordered_results(applied))
         pieces: Sequence[bytes | None] = [None] * len(results)
         if entry and (entry.checksum, len(entry.pieces)) == (value_checksum(value), len(results)):
             pieces = entry.pieces
-        recorded: dict[_Key, tuple[Result, bytes | None]] = {}
+        recorded: dict[_RequestKey, tuple[Result, bytes | None]] = {}
         for each, piece in zip(results, pieces, strict=True):
             # A retry gets the result of an earlier slot, and was compared there.
             if each is not None and each[1].slot == slot:
                 recorded.setdefault(each[0], (each[1], piece))
-        for key, name, command in self._commands(value):
+        for key, name, command in self._iter_commands(value):
             if key not in recorded:
                 continue
             result, piece = recorded.pop(key)
-            self.replayed[name] += 1
+            self.replayed_counts[name] += 1
             if piece is None:
-                self.unrecorded += 1
+                self.unrecorded_count += 1
                 continue
-            self.compared[name] += 1
-            if not _is_same(piece, result, feature):
+            self.compared_counts[name] += 1
+            if not _result_matches(piece, result, feature):
                 self._record_difference(name, command, piece, result)
                 return
 
-    def _commands(self, value: Value) -> Iterator[tuple[_Key, str, bytes]]:
+    def _iter_commands(self, value: Value) -> Iterator[tuple[_RequestKey, str, bytes]]:
         """Yield the commands for the compared state machines, in the order of their application."""
         sender = ""
         for each in self.executor.submissions_in(value):
@@ -238,9 +248,9 @@ class Comparison:
                 first = self.state_through.get(name, self.start) + 1
                 self.state = StateDifference(name, min(first, slot), slot)
                 return
-            self.state_through[name], self.verified_counts[name] = slot, self.replayed[name]
+            self.state_through[name], self.verified_counts[name] = slot, self.replayed_counts[name]
 
-    def _digests_in(self, name: SnapshotName) -> dict[str, bytes]:
+    def _snapshot_digests(self, name: SnapshotName) -> dict[str, bytes]:
         parts = open_snapshot(self._history.directory, name).parts()
         digests = {
             section: chunks_digest(part.chunk for part in section_parts)
@@ -250,17 +260,19 @@ class Comparison:
         return dict.fromkeys(self._machines, chunks_digest(())) | digests if digests else {}
 
 
-def _in_recorded_order(applied: Applied) -> Iterator[tuple[_Key, Result] | None]:
+def _iter_ordered_results(applied: Applied) -> Iterator[tuple[_RequestKey, Result] | None]:
     """Yield the request and result for each recorded piece, or None for a header."""
-    anonymous = {(session, ""): results for session, results in applied.results.items()}
-    for (session, sender), results in (anonymous | (applied.results_by_sender or {})).items():
+    anonymous_results = {(session, ""): results for session, results in applied.results.items()}
+    for (session, sender), results in (
+        anonymous_results | (applied.results_by_sender or {})
+    ).items():
         yield None
         yield from (((session, sender, result.request), result) for result in results)
 
 
-def _is_same(recorded: bytes, result: Result, feature: int) -> bool:
+def _result_matches(recorded: bytes, result: Result, feature: int) -> bool:
     if feature >= FEATURE_VERSIONS:
-        return recorded == shorten(comparable_result(result.status, result.data))
+        return recorded == truncate_result(comparable_result(result.status, result.data))
     # Below level 6, the record has the text of an error, and nothing that marks it as one.
-    is_rejected = comparable_result(result.status, result.data) == REJECTED
-    return recorded == shorten(result.data) or (is_rejected and could_be_error_text(recorded))
+    is_rejected = comparable_result(result.status, result.data) == REJECTED_PLACEHOLDER
+    return recorded == truncate_result(result.data) or (is_rejected and is_printable_text(recorded))

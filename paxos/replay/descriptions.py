@@ -7,8 +7,8 @@ from contextlib import suppress
 from typing import Any
 
 from paxos.core.messages import Result
-from paxos.core.serving.results import REJECTED
-from paxos.core.state_machine import CRASHED, StateMachine
+from paxos.core.serving.results import REJECTED_PLACEHOLDER
+from paxos.core.state_machine import CRASH_PREFIX, StateMachine
 from paxos.logging.format_bytes import format_bytes, format_pair
 from paxos.replay.record import VERBATIM_BYTES_MAX
 from statemachines import typed
@@ -25,7 +25,7 @@ def describe_command(machine: StateMachine, command: bytes) -> str:
     # Decoding runs the application's code, whose failure must not hide the difference.
     with suppress(Exception):
         if isinstance(machine, typed.Machine):
-            return _short_repr(_decode(machine, command))
+            return _short_repr(_decode_command(machine, command))
     return format_bytes(command)
 
 
@@ -35,23 +35,23 @@ def describe_results(
     """Return the recorded and the new result of a command."""
     prefix = recorded[:VERBATIM_BYTES_MAX]
     before, now = format_pair(prefix, result.data)
-    if recorded == REJECTED:
+    if recorded == REJECTED_PLACEHOLDER:
         before = "CommandFailed"
-    elif recorded.startswith(CRASHED.encode()):
-        before = _failure(prefix)
+    elif recorded.startswith(CRASH_PREFIX.encode()):
+        before = _describe_failure(prefix)
     elif prefix != recorded:
         before = f"a long result that starts with {format_bytes(prefix)}"
     else:
         before = _describe_result(machine, command, recorded) or before
     now = (
-        _failure(result.data)
+        _describe_failure(result.data)
         if result.status
         else _describe_result(machine, command, result.data) or now
     )
     return (before, now) if before != now else format_pair(recorded, result.data)
 
 
-def could_be_error_text(recorded: bytes) -> bool:
+def is_printable_text(recorded: bytes) -> bool:
     """Whether a recorded result is printable text."""
     try:
         text = _utf8_decoder().decode(recorded[:VERBATIM_BYTES_MAX])
@@ -60,21 +60,21 @@ def could_be_error_text(recorded: bytes) -> bool:
     return "".join(text.split()).isprintable()
 
 
-def _failure(data: bytes) -> str:
+def _describe_failure(data: bytes) -> str:
     text = data.decode(errors="backslashreplace")
-    if text.startswith(CRASHED):
-        return f"an unhandled {text.removeprefix(CRASHED)}"
+    if text.startswith(CRASH_PREFIX):
+        return f"an unhandled {text.removeprefix(CRASH_PREFIX)}"
     return f"CommandFailed({_short_repr(text)})"
 
 
-def _decode(machine: typed.Machine[Any], command: bytes) -> Any:
+def _decode_command(machine: typed.Machine[Any], command: bytes) -> Any:
     return decode_request(command, machine._commands)
 
 
 def _describe_result(machine: StateMachine, command: bytes, data: bytes) -> str:
     with suppress(Exception):
         if isinstance(machine, typed.Machine):
-            return _short_repr(decode_request_result(_decode(machine, command), data))
+            return _short_repr(decode_request_result(_decode_command(machine, command), data))
     return ""
 
 

@@ -10,7 +10,7 @@ from paxos.core.consensus.records import Held, replay
 from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot
 from paxos.core.messages import SnapshotName
-from paxos.replay.record import Record, read_record, value_checksum
+from paxos.replay.record import ResultsRecord, read_record, value_checksum
 from paxos.storage.read_only import read_directory
 
 
@@ -31,10 +31,10 @@ class History:
     entries: dict[Slot, Held]
     snapshots: tuple[SnapshotName, ...]
     latest: SnapshotName | None
-    record: Record
+    record: ResultsRecord
     is_corrupt: bool
 
-    def decided_after(self, slot: Slot) -> Iterator[tuple[Slot, Value]]:
+    def iter_decided_values(self, slot: Slot) -> Iterator[tuple[Slot, Value]]:
         """Yield the decided values that follow ``slot`` without a gap.
 
         The log learns of a decision only with a later write, so it does not mark its last slots as
@@ -54,16 +54,17 @@ class History:
         None stands for the empty state before slot 1.
         """
         through = 0 if self.latest is None else self.latest.through
-        older = (None, *(name for name in self.snapshots if name.through < through))
-        usable = [
+        older_snapshots = (None, *(name for name in self.snapshots if name.through < through))
+        usable_snapshots = [
             name
-            for name in older
-            if through and any(s == through for s, _ in self.decided_after(slot_of(name)))
+            for name in older_snapshots
+            if through
+            and any(s == through for s, _ in self.iter_decided_values(snapshot_slot(name)))
         ]
-        return [*usable, self.latest]
+        return [*usable_snapshots, self.latest]
 
 
-def slot_of(snapshot: SnapshotName | None) -> Slot:
+def snapshot_slot(snapshot: SnapshotName | None) -> Slot:
     """Return the last slot that a starting point covers."""
     return 0 if snapshot is None else snapshot.through
 

@@ -7,11 +7,13 @@ Any part of it may be missing, which only reduces what can be compared.
 A file starts with ``MAGIC``, followed by frames. A frame is a 4-byte length, a 4-byte CRC-32, and a
 msgpack array whose first item is the frame's kind:
 
-- ``RUN``: the fields of ``Run``. The following frames belong to this run of the node.
-- ``RESULTS``: a slot, the checksum of its value, and its result pieces after ``shorten``.
-- ``STATE``: a slot, and the digest of each state machine after that slot. For slot 0, it
+- ``RUN_FRAME``: the fields of ``NodeRun``. The following frames belong to this run of the node.
+- ``RESULTS_FRAME``: a slot, the checksum of its value, and its result pieces after
+  ``truncate_result``.
+- ``STATE_FRAME``: a slot, and the digest of each state machine after that slot. For slot 0, it
   holds the run's Python version instead, because earlier releases stop at a frame of a new kind.
-- ``TRUSTED``: the slots through which the run's results and states are trusted. The last one wins.
+- ``TRUSTED_FRAME``: the slots through which the run's results and states are trusted. The last one
+  wins.
 
 A run may have used faulty code that its peers would have outvoted. Only trusted entries can stop a
 node from starting, and the next run discards the others. ``paxos.replay.recorder`` decides.
@@ -36,12 +38,12 @@ from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot
 from paxos.core.state_machine import StateMachine
 
-RESULTS_NAME = "results.log"
-ROTATED_NAME = "results.before.log"
+RESULTS_FILE_NAME = "results.log"
+ROTATED_FILE_NAME = "results.before.log"
 RESULTS_GLOB = "results*.log"
 
 MAGIC = b"paxos results format 1\n"
-RUN, RESULTS, STATE, TRUSTED = range(4)
+RUN_FRAME, RESULTS_FRAME, STATE_FRAME, TRUSTED_FRAME = range(4)
 
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 
@@ -55,7 +57,7 @@ _HEADER = struct.Struct(">II")
 _CRC_SEED = 1  # with 0, a block of zeros would pass as empty frames
 
 
-class Run(NamedTuple):
+class NodeRun(NamedTuple):
     """One start of a node, with the settings that a replay needs besides the data directory.
 
     Attributes:
@@ -66,7 +68,7 @@ class Run(NamedTuple):
         sessions_max: See ``Limits``.
         session_requests_max: See ``Limits``.
         app_machines: The names of the application's state machines.
-        built_in: The names of the other state machines.
+        builtin_machines: The names of the other state machines.
     """
 
     number: int
@@ -76,7 +78,7 @@ class Run(NamedTuple):
     sessions_max: int
     session_requests_max: int
     app_machines: tuple[str, ...]
-    built_in: tuple[str, ...]
+    builtin_machines: tuple[str, ...]
 
 
 class SlotResults(NamedTuple):
@@ -87,7 +89,7 @@ class SlotResults(NamedTuple):
 
 
 @dataclass(slots=True)
-class Entries:
+class RecordedEntries:
     """The recorded entries, each by slot.
 
     Attributes:
@@ -101,7 +103,7 @@ class Entries:
     states: dict[Slot, dict[str, bytes]] = field(default_factory=dict)
     state_checksums: dict[Slot, int | None] = field(default_factory=dict)
 
-    def add(self, run: Entries, results_through: float, states_through: float) -> None:
+    def add(self, run: RecordedEntries, results_through: float, states_through: float) -> None:
         """Add the entries of a later run, up to these slots."""
         self.results |= {s: each for s, each in run.results.items() if s <= results_through}
         for slot, digests in run.states.items():
@@ -112,7 +114,7 @@ class Entries:
 
 
 @dataclass(slots=True)
-class Record:
+class ResultsRecord:
     """The readable contents of the record.
 
     Attributes:
@@ -125,9 +127,9 @@ class Record:
             releases before 0.7.0.
     """
 
-    run: Run | None = None
-    trusted: Entries = field(default_factory=Entries)
-    entries: Entries = field(default_factory=Entries)
+    run: NodeRun | None = None
+    trusted: RecordedEntries = field(default_factory=RecordedEntries)
+    entries: RecordedEntries = field(default_factory=RecordedEntries)
     valid_bytes: int = 0
     rotated_through: Slot = 0
     python_versions: dict[str, Slot] = field(default_factory=dict)
@@ -138,7 +140,7 @@ def value_checksum(value: Value) -> int:
     return zlib.crc32(value.commands, (value.stamp or 0) & 0xFFFFFFFF)
 
 
-def shorten(piece: bytes) -> bytes:
+def truncate_result(piece: bytes) -> bytes:
     """Return a result in its recorded form."""
     if len(piece) <= VERBATIM_BYTES_MAX:
         return piece
@@ -167,32 +169,36 @@ def is_built_in(machine: StateMachine) -> bool:
 # --- reading ------------------------------------------------------------------------------------
 
 
-def read_record(directory: Path, cluster: str) -> Record:
+def read_record(directory: Path, cluster: str) -> ResultsRecord:
     """Read a data directory's record. Unreadable parts and other clusters' runs are skipped."""
-    return parse(_read(directory / ROTATED_NAME), _read(directory / RESULTS_NAME), cluster)
+    return parse(
+        _read_optional_file(directory / ROTATED_FILE_NAME),
+        _read_optional_file(directory / RESULTS_FILE_NAME),
+        cluster,
+    )
 
 
-def _read(path: Path) -> bytes:
+def _read_optional_file(path: Path) -> bytes:
     try:
         return path.read_bytes() if path.is_file() else b""
     except OSError:
         return b""  # the record is optional, and its writer logs what is wrong with the file
 
 
-def parse(rotated: bytes, current: bytes, cluster: str) -> Record:
+def parse(rotated: bytes, current: bytes, cluster: str) -> ResultsRecord:
     """Parse the contents of both files, each up to its first invalid frame. Never raises."""
-    record = Record()
-    runs: dict[int, Entries] = {}
+    record = ResultsRecord()
+    runs: dict[int, RecordedEntries] = {}
     trusted: dict[int, tuple[Slot, Slot]] = {}
     for data, is_current in ((rotated, False), (current, True)):
         run, end, through = None, 0, 0
-        for frame, frame_end in _frames(data):
-            if (started := _run_of(frame, cluster)) is not None:
+        for frame, frame_end in _iter_frames(data):
+            if (started := _parse_run_frame(frame, cluster)) is not None:
                 run = record.run = started
-                runs.setdefault(run.number, Entries())
-            elif run is None or not _add(frame, runs[run.number]):
+                runs.setdefault(run.number, RecordedEntries())
+            elif run is None or not _apply_frame(frame, runs[run.number]):
                 break
-            elif frame[0] == TRUSTED:
+            elif frame[0] == TRUSTED_FRAME:
                 trusted[run.number] = frame[1:]
             else:
                 through = max(through, frame[1])
@@ -208,13 +214,15 @@ def parse(rotated: bytes, current: bytes, cluster: str) -> Record:
             record.python_versions[python] = last
         record.trusted.add(entries, *trusted.get(number, (0, 0)))
     base = record.trusted
-    record.entries = Entries(base.results.copy(), base.states.copy(), base.state_checksums.copy())
+    record.entries = RecordedEntries(
+        base.results.copy(), base.states.copy(), base.state_checksums.copy()
+    )
     if record.run is not None:
         record.entries.add(runs[record.run.number], math.inf, math.inf)
     return record
 
 
-def _frames(data: bytes) -> Iterator[tuple[Any, int]]:
+def _iter_frames(data: bytes) -> Iterator[tuple[Any, int]]:
     """Yield each valid frame, and the offset of its end."""
     start = len(MAGIC)
     while data.startswith(MAGIC) and start + _HEADER.size <= len(data):
@@ -230,28 +238,32 @@ def _frames(data: bytes) -> Iterator[tuple[Any, int]]:
         yield frame, start
 
 
-def _run_of(frame: Any, cluster: str) -> Run | None:
+def _parse_run_frame(frame: Any, cluster: str) -> NodeRun | None:
     match frame:
-        case (kind, int(), str(), int(), int(), int(), int(), tuple(), tuple()) if kind == RUN:
-            run = Run(*frame[1:])
-            has_valid_names = all(type(name) is str for name in run.app_machines + run.built_in)
+        case (kind, int(), str(), int(), int(), int(), int(), tuple(), tuple()) if (
+            kind == RUN_FRAME
+        ):
+            run = NodeRun(*frame[1:])
+            has_valid_names = all(
+                type(name) is str for name in run.app_machines + run.builtin_machines
+            )
             return run if run.cluster == cluster and min(run[2:6]) > 0 and has_valid_names else None
     return None
 
 
-def _add(frame: Any, entries: Entries) -> bool:
+def _apply_frame(frame: Any, entries: RecordedEntries) -> bool:
     """Store a frame's entry, if it has one. Return whether the frame is well formed."""
     match frame:
-        case (kind, int(slot), int(checksum), tuple(pieces)) if kind == RESULTS:
+        case (kind, int(slot), int(checksum), tuple(pieces)) if kind == RESULTS_FRAME:
             if set(map(type, pieces)) - {bytes}:
                 return False
             entries.results[slot] = SlotResults(checksum, pieces)
             return True
-        case (kind, int(slot), dict(digests)) if kind == STATE:
+        case (kind, int(slot), dict(digests)) if kind == STATE_FRAME:
             entries.states[slot] = digests
             return True
         case (kind, int(), int()):
-            return bool(kind == TRUSTED)
+            return bool(kind == TRUSTED_FRAME)
     return False
 
 
@@ -272,32 +284,32 @@ class RecordWriter:
     """
 
     def __init__(
-        self, directory: Path, run: Run, record: Record, bytes_max: int = FILE_BYTES_MAX
+        self, directory: Path, run: NodeRun, record: ResultsRecord, bytes_max: int = FILE_BYTES_MAX
     ) -> None:
-        self.path = directory / RESULTS_NAME
+        self.path = directory / RESULTS_FILE_NAME
         self._pack = Packer().pack
         self._bytes_max = bytes_max
         self._size = record.valid_bytes
-        self._through = max((*record.entries.results, *record.entries.states), default=0)
+        self._last_slot = max((*record.entries.results, *record.entries.states), default=0)
         self._rotated_through = record.rotated_through
         self._rotation_slot: Slot = 0
-        self._run_frame = self._frame((RUN, *run)) + self._frame(
-            (STATE, 0, {"python": PYTHON.encode()})
+        self._run_frame = self._encode_frame((RUN_FRAME, *run)) + self._encode_frame(
+            (STATE_FRAME, 0, {"python": PYTHON.encode()})
         )
-        self._has_run = False  # whether the current file has the frame of this run
+        self._has_run_frame = False  # whether the current file has the frame of this run
         self.buffer = bytearray()
 
-    def _frame(self, items: tuple[Any, ...]) -> bytes:
+    def _encode_frame(self, items: tuple[Any, ...]) -> bytes:
         body: bytes = self._pack(items)
         return _HEADER.pack(len(body), zlib.crc32(body, _CRC_SEED)) + body
 
     def add_results(self, slot: Slot, checksum: int, pieces: list[bytes]) -> None:
         """Buffer the shortened results of a slot."""
-        self.buffer += self._frame((RESULTS, slot, checksum, pieces))
+        self.buffer += self._encode_frame((RESULTS_FRAME, slot, checksum, pieces))
 
     def add_state(self, slot: Slot, digests: dict[str, bytes]) -> None:
         """Buffer the state digests after a slot."""
-        self.buffer += self._frame((STATE, slot, digests))
+        self.buffer += self._encode_frame((STATE_FRAME, slot, digests))
 
     def flush(self, through: Slot, trusted: tuple[Slot, Slot], compacted_through: Slot) -> None:
         """Write the buffer. The previous file is dropped once the log no longer has its slots.
@@ -316,10 +328,10 @@ class RecordWriter:
         )
         if self._size and (is_outdated or self._size + len(frames) > self._bytes_max):
             self._size, self._rotation_slot = 0, compacted_through
-            self._rotated_through = self._through
-            self.path.replace(self.path.with_name(ROTATED_NAME))
-        self._through = max(self._through, through)
-        self._append(frames + self._frame((TRUSTED, *trusted)))
+            self._rotated_through = self._last_slot
+            self.path.replace(self.path.with_name(ROTATED_FILE_NAME))
+        self._last_slot = max(self._last_slot, through)
+        self._append(frames + self._encode_frame((TRUSTED_FRAME, *trusted)))
 
     def _append(self, frames: bytearray) -> None:
         # Opened each time, so that a deleted file is created again. O_NONBLOCK is for a FIFO.
@@ -330,12 +342,12 @@ class RecordWriter:
                 self._size = 0
             if file_size != self._size:
                 os.ftruncate(file, self._size)
-            if not (self._size and self._has_run):
+            if not (self._size and self._has_run_frame):
                 frames[:0] = (b"" if self._size else MAGIC) + self._run_frame
-                self._has_run = False
+                self._has_run_frame = False
             if os.pwrite(file, frames, self._size) != len(frames):
                 raise OSError("the write was incomplete")
             self._size += len(frames)
-            self._has_run = True
+            self._has_run_frame = True
         finally:
             os.close(file)

@@ -20,15 +20,15 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from paxos.core.consensus.ballot import BALLOT_ZERO
 from paxos.core.ids import Slot, Voter
-from paxos.core.serving.hooks import read_snapshot, summary
+from paxos.core.serving.hooks import read_snapshot, summarize_error
 from paxos.replay.record import (
     VERBATIM_BYTES_MAX,
-    Entries,
-    Record,
+    NodeRun,
+    RecordedEntries,
     RecordWriter,
-    Run,
+    ResultsRecord,
     chunks_digest,
-    shorten,
+    truncate_result,
     value_checksum,
 )
 
@@ -48,7 +48,7 @@ PROBATION_S = 60.0
 STATE_INTERVAL_S = 1.0
 """The minimum time between two state digests."""
 
-STATE_TIME_SHARE = 0.002
+DIGEST_TIME_FRACTION = 0.002
 """The largest share of the time that is spent on state digests."""
 
 STATE_BYTES_MAX = 128 * 1024
@@ -58,13 +58,13 @@ STATE_BYTES_MAX_AT_EXIT = 8 * 1024 * 1024
 """A larger state gets no digest at shutdown either. Only its snapshots can be compared."""
 
 
-class Recording(NamedTuple):
+class RecordingConfig(NamedTuple):
     """Where a node records its results, its run, and what earlier runs have recorded."""
 
     directory: Path
-    run: Run
-    record: Record
-    observed: tuple[str, ...] = ()
+    run: NodeRun
+    record: ResultsRecord
+    observed_machines: tuple[str, ...] = ()
     """The state machines to check during the node's replay; see ``ReplayObserver``."""
 
 
@@ -82,7 +82,7 @@ class ResultsRecorder:
 
     def __init__(
         self,
-        recording: Recording,
+        recording: RecordingConfig,
         machines: Mapping[str, StateMachine],
         me: Voter,
         configurations: Configurations,
@@ -99,23 +99,23 @@ class ResultsRecorder:
         base = 0 if recovered.snapshot is None else recovered.snapshot[0].through
         self._recorded_results = {s: each for s, each in record.trusted.results.items() if s > base}
         self._recorded_states = {s: each for s, each in record.trusted.states.items() if s > base}
-        record.trusted, record.entries = Entries(), Entries()
+        record.trusted, record.entries = RecordedEntries(), RecordedEntries()
         self._is_first_run = not recovered.held and record.run is None
         self._last_catch_up_slot: Slot = 0  # the last slot with commands that arrived by catch-up
-        self._confirmed: Slot = 0
-        self._trusted = (0, 0)  # as last written
+        self._confirmed_slot: Slot = 0
+        self._trusted_slots = (0, 0)  # as last written
         self._has_written = False
         self._state_slot = base
         self._started_at: float | None = None
-        self._flush_at = self._state_at = 0.0
-        self._differs_at: Slot = 0
+        self._next_flush_at = self._next_digest_at = 0.0
+        self._diverged_slot: Slot = 0
         self._is_failing = self._has_warned = False
 
     def on_results(self, slot: Slot, pieces: list[bytes]) -> None:
         """Record the results of a batch, or compare them if an earlier run has recorded them."""
         pieces = pieces[1:]
         if pieces and max(map(len, pieces)) > VERBATIM_BYTES_MAX:
-            pieces = list(map(shorten, pieces))
+            pieces = list(map(truncate_result, pieces))
         entry = self._entries.get(slot)
         if self._recorded_results and self._compare(slot, entry, pieces):
             return
@@ -135,26 +135,26 @@ class ResultsRecorder:
             entry is not None and expected.checksum != value_checksum(entry.value)
         ):
             return False
-        differs = tuple(pieces) != expected.pieces
+        has_diverged = tuple(pieces) != expected.pieces
         if not self._recorded_results:  # one digest is enough, and each may take a while
             recorded = self._recorded_states.get(slot, {})
-            digests = self._digests(STATE_BYTES_MAX_AT_EXIT) if recorded else {}
-            differs |= any(recorded.get(name, each) != each for name, each in digests.items())
-        if differs and not self._differs_at:
-            self._differs_at = slot  # ``ReplayObserver`` may yet refuse the start
+            digests = self._compute_digests(STATE_BYTES_MAX_AT_EXIT) if recorded else {}
+            has_diverged |= any(recorded.get(name, each) != each for name, each in digests.items())
+        if has_diverged and not self._diverged_slot:
+            self._diverged_slot = slot  # ``ReplayObserver`` may yet refuse the start
         return True
 
     def tick(self, replica: Replica, now: float) -> None:
         """Write what is due. Call this between event loop iterations, with monotonic seconds."""
-        if now < self._flush_at:
+        if now < self._next_flush_at:
             return
         if self._started_at is None:
             self._started_at = now
-        if now >= self._state_at and replica.executor.applied_through > self._state_slot:
+        if now >= self._next_digest_at and replica.executor.applied_through > self._state_slot:
             started_at = time.perf_counter()
             self._add_state(replica, STATE_BYTES_MAX)
             elapsed_s = time.perf_counter() - started_at
-            self._state_at = now + max(STATE_INTERVAL_S, elapsed_s / STATE_TIME_SHARE)
+            self._next_digest_at = now + max(STATE_INTERVAL_S, elapsed_s / DIGEST_TIME_FRACTION)
         self._flush(replica, now)
 
     def close(self, replica: Replica, now: float, *, is_clean: bool) -> None:
@@ -165,10 +165,10 @@ class ResultsRecorder:
 
     def _add_state(self, replica: Replica, bytes_max: int) -> None:
         self._state_slot = replica.executor.applied_through
-        if self._state_slot and (digests := self._digests(bytes_max)):
+        if self._state_slot and (digests := self._compute_digests(bytes_max)):
             self._writer.add_state(self._state_slot, digests)
 
-    def _digests(self, bytes_max: int) -> dict[str, bytes]:
+    def _compute_digests(self, bytes_max: int) -> dict[str, bytes]:
         digests = {}
         for name, machine in self._machines.items():
             try:
@@ -177,22 +177,24 @@ class ResultsRecorder:
             except MemoryError:
                 raise
             except Exception as error:  # noqa: BLE001 - the next snapshot reports it as an error
-                self._log.debug("no state digest was recorded", machine=name, why=summary(error))
+                self._log.debug(
+                    "no state digest was recorded", machine=name, why=summarize_error(error)
+                )
         return digests
 
     def _flush(self, replica: Replica, now: float) -> None:
-        if self._differs_at and not self._has_warned:
+        if self._diverged_slot and not self._has_warned:
             self._has_warned = True
             self._log.warning(
                 "the log replays to different results or a different state than were recorded",
-                slot=self._differs_at,
+                slot=self._diverged_slot,
                 hint=f"`paxos inspect {self._writer.path.parent} --replay CLUSTER_FILE` names the"
                 " command; see docs/replay-check.md",
             )
-        trusted = self._trusted_through(replica, now)
-        if self._has_written and not self._writer.buffer and trusted == self._trusted:
+        trusted = self._compute_trusted_slots(replica, now)
+        if self._has_written and not self._writer.buffer and trusted == self._trusted_slots:
             return
-        self._flush_at = now + FLUSH_INTERVAL_S
+        self._next_flush_at = now + FLUSH_INTERVAL_S
         through = replica.executor.applied_through
         try:
             self._writer.flush(through, trusted, replica.acceptor.compacted_through)
@@ -205,20 +207,20 @@ class ResultsRecorder:
                 )
             self._is_failing = True
         else:
-            self._trusted, self._has_written, self._is_failing = trusted, True, False
+            self._trusted_slots, self._has_written, self._is_failing = trusted, True, False
 
-    def _trusted_through(self, replica: Replica, now: float) -> tuple[Slot, Slot]:
+    def _compute_trusted_slots(self, replica: Replica, now: float) -> tuple[Slot, Slot]:
         """Return the slots through which the results and states of this run are trusted."""
         applied, snapshots = replica.executor.applied_through, replica.snapshots
         if self._configurations.latest.full_voters == self._sole_voter:
             return applied, applied
         if snapshots.must_stop:
             return 0, 0
-        self._confirmed = max(self._confirmed, snapshots.agreed_through)
-        is_old = self._started_at is not None and now >= self._started_at + PROBATION_S
-        is_established = (is_old and self._confirmed >= self._last_catch_up_slot) or (
-            self._is_first_run and not self._last_catch_up_slot
-        )
-        if is_established and not snapshots.differing:
+        self._confirmed_slot = max(self._confirmed_slot, snapshots.agreed_through)
+        is_past_probation = self._started_at is not None and now >= self._started_at + PROBATION_S
+        is_established = (
+            is_past_probation and self._confirmed_slot >= self._last_catch_up_slot
+        ) or (self._is_first_run and not self._last_catch_up_slot)
+        if is_established and not snapshots.diverged_peers:
             return applied, applied
-        return self._confirmed, min(self._confirmed, self._trusted[1])
+        return self._confirmed_slot, min(self._confirmed_slot, self._trusted_slots[1])

@@ -21,44 +21,48 @@ from paxos.core.consensus.records import Recovered
 from paxos.core.consensus.value import Value
 from paxos.core.errors import MachineIncompatible
 from paxos.core.serving.executor import Executor
-from paxos.core.serving.hooks import read_snapshot, summary, take_state
+from paxos.core.serving.hooks import read_snapshot, summarize_error, transfer_state
 from paxos.core.serving.results import Applied
 from paxos.core.state_machine import StateMachine, Versioned
-from paxos.replay.comparison import Comparison
-from paxos.replay.history import History, slot_of
-from paxos.replay.record import PYTHON, RESULTS_GLOB, Run
-from paxos.replay.recorder import Recording
+from paxos.replay.comparison import ReplayComparison
+from paxos.replay.history import History, snapshot_slot
+from paxos.replay.record import PYTHON, RESULTS_GLOB, NodeRun
+from paxos.replay.recorder import RecordingConfig
 from paxos.replay.scratch import scratch_machines
 from paxos.storage.base import StorageError
 from statemachines.typed import NOT_KNOWN, Machine
 
 
-def is_enforced(machine: StateMachine) -> bool:
+def requires_exact_replay(machine: StateMachine) -> bool:
     """Whether a difference stops the node: the state machine is typed or declares a version."""
     return isinstance(machine, Versioned)
 
 
-def check_at_startup(history: History, run: Run, machines: Mapping[str, StateMachine]) -> None:
+def check_at_startup(history: History, run: NodeRun, machines: Mapping[str, StateMachine]) -> None:
     """Check the typed and versioned ones among new state machines, and leave them unchanged.
 
     Raises:
         ConfigurationInvalid: They cannot run the log, or contradict the trusted part of the record.
     """
-    if history.record.run is None or not any(history.decided_after(slot_of(history.latest))):
+    if history.record.run is None or not any(
+        history.iter_decided_values(snapshot_slot(history.latest))
+    ):
         return
-    enforced = {
-        n: m for n, m in machines.items() if is_enforced(m) and _can_trial_replay(history, n, m)
+    enforced_machines = {
+        n: m
+        for n, m in machines.items()
+        if requires_exact_replay(m) and _can_trial_replay(history, n, m)
     }
-    with scratch_machines(enforced) as scratch:
-        comparison = Comparison(history, run, scratch, history.record.trusted)
+    with scratch_machines(enforced_machines) as scratch:
+        comparison = ReplayComparison(history, run, scratch, history.record.trusted)
         try:
             comparison.replay(history.latest)
         except (StorageError, SnapshotInvalid):
             return  # recovery reports a corrupt snapshot, and knows how to continue without it
-    _refuse_differences(history, comparison)
+    _raise_if_diverged(history, comparison)
 
 
-def can_observe(machine: StateMachine) -> bool:
+def supports_replay_observer(machine: StateMachine) -> bool:
     """Whether ``ReplayObserver`` can check a state machine."""
     return type(machine) is Machine and machine._is_transactional
 
@@ -70,36 +74,38 @@ class ReplayObserver:
     """
 
     def __init__(
-        self, recording: Recording, machines: Mapping[str, StateMachine], recovered: Recovered
+        self, recording: RecordingConfig, machines: Mapping[str, StateMachine], recovered: Recovered
     ) -> None:
         record, latest = recording.record, recovered.snapshot and recovered.snapshot[0]
-        self._machines = {name: machines[name] for name in recording.observed}
+        self._machines = {name: machines[name] for name in recording.observed_machines}
         # The node's recorder empties the original record.
         self._history = History(
             recording.directory, recovered.held, (), latest, copy(record), False
         )
-        self._comparison = Comparison(self._history, recording.run, self._machines, record.trusted)
-        self._comparison.start = slot_of(latest)
+        self._comparison = ReplayComparison(
+            self._history, recording.run, self._machines, record.trusted
+        )
+        self._comparison.start = snapshot_slot(latest)
 
     def on_replayed(self, executor: Executor, value: Value, applied: Applied) -> None:
         """Check the slot that the replica has just applied."""
         self._comparison.executor = executor
         self._comparison.compare(value, applied)
         if self._comparison.result is not None:
-            _refuse_differences(self._history, self._comparison)
+            _raise_if_diverged(self._history, self._comparison)
 
     def finish(self, executor: Executor, configurations: Configurations) -> None:
         """Check the slots that the replica will apply after an election."""
-        if any(self._history.decided_after(executor.applied_through)):
+        if any(self._history.iter_decided_values(executor.applied_through)):
             self._comparison.executor = executor
             with scratch_machines(self._machines) as copies:
                 self._comparison.continue_on_copies(copies, configurations)
                 for each in copies.values():  # free the states now: an executor is a cycle
-                    take_state(each, cast("Any", each)._blank())
-        _refuse_differences(self._history, self._comparison)
+                    transfer_state(each, cast("Any", each)._blank())
+        _raise_if_diverged(self._history, self._comparison)
 
 
-def _refuse_differences(history: History, comparison: Comparison) -> None:
+def _raise_if_diverged(history: History, comparison: ReplayComparison) -> None:
     if comparison.differences:
         fix = "Restore the previous code, or make the change in a new version of the state machine"
         if comparison.result is not None and NOT_KNOWN in comparison.result.recorded:
@@ -107,7 +113,8 @@ def _refuse_differences(history: History, comparison: Comparison) -> None:
         raise MachineIncompatible(
             f"this code does not reproduce the log in {history.directory}:"
             f" {comparison.differences[0]}. Running it would change acknowledged writes, so nothing"
-            f" was changed. {fix}{python_advice(history, comparison)}. If the code has not changed,"
+            f" was changed. {fix}{python_version_hint(history, comparison)}. If the code has"
+            " not changed,"
             " it is not deterministic, or a query or watch changes the state, which the log does"
             " not record. If the recorded results are wrong and this code is right, delete"
             f" {history.directory / RESULTS_GLOB}; see docs/replay-check.md"
@@ -129,13 +136,13 @@ def _can_trial_replay(history: History, name: str, machine: StateMachine) -> boo
         if any(name in digests for digests in history.record.trusted.states.values()):
             raise MachineIncompatible(
                 f"state machine {name!r} cannot take a snapshot of its initial state:"
-                f" {summary(error)}. Correct snapshot(), or restore the previous code"
+                f" {summarize_error(error)}. Correct snapshot(), or restore the previous code"
             ) from error
         return False  # the node ran with this bug before, and reports it with its next snapshot
     return True
 
 
-def python_advice(history: History, comparison: Comparison) -> str:
+def python_version_hint(history: History, comparison: ReplayComparison) -> str:
     """Return sentences to append if another interpreter may have recorded what differs."""
     result, state, python_versions = (
         comparison.result,

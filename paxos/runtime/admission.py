@@ -1,12 +1,12 @@
 """Admission control: the handshake of each new connection, and the connection limits.
 
-``Handshakes`` decides whether a connection becomes a peer or a client. ``ConnectionLimits`` decides
-which connection to evict when there are too many, or when they buffer too much. Limits are shared
-fairly between parties: a party is the name that a client authenticated with or, for an
+``HandshakeHandler`` decides whether a connection becomes a peer or a client. ``ConnectionLimits``
+decides which connection to evict when there are too many, or when they buffer too much. Limits are
+shared fairly between parties: a party is the name that a client authenticated with or, for an
 unauthenticated client, its address.
 
-``Connections`` owns the connections. The classes here only read its tables, and admit or drop a
-connection through its callbacks.
+``ConnectionManager`` owns the connections. The classes here only read its tables, and admit or drop
+a connection through its callbacks.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from paxos.core.messages import LogEnd
 from paxos.net import handshake
 from paxos.net.connection_quota import ConnectionQuota
 from paxos.net.handshake import Hello, Kind, Rejected, Welcome
-from paxos.net.shared_settings import Difference, differences, fatal_differences
+from paxos.net.shared_settings import SettingMismatch, find_fatal_mismatches, find_mismatches
 from paxos.runtime.receive_budget import ReceiveBudget
 from paxos.transport import BufferingChannel, ChannelClosed
 
@@ -50,26 +50,26 @@ Such a node may be joining, or may be a member of a configuration that this node
 yet.
 """
 
-OPERATORS_MAX = 16
+OPERATOR_CONNECTIONS_MAX = 16
 """The number of operator connections allowed in addition to ``clients_max``.
 
 They keep a node administrable when it is at its connection limit.
 """
 
-IDLE_S = 1.0
+IDLE_EVICTION_S = 1.0
 """At the connection limit, a client that has been idle for this long may be evicted.
 
 This applies only to a client that has received its responses and has no request pending. An evicted
 client reconnects when it needs to.
 """
 
-UNANSWERED_S = 20.0
+NO_RESPONSE_EVICTION_S = 20.0
 """The idle time before eviction, for a client whose last request has received no response.
 
 Clients fail over to another node sooner than this.
 """
 
-GROUP_UNSENT_FACTOR = 4
+GROUP_SEND_BUFFER_FACTOR = 4
 """Limit on the unsent bytes of all connections from one address or authenticated name.
 
 It is expressed as a multiple of ``client_unsent_bytes_max``.
@@ -103,10 +103,10 @@ class ConnectionLimits:
         clients: The node's admitted clients, oldest first.
         is_waiting: Returns whether a client has a request that may wait indefinitely.
         drop: Closes a connection for a reason, and calls ``release``.
-        limited_log: The rate-limited log.
+        log_limiter: The rate-limited log.
 
     Attributes:
-        frames_bad: The number of connections dropped because of a partial frame.
+        bad_frames: The number of connections dropped because of a partial frame.
     """
 
     def __init__(
@@ -117,24 +117,24 @@ class ConnectionLimits:
         clients: Mapping[ClientId, Connection],
         is_waiting: Callable[[ClientId], bool],
         drop: Callable[[Connection, str], None],
-        limited_log: LogRateLimiter,
+        log_limiter: LogRateLimiter,
     ) -> None:
         self._node = node
         self._options = options
         self._clients = clients
         self._is_waiting = is_waiting
         self._drop = drop
-        self._limited_log = limited_log
+        self._log_limiter = log_limiter
         self._pending: ConnectionQuota[Connection] = ConnectionQuota(PENDING_HANDSHAKES_MAX)
         """Inbound connections whose handshake is pending."""
-        self._operators = 0
+        self._operator_count = 0
         """How many of the clients are operators."""
         self._receive_budget: ReceiveBudget[Connection] = ReceiveBudget(
             options.unfinished_bytes_max,
             options.frame_timeout_s,
             lambda connection: connection.group,
         )
-        self.frames_bad = 0
+        self.bad_frames = 0
 
     def add_pending(self, connection: Connection) -> None:
         """Count a new inbound connection, and evict one if too many handshakes are pending."""
@@ -142,26 +142,26 @@ class ConnectionLimits:
         if evicted is not None:
             reason = f"evicted: more than {PENDING_HANDSHAKES_MAX} pending handshakes"
             now = trio.current_time()
-            self._limited_log.warn("connection refused", reason, now, remote=evicted.channel.remote)
+            self._log_limiter.warn("connection refused", reason, now, remote=evicted.channel.remote)
             self._drop(evicted, reason)
 
     def add_client(self, connection: Connection) -> None:
         """Count a connection as a client, now that its handshake has completed."""
         self._pending.release(connection)
-        self._operators += connection.is_operator
+        self._operator_count += connection.is_operator
 
     def release(self, connection: Connection) -> None:
         """Stop counting a connection that was closed or admitted as a peer."""
         self._pending.release(connection)
-        self._receive_budget.forget(connection)
-        self._operators -= connection.is_operator
+        self._receive_budget.remove(connection)
+        self._operator_count -= connection.is_operator
 
     def enforce(self, now: float) -> None:
         """Evict clients that send a frame too slowly or do not read their responses.
 
         Call this periodically.
         """
-        for connection in self._receive_budget.overdue(now):
+        for connection in self._receive_budget.timed_out_holders(now):
             self._reject_frame(
                 connection, f"no complete frame within {self._options.frame_timeout_s:g} s"
             )
@@ -174,18 +174,18 @@ class ConnectionLimits:
         grouped by authenticated name or address, and the oldest client of the largest group is
         evicted. That happens only if the group is larger than the new client's group would become.
         """
-        count = self._operators if for_operator else len(self._clients) - self._operators
-        if count < (OPERATORS_MAX if for_operator else self._options.clients_max):
+        count = self._operator_count if for_operator else len(self._clients) - self._operator_count
+        if count < (OPERATOR_CONNECTIONS_MAX if for_operator else self._options.clients_max):
             return None
-        idle = self._longest_idle(for_operator)
+        idle = self._longest_idle_client(for_operator)
         if idle is not None:
             self._drop(idle, "evicted at the connection limit: idle")
             return None
-        evicted = self._oldest_of_largest_group(for_operator, group)
+        evicted = self._pick_eviction_victim(for_operator, group)
         if evicted is not None:
             reason = "evicted at the connection limit: its address or name has the most connections"
             remote = evicted.channel.remote
-            self._limited_log.warn("client cut off", reason, trio.current_time(), remote=remote)
+            self._log_limiter.warn("client cut off", reason, trio.current_time(), remote=remote)
             self._drop(evicted, reason)
             return None
         node = self._node
@@ -196,7 +196,7 @@ class ConnectionLimits:
             " try another node, or raise clients_max"
         )
 
-    def _oldest_of_largest_group(self, is_operator: bool, group: str) -> Connection | None:
+    def _pick_eviction_victim(self, is_operator: bool, group: str) -> Connection | None:
         candidates = [each for each in self._clients.values() if each.is_operator is is_operator]
         counts = Counter(connection.group for connection in candidates)
         largest, count = counts.most_common(1)[0]
@@ -206,12 +206,16 @@ class ConnectionLimits:
             connection for connection in candidates if connection.group == largest
         )  # its oldest
 
-    def _longest_idle(self, is_operator: bool) -> Connection | None:
+    def _longest_idle_client(self, is_operator: bool) -> Connection | None:
         now = trio.current_time()
         longest: Connection | None = None
         for client, connection in self._clients.items():
             idle_since = max(connection.received_at, connection.replied_at)
-            idle_s = IDLE_S if connection.replied_at >= connection.received_at else UNANSWERED_S
+            idle_s = (
+                IDLE_EVICTION_S
+                if connection.replied_at >= connection.received_at
+                else NO_RESPONSE_EVICTION_S
+            )
             if connection.is_operator is not is_operator or now - idle_since < idle_s:
                 continue
             if longest is not None and idle_since >= max(longest.received_at, longest.replied_at):
@@ -240,9 +244,9 @@ class ConnectionLimits:
             victim = self._receive_budget.next_victim()
 
     def _reject_frame(self, connection: Connection, reason: str) -> None:
-        self.frames_bad += 1
+        self.bad_frames += 1
         remote = connection.channel.remote
-        self._limited_log.warn("client cut off", reason, trio.current_time(), remote=remote)
+        self._log_limiter.warn("client cut off", reason, trio.current_time(), remote=remote)
         self._drop(connection, reason)
 
     def _limit_send_buffers(self) -> None:
@@ -251,21 +255,23 @@ class ConnectionLimits:
         for connection in self._clients.values():
             unsent[connection.group] += connection.channel.unsent_bytes
         for group, size in unsent.items():
-            if size > GROUP_UNSENT_FACTOR * self._options.client_unsent_bytes_max:
+            if size > GROUP_SEND_BUFFER_FACTOR * self._options.client_unsent_bytes_max:
                 connections = [
                     connection for connection in self._clients.values() if connection.group == group
                 ]
-                fullest = max(connections, key=lambda connection: connection.channel.unsent_bytes)
+                slowest_client = max(
+                    connections, key=lambda connection: connection.channel.unsent_bytes
+                )
                 reason, remote = (
                     "clients of this address or name do not read their responses",
-                    fullest.channel.remote,
+                    slowest_client.channel.remote,
                 )
                 fields = {"remote": remote, "unsent_bytes": size}
-                self._limited_log.warn("client cut off", reason, trio.current_time(), **fields)
-                self._drop(fullest, reason)
+                self._log_limiter.warn("client cut off", reason, trio.current_time(), **fields)
+                self._drop(slowest_client, reason)
 
 
-class Handshakes:
+class HandshakeHandler:
     """Runs the handshake on inbound and outbound connections, and admits or refuses them.
 
     Args:
@@ -283,14 +289,14 @@ class Handshakes:
         drop: Closes a connection for a reason.
         fail: Like ``drop``, but also records the reason for the node's status.
         emit: Queues a rollback event for the node.
-        answer_probe: Returns the answer to a probe, or None if this node answers none.
+        handle_probe: Returns the answer to a probe, or None if this node answers none.
         log: The node's logger.
-        limited_log: The rate-limited log.
+        log_limiter: The rate-limited log.
 
     Attributes:
         peer_errors: The problem that a handshake revealed, by node ID: differing settings or a
             rollback.
-        frames_bad: The number of invalid ``Hello`` frames.
+        bad_frames: The number of invalid ``Hello`` frames.
     """
 
     def __init__(
@@ -309,9 +315,9 @@ class Handshakes:
         drop: Callable[[Connection, str], None],
         fail: Callable[[Connection, str], None],
         emit: Callable[[LocalRollback | PeerRollback], None],
-        answer_probe: Callable[[], bytes | None],
+        handle_probe: Callable[[], bytes | None],
         log: NodeLog,
-        limited_log: LogRateLimiter,
+        log_limiter: LogRateLimiter,
     ) -> None:
         self._welcome = welcome
         self._limits = limits
@@ -326,18 +332,18 @@ class Handshakes:
         self._drop = drop
         self._fail = fail
         self._emit = emit
-        self._answer_probe = answer_probe
+        self._handle_probe = handle_probe
         self._log = log
-        self._limited_log = limited_log
+        self._log_limiter = log_limiter
         self._next_node: NodeId | None = None
         self._feature = FEATURE_FIRST
         self.peer_errors: dict[NodeId, str] = {}
-        self.frames_bad = 0
+        self.bad_frames = 0
 
     def update_members(
         self, urls: Mapping[NodeId, str], next_node: NodeId | None, feature: int
     ) -> None:
-        """Apply a membership change to later handshakes. See ``Connections.update_members``."""
+        """Apply a membership change to later handshakes, for ``ConnectionManager``."""
         self._welcome = replace(self._welcome, members=urls)
         self._next_node = next_node
         self._feature = feature
@@ -371,21 +377,21 @@ class Handshakes:
 
     def _process_inbound(self, connection: Connection, frame: bytes) -> bool:
         """Validate the ``Hello`` of an inbound connection and respond. Return True if admitted."""
-        if handshake.decode_probe(frame) is not None and (body := self._answer_probe()):
+        if handshake.decode_probe(frame) is not None and (body := self._handle_probe()):
             with suppress(ChannelClosed):  # the sender needs no answer any more
-                connection.channel.send_nowait([handshake.encode_probe_answer(body)])
+                connection.channel.send_nowait([handshake.encode_probe_response(body)])
             self._drop(connection, "the probe was answered")
             return False
         try:
             hello = handshake.decode_hello(frame)
         except handshake.HandshakeInvalid as error:
-            self.frames_bad += 1
+            self.bad_frames += 1
             return self._refuse(connection, str(error))
         voters = self._acceptable_voters(hello)
         welcome = replace(self._welcome, machines=self._machines())
         reason = handshake.hello_error(hello, welcome, voters, self._feature)
         if reason is None:
-            reason = self._capacity_refusal(connection, hello)
+            reason = self._admission_error(connection, hello)
         elif self._was_removed(hello):
             reason = (
                 f"node {hello.node} was removed from cluster {hello.cluster}: stop it, and wipe its"
@@ -399,7 +405,9 @@ class Handshakes:
                 return self._report_rollback(connection, peer, hello.receiver_log_end)
             welcome = replace(welcome, receiver_log_end=self._peer_log_end(peer))
         try:
-            connection.channel.send_nowait([handshake.encode(handshake.reply(hello, welcome))])
+            connection.channel.send_nowait(
+                [handshake.encode(handshake.build_welcome(hello, welcome))]
+            )
         except ChannelClosed as error:
             self._drop(connection, str(error))
             return False
@@ -431,7 +439,7 @@ class Handshakes:
         """Validate the response on an outbound connection. Return True if the peer is admitted."""
         assert connection.hello is not None
         try:
-            welcome = handshake.decode_answer(frame)
+            welcome = handshake.decode_hello_response(frame)
         except handshake.HandshakeRefused as error:
             self.on_refusal(expected, str(error))
             self._fail(connection, str(error))
@@ -468,7 +476,7 @@ class Handshakes:
 
     def _refuse(self, connection: Connection, reason: str) -> bool:
         now = trio.current_time()
-        self._limited_log.warn("connection refused", reason, now, remote=connection.channel.remote)
+        self._log_limiter.warn("connection refused", reason, now, remote=connection.channel.remote)
         try:
             connection.channel.send_nowait([handshake.encode(Rejected(reason))])
         except ChannelClosed:
@@ -477,7 +485,7 @@ class Handshakes:
         self._drop(connection, reason)
         return False
 
-    def _capacity_refusal(self, connection: Connection, hello: Hello) -> str | None:
+    def _admission_error(self, connection: Connection, hello: Hello) -> str | None:
         """Return why a connection limit or a duplicate node ID excludes the sender, or None."""
         if hello.kind is Kind.CLIENT:
             return self._limits.ensure_capacity(is_operator(hello), connection.group)
@@ -494,7 +502,7 @@ class Handshakes:
 
     def compare_settings(
         self, connection: Connection, peer: Voter, settings: str
-    ) -> list[Difference]:
+    ) -> list[SettingMismatch]:
         """Log and return the settings that differ from a peer's.
 
         Some settings must match on all nodes. If one of them differs, the peer is treated as
@@ -502,12 +510,12 @@ class Handshakes:
         refused from that level on.
         """
         previous = self.peer_errors.pop(peer.node, "")
-        mismatches = differences(settings, self._welcome.settings)
+        mismatches = find_mismatches(settings, self._welcome.settings)
         if not mismatches:
             return mismatches
         text = handshake.describe_mismatches(peer.node, self._welcome.node, mismatches)
         self.peer_errors[peer.node] = text
-        if fatal_differences(settings, self._welcome.settings):
+        if find_fatal_mismatches(settings, self._welcome.settings):
             connection.feature = min(connection.feature, FEATURE_ROLLBACK_DETECTION - 1)
         if text != previous:
             self._log.warning("settings differ", peer=peer.node, what=text)

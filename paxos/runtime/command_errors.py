@@ -16,18 +16,18 @@ from typing import Any
 from paxos.core.acl import NotAllowed
 from paxos.core.ids import NodeId, Slot, Voter
 from paxos.core.serving.divergence.result_diff import Difference
-from paxos.core.serving.hooks import raise_if_fatal, summary
+from paxos.core.serving.hooks import raise_if_fatal, summarize_error
 from paxos.logging.format_bytes import format_bytes, format_pair
 from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import NodeLog
 
-KINDS_MAX = 100
+DISTINCT_ERRORS_MAX = 100
 """Maximum number of distinct exceptions that are logged."""
 
 NO_DIFFERENCES: Mapping[Voter, Difference] = MappingProxyType({})
 
 
-class CommandErrors:
+class CommandErrorLogger:
     """Logs command errors, and remembers which were already logged.
 
     Args:
@@ -36,10 +36,12 @@ class CommandErrors:
 
     def __init__(self, log: NodeLog) -> None:
         self._log = log
-        self._limited_log = LogRateLimiter(log)
-        self._kinds: set[tuple[str, type[BaseException], frozenset[tuple[str, int]]]] = set()
+        self._log_limiter = LogRateLimiter(log)
+        self._logged_errors: set[tuple[str, type[BaseException], frozenset[tuple[str, int]]]] = (
+            set()
+        )
         self._timer_errors: Mapping[str, str] = {}
-        self._differing: Mapping[Voter, Slot] = {}
+        self._diverged_slots: Mapping[Voter, Slot] = {}
         self._differences: Mapping[Voter, Difference] = {}
 
     def log_exception(self, machine: str, slot: Slot, error: BaseException) -> None:
@@ -49,12 +51,12 @@ class CommandErrors:
         exception class and source lines in the traceback.
         """
         if isinstance(error, NotAllowed):
-            self._limited_log.warn("refused", str(error), time.monotonic(), slot=slot)
+            self._log_limiter.warn("refused", str(error), time.monotonic(), slot=slot)
             return
-        kind = machine, type(error), _lines(error.__traceback__)
-        if kind in self._kinds or len(self._kinds) == KINDS_MAX:
+        kind = machine, type(error), _traceback_lines(error.__traceback__)
+        if kind in self._logged_errors or len(self._logged_errors) == DISTINCT_ERRORS_MAX:
             return
-        self._kinds.add(kind)
+        self._logged_errors.add(kind)
         self._log.error(
             "state machine raised: a command that did so failed, on every replica",
             machine=machine,
@@ -66,21 +68,21 @@ class CommandErrors:
         """Log each timer that has begun to fail since the last call."""
         for machine, reason in errors.items():
             if machine not in self._timer_errors:
-                self._limited_log.warn("timer fails", reason, time.monotonic(), machine=machine)
+                self._log_limiter.warn("timer fails", reason, time.monotonic(), machine=machine)
         self._timer_errors = errors
 
     def log_divergence(
         self,
-        differing: Mapping[Voter, Slot],
+        diverged_slots: Mapping[Voter, Slot],
         differences: Mapping[Voter, Difference] = NO_DIFFERENCES,
     ) -> None:
         """Log divergence from other nodes, if anything changed since the last call.
 
         Args:
-            differing: For each diverged node, the first slot known to differ.
+            diverged_slots: For each diverged node, the first slot known to differ.
             differences: For each node, the first command whose result differed, if known.
         """
-        self._limited_log.flush(time.monotonic())
+        self._log_limiter.flush(time.monotonic())
         for voter, difference in differences.items():
             if self._differences.get(voter) != difference:
                 self._log.error(
@@ -89,17 +91,17 @@ class CommandErrors:
                     **difference_fields(difference),
                 )
         self._differences = differences
-        if differing == self._differing:
+        if diverged_slots == self._diverged_slots:
             return
-        for voter, slot in differing.items():
-            if self._differing.get(voter) != slot:
+        for voter, slot in diverged_slots.items():
+            if self._diverged_slots.get(voter) != slot:
                 self._log.error(
                     "states differ: the same commands gave other results",
                     other=voter.node,
                     slot=slot,
                     hint="check that state machines are deterministic and the same on both nodes",
                 )
-        self._differing = differing
+        self._diverged_slots = diverged_slots
 
 
 def difference_fields(difference: Difference) -> dict[str, Any]:
@@ -118,8 +120,8 @@ def difference_text(fields: Mapping[str, Any], local: NodeId, remote: NodeId) ->
     """Describe the ``difference_fields`` that node ``local`` reported about node ``remote``."""
     subject = "a command" if fields["request"] is None else f"request {fields['request']}"
     command = f"; the command was {fields['command']}" if fields["command"] else ""
-    answers = f"{fields['here']} on node {local} and {fields['there']} on node {remote}"
-    return f"{subject} gave {answers}{command}"
+    results_text = f"{fields['here']} on node {local} and {fields['there']} on node {remote}"
+    return f"{subject} gave {results_text}{command}"
 
 
 def _format_traceback(error: BaseException) -> str:
@@ -128,9 +130,9 @@ def _format_traceback(error: BaseException) -> str:
         return "".join(traceback.format_exception(error)).rstrip()
     except BaseException as failure:  # noqa: BLE001 - the frames and the class are still logged
         raise_if_fatal(failure)
-        return "".join(traceback.format_tb(error.__traceback__)) + summary(error)
+        return "".join(traceback.format_tb(error.__traceback__)) + summarize_error(error)
 
 
-def _lines(frames: TracebackType | None) -> frozenset[tuple[str, int]]:
+def _traceback_lines(frames: TracebackType | None) -> frozenset[tuple[str, int]]:
     """Return every line of a traceback, because two bugs may end in the same library function."""
     return frozenset((frame.f_code.co_filename, line) for frame, line in traceback.walk_tb(frames))

@@ -27,12 +27,12 @@ from paxos.core.messages import NO_LOG_END, LogEnd
 from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import logger
 from paxos.net import handshake
-from paxos.net.connection_quota import host_of
+from paxos.net.connection_quota import parse_host
 from paxos.net.handshake import Hello, Welcome
 from paxos.net.peer_identity import Identity
 from paxos.net.peer_identity import Role as SecurityRole
-from paxos.net.shared_settings import PYTHON
-from paxos.runtime.admission import ConnectionLimits, Handshakes, LocalRollback, PeerRollback
+from paxos.net.shared_settings import PYTHON_VERSION_KEY
+from paxos.runtime.admission import ConnectionLimits, HandshakeHandler, LocalRollback, PeerRollback
 from paxos.runtime.options import NodeOptions
 from paxos.transport import (
     BufferingChannel,
@@ -49,17 +49,17 @@ if TYPE_CHECKING:
     from paxos.net.poller import Poller
     from paxos.storage.base import Identity as StoredIdentity
 
-RETRY_FIRST_S = 0.05
+BACKOFF_INITIAL_S = 0.05
 """Delay before the first reconnection attempt. Most interruptions are short."""
 
-RETRY_MAX_S = 0.25
+BACKOFF_MAX_S = 0.25
 """Maximum of the exponential backoff between connection attempts.
 
 Only one node of a pair dials, so a restarted node may wait this long for its peers, which can be
 much of its restart time.
 """
 
-RETRY_REFUSED_MAX_S = 1.0
+REFUSED_BACKOFF_MAX_S = 1.0
 """Maximum backoff when the peer is reachable but refuses the handshake.
 
 Each attempt costs the peer a handshake and a log line, and a refusal rarely clears quickly.
@@ -141,7 +141,7 @@ class ReceivedFrames(NamedTuple):
     frames: list[bytes]
 
 
-_new_received: Callable[[tuple[Channel, Origin, list[bytes]]], ReceivedFrames] = partial(
+_new_received_frames: Callable[[tuple[Channel, Origin, list[bytes]]], ReceivedFrames] = partial(
     tuple.__new__, ReceivedFrames
 )
 
@@ -173,7 +173,7 @@ class ConnectionsStatus:
 
     peers: tuple[PeerConnection, ...]
     clients: int
-    frames_bad: int
+    bad_frames: int
 
 
 class Connection:
@@ -218,12 +218,12 @@ class Connection:
             channel if expected is None and isinstance(channel, BufferingChannel) else None
         )
         """The channel, if it buffers partial frames and is subject to the receive budget."""
-        self.group = _group_of(channel)
+        self.group = _quota_group(channel)
         """The address or authenticated name under which the connection counts toward limits."""
         self.closed = trio.Event()
 
 
-def _group_of(channel: Channel) -> str:
+def _quota_group(channel: Channel) -> str:
     """Return the authenticated name of a channel's remote end.
 
     Return the remote host instead if the remote end is not authenticated or is a proxy.
@@ -231,10 +231,10 @@ def _group_of(channel: Channel) -> str:
     identity: Identity | None = getattr(channel, "who", None)  # set on ``Authenticated`` channels
     if identity is not None and identity.role is not SecurityRole.PROXY:
         return str(identity)
-    return host_of(channel.remote)
+    return parse_host(channel.remote)
 
 
-class Connections:
+class ConnectionManager:
     """All connections of one node.
 
     Args:
@@ -255,7 +255,7 @@ class Connections:
             peer for rollback detection.
         is_batch_missing: Returns whether this node's log lacks a batch that a peer has seen in it.
         is_waiting: Returns whether a client has a request that may wait indefinitely.
-        answer_probe: Returns the answer to a probe, or None if this node answers none.
+        handle_probe: Returns the answer to a probe, or None if this node answers none.
     """
 
     def __init__(
@@ -274,7 +274,7 @@ class Connections:
         peer_log_end: Callable[[Voter], LogEnd] = lambda _: NO_LOG_END,
         is_batch_missing: Callable[[LogEnd], bool] = lambda _: False,
         is_waiting: Callable[[ClientId], bool] = lambda _: False,
-        answer_probe: Callable[[], bytes | None] = lambda: None,
+        handle_probe: Callable[[], bytes | None] = lambda: None,
     ) -> None:
         self._node = identity.node
         self._members: dict[NodeId, Member] = {}
@@ -291,7 +291,7 @@ class Connections:
         self._options = options
         self._election_timeout_s = election_timeout_s
         self._log = logger(node=identity.node)
-        self._limited_log = LogRateLimiter(self._log)
+        self._log_limiter = LogRateLimiter(self._log)
         self._idle_timeout_s = IDLE_TIMEOUT_FACTOR * election_timeout_s
 
         self._connections: dict[Channel, Connection] = {}
@@ -300,22 +300,22 @@ class Connections:
         """The connection to each connected peer; a subset of ``_connections``."""
         self._clients: dict[ClientId, Connection] = {}
         """The connection of each client; a subset of ``_connections``."""
-        self._clients_seen = 0
+        self._last_client_id = 0
         self._now = 0.0
         """When the current event loop iteration started."""
         self.events: list[ConnectionEvent] = []
-        self._dropped: dict[NodeId, int] = {}
+        self._dropped_sends: dict[NodeId, int] = {}
         self._dial_errors: dict[NodeId, str] = {}
-        self._frames_bad = 0
+        self._bad_frames = 0
         self._limits = ConnectionLimits(
             identity.node,
             options,
             clients=self._clients,
             is_waiting=is_waiting,
             drop=self._drop,
-            limited_log=self._limited_log,
+            log_limiter=self._log_limiter,
         )
-        self._handshakes = Handshakes(
+        self._handshake_handler = HandshakeHandler(
             Welcome(
                 identity.cluster,
                 identity.node,
@@ -336,9 +336,9 @@ class Connections:
             drop=self._drop,
             fail=self._fail,
             emit=lambda event: self.events.append(event),
-            answer_probe=answer_probe,
+            handle_probe=handle_probe,
             log=self._log,
-            limited_log=self._limited_log,
+            log_limiter=self._log_limiter,
         )
         self.update_members(members, None)
 
@@ -394,17 +394,17 @@ class Connections:
                 self._nursery.start_soon(self._dial_loop, voter, scope, self._nursery)
 
     async def _dial_loop(self, peer: Voter, scope: trio.CancelScope, nursery: trio.Nursery) -> None:
-        pause_s = RETRY_FIRST_S
+        pause_s = BACKOFF_INITIAL_S
         with scope:
             while True:
-                connection = await self._dial(peer, self._handshakes.hello(peer), nursery)
+                connection = await self._dial(peer, self._handshake_handler.hello(peer), nursery)
                 if connection is not None:
                     await connection.closed.wait()
                 if connection is not None and connection.origin is not None:
-                    pause_s = RETRY_FIRST_S
+                    pause_s = BACKOFF_INITIAL_S
                 await trio.sleep(pause_s * self._rng.uniform(0.5, 1.0))
                 refused = connection is not None and connection.origin is None
-                pause_s = min(2 * pause_s, RETRY_REFUSED_MAX_S if refused else RETRY_MAX_S)
+                pause_s = min(2 * pause_s, REFUSED_BACKOFF_MAX_S if refused else BACKOFF_MAX_S)
 
     async def _dial(self, peer: Voter, hello: Hello, nursery: trio.Nursery) -> Connection | None:
         member = self._members.get(peer.node)
@@ -448,8 +448,8 @@ class Connections:
                     self._drop(connection, f"silent for {now - connection.received_at:.1f} s")
             self._limits.enforce(now)
             if self._grace_deadlines:
-                self._expire_removed(now)
-            self._limited_log.flush(now)
+                self._expire_removed_members(now)
+            self._log_limiter.flush(now)
 
     # --- membership changes -----------------------------------------------------------------------
 
@@ -480,29 +480,29 @@ class Connections:
             if current is None:
                 self._grace_deadlines.setdefault(node, deadline)
             elif current.incarnation != before.incarnation:
-                self._forget(node, f"node {node} has another incarnation now")
+                self._remove_member(node, f"node {node} has another incarnation now")
         for node, member in members.items():
             self._grace_deadlines.pop(node, None)
             self._members[node] = member
             self._voters[node] = Voter(node, member.incarnation)
-            self._dropped.setdefault(node, 0)
+            self._dropped_sends.setdefault(node, 0)
             connection = self._peers.get(node)
             if connection is not None and connection.origin != self._voters[node]:
                 self._drop(connection, f"node {node} has another incarnation")
         urls = {node: member.url for node, member in sorted(members.items())}
-        self._handshakes.update_members(urls, next_node, feature)
+        self._handshake_handler.update_members(urls, next_node, feature)
         self._dial_members()
 
-    def _expire_removed(self, now: float) -> None:
+    def _expire_removed_members(self, now: float) -> None:
         for node in [node for node, deadline in self._grace_deadlines.items() if now >= deadline]:
             del self._grace_deadlines[node]
-            self._forget(node, f"node {node} is no longer a member")
+            self._remove_member(node, f"node {node} is no longer a member")
         self._dial_members()
 
-    def _forget(self, node: NodeId, reason: str) -> None:
+    def _remove_member(self, node: NodeId, reason: str) -> None:
         del self._members[node], self._voters[node]
         self._dial_errors.pop(node, None)
-        self._handshakes.peer_errors.pop(node, None)
+        self._handshake_handler.peer_errors.pop(node, None)
         for connection in list(self._connections.values()):
             if connection is self._peers.get(node) or (
                 connection.expected and connection.expected.node == node
@@ -531,7 +531,7 @@ class Connections:
         try:
             frames = channel.receive_nowait()
         except FrameInvalid as error:
-            self._frames_bad += 1
+            self._bad_frames += 1
             self._fail(connection, str(error))
             return ReceivedFrames(channel, None, [])
         except ChannelClosed as error:
@@ -544,8 +544,8 @@ class Connections:
         if frames:
             connection.received_at = self._now
             if connection.origin is None:
-                frames = self._handshakes.process(connection, frames)
-        return _new_received((channel, connection.origin, frames))
+                frames = self._handshake_handler.process(connection, frames)
+        return _new_received_frames((channel, connection.origin, frames))
 
     def reject(self, channel: Channel, reason: str, frame: bytes = b"") -> None:
         """Close a channel that delivered an undecodable frame, and count and log the error.
@@ -556,15 +556,17 @@ class Connections:
         connection = self._connections.get(channel)
         if connection is None:
             return
-        refusal = handshake.late_refusal(frame) if isinstance(connection.origin, Voter) else None
+        refusal = (
+            handshake.decode_rejection(frame) if isinstance(connection.origin, Voter) else None
+        )
         if refusal is not None:
             assert isinstance(connection.origin, Voter)
-            self._handshakes.on_refusal(connection.origin, refusal)
+            self._handshake_handler.on_refusal(connection.origin, refusal)
             self._drop(connection, refusal)
         else:
-            self._frames_bad += 1
+            self._bad_frames += 1
             fields = {"remote": channel.remote, "origin": str(connection.origin)}
-            self._limited_log.warn("bad frame", reason, self._now, **fields)
+            self._log_limiter.warn("bad frame", reason, self._now, **fields)
             self._drop(connection, reason)
 
     def take_events(self) -> list[ConnectionEvent]:
@@ -590,7 +592,7 @@ class Connections:
             connection is None
             or connection.channel.unsent_bytes > self._options.peer_unsent_bytes_max
         ):
-            self._dropped[to] = self._dropped.get(to, 0) + 1
+            self._dropped_sends[to] = self._dropped_sends.get(to, 0) + 1
             return False
         return self._transmit(connection, frames)
 
@@ -604,12 +606,12 @@ class Connections:
         if connection is None:
             return False
         if connection.channel.unsent_bytes > self._options.client_unsent_bytes_max:
-            self.disconnect_slow(client)
+            self.disconnect_slow_client(client)
             return False
         connection.replied_at = self._now
         return self._transmit(connection, frames)
 
-    def disconnect_slow(self, client: ClientId) -> None:
+    def disconnect_slow_client(self, client: ClientId) -> None:
         """Disconnect a client that does not read its responses, if it is still connected."""
         connection = self._clients.get(client)
         if connection is not None:
@@ -618,7 +620,7 @@ class Connections:
                 "remote": connection.channel.remote,
                 "unsent_bytes": connection.channel.unsent_bytes,
             }
-            self._limited_log.warn("client cut off", reason, self._now, **fields)
+            self._log_limiter.warn("client cut off", reason, self._now, **fields)
             self._drop(connection, reason)
 
     def peer_unsent_bytes(self, node: NodeId) -> int:
@@ -637,7 +639,7 @@ class Connections:
         return ConnectionsStatus(
             tuple(self._peer_status(node) for node in nodes),
             len(self._clients),
-            self._frames_bad + self._handshakes.frames_bad + self._limits.frames_bad,
+            self._bad_frames + self._handshake_handler.bad_frames + self._limits.bad_frames,
         )
 
     def _peer_status(self, node: NodeId) -> PeerConnection:
@@ -647,8 +649,8 @@ class Connections:
             connected=connection is not None,
             remote=connection.channel.remote if connection else "",
             unsent_bytes=connection.channel.unsent_bytes if connection else 0,
-            sends_dropped=self._dropped.get(node, 0),
-            error=self._handshakes.peer_errors.get(node) or self._dial_errors.get(node, ""),
+            sends_dropped=self._dropped_sends.get(node, 0),
+            error=self._handshake_handler.peer_errors.get(node) or self._dial_errors.get(node, ""),
         )
 
     # --- opening and closing ----------------------------------------------------------------------
@@ -720,12 +722,12 @@ class Connections:
     def _admit_client(self, connection: Connection) -> None:
         self._limits.add_client(connection)
         connection.replied_at = connection.received_at  # the ``Welcome`` counts as a response
-        self._clients_seen += 1
-        connection.origin = self._clients_seen
-        self._clients[self._clients_seen] = connection
-        self.events.append(ClientUp(self._clients_seen))
+        self._last_client_id += 1
+        connection.origin = self._last_client_id
+        self._clients[self._last_client_id] = connection
+        self.events.append(ClientUp(self._last_client_id))
         self._log.debug(
-            "client connected", client=self._clients_seen, remote=connection.channel.remote
+            "client connected", client=self._last_client_id, remote=connection.channel.remote
         )
 
     def _admit_peer(self, connection: Connection, peer: Voter, boot: int, settings: str) -> None:
@@ -738,7 +740,7 @@ class Connections:
         connection.boot = boot
         self._peers[peer.node] = connection
         self._dial_errors.pop(peer.node, None)
-        mismatches = self._handshakes.compare_settings(connection, peer, settings)
-        python = next((remote for key, remote, _ in mismatches if key == PYTHON), "")
+        mismatches = self._handshake_handler.compare_settings(connection, peer, settings)
+        python = next((remote for key, remote, _ in mismatches if key == PYTHON_VERSION_KEY), "")
         self.events.append(PeerUp(peer, connection.feature, python))
         self._log.info("peer connected", peer=peer.node, remote=connection.channel.remote)

@@ -17,10 +17,10 @@ from paxos.storage.base import StorageFull
 
 if TYPE_CHECKING:
     from paxos.core.ids import NodeId
-    from paxos.runtime.log_writer import Writer
+    from paxos.runtime.log_writer import LogWriter
     from paxos.storage.base import Storage
 
-RESERVE_EVERY_BYTES = 1024 * 1024
+RESERVE_INTERVAL_BYTES = 1024 * 1024
 """Space is reserved again after this many bytes were written, which amortizes the cost."""
 
 
@@ -39,7 +39,7 @@ class DiskSpaceManager:
     def __init__(
         self,
         storage: Storage,
-        writer: Writer,
+        writer: LogWriter,
         min_free_bytes: int,
         retry_s: float,
         node: NodeId,
@@ -51,10 +51,10 @@ class DiskSpaceManager:
         self._retry_s = retry_s
         self._log = logger(node=node)
         self._on_change = on_change
-        self._reserved_at = 0  # Writer.written_bytes at the last reservation
+        self._last_reserve_offset = 0  # Writer.written_bytes at the last reservation
         self._compactions = 0  # Writer.compactions at the last reservation
-        self._requested = trio.Event()
-        self.trims_heap = False
+        self._reserve_requested = trio.Event()
+        self.should_trim_heap = False
         """Whether to release memory after a compaction, which affects the whole process."""
         self.full = False
         """Whether there is too little space to persist another vote."""
@@ -63,13 +63,13 @@ class DiskSpaceManager:
         """Request a reservation if one is due. Called after each write and each heartbeat."""
         writer = self._writer
         if (
-            writer.written_bytes - self._reserved_at >= RESERVE_EVERY_BYTES
+            writer.written_bytes - self._last_reserve_offset >= RESERVE_INTERVAL_BYTES
             or writer.compactions != self._compactions
             or self._storage.room_bytes < self._min_free_bytes
         ):
-            self._reserved_at = writer.written_bytes
+            self._last_reserve_offset = writer.written_bytes
             self._compactions = writer.compactions
-            self._requested.set()
+            self._reserve_requested.set()
 
     async def run(self) -> None:
         """Reserve space in a thread: once at startup, then whenever ``check`` requests it.
@@ -77,9 +77,9 @@ class DiskSpaceManager:
         Raises:
             StorageFailed: The storage failed. This is fatal.
         """
-        trimmed_at = 0
+        last_trim_compaction = 0
         while True:
-            self._requested = trio.Event()
+            self._reserve_requested = trio.Event()
             reason = None
             try:
                 await trio.to_thread.run_sync(self._storage.reserve)
@@ -87,16 +87,16 @@ class DiskSpaceManager:
                 reason = str(error)
             available_bytes = self._storage.room_bytes
             full = available_bytes < self._min_free_bytes
-            if full and reason is None and self._writer.outstanding:
+            if full and reason is None and self._writer.is_syncing:
                 # A write is in flight on another thread and may be switching to the reserved space,
                 # so this reading is unreliable. Check again after the write.
                 full = self.full
             self._set_full(full, reason or f"only {available_bytes} bytes available")
-            if self.trims_heap and trimmed_at != self._compactions:
-                trimmed_at = self._compactions
+            if self.should_trim_heap and last_trim_compaction != self._compactions:
+                last_trim_compaction = self._compactions
                 await trio.to_thread.run_sync(trim_heap)
             if reason is None and not self.full:
-                await self._requested.wait()
+                await self._reserve_requested.wait()
             else:
                 await trio.sleep(self._retry_s)
 

@@ -27,11 +27,11 @@ from paxos.core.messages import (
     Watch,
 )
 from paxos.core.serving.backpressure import Backpressure
-from paxos.errors import RESULT_TOO_LARGE
+from paxos.errors import RESULT_TOO_LARGE_PREFIX
 from paxos.transport import FRAME_BYTES_MAX
 
 if TYPE_CHECKING:
-    from paxos.runtime.connections import Connections
+    from paxos.runtime.connections import ConnectionManager
     from paxos.runtime.options import NodeOptions
 
 OVERHEAD_BYTES = 64
@@ -40,13 +40,13 @@ OVERHEAD_BYTES = 64
 RESULT_BYTES_MAX = FRAME_BYTES_MAX - OVERHEAD_BYTES
 """The largest result of a command, query or watch that a client can receive."""
 
-LARGE_BYTES = 256 * 1024
+LARGE_RESPONSE_BYTES = 256 * 1024
 """Larger responses go through the queue. Batches of results are split into parts of this size."""
 
-TRUNCATED_BYTES = 4096
+TRUNCATED_ERROR_BYTES = 4096
 """Bytes kept of an error text that does not fit in a frame."""
 
-DEFERRED_MAX = 2**17
+DEFERRED_REQUESTS_MAX = 2**17
 """Limit on deferred requests per connection.
 
 It is twice the number of requests that this library's client can have in flight.
@@ -58,24 +58,26 @@ POLL_INTERVAL_S = 0.002
 Polling is needed because transports do not report when a send buffer has drained.
 """
 
-_data_of = itemgetter(3)  # Result.data
+_get_result_data = itemgetter(3)  # Result.data
 
 
 def payload_bytes(message: Message) -> int:
     """Return the size of the variable-length parts of a response."""
     if type(message) is Results:
-        return sum(map(len, map(_data_of, message.results))) + OVERHEAD_BYTES * len(message.results)
+        return sum(map(len, map(_get_result_data, message.results))) + OVERHEAD_BYTES * len(
+            message.results
+        )
     if isinstance(message, ReadAnswer):
         return len(message.data)
     return len(message.document) if isinstance(message, StatusAnswer) else 0
 
 
-def _split_to_fit(message: Message) -> Iterator[Message]:
+def _split_response(message: Message) -> Iterator[Message]:
     """Yield a response as one or more messages that each fit in a frame."""
     if isinstance(message, Results):
         yield from _split_results(message)
     elif isinstance(message, ReadAnswer) and len(message.data) > RESULT_BYTES_MAX:
-        status, data = _replacement(message.status, message.data, "nothing was changed")
+        status, data = _oversized_result_error(message.status, message.data, "nothing was changed")
         yield replace(message, status=status, data=data)
     else:
         yield message
@@ -88,9 +90,9 @@ def _split_results(message: Results) -> Iterator[Results]:
         result = original
         if len(result.data) > RESULT_BYTES_MAX:
             effect = f"the command WAS applied, in slot {result.slot}, so do not repeat it"
-            status, data = _replacement(result.status, result.data, effect)
+            status, data = _oversized_result_error(result.status, result.data, effect)
             result = result._replace(status=status, data=data)
-        if part and size + len(result.data) > LARGE_BYTES:
+        if part and size + len(result.data) > LARGE_RESPONSE_BYTES:
             yield Results(message.session, tuple(part))
             part, size = [], 0
         part.append(result)
@@ -98,13 +100,17 @@ def _split_results(message: Results) -> Iterator[Results]:
     yield Results(message.session, tuple(part))
 
 
-def _replacement(status: int, data: bytes, effect: str) -> tuple[int, bytes]:
+def _oversized_result_error(status: int, data: bytes, effect: str) -> tuple[int, bytes]:
     """Return the status and the text that are sent in place of oversized ``data``."""
     if status != Status.DONE:
         # Clients recognize an error by the start of its text.
-        return status, b"%b... (truncated from %d bytes)" % (data[:TRUNCATED_BYTES], len(data))
+        return status, b"%b... (truncated from %d bytes)" % (
+            data[:TRUNCATED_ERROR_BYTES],
+            len(data),
+        )
     text = (
-        f"{RESULT_TOO_LARGE}{effect}. The state machine returned {len(data)} bytes, and the limit"
+        f"{RESULT_TOO_LARGE_PREFIX}{effect}. The state machine returned {len(data)} bytes,"
+        " and the limit"
         f" is {RESULT_BYTES_MAX}: return less, or read the data in pages"
     )
     return Status.FAILED, text.encode()
@@ -126,7 +132,7 @@ class _Queue:
     memory_bytes: int = 0
 
 
-class LargeAnswers:
+class LargeResponseQueue:
     """Queues large responses, and those behind them, until the client has read earlier ones.
 
     Args:
@@ -139,7 +145,7 @@ class LargeAnswers:
     """
 
     def __init__(
-        self, connections: Connections, backpressure: Backpressure, options: NodeOptions
+        self, connections: ConnectionManager, backpressure: Backpressure, options: NodeOptions
     ) -> None:
         self._connections = connections
         self._backpressure = backpressure
@@ -153,7 +159,7 @@ class LargeAnswers:
     def add(self, client: ClientId, message: Message) -> None:
         """Queue a response of any size."""
         queue = self.queues.setdefault(client, _Queue())
-        for part in _split_to_fit(message):
+        for part in _split_response(message):
             queue.messages.append(part)
             queue.memory_bytes += _memory_bytes(part)
 
@@ -166,7 +172,7 @@ class LargeAnswers:
                 queue.memory_bytes -= _memory_bytes(message)
                 is_connected = self._connections.reply(client, [codec.encode(message)])
             if queue.memory_bytes > self._memory_bytes_max:
-                self._connections.disconnect_slow(client)
+                self._connections.disconnect_slow_client(client)
             if not (is_connected and queue.messages):
                 del self.queues[client]
 
@@ -174,8 +180,8 @@ class LargeAnswers:
         """Return the deferred reads and watches of clients that have caught up."""
         resumed: list[tuple[ClientId, Read | Watch]] = []
         for client in list(self._backpressure.unsent):
-            if len(self._backpressure.deferred.get(client, ())) > DEFERRED_MAX:
-                self._connections.disconnect_slow(client)
+            if len(self._backpressure.deferred.get(client, ())) > DEFERRED_REQUESTS_MAX:
+                self._connections.disconnect_slow_client(client)
             elif client not in self.queues and self._has_capacity(client, now):
                 requests = self._backpressure.resume(
                     client, self._connections.client_unsent_bytes(client)
@@ -183,7 +189,7 @@ class LargeAnswers:
                 resumed += [(client, request) for request in requests]
         return resumed
 
-    def forget(self, client: ClientId) -> None:
+    def remove_client(self, client: ClientId) -> None:
         """Drop the responses of a client that has disconnected."""
         self.queues.pop(client, None)
         self._blocked_since.pop(client, None)
@@ -197,5 +203,5 @@ class LargeAnswers:
             self._blocked_since.pop(client, None)
             return True
         if now - self._blocked_since.setdefault(client, now) > self._timeout_s:
-            self._connections.disconnect_slow(client)
+            self._connections.disconnect_slow_client(client)
         return False

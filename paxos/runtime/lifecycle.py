@@ -87,7 +87,7 @@ class Lifecycle:
         return None
 
 
-class Leadership:
+class LeadershipIterator:
     """An async iterator over the values of ``is_leader``. It can resume after a cancellation.
 
     Args:

@@ -21,11 +21,11 @@ if TYPE_CHECKING:
     from paxos.security.credentials import Credentials
     from paxos.transport import Channel
 
-REMOTE = "in-process:0"
+IN_PROCESS_ADDRESS = "in-process:0"
 """The address of an in-process client, in logs and for the connection limits."""
 
 
-class LocalClients:
+class LocalClientManager:
     """The in-process connections of one node.
 
     Args:
@@ -36,8 +36,12 @@ class LocalClients:
     def __init__(self, poller: Poller, accept: Callable[[Channel], None]) -> None:
         self._poller = poller
         self._accept = accept
-        self._due: dict[_ClientEnd, None] = {}  # the clients to run; other threads add to it
-        self._ready: list[Channel] | None = None  # the input of the iteration that is about to run
+        self._scheduled_clients: dict[
+            _ClientChannel, None
+        ] = {}  # the clients to run; other threads add to it
+        self._ready_channels: list[Channel] | None = (
+            None  # the input of the iteration that is about to run
+        )
         self._is_iterating = False
 
     def connect(self, url: str, poller: Poller, credentials: Credentials | None) -> Channel:
@@ -51,65 +55,69 @@ class LocalClients:
 
         def on_responses(_: Channel | None) -> None:
             if self._is_iterating and client_end.iterate is not None:
-                self._due[client_end] = None
+                self._scheduled_clients[client_end] = None
             else:
                 poller.wake(client_end)
 
         requests = Direction(self._on_requests, FRAME_BYTES_MAX)
         responses = Direction(on_responses, FRAME_BYTES_MAX)
-        client_end = _ClientEnd(url, requests, responses, self._wake_for)
+        client_end = _ClientChannel(url, requests, responses, self._schedule_client)
         if credentials is None:
-            self._accept(MemoryChannel(REMOTE, responses, requests, FRAME_BYTES_MAX))
+            self._accept(MemoryChannel(IN_PROCESS_ADDRESS, responses, requests, FRAME_BYTES_MAX))
         else:
-            self._accept(_AuthenticatedEnd(responses, requests, credentials))
+            self._accept(_AuthenticatedChannel(responses, requests, credentials))
         return client_end
 
     def run_iteration(self, iterate: Callable[[list[Channel]], None], ready: list[Channel]) -> None:
         """Run one iteration of the node. Clients send before it, and receive after it."""
-        if self._due:
-            self._ready = ready
+        if self._scheduled_clients:
+            self._ready_channels = ready
             try:
-                self._run_due()
+                self._run_scheduled_clients()
             finally:
-                self._ready = None
+                self._ready_channels = None
         self._is_iterating = True
         try:
             iterate(ready)
         finally:
             self._is_iterating = False
-        if self._due:
-            self._run_due()
+        if self._scheduled_clients:
+            self._run_scheduled_clients()
 
-    def _run_due(self) -> None:
+    def _run_scheduled_clients(self) -> None:
         # A client that becomes due meanwhile waits, so that a busy one cannot starve the node.
-        for end in list(self._due):
-            del self._due[end]
+        for end in list(self._scheduled_clients):
+            del self._scheduled_clients[end]
             if end.iterate is not None:
                 end.iterate()
 
-    def _wake_for(self, end: _ClientEnd) -> None:
-        self._due[end] = None
+    def _schedule_client(self, end: _ClientChannel) -> None:
+        self._scheduled_clients[end] = None
         self._poller.wake()
 
     def _on_requests(self, channel: Channel | None) -> None:
-        if self._ready is None or channel is None:
+        if self._ready_channels is None or channel is None:
             self._poller.wake(channel)
-        elif channel not in self._ready:
-            self._ready.append(channel)
+        elif channel not in self._ready_channels:
+            self._ready_channels.append(channel)
 
 
-class _ClientEnd(MemoryChannel):
-    """The client's end of a connection. It implements ``paxos.client.client.HostChannel``."""
+class _ClientChannel(MemoryChannel):
+    """The client's end of a connection. It implements the client's ``EmbeddedNodeChannel``."""
 
     def __init__(
-        self, url: str, outgoing: Direction, incoming: Direction, wake: Callable[[_ClientEnd], None]
+        self,
+        url: str,
+        outgoing: Direction,
+        incoming: Direction,
+        wake: Callable[[_ClientChannel], None],
     ) -> None:
         super().__init__(url, outgoing, incoming, FRAME_BYTES_MAX)
         self._wake = wake
         self.iterate: Callable[[], None] | None = None
 
-    def host(self, iterate: Callable[[], None]) -> Callable[[], None]:
-        self.iterate = iterate
+    def host(self, run_once: Callable[[], None]) -> Callable[[], None]:
+        self.iterate = run_once
         return lambda: self._wake(self)
 
     def close(self) -> None:
@@ -117,7 +125,7 @@ class _ClientEnd(MemoryChannel):
         super().close()
 
 
-class _AuthenticatedEnd(MemoryChannel):
+class _AuthenticatedChannel(MemoryChannel):
     """The node's end of a connection in a secure cluster.
 
     The client has the identity of the node's certificate. As with mutual TLS, the connection is
@@ -125,7 +133,7 @@ class _AuthenticatedEnd(MemoryChannel):
     """
 
     def __init__(self, outgoing: Direction, incoming: Direction, credentials: Credentials) -> None:
-        super().__init__(REMOTE, outgoing, incoming, FRAME_BYTES_MAX)
+        super().__init__(IN_PROCESS_ADDRESS, outgoing, incoming, FRAME_BYTES_MAX)
         self._credentials = credentials
         credentials.track(self)
 

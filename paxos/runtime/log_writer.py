@@ -28,32 +28,32 @@ if TYPE_CHECKING:
     from paxos.core.limits import Limits
     from paxos.storage.base import Storage
 
-RECORD_OVERHEAD = 128
+RECORD_OVERHEAD_BYTES = 128
 """Upper bound on the bytes that a record takes on disk, excluding its commands."""
-CHANGE_BYTES_MAX = 96 * 1024
+CONFIG_CHANGE_BYTES_MAX = 96 * 1024
 """Upper bound on the bytes of a configuration with the most members and the longest URLs."""
-WRITE_OVERHEAD = 16 * 1024
+WRITE_OVERHEAD_BYTES = 16 * 1024
 """Upper bound on the bytes that a write adds for its header and block padding."""
 
 
 def record_bytes(records: Sequence[Record]) -> int:
     """Return an upper bound for the bytes that ``records`` take on disk."""
-    total = RECORD_OVERHEAD * len(records)
+    total = RECORD_OVERHEAD_BYTES * len(records)
     for record in records:
         if isinstance(record, AcceptedRecord | DecidedRecord):
             total += len(record.value.commands)
             if record.value.change is not None:
-                total += CHANGE_BYTES_MAX
+                total += CONFIG_CHANGE_BYTES_MAX
     return total
 
 
 def min_free_bytes(limits: Limits) -> int:
     """Return the disk space that a node needs in order to vote: enough for the largest record."""
-    largest = max(limits.batch_bytes_max, limits.submission_bytes_max, CHANGE_BYTES_MAX)
-    return largest + RECORD_OVERHEAD + WRITE_OVERHEAD
+    largest = max(limits.batch_bytes_max, limits.submission_bytes_max, CONFIG_CHANGE_BYTES_MAX)
+    return largest + RECORD_OVERHEAD_BYTES + WRITE_OVERHEAD_BYTES
 
 
-class Disk(Protocol):
+class Syncer(Protocol):
     """Runs ``Storage.sync``, either inline or in a thread."""
 
     def begin(self) -> None:
@@ -71,32 +71,32 @@ class Disk(Protocol):
         """Wait for any fsync in flight, and stop using the storage."""
 
 
-class InlineDisk:
+class InlineSyncer:
     """Runs fsync in the caller. This is fastest when an fsync takes well under a millisecond."""
 
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
-        self._full: StorageFull | None = None
+        self._disk_full_error: StorageFull | None = None
 
     def begin(self) -> None:
         """Run the fsync before returning."""
-        self._full = None
+        self._disk_full_error = None
         try:
             self._storage.sync()
         except StorageFull as full:
-            self._full = full
+            self._disk_full_error = full
 
     def finished(self) -> bool:
         """Return True, or raise ``StorageFull`` if the last fsync found the disk full."""
-        if self._full is not None:
-            raise self._full
+        if self._disk_full_error is not None:
+            raise self._disk_full_error
         return True
 
     def close(self) -> None:
         """Do nothing: no fsync is in flight between calls."""
 
 
-class ThreadDisk:
+class ThreadSyncer:
     """Runs fsync in a dedicated thread, so that a slow disk does not block the event loop.
 
     Args:
@@ -140,23 +140,23 @@ class ThreadDisk:
             self._wake()
 
 
-class Writer:
+class LogWriter:
     """Batches the records that are staged during one write into the next (group commit).
 
     Args:
         storage: The log to write to.
-        disk: Runs the fsyncs.
+        syncer: Runs the fsyncs.
     """
 
-    def __init__(self, storage: Storage, disk: Disk) -> None:
+    def __init__(self, storage: Storage, syncer: Syncer) -> None:
         self._storage = storage
-        self._disk = disk
+        self._syncer = syncer
         self._staged: deque[tuple[Persist, int]] = deque()  # with their maximum size on disk
-        self._outstanding: list[Persist] = []  # appended, not yet known to be durable
-        self._syncing = False  # an fsync is in flight
+        self._in_flight: list[Persist] = []  # appended, not yet known to be durable
+        self._is_syncing = False  # an fsync is in flight
         self._needs_retry = False  # the last fsync found the disk full and must be retried
-        self._compacting = False  # the next fsync includes a compaction
-        self._compacted = False  # the fsync in flight includes a compaction
+        self._compaction_pending = False  # the next fsync includes a compaction
+        self._compaction_in_flight = False  # the fsync in flight includes a compaction
         self.has_work = False
         """Whether anything is staged, in flight or held back."""
         self.writes = 0
@@ -175,19 +175,19 @@ class Writer:
         """The last durable batch, if the storage supports rollback detection."""
 
     @property
-    def outstanding(self) -> bool:
+    def is_syncing(self) -> bool:
         """Whether a write is in flight."""
-        return self._syncing
+        return self._is_syncing
 
     def can_write(self) -> bool:
         """Return whether ``write`` would start a write immediately."""
-        if self._syncing:
+        if self._is_syncing:
             return False
         if self._needs_retry:
-            return self._fits(1)
-        if self._compacting and self._fits(1):
+            return self._has_space(1)
+        if self._compaction_pending and self._has_space(1):
             return True
-        return bool(self._staged and self._fits(self._staged[0][1]))
+        return bool(self._staged and self._has_space(self._staged[0][1]))
 
     def stage(self, persist: Persist) -> None:
         """Queue records, and the messages that depend on them, behind all earlier ones."""
@@ -197,7 +197,7 @@ class Writer:
     def compact(self, through: Slot) -> None:
         """Compact the log up to and including ``through``. The next write makes this durable."""
         self._storage.compact(through)
-        self._compacting = self.has_work = True
+        self._compaction_pending = self.has_work = True
 
     def write(self) -> list[Send]:
         """Start the next write unless one is in flight. Return the messages that may be sent.
@@ -206,72 +206,72 @@ class Writer:
             StorageFailed: The write failed. This is fatal: waiting messages must never be sent.
         """
         released: list[Send] = []
-        if self._syncing:
+        if self._is_syncing:
             self._check_sync(released)
-        if self._needs_retry and self._fits(1):
+        if self._needs_retry and self._has_space(1):
             self._sync(released)
-        should_compact = self._compacting and self._fits(1)
-        if self._syncing or self._needs_retry or not (self._staged or should_compact):
+        should_compact = self._compaction_pending and self._has_space(1)
+        if self._is_syncing or self._needs_retry or not (self._staged or should_compact):
             return released
-        records = self._next_group()
+        records = self._take_next_batch()
         if records or should_compact:
             if records:
                 self._storage.append(records)
-            self._compacted, self._compacting = (
+            self._compaction_in_flight, self._compaction_pending = (
                 should_compact,
-                self._compacting and not should_compact,
+                self._compaction_pending and not should_compact,
             )
             self._sync(released)
         else:
-            self._release(released)  # only barriers were staged, and no write is in flight
+            self._release_messages(released)  # only barriers were staged, and no write is in flight
         return released
 
     def _sync(self, released: list[Send]) -> None:
         """Start making the appended records durable."""
         self.syncs += 1
-        self._syncing, self._needs_retry = True, False
+        self._is_syncing, self._needs_retry = True, False
         self._sync_started_at = time.perf_counter()
-        self._disk.begin()
+        self._syncer.begin()
         self._check_sync(released)
 
     def _check_sync(self, released: list[Send]) -> None:
         try:
-            if self._disk.finished():
+            if self._syncer.finished():
                 self.sync_s += time.perf_counter() - self._sync_started_at
                 self.writes += 1
-                self._release(released)
+                self._release_messages(released)
         except StorageFull:
             # None of the records is known to be durable. The storage keeps them staged.
-            self._syncing, self._needs_retry = False, True
+            self._is_syncing, self._needs_retry = False, True
             self.writes += 1
 
     def close(self) -> None:
         """Wait for any write in flight. Staged records and waiting messages are dropped."""
-        self._disk.close()
+        self._syncer.close()
 
-    def _release(self, released: list[Send]) -> None:
-        for persist in self._outstanding:
+    def _release_messages(self, released: list[Send]) -> None:
+        for persist in self._in_flight:
             released.extend(persist.then)
-        self._outstanding.clear()
-        self.has_work = bool(self._staged) or self._compacting
-        self._syncing = False
+        self._in_flight.clear()
+        self.has_work = bool(self._staged) or self._compaction_pending
+        self._is_syncing = False
         if self._rollback_storage is not None:
             self.log_end = self._rollback_storage.log_end
-        if self._compacted:
-            self._compacted = False
+        if self._compaction_in_flight:
+            self._compaction_in_flight = False
             self.compactions += 1
 
-    def _fits(self, size: int) -> bool:
-        return size == 0 or size + WRITE_OVERHEAD <= self._storage.room_bytes
+    def _has_space(self, size: int) -> bool:
+        return size == 0 or size + WRITE_OVERHEAD_BYTES <= self._storage.room_bytes
 
-    def _next_group(self) -> list[Record]:
+    def _take_next_batch(self) -> list[Record]:
         """Mark as many staged entries as fit on disk as outstanding, and return their records."""
         records: list[Record] = []
         total = 0
-        while self._staged and self._fits(total + self._staged[0][1]):
+        while self._staged and self._has_space(total + self._staged[0][1]):
             persist, size = self._staged.popleft()
             total += size
             records.extend(persist.records)
-            self._outstanding.append(persist)
+            self._in_flight.append(persist)
         self.written_bytes += total
         return records

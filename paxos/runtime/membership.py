@@ -39,7 +39,7 @@ class PeerSet(NamedTuple):
     feature: int
 
 
-class Membership:
+class MembershipTracker:
     """Tracks the membership configurations that a replica learns.
 
     Args:
@@ -54,15 +54,17 @@ class Membership:
         self._me = me
         self._configurations = configurations
         self._entries = dict(entries)
-        self._seen: tuple[int, bool] | None = None  # the latest version, and whether it is active
+        self._last_polled_state: tuple[int, bool] | None = (
+            None  # the latest version, and whether it is active
+        )
         self._urls: list[str] = []
         self._own_url = ""  # overrides this node's URL in the configurations
 
     def advertise(self, url: str) -> None:
         """Report ``url`` as this node's URL from now on."""
-        self._own_url, self._seen = url, None
+        self._own_url, self._last_polled_state = url, None
 
-    def advertised(self) -> Configuration:
+    def advertised_configuration(self) -> Configuration:
         """Return the latest configuration, with the URL that was given to ``advertise``."""
         latest = self._configurations.latest
         if not self._own_url:
@@ -78,13 +80,13 @@ class Membership:
         configurations = self._configurations
         latest = configurations.latest
         seen = (latest.version, configurations.latest_first <= decided_through + 1)
-        if seen == self._seen:
+        if seen == self._last_polled_state:
             return None
-        self._seen = seen
+        self._last_polled_state = seen
         next_node = latest.next_node
         members = {node: each for node, each in self._entries.items() if node >= next_node}
         live = configurations.live(decided_through)
-        for configuration in (*live, self.advertised()):
+        for configuration in (*live, self.advertised_configuration()):
             for member in configuration.members:
                 url = member.url or self._entry_url(member.voter)
                 members[member.node] = Member(url, member.incarnation)

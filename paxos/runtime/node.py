@@ -28,7 +28,7 @@ from paxos.clocks import read_suspended_us
 from paxos.core.client.events import Done
 from paxos.core.config import FEATURE_ROSTER, Configurations, Governing, Part
 from paxos.core.consensus.records import PeerLogRecord
-from paxos.core.consensus.thrifty import Thrifty
+from paxos.core.consensus.thrifty import ThriftyRouter
 from paxos.core.effects import (
     Compact,
     SaveSnapshot,
@@ -76,29 +76,29 @@ from paxos.core.messages import (
     Watch,
 )
 from paxos.core.replica import ALL_ROLES, Replica, ReplicaStatus, Role
-from paxos.core.serving.reads.staleness import Staleness
+from paxos.core.serving.reads.staleness import StalenessTracker
 from paxos.core.serving.recursion import locate_counter
-from paxos.core.serving.roster import ROSTER
+from paxos.core.serving.roster import ROSTER_NAME
 from paxos.core.state_machine import StateMachine
 from paxos.core.step_order import StepOrder
 from paxos.errors import NoReplicaReachable, RequestRefused
 from paxos.exception_groups import unwrap_groups
 from paxos.logging import setup as log_setup
 from paxos.logging.flight_recorder import FlightRecorder
-from paxos.net.handshake import machines_text
+from paxos.net.handshake import format_machine_names
 from paxos.net.peer_identity import node_name
 from paxos.net.poller import Poller
-from paxos.net.shared_settings import settings_text
-from paxos.net.status import MEMBERSHIP_UPDATE, members_document, status_document
-from paxos.replay.recorder import Recording, ResultsRecorder
+from paxos.net.shared_settings import encode_settings
+from paxos.net.status import MEMBERSHIP_UPDATE_ID, members_document, status_document
+from paxos.replay.recorder import RecordingConfig, ResultsRecorder
 from paxos.replay.startup import ReplayObserver
 from paxos.runtime import admission
-from paxos.runtime.command_errors import CommandErrors, difference_fields, difference_text
+from paxos.runtime.command_errors import CommandErrorLogger, difference_fields, difference_text
 from paxos.runtime.connections import (
     ClientDown,
     ClientUp,
     ConnectionEvent,
-    Connections,
+    ConnectionManager,
     Member,
     PeerDown,
     PeerUp,
@@ -106,11 +106,16 @@ from paxos.runtime.connections import (
 )
 from paxos.runtime.disk_space import DiskSpaceManager
 from paxos.runtime.forwarder import Forwarder
-from paxos.runtime.large_answers import LARGE_BYTES, POLL_INTERVAL_S, LargeAnswers, payload_bytes
-from paxos.runtime.lifecycle import Leadership, Lifecycle
-from paxos.runtime.local_clients import LocalClients
-from paxos.runtime.log_writer import Disk, InlineDisk, ThreadDisk, Writer, min_free_bytes
-from paxos.runtime.membership import Membership, initial_role
+from paxos.runtime.large_answers import (
+    LARGE_RESPONSE_BYTES,
+    POLL_INTERVAL_S,
+    LargeResponseQueue,
+    payload_bytes,
+)
+from paxos.runtime.lifecycle import LeadershipIterator, Lifecycle
+from paxos.runtime.local_clients import LocalClientManager
+from paxos.runtime.log_writer import InlineSyncer, LogWriter, Syncer, ThreadSyncer, min_free_bytes
+from paxos.runtime.membership import MembershipTracker, initial_role
 from paxos.runtime.metrics import NodeMetrics
 from paxos.runtime.options import NodeOptions
 from paxos.runtime.recovery import Recovery, recover, rollback_error
@@ -121,7 +126,7 @@ from paxos.runtime.request_stats import RequestStats
 from paxos.runtime.snapshots.tasks import SnapshotTasks
 from paxos.runtime.startup_progress import StartupProgress
 from paxos.runtime.status import RuntimeStatus, status_fields
-from paxos.security.credentials import Credentials, listening
+from paxos.security.credentials import Credentials, listener_credentials
 from paxos.storage.base import Identity, Storage, StorageError
 from paxos.storage.rollback_detection import DetectsRollback
 from paxos.transport import Authenticated, Channel, Transport
@@ -154,10 +159,10 @@ POLL_BLOCK_S = 0.003
 STATUS_TIMEOUT_S = 2.0
 """Timeout of each status request that a node sends to check whether it was removed."""
 
-CERTIFICATE_CHECK_S = 0.1
+CERT_CHECK_INTERVAL_S = 0.1
 """How often direct reads validate the node's certificate, which costs more than a read."""
 
-DIGEST_IDLE_S = 1.0
+IDLE_THRESHOLD_S = 1.0
 """A node is idle if status requests have seen no newly applied slot for this long."""
 
 
@@ -184,7 +189,7 @@ class NodeSetup:
         recording: Where to record results for the replay check, if at all.
         prepare: Called with the node before it starts listening.
         on_loaded: Called once the log is loaded, before any state machine is changed.
-        answer_probe: Returns the node's answer to a probe, or None to refuse it.
+        handle_probe: Returns the node's answer to a probe, or None to refuse it.
         node_status: Requests another node's status. The node uses it to learn of its own removal.
     """
 
@@ -202,14 +207,14 @@ class NodeSetup:
     wall_clock_us: Callable[[], int] = read_wall_clock_us
     recorder: FlightRecorder | None = None
     prepare: Callable[[Node], None] = lambda _: None
-    recording: Recording | None = None
+    recording: RecordingConfig | None = None
     on_loaded: Callable[[], None] = lambda: None
-    answer_probe: Callable[[Node], bytes | None] = lambda _: None
+    handle_probe: Callable[[Node], bytes | None] = lambda _: None
     node_status: Callable[..., Awaitable[dict[str, Any]]] = field(kw_only=True)
 
 
 @asynccontextmanager
-async def running(setup: NodeSetup) -> AsyncIterator[Node]:
+async def run_node(setup: NodeSetup) -> AsyncIterator[Node]:
     """Run a node for the duration of the context.
 
     On entry, the node has recovered from its log and is listening. On exit, everything is closed.
@@ -224,9 +229,9 @@ async def running(setup: NodeSetup) -> AsyncIterator[Node]:
     with unwrap_groups():
         try:
             _check_interpreter()
-            may_refuse = setup.recording is not None and bool(setup.recording.observed)
+            defer_writes = setup.recording is not None and bool(setup.recording.observed_machines)
             recovery = await trio.to_thread.run_sync(
-                partial(recover, setup.storage, setup.identity, defer_writes=may_refuse)
+                partial(recover, setup.storage, setup.identity, defer_writes=defer_writes)
             )
             setup.on_loaded()
             with Poller() as poller:
@@ -257,14 +262,14 @@ def _check_interpreter() -> None:
     locate_counter()
 
 
-def _disk_for(setup: NodeSetup, poller: Poller) -> Disk:
+def _make_syncer(setup: NodeSetup, poller: Poller) -> Syncer:
     if setup.options.sync == "thread":
-        return ThreadDisk(setup.storage, poller.wake)
-    return InlineDisk(setup.storage)
+        return ThreadSyncer(setup.storage, poller.wake)
+    return InlineSyncer(setup.storage)
 
 
 class Node(StepOrder):
-    """A replica with a real clock, disk and network. Create one with ``running``."""
+    """A replica with a real clock, disk and network. Create one with ``run_node``."""
 
     client: Client
     """A client of the cluster whose reads this node serves. Set by ``paxos.open_node``."""
@@ -285,47 +290,53 @@ class Node(StepOrder):
         machines = {} if self.part is Part.WITNESS else setup.machines
         self._quota_machines = {n: m for n, m in machines.items() if isinstance(m, HasQuota)}
         self._connections = self._make_connections(machines)
-        self._local = LocalClients(poller, self._connections.accept)
-        self._due = self._now.monotonic  # the deadline that the current iteration waited for
-        self._iteration_started_at = self._due  # when the last iteration started
+        self._local_clients = LocalClientManager(poller, self._connections.accept)
+        self._wait_deadline = (
+            self._now.monotonic
+        )  # the deadline that the current iteration waited for
+        self._iteration_started_at = self._wait_deadline  # when the last iteration started
         self._stall_threshold_s = (
             setup.timing.election_timeout_s / 2
         )  # a longer stall risks an election
-        self._membership = Membership(self._me, setup.configurations, setup.members)
+        self._membership = MembershipTracker(self._me, setup.configurations, setup.members)
         self._corruption_reports = recovery.diagnostics
-        self._is_intact = True  # false once an iteration has failed, perhaps inside a command
+        self._is_state_consistent = (
+            True  # false once an iteration has failed, perhaps inside a command
+        )
         self._start_replica(recovery, machines)
         recovery.finish()
-        self._writer = Writer(self._storage, _disk_for(setup, poller))
-        self._stage, self._write = self._writer.stage, self._writer.write
+        self._writer = LogWriter(self._storage, _make_syncer(setup, poller))
+        self._stage_write, self._write = self._writer.stage, self._writer.write
         self._replica.activation.maintain_roster()
         self._step_replica, self._execute = self._replica.take, self._replica.execute
-        self._thrifty: Thrifty = Thrifty(self._replica.agreement, setup.timing)
+        self._thrifty_router: ThriftyRouter = ThriftyRouter(self._replica.agreement, setup.timing)
         self._is_serving = False
         self._authenticated_until = -math.inf  # for ``read_nowait``
         self.lifecycle = Lifecycle()
-        self._name = ""  # the last result of ``_own_name``
-        self._command_errors = CommandErrors(self._log)
+        self._acl_name = ""  # the last result of ``_local_acl_name``
+        self._command_errors = CommandErrorLogger(self._log)
         self._replica.executor.on_error = self._command_errors.log_exception
         self._last_progress = (
             0,
             0.0,
         )  # the applied slot at the last status, and when it was first seen
         # Outgoing frames of the current iteration, by recipient.
-        self._to_peers: dict[NodeId, list[bytes]] = {}
-        self._to_clients: dict[ClientId, list[bytes]] = {}
-        self._large_responses = LargeAnswers(
+        self._peer_outbox: dict[NodeId, list[bytes]] = {}
+        self._client_outbox: dict[ClientId, list[bytes]] = {}
+        self._large_responses = LargeResponseQueue(
             self._connections, self._replica.backpressure, setup.options
         )
         self._last_sent: tuple[Message | None, bytes] = (None, b"")
         self._peers: set[NodeId] = set()  # connected peers, as reported to the replica
         self._clients: set[ClientId] = set()  # connected clients
         self._new_clients: set[ClientId] = set()  # clients that have sent no request yet
-        self._received: Sequence[ReceivedFrames] = ()  # frames received for the current iteration
+        self._received_frames: Sequence[
+            ReceivedFrames
+        ] = ()  # frames received for the current iteration
         self._leader: NodeId = 0  # as last logged
         self._last_leader: NodeId = 0  # the last one that was known
         self._versions: dict[str, int] = {}  # as last logged
-        self._requests = RequestStats(self._now.monotonic)
+        self._request_stats = RequestStats(self._now.monotonic)
         self._waiters: list[tuple[Callable[[ReplicaStatus], bool], trio.Event]] = []
         self._forwarder: Forwarder | None = None
         self.edge_status: Callable[[], Mapping[str, Any] | None] = lambda: None
@@ -342,20 +353,20 @@ class Node(StepOrder):
             self._me.node,
             poller.wake,
         )
-        self._snapshots = self._make_snapshots()
+        self._snapshots = self._make_snapshot_tasks()
         self._removal_watcher = self._make_removal_watcher()
         self.url = setup.members[self._me.node].url
         """The URL that the node listens on, with the port that was actually bound."""
 
-    def _make_connections(self, machines: Mapping[str, StateMachine]) -> Connections:
+    def _make_connections(self, machines: Mapping[str, StateMachine]) -> ConnectionManager:
         setup = self._setup
         starts_with_roster = setup.configurations.at(1).feature >= FEATURE_ROSTER
 
-        def compared_machines() -> str:
-            has_roster = starts_with_roster or ROSTER in self._replica.executor.versions.active
-            return "" if has_roster else machines_text(machines)
+        def handshake_machines() -> str:
+            has_roster = starts_with_roster or ROSTER_NAME in self._replica.executor.versions.active
+            return "" if has_roster else format_machine_names(machines)
 
-        return Connections(
+        return ConnectionManager(
             identity=setup.identity,
             boot=setup.rng.getrandbits(62),
             members=setup.members,
@@ -364,23 +375,23 @@ class Node(StepOrder):
             rng=setup.rng,
             options=setup.options,
             election_timeout_s=setup.timing.election_timeout_s,
-            machines=compared_machines,
-            settings=settings_text(setup.configurations.alpha, setup.limits),
+            machines=handshake_machines,
+            settings=encode_settings(setup.configurations.alpha, setup.limits),
             peer_log_end=self._peer_log_end,
             is_batch_missing=self._is_batch_missing,
             is_waiting=self._is_waiting,
-            answer_probe=lambda: setup.answer_probe(self),
+            handle_probe=lambda: setup.handle_probe(self),
         )
 
     def _start_replica(self, recovery: Recovery, machines: Mapping[str, StateMachine]) -> None:
         """Restore the snapshot and replay the log, and check and record the results."""
         setup, recovered = self._setup, recovery.recovered
         observer = None
-        self._results: ResultsRecorder | None = None
+        self._results_recorder: ResultsRecorder | None = None
         if setup.recording is not None and self.part is not Part.WITNESS:
-            if setup.recording.observed:
+            if setup.recording.observed_machines:
                 observer = ReplayObserver(setup.recording, machines, recovered)
-            self._results = ResultsRecorder(
+            self._results_recorder = ResultsRecorder(
                 setup.recording, machines, self._me, setup.configurations, recovered, self._log
             )
         progress = StartupProgress(recovered, self._log)
@@ -401,7 +412,9 @@ class Node(StepOrder):
             limits=setup.limits,
             timing=setup.timing,
             roles=frozenset({Role.ACCEPTOR}) if self.part is Part.WITNESS else ALL_ROLES,
-            on_results=None if self._results is None else self._results.on_results,
+            on_results=None
+            if self._results_recorder is None
+            else self._results_recorder.on_results,
             on_replayed=on_replayed,
         )
         if observer is not None:
@@ -416,7 +429,7 @@ class Node(StepOrder):
     def _is_waiting(self, client: ClientId) -> bool:
         return self._replica.is_waiting(client)
 
-    def _make_snapshots(self) -> SnapshotTasks:
+    def _make_snapshot_tasks(self) -> SnapshotTasks:
         return SnapshotTasks(
             self._storage,
             self._setup.options,
@@ -460,7 +473,7 @@ class Node(StepOrder):
 
     def leadership(self) -> AsyncIterator[bool]:
         """Iterate over the values of ``is_leader``: the current one, and then each change."""
-        return Leadership(self.lifecycle.wait_leadership)
+        return LeadershipIterator(self.lifecycle.wait_leadership)
 
     @property
     def applied_through(self) -> int:
@@ -484,7 +497,7 @@ class Node(StepOrder):
         if slot != replica.applied_through:
             since = self._now.monotonic
             self._last_progress = (replica.applied_through, since)
-        is_idle = self._now.monotonic >= since + DIGEST_IDLE_S
+        is_idle = self._now.monotonic >= since + IDLE_THRESHOLD_S
         bytes_max = DIGEST_BYTES_MAX_IDLE if is_idle else DIGEST_BYTES_MAX
         return status_fields(replica, self._replica.digest(bytes_max), self._runtime_status())
 
@@ -495,7 +508,7 @@ class Node(StepOrder):
         """
         return NodeMetrics(self._status(), self._runtime_status())
 
-    def set_staleness(self, staleness: Staleness) -> None:
+    def set_staleness(self, staleness: StalenessTracker) -> None:
         """Set the staleness tracker for bounded-staleness reads. Used by an edge's node."""
         self._replica.staleness = staleness
 
@@ -505,7 +518,7 @@ class Node(StepOrder):
 
     def answer(self, client: ClientId, message: ClientAnswer) -> None:
         """Send a response to a client on the node's behalf. Does nothing if it has disconnected."""
-        self._answer(client, message)
+        self._buffer_response(client, message)
         self._poller.wake()
 
     def connect_in_process(self, poller: Poller) -> Channel | None:
@@ -519,15 +532,15 @@ class Node(StepOrder):
         """
         if not (self._is_serving and self.is_running):
             return None
-        if not self._own_name():
+        if not self._local_acl_name():
             return None
-        return self._local.connect(self.url, poller, listening.get(self.url))
+        return self._local_clients.connect(self.url, poller, listener_credentials.get(self.url))
 
-    def _own_name(self) -> str:
+    def _local_acl_name(self) -> str:
         """Return the embedding program's name in ACLs, or "" if its certificate is not valid."""
         if not is_encrypted(self.url):
             return node_name(self.id)
-        credentials = listening.get(self.url)
+        credentials = listener_credentials.get(self.url)
         identity = credentials.own if isinstance(credentials, Credentials) else None
         return (
             identity.proved_name
@@ -552,17 +565,17 @@ class Node(StepOrder):
             return None
         now = self._read_clocks()
         if now.monotonic >= self._authenticated_until:
-            self._name = self._own_name()
-            if not self._name:
+            self._acl_name = self._local_acl_name()
+            if not self._acl_name:
                 return None
-            self._authenticated_until = now.monotonic + CERTIFICATE_CHECK_S
+            self._authenticated_until = now.monotonic + CERT_CHECK_INTERVAL_S
         age_s = replica.staleness.age(now.elapsed, slot) / 1e6
         if 2 * age_s > max_age or replica.snapshots.must_stop:
             return None
-        status, data = replica.executor.query(machine, query, self._name)
+        status, data = replica.executor.query(machine, query, self._acl_name)
         if status is not Status.DONE:
             return None
-        self._requests.totals.reads[status] += 1
+        self._request_stats.totals.reads[status] += 1
         return Done(slot, data, age_s)
 
     async def wait_applied(self, slot: Slot) -> None:
@@ -605,7 +618,7 @@ class Node(StepOrder):
         The process may then exit and its data directory may be deleted. The node does not stop
         automatically.
         """
-        return await self._removal_watcher.released()
+        return await self._removal_watcher.wait_released()
 
     # --- lifecycle --------------------------------------------------------------------------------
 
@@ -642,7 +655,7 @@ class Node(StepOrder):
     def set_dedicated_process(self) -> None:
         """Declare that the node has the process to itself, so its poller may block briefly."""
         self._poller.patience_s = POLL_BLOCK_S
-        self._disk_space.trims_heap = True
+        self._disk_space.should_trim_heap = True
 
     async def listen(self, url: str, nursery: trio.Nursery) -> None:
         """Also listen on ``url`` until ``nursery`` is canceled, and make it the node's URL.
@@ -662,8 +675,10 @@ class Node(StepOrder):
         for _, changed in self._waiters:
             changed.set()
         self._writer.close()
-        if self._results is not None:
-            self._results.close(self._replica, self._now.monotonic, is_clean=self._is_intact)
+        if self._results_recorder is not None:
+            self._results_recorder.close(
+                self._replica, self._now.monotonic, is_clean=self._is_state_consistent
+            )
 
     async def _serve(self) -> None:
         self._monotonic = trio.lowlevel.current_clock().current_time  # works in other threads too
@@ -673,11 +688,11 @@ class Node(StepOrder):
                 if self._writer.has_work and self._writer.can_write():
                     # Staged records are ready to be written, so poll without blocking.
                     self._poller.wake()
-                self._due = self._replica.next_deadline()
-                wake = min(self._due, self._thrifty.deadline)
+                self._wait_deadline = self._replica.next_deadline()
+                wake = min(self._wait_deadline, self._thrifty_router.deadline)
                 if self._large_responses.queues or self._replica.backpressure.deferred:
                     wake = min(wake, self._monotonic() + POLL_INTERVAL_S)
-                self._local.run_iteration(self._iterate, await self._poller.wait(wake))
+                self._local_clients.run_iteration(self._run_once, await self._poller.wait(wake))
         except StatesDiffer as error:
             self._check_divergence()
             raise StatesDiffer(f"{error}{self._difference_text()}") from error
@@ -689,16 +704,16 @@ class Node(StepOrder):
 
     # --- one event loop iteration -----------------------------------------------------------------
 
-    def _iterate(self, channels: Sequence[Channel]) -> None:
-        self._is_intact = False
+    def _run_once(self, channels: Sequence[Channel]) -> None:
+        self._is_state_consistent = False
         decided_through = self._replica.learner.decided_through
-        self._received = self._connections.receive(channels)
+        self._received_frames = self._connections.receive(channels)
         writes = self._writer.writes
         self._run_iteration()
         if self._writer.writes != writes:
             self._disk_space.check()
-        if self._results is not None:
-            self._results.tick(self._replica, self._now.monotonic)
+        if self._results_recorder is not None:
+            self._results_recorder.tick(self._replica, self._now.monotonic)
         if self._corruption_reports:
             self._check_repaired()
         if self._replica.learner.decided_through != decided_through:
@@ -710,7 +725,7 @@ class Node(StepOrder):
             for condition, changed in self._waiters:
                 if condition(status):
                     changed.set()
-        self._is_intact = True
+        self._is_state_consistent = True
 
     def _process_input(self) -> None:
         before = self._now.monotonic
@@ -719,28 +734,28 @@ class Node(StepOrder):
         now = self._now.monotonic
         # Detect a stall: a slow write in the last iteration, or a late start of this one.
         stalled_s = before - self._iteration_started_at
-        late_s = now - (before if before > self._due else self._due)
+        wakeup_delay_s = now - (before if before > self._wait_deadline else self._wait_deadline)
         self._iteration_started_at = now
-        if late_s > self._stall_threshold_s or stalled_s > self._stall_threshold_s:
-            self._log.warning("stood still", for_s=round(max(late_s, stalled_s), 3))
+        if wakeup_delay_s > self._stall_threshold_s or stalled_s > self._stall_threshold_s:
+            self._log.warning("stood still", for_s=round(max(wakeup_delay_s, stalled_s), 3))
         if self._connections.events:
             self._handle_connections(self._connections.take_events())
         if (
             self._queued_events
-            or self._snapshots.deferred
+            or self._snapshots.deferred_chunks
             or self._disk_space.full is not self._disk_full_reported
         ):
             self._handle_queued_events()
-        from_clients = []
-        for received in self._received:
+        client_frames = []
+        for received in self._received_frames:
             if type(received.origin) is Voter:
                 self._handle_peer(received.channel, received.origin, received.frames)
             else:
-                from_clients.append(received)
+                client_frames.append(received)
         if self._replica.backpressure.unsent:
             self._resume_deferred()
-        if from_clients:
-            self._handle_clients(from_clients)
+        if client_frames:
+            self._handle_clients(client_frames)
 
     def _resume_deferred(self) -> None:
         """Resubmit the reads and watches that were deferred until their clients caught up."""
@@ -756,20 +771,20 @@ class Node(StepOrder):
     def _process_deadline(self) -> None:
         # Events may have postponed the deadline. If they advanced it, the next iteration fires it.
         now = self._now.monotonic
-        if now >= self._due and now >= self._replica.next_deadline():
+        if now >= self._wait_deadline and now >= self._replica.next_deadline():
             self._handle(DeadlinePassed(self._writer.log_end))
             self._disk_space.check()
             self._log_leader_change()
             self._log_version_changes()
             self._command_errors.log_timer_errors(self._replica.executor.timer_errors())
-            credentials = listening.get(self.url)
+            credentials = listener_credentials.get(self.url)
             if credentials is not None:
                 credentials.tokens = self._replica.executor.acl.tokens
             self._check_divergence()
 
     def _check_divergence(self) -> None:
         snapshots = self._replica.snapshots
-        self._command_errors.log_divergence(snapshots.differing, snapshots.differences)
+        self._command_errors.log_divergence(snapshots.diverged_peers, snapshots.differences)
 
     def _difference_text(self) -> str:
         """Describe the first command whose result differed from another node's, if known."""
@@ -790,35 +805,35 @@ class Node(StepOrder):
         else:
             self._snapshots.store(effect)
 
-    def _post(self, send: Send) -> None:
+    def _buffer_message(self, send: Send) -> None:
         if send.to == self._me.node:
             self._loopback.append(send.message)
         elif send.to in self._peers:
             # The same message often goes to several peers in a row, so encode it once.
             if self._last_sent[0] is not send.message:
                 self._last_sent = (send.message, codec.encode(send.message))
-            self._to_peers.setdefault(send.to, []).append(self._last_sent[1])
+            self._peer_outbox.setdefault(send.to, []).append(self._last_sent[1])
 
-    def _answer(self, client: ClientId, message: Message) -> None:
+    def _buffer_response(self, client: ClientId, message: Message) -> None:
         if client not in self._clients:
             return
-        self._requests.on_response(client, message, self._now.monotonic)
-        if client in self._large_responses.queues or payload_bytes(message) > LARGE_BYTES:
+        self._request_stats.on_response(client, message, self._now.monotonic)
+        if client in self._large_responses.queues or payload_bytes(message) > LARGE_RESPONSE_BYTES:
             self._large_responses.add(client, message)
         else:
-            self._to_clients.setdefault(client, []).append(codec.encode(message))
+            self._client_outbox.setdefault(client, []).append(codec.encode(message))
 
     def _flush(self) -> None:
         """Send the buffered frames, with one send per connection."""
         self._last_sent = (None, b"")
-        if self._to_peers:
-            for node, frames in self._to_peers.items():
+        if self._peer_outbox:
+            for node, frames in self._peer_outbox.items():
                 self._connections.send(node, frames)
-            self._to_peers = {}
-        if self._to_clients:
-            for client, frames in self._to_clients.items():
+            self._peer_outbox = {}
+        if self._client_outbox:
+            for client, frames in self._client_outbox.items():
                 self._connections.reply(client, frames)
-            self._to_clients = {}
+            self._client_outbox = {}
         if self._large_responses.queues:
             self._large_responses.send(self._now.monotonic)
 
@@ -832,7 +847,7 @@ class Node(StepOrder):
                     self._handle(PeerConnected(peer, feature, python))
                 case PeerDown(peer):
                     self._peers.discard(peer.node)
-                    self._snapshots.forget_peer(peer.node)
+                    self._snapshots.remove_peer(peer.node)
                     self._handle(PeerDisconnected(peer))
                 case admission.LocalRollback(peer, end):
                     self._stop_after_rollback(peer, end)
@@ -844,9 +859,9 @@ class Node(StepOrder):
                 case ClientDown(client):
                     self._clients.discard(client)
                     self._new_clients.discard(client)
-                    self._large_responses.forget(client)
-                    self._requests.forget(client)
-                    self._snapshots.forget_client(client)
+                    self._large_responses.remove_client(client)
+                    self._request_stats.cancel_sample(client)
+                    self._snapshots.remove_client(client)
                     if self._forwarder is not None:
                         self._forwarder.forget(client)
                     self._handle(ClientGone(client))
@@ -909,18 +924,18 @@ class Node(StepOrder):
             frames = self._forwarder.take(client, frames)
         removed = self._removal_watcher.removal is not None  # its state is never updated again
         for frame in frames:
-            if frame[:1] in _SUBMISSIONS:
+            if frame[:1] in _SUBMISSION_TAGS:
                 submission = codec.read_submission(client, frame)
                 submissions.append(submission)
-                self._requests.on_submission(submission, self._now.monotonic)
+                self._request_stats.on_submission(submission, self._now.monotonic)
                 continue
             message = codec.decode_client(frame)
-            if removed and isinstance(message, Read | Watch) and _is_for_any_replica(message):
+            if removed and isinstance(message, Read | Watch) and _is_follower_read(message):
                 text = (
                     f"n{self._me.node} was {self._removal_watcher.removal}: ask a member".encode()
                 )
                 refused = ReadAnswer(message.number, Status.REFUSED, self.applied_through, text)
-                self._answer(client, refused)
+                self._buffer_response(client, refused)
             elif isinstance(message, Read):
                 reads.append((client, message))
             elif isinstance(message, Watch):
@@ -930,16 +945,18 @@ class Node(StepOrder):
             elif isinstance(message, StatusRequest):
                 if effects := self._execute(self._now, False):  # or applied_through seems to lag
                     self._respond(effects)
-                self._answer(client, StatusAnswer(message.number, self._status_for(client)))
+                self._buffer_response(
+                    client, StatusAnswer(message.number, self._encode_client_status(client))
+                )
             elif isinstance(message, FindRequest):
                 request = RequestName(message.session, message.request)
                 document = status_document(find_request(self._replica, request, self._now))
-                self._answer(client, StatusAnswer(message.number, document))
+                self._buffer_response(client, StatusAnswer(message.number, document))
             elif isinstance(message, SnapshotRequest):
                 if self._replica.may_administer(client):
                     self._snapshots.serve_client(client, message.name, message.offset)
                 else:  # the client's earlier TakeSnapshot was denied with a reason
-                    self._answer(client, SnapshotChunk(message.name, message.offset, b""))
+                    self._buffer_response(client, SnapshotChunk(message.name, message.offset, b""))
             elif isinstance(message, Reconfigure | TransferLeader | TakeSnapshot):
                 self._handle(AdminRequested(client, message))
 
@@ -957,7 +974,7 @@ class Node(StepOrder):
         while self._queued_events:
             self._handle(self._queued_events.popleft())
         # Backpressure: snapshot chunks are accepted no faster than the disk writes them.
-        for peer, chunk in self._snapshots.take_deferred():
+        for peer, chunk in self._snapshots.pop_deferred_chunks():
             self._handle(Received(peer, chunk))
 
     def _check_repaired(self) -> None:
@@ -977,7 +994,9 @@ class Node(StepOrder):
             # Long-lived clients need the current members in order to fail over.
             urls = {node: member.url for node, member in peer_set.members.items()}
             for client in self._clients:
-                self._answer(client, StatusAnswer(MEMBERSHIP_UPDATE, members_document(urls)))
+                self._buffer_response(
+                    client, StatusAnswer(MEMBERSHIP_UPDATE_ID, members_document(urls))
+                )
             self._flush()
             self._removal_watcher.check()
 
@@ -1000,18 +1019,18 @@ class Node(StepOrder):
         if leader != self._leader:
             self._leader = leader
             if leader and leader != self._last_leader:
-                self._requests.totals.leader_changes += bool(self._last_leader)
+                self._request_stats.totals.leader_changes += bool(self._last_leader)
                 self._last_leader = leader
             ballot = self._status().ballot
             self._log.info("leader changed", leader=leader, ballot=str(ballot))
 
     def _log_version_changes(self) -> None:
         for name, (entry, slot) in self._replica.executor.versions.active.items():
-            if name != ROSTER and self._versions.get(name) != entry.version:
+            if name != ROSTER_NAME and self._versions.get(name) != entry.version:
                 self._versions[name] = entry.version
                 self._log.info("machine version", machine=name, version=entry.version, slot=slot)
 
-    def _status_for(self, client: ClientId) -> bytes:
+    def _encode_client_status(self, client: ClientId) -> bytes:
         """Return the status as JSON. With ACLs, stored data is redacted for non-administrators."""
         status = self.status()
         is_trusted = self._replica.may_administer(client)
@@ -1033,19 +1052,19 @@ class Node(StepOrder):
             syncs=self._writer.syncs,
             sync_s=self._writer.sync_s,
             dropped={
-                "bad frames": connections.frames_bad,
+                "bad frames": connections.bad_frames,
                 "peer outbox full": sum(peer.sends_dropped for peer in connections.peers),
             },
             incarnation=self._me.incarnation,
             initial_role=self.part,
             latest_configuration=Governing(
-                configurations.latest_first, self._membership.advertised()
+                configurations.latest_first, self._membership.advertised_configuration()
             ),
             snapshot=self._replica.snapshots.latest,
-            unknown=self._replica.acceptor.unknown,
+            unknown_slots=self._replica.acceptor.unknown,
             corruption=self._corruption_reports,
-            saving=self._snapshots.saving,
-            fetching=self._snapshots.fetching,
+            save_progress=self._snapshots.save_progress,
+            fetch_progress=self._snapshots.fetch_progress,
             snapshot_source=0 if source is None else source.node,
             snapshot_error=self._snapshots.last_error,
             served_bytes=self._snapshots.served_bytes,
@@ -1056,19 +1075,19 @@ class Node(StepOrder):
                 for name, machine in self._quota_machines.items()
                 if (usage := machine.quota_usage()) is not None
             },
-            requests=copy.deepcopy(self._requests.totals),
-            writes=self._requests.history(self._now.monotonic),
+            requests=copy.deepcopy(self._request_stats.totals),
+            writes=self._request_stats.history(self._now.monotonic),
             is_edge=self._forwarder is not None,
             edge=self.edge_status(),
             timer_errors=self._replica.executor.timer_errors(),
         )
 
 
-def _is_for_any_replica(message: Read | Watch) -> bool:
+def _is_follower_read(message: Read | Watch) -> bool:
     return isinstance(message, Watch) or message.level is not Level.LINEARIZABLE
 
 
-_SUBMISSIONS = tuple(
+_SUBMISSION_TAGS = tuple(
     bytes([tag])
     for tag in (codec.SUBMIT, codec.OPEN_SESSION, codec.SUBMIT_NAMED, codec.SUBMIT_URGENT)
 )

@@ -28,13 +28,13 @@ class ReceiveBudget(Generic[Holder]):
     Args:
         bytes_max: The limit for all holders together.
         timeout_s: The time limit for receiving one frame.
-        group_of: Returns the group that a holder belongs to.
+        get_group: Returns the group that a holder belongs to.
     """
 
     def __init__(
-        self, bytes_max: int, timeout_s: float, group_of: Callable[[Holder], str] = lambda _: ""
+        self, bytes_max: int, timeout_s: float, get_group: Callable[[Holder], str] = lambda _: ""
     ) -> None:
-        self._group_of = group_of
+        self._get_group = get_group
         self._bytes_max = bytes_max
         self._timeout_s = timeout_s
         self._usage: dict[Holder, _Usage] = {}  # ordered by activity, longest idle first
@@ -76,17 +76,17 @@ class ReceiveBudget(Generic[Holder]):
             return None
         sizes = Counter[str]()
         for holder, usage in self._usage.items():
-            sizes[self._group_of(holder)] += usage.size
+            sizes[self._get_group(holder)] += usage.size
         largest = max(sizes, key=sizes.__getitem__)
-        return next(holder for holder in self._usage if self._group_of(holder) == largest)
+        return next(holder for holder in self._usage if self._get_group(holder) == largest)
 
-    def forget(self, holder: Holder) -> None:
+    def remove(self, holder: Holder) -> None:
         """Stop tracking a holder that has disconnected or is now trusted."""
         previous = self._usage.pop(holder, None)
         if previous is not None:
             self.total -= previous.size
 
-    def overdue(self, now: float) -> list[Holder]:
+    def timed_out_holders(self, now: float) -> list[Holder]:
         """Return the holders whose partial frame has timed out."""
         oldest = now - self._timeout_s
         return [holder for holder, usage in self._usage.items() if usage.since < oldest]

@@ -18,7 +18,7 @@ from paxos.core.consensus.records import Recovered, WatermarkRecord, replay
 from paxos.core.ids import Voter
 from paxos.core.messages import LogEnd, SnapshotName
 from paxos.core.snapshot import Snapshot
-from paxos.runtime.snapshots.store import stored_snapshot
+from paxos.runtime.snapshots.store import open_stored_snapshot
 from paxos.storage.base import (
     Damage,
     DataDamaged,
@@ -61,8 +61,8 @@ def recover(storage: Storage, identity: Identity, *, defer_writes: bool = False)
     """
     if storage.identity != identity:
         raise WrongIdentity(
-            f"the data directory belongs to {_describe(storage.identity)}, but this is"
-            f" {_describe(identity)}: check the configuration file and the node's number"
+            f"the data directory belongs to {_describe_identity(storage.identity)}, but this is"
+            f" {_describe_identity(identity)}: check the configuration file and the node's number"
         )
     writes: list[Callable[[], None]] = []
 
@@ -86,7 +86,7 @@ def recover(storage: Storage, identity: Identity, *, defer_writes: bool = False)
     snapshot: tuple[SnapshotName, Snapshot] | None = None
     if loaded.snapshot is not None:
         try:
-            snapshot = (loaded.snapshot, stored_snapshot(storage, loaded.snapshot))
+            snapshot = (loaded.snapshot, open_stored_snapshot(storage, loaded.snapshot))
         except SnapshotInvalid as error:
             # The checksums matched, so another release probably wrote this snapshot.
             raise StorageError(
@@ -99,13 +99,13 @@ def recover(storage: Storage, identity: Identity, *, defer_writes: bool = False)
         if storage.lacks(reported_end):
             raise rollback_error(identity.node, reported_end, "a peer reported during its last run")
     if isinstance(storage, DetectsRollback):
-        writes.append(partial(_mark_start, storage, identity.node))
+        writes.append(partial(_write_start_marker, storage, identity.node))
     if not defer_writes:
         finish()
     return Recovery(recovered, diagnostics, finish)
 
 
-def _mark_start(storage: Storage, node: NodeId) -> None:
+def _write_start_marker(storage: Storage, node: NodeId) -> None:
     """Write a batch that is unique to this start of the node, for rollback detection.
 
     No existing copy of the log contains this batch, and a node started from such a copy cannot
@@ -149,7 +149,7 @@ def _replacement_hint(node: NodeId) -> str:
     )
 
 
-def _describe(identity: Identity) -> str:
+def _describe_identity(identity: Identity) -> str:
     return (
         f"node {identity.node} of cluster {identity.cluster} (incarnation {identity.incarnation})"
     )

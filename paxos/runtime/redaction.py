@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-HIDDEN = "(hidden)"
+REDACTED = "(hidden)"
 """Replaces a value that is not shown."""
 
-SNAPSHOT_FAILED = "a state machine's snapshot failed: "
+SNAPSHOT_ERROR_PREFIX = "a state machine's snapshot failed: "
 """The prefix of a snapshot error. The type and text of the exception follow it."""
 
 
@@ -22,16 +22,16 @@ def redacted_status(status: Mapping[str, Any]) -> dict[str, Any]:
     if status.get("differences"):
         redacted["differences"] = {
             node: difference
-            | {key: HIDDEN for key in ("command", "here", "there") if difference[key]}
+            | {key: REDACTED for key in ("command", "here", "there") if difference[key]}
             for node, difference in status["differences"].items()
         }
     error = status.get("snapshot_trouble", "")
-    if error.startswith(SNAPSHOT_FAILED):
-        kind = error.removeprefix(SNAPSHOT_FAILED).partition(":")[0]
-        redacted["snapshot_trouble"] = f"{SNAPSHOT_FAILED}{kind}: {HIDDEN}"
+    if error.startswith(SNAPSHOT_ERROR_PREFIX):
+        kind = error.removeprefix(SNAPSHOT_ERROR_PREFIX).partition(":")[0]
+        redacted["snapshot_trouble"] = f"{SNAPSHOT_ERROR_PREFIX}{kind}: {REDACTED}"
     if status.get("machines"):
         redacted["machines"] = {
-            name: each | {"migration_error": each["migration_error"] and HIDDEN}
+            name: each | {"migration_error": each["migration_error"] and REDACTED}
             for name, each in status["machines"].items()
         }
     return redacted

@@ -4,9 +4,9 @@ A node normally learns of its removal from its log. A node that was down at the 
 because the members neither dial nor accept it. So after a long time without a leader, a node
 requests the status of every member that it knows, as a client would.
 
-Invariant: a node is ``released`` only after a leader has reported that a configuration without that
-node is settled (see ``paxos.core.consensus.membership``). Until then, a quorum may still need the
-data on the node's disk.
+Invariant: a node is released only after a leader has reported that a configuration without
+that node is settled (see ``paxos.core.consensus.membership``). Until then, a quorum may still need
+the data on the node's disk.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ if TYPE_CHECKING:
 CHECK_INTERVAL_FACTOR = 2
 """Interval between checks, in election timeouts."""
 
-LEADERLESS_CHECKS = 5
+LEADERLESS_CHECKS_MAX = 5
 """After this many consecutive checks without a leader, the node starts polling members."""
 
 POLL_BACKOFF_MAX_S = 30.0
 """Maximum backoff between rounds of polling, which keeps a long outage cheap."""
 
-URLS_MAX = 200
+POLLED_URLS_MAX = 200
 """Maximum number of nodes polled in one round."""
 
 Status = Mapping[str, Any]
@@ -85,12 +85,12 @@ class RemovalWatcher:
         self._urls = urls
         self._fetch_status = fetch_status
         self._log = logger(node=me.node)
-        self._leaderless = 0  # consecutive checks without a leader
+        self._leaderless_checks = 0  # consecutive checks without a leader
         self._released = trio.Event()
         self.removal: Removal | None = None
         """The known removal, or None while this node considers itself a member."""
 
-    async def released(self) -> Removal:
+    async def wait_released(self) -> Removal:
         """Wait until this node was removed and is no longer needed."""
         await self._released.wait()
         assert self.removal is not None
@@ -103,27 +103,28 @@ class RemovalWatcher:
             await trio.sleep(pause_s)
             pause_s = self._interval_s
             self.check()
-            if self.removal is not None or self._leaderless > LEADERLESS_CHECKS:
+            if self.removal is not None or self._leaderless_checks > LEADERLESS_CHECKS_MAX:
                 await self._poll_members()
-            if self.removal is None and self._leaderless > LEADERLESS_CHECKS:
+            if self.removal is None and self._leaderless_checks > LEADERLESS_CHECKS_MAX:
                 pause_s = min(
-                    self._interval_s * (self._leaderless - LEADERLESS_CHECKS), POLL_BACKOFF_MAX_S
+                    self._interval_s * (self._leaderless_checks - LEADERLESS_CHECKS_MAX),
+                    POLL_BACKOFF_MAX_S,
                 )
 
     def check(self) -> None:
         """Check the local replica's status for a removal."""
         status = self._status()
-        self._leaderless = 0 if status.leader else self._leaderless + 1
+        self._leaderless_checks = 0 if status.leader else self._leaderless_checks + 1
         # A removed leader must first settle the change and transfer leadership.
         if status.removed and status.role != "leader" and status.governing:
-            self._record(Removal(status.governing[0].configuration.version, False))
+            self._record_removal(Removal(status.governing[0].configuration.version, False))
 
     async def _poll_members(self) -> None:
         """Poll the members, and the members that they list, until a leader releases this node."""
-        waiting = list(self._urls())
+        pending_urls = list(self._urls())
         visited: set[str] = set()
-        while waiting and len(visited) < URLS_MAX and not self._released.is_set():
-            url = waiting.pop(0)
+        while pending_urls and len(visited) < POLLED_URLS_MAX and not self._released.is_set():
+            url = pending_urls.pop(0)
             if url in visited or not url:
                 continue
             visited.add(url)
@@ -135,11 +136,11 @@ class RemovalWatcher:
                 removal = removal_from_status(self._me, latest, status)
             except (LookupError, TypeError, ValueError, ConfigurationInvalid):
                 continue  # another release, with an incompatible status format
-            waiting += [member.url for member in latest.configuration.members]
+            pending_urls += [member.url for member in latest.configuration.members]
             if removal is not None and self._status().role != "leader":
-                self._record(removal)
+                self._record_removal(removal)
 
-    def _record(self, removal: Removal) -> None:
+    def _record_removal(self, removal: Removal) -> None:
         previous = self.removal
         if previous is not None and (previous.settled or not removal.settled):
             return

@@ -37,63 +37,69 @@ def find_request(replica: Replica, request: RequestName, now: Instant) -> dict[s
     if result is not None:
         failed = result.status == Status.FAILED
         return base | {"stage": "applied", "slot": result.slot, "failed": failed}
-    slot = _slot_of(replica, request)
+    slot = _find_request_slot(replica, request)
     if slot is not None and slot <= replica.learner.decided_through:
         return base | {"stage": "applied", "slot": slot}
     if slot is not None:
-        return base | {"stage": "proposed", "slot": slot, "waiting": _waiting(replica, now, slot)}
+        return base | {
+            "stage": "proposed",
+            "slot": slot,
+            "waiting": _wait_status_fields(replica, now, slot),
+        }
     if _is_queued(replica, request):
-        return base | {"stage": "queued", "waiting": _waiting(replica, now)}
+        return base | {"stage": "queued", "waiting": _wait_status_fields(replica, now)}
     if session is not None and request.number <= session.acked_through:
         return base | {"stage": "ended"}
     return base | {"stage": "expired"} if session is None and was_assigned else base
 
 
-def _slot_of(replica: Replica, request: RequestName) -> Slot | None:
+def _find_request_slot(replica: Replica, request: RequestName) -> Slot | None:
     """Return the first slot in memory in which the request is or would be applied."""
     acceptor = replica.acceptor
     session_bytes = request.session.to_bytes(8, "big")
-    earlier_batches: list[bytes] = []  # earlier batches that contain later requests of the session
+    previous_batches: list[bytes] = []  # earlier batches that contain later requests of the session
     for slot in acceptor.slots_above(acceptor.compacted_through):
         entry = acceptor.held(slot)
         assert entry is not None
         commands = entry.value.commands
-        first_numbers = codec.first_requests(session_bytes, commands)
-        if first_numbers and _contains_request(commands, first_numbers, request):
+        first_request_numbers = codec.scan_request_numbers(session_bytes, commands)
+        if first_request_numbers and _contains_request(commands, first_request_numbers, request):
             submits = [
                 each
-                for batch in earlier_batches
-                for each in codec.session_submits(request.session, batch)
+                for batch in previous_batches
+                for each in codec.find_session_submits(request.session, batch)
             ]
             # A request that its client has already acknowledged is not applied.
             return None if any(each.acked_through >= request.number for each in submits) else slot
-        if first_numbers and max(first_numbers) > request.number:
-            earlier_batches.append(commands)
+        if first_request_numbers and max(first_request_numbers) > request.number:
+            previous_batches.append(commands)
     return None
 
 
 def _is_queued(replica: Replica, request: RequestName) -> bool:
     session_bytes = request.session.to_bytes(8, "big")
     return any(
-        _contains_request(submission, codec.first_requests(session_bytes, submission), request)
+        _contains_request(
+            submission, codec.scan_request_numbers(session_bytes, submission), request
+        )
         for submission in replica.proposer.pending
     )
 
 
 def _contains_request(
-    commands: bytes, first_numbers: list[RequestNumber], request: RequestName
+    commands: bytes, first_request_numbers: list[RequestNumber], request: RequestName
 ) -> bool:
     """Return whether a batch contains a request.
 
-    ``first_numbers`` holds the first request number of each of the session's ``Submit`` messages in
-    the batch. It comes from a byte search, so it may include false positives.
+    ``first_request_numbers`` holds the first request number of each of the session's ``Submit``
+    messages in the batch. It comes from a byte search, so it may include false positives.
     """
     number = request.number
     # Each command takes at least one byte, so a batch has at most ``len(commands)`` requests. This
     # check avoids decoding most batches.
-    if not any(first <= number < first + len(commands) for first in first_numbers):
+    if not any(first <= number < first + len(commands) for first in first_request_numbers):
         return False
-    for submit in codec.session_submits(request.session, commands):
+    for submit in codec.find_session_submits(request.session, commands):
         if submit.acked_through >= number:
             return False
         if submit.first <= number < submit.first + len(submit.commands):
@@ -101,6 +107,8 @@ def _contains_request(
     return False
 
 
-def _waiting(replica: Replica, now: Instant, slot: Slot | None = None) -> dict[str, Any] | None:
+def _wait_status_fields(
+    replica: Replica, now: Instant, slot: Slot | None = None
+) -> dict[str, Any] | None:
     waiting = replica.waiting(now, slot)
     return None if waiting is None else asdict(waiting)

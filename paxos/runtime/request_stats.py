@@ -21,10 +21,10 @@ LATENCY_BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 
 """The upper bounds of the latency histogram's buckets. A last bucket holds the rest."""
 
 INTERVAL_S = 5
-INTERVALS_KEPT = 60
+HISTORY_INTERVALS = 60
 """The dashboard plots the last five minutes."""
 
-_status_of = itemgetter(1)  # Result.status, which is 0 for success
+_get_status = itemgetter(1)  # Result.status, which is 0 for success
 _DONE = Status.DONE  # enum member lookups are slow
 
 
@@ -32,7 +32,7 @@ _DONE = Status.DONE  # enum member lookups are slow
 class _Interval:
     number: int
     commands: int = 0
-    timed: int = 0
+    samples: int = 0
     sum_s: float = 0.0
     max_s: float = 0.0
 
@@ -71,15 +71,15 @@ class RequestStats:
     """
 
     def __init__(self, now: float) -> None:
-        self._first = int(now // INTERVAL_S)
+        self._first_interval = int(now // INTERVAL_S)
         self.totals = RequestTotals()
-        self._timing: dict[ClientId, tuple[SessionId, RequestNumber, float]] = {}
-        self._intervals = deque([_Interval(-INTERVALS_KEPT - 1)], maxlen=INTERVALS_KEPT + 1)
+        self._pending_samples: dict[ClientId, tuple[SessionId, RequestNumber, float]] = {}
+        self._intervals = deque([_Interval(-HISTORY_INTERVALS - 1)], maxlen=HISTORY_INTERVALS + 1)
 
     def on_submission(self, submission: Submission, now: float) -> None:
         """Start timing a submission's first command, unless its connection is being timed."""
-        if submission.first and submission.client not in self._timing:
-            self._timing[submission.client] = (submission.session, submission.first, now)
+        if submission.first and submission.client not in self._pending_samples:
+            self._pending_samples[submission.client] = (submission.session, submission.first, now)
 
     def on_response(self, client: ClientId, message: Message, now: float) -> None:
         """Count a response."""
@@ -90,35 +90,35 @@ class RequestStats:
         elif isinstance(message, Overloaded | Redirect):
             self.totals.overloads += isinstance(message, Overloaded)
             self.totals.redirects += isinstance(message, Redirect)
-            self.forget(client)
+            self.cancel_sample(client)
 
-    def forget(self, client: ClientId) -> None:
+    def cancel_sample(self, client: ClientId) -> None:
         """Stop timing a connection's command, because it will get no result here."""
-        self._timing.pop(client, None)
+        self._pending_samples.pop(client, None)
 
     def _count_results(self, client: ClientId, message: Results, now: float) -> None:
         results, totals, interval = message.results, self.totals, self._intervals[-1]
         count = len(results)
-        if any(map(_status_of, results)):
-            totals.commands.update(map(_status_of, results))
+        if any(map(_get_status, results)):
+            totals.commands.update(map(_get_status, results))
         else:
             totals.commands[_DONE] += count
         if interval.number != now // INTERVAL_S:
             interval = _Interval(int(now // INTERVAL_S))
             self._intervals.append(interval)
         interval.commands += count
-        timed = self._timing.get(client)
-        if timed is None or not results:
+        sample = self._pending_samples.get(client)
+        if sample is None or not results:
             return
-        session, request, since = timed
+        session, request, since = sample
         if message.session != session:  # the client has moved on, and the command may be dropped
-            del self._timing[client]
+            del self._pending_samples[client]
         elif results[-1].request >= request:
-            del self._timing[client]
+            del self._pending_samples[client]
             latency_s = now - since
             totals.latencies[bisect_left(LATENCY_BOUNDS_S, latency_s)] += 1
             totals.latency_s += latency_s
-            interval.timed += 1
+            interval.samples += 1
             interval.sum_s += latency_s
             if latency_s > interval.max_s:
                 interval.max_s = latency_s
@@ -128,10 +128,10 @@ class RequestStats:
         current = int(now // INTERVAL_S)
         return {
             "interval_s": INTERVAL_S,
-            "covered": current - self._first,
+            "covered": current - self._first_interval,
             "intervals": [
-                [current - each.number, each.commands, each.timed, each.sum_s, each.max_s]
+                [current - each.number, each.commands, each.samples, each.sum_s, each.max_s]
                 for each in self._intervals
-                if 0 < current - each.number <= INTERVALS_KEPT
+                if 0 < current - each.number <= HISTORY_INTERVALS
             ],
         }

@@ -19,16 +19,16 @@ class StartupProgress:
 
     def __init__(self, recovered: Recovered, log: NodeLog) -> None:
         self._log = log
-        self._due = time.monotonic() + INTERVAL_S
-        self._first = 0
-        self._last = max(recovered.held, default=0)
+        self._next_report_at = time.monotonic() + INTERVAL_S
+        self._first_slot = 0
+        self._last_slot = max(recovered.held, default=0)
         if recovered.snapshot is not None:
             name, snapshot = recovered.snapshot
-            self._first = name.through
-            wrapped = Snapshot(snapshot.head, lambda: self._parts(snapshot, name.size))
+            self._first_slot = name.through
+            wrapped = Snapshot(snapshot.head, lambda: self._iter_parts(snapshot, name.size))
             recovered.snapshot = name, wrapped
 
-    def _parts(self, snapshot: Snapshot, size: int) -> Iterator[SnapshotPart]:
+    def _iter_parts(self, snapshot: Snapshot, size: int) -> Iterator[SnapshotPart]:
         done = 0
         for part in snapshot.parts():
             done += len(part.chunk)
@@ -37,9 +37,11 @@ class StartupProgress:
 
     def on_replayed(self, slot: Slot) -> None:
         """Record that a slot of the log was applied."""
-        self._report("replaying the log", slot - self._first, self._last - self._first)
+        self._report(
+            "replaying the log", slot - self._first_slot, self._last_slot - self._first_slot
+        )
 
     def _report(self, step: str, done: int, total: int) -> None:
-        if (now := time.monotonic()) >= self._due:
-            self._due = now + INTERVAL_S
+        if (now := time.monotonic()) >= self._next_report_at:
+            self._next_report_at = now + INTERVAL_S
             self._log.info(step, percent=100 * done // total)

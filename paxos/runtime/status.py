@@ -19,7 +19,7 @@ from paxos.core.messages import SnapshotName
 from paxos.release import version
 from paxos.runtime.command_errors import difference_fields
 from paxos.runtime.request_stats import RequestTotals
-from paxos.security.credentials import expiry_warning, format_date, listening
+from paxos.security.credentials import expiry_warning, format_date, listener_credentials
 
 if TYPE_CHECKING:
     from paxos.core.replica import ReplicaStatus
@@ -46,10 +46,10 @@ class RuntimeStatus:
         latest_configuration: The latest decided configuration, and the first slot to which it
             applies.
         snapshot: The latest durable snapshot.
-        unknown: Slot ranges whose accepted values were lost to corruption.
+        unknown_slots: Slot ranges whose accepted values were lost to corruption.
         corruption: Corruption that was found at startup and is not yet repaired.
-        saving: Progress of the snapshot being saved, if any.
-        fetching: Progress of the snapshot being downloaded, if any.
+        save_progress: Progress of the snapshot being saved, if any.
+        fetch_progress: Progress of the snapshot being downloaded, if any.
         snapshot_source: The peer that the snapshot is downloaded from.
         snapshot_error: Why the last snapshot save or download failed, or empty.
         served_bytes: Snapshot bytes sent to peers and clients since the node started.
@@ -75,10 +75,10 @@ class RuntimeStatus:
     initial_role: Part
     latest_configuration: Governing
     snapshot: SnapshotName | None
-    unknown: tuple[tuple[Slot, Slot], ...]
+    unknown_slots: tuple[tuple[Slot, Slot], ...]
     corruption: tuple[str, ...]
-    saving: Progress | None
-    fetching: Progress | None
+    save_progress: Progress | None
+    fetch_progress: Progress | None
     snapshot_source: NodeId
     snapshot_error: str
     served_bytes: int
@@ -114,7 +114,7 @@ def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus)
         "waiting": None if replica.waiting is None else asdict(replica.waiting),
         "syncs": runtime.syncs,
         "sync_s": runtime.sync_s,
-        "dropped": _sum(replica.dropped, runtime.dropped),
+        "dropped": _merge_counters(replica.dropped, runtime.dropped),
         "differs": {str(node): slot for node, slot in sorted(replica.differs.items())},
         "differences": {
             str(node): difference_fields(difference)
@@ -138,7 +138,7 @@ def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus)
 
 def _certificate_fields(url: str) -> dict[str, Any] | None:
     """Return the name and expiry of the certificate presented at ``url``, or None without TLS."""
-    credentials = listening.get(url)
+    credentials = listener_credentials.get(url)
     if credentials is None:
         return None
     identity = credentials.own
@@ -174,23 +174,27 @@ def _membership_fields(replica: ReplicaStatus, runtime: RuntimeStatus) -> dict[s
 
 
 def _snapshot_fields(replica: ReplicaStatus, runtime: RuntimeStatus) -> dict[str, Any]:
-    name, fetching, saving = runtime.snapshot, runtime.fetching, runtime.saving
+    name, fetch_progress, save_progress = (
+        runtime.snapshot,
+        runtime.fetch_progress,
+        runtime.save_progress,
+    )
     return {
         "snapshot": None
         if name is None
         else {"through": name.through, "size": name.size, "digest": name.digest.hex()},
         "compacted_through": replica.compacted_through,
-        "unknown": [list(slots) for slots in runtime.unknown],
+        "unknown": [list(slots) for slots in runtime.unknown_slots],
         "damage": list(runtime.corruption),
         "saving": None
-        if saving is None
-        else {"through": saving.through, "bytes": saving.bytes_done},
+        if save_progress is None
+        else {"through": save_progress.through, "bytes": save_progress.bytes_done},
         "fetching": None
-        if fetching is None
+        if fetch_progress is None
         else {
-            "through": fetching.through,
-            "size": fetching.bytes_total,
-            "offset": fetching.bytes_done,
+            "through": fetch_progress.through,
+            "size": fetch_progress.bytes_total,
+            "offset": fetch_progress.bytes_done,
             "from": runtime.snapshot_source,
         },
         "snapshot_trouble": runtime.snapshot_error,
@@ -198,7 +202,7 @@ def _snapshot_fields(replica: ReplicaStatus, runtime: RuntimeStatus) -> dict[str
     }
 
 
-def _sum(*counters: Mapping[str, int]) -> dict[str, int]:
+def _merge_counters(*counters: Mapping[str, int]) -> dict[str, int]:
     total: dict[str, int] = {}
     for counter in counters:
         for name, count in counter.items():

@@ -18,7 +18,7 @@ from paxos.security.chain import validate
 if TYPE_CHECKING:
     from paxos.security.credentials import RevocableChannel
 
-NO_CERTIFICATES = (
+NO_CERTIFICATE_MESSAGE = (
     "no certificate is configured, so only a proxy with a publicly trusted certificate can be"
     " reached; for a node, use a cluster.toml that sets a certificate in [tls]"
 )

@@ -20,22 +20,22 @@ from pathlib import Path
 
 from paxos.core.errors import PaxosError
 from paxos.input.text import read_text
-from paxos.net.peer_identity import ANY, Role, check_name
+from paxos.net.peer_identity import WILDCARD_ID, Role, check_name
 from paxos.security import certificates
 from paxos.security.credentials import format_date
-from paxos.security.revocation import read_revoked
-from paxos.security.settings import NODE, TlsSettings
+from paxos.security.revocation import read_revocation_list
+from paxos.security.settings import NODE_PLACEHOLDER, TlsSettings
 from paxos.storage.disk import flush_and_fsync, rename_durably
 
-DIRECTORY = "tls"
-ADMINISTRATOR = "admin"
+TLS_DIRECTORY = "tls"
+INITIAL_ADMIN_NAME = "admin"
 """The name of the first administrator."""
 
-_AUTHORITY = "authority.pem"
-_AUTHORITY_KEY = "authority.key"
-_ISSUED = "issued.txt"
-_REVOKED = "revoked.txt"
-_TIME = "%Y-%m-%dT%H:%M:%SZ"
+_CA_CERT_FILE = "authority.pem"
+_CA_KEY_FILE = "authority.key"
+_ISSUED_LIST_FILE = "issued.txt"
+_REVOCATION_LIST_FILE = "revoked.txt"
+_TIMESTAMP_FORMAT = "%Y-%m-%dT%H:%M:%SZ"
 
 
 class AuthorityRefused(PaxosError):
@@ -68,7 +68,7 @@ class IssuedCertificate:
         return f"{self.role.value} {self.name}"
 
 
-def settings_for(role: Role, name: str) -> TlsSettings:
+def make_tls_settings(role: Role, name: str) -> TlsSettings:
     """Return the ``[tls]`` table for the cluster file of one identity.
 
     Args:
@@ -76,10 +76,10 @@ def settings_for(role: Role, name: str) -> TlsSettings:
         name: The name that they authenticate with.
     """
     return TlsSettings(
-        authority=f"{DIRECTORY}/{_AUTHORITY}",
-        node_certificate=f"{DIRECTORY}/{_file_name(Role.NODE, NODE)}",
-        certificate=f"{DIRECTORY}/{_file_name(role, name)}",
-        revoked=f"{DIRECTORY}/{_REVOKED}",
+        authority=f"{TLS_DIRECTORY}/{_CA_CERT_FILE}",
+        node_certificate=f"{TLS_DIRECTORY}/{_file_name(Role.NODE, NODE_PLACEHOLDER)}",
+        certificate=f"{TLS_DIRECTORY}/{_file_name(role, name)}",
+        revoked=f"{TLS_DIRECTORY}/{_REVOCATION_LIST_FILE}",
     )
 
 
@@ -87,7 +87,7 @@ def _file_name(role: Role, name: str) -> str:
     return f"{role.value}-{name}.pem"
 
 
-INITIAL_SETTINGS = settings_for(Role.ADMINISTRATOR, ADMINISTRATOR)
+INITIAL_SETTINGS = make_tls_settings(Role.ADMINISTRATOR, INITIAL_ADMIN_NAME)
 """The ``[tls]`` table of a new cluster."""
 
 
@@ -100,11 +100,12 @@ class Authority:
 
     Args:
         directory: The directory that contains the cluster file.
-        cluster: The cluster ID, or ``ANY`` for a shared CA, whose directory has no cluster file.
+        cluster: The cluster ID, or ``WILDCARD_ID`` for a shared CA, whose directory has no cluster
+            file.
     """
 
     def __init__(self, directory: Path, cluster: str) -> None:
-        self.directory = directory / DIRECTORY
+        self.directory = directory / TLS_DIRECTORY
         self._cluster = cluster
 
     def create(self, nodes: Iterable[int | str]) -> None:
@@ -116,21 +117,21 @@ class Authority:
         """
         pair = certificates.make_authority(self._cluster)
         self.directory.mkdir(parents=True)
-        _write(self.directory / _AUTHORITY_KEY, pair.key)
-        _write(self.directory / _AUTHORITY, pair.certificate)
+        _write(self.directory / _CA_KEY_FILE, pair.key)
+        _write(self.directory / _CA_CERT_FILE, pair.certificate)
         _write(
-            self.directory / _REVOKED,
+            self.directory / _REVOCATION_LIST_FILE,
             b"# Revoked certificates, added by `paxos cert revoke`. Every node reads its own"
             b" copy.\n",
         )
         for node in nodes:
             self.issue(Role.NODE, str(node))
-        self.issue(Role.ADMINISTRATOR, ADMINISTRATOR)
+        self.issue(Role.ADMINISTRATOR, INITIAL_ADMIN_NAME)
 
     @property
     def can_issue(self) -> bool:
         """Whether the CA's private key is present."""
-        return (self.directory / _AUTHORITY_KEY).exists()
+        return (self.directory / _CA_KEY_FILE).exists()
 
     def require_key(self) -> None:
         """Check that certificates can be issued from this directory.
@@ -140,7 +141,7 @@ class Authority:
         """
         if not self.can_issue:
             raise AuthorityRefused(
-                f"{self.directory / _AUTHORITY_KEY}: the CA's private key is missing",
+                f"{self.directory / _CA_KEY_FILE}: the CA's private key is missing",
                 "Run this where `paxos init --secure` ran, or where you keep that file. If you use"
                 " an external CA, request the certificate from that CA.",
             )
@@ -148,11 +149,11 @@ class Authority:
     @property
     def certificate(self) -> Path:
         """The path of the CA's certificate."""
-        return self.directory / _AUTHORITY
+        return self.directory / _CA_CERT_FILE
 
     def expiry(self) -> float:
         """Return when the CA's certificate expires, in seconds since the Unix epoch."""
-        return certificates.expiry_of(self.certificate.read_bytes())
+        return certificates.read_expiry(self.certificate.read_bytes())
 
     def require_valid(self) -> None:
         """Check that a certificate that is issued now would be usable.
@@ -175,9 +176,11 @@ class Authority:
             OSError: A file could not be read or written.
         """
         self.require_key()
-        key = self.directory / _AUTHORITY_KEY
+        key = self.directory / _CA_KEY_FILE
         try:
-            renewed = certificates.extend_authority(self.certificate.read_bytes(), key.read_bytes())
+            renewed = certificates.renew_ca_certificate(
+                self.certificate.read_bytes(), key.read_bytes()
+            )
         except ValueError as error:
             raise AuthorityRefused(
                 f"{self.certificate} expires on {format_date(self.expiry())}, and cannot be"
@@ -185,25 +188,25 @@ class Authority:
                 f" {error}",
                 f"Restore the matching {key}, or ask the CA's issuer for a new certificate.",
             ) from error
-        _update_trust(self.certificate, renewed)
+        _update_ca_file(self.certificate, renewed)
 
     @property
     def revoked(self) -> Path:
         """The path of the revocation list."""
-        return self.directory / _REVOKED
+        return self.directory / _REVOCATION_LIST_FILE
 
     def path(self, role: Role, name: str, directory: Path | None = None) -> Path:
         """Return the path of an identity's certificate.
 
         If ``directory`` is given, the path is for the cluster file in that directory.
         """
-        return (directory / DIRECTORY if directory else self.directory) / _file_name(role, name)
+        return (directory / TLS_DIRECTORY if directory else self.directory) / _file_name(role, name)
 
     def issue(
         self,
         role: Role,
         name: str,
-        days: float = certificates.DAYS,
+        days: float = certificates.DEFAULT_VALIDITY_DAYS,
         directory: Path | None = None,
         hosts: Sequence[str] = (),
     ) -> IssuedCertificate:
@@ -226,18 +229,20 @@ class Authority:
         check_name(role, name)
         self.require_valid()
         authority = self.certificate.read_bytes()
-        key = (self.directory / _AUTHORITY_KEY).read_bytes()
+        key = (self.directory / _CA_KEY_FILE).read_bytes()
         path = self.path(role, name, directory)
         if role is Role.GATEWAY and not hosts:
             hosts = certificates.LOOPBACK_HOSTS
             if path.exists():
-                hosts = certificates.hosts_in(path.read_bytes())
+                hosts = certificates.read_san_hosts(path.read_bytes())
         pair = certificates.issue(authority, key, self._cluster, role, name, days, hosts)
-        expires_at = time.strftime(_TIME, time.gmtime(pair.expires_at))
+        expires_at = time.strftime(_TIMESTAMP_FORMAT, time.gmtime(pair.expires_at))
         # Write the register first, because only registered certificates can be revoked.
-        _append(self.directory / _ISSUED, f"{pair.serial} {expires_at} {role.value} {name}\n")
-        _update_trust(path.with_name(_AUTHORITY), authority)
-        is_bundle = self._cluster == ANY or (role, name) == (Role.NODE, ANY)
+        _append(
+            self.directory / _ISSUED_LIST_FILE, f"{pair.serial} {expires_at} {role.value} {name}\n"
+        )
+        _update_ca_file(path.with_name(_CA_CERT_FILE), authority)
+        is_bundle = self._cluster == WILDCARD_ID or (role, name) == (Role.NODE, WILDCARD_ID)
         _write(path, pair.certificate + pair.key + (authority if is_bundle else b""))
         return IssuedCertificate(role, name, pair.serial, pair.expires_at, revoked=False)
 
@@ -250,17 +255,17 @@ class Authority:
             OSError: The register could not be read.
         """
         try:
-            lines = (self.directory / _ISSUED).read_text(encoding="ascii").splitlines()
+            lines = (self.directory / _ISSUED_LIST_FILE).read_text(encoding="ascii").splitlines()
         except FileNotFoundError as error:
             raise AuthorityRefused(
-                f"{self.directory / _ISSUED}: no certificates were issued here",
+                f"{self.directory / _ISSUED_LIST_FILE}: no certificates were issued here",
                 "Run this where `paxos init --secure` ran.",
             ) from error
-        revoked = read_revoked(self.revoked)
+        revoked = read_revocation_list(self.revoked)
         records = []
         for line in lines:
             serial, expires_at, role, name = line.split(" ")
-            timestamp = calendar.timegm(time.strptime(expires_at, _TIME))
+            timestamp = calendar.timegm(time.strptime(expires_at, _TIMESTAMP_FORMAT))
             records.append(
                 IssuedCertificate(Role(role), name, serial, timestamp, serial in revoked)
             )
@@ -288,7 +293,7 @@ class Authority:
     def _normalize_revocation_list(self) -> None:
         """Convert the revocation list to UTF-8 with a final newline, so lines can be appended."""
         normalized = (read_text(self.revoked).removesuffix("\n") + "\n").encode()
-        _update(self.revoked, normalized)
+        _write_if_changed(self.revoked, normalized)
 
     def copy_trust_files(self, settings: TlsSettings, directory: Path) -> None:
         """Copy the CA certificate and the revocation list to another cluster file's directory.
@@ -326,19 +331,21 @@ def joining_node_settings(settings: TlsSettings, node: int) -> TlsSettings:
 
     Commands on that machine use the node's certificate, so the administrator's is not copied.
     """
-    node_certificate = settings.node_certificate.replace(NODE, str(node))
+    node_certificate = settings.node_certificate.replace(NODE_PLACEHOLDER, str(node))
     return replace(
-        settings, certificate=node_certificate, key=settings.node_key.replace(NODE, str(node))
+        settings,
+        certificate=node_certificate,
+        key=settings.node_key.replace(NODE_PLACEHOLDER, str(node)),
     )
 
 
-def _update_trust(path: Path, authority: bytes) -> None:
+def _update_ca_file(path: Path, authority: bytes) -> None:
     """Put the CA's current certificate into a CA file that has an older one."""
     if path.exists():
-        _update(path, certificates.with_authority(path.read_bytes(), authority))
+        _write_if_changed(path, certificates.replace_ca_certificate(path.read_bytes(), authority))
 
 
-def _update(path: Path, data: bytes) -> None:
+def _write_if_changed(path: Path, data: bytes) -> None:
     """Replace a file's contents if they differ, and keep its mode."""
     if data != path.read_bytes():
         mode = path.stat().st_mode

@@ -14,16 +14,18 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from paxos.core.errors import ConfigurationInvalid
-from paxos.net.peer_identity import ANY, Role, uri
+from paxos.net.peer_identity import WILDCARD_ID, Role, uri
 
-AUTHORITY_DAYS = 3650
-DAYS = 365
+CA_VALIDITY_DAYS = 3650
+DEFAULT_VALIDITY_DAYS = 365
 """The default validity period of an issued certificate."""
 
 LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
 """The host names in a gateway's certificate if none are given."""
 
-_DNS_NAME = re.compile(r"(\*\.)?([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}", re.ASCII | re.I).fullmatch
+_match_dns_name = re.compile(
+    r"(\*\.)?([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}", re.ASCII | re.I
+).fullmatch
 
 _PEM_BLOCK = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
 
@@ -51,12 +53,14 @@ class CertificateAndKey(NamedTuple):
     expires_at: float
 
 
-def make_authority(cluster: str, days: float = AUTHORITY_DAYS) -> CertificateAndKey:
+def make_authority(cluster: str, days: float = CA_VALIDITY_DAYS) -> CertificateAndKey:
     """Create a self-signed CA for the nodes and clients of one cluster."""
-    crypto = _cryptography()
+    crypto = _import_cryptography()
     key = crypto.ec.generate_private_key(crypto.ec.SECP256R1())
     # Shared CAs must differ in their names too, or a peer would look up the wrong one.
-    name = _name(crypto, f"paxos cluster {cluster if cluster != ANY else secrets.token_hex(16)}")
+    name = _make_x509_name(
+        crypto, f"paxos cluster {cluster if cluster != WILDCARD_ID else secrets.token_hex(16)}"
+    )
     key_usage = dict.fromkeys(_KEY_USAGES, False) | {"key_cert_sign": True, "crl_sign": True}
     builder = (
         _builder(crypto, name, name, key.public_key(), days)
@@ -66,13 +70,13 @@ def make_authority(cluster: str, days: float = AUTHORITY_DAYS) -> CertificateAnd
     return _sign(crypto, builder, key, key)
 
 
-def expiry_of(certificate: bytes) -> float:
+def read_expiry(certificate: bytes) -> float:
     """Return when the first certificate in a PEM file expires, in seconds since the Unix epoch."""
-    first = _cryptography().x509.load_pem_x509_certificate(certificate)
+    first = _import_cryptography().x509.load_pem_x509_certificate(certificate)
     return float(first.not_valid_after_utc.timestamp())
 
 
-def extend_authority(authority: bytes, authority_key: bytes) -> bytes:
+def renew_ca_certificate(authority: bytes, authority_key: bytes) -> bytes:
     """Return a CA's certificate with a new expiry date. All three are in PEM format.
 
     The name and key stay, so the old and the new CA certificate validate the same certificates.
@@ -81,21 +85,21 @@ def extend_authority(authority: bytes, authority_key: bytes) -> bytes:
     Raises:
         ValueError: The CA is not self-signed with this key.
     """
-    crypto = _cryptography()
+    crypto = _import_cryptography()
     old = crypto.x509.load_pem_x509_certificate(authority)
     key = crypto.serialization.load_pem_private_key(authority_key, None)
     if old.issuer != old.subject or old.public_key() != key.public_key():
         raise ValueError("the CA's certificate is not self-signed with the CA's private key")
-    builder = _builder(crypto, old.subject, old.subject, key.public_key(), AUTHORITY_DAYS)
+    builder = _builder(crypto, old.subject, old.subject, key.public_key(), CA_VALIDITY_DAYS)
     for each in old.extensions:
         if not isinstance(each.value, crypto.x509.SubjectKeyIdentifier):
             builder = builder.add_extension(each.value, each.critical)
     return _sign(crypto, builder, key, key).certificate
 
 
-def with_authority(trusted: bytes, authority: bytes) -> bytes:
+def replace_ca_certificate(trusted: bytes, authority: bytes) -> bytes:
     """Return a CA file in which ``authority`` replaces older certificates of the same CA."""
-    crypto = _cryptography()
+    crypto = _import_cryptography()
     new = crypto.x509.load_pem_x509_certificate(authority)
 
     def replace_block(block: re.Match[bytes]) -> bytes:
@@ -114,7 +118,7 @@ def issue(
     cluster: str,
     role: Role,
     name: str,
-    days: float = DAYS,
+    days: float = DEFAULT_VALIDITY_DAYS,
     hosts: Iterable[str] = (),
 ) -> CertificateAndKey:
     """Generate a key and issue a certificate for ``name``.
@@ -131,7 +135,7 @@ def issue(
     Raises:
         ValueError: A host is invalid.
     """
-    crypto = _cryptography()
+    crypto = _import_cryptography()
     issuer = crypto.x509.load_pem_x509_certificate(authority)
     signing_key = crypto.serialization.load_pem_private_key(authority_key, None)
     key = crypto.ec.generate_private_key(crypto.ec.SECP256R1())
@@ -141,8 +145,8 @@ def issue(
     if role in (Role.NODE, Role.PROXY, Role.GATEWAY):
         usages.append(crypto.oid.ExtendedKeyUsageOID.SERVER_AUTH)
     identity = crypto.x509.UniformResourceIdentifier(uri(cluster, role, name))
-    names = [identity, *(_host_name(crypto, check_host(each)) for each in hosts)]
-    subject = _name(crypto, f"{role.value} {name}")
+    names = [identity, *(_make_san_entry(crypto, check_host(each)) for each in hosts)]
+    subject = _make_x509_name(crypto, f"{role.value} {name}")
     builder = (
         # A certificate never outlives the CA, so its expiry warning also covers the CA's expiry.
         _builder(
@@ -166,30 +170,30 @@ def check_host(host: str) -> str:
     Raises:
         ValueError: It is neither.
     """
-    if _address(host) is None and not _DNS_NAME(host):
+    if _parse_ip_address(host) is None and not _match_dns_name(host):
         raise ValueError(
             f"{host!r} is not a DNS name or an IP address: give the host without a scheme or port"
         )
     return host
 
 
-def hosts_in(certificate: bytes) -> list[str]:
+def read_san_hosts(certificate: bytes) -> list[str]:
     """Return the DNS names and IP addresses in a certificate from ``issue``, in PEM format."""
-    x509 = _cryptography().x509
+    x509 = _import_cryptography().x509
     extensions = x509.load_pem_x509_certificate(certificate).extensions
     names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     return [str(each.value) for each in names if isinstance(each, x509.DNSName | x509.IPAddress)]
 
 
-def _address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+def _parse_ip_address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     try:
         return ipaddress.ip_address(host)
     except ValueError:
         return None
 
 
-def _host_name(crypto: Any, host: str) -> Any:
-    address = _address(host)
+def _make_san_entry(crypto: Any, host: str) -> Any:
+    address = _parse_ip_address(host)
     return crypto.x509.DNSName(host) if address is None else crypto.x509.IPAddress(address)
 
 
@@ -228,20 +232,20 @@ def _builder(
 def _sign(crypto: Any, builder: Any, key: Any, signing_key: Any) -> CertificateAndKey:
     certificate = builder.sign(signing_key, crypto.hashes.SHA256())
     pem = crypto.serialization.Encoding.PEM
-    private = key.private_bytes(
+    private_key_pem = key.private_bytes(
         pem, crypto.serialization.PrivateFormat.PKCS8, crypto.serialization.NoEncryption()
     )
     expires_at = certificate.not_valid_after_utc.timestamp()
     return CertificateAndKey(
-        certificate.public_bytes(pem), private, f"{certificate.serial_number:x}", expires_at
+        certificate.public_bytes(pem), private_key_pem, f"{certificate.serial_number:x}", expires_at
     )
 
 
-def _name(crypto: Any, text: str) -> Any:
+def _make_x509_name(crypto: Any, text: str) -> Any:
     return crypto.x509.Name([crypto.x509.NameAttribute(crypto.oid.NameOID.COMMON_NAME, text[:64])])
 
 
-class _Cryptography(NamedTuple):
+class _CryptoModules(NamedTuple):
     x509: Any
     oid: Any
     hashes: Any
@@ -249,7 +253,7 @@ class _Cryptography(NamedTuple):
     ec: Any
 
 
-def _cryptography() -> _Cryptography:
+def _import_cryptography() -> _CryptoModules:
     try:
         from cryptography import x509
         from cryptography.hazmat.primitives import hashes, serialization
@@ -261,4 +265,4 @@ def _cryptography() -> _Cryptography:
             " pip install 'multipaxos[secure]', or 'pip install cryptography'; only the machine"
             " that issues certificates needs it"
         ) from error
-    return _Cryptography(x509, oid, hashes, serialization, ec)
+    return _CryptoModules(x509, oid, hashes, serialization, ec)

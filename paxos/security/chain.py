@@ -17,9 +17,9 @@ from typing import Any
 from paxos.net.peer_identity import Identity
 from paxos.security.revocation import Revocations, is_revoked
 
-_ISSUERS = "paxos issuers"
-_ANCHOR = "paxos trust anchor"
-_PEM = re.compile(rb"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----([^-]*)-----END")
+_ISSUERS_KEY = "paxos issuers"
+_TRUST_ANCHOR_KEY = "paxos trust anchor"
+_PEM_PATTERN = re.compile(rb"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----([^-]*)-----END")
 
 
 def peer_certificate(tls: ssl.SSLObject) -> Mapping[str, Any]:
@@ -30,16 +30,20 @@ def peer_certificate(tls: ssl.SSLObject) -> Mapping[str, Any]:
     # The public method needs Python 3.13, and returns DER that the standard library cannot parse.
     chain = tls._sslobj.get_verified_chain()  # type: ignore[attr-defined]
     issuers = tuple(each.get_info() for each in chain[1:])
-    return {**leaf, _ISSUERS: issuers, _ANCHOR: ssl.PEM_cert_to_DER_cert(chain[-1].public_bytes())}
+    return {
+        **leaf,
+        _ISSUERS_KEY: issuers,
+        _TRUST_ANCHOR_KEY: ssl.PEM_cert_to_DER_cert(chain[-1].public_bytes()),
+    }
 
 
-def certificates_in(pem: bytes) -> tuple[bytes, ...]:
+def parse_pem_certificates(pem: bytes) -> tuple[bytes, ...]:
     """Return the DER encoding of each certificate in a PEM file.
 
     Raises:
         ValueError: A certificate is not valid Base64.
     """
-    return tuple(base64.b64decode(each) for each in _PEM.findall(pem))
+    return tuple(base64.b64decode(each) for each in _PEM_PATTERN.findall(pem))
 
 
 def validate(
@@ -56,11 +60,11 @@ def validate(
         revoked: The current revocation list.
         trusted: The current CA certificates in DER, or None for the system's CAs.
     """
-    issuers = certificate.get(_ISSUERS, ())
+    issuers = certificate.get(_ISSUERS_KEY, ())
     for issuer in issuers:
         expires_at = ssl.cert_time_to_seconds(issuer["notAfter"])
         if expires_at <= identity.ends:
-            identity = replace(identity, ends=expires_at, expiring_ca=_name(issuer))
+            identity = replace(identity, ends=expires_at, expiring_ca=_subject_name(issuer))
     fault = (
         _revocation_error(certificate, revoked)
         or _expiry_error(identity)
@@ -72,9 +76,9 @@ def validate(
 def _revocation_error(certificate: Mapping[str, Any], revoked: Revocations) -> str:
     if is_revoked(revoked, certificate, is_ca=False):
         return "its certificate was revoked"
-    for issuer in certificate.get(_ISSUERS, ()):
+    for issuer in certificate.get(_ISSUERS_KEY, ()):
         if is_revoked(revoked, issuer, is_ca=True):
-            return f"the certificate of its CA {_name(issuer)!r} was revoked"
+            return f"the certificate of its CA {_subject_name(issuer)!r} was revoked"
     return ""
 
 
@@ -88,12 +92,12 @@ def _expiry_error(identity: Identity) -> str:
 
 def _trust_error(certificate: Mapping[str, Any], trusted: Iterable[bytes] | None) -> str:
     # A TRUSTED CERTIFICATE block has trust settings after the certificate.
-    if trusted is None or any(each.startswith(certificate[_ANCHOR]) for each in trusted):
+    if trusted is None or any(each.startswith(certificate[_TRUST_ANCHOR_KEY]) for each in trusted):
         return ""
-    anchor = (certificate, *certificate[_ISSUERS])[-1]
-    return f"its CA {_name(anchor)!r} is no longer trusted"
+    anchor = (certificate, *certificate[_ISSUERS_KEY])[-1]
+    return f"its CA {_subject_name(anchor)!r} is no longer trusted"
 
 
-def _name(certificate: Mapping[str, Any]) -> str:
+def _subject_name(certificate: Mapping[str, Any]) -> str:
     subject = dict(pair for part in certificate.get("subject", ()) for pair in part)
     return str(subject.get("commonName") or ", ".join(subject.values()) or "unnamed")

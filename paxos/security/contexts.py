@@ -8,24 +8,24 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from paxos.security.chain import certificates_in, peer_certificate
+from paxos.security.chain import parse_pem_certificates, peer_certificate
 from paxos.security.settings import CredentialFiles, CredentialsInvalid
 
-_EXPIRED = 10
+_X509_ERR_EXPIRED = 10
 """OpenSSL's ``X509_V_ERR_CERT_HAS_EXPIRED``."""
 
-_INVALID_PURPOSE = 26
+_X509_ERR_INVALID_PURPOSE = 26
 """OpenSSL's ``X509_V_ERR_INVALID_PURPOSE``."""
 
 
-class Trust(NamedTuple):
+class TrustStore(NamedTuple):
     """A TLS context, and the CA certificates that it trusts, in DER."""
 
     context: ssl.SSLContext
     certificates: tuple[bytes, ...]
 
 
-class Contexts(NamedTuple):
+class TlsContexts(NamedTuple):
     """The TLS contexts of a process, and its certificate as peers see it."""
 
     server: ssl.SSLContext
@@ -34,30 +34,30 @@ class Contexts(NamedTuple):
     certificate: Mapping[str, Any]
 
 
-def load_contexts(files: CredentialFiles) -> Contexts:
+def load_contexts(files: CredentialFiles) -> TlsContexts:
     """Load a process's certificate, and test it in each role that the process uses it for.
 
     Raises:
         CredentialsInvalid: A file is missing or invalid, or peers would reject the certificate.
     """
-    server = load_trust(files, ssl.PROTOCOL_TLS_SERVER).context
+    server = load_trust_store(files, ssl.PROTOCOL_TLS_SERVER).context
     # Send no session tickets. TLS sessions are never resumed, and a ticket sent to a client that
     # has already closed its socket causes a connection reset.
     server.num_tickets = 0
-    client, trusted = load_trust(files, ssl.PROTOCOL_TLS_CLIENT)
+    client, trusted = load_trust_store(files, ssl.PROTOCOL_TLS_CLIENT)
     # A client's certificate need not be valid for a server, so the first test does not check that.
-    unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    unverified.check_hostname = False
-    unverified.verify_mode = ssl.CERT_NONE
-    for context in (server, client, unverified):
+    unverified_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    unverified_context.check_hostname = False
+    unverified_context.verify_mode = ssl.CERT_NONE
+    for context in (server, client, unverified_context):
         _load_certificate(context, files)
-    certificate = _self_test(files, unverified, server, "clientAuth")
+    certificate = _self_test(files, unverified_context, server, "clientAuth")
     if files.listens:
         _self_test(files, client, server, "serverAuth")
-    return Contexts(server, client, trusted, certificate)
+    return TlsContexts(server, client, trusted, certificate)
 
 
-def load_trust(files: CredentialFiles, protocol: int) -> Trust:
+def load_trust_store(files: CredentialFiles, protocol: int) -> TrustStore:
     """Return a TLS context that verifies the peer against the CAs, and has no certificate.
 
     Raises:
@@ -72,13 +72,13 @@ def load_trust(files: CredentialFiles, protocol: int) -> Trust:
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     pem = _read(files.authority)
     try:
-        trusted = certificates_in(pem)
+        trusted = parse_pem_certificates(pem)
         if files.authority == files.certificate and len(trusted) > 1:
             trusted = trusted[1:]  # a bundle, whose first certificate is the process's own
             context.load_verify_locations(cadata=b"".join(trusted))
         else:
             context.load_verify_locations(files.authority)
-        return Trust(context, trusted)
+        return TrustStore(context, trusted)
     except (OSError, ValueError) as error:
         raise _pem_error(files.authority, "CA certificates", error) from error
 
@@ -87,10 +87,10 @@ def _load_certificate(context: ssl.SSLContext, files: CredentialFiles) -> None:
     try:
         context.load_cert_chain(files.certificate, files.key, password=_refuse_password)
     except OSError as error:
-        raise _diagnose(files, error) from error
+        raise _diagnose_load_error(files, error) from error
 
 
-def _diagnose(files: CredentialFiles, error: OSError) -> CredentialsInvalid:
+def _diagnose_load_error(files: CredentialFiles, error: OSError) -> CredentialsInvalid:
     """Find the file that is wrong, because OpenSSL's error does not say."""
     key = files.key or files.certificate
     _read(files.certificate)
@@ -157,9 +157,9 @@ def _self_test(
                 continue
     except ssl.SSLCertVerificationError as error:
         hint = f"the trusted CAs are in {files.authority}"
-        if error.verify_code == _INVALID_PURPOSE:
+        if error.verify_code == _X509_ERR_INVALID_PURPOSE:
             hint = f"the extended key usage of the certificate and its CAs must allow {usage}"
-        elif error.verify_code == _EXPIRED:
+        elif error.verify_code == _X509_ERR_EXPIRED:
             hint = _renewal_hint(files, server)
         raise CredentialsInvalid(
             f"{files.certificate}: peers would reject this certificate: {error.verify_message};"

@@ -28,7 +28,7 @@ from paxos.security import impersonation
 from paxos.security.chain import validate
 from paxos.security.contexts import load_contexts
 from paxos.security.reloading import ReloadableValue
-from paxos.security.revocation import read_revoked
+from paxos.security.revocation import read_revocation_list
 from paxos.security.settings import CredentialFiles
 from paxos.security.tokens import parse_token_hash
 
@@ -40,11 +40,11 @@ EXPIRY_WARNING_S = 30 * 86_400.0
 """Expiry warnings start this long before a certificate expires."""
 
 
-_TOKEN_HASH = "paxos token"  # noqa: S105 - not a secret
+_TOKEN_HASH_KEY = "paxos token"  # noqa: S105 - not a secret
 """The key that holds the token's hash in the stand-in certificate from ``shown_token``."""
 
 
-listening: dict[str, Credentials] = {}
+listener_credentials: dict[str, Credentials] = {}
 """The credentials of each TLS listener in this process, by URL."""
 
 
@@ -91,9 +91,11 @@ class Credentials:
         self._checked_at = time.monotonic()
         paths = (files.certificate, files.key, files.authority)
         self._tls = ReloadableValue(paths, partial(load_contexts, files))
-        self._revoked = ReloadableValue([files.revoked], partial(read_revoked, files.revoked))
+        self._revocations = ReloadableValue(
+            [files.revoked], partial(read_revocation_list, files.revoked)
+        )
         self._channels: WeakSet[Revocable] = WeakSet()
-        self._validated_against = self._revoked.value, self._trusted, self.tokens
+        self._last_trust_state = self._revocations.value, self._trusted_cas, self.tokens
         """The revocation list, CAs and tokens against which all channels were last checked."""
         self._next_expiry = math.inf
         """When the first certificate of a channel expires, in seconds since the Unix epoch."""
@@ -122,20 +124,20 @@ class Credentials:
         """
         if not certificate:
             return Identity(None, "unknown client", math.inf, "peer presented no certificate")
-        if _TOKEN_HASH in certificate:
-            token = certificate[_TOKEN_HASH]
+        if _TOKEN_HASH_KEY in certificate:
+            token = certificate[_TOKEN_HASH_KEY]
             name = self.tokens.get(token)
             if name is None:
                 reason = "invalid token: it was revoked or never issued"
                 return Identity(None, "unknown client", math.inf, reason)
             return Identity(Role.CLIENT, name, math.inf, token=token)
         self._refresh()
-        return impersonation.effective_identity(self._peer(certificate), certificate)
+        return impersonation.effective_identity(self._peer_identity(certificate), certificate)
 
     def shown_token(self, frame: bytes) -> Mapping[str, Any]:
         """Return a stand-in certificate if a connection's first frame is a token, else ``{}``."""
         token = parse_token_hash(frame)
-        return {_TOKEN_HASH: token} if token else {}
+        return {_TOKEN_HASH_KEY: token} if token else {}
 
     def impostor(self, frame: bytes, who: Identity) -> str:
         """Return why a connection must be refused, or "" if it is acceptable.
@@ -164,10 +166,10 @@ class Credentials:
     def end_revoked(self) -> None:
         """Close the channels whose peer's certificate chain or token is no longer valid."""
         self._refresh()
-        current = self._revoked.value, self._trusted, self.tokens
-        if current == self._validated_against and time.time() <= self._next_expiry:
+        current = self._revocations.value, self._trusted_cas, self.tokens
+        if current == self._last_trust_state and time.time() <= self._next_expiry:
             return
-        self._validated_against, self._next_expiry = current, math.inf
+        self._last_trust_state, self._next_expiry = current, math.inf
         for channel in [each for each in self._channels if not each.closed]:
             identity = channel.who
             if identity.fault:
@@ -196,7 +198,7 @@ class Credentials:
         """Whether this process may reach nodes through a reverse proxy that terminates TLS."""
         return self.own.role is not Role.NODE
 
-    def _is_due(self) -> bool:
+    def _is_reload_due(self) -> bool:
         """Whether to check the files now: at most once in ``RELOAD_INTERVAL_S``."""
         now = time.monotonic()
         if now < self._checked_at + RELOAD_INTERVAL_S:
@@ -205,24 +207,24 @@ class Credentials:
         return True
 
     def _refresh(self) -> None:
-        if not self._is_due():
+        if not self._is_reload_due():
             return
         # Reload separately, so that a bad certificate does not delay a revocation, or vice versa.
-        if any([self._tls.refresh(), self._revoked.refresh()]):
+        if any([self._tls.refresh(), self._revocations.refresh()]):
             from paxos.logging.setup import logger  # lazy, for faster client startup
 
             own = self._identity(self._tls.value.certificate)
             logger().info("certificates read again", own=str(own), ends=format_date(own.ends))
 
     @property
-    def _trusted(self) -> tuple[bytes, ...]:
+    def _trusted_cas(self) -> tuple[bytes, ...]:
         return self._tls.value.trusted
 
     def _identity(self, certificate: Mapping[str, Any]) -> Identity:
         identity = identify(certificate, self._files.cluster, self._files.names)
-        return validate(identity, certificate, self._revoked.value, self._trusted)
+        return validate(identity, certificate, self._revocations.value, self._trusted_cas)
 
-    def _peer(self, certificate: Mapping[str, Any]) -> Identity:
+    def _peer_identity(self, certificate: Mapping[str, Any]) -> Identity:
         """Return a peer's identity. A peer with an invalid chain has no role, and so no rights."""
         identity = self._identity(certificate)
         return replace(identity, role=None, name=str(identity)) if identity.fault else identity

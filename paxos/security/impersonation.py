@@ -15,7 +15,7 @@ from typing import Any
 from paxos.net.peer_identity import Identity, Role, is_client_name
 
 _FRAME_PREFIX = b"paxos caller "
-_CALLER = "paxos caller"
+_CALLER_KEY = "paxos caller"
 """The key that ``with_caller`` adds to a certificate."""
 
 NAMES_BYTES_MAX = 1_000
@@ -35,24 +35,24 @@ def with_caller(certificate: Mapping[str, Any], frame: bytes) -> Mapping[str, An
     """
     if (
         not frame.startswith(_FRAME_PREFIX)
-        or _CALLER in certificate
+        or _CALLER_KEY in certificate
         or "notAfter" not in certificate
     ):
         return {}
-    return {**certificate, _CALLER: frame[len(_FRAME_PREFIX) :].decode(errors="replace")}
+    return {**certificate, _CALLER_KEY: frame[len(_FRAME_PREFIX) :].decode(errors="replace")}
 
 
 def effective_identity(peer: Identity, certificate: Mapping[str, Any]) -> Identity:
     """Return the caller that ``peer`` has named, or ``peer`` itself if it has named none."""
-    caller = certificate.get(_CALLER)
+    caller = certificate.get(_CALLER_KEY)
     if caller is None or peer.fault:
         return peer
-    if fault := impersonation_fault(peer, caller):
+    if fault := impersonation_error(peer, caller):
         return Identity(None, str(peer), peer.ends, fault)
     return Identity(Role.CLIENT, caller, peer.ends, gateway=peer.name)
 
 
-def impersonation_fault(gateway: Identity, caller: str) -> str:
+def impersonation_error(gateway: Identity, caller: str) -> str:
     """Return why ``gateway`` cannot name ``caller``, regardless of the ACL, or "" if it can."""
     if gateway.role is not Role.GATEWAY or not gateway.proved_name:
         return "its certificate is not a gateway's, so it cannot act for a caller"

@@ -44,7 +44,7 @@ def read_options(options: TlsOptions) -> TlsSettings | None:
     for name in options.keys() - TlsOptions.__optional_keys__:
         raise TypeError(f"got an unexpected keyword argument {name!r}")
     cert, key, ca, revoked = (
-        _path(name, options.get(name))  # type: ignore[arg-type]
+        _resolve_path_option(name, options.get(name))  # type: ignore[arg-type]
         for name in ("tls_cert", "tls_key", "tls_ca", "tls_revoked")
     )
     names = options.get("tls_names")
@@ -66,7 +66,7 @@ def read_options(options: TlsOptions) -> TlsSettings | None:
     files |= {"authority": ca or cert, "revoked": revoked}
     try:
         table = {name: path for name, path in files.items() if path}
-        return read_settings({**table, "names": _names(names)})
+        return read_settings({**table, "names": _parse_name_mapping(names)})
     except ValueError as error:
         raise CredentialsInvalid(f"tls_names (PAXOS_TLS_NAMES): {error}") from error
 
@@ -83,13 +83,13 @@ def _has_token() -> bool:
     return bool(os.environ.get(TOKEN_VARIABLE, "").strip())
 
 
-def _path(name: str, value: _Path) -> str:
+def _resolve_path_option(name: str, value: _Path) -> str:
     path = _getenv(name) if value is None else os.fspath(value)
     # Symbolic links stay, because Kubernetes renews a mounted certificate by replacing one.
     return path and str(Path(path).absolute())
 
 
-def _names(names: Mapping[str, str] | str) -> dict[str, str]:
+def _parse_name_mapping(names: Mapping[str, str] | str) -> dict[str, str]:
     if not isinstance(names, str):
         return dict(names)
     pairs = [each.rpartition("=") for each in names.split(",") if each.strip()]

@@ -31,13 +31,13 @@ class ReloadableValue(Generic[T]):
         self._paths = [path for path in paths if path is not None]
         self._load = load
         self._error = ""  # from the last load; kept so that a repeated error is logged once
-        self._versions = self._stat()
+        self._fingerprints = self._stat()
         self.value = load()
 
     def refresh(self) -> bool:
         """Reload if the files changed or the last load failed. Return True if it reloaded."""
         versions = self._stat()  # before the load, so that a change during it is seen next time
-        if versions == self._versions and not self._error:
+        if versions == self._fingerprints and not self._error:
             return False
         try:
             self.value = self._load()
@@ -48,14 +48,14 @@ class ReloadableValue(Generic[T]):
                 logger().error("new certificates cannot be used, the old ones stay", why=str(error))
             self._error = str(error)
             return False
-        self._versions, self._error = versions, ""
+        self._fingerprints, self._error = versions, ""
         return True
 
     def _stat(self) -> list[tuple[int, int, int] | None]:
-        return [_version(path) for path in self._paths]
+        return [_file_fingerprint(path) for path in self._paths]
 
 
-def _version(path: Path) -> tuple[int, int, int] | None:
+def _file_fingerprint(path: Path) -> tuple[int, int, int] | None:
     try:
         stat = path.stat()
     except OSError:

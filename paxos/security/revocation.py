@@ -32,16 +32,22 @@ UNIQUE_SERIAL_DIGITS = 14
 """A serial number with this many hex digits is taken to be random, and so unique among all CAs."""
 
 _ANY_ISSUER: Issuer = frozenset()
-_COMMAND = "`openssl x509 -noout -issuer -serial -in FILE`"
-_LINE = re.compile(r"(?:serial=|0x)?([0-9a-f]+(?::[0-9a-f]{2})*)(?:\s.*)?", re.I).fullmatch
-_HEX_PAIRS = re.compile(r"[0-9a-f]{2}(?: [0-9a-f]{2}){3,}(?=\s|$)", re.I)  # the format on Windows
-_DECIMAL = re.compile(r"(?:serial number:\s*)?([0-9]{1,60})\s+\(0x([0-9a-f]+)\)", re.I)
-_ATTRIBUTE = re.compile(r"(?:^\s*/?|(?<!\\)[,/+])\s*[a-z0-9.]+\s*=", re.I)
-_QUOTED = re.compile(r'(?<==)\s*"((?:[^"\\]|\\.)*)"')
-_ESCAPE = re.compile(rb"\\x?([0-9A-Fa-f]{2})|\\(.)")
+_OPENSSL_COMMAND = "`openssl x509 -noout -issuer -serial -in FILE`"
+_match_serial_line = re.compile(
+    r"(?:serial=|0x)?([0-9a-f]+(?::[0-9a-f]{2})*)(?:\s.*)?", re.I
+).fullmatch
+_HEX_PAIRS_PATTERN = re.compile(
+    r"[0-9a-f]{2}(?: [0-9a-f]{2}){3,}(?=\s|$)", re.I
+)  # the format on Windows
+_DECIMAL_SERIAL_PATTERN = re.compile(
+    r"(?:serial number:\s*)?([0-9]{1,60})\s+\(0x([0-9a-f]+)\)", re.I
+)
+_DN_ATTRIBUTE_PATTERN = re.compile(r"(?:^\s*/?|(?<!\\)[,/+])\s*[a-z0-9.]+\s*=", re.I)
+_QUOTED_VALUE_PATTERN = re.compile(r'(?<==)\s*"((?:[^"\\]|\\.)*)"')
+_ESCAPE_PATTERN = re.compile(rb"\\x?([0-9A-Fa-f]{2})|\\(.)")
 
 
-def read_revoked(path: Path | None) -> Revocations:
+def read_revocation_list(path: Path | None) -> Revocations:
     """Read a revocation list.
 
     Raises:
@@ -53,21 +59,21 @@ def read_revoked(path: Path | None) -> Revocations:
         text = read_text(path)
     except (OSError, InputInvalid) as error:
         raise CredentialsInvalid(f"{path}: cannot read the revocation list: {error}") from error
-    numbered = enumerate(map(str.strip, text.splitlines()), 1)
-    lines = ((number, line) for number, line in numbered if line and line[0] != "#")
+    numbered_lines = enumerate(map(str.strip, text.splitlines()), 1)
+    lines = ((number, line) for number, line in numbered_lines if line and line[0] != "#")
     revoked: dict[str, set[Issuer]] = {}
     for number, line in lines:
         issuer = _ANY_ISSUER
         if line.lower().startswith("issuer="):
-            issuer = _issuer(line.partition("=")[2])
+            issuer = _parse_issuer(line.partition("=")[2])
             next_line = next(lines, (0, ""))
             if not issuer or not next_line[1].lower().startswith("serial="):
                 raise CredentialsInvalid(
                     f"{path}: line {number} must name an issuer, like issuer=CN=Example CA, and be"
-                    f" followed by a serial= line, as {_COMMAND} prints them"
+                    f" followed by a serial= line, as {_OPENSSL_COMMAND} prints them"
                 )
             number, line = next_line
-        serial = _serial(line)
+        serial = _parse_serial(line)
         if serial is None:
             raise CredentialsInvalid(
                 f"{path}: line {number} does not begin with a serial number in hex, as `openssl"
@@ -87,34 +93,34 @@ def is_revoked(revoked: Revocations, certificate: Mapping[str, Any], *, is_ca: b
     if any(issuer and issuer <= name for issuer in issuers):
         return True
     if _ANY_ISSUER not in issuers:
-        _warn_unrevoked(serial, "the entry names another issuer")
+        _warn_revocation_ignored(serial, "the entry names another issuer")
         return False
     if is_ca and len(serial) < UNIQUE_SERIAL_DIGITS:
         # With sequential serials, a CA often has the same one as a certificate that it issued.
         # Revoking that certificate must not lock out the whole cluster.
-        _warn_unrevoked(serial, "it is a CA, and the entry names no issuer")
+        _warn_revocation_ignored(serial, "it is a CA, and the entry names no issuer")
         return False
     return True
 
 
 @lru_cache(maxsize=256)  # warns once per serial number
-def _warn_unrevoked(serial: str, reason: str) -> None:
+def _warn_revocation_ignored(serial: str, reason: str) -> None:
     from paxos.logging.setup import logger  # lazy, for faster client startup
 
     logger().warning(
         "certificate with a revoked serial number stays valid",
         serial=serial,
         why=reason,
-        advice=f"to revoke it, add the output of {_COMMAND} to the revocation list",
+        advice=f"to revoke it, add the output of {_OPENSSL_COMMAND} to the revocation list",
     )
 
 
-def _serial(line: str) -> str | None:
-    if (decimal := _DECIMAL.match(line)) and int(decimal[1]) == int(decimal[2], 16):
+def _parse_serial(line: str) -> str | None:
+    if (decimal := _DECIMAL_SERIAL_PATTERN.match(line)) and int(decimal[1]) == int(decimal[2], 16):
         return decimal[2]  # "4096 (0x1000)", from `openssl x509 -text`
-    if pairs := _HEX_PAIRS.match(line):
+    if pairs := _HEX_PAIRS_PATTERN.match(line):
         return pairs[0].replace(" ", "")
-    match = _LINE(line)
+    match = _match_serial_line(line)
     return match[1] if match else None
 
 
@@ -122,15 +128,15 @@ def _normalize_serial(serial: str) -> str:
     return serial.replace(":", "").lower().lstrip("0")
 
 
-def _issuer(name: str) -> Issuer:
+def _parse_issuer(name: str) -> Issuer:
     """Parse a distinguished name in any format of ``openssl x509 -issuer``."""
-    unquoted = _QUOTED.sub(lambda match: re.sub("([,/+])", r"\\\1", match[1]), name)
-    prefix, *values = _ATTRIBUTE.split(unquoted)
+    unquoted = _QUOTED_VALUE_PATTERN.sub(lambda match: re.sub("([,/+])", r"\\\1", match[1]), name)
+    prefix, *values = _DN_ATTRIBUTE_PATTERN.split(unquoted)
     return frozenset() if prefix else frozenset(map(_attribute_value, values))
 
 
 def _attribute_value(text: str) -> str:
-    raw = _ESCAPE.sub(lambda match: match[2] or bytes([int(match[1], 16)]), text.encode())
+    raw = _ESCAPE_PATTERN.sub(lambda match: match[2] or bytes([int(match[1], 16)]), text.encode())
     return _casefold(raw.decode(errors="replace"))
 
 

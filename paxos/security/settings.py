@@ -13,7 +13,7 @@ from typing import Any
 from paxos.core.errors import ConfigurationInvalid
 from paxos.net.peer_identity import parse_identity
 
-KEYS: Mapping[str, str] = {
+KEY_DESCRIPTIONS: Mapping[str, str] = {
     "authority": "file: certificates of the trusted certificate authorities (CAs)",
     "node_certificate": "file: a node's certificate and key; {node} is replaced by the node ID",
     "node_key": "file: the key of a node, if it is not in the same file; {node} as above",
@@ -25,7 +25,7 @@ KEYS: Mapping[str, str] = {
 }
 """A description of each key. Paths are relative to the cluster file, and certificates are PEM."""
 
-NODE = "{node}"
+NODE_PLACEHOLDER = "{node}"
 
 
 class CredentialsInvalid(ConfigurationInvalid):
@@ -59,7 +59,7 @@ class CredentialFiles:
 
 @dataclass(frozen=True, slots=True)
 class TlsSettings:
-    """The contents of ``[tls]``, as described in ``KEYS``. Omitted keys are empty."""
+    """The contents of ``[tls]``, as described in ``KEY_DESCRIPTIONS``. Omitted keys are empty."""
 
     authority: str
     node_certificate: str = ""
@@ -86,7 +86,7 @@ class TlsSettings:
         """
 
         def resolve(name: str) -> Path | None:
-            return path.parent / name.replace(NODE, str(node)) if name else None
+            return path.parent / name.replace(NODE_PLACEHOLDER, str(node)) if name else None
 
         setting = "certificate" if node is None else "node_certificate"
         certificate = resolve(getattr(self, setting))
@@ -111,8 +111,8 @@ def read_settings(values: Mapping[str, Any]) -> TlsSettings:
         ValueError: The table is invalid. The message names the key.
     """
     for key, value in values.items():
-        if key not in KEYS:
-            raise ValueError(f"unknown key {key!r}; known are: {', '.join(KEYS)}")
+        if key not in KEY_DESCRIPTIONS:
+            raise ValueError(f"unknown key {key!r}; known are: {', '.join(KEY_DESCRIPTIONS)}")
         if key == "plain" and not isinstance(value, bool):
             raise ValueError(f"key {key!r} is {value!r}; it must be true or false")
         if key not in ("names", "plain") and (not isinstance(value, str) or not value):

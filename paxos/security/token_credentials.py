@@ -16,10 +16,10 @@ from typing import Any
 
 from paxos.core.errors import ensure
 from paxos.net.peer_identity import Identity, Role
-from paxos.security.contexts import load_trust
+from paxos.security.contexts import load_trust_store
 from paxos.security.credentials import Credentials, RevocableChannel
 from paxos.security.reloading import ReloadableValue
-from paxos.security.revocation import read_revoked
+from paxos.security.revocation import read_revocation_list
 from paxos.security.settings import CredentialFiles
 from paxos.security.tokens import token_frame
 
@@ -39,9 +39,11 @@ class TokenCredentials(Credentials):
         self._files = files
         self._token = token
         self._checked_at = time.monotonic()
-        trust = partial(load_trust, files, ssl.PROTOCOL_TLS_CLIENT)
-        self._trust = ReloadableValue([files.authority], trust)
-        self._revoked = ReloadableValue([files.revoked], partial(read_revoked, files.revoked))
+        trust = partial(load_trust_store, files, ssl.PROTOCOL_TLS_CLIENT)
+        self._trust_store = ReloadableValue([files.authority], trust)
+        self._revocations = ReloadableValue(
+            [files.revoked], partial(read_revocation_list, files.revoked)
+        )
 
     def with_token(self, token: str) -> TokenCredentials:
         """Return credentials that present another token. They share these files."""
@@ -53,12 +55,12 @@ class TokenCredentials(Credentials):
         """Return the TLS context for a new connection."""
         ensure(not listening, "a node must use a certificate, not a token")
         self._refresh()
-        return self._trust.value.context
+        return self._trust_store.value.context
 
     def identify(self, certificate: Mapping[str, Any]) -> Identity:
         """Return the identity of the peer's certificate."""
         self._refresh()
-        return self._peer(certificate)
+        return self._peer_identity(certificate)
 
     def watch(self, channel: RevocableChannel) -> None:
         """Send the token on a new channel whose peer has authenticated."""
@@ -70,10 +72,10 @@ class TokenCredentials(Credentials):
         return Identity(Role.CLIENT, "with a token", math.inf)
 
     @property
-    def _trusted(self) -> tuple[bytes, ...]:
-        return self._trust.value.certificates
+    def _trusted_cas(self) -> tuple[bytes, ...]:
+        return self._trust_store.value.certificates
 
     def _refresh(self) -> None:
-        if self._is_due():
-            self._trust.refresh()
-            self._revoked.refresh()
+        if self._is_reload_due():
+            self._trust_store.refresh()
+            self._revocations.refresh()

@@ -13,16 +13,16 @@ from hashlib import sha256
 TOKEN_ENV_VAR = "PAXOS_TOKEN"  # noqa: S105 - not a secret
 """If this environment variable is set, clients present its token instead of a certificate."""
 
-_BYTES = 32
+_TOKEN_BYTES = 32
 _FRAME_PREFIX = b"paxos token "
 
 
 def new_token() -> str:
     """Generate a random token."""
-    return f"paxos-{secrets.token_urlsafe(_BYTES)}"
+    return f"paxos-{secrets.token_urlsafe(_TOKEN_BYTES)}"
 
 
-def hash_of(token: str) -> str:
+def hash_token(token: str) -> str:
     """Return the hash that the cluster stores. Tokens are long and random, so it needs no salt."""
     return sha256(token.encode()).hexdigest()
 

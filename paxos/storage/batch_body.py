@@ -43,10 +43,12 @@ def read_records(body: bytes | memoryview) -> tuple[list[Record], bytes]:
     records: list[Record] = []
     consumed = 0
     try:
-        for framed in unpacker:
-            if type(framed) is not bytes:
-                raise ProtocolError(f"expected a record as bytes, found {type(framed).__name__}")
-            records.append(decode_record(framed))
+        for framed_record in unpacker:
+            if type(framed_record) is not bytes:
+                raise ProtocolError(
+                    f"expected a record as bytes, found {type(framed_record).__name__}"
+                )
+            records.append(decode_record(framed_record))
             consumed = (
                 unpacker.tell()
             )  # after the loop, this would include part of a partial record
@@ -55,7 +57,7 @@ def read_records(body: bytes | memoryview) -> tuple[list[Record], bytes]:
     return records, bytes(body[consumed:])
 
 
-def uncompacted(records: Iterable[Record], through: Slot) -> list[Record]:
+def drop_compacted_records(records: Iterable[Record], through: Slot) -> list[Record]:
     """Return the records, omitting those of slots at or below ``through``.
 
     Accepting a ballot implies promising it, so the highest omitted ballot is kept as a promise.

@@ -12,7 +12,7 @@ from paxos.core.consensus.ballot import BALLOT_ZERO
 from paxos.core.ids import Slot, Voter
 from paxos.storage.batch_body import HighWaterMarks, read_records
 from paxos.storage.recovery import Batch
-from paxos.storage.segment_format import BLOCK, SECTOR
+from paxos.storage.segment_format import BLOCK_BYTES, SECTOR_BYTES
 
 
 class StagedBatch:
@@ -31,10 +31,10 @@ class StagedBatch:
         self.promised = BALLOT_ZERO
         self.issued = BALLOT_ZERO
 
-    def add(self, framed: bytes, slot: Slot, high_water: HighWaterMarks) -> None:
+    def add(self, framed_record: bytes, slot: Slot, high_water: HighWaterMarks) -> None:
         """Append a record, or a fragment of one."""
-        self.parts.append(framed)
-        self.size += len(framed)
+        self.parts.append(framed_record)
+        self.size += len(framed_record)
         if slot:
             lowest, highest = self.slots
             self.slots = (min(lowest, slot) if lowest else slot, max(highest, slot))
@@ -61,11 +61,11 @@ def usable_bytes(remaining: int, reserved: int, capacity: int) -> int:
         reserved: Bytes in the reserved segment, or 0.
         capacity: Maximum body size of one batch.
     """
-    single_batch = min(capacity, max(remaining, reserved) - SECTOR)
+    single_batch = min(capacity, max(remaining, reserved) - SECTOR_BYTES)
     # Any two consecutive batches together hold more than `capacity` bytes, so n bytes need at most
     # `2 * n / capacity + 2` batches. A batch never spans segments, so the end of the current
     # segment may stay unused.
-    padding = SECTOR + BLOCK
+    padding = SECTOR_BYTES + BLOCK_BYTES
     unused = capacity + padding if reserved else 0
     multi_batch = (
         (remaining + reserved - unused - 2 * padding) * capacity // (capacity + 2 * padding)
@@ -73,7 +73,7 @@ def usable_bytes(remaining: int, reserved: int, capacity: int) -> int:
     return max(0, single_batch, multi_batch)
 
 
-def slots_of(batch: Batch) -> tuple[Slot, Slot]:
+def batch_slot_range(batch: Batch) -> tuple[Slot, Slot]:
     """Return the lowest and highest slot of a loaded batch, or a range that contains them."""
     whole_range = (1, batch.header.highest)
     if batch.header.flags:

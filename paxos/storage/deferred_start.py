@@ -22,7 +22,7 @@ from paxos.storage.recovery import LogScan
 from paxos.storage.segments import SEGMENT_BYTES, SegmentStorage
 
 
-def open_deferrable(directory: Path, expected: Identity) -> DeferrableStorage:
+def open_deferrable_storage(directory: Path, expected: Identity) -> DeferrableStorage:
     """Open a log and lock its directory; see ``open_segments``."""
     disk = RealDisk()
     lock, identity = lock_directory(disk, directory, expected)
@@ -34,9 +34,9 @@ class DeferrableStorage(SegmentStorage):
 
     def __init__(self, disk: Disk, directory: Path, identity: Identity, lock: Lock) -> None:
         super().__init__(disk, directory, identity, lock, SEGMENT_BYTES)
-        self._guard = threading.Lock()  # ``reserve`` runs in another thread
+        self._startup_lock = threading.Lock()  # ``reserve`` runs in another thread
         self._pending_start: LogScan | None = None  # set until this run's first segment exists
-        self._deferred: list[Record] = []
+        self._deferred_records: list[Record] = []
         self._is_deferring = True
 
     @property
@@ -63,27 +63,27 @@ class DeferrableStorage(SegmentStorage):
 
     def append(self, records: Sequence[Record]) -> None:
         """See ``SegmentStorage.append``."""
-        with self._guard:
+        with self._startup_lock:
             if self._pending_start is None:
                 super().append(records)
             else:
-                self._deferred += records
+                self._deferred_records += records
 
     def sync(self) -> None:
         """See ``SegmentStorage.sync``."""
-        with self._guard:
+        with self._startup_lock:
             is_started = self._pending_start is None
         if is_started:
             super().sync()
         elif not self._is_deferring:
-            raise self._full_error(SEGMENT_BYTES)
+            raise self._disk_full_error(SEGMENT_BYTES)
 
     def reserve(self) -> None:
         """Start this run's first segment if that was deferred; see ``SegmentStorage.reserve``."""
-        with self._guard:
+        with self._startup_lock:
             if self._pending_start is not None:
                 self._require_usable()
                 super()._rewrite_last_batch(self._pending_start)
-                super().append(self._deferred)
-                self._pending_start, self._deferred = None, []
+                super().append(self._deferred_records)
+                self._pending_start, self._deferred_records = None, []
         super().reserve()

@@ -14,20 +14,20 @@ from pathlib import Path
 from paxos.storage.base import DataDamaged, Identity, StorageError, WrongIdentity
 from paxos.storage.disk import LOCK_NAME, Disk, Lock, ReadableDisk
 
-IDENTITY_NAME = "identity"
+IDENTITY_FILE_NAME = "identity"
 IDENTITY_FORMAT = 1
 TEMPORARY_SUFFIX = ".tmp"
 """Suffix of unfinished files. They hold no durable data and are deleted at startup."""
 
 DATABASE_NAME = "log.sqlite3"
-LOG_NAME = DATABASE_NAME + "-wal"
+SQLITE_WAL_NAME = DATABASE_NAME + "-wal"
 """SQLite's write-ahead log, which holds the transactions that are not yet checkpointed."""
 
-_IDENTITY = re.compile(
+_IDENTITY_PATTERN = re.compile(
     rb"paxos identity format 1\ncluster ([0-9a-f]+)\nnode (\d{1,19})\nincarnation (\d{1,19})\n"
 )
-_CHECKSUM = re.compile(rb"(.*\n)crc32 ([0-9a-f]{8})\n", re.DOTALL)
-_FORMAT = re.compile(rb"paxos identity format (\d+)\n")
+_CHECKSUM_PATTERN = re.compile(rb"(.*\n)crc32 ([0-9a-f]{8})\n", re.DOTALL)
+_FORMAT_LINE_PATTERN = re.compile(rb"paxos identity format (\d+)\n")
 
 
 def encode_identity(identity: Identity) -> bytes:
@@ -50,15 +50,15 @@ def decode_identity(data: bytes, source: Path) -> Identity:
         DataDamaged: The checksum does not match.
         StorageError: A later version wrote the file.
     """
-    checksum_match = _CHECKSUM.fullmatch(data)
+    checksum_match = _CHECKSUM_PATTERN.fullmatch(data)
     if checksum_match is None or int(checksum_match[2], 16) != zlib.crc32(checksum_match[1]):
         raise DataDamaged(
             f"{source}: the identity file is corrupt, so the owner of this directory is unknown;"
             " replace the node with one that has a new ID"
         )
-    match = _IDENTITY.fullmatch(checksum_match[1])
+    match = _IDENTITY_PATTERN.fullmatch(checksum_match[1])
     if match is None:
-        format_match = _FORMAT.match(checksum_match[1])
+        format_match = _FORMAT_LINE_PATTERN.match(checksum_match[1])
         number = "unknown" if format_match is None else format_match[1].decode()
         raise StorageError(
             f"{source}: identity format {number} is not supported; this version reads format"
@@ -74,12 +74,13 @@ def read_identity(disk: ReadableDisk, directory: Path) -> Identity:
         WrongIdentity: The directory does not exist or has no identity file.
         DataDamaged: The identity file is corrupt.
     """
-    path = directory / IDENTITY_NAME
+    path = directory / IDENTITY_FILE_NAME
     try:
         data = disk.read(path)
     except (FileNotFoundError, NotADirectoryError):
         raise WrongIdentity(
-            f"{directory}: not a data directory: it has no file '{IDENTITY_NAME}'. If this node's"
+            f"{directory}: not a data directory: it has no file '{IDENTITY_FILE_NAME}'. If"
+            " this node's"
             " data was lost, do not recreate it under its old identity: the node would forget its"
             " votes, and decided commands could be lost. Replace the node with one that has a new"
             " ID; `paxos init` is only for a cluster that has never run"
@@ -153,7 +154,7 @@ def _acquire_lock(disk: Disk, directory: Path) -> Lock:
 
 def write_identity(disk: Disk, directory: Path, identity: Identity) -> None:
     """Write the identity file durably. This is the last step of creating a data directory."""
-    path = directory / IDENTITY_NAME
+    path = directory / IDENTITY_FILE_NAME
     temporary = path.with_suffix(TEMPORARY_SUFFIX)
     file = disk.create(temporary)
     try:

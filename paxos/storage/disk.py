@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import IO, Any, BinaryIO, Protocol
 
 from paxos.storage.base import StorageError
-from paxos.storage.lock import LOCK_NAME, Lock, acquire_lock, holder
+from paxos.storage.lock import LOCK_NAME, Lock, acquire_lock, read_holder_pid
 
 __all__ = [
     "LOCK_NAME",
@@ -33,10 +33,10 @@ __all__ = [
     "rename_durably",
 ]
 
-_LONG = struct.calcsize("l")
-_GET_FLAGS = 0x80006601 | _LONG << 16
-_SET_FLAGS = 0x40006602 | _LONG << 16
-_NO_COPY_ON_WRITE = 0x00800000
+_SIZEOF_LONG = struct.calcsize("l")
+_FS_IOC_GETFLAGS = 0x80006601 | _SIZEOF_LONG << 16
+_FS_IOC_SETFLAGS = 0x40006602 | _SIZEOF_LONG << 16
+_FS_NOCOW_FL = 0x00800000
 """Linux's ``FS_IOC_GETFLAGS``, ``FS_IOC_SETFLAGS`` and ``FS_NOCOW_FL``, as in ``chattr +C``."""
 
 _UNSUPPORTED_ERRNOS = frozenset({errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOSYS})
@@ -220,7 +220,7 @@ class RealDisk:
 
     def holder(self, directory: Path) -> int | None:
         """Return the process ID in the lock file, if that process is alive."""
-        return holder(directory)
+        return read_holder_pid(directory)
 
 
 class _RealFile:
@@ -292,7 +292,7 @@ def fsync_directory(directory: Path) -> None:
         os.close(descriptor)
 
 
-def create_private(path: Path) -> BinaryIO:
+def create_private_file(path: Path) -> BinaryIO:
     """Create a file for stored state, which only its owner may read. It must not exist."""
     return open(path, "xb", opener=partial(os.open, mode=0o600))
 
@@ -322,10 +322,10 @@ def disable_copy_on_write(directory: Path) -> None:
 
     descriptor = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        flags = bytearray(_LONG)
-        fcntl.ioctl(descriptor, _GET_FLAGS, flags)
-        new_flags = int.from_bytes(flags, sys.byteorder) | _NO_COPY_ON_WRITE
-        fcntl.ioctl(descriptor, _SET_FLAGS, new_flags.to_bytes(_LONG, sys.byteorder))
+        flags = bytearray(_SIZEOF_LONG)
+        fcntl.ioctl(descriptor, _FS_IOC_GETFLAGS, flags)
+        new_flags = int.from_bytes(flags, sys.byteorder) | _FS_NOCOW_FL
+        fcntl.ioctl(descriptor, _FS_IOC_SETFLAGS, new_flags.to_bytes(_SIZEOF_LONG, sys.byteorder))
     except OSError:
         pass  # the flag is unsupported or not permitted; the log works without it
     finally:

@@ -23,7 +23,7 @@ from paxos.storage.base import DirectoryInUse, StorageError
 LOCK_NAME = "lock"
 """The lock file. It holds the owner's process ID for diagnostics, and is deleted on release."""
 
-_FLOCK = struct.Struct("hhqqi0q")
+_FLOCK_STRUCT = struct.Struct("hhqqi0q")
 """``struct flock``: type, whence, start, length (0 means to the end), process ID (0)."""
 
 _LOCKED_ERRNOS = frozenset({errno.EAGAIN, errno.EACCES})
@@ -74,7 +74,7 @@ def _acquire_lock_file(directory: Path) -> int:
                 raise _lock_error(directory, error) from None
             if _is_same_file(file, path):
                 os.ftruncate(file, 0)
-                _write_holder(file)
+                _write_pid(file)
                 return file
         except BaseException:
             os.close(file)
@@ -82,7 +82,7 @@ def _acquire_lock_file(directory: Path) -> int:
         os.close(file)  # another machine released and deleted this file; create a new one
 
 
-def _write_holder(file: int) -> None:
+def _write_pid(file: int) -> None:
     try:
         os.pwrite(file, f"{os.getpid()}\n".encode("ascii"), 0)
     except OSError as error:
@@ -100,7 +100,7 @@ def _is_same_file(file: int, path: Path) -> bool:
         return False
 
 
-def holder(directory: Path) -> int | None:
+def read_holder_pid(directory: Path) -> int | None:
     """Return the process ID in a directory's lock file, if it is a live local process."""
     try:
         process = int((directory / LOCK_NAME).read_text(encoding="ascii"))
@@ -118,7 +118,7 @@ def _lock_error(directory: Path, error: OSError) -> StorageError:
             f"{directory}: cannot be locked against other machines: {error.strerror}; use a local"
             " disk, or enable locking on the file server"
         )
-    process = holder(directory)
+    process = read_holder_pid(directory)
     owner = "another process" if process is None else f"process {process}"
     location = " on this machine or another" if process is None else ""
     return DirectoryInUse(
@@ -134,7 +134,9 @@ def _lock_file(descriptor: int, kind: int) -> None:
 
     if hasattr(fcntl, "F_OFD_SETLK"):
         try:
-            fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, _FLOCK.pack(kind, os.SEEK_SET, 0, 0, 0))
+            fcntl.fcntl(
+                descriptor, fcntl.F_OFD_SETLK, _FLOCK_STRUCT.pack(kind, os.SEEK_SET, 0, 0, 0)
+            )
         except OSError as error:
             if error.errno != errno.EINVAL:
                 raise

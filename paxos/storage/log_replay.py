@@ -19,7 +19,7 @@ from paxos.core.consensus.records import (
 )
 from paxos.core.ids import NodeId, Slot, Voter
 from paxos.storage.batch_body import read_records
-from paxos.storage.segment_format import CONTINUES, BatchHeader
+from paxos.storage.segment_format import FLAG_CONTINUATION, BatchHeader
 
 
 class LogContents:
@@ -34,16 +34,23 @@ class LogContents:
             or compacted batches are included as records.
     """
 
-    __slots__ = ("_keep", "_losses", "_node", "_partial_record", "_slots_after_loss", "records")
+    __slots__ = (
+        "_keep_records",
+        "_lost_ranges",
+        "_node",
+        "_partial_record",
+        "_slots_after_loss",
+        "records",
+    )
 
     def __init__(self, node: NodeId, *, keep: bool = True) -> None:
         self.records: list[Record] = []
         self._node = node
-        self._keep = keep
+        self._keep_records = keep
         self._partial_record = b""  # start of a record that continues in the next batch
         # For each loss: the length of _slots_after_loss at that point, and the lowest and highest
         # lost slot.
-        self._losses: list[tuple[int, Slot, Slot]] = []
+        self._lost_ranges: list[tuple[int, Slot, Slot]] = []
         self._slots_after_loss: list[Slot] = []  # slots accepted or decided after the first loss
 
     def add_batch(self, header: BatchHeader, body: memoryview) -> set[Voter]:
@@ -55,15 +62,15 @@ class LogContents:
         Raises:
             ProtocolError: A record cannot be decoded.
         """
-        if header.flags & CONTINUES:
+        if header.flags & FLAG_CONTINUATION:
             if not self._partial_record:
                 return set()  # the record's start is lost, so its slot is already unknown
             records, self._partial_record = read_records(self._partial_record + body)
         else:
             records, self._partial_record = read_records(body)
-        if self._keep:
+        if self._keep_records:
             self.records += records
-        if self._losses:
+        if self._lost_ranges:
             self._slots_after_loss += [
                 record.slot
                 for record in records
@@ -73,7 +80,7 @@ class LogContents:
 
     def mark_lost(self, lowest: Slot, highest: Slot) -> None:
         """Note that records for this slot range were lost at the current position."""
-        self._losses.append((len(self._slots_after_loss), lowest, highest))
+        self._lost_ranges.append((len(self._slots_after_loss), lowest, highest))
         self._partial_record = b""
 
     def add_header_ballots(self, header: BatchHeader) -> None:
@@ -83,7 +90,7 @@ class LogContents:
         if header.issued_round:
             self.records.append(IssuedRecord(Ballot(header.issued_round, self._node)))
 
-    def unknown(self, covered_through: Slot) -> tuple[tuple[Slot, Slot], ...]:
+    def unknown_ranges(self, covered_through: Slot) -> tuple[tuple[Slot, Slot], ...]:
         """Return the ranges of lost slots that no later record or snapshot has restored.
 
         Args:
@@ -91,12 +98,12 @@ class LogContents:
         """
         parts = [
             part
-            for position, lowest, highest in self._losses
+            for position, lowest, highest in self._lost_ranges
             for part in _unrestored_ranges(
                 self._slots_after_loss[position:], max(lowest, covered_through + 1), highest
             )
         ]
-        return _merge(parts)
+        return _merge_ranges(parts)
 
 
 def _unrestored_ranges(
@@ -113,7 +120,7 @@ def _unrestored_ranges(
         yield lowest, highest
 
 
-def _merge(ranges: Sequence[tuple[Slot, Slot]]) -> tuple[tuple[Slot, Slot], ...]:
+def _merge_ranges(ranges: Sequence[tuple[Slot, Slot]]) -> tuple[tuple[Slot, Slot], ...]:
     merged: list[tuple[Slot, Slot]] = []
     for lowest, highest in sorted(ranges):
         if merged and lowest <= merged[-1][1] + 1:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, Record
 from paxos.core.ids import Slot
 from paxos.core.messages import LogEnd, SnapshotName
-from paxos.core.serving.snapshots.compaction import SNAPSHOTS_KEPT
+from paxos.core.serving.snapshots.compaction import SNAPSHOT_RETENTION_COUNT
 from paxos.storage.base import (
     Damage,
     DataDamaged,
@@ -28,26 +28,26 @@ from paxos.storage.base import (
 from paxos.storage.batch_body import retained_records
 from paxos.storage.rollback_detection import Location, LocationHistory
 
-CAPACITY = 2**40
+DEFAULT_CAPACITY_BYTES = 2**40
 """The default capacity in bytes, effectively unlimited."""
 
 _RECORD_BYTES = 64
 _ID_BYTES = 16
 
 
-class _Medium:
+class _MemoryDisk:
     """The simulated disk: the state that survives a restart."""
 
     def __init__(self, identity: Identity, capacity: int) -> None:
         self.identity = identity
         self.capacity = capacity
-        self.used = 0
+        self.used_bytes = 0
         self.durable: list[Record] = []
         self.unsynced: list[Record] = []
         self.compacted_through = 0
         self.snapshots: dict[SnapshotName, bytes] = {}  # oldest first
         self.corrupt: set[SnapshotName] = set()
-        self.user: MemoryStorage | None = None
+        self.open_storage: MemoryStorage | None = None
         self.batches = 0  # number of durable batches
         self.history = LocationHistory()
 
@@ -64,28 +64,28 @@ class MemoryStorage:
         fails_next_sync: Set to True to make the next ``sync`` fail like a broken disk.
     """
 
-    def __init__(self, identity: Identity, *, capacity: int = CAPACITY) -> None:
+    def __init__(self, identity: Identity, *, capacity: int = DEFAULT_CAPACITY_BYTES) -> None:
         self.identity = identity
         self.fails_next_sync = False
         self._staged: list[Record] = []
-        self._compacting: Slot = 0  # requested, but not yet durable
+        self._compaction_target: Slot = 0  # requested, but not yet durable
         self._write_error: StorageError | None = StorageError("load the log before appending to it")
-        self._medium = _Medium(identity, capacity)
-        self._medium.user = self
+        self._disk = _MemoryDisk(identity, capacity)
+        self._disk.open_storage = self
 
     @property
     def capacity(self) -> int:
         """The capacity in bytes. May be changed at any time."""
-        return self._medium.capacity
+        return self._disk.capacity
 
     @capacity.setter
     def capacity(self, capacity: int) -> None:
-        self._medium.capacity = capacity
+        self._disk.capacity = capacity
 
     @property
     def disk_bytes(self) -> int:
         """The approximate number of bytes in use."""
-        return self._medium.used + sum(map(len, self._medium.snapshots.values()))
+        return self._disk.used_bytes + sum(map(len, self._disk.snapshots.values()))
 
     @property
     def sync_method(self) -> str:
@@ -97,7 +97,7 @@ class MemoryStorage:
         """The remaining capacity in bytes."""
         if self._write_error is not None:
             return 0
-        return max(0, self._medium.capacity - self.disk_bytes)
+        return max(0, self._disk.capacity - self.disk_bytes)
 
     @property
     def reserve_due(self) -> bool:
@@ -107,36 +107,38 @@ class MemoryStorage:
     @property
     def snapshots(self) -> tuple[SnapshotName, ...]:
         """The finished snapshots that are not corrupt, oldest first."""
-        return tuple(name for name in self._medium.snapshots if name not in self._medium.corrupt)
+        return tuple(name for name in self._disk.snapshots if name not in self._disk.corrupt)
 
     @property
     def log_end(self) -> LogEnd:
         """The last durable batch, and the random ID of the run that wrote it."""
-        return self._medium.history.end(self._medium.batches)
+        return self._disk.history.end(self._disk.batches)
 
     def lacks(self, end: LogEnd) -> bool:
         """Return whether a batch that was once durable in this log is missing."""
-        return self._medium.history.lacks(end)
+        return self._disk.history.lacks(end)
 
     def load(self) -> Loaded:
         """Return all records. Records that were written but not synced become durable."""
-        if self._medium.user is not self:
+        if self._disk.open_storage is not self:
             self._require_usable()
-        medium = self._medium
-        medium.batches += bool(medium.unsynced)
-        medium.history.add(Location(medium.batches + 1, os.urandom(_ID_BYTES)))
-        medium.durable += medium.unsynced
-        medium.unsynced.clear()
+        disk = self._disk
+        disk.batches += bool(disk.unsynced)
+        disk.history.add(Location(disk.batches + 1, os.urandom(_ID_BYTES)))
+        disk.durable += disk.unsynced
+        disk.unsynced.clear()
         self._write_error = None
-        self._compacting = medium.compacted_through
+        self._compaction_target = disk.compacted_through
         damage = None
-        if medium.corrupt:
-            lines = [f"snapshot {name}: corrupt" for name in sorted(medium.corrupt)]
+        if disk.corrupt:
+            lines = [f"snapshot {name}: corrupt" for name in sorted(disk.corrupt)]
             damage = Damage((), False, tuple(lines))
         # A snapshot older than the compaction point is unusable: the records after it are gone.
-        usable = [each for each in self.snapshots if each.through >= medium.compacted_through]
-        snapshot = usable[-1] if usable else None
-        return Loaded(tuple(medium.durable), damage, snapshot, medium.compacted_through)
+        usable_snapshots = [
+            each for each in self.snapshots if each.through >= disk.compacted_through
+        ]
+        snapshot = usable_snapshots[-1] if usable_snapshots else None
+        return Loaded(tuple(disk.durable), damage, snapshot, disk.compacted_through)
 
     def append(self, records: Sequence[Record]) -> None:
         """Stage records for the next ``sync``."""
@@ -150,35 +152,35 @@ class MemoryStorage:
             StorageFull: The records do not fit. They stay staged.
         """
         self._require_usable()
-        size = sum(map(_size, self._staged))
+        size = sum(map(_record_size, self._staged))
         if size > self.room_bytes:
             raise StorageFull("the memory log is full; raise its capacity")
-        self._medium.used += size
-        self._medium.unsynced += self._staged
+        self._disk.used_bytes += size
+        self._disk.unsynced += self._staged
         self._staged.clear()
 
     def sync(self) -> None:
         """Make everything staged durable."""
         self.write()
-        medium = self._medium
-        batches = medium.batches + bool(medium.unsynced)
+        disk = self._disk
+        batches = disk.batches + bool(disk.unsynced)
         if self.fails_next_sync:
             # As on a real disk, the records stay readable but may not be durable.
             self._write_error = StorageFailed(
                 "the sync of the memory log failed; the node must stop"
             )
             self._require_usable()
-        medium.durable += medium.unsynced
-        medium.unsynced.clear()
-        medium.batches = batches
-        if self._compacting > medium.compacted_through:
+        disk.durable += disk.unsynced
+        disk.unsynced.clear()
+        disk.batches = batches
+        if self._compaction_target > disk.compacted_through:
             self._compact()
 
     def _compact(self) -> None:
-        medium = self._medium
-        medium.compacted_through = self._compacting
-        medium.durable = retained_records(medium.durable, self._compacting)
-        medium.used = sum(map(_size, medium.durable))
+        disk = self._disk
+        disk.compacted_through = self._compaction_target
+        disk.durable = retained_records(disk.durable, self._compaction_target)
+        disk.used_bytes = sum(map(_record_size, disk.durable))
 
     def reserve(self) -> None:
         """Check that the log is not full.
@@ -202,34 +204,34 @@ class MemoryStorage:
             LookupError: The snapshot does not exist or has been deleted.
             DataDamaged: The snapshot was corrupted by ``spoil_snapshot``.
         """
-        data = self._medium.snapshots.get(name)
+        data = self._disk.snapshots.get(name)
         if data is None:
             raise LookupError(f"the memory log has no snapshot {name}")
-        if name in self._medium.corrupt:
+        if name in self._disk.corrupt:
             raise DataDamaged(f"snapshot {name} of the memory log is corrupt")
         return data[offset : offset + length]
 
     def spoil_snapshot(self, name: SnapshotName) -> None:
         """Mark a snapshot as corrupt, to simulate a faulty disk."""
-        self._medium.corrupt.add(name)
+        self._disk.corrupt.add(name)
 
     def compact(self, through: Slot) -> None:
         """Make the next ``sync`` discard the records of slots at or below ``through``."""
         self._require_usable()
-        self._compacting = max(self._compacting, through)
+        self._compaction_target = max(self._compaction_target, through)
 
     def close(self) -> None:
         """Close the log and discard staged records. Use ``reopen`` to open it again."""
-        self._end("this log is closed")
+        self._shut_down("this log is closed")
 
     def kill(self) -> None:
         """Simulate SIGKILL: staged records are lost, and unsynced records stay readable."""
-        self._end("the process that used this log was killed")
+        self._shut_down("the process that used this log was killed")
 
     def power_cut(self) -> None:
         """Simulate power loss: staged and unsynced records are lost."""
-        self._end("the machine that used this log lost power")
-        self._medium.unsynced.clear()
+        self._shut_down("the machine that used this log lost power")
+        self._disk.unsynced.clear()
 
     def reopen(self, expected: Identity | None = None) -> MemoryStorage:
         """Open the same log again, as a restarted process would.
@@ -240,18 +242,18 @@ class MemoryStorage:
         """
         if expected is not None and expected != self.identity:
             raise WrongIdentity(f"the memory log belongs to {self.identity}, not to {expected}")
-        if self._medium.user is not None:
+        if self._disk.open_storage is not None:
             raise DirectoryInUse("the memory log is in use; close it first")
         reopened = MemoryStorage(self.identity)
-        reopened._medium = self._medium
-        reopened._medium.user = reopened
+        reopened._disk = self._disk
+        reopened._disk.open_storage = reopened
         return reopened
 
-    def _end(self, text: str) -> None:
+    def _shut_down(self, text: str) -> None:
         self._staged.clear()
         self._write_error = StorageError(text)
-        if self._medium.user is self:
-            self._medium.user = None
+        if self._disk.open_storage is self:
+            self._disk.open_storage = None
 
     def _available_bytes(self) -> int:
         self._require_usable()
@@ -259,13 +261,13 @@ class MemoryStorage:
 
     def _publish(self, name: SnapshotName, data: bytes) -> None:
         self._require_usable()
-        medium = self._medium
+        disk = self._disk
         others = [each for each in self.snapshots if each != name]
         index = sum(each.through <= name.through for each in others)
         others.insert(index, name)
-        contents = {**medium.snapshots, name: data}
-        medium.snapshots = {each: contents[each] for each in others[-SNAPSHOTS_KEPT:]}
-        medium.corrupt.clear()
+        contents = {**disk.snapshots, name: data}
+        disk.snapshots = {each: contents[each] for each in others[-SNAPSHOT_RETENTION_COUNT:]}
+        disk.corrupt.clear()
 
     def _require_usable(self) -> None:
         if self._write_error is not None:
@@ -285,12 +287,12 @@ class MemorySnapshot:
         self._available_bytes = available_bytes
         self._publish = publish
         self._data: bytearray | None = bytearray()
-        self._size = 0
+        self._record_size = 0
 
     @property
     def size(self) -> int:
         """Bytes written so far."""
-        return self._size
+        return self._record_size
 
     @property
     def digest(self) -> bytes:
@@ -307,7 +309,7 @@ class MemorySnapshot:
         if len(buffer) + len(data) > self._available_bytes():
             raise StorageFull("the memory log is full; raise its capacity")
         buffer += data
-        self._size = len(buffer)
+        self._record_size = len(buffer)
 
     def finish(self) -> SnapshotName:
         """Publish the snapshot."""
@@ -327,7 +329,7 @@ class MemorySnapshot:
         return self._data
 
 
-def _size(record: Record) -> int:
+def _record_size(record: Record) -> int:
     if isinstance(record, AcceptedRecord | DecidedRecord):
         return _RECORD_BYTES + record.value.size
     return _RECORD_BYTES

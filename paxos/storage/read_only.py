@@ -18,13 +18,13 @@ from paxos.codec.snapshot import read_stream
 from paxos.core.messages import SnapshotName
 from paxos.core.snapshot import Snapshot
 from paxos.storage.base import SLOT_UNBOUNDED, Damage, Identity, Loaded, StorageError
-from paxos.storage.directory import DATABASE_NAME, LOG_NAME, read_identity
+from paxos.storage.directory import DATABASE_NAME, SQLITE_WAL_NAME, read_identity
 from paxos.storage.disk import ReadableDisk, RealDisk
 from paxos.storage.recovery import LogScan, SegmentScan, scan_log
 from paxos.storage.segment_file import find_segments
 from paxos.storage.segment_format import owner_digest
-from paxos.storage.snapshot_choice import choose_snapshot, load_result
-from paxos.storage.snapshots import find_snapshots, read_pieces, snapshot_name
+from paxos.storage.snapshot_choice import build_load_result, choose_snapshot
+from paxos.storage.snapshots import find_snapshots, read_chunks, snapshot_name
 
 ATTEMPTS_MAX = 8
 """Maximum number of read attempts when a running node deletes a file during the read."""
@@ -97,7 +97,7 @@ def read_snapshot_file(
     disk = RealDisk() if disk is None else disk
     owner = owner_digest(read_identity(disk, directory))
     try:
-        yield from read_pieces(disk, directory, name, owner)
+        yield from read_chunks(disk, directory, name, owner)
     except FileNotFoundError:
         raise LookupError(f"{directory}: there is no snapshot {name}") from None
 
@@ -140,9 +140,9 @@ def _read_segments(
     # Read the snapshots before the log. If the node compacts in between, the worst case is that
     # these snapshots are too old for the log.
     owner = owner_digest(identity)
-    found_snapshots = find_snapshots(disk, directory, owner, verify=keep)
-    snapshots = tuple(each.name for each in found_snapshots.valid)
-    snapshot_errors = found_snapshots.findings
+    snapshot_scan = find_snapshots(disk, directory, owner, verify=keep)
+    snapshots = tuple(each.name for each in snapshot_scan.valid)
+    snapshot_errors = snapshot_scan.findings
     segments = find_segments(disk, directory)
     scan = scan_log(segments, identity, keep=keep)
     result = _load_from_scan(scan, snapshots, snapshot_errors, directory)
@@ -168,15 +168,15 @@ def _load_from_scan(
         return Loaded((), Damage(((1, SLOT_UNBOUNDED),), True, (*findings, *snapshot_errors)))
     records = scan.contents.records
     snapshot, compacted_through = choose_snapshot(
-        records, snapshots, snapshot_errors, scan.compacted_through, scan.complete_above
+        records, snapshots, snapshot_errors, scan.compacted_through, scan.deleted_through
     )
-    return load_result(
+    return build_load_result(
         records,
         snapshot,
         compacted_through,
         (*scan.findings, *snapshot_errors),
-        scan.contents.unknown,
-        scan.end_lost,
+        scan.contents.unknown_ranges,
+        scan.is_tail_corrupt,
     )
 
 
@@ -189,7 +189,7 @@ def _read_sqlite(
     with tempfile.TemporaryDirectory() as copies:
         size = 0
         # If the node exits and deletes a file before it is copied, the caller retries.
-        names = [name for name in (DATABASE_NAME, LOG_NAME) if (directory / name).exists()]
+        names = [name for name in (DATABASE_NAME, SQLITE_WAL_NAME) if (directory / name).exists()]
         for name in names:
             shutil.copyfile(directory / name, Path(copies) / name)
             size += (Path(copies) / name).stat().st_size

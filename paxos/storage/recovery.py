@@ -30,12 +30,12 @@ from paxos.storage.base import SLOT_UNBOUNDED, Identity, StorageError
 from paxos.storage.log_replay import LogContents
 from paxos.storage.rollback_detection import Location, LocationHistory
 from paxos.storage.segment_format import (
-    BLOCK,
-    SECTOR,
-    ZEROS,
+    BLOCK_BYTES,
+    SECTOR_BYTES,
+    ZERO_BLOCK,
     BatchHeader,
-    FormatUnknown,
     SegmentHeader,
+    UnsupportedFormat,
     batch_segment_id,
     decode_batch_header,
     decode_segment_header,
@@ -134,10 +134,11 @@ class LogScan:
         last_header: The header of the newest segment, if it is valid.
         torn: One line per discarded torn batch.
         findings: One line per corrupt location.
-        end_lost: Whether the last batch is corrupt rather than torn, so a promise may be lost.
+        is_tail_corrupt: Whether the last batch is corrupt rather than torn, so a promise may be
+            lost.
         oldest_segment: Segments before this one may have been deleted.
         compacted_through: The compaction point recorded in the last header.
-        complete_above: No record of a slot above this one has been deleted.
+        deleted_through: No record of a slot above this one has been deleted.
         history: The batch locations, for rollback detection. Empty if the log is corrupt.
         headers: The segment headers by number. Empty if the log is corrupt.
     """
@@ -150,10 +151,10 @@ class LogScan:
     last_header: SegmentHeader | None = None
     torn: list[str] = field(default_factory=list)
     findings: list[str] = field(default_factory=list)
-    end_lost: bool = False
+    is_tail_corrupt: bool = False
     oldest_segment: int = 1
     compacted_through: Slot = 0
-    complete_above: Slot = 0
+    deleted_through: Slot = 0
     history: LocationHistory = field(default_factory=LocationHistory)
     headers: dict[int, SegmentHeader] = field(default_factory=dict)
 
@@ -170,25 +171,25 @@ def scan_log(segments: Sequence[Segment], identity: Identity, *, keep: bool = Tr
         StorageError: The log is in the format of another version.
     """
     scan = LogScan(LogContents(identity.node, keep=keep))
-    headers, corrupt = _headers(segments, owner_digest(identity))
+    headers, corrupt = _read_segment_headers(segments, owner_digest(identity))
     _read_compaction_point(segments, headers, scan)
     oldest = scan.oldest_segment
     scan.obsolete = [segment for segment in segments if segment.number < oldest]
-    chain = _Chain(scan)
+    chain = _BatchChainValidator(scan)
     expected = oldest
     for index, segment in enumerate(segments):
         header = headers[index]
         if segment.number < oldest:
             continue
-        if segment.number != expected and not _repeats_predecessor(segment, header, expected):
+        if segment.number != expected and not _replaces_missing_segment(segment, header, expected):
             scan.findings.append(f"{segment.name}: the previous segment is missing")
             chain.mark_segment_missing()
         expected = segment.number + 1
         next_header = headers[index + 1] if index + 1 < len(segments) else None
         is_last = index == len(segments) - 1
-        chain.enter(segment)
+        chain.start_segment(segment)
         if segment.name in corrupt and header is not None:
-            if is_last and not chain.continues(segment, header):
+            if is_last and not chain.continues_chain(segment, header):
                 header = headers[-1] = None
             else:
                 problem = "the segment's header is corrupt"
@@ -197,7 +198,7 @@ def scan_log(segments: Sequence[Segment], identity: Identity, *, keep: bool = Tr
             problem = "the segment's header is corrupt, or belongs to another log"
             chain.add_invalid(InvalidBatch(segment.name, 0, problem, None, torn=False))
             continue
-        end = _recorded_end(segment, header, next_header)
+        end = _recorded_end_offset(segment, header, next_header)
         _add_segment(chain, segment, header, end, is_last)
         if is_last and segment.size != header.size:
             problem = (
@@ -229,7 +230,7 @@ def segment_location(
     """
     previous_ids = {header.previous_id}
     previous = header
-    while previous.previous_end == BLOCK:
+    while previous.previous_end == BLOCK_BYTES:
         predecessor = older.get(previous.previous_number)
         if predecessor is None:
             return Location(first, header.id, None)
@@ -238,7 +239,7 @@ def segment_location(
     return Location(first, header.id, frozenset(previous_ids))
 
 
-def _headers(
+def _read_segment_headers(
     segments: Sequence[Segment], owner: bytes
 ) -> tuple[list[SegmentHeader | None], set[str]]:
     """Return each segment's header, and the names of the files whose header is corrupt.
@@ -253,7 +254,7 @@ def _headers(
     for segment in segments:
         try:
             header = decode_segment_header(segment.head)
-        except FormatUnknown as error:
+        except UnsupportedFormat as error:
             raise StorageError(f"{segment.name}: {error}") from None
         if header is None:
             corrupt.add(segment.name)
@@ -263,7 +264,7 @@ def _headers(
     if len(segments) > 1 and segments[-1].name in corrupt:
         newest, previous = segments[-1], headers[-2]
         if previous is not None and previous.size == newest.size:
-            headers[-1] = _header_by_first_batch(newest, owner)
+            headers[-1] = _reconstruct_header(newest, owner)
     for index, next_header in enumerate(headers[1:]):
         segment = segments[index]
         if (
@@ -277,11 +278,11 @@ def _headers(
     return headers, corrupt
 
 
-def _header_by_first_batch(segment: Segment, owner: bytes) -> SegmentHeader | None:
+def _reconstruct_header(segment: Segment, owner: bytes) -> SegmentHeader | None:
     try:
-        id_ = batch_segment_id(segment.read()[BLOCK : BLOCK + SECTOR])
-    except FormatUnknown as error:
-        raise StorageError(f"{segment.name}, offset {BLOCK}: {error}") from None
+        id_ = batch_segment_id(segment.read()[BLOCK_BYTES : BLOCK_BYTES + SECTOR_BYTES])
+    except UnsupportedFormat as error:
+        raise StorageError(f"{segment.name}, offset {BLOCK_BYTES}: {error}") from None
     if id_ is None:
         return None
     return SegmentHeader(segment.number, id_, segment.size, 0, b"", 0, owner)
@@ -297,7 +298,9 @@ def _read_compaction_point(
             continue
         next_header = headers[index + 1] if index + 1 < len(segments) else None
         last: BatchHeader | None = None
-        for item in _scan_segment(segment, header, _recorded_end(segment, header, next_header)):
+        for item in _scan_segment(
+            segment, header, _recorded_end_offset(segment, header, next_header)
+        ):
             if isinstance(item, Batch) or not item.torn:
                 last = item.header or last
         if last is not None:
@@ -307,20 +310,24 @@ def _read_compaction_point(
 
 
 def _add_segment(
-    chain: _Chain, segment: Segment, header: SegmentHeader, end: int | None, is_last: bool
+    chain: _BatchChainValidator,
+    segment: Segment,
+    header: SegmentHeader,
+    end: int | None,
+    is_last: bool,
 ) -> None:
-    if end is None and not is_last and segment.size <= BLOCK:
+    if end is None and not is_last and segment.size <= BLOCK_BYTES:
         return  # the next segment repeats this one's only batch, but cannot record that
     for item in _scan_segment(segment, header, end):
         if isinstance(item, Batch):
             chain.add_batch(item)
         else:
             # The first batch cannot be torn: a segment is published only once it is durable.
-            torn = item.torn and item.offset != BLOCK
+            torn = item.torn and item.offset != BLOCK_BYTES
             chain.add_invalid(item._replace(torn=torn))
 
 
-def _repeats_predecessor(segment: Segment, header: SegmentHeader | None, missing: int) -> bool:
+def _replaces_missing_segment(segment: Segment, header: SegmentHeader | None, missing: int) -> bool:
     """Return whether a segment starts with the only batch of a missing predecessor.
 
     The predecessor can go missing if a directory fsync failed, so that its file name never became
@@ -329,10 +336,10 @@ def _repeats_predecessor(segment: Segment, header: SegmentHeader | None, missing
     """
     if header is None or segment.number != missing + 1 or missing == 1:
         return False
-    return header.previous_number == missing and header.previous_end == BLOCK
+    return header.previous_number == missing and header.previous_end == BLOCK_BYTES
 
 
-def _recorded_end(
+def _recorded_end_offset(
     segment: Segment, header: SegmentHeader, next_header: SegmentHeader | None
 ) -> int | None:
     """Return the segment's end offset as recorded by the next segment, if there is one."""
@@ -347,21 +354,25 @@ def _scan_segment(
     """Yield the valid batches and invalid locations of a segment, up to its end."""
     data = segment.read()
     # Every segment has at least one batch.
-    stop = max(_used_bytes(data), BLOCK + 1) if end is None else end
+    stop = max(_used_bytes(data), BLOCK_BYTES + 1) if end is None else end
     view = memoryview(data)[:end]
-    offset = BLOCK
+    offset = BLOCK_BYTES
     while offset < stop:
-        sector = bytes(view[offset : offset + SECTOR])
-        batch = _batch_header(sector, header.id, segment.name, offset)
+        sector = bytes(view[offset : offset + SECTOR_BYTES])
+        batch = _parse_batch_header(sector, header.id, segment.name, offset)
         if batch is None:
-            blank = is_zero(sector)
-            problem = "the batch's header is missing" if blank else "the batch's header is corrupt"
-            next_ = _next_header(view, offset + BLOCK, header.id, segment.name) or stop
-            blocks = -(-(next_ - offset) // BLOCK)
-            yield InvalidBatch(segment.name, offset, problem, None, blank, blocks)
-            offset = next_
+            is_zeroed = is_zero(sector)
+            problem = (
+                "the batch's header is missing" if is_zeroed else "the batch's header is corrupt"
+            )
+            next_offset = (
+                _find_next_header(view, offset + BLOCK_BYTES, header.id, segment.name) or stop
+            )
+            blocks = -(-(next_offset - offset) // BLOCK_BYTES)
+            yield InvalidBatch(segment.name, offset, problem, None, is_zeroed, blocks)
+            offset = next_offset
             continue
-        body = view[offset + SECTOR : offset + SECTOR + batch.length]
+        body = view[offset + SECTOR_BYTES : offset + SECTOR_BYTES + batch.length]
         if batch.matches(body):
             yield Batch(segment.name, segment.number, offset, batch, body)
         else:
@@ -376,28 +387,30 @@ def _scan_segment(
 def _used_bytes(data: bytes) -> int:
     """Return the offset where a segment's trailing zeros start, give or take one block."""
     end = len(data)
-    while end and data.endswith(ZEROS[: min(end, BLOCK)], 0, end):
-        end -= min(end, BLOCK)
+    while end and data.endswith(ZERO_BLOCK[: min(end, BLOCK_BYTES)], 0, end):
+        end -= min(end, BLOCK_BYTES)
     return end
 
 
-def _batch_header(sector: bytes, segment_id: bytes, name: str, offset: int) -> BatchHeader | None:
+def _parse_batch_header(
+    sector: bytes, segment_id: bytes, name: str, offset: int
+) -> BatchHeader | None:
     try:
         return decode_batch_header(sector, segment_id)
-    except FormatUnknown as error:
+    except UnsupportedFormat as error:
         raise StorageError(f"{name}: offset {offset}: {error}") from None
 
 
-def _next_header(view: memoryview, start: int, segment_id: bytes, name: str) -> int | None:
+def _find_next_header(view: memoryview, start: int, segment_id: bytes, name: str) -> int | None:
     """Return the offset of the next valid batch header, or None if the file has no more."""
-    for offset in range(start, len(view), BLOCK):
-        sector = bytes(view[offset : offset + SECTOR])
-        if _batch_header(sector, segment_id, name, offset) is not None:
+    for offset in range(start, len(view), BLOCK_BYTES):
+        sector = bytes(view[offset : offset + SECTOR_BYTES])
+        if _parse_batch_header(sector, segment_id, name, offset) is not None:
             return offset
     return None
 
 
-class _Chain:
+class _BatchChainValidator:
     """Follows the chain of batch sequence numbers and checksums, and records every break."""
 
     def __init__(self, scan: LogScan) -> None:
@@ -405,17 +418,19 @@ class _Chain:
         # The sequence number after the last valid header, even if its body is invalid. None until
         # the first header of a compacted log is found.
         self._next_sequence = 1 if scan.oldest_segment == 1 else None
-        self._start_lost = False  # whether the oldest retained segment is missing
+        self._is_start_missing = False  # whether the oldest retained segment is missing
         self._checksum = 0  # of the last valid header
-        self._invalid: list[
+        self._invalid_batches: list[
             InvalidBatch
         ] = []  # problems since the last valid header, including its body
         self._unbounded_segments: list[
             SegmentScan
         ] = []  # their highest slot comes from the next header
-        self._min_compacted = SLOT_UNBOUNDED  # compaction point when the oldest segment was set
+        self._min_compacted_slot = (
+            SLOT_UNBOUNDED  # compaction point when the oldest segment was set
+        )
 
-    def enter(self, segment: Segment) -> None:
+    def start_segment(self, segment: Segment) -> None:
         """Start processing the next segment."""
         segment_scan = SegmentScan(segment.name, segment.number, segment.size)
         self._result.segments.append(segment_scan)
@@ -423,9 +438,9 @@ class _Chain:
 
     def mark_segment_missing(self) -> None:
         """Note that a segment is missing."""
-        self._start_lost = True
+        self._is_start_missing = True
 
-    def continues(self, segment: Segment, header: SegmentHeader) -> bool:
+    def continues_chain(self, segment: Segment, header: SegmentHeader) -> bool:
         """Return whether a segment's first batch continues the chain."""
         first = next(_scan_segment(segment, header, None))
         if not isinstance(first, Batch):
@@ -439,7 +454,7 @@ class _Chain:
     def _is_rewrite(self, header: BatchHeader, offset: int) -> bool:
         """Return whether this batch is a new run's copy of the previous batch."""
         last = self._result.last
-        if last is None or offset != BLOCK:
+        if last is None or offset != BLOCK_BYTES:
             return False
         previous = last.header
         return (header.sequence, header.length, header.body_checksum, header.previous_checksum) == (
@@ -473,7 +488,7 @@ class _Chain:
     def _add_rewrite(self, batch: Batch) -> None:
         # Earlier problems are irrelevant: they are in the abandoned tail of the previous segment,
         # where the original of this batch was stored.
-        self._invalid.clear()
+        self._invalid_batches.clear()
         self._next_sequence = batch.header.sequence + 1
         self._checksum = batch.header.checksum
         self._result.last = batch
@@ -503,35 +518,35 @@ class _Chain:
             invalid.header, invalid.segment, invalid.offset
         ):
             return
-        self._invalid.append(invalid)
+        self._invalid_batches.append(invalid)
         segment_scan.highest = SLOT_UNBOUNDED if invalid.header is None else invalid.header.highest
         if invalid.header is None and segment_scan not in self._unbounded_segments:
             self._unbounded_segments.append(segment_scan)
 
     def finish(self) -> None:
         """Finish the scan, and classify an invalid end of the log as torn or corrupt."""
-        invalid, scan = self._invalid, self._result
+        invalid, scan = self._invalid_batches, self._result
         if len(invalid) == 1 and invalid[0].torn:
             scan.torn.append(f"{invalid[0]}: torn write, discarded")
         elif invalid:
             scan.findings += map(str, invalid)
-            scan.end_lost = True
+            scan.is_tail_corrupt = True
             header = invalid[-1].header
             # The lost batch cannot contain a slot above its header's highest slot.
             scan.contents.mark_lost(1, SLOT_UNBOUNDED if header is None else header.highest)
         elif scan.last is not None and scan.last.number != scan.segments[-1].number:
             # The newest segment does not continue the log. That finding is already recorded.
-            scan.end_lost = True
+            scan.is_tail_corrupt = True
             scan.contents.mark_lost(1, SLOT_UNBOUNDED)
         if scan.oldest_segment > 1:
-            scan.complete_above = min(self._min_compacted, scan.compacted_through)
+            scan.deleted_through = min(self._min_compacted_slot, scan.compacted_through)
 
     def _accept_header(self, header: BatchHeader, segment: str, offset: int) -> bool:
         """Record any gap before a valid header. Return False if the header must be ignored."""
         scan = self._result
         location = f"{segment}: offset {offset}"
         if self._next_sequence is None:
-            self._begin(header)
+            self._start_chain(header)
         else:
             missing = header.sequence - self._next_sequence
             if missing < 0:
@@ -539,38 +554,38 @@ class _Chain:
                 self._record_gap(header, 1, header.highest)
                 return False
             self._check_gap(header, missing, location)
-        scan.findings += map(str, self._invalid)
-        self._invalid.clear()
+        scan.findings += map(str, self._invalid_batches)
+        self._invalid_batches.clear()
         for segment_scan in self._unbounded_segments:
             segment_scan.highest = header.highest
         self._unbounded_segments.clear()
         scan.segments[-1].highest = header.highest
         if header.oldest_segment == scan.oldest_segment:
-            self._min_compacted = min(self._min_compacted, header.compacted_through)
+            self._min_compacted_slot = min(self._min_compacted_slot, header.compacted_through)
         self._next_sequence = header.sequence + 1
         self._checksum = header.checksum
         return True
 
-    def _begin(self, header: BatchHeader) -> None:
+    def _start_chain(self, header: BatchHeader) -> None:
         """Process the first valid header of a compacted log, whose sequence number is arbitrary."""
         self._result.contents.add_header_ballots(header)
-        invalid = self._invalid
-        if len(invalid) == 1 and invalid[0].blocks == 1 and not self._start_lost:
+        invalid = self._invalid_batches
+        if len(invalid) == 1 and invalid[0].blocks == 1 and not self._is_start_missing:
             self._record_gap(header, header.previous_lowest, header.previous_highest)
-        elif invalid or self._start_lost:
+        elif invalid or self._is_start_missing:
             self._record_gap(header, 1, header.highest)
 
     def _check_gap(self, header: BatchHeader, missing: int, location: str) -> None:
         scan = self._result
-        lost = missing + sum(invalid.header is not None for invalid in self._invalid)
-        broken = missing == 0 and header.previous_checksum != self._checksum
-        if lost == 1 and not broken:
+        lost = missing + sum(invalid.header is not None for invalid in self._invalid_batches)
+        is_chain_broken = missing == 0 and header.previous_checksum != self._checksum
+        if lost == 1 and not is_chain_broken:
             self._record_gap(header, header.previous_lowest, header.previous_highest)
-        elif lost or broken:
+        elif lost or is_chain_broken:
             self._record_gap(header, 1, header.highest)
-        if missing and not self._invalid:
+        if missing and not self._invalid_batches:
             scan.findings.append(f"{location}: {missing} batches are missing before this one")
-        if broken:
+        if is_chain_broken:
             scan.findings.append(
                 f"{location}: the checksum chain from the previous batch is broken"
             )

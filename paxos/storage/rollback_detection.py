@@ -74,12 +74,12 @@ class LocationHistory:
 
     def end(self, batch: int) -> LogEnd:
         """Return the end of a log whose last batch is ``batch``."""
-        location = _location_of(self.locations, batch)
+        location = _find_location(self.locations, batch)
         return NO_LOG_END if location is None or not batch else LogEnd(batch, location.id)
 
     def lacks(self, end: LogEnd) -> bool:
         """See ``DetectsRollback``."""
-        location = _location_of(self.locations, end.batch)
+        location = _find_location(self.locations, end.batch)
         if location is None or end.place == location.id:
             return False
         if end.batch > location.first:
@@ -87,7 +87,7 @@ class LocationHistory:
         return location.previous_ids is not None and end.place not in location.previous_ids
 
 
-def _location_of(locations: tuple[Location, ...], batch: int) -> Location | None:
+def _find_location(locations: tuple[Location, ...], batch: int) -> Location | None:
     if locations and locations[-1].first <= batch:
         return locations[-1]  # fast path: called for every write
     return next((location for location in reversed(locations) if location.first <= batch), None)

@@ -20,7 +20,7 @@ from paxos.storage.directory import read_identity
 from paxos.storage.disk import ReadableDisk, RealDisk
 from paxos.storage.read_only import read_directory, snapshot_names
 from paxos.storage.segment_format import owner_digest
-from paxos.storage.snapshots import SnapshotCorrupt, read_pieces
+from paxos.storage.snapshots import SnapshotCorrupt, read_chunks
 
 READ_ATTEMPTS = 3
 """How many times a directory in use is read before corruption is reported."""
@@ -99,15 +99,15 @@ def scrub(
 
 
 def _scrub_once(disk: ReadableDisk, directory: Path, progress: Progress | None) -> ScrubReport:
-    metered = _MeteredDisk(disk, directory, progress)
-    identity = read_identity(metered, directory)
-    stored = read_directory(directory, disk=metered, keep=False)
+    metered_disk = _MeteredDisk(disk, directory, progress)
+    identity = read_identity(metered_disk, directory)
+    stored = read_directory(directory, disk=metered_disk, keep=False)
     findings: list[str] = []
-    intact: list[SnapshotName] = []
+    intact_snapshots: list[SnapshotName] = []
     corrupt: list[SnapshotName] = []
     for name in snapshot_names(disk, directory):
         try:
-            for _ in read_pieces(metered, directory, name, owner_digest(identity)):
+            for _ in read_chunks(metered_disk, directory, name, owner_digest(identity)):
                 pass
         except SnapshotCorrupt as error:
             findings.append(str(error))
@@ -115,21 +115,21 @@ def _scrub_once(disk: ReadableDisk, directory: Path, progress: Progress | None) 
         except FileNotFoundError:
             continue  # the node has since replaced this snapshot
         else:
-            intact.append(name)
+            intact_snapshots.append(name)
     damage = stored.loaded.damage
     reported = () if damage is None else damage.findings
     if new := [finding for finding in findings if finding not in reported]:
         previous = Damage((), False, ()) if damage is None else damage
         damage = Damage(previous.unknown, previous.hides_promise, (*previous.findings, *new))
     if stored.storage == "sqlite":
-        metered.count(stored.log_bytes)
+        metered_disk.count(stored.log_bytes)
     return ScrubReport(
         identity=identity,
         storage=stored.storage,
-        files=len(metered.files),
-        bytes_read=metered.bytes_read,
+        files=len(metered_disk.files),
+        bytes_read=metered_disk.bytes_read,
         batches=stored.batches,
-        snapshots=tuple(intact),
+        snapshots=tuple(intact_snapshots),
         corrupt=tuple(corrupt),
         compacted_through=stored.loaded.compacted_through,
         damage=damage,

@@ -17,13 +17,13 @@ from pathlib import Path
 from paxos.storage.directory import TEMPORARY_SUFFIX
 from paxos.storage.disk import Disk, ReadableDisk
 from paxos.storage.recovery import Segment
-from paxos.storage.segment_format import BLOCK, ID_BYTES, SECTOR
+from paxos.storage.segment_format import BLOCK_BYTES, ID_BYTES, SECTOR_BYTES
 
 _CHUNK_BYTES = 1024 * 1024
 _ZERO_CHUNK = bytes(_CHUNK_BYTES)
-_ZERO_SECTOR = bytes(SECTOR)
-_LISTINGS_MAX = 100
-_NAME = re.compile(r"segment-(\d{10})\.log")
+_ZERO_SECTOR = bytes(SECTOR_BYTES)
+_LIST_ATTEMPTS_MAX = 100
+_FILE_NAME_PATTERN = re.compile(r"segment-(\d{10})\.log")
 
 
 def segment_name(number: int) -> str:
@@ -38,13 +38,13 @@ def find_segments(disk: ReadableDisk, directory: Path) -> list[Segment]:
     repeated until the set of names is stable.
     """
     names = _segment_names(disk, directory)
-    for _ in range(_LISTINGS_MAX):
+    for _ in range(_LIST_ATTEMPTS_MAX):
         segments = [
             Segment(
                 name,
                 number,
                 disk.size(directory / name),
-                disk.read(directory / name, 0, BLOCK),
+                disk.read(directory / name, 0, BLOCK_BYTES),
                 partial(disk.read, directory / name),
             )
             for name, number in names
@@ -56,7 +56,7 @@ def find_segments(disk: ReadableDisk, directory: Path) -> list[Segment]:
 
 
 def _segment_names(disk: ReadableDisk, directory: Path) -> list[tuple[str, int]]:
-    matches = [(name, _NAME.fullmatch(name)) for name in disk.names(directory)]
+    matches = [(name, _FILE_NAME_PATTERN.fullmatch(name)) for name in disk.names(directory)]
     return [(name, int(match[1])) for name, match in matches if match is not None]
 
 
@@ -74,7 +74,7 @@ class SegmentFile:
         "_directory",
         "_disk",
         "_file",
-        "_temporary",
+        "_temp_path",
         "id",
         "is_published",
         "number",
@@ -88,21 +88,21 @@ class SegmentFile:
         self.size = size
         self._disk = disk
         self._directory = directory
-        self._temporary = directory / f"segment-{number:010d}{TEMPORARY_SUFFIX}"
+        self._temp_path = directory / f"segment-{number:010d}{TEMPORARY_SUFFIX}"
         self.is_published = False
         try:
-            self._file = disk.create(self._temporary)
+            self._file = disk.create(self._temp_path)
         except FileExistsError:  # left over from a failed deletion while the disk was full
-            disk.remove(self._temporary)
-            self._file = disk.create(self._temporary)
+            disk.remove(self._temp_path)
+            self._file = disk.create(self._temp_path)
         try:
-            self._fill()
+            self._zero_fill()
             self._file.sync()
         except OSError:
             self.discard()
             raise
 
-    def _fill(self) -> None:
+    def _zero_fill(self) -> None:
         # Write in chunks, so that a concurrent batch sync does not wait for the whole file.
         offset = 0
         while offset < self.size:
@@ -111,7 +111,7 @@ class SegmentFile:
 
     def publish(self) -> None:
         """Durably rename the file to its final name. Its contents must already be durable."""
-        self._disk.rename(self._temporary, self._directory / segment_name(self.number))
+        self._disk.rename(self._temp_path, self._directory / segment_name(self.number))
         self.is_published = True
         self._disk.sync_directory(self._directory)
 
@@ -119,7 +119,7 @@ class SegmentFile:
         """Write ``buffers``, ``length`` bytes in all, durably at ``offset``."""
         written = self._file.write_durably(buffers, offset)
         if written != length:
-            self._complete(b"".join(buffers), offset, written)
+            self._finish_short_write(b"".join(buffers), offset, written)
 
     def close(self) -> None:
         """Close the file."""
@@ -129,11 +129,11 @@ class SegmentFile:
         """Delete a file that has not been published."""
         self._file.close()
         try:
-            self._disk.remove(self._temporary)
+            self._disk.remove(self._temp_path)
         except OSError:
             pass  # harmless: a temporary file is ignored and deleted at startup
 
-    def _complete(self, data: bytes, offset: int, written: int) -> None:
+    def _finish_short_write(self, data: bytes, offset: int, written: int) -> None:
         try:
             while written < len(data):
                 count = self._file.write_durably((data[written:],), offset + written)
@@ -147,8 +147,8 @@ class SegmentFile:
 
     def _zero_sector(self, end: int) -> None:
         """Zero the sector in which a failed write ended."""
-        if end % SECTOR:
+        if end % SECTOR_BYTES:
             try:
-                self._file.write_durably((_ZERO_SECTOR,), end - end % SECTOR)
+                self._file.write_durably((_ZERO_SECTOR,), end - end % SECTOR_BYTES)
             except OSError:
                 pass  # the caller reports the original write error

@@ -38,33 +38,33 @@ FORMAT = 1
 FORMAT_COMPACTED = 2
 """The format of a batch whose header records a compaction."""
 
-SECTOR = 512
-BLOCK = 4096
+SECTOR_BYTES = 512
+BLOCK_BYTES = 4096
 ID_BYTES = 16
 
 BITMAP_BYTES = 400
-BODY_BYTES_MAX = BITMAP_BYTES * 8 * SECTOR
+BODY_BYTES_MAX = BITMAP_BYTES * 8 * SECTOR_BYTES
 """Maximum body size of a batch (1.6 MB), set by the bitmap that must fit in the header."""
 
-CONTINUES = 1
+FLAG_CONTINUATION = 1
 """Flag: the body contains only the continuation of the previous batch's record."""
 
-ZEROS = bytes(BLOCK)
-_ZERO_SECTOR = bytes(SECTOR)
+ZERO_BLOCK = bytes(BLOCK_BYTES)
+_ZERO_SECTOR = bytes(SECTOR_BYTES)
 
 _SEGMENT_MAGIC = b"MPXS"
 _BATCH_MAGIC = b"MPXB"
-_CHECKSUM = struct.Struct(">I")
-_SEGMENT = struct.Struct(">HQ16sQQ16sQ16s")
-_BATCH = struct.Struct(">HHI16sQIIQQQQQQQQ400s")
-PREFIX = len(_BATCH_MAGIC) + _CHECKSUM.size
+_CHECKSUM_STRUCT = struct.Struct(">I")
+_SEGMENT_HEADER = struct.Struct(">HQ16sQQ16sQ16s")
+_BATCH_HEADER = struct.Struct(">HHI16sQIIQQQQQQQQ400s")
+FIELDS_OFFSET = len(_BATCH_MAGIC) + _CHECKSUM_STRUCT.size
 """The offset of a header's fields, after the magic and the checksum."""
 
-_FORMAT = struct.Struct(">H")
+_FORMAT_STRUCT = struct.Struct(">H")
 _BATCH_FORMATS = (FORMAT, FORMAT_COMPACTED)
 
 
-class FormatUnknown(ValueError):
+class UnsupportedFormat(ValueError):
     """A header is valid, but this version does not support its format."""
 
 
@@ -128,21 +128,21 @@ def owner_digest(identity: Identity) -> bytes:
 
 def batch_span(length: int) -> int:
     """Return the on-disk size of a batch with a ``length``-byte body, in bytes, with padding."""
-    return -(-(SECTOR + length) // BLOCK) * BLOCK
+    return -(-(SECTOR_BYTES + length) // BLOCK_BYTES) * BLOCK_BYTES
 
 
-def seal(magic: bytes, fields: bytes) -> bytes:
+def encode_header_block(magic: bytes, fields: bytes) -> bytes:
     """Return a block that starts with a checksummed one-sector header.
 
     Args:
         magic: Four bytes that identify the type of header.
         fields: The header fields, starting with the format number.
     """
-    fields = fields.ljust(SECTOR - PREFIX, b"\0")
-    return (magic + _CHECKSUM.pack(zlib.crc32(fields)) + fields).ljust(BLOCK, b"\0")
+    fields = fields.ljust(SECTOR_BYTES - FIELDS_OFFSET, b"\0")
+    return (magic + _CHECKSUM_STRUCT.pack(zlib.crc32(fields)) + fields).ljust(BLOCK_BYTES, b"\0")
 
 
-def unseal(magic: bytes, formats: tuple[int, ...], block: bytes) -> int | None:
+def verify_header(magic: bytes, formats: tuple[int, ...], block: bytes) -> int | None:
     """Validate a header sector and return its checksum, or None if it is invalid.
 
     Args:
@@ -151,18 +151,18 @@ def unseal(magic: bytes, formats: tuple[int, ...], block: bytes) -> int | None:
         block: The bytes read. Only the first sector is used.
 
     Raises:
-        FormatUnknown: The header is valid, but its format is unsupported.
+        UnsupportedFormat: The header is valid, but its format is unsupported.
     """
-    sector = block[:SECTOR]
-    if len(sector) != SECTOR or not sector.startswith(magic):
+    sector = block[:SECTOR_BYTES]
+    if len(sector) != SECTOR_BYTES or not sector.startswith(magic):
         return None
-    (checksum,) = _CHECKSUM.unpack_from(sector, len(magic))
-    if checksum != zlib.crc32(memoryview(sector)[PREFIX:]):
+    (checksum,) = _CHECKSUM_STRUCT.unpack_from(sector, len(magic))
+    if checksum != zlib.crc32(memoryview(sector)[FIELDS_OFFSET:]):
         return None
-    (number,) = _FORMAT.unpack_from(sector, PREFIX)
+    (number,) = _FORMAT_STRUCT.unpack_from(sector, FIELDS_OFFSET)
     if number not in formats:
         supported = " and ".join(map(str, formats))
-        raise FormatUnknown(
+        raise UnsupportedFormat(
             f"written in format {number}, but this version reads format {supported}; run the"
             " version"
             " that wrote it"
@@ -172,7 +172,7 @@ def unseal(magic: bytes, formats: tuple[int, ...], block: bytes) -> int | None:
 
 def encode_segment_header(header: SegmentHeader) -> bytes:
     """Return the first block of a segment."""
-    fields = _SEGMENT.pack(
+    fields = _SEGMENT_HEADER.pack(
         FORMAT,
         header.number,
         header.id,
@@ -182,18 +182,18 @@ def encode_segment_header(header: SegmentHeader) -> bytes:
         header.previous_end,
         header.owner,
     )
-    return seal(_SEGMENT_MAGIC, fields)
+    return encode_header_block(_SEGMENT_MAGIC, fields)
 
 
 def decode_segment_header(data: bytes) -> SegmentHeader | None:
     """Decode a segment header. Return None if it is corrupt.
 
     Raises:
-        FormatUnknown: The header's format is unsupported.
+        UnsupportedFormat: The header's format is unsupported.
     """
-    if unseal(_SEGMENT_MAGIC, (FORMAT,), data) is None:
+    if verify_header(_SEGMENT_MAGIC, (FORMAT,), data) is None:
         return None
-    _, *fields = _SEGMENT.unpack_from(data, PREFIX)
+    _, *fields = _SEGMENT_HEADER.unpack_from(data, FIELDS_OFFSET)
     return SegmentHeader(*fields)
 
 
@@ -213,7 +213,7 @@ def encode_batch_header(
 ) -> tuple[bytes, int]:
     """Return the header sector for ``body``, and its checksum for the next batch to repeat."""
     compacted = compacted_through > 0 or oldest_segment > 1
-    fields = _BATCH.pack(
+    fields = _BATCH_HEADER.pack(
         FORMAT_COMPACTED if compacted else FORMAT,
         flags,
         len(body),
@@ -230,19 +230,19 @@ def encode_batch_header(
         nonzero_sectors(body),
     )
     checksum = zlib.crc32(fields)
-    return _BATCH_MAGIC + _CHECKSUM.pack(checksum) + fields, checksum
+    return _BATCH_MAGIC + _CHECKSUM_STRUCT.pack(checksum) + fields, checksum
 
 
 def decode_batch_header(sector: bytes, segment_id: bytes) -> BatchHeader | None:
     """Decode a batch header. Return None if it is invalid or belongs to another segment.
 
     Raises:
-        FormatUnknown: The header's format is unsupported.
+        UnsupportedFormat: The header's format is unsupported.
     """
-    checksum = unseal(_BATCH_MAGIC, _BATCH_FORMATS, sector)
+    checksum = verify_header(_BATCH_MAGIC, _BATCH_FORMATS, sector)
     if checksum is None:
         return None
-    fields = _BATCH.unpack_from(sector, PREFIX)
+    fields = _BATCH_HEADER.unpack_from(sector, FIELDS_OFFSET)
     if fields[3] != segment_id or fields[2] > BODY_BYTES_MAX:
         return None
     ballot = Ballot(*fields[10:12])
@@ -253,22 +253,22 @@ def batch_segment_id(sector: bytes) -> bytes | None:
     """Return the segment ID in a batch header, or None if the header is invalid.
 
     Raises:
-        FormatUnknown: The header's format is unsupported.
+        UnsupportedFormat: The header's format is unsupported.
     """
-    if unseal(_BATCH_MAGIC, _BATCH_FORMATS, sector) is None:
+    if verify_header(_BATCH_MAGIC, _BATCH_FORMATS, sector) is None:
         return None
-    return bytes(_BATCH.unpack_from(sector, PREFIX)[3])
+    return bytes(_BATCH_HEADER.unpack_from(sector, FIELDS_OFFSET)[3])
 
 
 def nonzero_sectors(body: bytes) -> bytes:
     """Return the bitmap of the sectors of ``body`` that are not all zero."""
-    sectors = -(-len(body) // SECTOR)
+    sectors = -(-len(body) // SECTOR_BYTES)
     bits = (1 << sectors) - 1
     # Records rarely contain a whole sector of zeros, so test for that before checking each sector.
     # The last sector may be shorter and needs a separate test.
-    if sectors and (_ZERO_SECTOR in body or not any(body[(sectors - 1) * SECTOR :])):
+    if sectors and (_ZERO_SECTOR in body or not any(body[(sectors - 1) * SECTOR_BYTES :])):
         for index in range(sectors):
-            if is_zero(body[index * SECTOR : (index + 1) * SECTOR]):
+            if is_zero(body[index * SECTOR_BYTES : (index + 1) * SECTOR_BYTES]):
                 bits &= ~(1 << index)
     return bits.to_bytes(BITMAP_BYTES, "little")
 
@@ -278,8 +278,8 @@ def lost_sectors(header: BatchHeader, stored: bytes) -> list[int]:
     bits = int.from_bytes(header.bitmap, "little")
     return [
         index
-        for index in range(-(-header.length // SECTOR))
-        if bits >> index & 1 and is_zero(stored[index * SECTOR : (index + 1) * SECTOR])
+        for index in range(-(-header.length // SECTOR_BYTES))
+        if bits >> index & 1 and is_zero(stored[index * SECTOR_BYTES : (index + 1) * SECTOR_BYTES])
     ]
 
 

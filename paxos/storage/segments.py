@@ -50,7 +50,7 @@ from paxos.storage.base import (
     StorageFull,
 )
 from paxos.storage.batch_body import HighWaterMarks, frame_record
-from paxos.storage.batches import EncodedBatch, StagedBatch, slots_of, usable_bytes
+from paxos.storage.batches import EncodedBatch, StagedBatch, batch_slot_range, usable_bytes
 from paxos.storage.directory import (
     TEMPORARY_SUFFIX,
     create_directory,
@@ -63,19 +63,19 @@ from paxos.storage.recovery import Batch, LogScan, scan_log, segment_location
 from paxos.storage.rollback_detection import LocationHistory
 from paxos.storage.segment_file import SegmentFile, find_segments, segment_name
 from paxos.storage.segment_format import (
-    BLOCK,
+    BLOCK_BYTES,
     BODY_BYTES_MAX,
-    CONTINUES,
+    FLAG_CONTINUATION,
     ID_BYTES,
-    SECTOR,
-    ZEROS,
+    SECTOR_BYTES,
+    ZERO_BLOCK,
     SegmentHeader,
     batch_span,
     encode_batch_header,
     encode_segment_header,
     owner_digest,
 )
-from paxos.storage.snapshot_choice import choose_snapshot, load_result
+from paxos.storage.snapshot_choice import build_load_result, choose_snapshot
 from paxos.storage.snapshots import DISK_FULL_ERRNOS, SnapshotFiles, SnapshotFilesMixin
 
 __all__ = [
@@ -91,7 +91,7 @@ __all__ = [
 SEGMENT_BYTES = 16 * 1024 * 1024
 """The default segment size: quick to preallocate, yet large enough that rollover is rare."""
 
-SEGMENT_BYTES_MIN = 4 * BLOCK
+SEGMENT_BYTES_MIN = 4 * BLOCK_BYTES
 
 SPARE_BYTES = 64 * 1024 * 1024
 """Free space that must remain after a new segment is preallocated.
@@ -99,7 +99,7 @@ SPARE_BYTES = 64 * 1024 * 1024
 This applies only after a write to preallocated space has failed because the disk was full.
 """
 
-_FIRST_SEGMENT_BYTES = 2 * BLOCK
+_FIRST_SEGMENT_BYTES = 2 * BLOCK_BYTES
 """The size of the segment that ``create`` writes. It holds only batch 1."""
 
 
@@ -149,9 +149,9 @@ def open_segments(
         DataDamaged: The identity file is corrupt.
         StorageError: The platform is not supported.
     """
-    if segment_bytes < SEGMENT_BYTES_MIN or segment_bytes % BLOCK:
+    if segment_bytes < SEGMENT_BYTES_MIN or segment_bytes % BLOCK_BYTES:
         raise ValueError(
-            f"segment_bytes must be a multiple of {BLOCK} and at least {SEGMENT_BYTES_MIN}"
+            f"segment_bytes must be a multiple of {BLOCK_BYTES} and at least {SEGMENT_BYTES_MIN}"
         )
     disk = RealDisk() if disk is None else disk
     lock, identity = lock_directory(disk, directory, expected)
@@ -195,23 +195,23 @@ class SegmentStorage(SnapshotFilesMixin):
         self._lock: Lock | None = lock
         self._segment_bytes = segment_bytes
         # Maximum body size of a batch, which never spans two segments.
-        self._capacity = min(BODY_BYTES_MAX, segment_bytes - BLOCK - SECTOR)
+        self._capacity = min(BODY_BYTES_MAX, segment_bytes - BLOCK_BYTES - SECTOR_BYTES)
         # The error that writes raise, or None while the log is writable.
         self._write_error: StorageError | None = StorageError("load the log before appending to it")
         self._reserve_lock = threading.Lock()  # guards the next two fields
-        self._reserved: SegmentFile | None = None
-        self._number = 0  # of the newest published segment
+        self._reserved_segment: SegmentFile | None = None
+        self._newest_segment_number = 0  # of the newest published segment
         self._segment: SegmentFile | None = None  # the current segment
-        self._offset = BLOCK  # of the next batch in the current segment
-        self._must_roll = False  # whether a write to the current segment hit a full disk
+        self._offset = BLOCK_BYTES  # of the next batch in the current segment
+        self._needs_rollover = False  # whether a write to the current segment hit a full disk
         self._spare_bytes = 0  # free space that must remain after reserving a segment
-        # Earlier segments, oldest first. A segment moves to _removable once a durable batch has
-        # recorded its compaction, and reserve() then deletes it.
-        self._closed: deque[_ClosedSegment] = deque()
-        self._removable: deque[_ClosedSegment] = deque()
-        self._compacted: Slot = 0  # the requested compaction point
-        self._compacted_durably: Slot = 0
-        self._oldest = 1  # oldest retained segment, according to the last durable batch
+        # Earlier segments, oldest first. A segment moves to _obsolete_segments once a durable batch
+        # has recorded its compaction, and reserve() then deletes it.
+        self._closed_segments: deque[_ClosedSegment] = deque()
+        self._obsolete_segments: deque[_ClosedSegment] = deque()
+        self._compaction_target: Slot = 0  # the requested compaction point
+        self._durable_compaction_slot: Slot = 0
+        self._oldest_segment = 1  # oldest retained segment, according to the last durable batch
         self._snapshots = SnapshotFiles(disk, directory, owner_digest(identity), self._fail)
         self._high_water = HighWaterMarks()  # includes the staged records
         self._staged: deque[StagedBatch] = deque()
@@ -219,7 +219,7 @@ class SegmentStorage(SnapshotFilesMixin):
         self._sequence = 0
         self._checksum = 0
         self._slots: tuple[Slot, Slot] = (0, 0)
-        self._highest: Slot = 0
+        self._highest_slot: Slot = 0
         self._history = LocationHistory()
         self._headers: Mapping[int, SegmentHeader] = {}  # of the segments found at startup
         self._peer_segments: dict[Voter, int] = {}  # segment of each peer's latest PeerLogRecord
@@ -232,8 +232,8 @@ class SegmentStorage(SnapshotFilesMixin):
     @property
     def disk_bytes(self) -> int:
         """The total size of all segments, including the reserved one, and all snapshots."""
-        active = (self._segment, self._reserved)
-        older = (*self._removable.copy(), *self._closed.copy())
+        active = (self._segment, self._reserved_segment)
+        older = (*self._obsolete_segments.copy(), *self._closed_segments.copy())
         return (
             sum(each.size for each in active if each is not None)
             + sum(each.bytes for each in older)
@@ -243,18 +243,20 @@ class SegmentStorage(SnapshotFilesMixin):
     @property
     def room_bytes(self) -> int:
         """Bytes of records that are guaranteed to fit in one sync without a new allocation."""
-        current, reserved = self._segment, self._reserved
+        current, reserved = self._segment, self._reserved_segment
         if current is None or self._write_error is not None:
             return 0
-        remaining = 0 if self._must_roll else current.size - self._offset
+        remaining = 0 if self._needs_rollover else current.size - self._offset
         if reserved is None:
             return usable_bytes(remaining, 0, self._capacity)
-        return usable_bytes(remaining, reserved.size - BLOCK, self._capacity)
+        return usable_bytes(remaining, reserved.size - BLOCK_BYTES, self._capacity)
 
     @property
     def reserve_due(self) -> bool:
         """Whether ``reserve`` has a segment to preallocate or delete."""
-        return self._write_error is None and (self._reserved is None or bool(self._removable))
+        return self._write_error is None and (
+            self._reserved_segment is None or bool(self._obsolete_segments)
+        )
 
     @property
     def log_end(self) -> LogEnd:
@@ -291,17 +293,17 @@ class SegmentStorage(SnapshotFilesMixin):
             self.snapshots,
             snapshot_errors,
             scan.compacted_through,
-            scan.complete_above,
+            scan.deleted_through,
         )
-        result = load_result(
+        result = build_load_result(
             records,
             snapshot,
             compacted_through,
             (*scan.findings, *snapshot_errors),
-            scan.contents.unknown,
-            scan.end_lost,
+            scan.contents.unknown_ranges,
+            scan.is_tail_corrupt,
         )
-        self._compacted = result.compacted_through
+        self._compaction_target = result.compacted_through
         self.torn = tuple(scan.torn)
         return result, partial(self._finish_load, scan)
 
@@ -312,7 +314,7 @@ class SegmentStorage(SnapshotFilesMixin):
                     self._disk.remove(self._directory / name)
         except OSError as error:
             raise StorageError(f"{self._directory}: cannot be read: {error}") from error
-        if scan.end_lost:
+        if scan.is_tail_corrupt:
             self._write_error = DataDamaged(
                 f"{self._directory}: the end of the log is corrupt, so a promise may be lost; this"
                 " node must never vote again. Replace it with a node that has a new ID"
@@ -323,7 +325,7 @@ class SegmentStorage(SnapshotFilesMixin):
     def begin(self) -> None:
         """Write batch 1 to segment 1. Called only by ``create``."""
         self._write_error = None
-        self._roll(StagedBatch(), _PreviousSegment(0, bytes(ID_BYTES), 0))
+        self._roll_segment(StagedBatch(), _PreviousSegment(0, bytes(ID_BYTES), 0))
 
     def append(self, records: Sequence[Record]) -> None:
         """Stage records for the next ``sync``. Nothing is written yet."""
@@ -331,24 +333,24 @@ class SegmentStorage(SnapshotFilesMixin):
         staged, high_water, capacity = self._staged, self._high_water, self._capacity
         batch = staged[-1] if staged else None
         for record in records:
-            framed = frame_record(record)
+            framed_record = frame_record(record)
             slot = high_water.update(record)
-            if batch is None or batch.flags or batch.size + len(framed) > capacity:
-                if len(framed) > capacity:
-                    self._stage_pieces(framed, slot)
+            if batch is None or batch.flags or batch.size + len(framed_record) > capacity:
+                if len(framed_record) > capacity:
+                    self._stage_fragments(framed_record, slot)
                     batch = None
                     continue
                 batch = StagedBatch()
                 staged.append(batch)
-            batch.add(framed, slot, high_water)
+            batch.add(framed_record, slot, high_water)
             if type(record) is PeerLogRecord:
                 batch.peers.add(record.peer)
 
-    def _stage_pieces(self, framed: bytes, slot: Slot) -> None:
+    def _stage_fragments(self, framed_record: bytes, slot: Slot) -> None:
         """Split a record that exceeds the batch capacity across dedicated batches."""
-        for start in range(0, len(framed), self._capacity):
-            piece = StagedBatch(CONTINUES if start else 0)
-            piece.add(framed[start : start + self._capacity], slot, self._high_water)
+        for start in range(0, len(framed_record), self._capacity):
+            piece = StagedBatch(FLAG_CONTINUATION if start else 0)
+            piece.add(framed_record[start : start + self._capacity], slot, self._high_water)
             self._staged.append(piece)
 
     def sync(self) -> None:
@@ -360,7 +362,7 @@ class SegmentStorage(SnapshotFilesMixin):
         """
         self._require_usable()
         staged = self._staged
-        if not staged and self._compacted > self._compacted_durably:
+        if not staged and self._compaction_target > self._durable_compaction_slot:
             staged.append(self._empty_batch())
         while staged:
             self._write(staged[0])
@@ -386,20 +388,20 @@ class SegmentStorage(SnapshotFilesMixin):
         """
         with self._reserve_lock:
             self._require_usable()
-            self._remove()
-            if self._reserved is None:
-                self._reserved = self._preallocate()
+            self._delete_obsolete_segments()
+            if self._reserved_segment is None:
+                self._reserved_segment = self._preallocate()
 
-    def _remove(self) -> None:
-        while self._removable:
-            name = segment_name(self._removable[0].number)
+    def _delete_obsolete_segments(self) -> None:
+        while self._obsolete_segments:
+            name = segment_name(self._obsolete_segments[0].number)
             try:
                 self._disk.remove(self._directory / name)
             except FileNotFoundError:
                 pass  # already deleted, which is allowed for a compacted segment
             except OSError as error:
                 self._fail(f"removing {name}", error)
-            self._removable.popleft()
+            self._obsolete_segments.popleft()
 
     def compact(self, through: Slot) -> None:
         """Make the next batch record that slots at or below ``through`` are compacted.
@@ -408,16 +410,16 @@ class SegmentStorage(SnapshotFilesMixin):
         the segments that hold only compacted slots.
         """
         self._require_usable()
-        self._compacted = max(self._compacted, through)
+        self._compaction_target = max(self._compaction_target, through)
 
     def close(self) -> None:
         """Unlock the directory. A reserved segment is deleted at the next startup."""
         with self._reserve_lock:
             self._write_error = StorageError(f"{self._directory}: this log is closed")
-            for segment in (self._segment, self._reserved):
+            for segment in (self._segment, self._reserved_segment):
                 if segment is not None:
                     segment.close()
-            self._segment = self._reserved = None
+            self._segment = self._reserved_segment = None
             if self._lock is not None:
                 self._lock.release()
                 self._lock = None
@@ -446,10 +448,12 @@ class SegmentStorage(SnapshotFilesMixin):
                 f" ({'; '.join(scan.findings) or 'there are no segments'}); replace the node"
                 " with one that has a new ID"
             )
-        self._number = segments[-1].number
-        self._oldest = scan.oldest_segment
-        self._removable.extend(_ClosedSegment(each.number, each.size, 0) for each in scan.obsolete)
-        self._closed.extend(
+        self._newest_segment_number = segments[-1].number
+        self._oldest_segment = scan.oldest_segment
+        self._obsolete_segments.extend(
+            _ClosedSegment(each.number, each.size, 0) for each in scan.obsolete
+        )
+        self._closed_segments.extend(
             _ClosedSegment(each.number, each.bytes, each.highest) for each in scan.segments
         )
         self._history, self._headers = scan.history, scan.headers
@@ -460,7 +464,7 @@ class SegmentStorage(SnapshotFilesMixin):
     def _rewrite_last_batch(self, scan: LogScan) -> None:
         """Start this run's first segment with a copy of the last valid batch."""
         last, segment_header = scan.last, scan.last_header
-        # The newest segment's first batch is valid; otherwise end_lost would be set.
+        # The newest segment's first batch is valid; otherwise is_tail_corrupt would be set.
         ensure(last is not None and segment_header is not None, "the log has no last batch")
         assert last is not None
         assert segment_header is not None
@@ -469,7 +473,7 @@ class SegmentStorage(SnapshotFilesMixin):
         rewrite = StagedBatch(header.flags)
         rewrite.parts.append(bytes(last.body))
         rewrite.size = header.length
-        rewrite.slots = slots_of(last)
+        rewrite.slots = batch_slot_range(last)
         rewrite.highest = header.highest
         rewrite.promised = header.promised
         rewrite.issued = Ballot(header.issued_round, self.identity.node)
@@ -478,13 +482,15 @@ class SegmentStorage(SnapshotFilesMixin):
         self._checksum = header.previous_checksum
         self._slots = (header.previous_lowest, header.previous_highest)
         # The last batch may exceed the currently configured segment size.
-        size = max(self._segment_bytes, BLOCK + header.span)
+        size = max(self._segment_bytes, BLOCK_BYTES + header.span)
         self._write_error = None
-        self._reserved = self._preallocate(size)
-        self._roll(rewrite, _PreviousSegment(segment_header.number, segment_header.id, last.offset))
-        self._truncate_previous(last)
+        self._reserved_segment = self._preallocate(size)
+        self._roll_segment(
+            rewrite, _PreviousSegment(segment_header.number, segment_header.id, last.offset)
+        )
+        self._truncate_previous_segment(last)
 
-    def _truncate_previous(self, last: Batch) -> None:
+    def _truncate_previous_segment(self, last: Batch) -> None:
         """Truncate the unused tail of the previous segment to free disk space."""
         path = self._directory / segment_name(last.number)
         try:
@@ -493,7 +499,7 @@ class SegmentStorage(SnapshotFilesMixin):
             if error.errno in DISK_FULL_ERRNOS:
                 return  # the file keeps its size
             self._fail("truncating the previous run's segment", error)
-        for closed in (self._closed, self._removable):
+        for closed in (self._closed_segments, self._obsolete_segments):
             if closed and closed[-1].number == last.number:
                 closed[-1] = closed[-1]._replace(bytes=last.offset)
 
@@ -506,13 +512,13 @@ class SegmentStorage(SnapshotFilesMixin):
                 self._spare_bytes + size
             ):
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-            return SegmentFile(self._disk, self._directory, self._number + 1, size)
+            return SegmentFile(self._disk, self._directory, self._newest_segment_number + 1, size)
         except OSError as error:
             if error.errno not in DISK_FULL_ERRNOS:
                 self._fail("reserving a segment", error)
-            raise self._full_error(size) from error
+            raise self._disk_full_error(size) from error
 
-    def _full_error(self, size: int) -> StorageFull:
+    def _disk_full_error(self, size: int) -> StorageFull:
         spare = (f" plus {self._spare_bytes} spare bytes") if self._spare_bytes else ""
         return StorageFull(
             f"{self._directory}: not enough disk space for a segment of {size} bytes{spare}; free"
@@ -522,25 +528,25 @@ class SegmentStorage(SnapshotFilesMixin):
     def _write(self, batch: StagedBatch) -> None:
         segment, offset = self._segment, self._offset
         assert segment is not None  # the log is loaded
-        if not self._must_roll and offset + batch_span(batch.size) <= segment.size:
+        if not self._needs_rollover and offset + batch_span(batch.size) <= segment.size:
             encoded = self._encode(batch, segment)
             try:
                 segment.put(encoded.buffers, encoded.length, offset)
             except OSError as error:
                 if error.errno not in DISK_FULL_ERRNOS:
                     self._fail(f"writing a batch to {segment_name(segment.number)}", error)
-                self._must_roll, self._spare_bytes = True, SPARE_BYTES
+                self._needs_rollover, self._spare_bytes = True, SPARE_BYTES
             else:
-                self._advance(batch, encoded)
+                self._commit_batch(batch, encoded)
                 return
-        self._roll(batch, _PreviousSegment(segment.number, segment.id, offset))
+        self._roll_segment(batch, _PreviousSegment(segment.number, segment.id, offset))
 
     def _encode(self, batch: StagedBatch, segment: SegmentFile) -> EncodedBatch:
-        compacted = self._compacted
-        oldest = self._oldest
+        compacted = self._compaction_target
+        oldest = self._oldest_segment
         if compacted:
             # The oldest closed segment that may still be needed, or else the current one.
-            needed = (each.number for each in self._closed if each.highest > compacted)
+            needed = (each.number for each in self._closed_segments if each.highest > compacted)
             current = segment if self._segment is None else self._segment
             oldest = min([next(needed, current.number), *self._peer_segments.values()])
         body = b"".join(batch.parts)
@@ -558,65 +564,67 @@ class SegmentStorage(SnapshotFilesMixin):
             oldest_segment=oldest,
         )
         length = batch_span(len(body))
-        buffers = [header, body, ZEROS[: length - SECTOR - len(body)]]
+        buffers = [header, body, ZERO_BLOCK[: length - SECTOR_BYTES - len(body)]]
         return EncodedBatch(buffers, length, checksum, compacted, oldest)
 
-    def _advance(self, batch: StagedBatch, encoded: EncodedBatch) -> None:
+    def _commit_batch(self, batch: StagedBatch, encoded: EncodedBatch) -> None:
         """Update the log's state after a batch has become durable."""
         self._offset += encoded.length
         self._sequence += 1
         self._checksum = encoded.checksum
         self._slots = batch.slots
-        self._highest = batch.highest
-        self._compacted_durably = encoded.compacted_through
-        self._oldest = encoded.oldest_segment
+        self._highest_slot = batch.highest
+        self._durable_compaction_slot = encoded.compacted_through
+        self._oldest_segment = encoded.oldest_segment
         if batch.peers:
             assert self._segment is not None  # the batch was just written to it
             self._peer_segments |= dict.fromkeys(batch.peers, self._segment.number)
-        while self._closed and self._closed[0].number < encoded.oldest_segment:
-            self._removable.append(self._closed.popleft())
+        while self._closed_segments and self._closed_segments[0].number < encoded.oldest_segment:
+            self._obsolete_segments.append(self._closed_segments.popleft())
 
-    def _roll(self, batch: StagedBatch, previous: _PreviousSegment) -> None:
+    def _roll_segment(self, batch: StagedBatch, previous: _PreviousSegment) -> None:
         """Roll over to a new segment that starts with ``batch``."""
-        segment = self._take_reserved()
+        segment = self._take_reserved_segment()
         header = SegmentHeader(
             segment.number, segment.id, segment.size, *previous, owner_digest(self.identity)
         )
         encoded = self._encode(batch, segment)
         buffers, length = encoded.buffers, encoded.length
         try:
-            segment.put([encode_segment_header(header), *buffers], BLOCK + length, 0)
+            segment.put([encode_segment_header(header), *buffers], BLOCK_BYTES + length, 0)
             # Publish last: recovery treats a named segment without a first batch as corrupt.
             segment.publish()
         except OSError as error:
             if error.errno in DISK_FULL_ERRNOS and not segment.is_published:
-                self._discard_unpublished(segment)
-                raise self._full_error(segment.size) from error
+                self._discard_temp_segment(segment)
+                raise self._disk_full_error(segment.size) from error
             segment.close()
             self._fail(f"starting {segment_name(segment.number)}", error)
         if self._segment is not None:
             old_segment = self._segment
-            self._closed.append(
-                _ClosedSegment(old_segment.number, self._mark_end(old_segment), self._highest)
+            self._closed_segments.append(
+                _ClosedSegment(
+                    old_segment.number, self._seal_segment(old_segment), self._highest_slot
+                )
             )
             old_segment.close()
         self._segment = segment
-        self._offset = BLOCK
-        self._must_roll = False
+        self._offset = BLOCK_BYTES
+        self._needs_rollover = False
         self._history.add(segment_location(header, self._sequence + 1, self._headers))
-        self._advance(batch, encoded)
+        self._commit_batch(batch, encoded)
 
-    def _discard_unpublished(self, segment: SegmentFile) -> None:
+    def _discard_temp_segment(self, segment: SegmentFile) -> None:
         """Delete a segment whose first write hit a full disk, and any segment reserved after it."""
         self._spare_bytes = SPARE_BYTES
         with self._reserve_lock:
             segment.discard()
-            if self._reserved is not None:
-                self._reserved.discard()
-                self._reserved = None
-            self._number = segment.number - 1
+            if self._reserved_segment is not None:
+                self._reserved_segment.discard()
+                self._reserved_segment = None
+            self._newest_segment_number = segment.number - 1
 
-    def _mark_end(self, old_segment: SegmentFile) -> int:
+    def _seal_segment(self, old_segment: SegmentFile) -> int:
         """Mark a segment as closed by changing its size. Return the new size.
 
         The next segment is already published. If that file is ever lost, the changed size shows
@@ -631,9 +639,11 @@ class SegmentStorage(SnapshotFilesMixin):
             self._fail(f"closing {segment_name(old_segment.number)}", error)
         return size
 
-    def _take_reserved(self) -> SegmentFile:
+    def _take_reserved_segment(self) -> SegmentFile:
         with self._reserve_lock:
-            segment = self._preallocate() if self._reserved is None else self._reserved
-            self._reserved = None
-            self._number = segment.number
+            segment = (
+                self._preallocate() if self._reserved_segment is None else self._reserved_segment
+            )
+            self._reserved_segment = None
+            self._newest_segment_number = segment.number
             return segment

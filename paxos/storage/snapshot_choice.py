@@ -13,7 +13,7 @@ from paxos.core.consensus.records import Record, replay
 from paxos.core.ids import Slot
 from paxos.core.messages import SnapshotName
 from paxos.storage.base import Damage, Loaded
-from paxos.storage.batch_body import uncompacted
+from paxos.storage.batch_body import drop_compacted_records
 
 
 def choose_snapshot(
@@ -21,7 +21,7 @@ def choose_snapshot(
     snapshots: Sequence[SnapshotName],
     snapshot_errors: Sequence[str],
     compacted_through: Slot,
-    complete_above: Slot,
+    deleted_through: Slot,
 ) -> tuple[SnapshotName | None, Slot]:
     """Return the snapshot to restore and the effective compaction point.
 
@@ -35,7 +35,7 @@ def choose_snapshot(
         snapshots: The valid snapshots, oldest first.
         snapshot_errors: Descriptions of the corrupt snapshots.
         compacted_through: The log's recorded compaction point.
-        complete_above: No record of a slot above this one has been deleted yet.
+        deleted_through: No record of a slot above this one has been deleted yet.
     """
     if snapshots and snapshots[-1].through >= compacted_through:
         return snapshots[-1], compacted_through
@@ -44,19 +44,19 @@ def choose_snapshot(
         for snapshot in (*reversed(snapshots), None):
             through = 0 if snapshot is None else snapshot.through
             missing = range(through + 1, compacted_through + 1)
-            if through >= complete_above and all(
+            if through >= deleted_through and all(
                 slot in entries and entries[slot].decided for slot in missing
             ):
                 return snapshot, through
     return None, compacted_through
 
 
-def load_result(
+def build_load_result(
     records: Sequence[Record],
     snapshot: SnapshotName | None,
     compacted_through: Slot,
     findings: Sequence[str],
-    unknown: Callable[[Slot], tuple[tuple[Slot, Slot], ...]],
+    get_unknown_ranges: Callable[[Slot], tuple[tuple[Slot, Slot], ...]],
     hides_promise: bool,
 ) -> Loaded:
     """Build the result of ``load``.
@@ -70,15 +70,15 @@ def load_result(
         snapshot: The snapshot chosen by ``choose_snapshot``.
         compacted_through: The compaction point chosen by ``choose_snapshot``.
         findings: Descriptions of any corruption.
-        unknown: Returns the ranges of lost slots above a given slot.
+        get_unknown_ranges: Returns the ranges of lost slots above a given slot.
         hides_promise: Whether a promise may be lost.
     """
     damage = None
     if findings:
-        lost = unknown(compacted_through)
+        lost = get_unknown_ranges(compacted_through)
         if snapshot is not None and lost and lost[0][0] <= snapshot.through:
             compacted_through = snapshot.through
-            lost = unknown(compacted_through)
+            lost = get_unknown_ranges(compacted_through)
         damage = Damage(lost, hides_promise, tuple(findings))
-    kept = uncompacted(records, compacted_through) if compacted_through else records
+    kept = drop_compacted_records(records, compacted_through) if compacted_through else records
     return Loaded(kept, damage, snapshot, compacted_through)

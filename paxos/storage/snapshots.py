@@ -25,20 +25,27 @@ from typing import NamedTuple, NoReturn
 
 from paxos.core.ids import Slot
 from paxos.core.messages import SnapshotName
-from paxos.core.serving.snapshots.compaction import SNAPSHOTS_KEPT
+from paxos.core.serving.snapshots.compaction import SNAPSHOT_RETENTION_COUNT
 from paxos.storage.base import DataDamaged, StorageError, StorageFull
 from paxos.storage.directory import TEMPORARY_SUFFIX
 from paxos.storage.disk import Disk, File, ReadableDisk
-from paxos.storage.segment_format import BLOCK, ID_BYTES, PREFIX, FormatUnknown, seal, unseal
+from paxos.storage.segment_format import (
+    BLOCK_BYTES,
+    FIELDS_OFFSET,
+    ID_BYTES,
+    UnsupportedFormat,
+    encode_header_block,
+    verify_header,
+)
 
-SNAPSHOT_BLOCK = 64 * 1024
-PAYLOAD_BYTES = SNAPSHOT_BLOCK - 4
+SNAPSHOT_BLOCK_BYTES = 64 * 1024
+PAYLOAD_BYTES = SNAPSHOT_BLOCK_BYTES - 4
 """Bytes of snapshot data in one block."""
 
-PIECE_BYTES = 16 * PAYLOAD_BYTES
+IO_CHUNK_BYTES = 16 * PAYLOAD_BYTES
 """Bytes written or verified at a time."""
 
-SYNC_BYTES = 8 * PIECE_BYTES
+FSYNC_INTERVAL_BYTES = 8 * IO_CHUNK_BYTES
 """Bytes written between fsyncs of a snapshot file.
 
 The value is small so that these fsyncs do not delay writes to the log for long.
@@ -48,10 +55,10 @@ DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 _MAGIC = b"MPXN"
 _HEADER = struct.Struct(">H16sQQ16s16s")
-_FORMAT = 1
-_CHECKSUM = struct.Struct(">I")
-_NUMBER = struct.Struct(">Q")
-_NAME = re.compile(r"snapshot-(\d{19})-(\d{1,19})-([0-9a-f]{32})\.snap")
+_FORMAT_VERSION = 1
+_CHECKSUM_STRUCT = struct.Struct(">I")
+_BLOCK_NUMBER_STRUCT = struct.Struct(">Q")
+_FILE_NAME_PATTERN = re.compile(r"snapshot-(\d{19})-(\d{1,19})-([0-9a-f]{32})\.snap")
 
 
 class SnapshotCorrupt(Exception):
@@ -72,7 +79,7 @@ def snapshot_file_name(name: SnapshotName) -> str:
 
 def snapshot_name(file_name: str) -> SnapshotName | None:
     """Parse a snapshot file name. Return None for any other name."""
-    match = _NAME.fullmatch(file_name)
+    match = _FILE_NAME_PATTERN.fullmatch(file_name)
     if match is None:
         return None
     return SnapshotName(int(match[1]), int(match[2]), bytes.fromhex(match[3]))
@@ -80,11 +87,11 @@ def snapshot_name(file_name: str) -> SnapshotName | None:
 
 def file_bytes(size: int) -> int:
     """Return the file size of a snapshot with ``size`` bytes of data."""
-    return BLOCK + size + _CHECKSUM.size * -(-size // PAYLOAD_BYTES)
+    return BLOCK_BYTES + size + _CHECKSUM_STRUCT.size * -(-size // PAYLOAD_BYTES)
 
 
 def _checksum(id_: bytes, number: int, payload: bytes | memoryview) -> int:
-    return zlib.crc32(payload, zlib.crc32(id_ + _NUMBER.pack(number)))
+    return zlib.crc32(payload, zlib.crc32(id_ + _BLOCK_NUMBER_STRUCT.pack(number)))
 
 
 def read_header(disk: ReadableDisk, directory: Path, name: SnapshotName, owner: bytes) -> bytes:
@@ -97,14 +104,14 @@ def read_header(disk: ReadableDisk, directory: Path, name: SnapshotName, owner: 
     """
     file_name = snapshot_file_name(name)
     path = directory / file_name
-    head = disk.read(path, 0, BLOCK)
+    head = disk.read(path, 0, BLOCK_BYTES)
     try:
-        checksum = unseal(_MAGIC, (_FORMAT,), head)
-    except FormatUnknown as error:
+        checksum = verify_header(_MAGIC, (_FORMAT_VERSION,), head)
+    except UnsupportedFormat as error:
         raise StorageError(f"{file_name}: {error}") from None
     if checksum is None:
         raise SnapshotCorrupt(f"{file_name}: the snapshot's header is corrupt")
-    _, id_, *name_fields, file_owner = _HEADER.unpack_from(head, PREFIX)
+    _, id_, *name_fields, file_owner = _HEADER.unpack_from(head, FIELDS_OFFSET)
     if file_owner != owner:
         raise SnapshotCorrupt(f"{file_name}: the snapshot belongs to another directory")
     if SnapshotName(*name_fields) != name:
@@ -130,26 +137,29 @@ def read_range(
     first, last = offset // PAYLOAD_BYTES, -(-end // PAYLOAD_BYTES)
     file_name = snapshot_file_name(name)
     stored = disk.read(
-        directory / file_name, BLOCK + first * SNAPSHOT_BLOCK, (last - first) * SNAPSHOT_BLOCK
+        directory / file_name,
+        BLOCK_BYTES + first * SNAPSHOT_BLOCK_BYTES,
+        (last - first) * SNAPSHOT_BLOCK_BYTES,
     )
     view, parts = memoryview(stored), []
     for number in range(first, last):
         start = number * PAYLOAD_BYTES
         length = min(PAYLOAD_BYTES, name.size - start)
-        position = (number - first) * SNAPSHOT_BLOCK
+        position = (number - first) * SNAPSHOT_BLOCK_BYTES
         payload = view[position + 4 : position + 4 + length]
-        if len(payload) < length or _CHECKSUM.unpack_from(stored, position)[0] != _checksum(
+        if len(payload) < length or _CHECKSUM_STRUCT.unpack_from(stored, position)[0] != _checksum(
             id_, number, payload
         ):
             raise SnapshotCorrupt(
-                f"{file_name}: offset {BLOCK + number * SNAPSHOT_BLOCK}: bytes {start} to"
+                f"{file_name}: offset {BLOCK_BYTES + number * SNAPSHOT_BLOCK_BYTES}: bytes"
+                f" {start} to"
                 f" {start + length} of the snapshot are corrupt"
             )
         parts.append(payload[max(0, offset - start) : end - start])
     return b"".join(parts)
 
 
-def read_pieces(
+def read_chunks(
     disk: ReadableDisk, directory: Path, name: SnapshotName, owner: bytes
 ) -> Iterator[bytes]:
     """Yield a snapshot's data in verified chunks, then verify its overall digest.
@@ -161,8 +171,8 @@ def read_pieces(
     """
     id_ = read_header(disk, directory, name, owner)
     digest = hashlib.blake2b(digest_size=16)
-    for offset in range(0, name.size, PIECE_BYTES):
-        piece = read_range(disk, directory, name, id_, offset, PIECE_BYTES)
+    for offset in range(0, name.size, IO_CHUNK_BYTES):
+        piece = read_range(disk, directory, name, id_, offset, IO_CHUNK_BYTES)
         digest.update(piece)
         yield piece
     if digest.digest() != name.digest:
@@ -212,14 +222,14 @@ def find_snapshots(
     files = [(name, each) for each in disk.names(directory) if (name := snapshot_name(each))]
     for name, file_name in sorted(files, reverse=True):
         size += disk.size(directory / file_name)
-        if len(valid) == SNAPSHOTS_KEPT:
+        if len(valid) == SNAPSHOT_RETENTION_COUNT:
             obsolete.add(file_name)
             continue
         try:
             id_ = read_header(disk, directory, name, owner)
             if verify and not valid:
-                for offset in range(0, name.size, PIECE_BYTES):
-                    read_range(disk, directory, name, id_, offset, PIECE_BYTES)
+                for offset in range(0, name.size, IO_CHUNK_BYTES):
+                    read_range(disk, directory, name, id_, offset, IO_CHUNK_BYTES)
         except SnapshotCorrupt as error:
             findings.append(str(error))
             obsolete.add(file_name)
@@ -252,21 +262,21 @@ class SnapshotFiles:
         self._owner = owner
         self._fail = fail
         self._lock = threading.Lock()  # guards the fields below
-        self._valid: list[StoredSnapshot] = []  # oldest first
-        self._obsolete: set[str] = set()  # names of corrupt or obsolete files
+        self._valid_snapshots: list[StoredSnapshot] = []  # oldest first
+        self._obsolete_files: set[str] = set()  # names of corrupt or obsolete files
         self._temporary_count = 0
-        self._bytes = 0  # total size, including unfinished files
+        self._disk_bytes = 0  # total size, including unfinished files
 
     @property
     def names(self) -> tuple[SnapshotName, ...]:
         """The durable snapshots that are not known to be corrupt, oldest first."""
         with self._lock:
-            return tuple(each.name for each in self._valid)
+            return tuple(each.name for each in self._valid_snapshots)
 
     @property
     def disk_bytes(self) -> int:
         """The total size of all snapshot files, including unfinished ones."""
-        return self._bytes
+        return self._disk_bytes
 
     def find(self) -> list[str]:
         """Scan the directory at startup. Return one line per corrupt snapshot.
@@ -275,9 +285,9 @@ class SnapshotFiles:
             StorageError: A file is in the format of another version.
         """
         scan = find_snapshots(self._disk, self._directory, self._owner)
-        self._valid = scan.valid
-        self._obsolete = scan.obsolete
-        self._bytes = scan.bytes
+        self._valid_snapshots = scan.valid
+        self._obsolete_files = scan.obsolete
+        self._disk_bytes = scan.bytes
         return scan.findings
 
     def read(self, name: SnapshotName, offset: int, length: int) -> bytes:
@@ -288,7 +298,7 @@ class SnapshotFiles:
             DataDamaged: The requested bytes are corrupt.
         """
         with self._lock:
-            stored = next((each for each in self._valid if each.name == name), None)
+            stored = next((each for each in self._valid_snapshots if each.name == name), None)
         if stored is None:
             raise LookupError(f"{self._directory}: there is no snapshot {name}")
         try:
@@ -304,9 +314,11 @@ class SnapshotFiles:
     def mark_corrupt(self, name: SnapshotName) -> None:
         """Mark a snapshot as corrupt. Its file is deleted when the next snapshot is published."""
         with self._lock:
-            if any(each.name == name for each in self._valid):
-                self._valid = [each for each in self._valid if each.name != name]
-                self._obsolete.add(snapshot_file_name(name))
+            if any(each.name == name for each in self._valid_snapshots):
+                self._valid_snapshots = [
+                    each for each in self._valid_snapshots if each.name != name
+                ]
+                self._obsolete_files.add(snapshot_file_name(name))
 
     def begin(self, through: Slot) -> SnapshotFile:
         """Start writing a snapshot.
@@ -324,10 +336,10 @@ class SnapshotFiles:
         try:
             file = self._disk.create(temporary)
         except OSError as error:
-            self.raise_for("starting a snapshot", error)
+            self.raise_storage_error("starting a snapshot", error)
         return SnapshotFile(self, file, temporary, through)
 
-    def raise_for(self, operation: str, error: OSError) -> NoReturn:
+    def raise_storage_error(self, operation: str, error: OSError) -> NoReturn:
         """Raise the storage error that corresponds to an ``OSError`` from writing a snapshot."""
         if error.errno in DISK_FULL_ERRNOS:
             raise StorageFull(
@@ -341,9 +353,9 @@ class SnapshotFiles:
     def adjust_size(self, delta: int) -> None:
         """Adjust the total size when an unfinished file grows or is deleted."""
         with self._lock:
-            self._bytes += delta
+            self._disk_bytes += delta
 
-    def remove_temporary(self, temporary: Path) -> None:
+    def remove_temp_file(self, temporary: Path) -> None:
         """Delete an unfinished file. If that fails, it is deleted at the next startup."""
         try:
             self._disk.remove(temporary)
@@ -352,30 +364,32 @@ class SnapshotFiles:
 
     def header(self, name: SnapshotName, id_: bytes) -> bytes:
         """Return the first block of a file."""
-        return seal(_MAGIC, _HEADER.pack(_FORMAT, id_, *name, self._owner))
+        return encode_header_block(_MAGIC, _HEADER.pack(_FORMAT_VERSION, id_, *name, self._owner))
 
     def publish(self, temporary: Path, name: SnapshotName, id_: bytes) -> None:
         """Durably rename a synced file to its final name, then delete obsolete snapshots."""
         path = self._directory / snapshot_file_name(name)
         with self._lock:
-            exists = path.name in self._obsolete or any(each.name == name for each in self._valid)
-            replaced = self._disk.size(path) if exists else 0
+            exists = path.name in self._obsolete_files or any(
+                each.name == name for each in self._valid_snapshots
+            )
+            replaced_bytes = self._disk.size(path) if exists else 0
             self._disk.rename(temporary, path)
             self._disk.sync_directory(self._directory)
-            self._bytes -= replaced
-            others = [each for each in self._valid if each.name != name]
+            self._disk_bytes -= replaced_bytes
+            others = [each for each in self._valid_snapshots if each.name != name]
             index = sum(each.name.through <= name.through for each in others)
             others.insert(index, StoredSnapshot(name, id_))
-            self._valid = others[-SNAPSHOTS_KEPT:]
-            self._obsolete.discard(path.name)
-            self._obsolete.update(
-                snapshot_file_name(each.name) for each in others[:-SNAPSHOTS_KEPT]
+            self._valid_snapshots = others[-SNAPSHOT_RETENTION_COUNT:]
+            self._obsolete_files.discard(path.name)
+            self._obsolete_files.update(
+                snapshot_file_name(each.name) for each in others[:-SNAPSHOT_RETENTION_COUNT]
             )
-            for file_name in sorted(self._obsolete):
+            for file_name in sorted(self._obsolete_files):
                 self._remove(self._directory / file_name)
-            if self._obsolete:
+            if self._obsolete_files:
                 self._disk.sync_directory(self._directory)
-            self._obsolete.clear()
+            self._obsolete_files.clear()
 
     def _remove(self, path: Path) -> None:
         try:
@@ -383,7 +397,7 @@ class SnapshotFiles:
             self._disk.remove(path)
         except FileNotFoundError:
             return
-        self._bytes -= size
+        self._disk_bytes -= size
 
 
 class SnapshotFile:
@@ -392,15 +406,15 @@ class SnapshotFile:
     def __init__(self, files: SnapshotFiles, file: File, temporary: Path, through: Slot) -> None:
         self._files = files
         self._file: File | None = file
-        self._temporary = temporary
-        self._through = through
+        self._temp_path = temporary
+        self._last_slot = through
         self._id = files.random_bytes(ID_BYTES)
         self._digest = hashlib.blake2b(digest_size=16)
         self._size = 0
         self._buffer = bytearray()  # buffered data that is not yet written
         self._blocks = 0  # number of blocks written
-        self._offset = BLOCK  # of the next block
-        self._unsynced = 0
+        self._offset = BLOCK_BYTES  # of the next block
+        self._unsynced_bytes = 0
 
     @property
     def size(self) -> int:
@@ -424,13 +438,13 @@ class SnapshotFile:
         self._size += len(data)
         self._buffer += data
         try:
-            while len(self._buffer) >= PIECE_BYTES:
-                self._write_blocks(file, PIECE_BYTES)
-                if self._unsynced >= SYNC_BYTES:
+            while len(self._buffer) >= IO_CHUNK_BYTES:
+                self._write_blocks(file, IO_CHUNK_BYTES)
+                if self._unsynced_bytes >= FSYNC_INTERVAL_BYTES:
                     file.sync()
-                    self._unsynced = 0
+                    self._unsynced_bytes = 0
         except OSError as error:
-            self._files.raise_for("writing a snapshot", error)
+            self._files.raise_storage_error("writing a snapshot", error)
 
     def finish(self) -> SnapshotName:
         """Make the snapshot durable and publish it.
@@ -440,15 +454,15 @@ class SnapshotFile:
             StorageFailed: The disk failed.
         """
         file = self._open_file()
-        name = SnapshotName(self._through, self._size, self.digest)
+        name = SnapshotName(self._last_slot, self._size, self.digest)
         try:
             self._write_blocks(file, len(self._buffer))
-            self._put(file, [self._files.header(name, self._id)], 0)
-            self._files.adjust_size(BLOCK)
+            self._write_all(file, [self._files.header(name, self._id)], 0)
+            self._files.adjust_size(BLOCK_BYTES)
             file.sync()
-            self._files.publish(self._temporary, name, self._id)
+            self._files.publish(self._temp_path, name, self._id)
         except OSError as error:
-            self._files.raise_for("finishing a snapshot", error)
+            self._files.raise_storage_error("finishing a snapshot", error)
         file.close()
         self._file = None
         return name
@@ -458,8 +472,8 @@ class SnapshotFile:
         if self._file is not None:
             self._file.close()
             self._file = None
-            self._files.remove_temporary(self._temporary)
-            self._files.adjust_size(BLOCK - self._offset)
+            self._files.remove_temp_file(self._temp_path)
+            self._files.adjust_size(BLOCK_BYTES - self._offset)
 
     def _open_file(self) -> File:
         if self._file is None:
@@ -471,18 +485,18 @@ class SnapshotFile:
         buffers: list[bytes] = []
         for start in range(0, length, PAYLOAD_BYTES):
             payload = bytes(view[start : min(start + PAYLOAD_BYTES, length)])
-            buffers += [_CHECKSUM.pack(_checksum(self._id, self._blocks, payload)), payload]
+            buffers += [_CHECKSUM_STRUCT.pack(_checksum(self._id, self._blocks, payload)), payload]
             self._blocks += 1
         view.release()
         del self._buffer[:length]
         if buffers:
-            written = self._put(file, buffers, self._offset)
+            written = self._write_all(file, buffers, self._offset)
             self._offset += written
-            self._unsynced += written
+            self._unsynced_bytes += written
             self._files.adjust_size(written)
 
     @staticmethod
-    def _put(file: File, buffers: list[bytes], offset: int) -> int:
+    def _write_all(file: File, buffers: list[bytes], offset: int) -> int:
         length = sum(map(len, buffers))
         written = file.write(buffers, offset)
         if written < length:

@@ -50,7 +50,7 @@ from paxos.storage.base import (
 from paxos.storage.batch_body import HighWaterMarks, frame_record, read_records
 from paxos.storage.directory import (
     DATABASE_NAME,
-    LOG_NAME,
+    SQLITE_WAL_NAME,
     TEMPORARY_SUFFIX,
     create_directory,
     lock_directory,
@@ -58,7 +58,7 @@ from paxos.storage.directory import (
 )
 from paxos.storage.disk import Disk, Lock, RealDisk
 from paxos.storage.segment_format import owner_digest
-from paxos.storage.snapshot_choice import choose_snapshot, load_result
+from paxos.storage.snapshot_choice import build_load_result, choose_snapshot
 from paxos.storage.snapshots import SnapshotFiles, SnapshotFilesMixin
 
 __all__ = ["DATABASE_NAME", "SPARE_BYTES", "SqliteStorage", "create", "open_sqlite"]
@@ -82,7 +82,7 @@ FORMAT_RUNNING = 5
 The tables are the same as in ``FORMAT_CLOSED``, but SQLite's write-ahead log file must exist.
 """
 
-REMOVED_ROWS_MAX = 256
+DELETES_PER_SYNC_MAX = 256
 """Maximum number of batches deleted per sync, to keep each sync short."""
 
 SPARE_BYTES = 64 * 1024 * 1024
@@ -96,10 +96,10 @@ _APPLICATION_ID = 0x4D50584C
 _CHECKPOINT_PAGES = 4000
 _LOCATION_ID_BYTES = 4
 _CHAIN_PREFIX = struct.Struct(">QI")
-_SUMMARY = struct.Struct(">QIQQQQQQ")
+_SUMMARY_STRUCT = struct.Struct(">QIQQQQQQ")
 
 
-class _Row(NamedTuple):
+class _BatchRow(NamedTuple):
     """The metadata of a stored batch, or of the last deleted batch.
 
     ``highest`` is the highest slot in this batch or any earlier one.
@@ -173,11 +173,11 @@ def _free_bytes(directory: Path) -> int:
     return shutil.disk_usage(directory).free
 
 
-def _is_full(error: Exception) -> bool:
+def _is_disk_full_error(error: Exception) -> bool:
     return getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
 
 
-def _format_of(record: Record) -> int:
+def _min_format_version(record: Record) -> int:
     """Return the lowest format that can store a record."""
     if isinstance(record, PeerLogRecord):
         return FORMAT_CLOSED
@@ -208,7 +208,7 @@ class SqliteStorage(SnapshotFilesMixin):
         self.identity = identity
         self._directory = directory
         self._path = directory / DATABASE_NAME
-        self._log_path = directory / LOG_NAME
+        self._wal_path = directory / SQLITE_WAL_NAME
         self._lock = lock
         self._free_bytes = _free_bytes if free_bytes is None else free_bytes
         self._write_error: StorageError | None = StorageError("load the log before appending to it")
@@ -219,13 +219,15 @@ class SqliteStorage(SnapshotFilesMixin):
         self._checksum = 0
         self._available_bytes = 0
         self._high_water = HighWaterMarks()  # includes the staged records
-        self._rows: deque[_Row] = deque()  # the stored batches, oldest first
-        self._removed = _Row(0, 0, BALLOT_ZERO, BALLOT_ZERO, 0)  # the last deleted batch
-        self._compacted: Slot = 0  # the requested compaction point
-        self._compacted_durably: Slot = 0
+        self._rows: deque[_BatchRow] = deque()  # the stored batches, oldest first
+        self._last_deleted_row = _BatchRow(
+            0, 0, BALLOT_ZERO, BALLOT_ZERO, 0
+        )  # the last deleted batch
+        self._compaction_target: Slot = 0  # the requested compaction point
+        self._durable_compaction_slot: Slot = 0
         self._format = FORMAT  # FORMAT_CLOSED also represents FORMAT_RUNNING here
         self._required_format = FORMAT  # the format that the staged records need
-        self._marked_running = False  # whether user_version is FORMAT_RUNNING
+        self._is_marked_running = False  # whether user_version is FORMAT_RUNNING
         self._disk = RealDisk() if disk is None else disk
         self._snapshots = SnapshotFiles(
             self._disk,
@@ -247,7 +249,7 @@ class SqliteStorage(SnapshotFilesMixin):
     @property
     def disk_bytes(self) -> int:
         """The total size of the database, its write-ahead log and all snapshots."""
-        files = (self._path, self._log_path)
+        files = (self._path, self._wal_path)
         log = sum(file.stat().st_size for file in files if file.exists())
         return log + self._snapshots.disk_bytes
 
@@ -287,22 +289,22 @@ class SqliteStorage(SnapshotFilesMixin):
         """
         if self._connection is not None:
             raise StorageError(f"{self._directory}: load was already called")
-        has_log = self._has_log()  # check first, because connecting creates the file
+        has_wal = self._has_wal()  # check first, because connecting creates the file
         try:
             snapshot_errors = self._find_snapshots()
             connection = self._connect()
             number = self._check_format(connection)
-            if number == FORMAT_RUNNING and not has_log:
+            if number == FORMAT_RUNNING and not has_wal:
                 self._raise_corrupt(
-                    f"its write-ahead log, {self._log_path.name}, is missing or empty, so the"
+                    f"its write-ahead log, {self._wal_path.name}, is missing or empty, so the"
                     " latest writes and votes are lost"
                 )
-            self._marked_running = number == FORMAT_RUNNING
+            self._is_marked_running = number == FORMAT_RUNNING
             self._format = self._required_format = min(number, FORMAT_CLOSED)
             (check,) = connection.execute("PRAGMA quick_check(1)").fetchone()
             if check != "ok":
                 self._raise_corrupt(check)
-            finding = self._read_removed(connection) if self._format > FORMAT else None
+            finding = self._read_compaction_summary(connection) if self._format > FORMAT else None
             rows = connection.execute("SELECT sequence, body, checksum FROM batches ORDER BY 1")
             records, finding = self._read(rows) if finding is None else ([], finding)
             rows.close()
@@ -313,15 +315,15 @@ class SqliteStorage(SnapshotFilesMixin):
             # SQLite recovers its write-ahead log (WAL) from the page cache without syncing it, so
             # force a checkpoint. After that, the database file holds all data, and the WAL file is
             # not needed until this process starts writing.
-            if self._marked_running:
+            if self._is_marked_running:
                 self._set_format(connection, FORMAT_CLOSED)
             (busy, _, _) = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
             if self._format == FORMAT_CLOSED and finding is None and not busy:
                 self._set_format(connection, FORMAT_RUNNING)
                 self._checkpoint(connection)
         except (sqlite3.Error, OverflowError) as error:
-            if _is_full(error):
-                raise self._full_error() from error
+            if _is_disk_full_error(error):
+                raise self._disk_full_error() from error
             self._raise_corrupt(str(error))
         if busy:
             raise StorageError(f"{self._path}: another process is using this database")
@@ -331,16 +333,24 @@ class SqliteStorage(SnapshotFilesMixin):
                 " again. Replace it with a node that has a new ID"
             )
             findings = (f"{DATABASE_NAME}: {finding}", *snapshot_errors)
-            return load_result(records, None, 0, findings, lambda _: ((1, SLOT_UNBOUNDED),), True)
+            return build_load_result(
+                records, None, 0, findings, lambda _: ((1, SLOT_UNBOUNDED),), True
+            )
         self._write_error = None
         # Make the WAL file's directory entry durable. SQLite's own directory sync may not survive
         # power loss, and a missing WAL file is treated as corruption at the next startup.
         self._disk.sync_directory(self._directory)
         self._check_free_space()
-        snapshot, self._compacted = choose_snapshot(
-            records, self.snapshots, snapshot_errors, self._compacted_durably, self._removed.highest
+        snapshot, self._compaction_target = choose_snapshot(
+            records,
+            self.snapshots,
+            snapshot_errors,
+            self._durable_compaction_slot,
+            self._last_deleted_row.highest,
         )
-        return load_result(records, snapshot, self._compacted, snapshot_errors, lambda _: (), False)
+        return build_load_result(
+            records, snapshot, self._compaction_target, snapshot_errors, lambda _: (), False
+        )
 
     def _find_snapshots(self) -> list[str]:
         disk = self._disk
@@ -376,7 +386,7 @@ class SqliteStorage(SnapshotFilesMixin):
         for record in records:
             self._staged.append(frame_record(record))
             self._track_record(record, self._sequence + 1)
-            self._required_format = max(self._required_format, _format_of(record))
+            self._required_format = max(self._required_format, _min_format_version(record))
 
     def sync(self) -> None:
         """Make the staged records durable as one row, and delete some compacted rows.
@@ -386,32 +396,36 @@ class SqliteStorage(SnapshotFilesMixin):
             StorageFull: The disk is full. The records stay staged.
         """
         self._require_usable()
-        last = self._removable()
-        is_new = self._required_format > self._format
-        if is_new or last is not None or self._compacted > self._compacted_durably:
-            self._write_and_remove(self._removed if last is None else last)
+        last = self._last_deletable_row()
+        needs_upgrade = self._required_format > self._format
+        if (
+            needs_upgrade
+            or last is not None
+            or self._compaction_target > self._durable_compaction_slot
+        ):
+            self._write_and_compact(self._last_deleted_row if last is None else last)
         elif self._staged:
             self._write(b"".join(self._staged))
         self._staged.clear()
 
-    def _removable(self) -> _Row | None:
+    def _last_deletable_row(self) -> _BatchRow | None:
         """Return the last row of the prefix that can be deleted, if any.
 
         The newest row is always kept, as is each peer's latest ``PeerLogRecord``.
         """
         last = None
         needed = min(self._peer_batches.values(), default=self._sequence + 1)
-        for row in islice(self._rows, min(REMOVED_ROWS_MAX, len(self._rows) - 1)):
-            if row.highest > self._compacted or row.sequence >= needed:
+        for row in islice(self._rows, min(DELETES_PER_SYNC_MAX, len(self._rows) - 1)):
+            if row.highest > self._compaction_target or row.sequence >= needed:
                 break
             last = row
-        return last if self._compacted else None
+        return last if self._compaction_target else None
 
-    def _write_and_remove(self, last: _Row) -> None:
+    def _write_and_compact(self, last: _BatchRow) -> None:
         """In one transaction: delete rows through ``last``, summarize them, and write the batch."""
         connection = self._require_connection()
-        compacted = self._compacted
-        summary = _SUMMARY.pack(
+        compacted = self._compaction_target
+        summary = _SUMMARY_STRUCT.pack(
             last.sequence, last.checksum, *last.promised, *last.issued, last.highest, compacted
         )
         body = b"".join(self._staged)
@@ -434,13 +448,13 @@ class SqliteStorage(SnapshotFilesMixin):
         except sqlite3.Error as error:
             self._fail("compacting the log", error)
         if body:
-            self._advance(body)
-        self._removed = last
-        if number == FORMAT_RUNNING and not self._marked_running:
-            self._marked_running = True
+            self._track_durable_batch(body)
+        self._last_deleted_row = last
+        if number == FORMAT_RUNNING and not self._is_marked_running:
+            self._is_marked_running = True
             self._checkpoint(connection)
         self._format = self._required_format = format_
-        self._compacted_durably = compacted
+        self._durable_compaction_slot = compacted
         while self._rows[0].sequence <= last.sequence:
             self._rows.popleft()
 
@@ -450,7 +464,7 @@ class SqliteStorage(SnapshotFilesMixin):
         Later calls to ``sync`` delete the batches that contain only compacted slots.
         """
         self._require_usable()
-        self._compacted = max(self._compacted, through)
+        self._compaction_target = max(self._compaction_target, through)
 
     def reserve(self) -> None:
         """Check the free space. SQLite cannot preallocate any.
@@ -472,43 +486,43 @@ class SqliteStorage(SnapshotFilesMixin):
         self._write_error = StorageError(f"{self._directory}: this log is closed")
         connection, self._connection = self._connection, None
         if connection is not None:
-            if is_healthy and self._marked_running:
+            if is_healthy and self._is_marked_running:
                 with suppress(sqlite3.Error):  # on failure, this looks like a crash
                     self._set_format(connection, FORMAT_CLOSED)
-            if self._marked_running:
-                self._close_and_keep_log(connection)
+            if self._is_marked_running:
+                self._close_and_keep_wal(connection)
             else:
                 connection.close()
         if self._lock is not None:
             self._lock.release()
             self._lock = None
 
-    def _close_and_keep_log(self, connection: sqlite3.Connection) -> None:
+    def _close_and_keep_wal(self, connection: sqlite3.Connection) -> None:
         """Close a database marked ``FORMAT_RUNNING`` without losing its write-ahead log file.
 
         SQLite deletes the file after its final checkpoint. No data is lost, but the next startup
         could not distinguish this deletion from the loss of the file.
         """
-        backup = self._log_path.with_suffix(self._log_path.suffix + "-kept")
+        backup = self._wal_path.with_suffix(self._wal_path.suffix + "-kept")
         with suppress(OSError):
-            backup.hardlink_to(self._log_path)
+            backup.hardlink_to(self._wal_path)
         connection.close()
         with suppress(OSError):
-            if self._log_path.exists():
+            if self._wal_path.exists():
                 backup.unlink()
             else:
-                backup.rename(self._log_path)
+                backup.rename(self._wal_path)
 
-    def _has_log(self) -> bool:
+    def _has_wal(self) -> bool:
         try:
-            return self._log_path.stat().st_size > 0
+            return self._wal_path.stat().st_size > 0
         except FileNotFoundError:
             return False
 
     def _set_format(self, connection: sqlite3.Connection, format_: int) -> None:
         """Durably set the format number. It stays in the write-ahead log until a checkpoint."""
         connection.execute(f"PRAGMA user_version={format_}")
-        self._marked_running = format_ == FORMAT_RUNNING
+        self._is_marked_running = format_ == FORMAT_RUNNING
 
     def _checkpoint(self, connection: sqlite3.Connection) -> None:
         """Checkpoint the format number into the database, so that a lost WAL can be detected.
@@ -518,7 +532,7 @@ class SqliteStorage(SnapshotFilesMixin):
         try:
             connection.execute("PRAGMA wal_checkpoint(FULL)").fetchone()
         except sqlite3.Error as error:
-            if not _is_full(error):
+            if not _is_disk_full_error(error):
                 self._fail("checkpointing the write-ahead log", error)
             # The disk is full. An automatic checkpoint follows within a few thousand pages.
 
@@ -554,17 +568,17 @@ class SqliteStorage(SnapshotFilesMixin):
             )
         return int(number)
 
-    def _read_removed(self, connection: sqlite3.Connection) -> str | None:
+    def _read_compaction_summary(self, connection: sqlite3.Connection) -> str | None:
         """Load the summary of the deleted batches. Return a finding if it is missing or corrupt."""
         row = connection.execute("SELECT said, checksum FROM removed").fetchone()
-        if row is None or not isinstance(row[0], bytes) or len(row[0]) != _SUMMARY.size:
+        if row is None or not isinstance(row[0], bytes) or len(row[0]) != _SUMMARY_STRUCT.size:
             return "the summary of compacted batches is missing"
         if zlib.crc32(row[0]) != row[1]:
             return "the summary of compacted batches is corrupt"
-        sequence, checksum, *ballots, highest, compacted = _SUMMARY.unpack(row[0])
+        sequence, checksum, *ballots, highest, compacted = _SUMMARY_STRUCT.unpack(row[0])
         promised, issued = Ballot(*ballots[:2]), Ballot(*ballots[2:])
-        self._removed = _Row(sequence, checksum, promised, issued, highest)
-        self._compacted_durably = compacted
+        self._last_deleted_row = _BatchRow(sequence, checksum, promised, issued, highest)
+        self._durable_compaction_slot = compacted
         self._sequence, self._checksum = sequence, checksum
         self._high_water = HighWaterMarks(promised, issued, highest)
         return None
@@ -599,7 +613,7 @@ class SqliteStorage(SnapshotFilesMixin):
             self._insert(body)
         except sqlite3.Error as error:
             self._fail("writing a batch", error)
-        self._advance(body)
+        self._track_durable_batch(body)
 
     def _insert(self, body: bytes) -> None:
         self._require_connection().execute(
@@ -607,7 +621,7 @@ class SqliteStorage(SnapshotFilesMixin):
             (self._sequence + 1, body, self._chained_checksum(body)),
         )
 
-    def _advance(self, body: bytes) -> None:
+    def _track_durable_batch(self, body: bytes) -> None:
         """Update the log's state after a row has become durable."""
         self._checksum = self._chained_checksum(body)
         self._sequence += 1
@@ -623,7 +637,7 @@ class SqliteStorage(SnapshotFilesMixin):
     def _track_row(self) -> None:
         high_water = self._high_water
         self._rows.append(
-            _Row(
+            _BatchRow(
                 self._sequence,
                 self._checksum,
                 high_water.promised,
@@ -632,7 +646,7 @@ class SqliteStorage(SnapshotFilesMixin):
             )
         )
 
-    def _full_error(self) -> StorageFull:
+    def _disk_full_error(self) -> StorageFull:
         self._available_bytes = 0
         return StorageFull(
             f"{self._directory}: not enough disk space for a batch; free up space on this disk"
@@ -644,11 +658,11 @@ class SqliteStorage(SnapshotFilesMixin):
         ``SQLITE_FULL`` is not fatal, because SQLite rolls the statement back before any fsync. A
         failed fsync has a different error code, whatever its cause.
         """
-        if _is_full(error):
+        if _is_disk_full_error(error):
             connection = self._require_connection()
             if connection.in_transaction:
                 connection.execute("ROLLBACK")
-            raise self._full_error() from error
+            raise self._disk_full_error() from error
         text = (
             f"{self._path}: {operation} failed: {error}; this process must exit because the"
             " state of"

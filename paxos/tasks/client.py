@@ -19,12 +19,12 @@ from paxos.errors import RequestRefused
 from paxos.tasks.functions import TaskFunction, check_task
 from paxos.tasks.handlers import Source
 from paxos.tasks.options import Duration, to_micro_units
-from paxos.tasks.schedule import Schedule, recurrence_of
+from paxos.tasks.schedule import Schedule, to_recurrence
 from paxos.tasks.worker import EmbeddedWorker, WorkerOptions
 from statemachines.common.client import MachineClient
 from statemachines.common.requests import check
 from statemachines.task_log.client import TaskLogClient
-from statemachines.task_log.format import DONE, MICRO, STATES, ScheduleSpec
+from statemachines.task_log.format import DONE, MICRO, STATE_NAMES, ScheduleSpec
 from statemachines.task_log.responses import TaskUnknown
 from statemachines.task_log.validation import check_schedule_name
 from statemachines.worker.handlers import in_trio
@@ -102,7 +102,7 @@ class TaskHandle(Generic[R]):
         if task is None:
             raise TaskUnknown(self.id)
         progress = task.progress.decode(errors="replace")
-        return TaskStatus(STATES[task.state], task.attempt, progress, task.reason)
+        return TaskStatus(STATE_NAMES[task.state], task.attempt, progress, task.reason)
 
     async def cancel(self) -> bool:
         """Cancel the task. Return False if it was already done or dead."""
@@ -178,7 +178,7 @@ class TaskQueue:
         """
         check_task(function)
         settings = function.settings
-        spec = function._spec(settings.get("id", uuid4().hex), args, kwargs)
+        spec = function._build_spec(settings.get("id", uuid4().hex), args, kwargs)
         try:
             await self.log.submit([spec], wait_for_node=settings.get("wait_for_node", False))
         except CommandFailed as failure:
@@ -205,12 +205,12 @@ class TaskQueue:
 
         This is idempotent, so every process of a service may call it at startup.
         """
-        recurrence = recurrence_of(when)
+        recurrence = to_recurrence(when)
         check_task(function)
         check(check_schedule_name, when.name)
         if "id" in function.settings:
             raise TypeError("a schedule names its own tasks: remove the option id")
-        template = function._spec(when.name, args, kwargs)
+        template = function._build_spec(when.name, args, kwargs)
         date = await self.log.schedule(
             ScheduleSpec(template, recurrence, when.missed, when.overlap)
         )
@@ -229,4 +229,4 @@ class TaskQueue:
         waits for the running tasks. An exception abandons them, as a crash would.
         """
         run_in_client = getattr(self._client, "_run_with_client", lambda run: run(self._client))
-        return EmbeddedWorker(self._machine, functions, options).running(run_in_client)
+        return EmbeddedWorker(self._machine, functions, options).run_in_background(run_in_client)

@@ -51,7 +51,7 @@ class TaskFunction(Generic[P, R_co]):
         self.is_async = any(map(inspect.iscoroutinefunction, (function, inspect.unwrap(function))))
         self._function = function
         self._signature = inspect.signature(function)
-        self._serializers = _serializers(function, self._signature)
+        self._serializers = _build_serializers(function, self._signature)
         build_spec("-", self.kind, b"", options)  # fail on import, not on the first submission
 
     def __repr__(self) -> str:
@@ -67,7 +67,7 @@ class TaskFunction(Generic[P, R_co]):
         clone.settings = self.settings | options
         return clone
 
-    def _spec(self, task_id: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskSpec:
+    def _build_spec(self, task_id: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskSpec:
         arguments = self._bind(args, kwargs)
         payload = to_bytes({name: self._pack(name, value) for name, value in arguments.items()})
         return build_spec(task_id, self.kind, payload, self.settings)
@@ -76,10 +76,14 @@ class TaskFunction(Generic[P, R_co]):
         try:
             return self._signature.bind(*args, **kwargs).arguments
         except TypeError as error:
-            misplaced = [
+            misplaced_options = [
                 n for n in kwargs if n in TaskOptions.__annotations__ and n not in self._serializers
             ]
-            hint = f"; set an option with .options({misplaced[0]}=...)" if misplaced else ""
+            hint = (
+                f"; set an option with .options({misplaced_options[0]}=...)"
+                if misplaced_options
+                else ""
+            )
             raise TypeError(f"task {self.kind}: {error}{hint}") from None
 
     def _pack(self, name: str, value: Any) -> Any:
@@ -111,7 +115,7 @@ def _describe_parameter(kind: str, name: str) -> str:
     return f"the result of task {kind}" if name == "return" else f"parameter {name} of task {kind}"
 
 
-def _serializers(
+def _build_serializers(
     function: Callable[..., Any], signature: inspect.Signature
 ) -> dict[str, Serializer]:
     """Return the serializer of each parameter, and of the result under the name "return"."""

@@ -40,7 +40,7 @@ PROGRESS_INTERVAL_S = 0.1
 """The minimum time between a task's progress reports, because each is a replicated write."""
 
 logger = logging.getLogger("paxos.tasks")
-_current: ContextVar[RunningTask] = ContextVar("paxos.tasks.current")
+_current_task: ContextVar[RunningTask] = ContextVar("paxos.tasks.current")
 
 
 class RunningTask:
@@ -59,19 +59,21 @@ class RunningTask:
         self.cancelled = False
         self._work = work
         self._loop = trio.lowlevel.current_trio_token()
-        self._latest = b""
+        self._latest_progress = b""
         self._changed = Notifier()
 
     def progress(self, message: object) -> None:
         """Publish ``str(message)`` without waiting. A newer message replaces an unsent one."""
-        self._latest = str(message).encode(errors="replace")[: DEFAULT_LIMITS.progress_bytes_max]
+        self._latest_progress = str(message).encode(errors="replace")[
+            : DEFAULT_LIMITS.progress_bytes_max
+        ]
         with suppress(trio.RunFinishedError):  # an abandoned thread can outlive its worker
             self._loop.run_sync_soon(self._changed.notify, idempotent=True)
 
-    async def _publish(self) -> None:
+    async def _publish_progress(self) -> None:
         while True:
             await self._changed.wait()
-            await self._work.progress(self._latest)
+            await self._work.progress(self._latest_progress)
             await trio.sleep(PROGRESS_INTERVAL_S)
 
 
@@ -81,13 +83,13 @@ def current_task() -> RunningTask:
     Raises:
         RuntimeError: The function was called directly, not by a worker.
     """
-    running = _current.get(None)
-    if running is None:
+    running_task = _current_task.get(None)
+    if running_task is None:
         raise RuntimeError("current_task() works only in a task that a worker runs")
-    return running
+    return running_task
 
 
-def collect(sources: Iterable[Source]) -> list[TaskFunction[..., Any]]:
+def collect_task_functions(sources: Iterable[Source]) -> list[TaskFunction[..., Any]]:
     """Return the task functions of ``sources``, one per kind.
 
     Raises:
@@ -118,36 +120,36 @@ def make_handler(
     """Return a function's handler. An async function runs in ``loop``, or else in trio."""
     call: Handler
     if not function.is_async:
-        call = in_thread(partial(_call, function), slots + THREADS_MAX)
+        call = in_thread(partial(_run_blocking, function), slots + THREADS_MAX)
     elif loop is None:
-        call = partial(_await, function)
+        call = partial(_run_async, function)
     else:
         call = partial(_await_in_asyncio, function, loop)
 
     async def handle(work: Work) -> bytes:
-        running = RunningTask(work)
-        _current.set(running)
+        running_task = RunningTask(work)
+        _current_task.set(running_task)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(running._publish)
+            nursery.start_soon(running_task._publish_progress)
             try:
                 result = await call(work)
             except BrokenExecutor as error:  # the function's own, which must not stop the worker
                 raise TaskFailed(describe(error)) from error
             finally:
-                running.cancelled = True
+                running_task.cancelled = True
                 nursery.cancel_scope.cancel()
         return result
 
     return handle
 
 
-def _call(function: TaskFunction[..., Any], work: Work) -> bytes:
-    with _attempt(function, work) as call:
+def _run_blocking(function: TaskFunction[..., Any], work: Work) -> bytes:
+    with _attempt_context(function, work) as call:
         return _encode_result(function, call())
 
 
-async def _await(function: TaskFunction[..., Any], work: Work) -> bytes:
-    with _attempt(function, work) as call:
+async def _run_async(function: TaskFunction[..., Any], work: Work) -> bytes:
+    with _attempt_context(function, work) as call:
         return _encode_result(function, await call())
 
 
@@ -156,7 +158,7 @@ async def _await_in_asyncio(
 ) -> bytes:
     async def run_guarded() -> bytes:
         try:
-            return await _await(function, work)
+            return await _run_async(function, work)
         except (SystemExit, asyncio.CancelledError) as error:
             if (task := asyncio.current_task()) is not None and task.cancelling():
                 raise
@@ -167,7 +169,7 @@ async def _await_in_asyncio(
 
 
 @contextmanager
-def _attempt(function: TaskFunction[..., Any], work: Work) -> Iterator[Callable[[], Any]]:
+def _attempt_context(function: TaskFunction[..., Any], work: Work) -> Iterator[Callable[[], Any]]:
     try:
         arguments = function._decode_arguments(work.job.payload)
     except TypeError as error:

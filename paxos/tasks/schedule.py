@@ -13,19 +13,21 @@ from cronsim import CronSim, CronSimError
 from paxos.tasks.options import Duration, to_micro_units
 from statemachines.task_log.format import Missed, Overlap
 from statemachines.task_log.recurrence import (
-    CYCLE_DAYS,
-    DAY_MINUTES,
-    END,
-    MINUTE,
-    OFFSET,
+    CALENDAR_CYCLE_DAYS,
+    MINUTE_US,
+    MINUTES_PER_DAY,
+    TIME_MAX_US,
+    UTC_OFFSET_STRUCT,
     Recurrence,
     Timetable,
 )
 from statemachines.task_log.requests import RequestInvalid
 
 _EPOCH = datetime(1970, 1, 1)
-_FIRST_MINUTE = 50 * 365 * DAY_MINUTES  # a constant, so that compiling again gives the same table
-_PROBE_MINUTES = 3 * DAY_MINUTES  # no zone changes its offset twice within this time
+_SCAN_START_MINUTE = (
+    50 * 365 * MINUTES_PER_DAY
+)  # a constant, so that compiling again gives the same table
+_SCAN_STEP_MINUTES = 3 * MINUTES_PER_DAY  # no zone changes its offset twice within this time
 
 
 @dataclass(frozen=True)
@@ -52,37 +54,39 @@ class Schedule:
     overlap: Overlap = "allow"
 
 
-def recurrence_of(schedule: Schedule) -> Recurrence:
+def to_recurrence(schedule: Schedule) -> Recurrence:
     """Return a schedule's occurrences in the form that the task log stores."""
     if not isinstance(schedule, Schedule):
         raise TypeError(f"expected Schedule('name', every=60) or the like, not {schedule!r}")
     if (schedule.every is None) == (schedule.cron is None):
         raise RequestInvalid(f"schedule {schedule.name} needs exactly one of every= and cron=")
     if schedule.cron is not None:
-        return _compile(str(schedule.cron), str(schedule.zone))
+        return _compile_cron(str(schedule.cron), str(schedule.zone))
     if str(schedule.zone) != "UTC":
         raise RequestInvalid("an interval has no time zone; use cron= for local times")
     return to_micro_units(schedule.every, "every")
 
 
 @lru_cache(maxsize=64)
-def _compile(cron: str, zone: str) -> Timetable:
+def _compile_cron(cron: str, zone: str) -> Timetable:
     fields = cron.split()
     try:
         if len(fields) != 5:
             raise CronSimError("it needs five fields")
-        minutes = _bitmap([*fields[:2], "*", "*", "*"], timedelta(minutes=1), DAY_MINUTES)
-        days = _bitmap(["0", "0", *fields[2:]], timedelta(days=1), CYCLE_DAYS)
+        minutes = _build_cron_bitmap(
+            [*fields[:2], "*", "*", "*"], timedelta(minutes=1), MINUTES_PER_DAY
+        )
+        days = _build_cron_bitmap(["0", "0", *fields[2:]], timedelta(days=1), CALENDAR_CYCLE_DAYS)
     except CronSimError as error:
         raise RequestInvalid(
             f"invalid cron expression {cron!r}: {str(error).lower()}; write minute, hour, day,"
             " month and weekday, like '30 6 * * mon-fri'"
         ) from None
     is_fixed = not any(field.startswith("*") for field in fields[:2])
-    return Timetable(" ".join([*fields, zone]), minutes, days, _offsets(zone), is_fixed)
+    return Timetable(" ".join([*fields, zone]), minutes, days, _encode_utc_offsets(zone), is_fixed)
 
 
-def _bitmap(fields: list[str], unit: timedelta, count: int) -> bytes:
+def _build_cron_bitmap(fields: list[str], unit: timedelta, count: int) -> bytes:
     bits = 0
     for occurrence in CronSim(" ".join(fields), _EPOCH - timedelta(seconds=1)):
         if (position := (occurrence - _EPOCH) // unit) >= count:
@@ -93,7 +97,7 @@ def _bitmap(fields: list[str], unit: timedelta, count: int) -> bytes:
     return bits.to_bytes((count + 7) // 8, "little")
 
 
-def _offsets(name: str) -> bytes:
+def _encode_utc_offsets(name: str) -> bytes:
     try:
         zone = UTC if name == "UTC" else ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError):
@@ -107,10 +111,10 @@ def _offsets(name: str) -> bytes:
         assert utc_offset is not None
         return utc_offset // timedelta(minutes=1)
 
-    spans = [(0, offset(_FIRST_MINUTE))]
-    for probe in range(_FIRST_MINUTE, END // MINUTE, _PROBE_MINUTES):
+    spans = [(0, offset(_SCAN_START_MINUTE))]
+    for probe in range(_SCAN_START_MINUTE, TIME_MAX_US // MINUTE_US, _SCAN_STEP_MINUTES):
         if offset(probe) != spans[-1][1]:
-            minutes = range(probe - _PROBE_MINUTES, probe + 1)
+            minutes = range(probe - _SCAN_STEP_MINUTES, probe + 1)
             change = minutes[bisect_left(minutes, True, key=lambda m: offset(m) != spans[-1][1])]
             spans.append((change, offset(change)))
-    return b"".join(OFFSET.pack(*span) for span in spans)
+    return b"".join(UTC_OFFSET_STRUCT.pack(*span) for span in spans)

@@ -19,7 +19,13 @@ from typing import Any, Literal, TypedDict
 import trio
 
 from paxos.exception_groups import unwrap_groups
-from paxos.tasks.handlers import Source, background_loop, collect, logger, make_handler
+from paxos.tasks.handlers import (
+    Source,
+    background_loop,
+    collect_task_functions,
+    logger,
+    make_handler,
+)
 from paxos.tasks.options import Duration, check_options, to_micro_units
 from statemachines.common.client import MachineClient
 from statemachines.task_log.client import TaskLogClient
@@ -67,7 +73,7 @@ class EmbeddedWorker:
     def __init__(self, machine: str, sources: Iterable[Source], options: WorkerOptions) -> None:
         check_options(options, WorkerOptions.__annotations__)
         self._machine = machine
-        self._functions = collect(sources)
+        self._functions = collect_task_functions(sources)
         self._slots = options.get("concurrency", 1)
         if type(self._slots) is not int or self._slots < 1:
             raise ValueError(f"concurrency must be an integer of at least 1, not {self._slots!r}")
@@ -110,7 +116,7 @@ class EmbeddedWorker:
             logger.warning("worker %s: %s: %s", self._node.name, event.what, event.detail)
 
     @asynccontextmanager
-    async def running(self, run_in_client: ClientRunner) -> AsyncIterator[None]:
+    async def run_in_background(self, run_in_client: ClientRunner) -> AsyncIterator[None]:
         """Run beside the body. If the worker fails, cancel the body and raise the error."""
         with unwrap_groups():
             if in_trio():
@@ -128,7 +134,7 @@ class EmbeddedWorker:
                     self._should_drain.set_result(True)
 
     @contextmanager
-    def running_in_thread(self, run_in_client: ClientRunner) -> Iterator[None]:
+    def run_in_thread(self, run_in_client: ClientRunner) -> Iterator[None]:
         """Run beside the body. If the worker fails, log the error, and raise it on exit."""
         outcome: Future[None] = Future()
 

@@ -22,7 +22,7 @@ from typing import NamedTuple
 from paxos.storage.base import DirectoryInUse
 from paxos.storage.disk import File, Lock
 
-SECTOR = 512
+SECTOR_BYTES = 512
 
 
 class Crashed(BaseException):
@@ -51,8 +51,8 @@ class _Inode:
         self.dirty: set[int] = set()
 
     def mark_dirty(self, start: int, stop: int) -> None:
-        for sector in range(start // SECTOR, -(-stop // SECTOR)):
-            span = slice(sector * SECTOR, (sector + 1) * SECTOR)
+        for sector in range(start // SECTOR_BYTES, -(-stop // SECTOR_BYTES)):
+            span = slice(sector * SECTOR_BYTES, (sector + 1) * SECTOR_BYTES)
             # A sector rewritten with identical contents cannot be lost.
             if self.cached[span] != self.durable[span]:
                 self.dirty.add(sector)
@@ -61,7 +61,7 @@ class _Inode:
         """Make the given dirty sectors durable, extending the durable length as needed."""
         if len(self.cached) == len(self.durable):
             for sector in sectors:
-                span = slice(sector * SECTOR, (sector + 1) * SECTOR)
+                span = slice(sector * SECTOR_BYTES, (sector + 1) * SECTOR_BYTES)
                 self.durable[span] = self.cached[span]
         elif self.dirty and self.dirty.issubset(sectors):
             self.durable = bytearray(self.cached)
@@ -79,8 +79,8 @@ class _Inode:
         size = max(len(self.cached), len(self.durable))
         merged = bytearray(size)
         end = len(self.durable)
-        for sector in range(-(-size // SECTOR)):
-            span = slice(sector * SECTOR, min((sector + 1) * SECTOR, size))
+        for sector in range(-(-size // SECTOR_BYTES)):
+            span = slice(sector * SECTOR_BYTES, min((sector + 1) * SECTOR_BYTES, size))
             source = self.cached if sector in kept else self.durable
             merged[span] = source[span].ljust(span.stop - span.start, b"\0")
             if sector in kept:
@@ -90,7 +90,7 @@ class _Inode:
         return merged[:end]
 
 
-class _Change(NamedTuple):
+class _DirEntryChange(NamedTuple):
     number: int
     directory: str
     old: str | None
@@ -113,7 +113,7 @@ class _DiskState:
         self.steps = 0
         self.generation = 0  # incremented by each kill, which invalidates open files and locks
         self.crash_at: int | None = None
-        self.dead = False
+        self.has_crashed = False
         self.syncs_until_failure: int | None = None
         self.sync_error = errno.EIO
         self.write_limits: deque[int] = deque()
@@ -123,14 +123,14 @@ class _DiskState:
         self.durable: dict[str, dict[str, int]] = {}
 
     def step(self) -> None:
-        if self.dead:
+        if self.has_crashed:
             raise Crashed
         if self.steps == self.crash_at:
-            self.dead = True
+            self.has_crashed = True
             raise Crashed
         self.steps += 1
 
-    def sync_fails(self) -> bool:
+    def should_fail_sync(self) -> bool:
         if self.syncs_until_failure is not None:
             self.syncs_until_failure -= 1
             if self.syncs_until_failure == 0:
@@ -138,11 +138,11 @@ class _DiskState:
                 return True
         return False
 
-    def grantable_bytes(self, growth: int) -> int:
+    def allocatable_bytes(self, growth: int) -> int:
         if self.capacity is None:
             return growth
-        linked = {inode for names in self.cached.values() for inode in names.values()}
-        used = sum(len(self.inodes[number].cached) for number in linked)
+        linked_inodes = {inode for names in self.cached.values() for inode in names.values()}
+        used = sum(len(self.inodes[number].cached) for number in linked_inodes)
         return min(growth, max(0, self.capacity - used))
 
     def write(self, inode: _Inode, data: bytes, offset: int) -> int:
@@ -153,12 +153,12 @@ class _DiskState:
             data = data[:limit]
         if self.copies_on_write:
             # The old blocks are freed only after the new ones are durable.
-            data = data[: self.grantable_bytes(len(data))]
+            data = data[: self.allocatable_bytes(len(data))]
             if not data:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         growth = offset + len(data) - len(inode.cached)
         if growth > 0:
-            data = data[: len(data) - growth + self.grantable_bytes(growth)]
+            data = data[: len(data) - growth + self.allocatable_bytes(growth)]
             if not data:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             end = max(len(inode.cached), offset + len(data))
@@ -169,7 +169,7 @@ class _DiskState:
 
     def sync(self, inode: _Inode, sectors: Collection[int] | None = None) -> None:
         """Make a file durable, or only the given sectors, as ``RWF_DSYNC`` does."""
-        if self.sync_fails():
+        if self.should_fail_sync():
             # The pages are marked clean although they never reached the disk.
             inode.dirty.clear()
             raise OSError(self.sync_error, os.strerror(self.sync_error))
@@ -192,7 +192,7 @@ class ModelDisk:
         self.process = 4242
         self.random_bytes: Callable[[int], bytes] = os.urandom
         self._state = _DiskState(capacity)
-        self._changes: list[_Change] = []  # unsynced changes to directory entries
+        self._changes: list[_DirEntryChange] = []  # unsynced changes to directory entries
         self._change_count = 0
 
     @property
@@ -241,7 +241,7 @@ class ModelDisk:
         self._state.generation += 1
         self._state.locks.clear()
         self._state.crash_at = None
-        self._state.dead = False
+        self._state.has_crashed = False
         self._state.syncs_until_failure = None
         self._state.write_limits.clear()
 
@@ -342,7 +342,7 @@ class ModelDisk:
         self._state.step()
         changes = [each for each in self._changes if each.directory == str(directory)]
         self._changes = [each for each in self._changes if each.directory != str(directory)]
-        if self._state.sync_fails():
+        if self._state.should_fail_sync():
             error = self._state.sync_error
             raise OSError(error, os.strerror(error))
         for change in changes:
@@ -350,7 +350,7 @@ class ModelDisk:
 
     def free_bytes(self, directory: Path) -> int:
         """Return the unused part of ``capacity``, or a very large number if it is None."""
-        return self._state.grantable_bytes(2**62)
+        return self._state.allocatable_bytes(2**62)
 
     def lock(self, directory: Path) -> Lock:
         """Lock a directory until the lock is released or the process is killed."""
@@ -374,7 +374,7 @@ class ModelDisk:
 
     def _record_change(self, directory: str, old: str | None, new: str | None, inode: int) -> None:
         self._change_count += 1
-        change = _Change(self._change_count, directory, old, new, inode)
+        change = _DirEntryChange(self._change_count, directory, old, new, inode)
         self._changes.append(change)
         change.apply(self._state.cached[directory])
 
@@ -393,7 +393,9 @@ class _ModelFile:
         self._step()
         written = self._state.write(self._inode, b"".join(buffers), offset)
         self._step()
-        self._state.sync(self._inode, range(offset // SECTOR, -(-(offset + written) // SECTOR)))
+        self._state.sync(
+            self._inode, range(offset // SECTOR_BYTES, -(-(offset + written) // SECTOR_BYTES))
+        )
         return written
 
     def sync(self) -> None:

@@ -28,7 +28,7 @@ def format_bytes(data: bytes) -> str:
     return f"{data[:VALUE_BYTES_MAX]!r}... ({len(data)} bytes)"
 
 
-class Display:
+class BytesFormatter:
     """Formats the data of a state machine as bytes. A snapshot is given as its joined chunks."""
 
     def request(self, data: bytes) -> str:
@@ -39,9 +39,9 @@ class Display:
         """Format the result of a request."""
         return format_bytes(data)
 
-    def outcome(self, request: bytes, tagged: bytes) -> str:
+    def outcome(self, request: bytes, tagged_result: bytes) -> str:
         """Format a result that the conformance suite tagged as done, failed or raised."""
-        tag, _, data = tagged.partition(b" ")
+        tag, _, data = tagged_result.partition(b" ")
         if tag == b"done":
             return self.result(request, data)
         return f"{tag.decode()} ({data.decode(errors='backslashreplace')})"
@@ -64,7 +64,7 @@ class Display:
         return f"{excerpt!r} (from byte {start} of {len(snapshot)})"
 
 
-class TypedDisplay(Display):
+class TypedFormatter(BytesFormatter):
     """Formats the data of a typed state machine as Python values.
 
     Data that no machine can decode is shown as bytes. Decoding runs the user's ``__post_init__``
@@ -79,20 +79,20 @@ class TypedDisplay(Display):
 
     def request(self, data: bytes) -> str:
         """Format a request as, for example, ``Take(count=1)``."""
-        for request in self._requests(data):
+        for request in self._decode_requests(data):
             return _short_repr(request)
         return super().request(data)
 
     def result(self, request: bytes, data: bytes) -> str:
         """Format the result of a request as the value that a client receives."""
-        for each in self._requests(request):
+        for each in self._decode_requests(request):
             with suppress(Exception):
                 return _short_repr(decode_result(each, data))
         return super().result(request, data)
 
     def state(self, snapshot: bytes) -> str:
         """Format a snapshot as the state dataclass."""
-        for state in self._states(snapshot):
+        for state in self._decode_states(snapshot):
             return _short_repr(state)
         return super().state(snapshot)
 
@@ -106,26 +106,26 @@ class TypedDisplay(Display):
                 return (
                     f"{path.removeprefix('.')}={_short_repr(value)}" if path else _short_repr(value)
                 )
-        for state in self._states(snapshot):  # the two snapshots have different fields
+        for state in self._decode_states(snapshot):  # the two snapshots have different fields
             return _short_repr(state)
         return super().difference(snapshot, other)
 
-    def _requests(self, data: bytes) -> Iterator[object]:
+    def _decode_requests(self, data: bytes) -> Iterator[object]:
         for machine in self._machines:
             with suppress(Exception):
                 yield decode_request(machine, data)
 
-    def _states(self, snapshot: bytes) -> Iterator[object]:
+    def _decode_states(self, snapshot: bytes) -> Iterator[object]:
         for machine in self._machines:
             with suppress(Exception):
                 yield _restore_state(machine, snapshot)
 
 
-def make_display(*factories: Callable[[], StateMachine]) -> Display:
+def make_formatter(*factories: Callable[[], StateMachine]) -> BytesFormatter:
     """Return the display for one or more releases of a state machine, the newest first."""
     machines = [factory() for factory in factories]
     typed_machines = [machine for machine in machines if isinstance(machine, typed.Machine)]
-    return TypedDisplay(typed_machines) if typed_machines else Display()
+    return TypedFormatter(typed_machines) if typed_machines else BytesFormatter()
 
 
 def _restore_state(machine: typed.Machine[Any], snapshot: bytes) -> object:
@@ -143,7 +143,7 @@ def _first_difference(path: str, first: Any, other: Any) -> tuple[str, object]:
     """Return the path of the first difference, and the value that ``first`` has there."""
     if type(first) is not type(other):
         return path, first
-    members, other_members = _members(first), _members(other)
+    members, other_members = _child_values(first), _child_values(other)
     # Sorted, so that both sides of a comparison name the same member.
     for name in sorted(members.keys() | other_members.keys(), key=lambda name: (len(name), name)):
         value, other_value = members.get(name, _Missing()), other_members.get(name, _Missing())
@@ -155,7 +155,7 @@ def _first_difference(path: str, first: Any, other: Any) -> tuple[str, object]:
     return path, first
 
 
-def _members(value: Any) -> dict[str, object]:
+def _child_values(value: Any) -> dict[str, object]:
     if isinstance(value, dict):
         return {f"[{key!r}]": item for key, item in value.items()}
     if isinstance(value, list | tuple):

@@ -26,7 +26,7 @@ STOP_TIMEOUT_S = 5.0
 LINE_BYTES_MAX = 64 * 1024
 LOG_TAIL_LINES = 5
 
-PORTS = range(20_000, 30_000)
+TEST_PORT_RANGE = range(20_000, 30_000)
 """The ports for test nodes. They are below the ephemeral range, which outgoing connections use."""
 
 CommandFactory = Callable[[int], Sequence[str]]
@@ -55,15 +55,15 @@ def free_base_port(count: int) -> int:
     """
     rng = random.SystemRandom()
     for _ in range(100):
-        base = rng.randrange(PORTS.start, PORTS.stop - count)
-        if all(_is_free(port) for port in range(base, base + count)):
+        base = rng.randrange(TEST_PORT_RANGE.start, TEST_PORT_RANGE.stop - count)
+        if all(_is_port_free(port) for port in range(base, base + count)):
             return base
     raise ReplicaProcessFailed(
-        f"found no {count} free ports between {PORTS.start} and {PORTS.stop}"
+        f"found no {count} free ports between {TEST_PORT_RANGE.start} and {TEST_PORT_RANGE.stop}"
     )
 
 
-def _is_free(port: int) -> bool:
+def _is_port_free(port: int) -> bool:
     with socket.socket() as listener:
         # Like a server, treat a port in TIME_WAIT as free.
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -98,7 +98,7 @@ class _Child:
         del self._stdout_buffer[:end]
         return line
 
-    async def enqueue(self, request: dict[str, Any]) -> dict[str, Any] | None:
+    async def send_request(self, request: dict[str, Any]) -> dict[str, Any] | None:
         """Send a request line and return its response, or None if the process exits first."""
         assert self.process.stdin is not None
         async with self._request_lock:
@@ -129,7 +129,7 @@ class ReplicaProcesses:
         logs: The directory for each process's standard error.
         on_start: Called with the ID of each new process, before waiting for it to be ready.
         accepts_requests: Whether the program responds to requests on its standard input (see
-            ``enqueue``).
+            ``send_request``).
     """
 
     def __init__(
@@ -144,20 +144,20 @@ class ReplicaProcesses:
         self._logs = logs
         self._on_start = on_start
         self._accepts_requests = accepts_requests
-        self._running: dict[int, _Child] = {}
+        self._children: dict[int, _Child] = {}
 
     @property
     def running(self) -> tuple[int, ...]:
         """Nodes that were started and neither killed nor stopped since."""
-        return tuple(sorted(self._running))
+        return tuple(sorted(self._children))
 
     def pid(self, node: int) -> int:
         """Return the process ID of a running node."""
-        return self._running[node].process.pid
+        return self._children[node].process.pid
 
     def exit_status(self, node: int) -> int | None:
         """Return the exit status of a node that exited on its own, or None if it is alive."""
-        return self._running[node].process.poll()
+        return self._children[node].process.poll()
 
     async def start(self, node: int) -> dict[str, Any]:
         """Start a node and wait until it serves clients.
@@ -170,7 +170,7 @@ class ReplicaProcesses:
         Raises:
             ReplicaProcessFailed: The node is already running, exited, or was not ready in time.
         """
-        if node in self._running:
+        if node in self._children:
             raise ReplicaProcessFailed(f"node {node} is already running")
         with self._log_path(node).open("ab") as log, trio.CancelScope(shield=True):
             # Shielded, because cancellation here would leak an untracked process.
@@ -182,7 +182,7 @@ class ReplicaProcesses:
                 # Ctrl-C should reach only the parent, which then stops its children cleanly.
                 process_group=0,
             )
-            self._running[node] = child = _Child(process)
+            self._children[node] = child = _Child(process)
         if self._on_start is not None:
             self._on_start(process.pid)
         with trio.move_on_after(READY_TIMEOUT_S):
@@ -228,7 +228,7 @@ class ReplicaProcesses:
                 original status.
         """
         for node in nodes:
-            self._running[node].process.send_signal(signal.SIGKILL)
+            self._children[node].process.send_signal(signal.SIGKILL)
         return tuple([await self.wait_exit(node) for node in nodes])
 
     async def pause(self, node: int) -> bool:
@@ -237,7 +237,7 @@ class ReplicaProcesses:
         Returns:
             True if the node is stopped, or False if it had exited.
         """
-        process = self._running[node].process
+        process = self._children[node].process
         process.send_signal(signal.SIGSTOP)
         # Also return on exit. WNOWAIT leaves the process for wait_exit to reap.
         flags = os.WSTOPPED | os.WEXITED | os.WNOWAIT
@@ -249,11 +249,11 @@ class ReplicaProcesses:
 
     def resume(self, node: int) -> None:
         """Resume a paused node. Has no effect on a node that is not paused."""
-        self._running[node].process.send_signal(signal.SIGCONT)
+        self._children[node].process.send_signal(signal.SIGCONT)
 
     async def stop(self, node: int) -> int:
         """Stop a node with SIGTERM, or SIGKILL after a timeout. Return its exit status."""
-        process = self._running[node].process
+        process = self._children[node].process
         process.send_signal(signal.SIGTERM)
         process.send_signal(signal.SIGCONT)
         with trio.move_on_after(STOP_TIMEOUT_S) as scope:
@@ -264,10 +264,10 @@ class ReplicaProcesses:
 
     async def wait_exit(self, node: int) -> int:
         """Wait for a node to exit. Return its exit status, as ``Popen`` does."""
-        child = self._running[node]
+        child = self._children[node]
         status = await child.process.wait()
-        if self._running.get(node) is child:
-            del self._running[node]
+        if self._children.get(node) is child:
+            del self._children[node]
             await child.close()
         return status
 
@@ -278,7 +278,7 @@ class ReplicaProcesses:
                 for node in self.running:
                     nursery.start_soon(self.stop, node)
 
-    async def enqueue(self, node: int, request: dict[str, Any]) -> dict[str, Any] | None:
+    async def send_request(self, node: int, request: dict[str, Any]) -> dict[str, Any] | None:
         """Send a request to a node's program and return the response. Both are JSON lines.
 
         The request has the keys of ``request`` plus "number", which the response must repeat.
@@ -287,10 +287,10 @@ class ReplicaProcesses:
             The response. None if the node is not running, is not ready or exits first, or if
                 ``accepts_requests`` is False.
         """
-        child = self._running.get(node)
+        child = self._children.get(node)
         if child is None or not child.ready or not self._accepts_requests:
             return None
-        return await child.enqueue(request)
+        return await child.send_request(request)
 
     def log_tail(self, node: int) -> str:
         """Return the last lines a node wrote to standard error, indented."""

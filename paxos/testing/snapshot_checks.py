@@ -25,8 +25,8 @@ from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot
 from paxos.core.messages import SnapshotName
 from paxos.storage.base import DataDamaged, Loaded, Storage, StorageFull
-from paxos.storage.batch_body import uncompacted
-from paxos.storage.snapshots import PAYLOAD_BYTES, PIECE_BYTES
+from paxos.storage.batch_body import drop_compacted_records
+from paxos.storage.snapshots import IO_CHUNK_BYTES, PAYLOAD_BYTES
 from paxos.testing.storage_cases import (
     Check,
     accepted_batch,
@@ -39,7 +39,14 @@ from paxos.testing.storage_cases import (
 )
 from paxos.testing.storage_fixtures import StorageFixture, StorageOperation
 
-SIZES = (0, 1, PAYLOAD_BYTES - 1, PAYLOAD_BYTES, PAYLOAD_BYTES + 1, PIECE_BYTES + 5 * PAYLOAD_BYTES)
+SNAPSHOT_SIZES = (
+    0,
+    1,
+    PAYLOAD_BYTES - 1,
+    PAYLOAD_BYTES,
+    PAYLOAD_BYTES + 1,
+    IO_CHUNK_BYTES + 5 * PAYLOAD_BYTES,
+)
 
 
 def snapshot_bytes(through: Slot, size: int) -> bytes:
@@ -92,7 +99,7 @@ def check_snapshot_round_trip(factory: Callable[[], StorageFixture]) -> None:
     """Any range of a snapshot reads back correctly after a close, kill or power cut."""
     fixture = factory()
     rng = Random(20)
-    for through, size in enumerate(SIZES, 1):
+    for through, size in enumerate(SNAPSHOT_SIZES, 1):
         storage = fixture.open()
         storage.load()
         name = save(storage, through, size)
@@ -129,8 +136,10 @@ def check_latest_two_snapshots_are_kept(factory: Callable[[], StorageFixture]) -
     third = save(storage, 9)
     expect(storage.snapshots == (second, third), f"of three, kept {storage.snapshots}")
     _expect_unreadable(storage, first, "after two newer snapshots")
-    late = save(storage, 8)
-    expect(storage.snapshots == (late, third), f"after a late one, kept {storage.snapshots}")
+    late_snapshot = save(storage, 8)
+    expect(
+        storage.snapshots == (late_snapshot, third), f"after a late one, kept {storage.snapshots}"
+    )
     before = storage.disk_bytes
     for through in range(10, 20):
         save(storage, through)
@@ -143,14 +152,14 @@ def check_latest_two_snapshots_are_kept(factory: Callable[[], StorageFixture]) -
     expect([each.through for each in storage.snapshots] == [18, 19], f"kept {storage.snapshots}")
 
 
-def check_unfinished_snapshot_leaves_nothing(factory: Callable[[], StorageFixture]) -> None:
+def check_unfinished_snapshot_is_discarded(factory: Callable[[], StorageFixture]) -> None:
     """An abandoned or interrupted snapshot is not visible, and abandoning frees its space."""
     fixture = factory()
     storage = fixture.open()
     storage.load()
     kept = save(storage, 1)
     before = storage.disk_bytes
-    for size in (0, 10, 2 * PIECE_BYTES):
+    for size in (0, 10, 2 * IO_CHUNK_BYTES):
         writer = storage.begin_snapshot(2)
         other = storage.begin_snapshot(2)
         writer.write(bytes(size))
@@ -166,7 +175,7 @@ def check_unfinished_snapshot_leaves_nothing(factory: Callable[[], StorageFixtur
         else:
             fail("an abandoned snapshot can be finished")
     for number in range(3):
-        storage.begin_snapshot(2).write(bytes(2 * PIECE_BYTES))
+        storage.begin_snapshot(2).write(bytes(2 * IO_CHUNK_BYTES))
         (fixture.kill, fixture.power_cut, storage.close)[number]()
         storage = fixture.open()
         loaded = storage.load()
@@ -193,12 +202,12 @@ class _History:
         for number, batch in enumerate(batches):
             batches[number] = [_shift_slot(record, self.highest) for record in batch]
         self.written += flatten(batches)
-        slots = [_slot(record) for record in flatten(batches)]
+        slots = [_record_slot(record) for record in flatten(batches)]
         self.highest = max([self.highest, *slots])
         return batches
 
 
-def _slot(record: Record) -> Slot:
+def _record_slot(record: Record) -> Slot:
     return record.slot if isinstance(record, AcceptedRecord | DecidedRecord) else 0
 
 
@@ -214,7 +223,7 @@ def _shift_slot(record: Record, offset: Slot) -> Record:
 
 
 def _slot_records(records: Sequence[Record]) -> list[Record]:
-    return [record for record in records if _slot(record)]
+    return [record for record in records if _record_slot(record)]
 
 
 def expect_compacted(loaded: Loaded, written: Sequence[Record], context: str) -> None:
@@ -226,19 +235,20 @@ def expect_compacted(loaded: Loaded, written: Sequence[Record], context: str) ->
     through = loaded.compacted_through
     actual = _slot_records(loaded.records)
     expect(
-        actual == _slot_records(uncompacted(written, through)),
+        actual == _slot_records(drop_compacted_records(written, through)),
         f"{context}: wrong records above slot {through}",
     )
     full, actual_state = replay(written), replay(loaded.records)
     expect(actual_state.promised == full.promised, f"{context}: promised {actual_state.promised}")
     expect(actual_state.issued == full.issued, f"{context}: issued {actual_state.issued}")
-    uncovered = {slot: entry for slot, entry in full.held.items() if slot > through}
+    retained_entries = {slot: entry for slot, entry in full.held.items() if slot > through}
     expect(
-        actual_state.held == uncovered, f"{context}: replay differs for the slots above {through}"
+        actual_state.held == retained_entries,
+        f"{context}: replay differs for the slots above {through}",
     )
 
 
-def check_compaction_keeps_uncovered_records(factory: Callable[[], StorageFixture]) -> None:
+def check_compaction_keeps_newer_records(factory: Callable[[], StorageFixture]) -> None:
     """Uncompacted records survive random writes, snapshots, compactions and crashes."""
     for seed in range(30, 36):
         history = _History(Random(seed))
@@ -283,12 +293,12 @@ def check_log_continues_after_snapshot_install(factory: Callable[[], StorageFixt
     storage.load()
     history = _History(Random(41))
     write(storage, history.batches(9))
-    far_slot = history.highest + 1000
-    name = save(storage, far_slot)
-    compact(storage, far_slot)
+    snapshot_slot = history.highest + 1000
+    name = save(storage, snapshot_slot)
+    compact(storage, snapshot_slot)
     write(
         storage,
-        [[PromisedRecord(Ballot(10**6, 1))], *(accepted_batch(far_slot + n) for n in (2, 1))],
+        [[PromisedRecord(Ballot(10**6, 1))], *(accepted_batch(snapshot_slot + n) for n in (2, 1))],
     )
     for crash in (fixture.power_cut, fixture.kill):
         crash()
@@ -298,9 +308,12 @@ def check_log_continues_after_snapshot_install(factory: Callable[[], StorageFixt
             loaded.damage is None,
             f"false report of corruption after installing a snapshot: {loaded.damage}",
         )
-        expect((loaded.snapshot, loaded.compacted_through) == (name, far_slot), f"{loaded}")
-        slots = [_slot(record) for record in loaded.records if _slot(record)]
-        expect(slots == [far_slot + 2, far_slot + 1], f"above the installed snapshot: {slots}")
+        expect((loaded.snapshot, loaded.compacted_through) == (name, snapshot_slot), f"{loaded}")
+        slots = [_record_slot(record) for record in loaded.records if _record_slot(record)]
+        expect(
+            slots == [snapshot_slot + 2, snapshot_slot + 1],
+            f"above the installed snapshot: {slots}",
+        )
         expect(replay(loaded.records).promised == Ballot(10**6, 1), "the promise is lost")
 
 
@@ -357,7 +370,7 @@ def check_crash_during_snapshot_loses_no_data(factory: Callable[[], StorageFixtu
             (
                 length
                 for length in range(records, len(history.written) + 1)
-                if _matches_written(loaded, history.written[:length])
+                if _matches_written_records(loaded, history.written[:length])
             ),
             None,
         )
@@ -383,8 +396,8 @@ def check_crash_during_snapshot_loses_no_data(factory: Callable[[], StorageFixtu
         storage.close()
 
 
-def _matches_written(loaded: Loaded, written: Sequence[Record]) -> bool:
-    kept = _slot_records(uncompacted(written, loaded.compacted_through))
+def _matches_written_records(loaded: Loaded, written: Sequence[Record]) -> bool:
+    kept = _slot_records(drop_compacted_records(written, loaded.compacted_through))
     full, actual_state = replay(written), replay(loaded.records)
     ballots_match = (actual_state.promised, actual_state.issued) == (full.promised, full.issued)
     return ballots_match and _slot_records(loaded.records) == kept
@@ -414,7 +427,7 @@ def check_corrupt_snapshot_is_reported_and_replaced(factory: Callable[[], Storag
         storage.close()
         storage = fixture.open()
         loaded = storage.load()
-        _expect_reported(loaded, "the log reaches back to the older one")
+        _expect_corruption_report(loaded, "the log reaches back to the older one")
         expect(loaded.snapshot == old, f"load returned {loaded.snapshot} instead of {old}")
         expect(loaded.compacted_through == 3, f"compacted through {loaded.compacted_through}")
         expect_compacted(loaded, written, "from the older one")
@@ -427,22 +440,22 @@ def check_corrupt_snapshot_is_reported_and_replaced(factory: Callable[[], Storag
         storage.close()
         storage = fixture.open()
         loaded = storage.load()
-        _expect_reported(loaded, "the log does not reach back to the older one")
+        _expect_corruption_report(loaded, "the log does not reach back to the older one")
         expect(loaded.snapshot is None, f"there is a gap from {loaded.snapshot} to slot 8")
         expect(loaded.compacted_through == 7, f"compacted through {loaded.compacted_through}")
         write(storage, [accepted_batch(20)])
         written += accepted_batch(20)
-        fetched = save(storage, 15, size)
+        fetched_snapshot = save(storage, 15, size)
         compact(storage, 15)
         fixture.power_cut()
         storage = fixture.open()
         loaded = storage.load()
         expect(loaded.damage is None, f"a fetched snapshot did not repair the log: {loaded.damage}")
-        expect((loaded.snapshot, loaded.compacted_through) == (fetched, 15), f"{loaded}")
+        expect((loaded.snapshot, loaded.compacted_through) == (fetched_snapshot, 15), f"{loaded}")
         expect_compacted(loaded, written, "from a fetched one")
 
 
-def _expect_reported(loaded: Loaded, context: str) -> None:
+def _expect_corruption_report(loaded: Loaded, context: str) -> None:
     damage = loaded.damage
     expect(damage is not None, f"{context}: a corrupt snapshot is not reported")
     assert damage is not None
@@ -465,7 +478,7 @@ def check_full_disk_during_snapshot_is_recoverable(factory: Callable[[], Storage
     def try_to_save() -> None:
         writer = storage.begin_snapshot(2)
         try:
-            writer.write(bytes(2 * PIECE_BYTES))
+            writer.write(bytes(2 * IO_CHUNK_BYTES))
             writer.finish()
         finally:
             writer.abandon()
@@ -477,7 +490,7 @@ def check_full_disk_during_snapshot_is_recoverable(factory: Callable[[], Storage
     storage.reserve()
     write(storage, [accepted_batch(6)])
     expect(storage.snapshots == (kept,), f"kept {storage.snapshots}")
-    name = save(storage, 2, 2 * PIECE_BYTES)
+    name = save(storage, 2, 2 * IO_CHUNK_BYTES)
     fixture.power_cut()
     storage = fixture.open()
     loaded = storage.load()
@@ -492,8 +505,8 @@ def check_full_disk_during_snapshot_is_recoverable(factory: Callable[[], Storage
 CHECKS: tuple[Check, ...] = (
     check_snapshot_round_trip,
     check_latest_two_snapshots_are_kept,
-    check_unfinished_snapshot_leaves_nothing,
-    check_compaction_keeps_uncovered_records,
+    check_unfinished_snapshot_is_discarded,
+    check_compaction_keeps_newer_records,
     check_compaction_frees_space,
     check_log_continues_after_snapshot_install,
     check_new_directory_can_begin_with_a_snapshot,

@@ -36,11 +36,11 @@ from paxos.core.state_machine import (
     Timed,
     Versioned,
     Watchable,
-    batched,
-    start_at_newest,
+    as_batch_machine,
+    migrate_to_newest,
 )
 from paxos.errors import is_crash
-from paxos.testing.display import TypedDisplay, make_display
+from paxos.testing.display import TypedFormatter, make_formatter
 from paxos.testing.typed_requests import Request, encode_request
 from statemachines import typed
 
@@ -69,7 +69,7 @@ _BATCH_SIZE = 5
 _CHILD_TIMEOUT_S = 120
 _SNAPSHOT_POINTS_MAX = 8
 _TIMERS_MAX = 20
-_NOT_ISOLATED = "a snapshot includes commands applied after snapshot() was called"
+_ISOLATION_ERROR = "a snapshot includes commands applied after snapshot() was called"
 
 
 class StateMachineBroken(AssertionError):
@@ -126,7 +126,7 @@ def at_newest(factory: Factory) -> Factory:
 
     def create() -> StateMachine:
         machine = factory()
-        start_at_newest(machine)
+        migrate_to_newest(machine)
         return machine
 
     return create
@@ -204,7 +204,7 @@ def check_no_crash(factory: Factory, commands: Sequence[bytes], queries: Sequenc
         except Exception as error:
             if not is_crash(error):
                 continue
-            text = f"{make_display(factory).request(request)} raised {error!r}"
+            text = f"{make_formatter(factory).request(request)} raised {error!r}"
             raise StateMachineBroken(text) from error
 
 
@@ -214,7 +214,7 @@ def check_results_equal(factory: Factory, commands: Sequence[bytes]) -> None:
     pairs = zip(run_all(one, commands), run_all(other, commands), strict=True)
     for number, (first, second) in enumerate(pairs):
         if first != second:
-            first_text, second_text = _outcomes(factory, commands[number], first, second)
+            first_text, second_text = _format_outcomes(factory, commands[number], first, second)
             raise StateMachineBroken(
                 f"command {number} gave {first_text} in one run and {second_text} in another"
             )
@@ -247,7 +247,7 @@ def check_snapshot_round_trip(factory: Factory, commands: Sequence[bytes]) -> No
         stamp = next(at)
         first, second = run(original, command, stamp), run(copy, command, stamp)
         if first != second:
-            expected, actual = _outcomes(factory, command, first, second)
+            expected, actual = _format_outcomes(factory, command, first, second)
             raise StateMachineBroken(
                 f"command {number} gave {actual} after a restore, not {expected}"
             )
@@ -262,7 +262,7 @@ def check_snapshot_round_trip(factory: Factory, commands: Sequence[bytes]) -> No
 
 def check_batches_alike(factory: Factory, commands: Sequence[bytes]) -> None:
     """Applying commands in batches is equivalent to applying them one by one."""
-    batch_machine = batched(factory())
+    batch_machine = as_batch_machine(factory())
     if batch_machine is None:
         return
     reference = factory()
@@ -289,13 +289,13 @@ def check_snapshot_stands_still(factory: Factory, commands: Sequence[bytes]) -> 
     snapshots, and restores the state machine.
     """
     for point in _snapshot_points(len(commands)):
-        for schedule in _SCHEDULES:
+        for schedule in _INTERLEAVINGS:
             _check_isolation(factory, commands[:point], commands[point:], schedule)
         _check_concurrent_snapshots(factory, commands[:point], commands[point:])
         _check_isolation_from_restore(factory, commands[:point])
 
 
-_SCHEDULES: Sequence[Callable[[int], int]] = (
+_INTERLEAVINGS: Sequence[Callable[[int], int]] = (
     lambda _: sys.maxsize,
     lambda _: 1,
     lambda chunks_read: sys.maxsize if chunks_read else 0,
@@ -332,7 +332,7 @@ def _check_isolation(
         if chunk is None:
             break
         chunks_read.append(chunk)
-    _expect(chunks_read == expected, _NOT_ISOLATED)
+    _expect(chunks_read == expected, _ISOLATION_ERROR)
     for command in rest:
         run(machine, command, next(at))
     reference = factory()
@@ -347,20 +347,24 @@ def _check_concurrent_snapshots(
     for command in before:
         run(machine, command, next(at))
     expected = chunks_of(machine)
-    first, dropped = iter(machine.snapshot()), iter(machine.snapshot())
+    first, dropped_snapshot = iter(machine.snapshot()), iter(machine.snapshot())
     chunks_read = [chunk for chunk in (_next_chunk(first),) if chunk is not None]
-    _next_chunk(dropped)
+    _next_chunk(dropped_snapshot)
     half = len(after) // 2
     for command in after[:half]:
         run(machine, command, next(at))
-    del dropped
-    expected_later = chunks_of(machine)
-    later = machine.snapshot()
+    del dropped_snapshot
+    second_expected = chunks_of(machine)
+    second_snapshot = machine.snapshot()
     for command in after[half:]:
         run(machine, command, next(at))
     for text, chunks, expected_chunks in (
         ("a snapshot changes when another one is taken", chain(chunks_read, first), expected),
-        ("a snapshot taken while another is being read has the wrong state", later, expected_later),
+        (
+            "a snapshot taken while another is being read has the wrong state",
+            second_snapshot,
+            second_expected,
+        ),
     ):
         _expect(_read(chunks) == expected_chunks, text)
 
@@ -383,7 +387,7 @@ def _next_chunk(chunks: Iterator[bytes]) -> bytes | None:
     try:
         return next(chunks, None)
     except Exception as error:
-        text = f"reading a snapshot raised {error!r}: {_NOT_ISOLATED}"
+        text = f"reading a snapshot raised {error!r}: {_ISOLATION_ERROR}"
         raise StateMachineBroken(text) from error
 
 
@@ -455,7 +459,7 @@ def check_queries_change_nothing(
         first, second = _query_and_watch(machine, query), _query_and_watch(machine, query)
         for one, other in zip(first, second, strict=True):
             if one != other:
-                one_text, other_text = _outcomes(factory, query, one, other)
+                one_text, other_text = _format_outcomes(factory, query, one, other)
                 raise StateMachineBroken(f"query {number} gave {one_text}, then {other_text}")
         text = f"query {number} changed the state"
         _expect_same_state(factory, [before], [state_of(machine)], text)
@@ -476,8 +480,8 @@ def _query_and_watch(machine: StateMachine, query: bytes) -> list[bytes]:
     return responses
 
 
-def _outcomes(factory: Factory, request: bytes, *results: bytes) -> list[str]:
-    display = make_display(factory)
+def _format_outcomes(factory: Factory, request: bytes, *results: bytes) -> list[str]:
+    display = make_formatter(factory)
     return [display.outcome(request, result) for result in results]
 
 
@@ -485,8 +489,8 @@ def _expect_same_state(factory: Factory, one: list[bytes], other: list[bytes], t
     """Compare two snapshots. For a typed state machine, the error names the field that differs."""
     if one == other:
         return
-    display, first, second = make_display(factory), b"".join(one), b"".join(other)
-    if isinstance(display, TypedDisplay):
+    display, first, second = make_formatter(factory), b"".join(one), b"".join(other)
+    if isinstance(display, TypedFormatter):
         text += f": {display.difference(first, second)} and {display.difference(second, first)}"
     raise StateMachineBroken(text)
 

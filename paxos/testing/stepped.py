@@ -131,7 +131,7 @@ class SteppedCluster:
         self.now = Instant(0.0, 1_000_000)
         self.log: dict[NodeId, list[Record]] = {node: [] for node in self.identity}
         self.unsynced: dict[NodeId, list[Persist]] = {node: [] for node in self.identity}
-        self.held_writes: set[NodeId] = set()
+        self.sync_paused_nodes: set[NodeId] = set()
         # one durable snapshot per node
         self.snapshots: dict[NodeId, tuple[SnapshotName, bytes]] = {}
         self.compacted_through: dict[NodeId, Slot] = {}
@@ -160,7 +160,7 @@ class SteppedCluster:
             Configurations(self.initial_configuration, self.alpha),
             replay(
                 self.log[node],
-                None if stored is None else (stored[0], _snapshot(stored[1])),
+                None if stored is None else (stored[0], _decode_snapshot(stored[1])),
                 self.compacted_through.get(node, 0),
                 self.corrupt_slots.get(node, ()),
             ),
@@ -202,7 +202,7 @@ class SteppedCluster:
         assert latest is not None
         return latest
 
-    def enqueue(self, node: NodeId, request: AdminMessage, client: ClientId = 77) -> None:
+    def send_admin(self, node: NodeId, request: AdminMessage, client: ClientId = 77) -> None:
         """Deliver an administrative request to a node."""
         self.handle(node, AdminRequested(client, request))
 
@@ -218,7 +218,7 @@ class SteppedCluster:
             if target in self.replicas:
                 self.handle(target, pending)
 
-    def react(self, node: NodeId, event: Event) -> list[Effect]:
+    def step_replica(self, node: NodeId, event: Event) -> list[Effect]:
         """Pass one event to a replica and return its effects.
 
         This method is also called for the messages that a replica sends to itself. Override it to
@@ -247,14 +247,14 @@ class SteppedCluster:
 
     def hold_writes(self, node: NodeId) -> None:
         """Keep the node's writes unsynced until ``sync`` is called."""
-        self.held_writes.add(node)
+        self.sync_paused_nodes.add(node)
 
     def sync(self, node: NodeId) -> None:
         """Make the node's writes durable, and send the messages that were waiting for them.
 
         This also cancels ``hold_writes``.
         """
-        self.held_writes.discard(node)
+        self.sync_paused_nodes.discard(node)
         self._nodes[node].flush_all()
 
     # --- messages ---
@@ -338,9 +338,9 @@ class SteppedCluster:
             chunk = SnapshotChunk(effect.name, effect.offset, piece)
             self.messages.append(InFlightMessage(node, effect.to, chunk))
         else:
-            self._store(node, effect)
+            self._store_chunk(node, effect)
 
-    def _store(self, node: NodeId, chunk: StoreChunk) -> None:
+    def _store_chunk(self, node: NodeId, chunk: StoreChunk) -> None:
         buffer = self.partial_snapshots.get(node, b"") if chunk.offset else b""
         if chunk.offset != len(buffer):
             return
@@ -352,7 +352,7 @@ class SteppedCluster:
             self._pending_events.append((node, SnapshotSpoilt(chunk.name)))
             return
         self.snapshots[node] = (chunk.name, data)
-        self._pending_events.append((node, SnapshotFetched(chunk.name, _snapshot(data))))
+        self._pending_events.append((node, SnapshotFetched(chunk.name, _decode_snapshot(data))))
 
     def make_durable(self, node: NodeId, persist: Persist) -> None:
         """Add records to a node's durable log, before the messages that await them are sent."""
@@ -368,7 +368,7 @@ class _Node(StepOrder):
         self._node = node
         self._inbox: list[Event] = []
         self._outbox: list[InFlightMessage] = []
-        self._stage = cluster.unsynced[node].append
+        self._stage_write = cluster.unsynced[node].append
 
     def process(self, event: Event) -> None:
         self._inbox.append(event)
@@ -380,7 +380,7 @@ class _Node(StepOrder):
             pass
 
     def _step_replica(self, event: Event, now: Instant) -> list[Effect]:
-        return self._cluster.react(self._node, event)
+        return self._cluster.step_replica(self._node, event)
 
     def _execute(self, now: Instant, early: bool) -> list[Effect]:
         return []  # ``Replica.handle`` has already applied everything
@@ -388,7 +388,7 @@ class _Node(StepOrder):
     def _write(self) -> list[Send]:
         """Write immediately, unless the test is holding this node's writes."""
         cluster, node = self._cluster, self._node
-        if node in cluster.held_writes:
+        if node in cluster.sync_paused_nodes:
             return []
         staged = cluster.unsynced[node]
         released: list[Send] = []
@@ -410,13 +410,13 @@ class _Node(StepOrder):
     def _process_deadline(self) -> None:
         """Do nothing. The test fires deadlines with ``advance``."""
 
-    def _post(self, send: Send) -> None:
+    def _buffer_message(self, send: Send) -> None:
         if send.to == self._node:
             self._loopback.append(send.message)
         else:
             self._outbox.append(InFlightMessage(self._node, send.to, send.message))
 
-    def _answer(self, client: ClientId, message: ClientAnswer) -> None:
+    def _buffer_response(self, client: ClientId, message: ClientAnswer) -> None:
         self._cluster.replies.append((self._node, client, message))
 
     def _flush(self) -> None:
@@ -433,5 +433,5 @@ def _digest(data: bytes) -> bytes:
     return hashlib.blake2b(data, digest_size=16).digest()
 
 
-def _snapshot(data: bytes) -> Snapshot:
+def _decode_snapshot(data: bytes) -> Snapshot:
     return read(len(data), lambda offset, length: data[offset : offset + length])

@@ -67,15 +67,17 @@ def record_batches(rng: Random, batches: int, value_bytes_max: int = 2000) -> li
                 case 2:
                     batch.append(WatermarkRecord(ballot, rng.randint(0, slot)))
                 case 3:
-                    batch.append(DecidedRecord(rng.randint(1, slot), _value(rng, value_bytes_max)))
+                    batch.append(
+                        DecidedRecord(rng.randint(1, slot), _random_value(rng, value_bytes_max))
+                    )
                 case _:
-                    batch.append(AcceptedRecord(ballot, slot, _value(rng, value_bytes_max)))
+                    batch.append(AcceptedRecord(ballot, slot, _random_value(rng, value_bytes_max)))
                     slot += rng.randint(0, 2)
         result.append(batch)
     return result
 
 
-def _value(rng: Random, bytes_max: int) -> Value:
+def _random_value(rng: Random, bytes_max: int) -> Value:
     size = rng.choice((0, 1, 40, rng.randint(0, bytes_max)))
     match rng.randrange(4):
         case 0:

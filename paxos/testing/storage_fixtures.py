@@ -26,7 +26,7 @@ from paxos.storage import segments, sqlite
 from paxos.storage.base import Identity, Loaded, SnapshotWriter, Storage
 from paxos.storage.disk import File, RealDisk
 from paxos.storage.memory import MemoryStorage
-from paxos.storage.segment_format import BLOCK, SECTOR
+from paxos.storage.segment_format import BLOCK_BYTES, SECTOR_BYTES
 from paxos.storage.snapshots import snapshot_file_name
 from paxos.testing.disk import Crashed, ModelDisk
 
@@ -103,7 +103,7 @@ def subsets(
 
 def _middle_offset(name: SnapshotName) -> int:
     """Return an offset in the middle of a snapshot's file, or in its header if it is empty."""
-    return BLOCK + name.size // 2 if name.size else 100
+    return BLOCK_BYTES + name.size // 2 if name.size else 100
 
 
 class SegmentFixture:
@@ -113,7 +113,9 @@ class SegmentFixture:
         segment_bytes: The segment size. Small by default, so that rollover is frequent.
     """
 
-    def __init__(self, *, segment_bytes: int = 4 * BLOCK, disk: ModelDisk | None = None) -> None:
+    def __init__(
+        self, *, segment_bytes: int = 4 * BLOCK_BYTES, disk: ModelDisk | None = None
+    ) -> None:
         self.identity = IDENTITY
         self.directory = Path("/data/node")
         self.segment_bytes = segment_bytes
@@ -187,19 +189,19 @@ class SegmentFixture:
             data = self.disk.read(path)
             if name.startswith("segment-"):
                 # A trailing extra byte only marks the segment as closed; it holds no data.
-                data = data[: len(data) - len(data) % SECTOR]
+                data = data[: len(data) - len(data) % SECTOR_BYTES]
             # Sample only header sectors and nonzero bytes. Padding and unwritten space are not
             # checksummed.
             used = [
                 offset
-                for start in range(0, len(data), BLOCK)
-                for offset in range(start, start + min(BLOCK, len(data) - start))
-                if data[offset] or offset - start < SECTOR
+                for start in range(0, len(data), BLOCK_BYTES)
+                for offset in range(start, start + min(BLOCK_BYTES, len(data) - start))
+                if data[offset] or offset - start < SECTOR_BYTES
             ]
             for offset in sorted(rng.sample(used, min(len(used), 120))):
-                if name != names[-1] or data[offset - offset % SECTOR : offset + SECTOR].strip(
-                    b"\0"
-                ):
+                if name != names[-1] or data[
+                    offset - offset % SECTOR_BYTES : offset + SECTOR_BYTES
+                ].strip(b"\0"):
                     disk = self.disk.copy()
                     disk.flip(path, offset, rng.randrange(8))
                     yield f"{name}: a bit of byte {offset}", self.on(disk)
@@ -319,22 +321,26 @@ class SqliteFixture:
 
     def open(self, expected: Identity | None = None) -> Storage:
         """Open the database."""
-        opened = sqlite.open_sqlite(
+        storage = sqlite.open_sqlite(
             self.data,
             expected,
             free_bytes=lambda _: 0 if self.full else 2**40,
             disk=_FillableDisk(lambda: self.full),
         )
-        self._storage = _TrackedSqlite(opened, self.data)
+        self._storage = _TrackedSqlite(storage, self.data)
         return self._storage
 
     def kill(self) -> None:
         """Continue with a copy of the files in their current state."""
-        self._crash(_image(self.data))
+        self._crash(_read_directory_image(self.data))
 
     def power_cut(self) -> None:
         """Continue with a copy of the files as they were when last made durable."""
-        self._crash(_image(self.data) if self._storage is None else self._storage.durable)
+        self._crash(
+            _read_directory_image(self.data)
+            if self._storage is None
+            else self._storage.durable_image
+        )
 
     def crashes(self, acts: Sequence[StorageOperation]) -> Iterator[tuple[StorageFixture, int]]:
         """Simulate a crash in each operation by mixing old and new database sectors.
@@ -346,30 +352,34 @@ class SqliteFixture:
         storage = self.open()
         storage.load()
         for done, operation in enumerate(acts):
-            before = _image(self.data)
+            before = _read_directory_image(self.data)
             operation(storage)
-            after = _image(self.data)
+            after = _read_directory_image(self.data)
             changed = [
                 (name, offset)
                 for name, data in after.items()
                 if name.startswith(sqlite.DATABASE_NAME)
-                for offset in range(0, len(data), SECTOR)
-                if data[offset : offset + SECTOR] != before.get(name, b"")[offset : offset + SECTOR]
+                for offset in range(0, len(data), SECTOR_BYTES)
+                if data[offset : offset + SECTOR_BYTES]
+                != before.get(name, b"")[offset : offset + SECTOR_BYTES]
             ]
             for kept in subsets(changed, rng, samples=3):
                 other_files = after if len(kept) == len(changed) else before
-                mixed = {name: bytearray(data) for name, data in other_files.items()}
-                mixed |= {
+                torn_image = {name: bytearray(data) for name, data in other_files.items()}
+                torn_image |= {
                     name: bytearray(data)
                     for name, data in before.items()
                     if name.startswith(sqlite.DATABASE_NAME)
                 }
                 for name, offset in kept:
-                    sector = after[name][offset : offset + SECTOR]
-                    target = mixed.setdefault(name, bytearray())
+                    sector = after[name][offset : offset + SECTOR_BYTES]
+                    target = torn_image.setdefault(name, bytearray())
                     target.extend(bytes(max(0, offset + len(sector) - len(target))))
                     target[offset : offset + len(sector)] = sector
-                yield self._from_image({name: bytes(data) for name, data in mixed.items()}), done
+                yield (
+                    self._from_image({name: bytes(data) for name, data in torn_image.items()}),
+                    done,
+                )
             yield self._from_image(after), done + 1
         storage.close()
 
@@ -392,7 +402,7 @@ class SqliteFixture:
     def flips(self) -> Iterator[tuple[str, StorageFixture]]:
         """Flip bits in the identity file and in the database's rows."""
         rng = Random(7)
-        image = _image(self.data)
+        image = _read_directory_image(self.data)
         for name in sorted(image):
             if name.endswith("-wal"):
                 continue
@@ -401,7 +411,7 @@ class SqliteFixture:
             used = [
                 index
                 for index, byte in enumerate(data)
-                if byte and (index >= BLOCK or name != sqlite.DATABASE_NAME)
+                if byte and (index >= BLOCK_BYTES or name != sqlite.DATABASE_NAME)
             ]
             for offset in sorted(rng.sample(used, min(len(used), 120))):
                 changed = bytearray(data)
@@ -426,7 +436,7 @@ class SqliteFixture:
         return SqliteFixture(self._directory, data=data)
 
 
-def _image(directory: Path) -> dict[str, bytes]:
+def _read_directory_image(directory: Path) -> dict[str, bytes]:
     return {file.name: file.read_bytes() for file in directory.iterdir() if file.name != "lock"}
 
 
@@ -436,7 +446,7 @@ class _TrackedSqlite:
     def __init__(self, inner: sqlite.SqliteStorage, directory: Path) -> None:
         self.identity = inner.identity
         self.fail_next_sync = False
-        self.durable = _image(directory)
+        self.durable_image = _read_directory_image(directory)
         self._inner = inner
         self._directory = directory
 
@@ -454,7 +464,7 @@ class _TrackedSqlite:
 
     def load(self) -> Loaded:
         loaded = self._inner.load()
-        self.durable = _image(self._directory)
+        self.durable_image = _read_directory_image(self._directory)
         return loaded
 
     def append(self, records: Sequence[Record]) -> None:
@@ -471,7 +481,7 @@ class _TrackedSqlite:
                 resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
         else:
             self._inner.sync()
-        self.durable = _image(self._directory)
+        self.durable_image = _read_directory_image(self._directory)
 
     def reserve(self) -> None:
         self._inner.reserve()
@@ -481,7 +491,7 @@ class _TrackedSqlite:
         return self._inner.snapshots
 
     def begin_snapshot(self, through: Slot) -> SnapshotWriter:
-        return _TrackedSnapshotWriter(self._inner.begin_snapshot(through), self._capture_durable)
+        return _TrackedSnapshotWriter(self._inner.begin_snapshot(through), self._save_durable_image)
 
     def read_snapshot(self, name: SnapshotName, offset: int, length: int) -> bytes:
         return self._inner.read_snapshot(name, offset, length)
@@ -489,8 +499,8 @@ class _TrackedSqlite:
     def compact(self, through: Slot) -> None:
         self._inner.compact(through)
 
-    def _capture_durable(self) -> None:
-        self.durable = _image(self._directory)
+    def _save_durable_image(self) -> None:
+        self.durable_image = _read_directory_image(self._directory)
 
     def close(self) -> None:
         self._inner.close()

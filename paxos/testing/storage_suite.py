@@ -31,7 +31,7 @@ from paxos.storage.base import (
     StorageFull,
     WrongIdentity,
 )
-from paxos.storage.segment_format import BLOCK, SECTOR
+from paxos.storage.segment_format import BLOCK_BYTES, SECTOR_BYTES
 from paxos.testing import snapshot_checks
 from paxos.testing.storage_cases import (
     Check,
@@ -120,7 +120,9 @@ def check_records_of_every_size_are_kept(make: Callable[[], StorageFixture]) -> 
     rng = Random(2)
     written: list[Record] = []
     boundaries = [
-        boundary + extra for boundary in (0, SECTOR, BLOCK, 3 * BLOCK) for extra in range(-40, 4)
+        boundary + extra
+        for boundary in (0, SECTOR_BYTES, BLOCK_BYTES, 3 * BLOCK_BYTES)
+        for extra in range(-40, 4)
     ]
     for slot, size in enumerate(
         (*filter(lambda size: size >= 0, boundaries), 60_000, 4_000_000), 1
@@ -224,7 +226,7 @@ def check_full_disk_is_detected_before_a_write(make: Callable[[], StorageFixture
             storage.reserve()
         except StorageFull:
             break
-        if storage.room_bytes < BLOCK:
+        if storage.room_bytes < BLOCK_BYTES:
             fail("the log is out of space, but reserve does not raise")
         write(storage, [accepted_batch(slot)])
         written += accepted_batch(slot)
@@ -233,7 +235,7 @@ def check_full_disk_is_detected_before_a_write(make: Callable[[], StorageFixture
     expect_raises(StorageFull, storage.reserve, "a second reserve on a full disk does not raise")
     fixture.fill(False)
     storage.reserve()
-    expect(storage.room_bytes >= BLOCK, "space is free again, but room_bytes is too low")
+    expect(storage.room_bytes >= BLOCK_BYTES, "space is free again, but room_bytes is too low")
     write(storage, [accepted_batch(500)])
     fixture.power_cut()
     expect_records(fixture, [*written, *accepted_batch(500)], "after a full disk")
@@ -278,9 +280,9 @@ def check_bit_flip_is_reported(make: Callable[[], StorageFixture]) -> None:
         storage.load()
         write(storage, batches)
         storage.close()
-    for description, flipped in fixture.flips():
+    for description, corrupt_fixture in fixture.flips():
         try:
-            storage = flipped.open()
+            storage = corrupt_fixture.open()
             damage = storage.load().damage
             storage.close()
         except StorageError as error:

@@ -39,7 +39,7 @@ TEST_TIMEOUT_S = 30.0
 _Suite = TypeVar("_Suite", bound="TransportSuite")
 
 
-def _in_trio(test: Callable[[_Suite], Awaitable[None]]) -> Callable[[_Suite], None]:
+def _trio_test(test: Callable[[_Suite], Awaitable[None]]) -> Callable[[_Suite], None]:
     @functools.wraps(test)
     def run(suite: _Suite) -> None:
         async def run_with_timeout() -> None:
@@ -162,19 +162,19 @@ class TransportSuite:
 
     # --- frames -------------------------------------------------------------------------------
 
-    @_in_trio
+    @_trio_test
     async def test_frames_in_one_call_arrive_in_order(self) -> None:
         async with self.wired() as wires:
             wires.near.channel.send_nowait(numbered(100))
             expect(await wires.far.take(100) == numbered(100), "frames are wrong or out of order")
 
-    @_in_trio
+    @_trio_test
     async def test_frames_to_the_dialler_arrive_in_order(self) -> None:
         async with self.wired() as wires:
             wires.far.channel.send_nowait(numbered(100))
             expect(await wires.near.take(100) == numbered(100), "frames are wrong or out of order")
 
-    @_in_trio
+    @_trio_test
     async def test_many_small_frames_over_many_calls_arrive_once_each(self) -> None:
         frames = [bytes([number % 256]) * (number % 41) for number in range(20_000)]
         async with self.wired() as wires, trio.open_nursery() as nursery:
@@ -183,7 +183,7 @@ class TransportSuite:
             )
             expect(await wires.far.take(20_000) == frames, "frames differ from those sent")
 
-    @_in_trio
+    @_trio_test
     async def test_frames_of_every_header_size_arrive_whole(self) -> None:
         sizes = (0, 1, 31, 32, 255, 256, 65_535, 65_536, 300_000)
         async with self.wired() as wires, trio.open_nursery() as nursery:
@@ -191,7 +191,7 @@ class TransportSuite:
             nursery.start_soon(_send_all, wires.near, [frames])
             expect(await wires.far.take(len(sizes)) == frames, "frames differ from those sent")
 
-    @_in_trio
+    @_trio_test
     async def test_nothing_to_take_without_frames_is_an_empty_list(self) -> None:
         async with self.wired() as wires:
             expect(wires.near.channel.receive_nowait() == [], "received unexpected frames")
@@ -202,7 +202,7 @@ class TransportSuite:
                 "sending an empty list produced a frame",
             )
 
-    @_in_trio
+    @_trio_test
     async def test_frames_both_ways_at_once_all_arrive(self) -> None:
         frames = numbered(64, 64 * 1024)
         async with self.wired() as wires, trio.open_nursery() as nursery:
@@ -212,7 +212,7 @@ class TransportSuite:
             for end in (wires.near, wires.far):
                 nursery.start_soon(_expect_frames, end, frames)
 
-    @_in_trio
+    @_trio_test
     async def test_remote_of_each_end_is_a_text_for_logs(self) -> None:
         async with self.wired() as wires:
             for end in (wires.near, wires.far):
@@ -220,14 +220,14 @@ class TransportSuite:
 
     # --- limits -------------------------------------------------------------------------------
 
-    @_in_trio
+    @_trio_test
     async def test_frame_at_the_limit_arrives_whole(self) -> None:
         frame = bytes(range(256)) * (FRAME_BYTES_MAX // 256)
         async with self.wired() as wires, trio.open_nursery() as nursery:
             nursery.start_soon(_send_all, wires.near, [[frame]])
             expect(await wires.far.take(1) == [frame], "the largest frame differs")
 
-    @_in_trio
+    @_trio_test
     async def test_frame_over_the_limit_when_sent_raises_and_sends_nothing(self) -> None:
         async with self.wired(1_000, 1_000) as wires:
             for end, other in ((wires.near, wires.far), (wires.far, wires.near)):
@@ -241,7 +241,7 @@ class TransportSuite:
                 end.channel.send_nowait([b"x" * 1_000])
                 expect(await other.take(1) == [b"x" * 1_000], "frames from a rejected call arrived")
 
-    @_in_trio
+    @_trio_test
     async def test_frame_over_the_limit_when_received_closes_the_channel(self) -> None:
         for size in (1_001, 1_000_000):
             async with self.wired(2_000_000, 1_000) as wires:
@@ -266,7 +266,7 @@ class TransportSuite:
 
     # --- closing ------------------------------------------------------------------------------
 
-    @_in_trio
+    @_trio_test
     async def test_close_by_this_side_ends_both_verbs(self) -> None:
         async with self.wired() as wires:
             channel = wires.near.channel
@@ -285,7 +285,7 @@ class TransportSuite:
                     continue
                 raise AssertionError(f"{method} on a closed channel did not raise")
 
-    @_in_trio
+    @_trio_test
     async def test_close_by_other_side_rings_and_says_so(self) -> None:
         async with self.wired() as wires:
             expect(await _drain(wires.near) == [], "received unexpected frames")
@@ -295,7 +295,7 @@ class TransportSuite:
             expect(not isinstance(error, FrameInvalid), "a close was reported as FrameInvalid")
             expect(str(error), "ChannelClosed has an empty message")
 
-    @_in_trio
+    @_trio_test
     async def test_close_after_frames_that_left_lets_them_arrive(self) -> None:
         async with self.wired() as wires:
             wires.near.channel.send_nowait(numbered(50))
@@ -304,7 +304,7 @@ class TransportSuite:
             frames, _ = await wires.far.rest()
             expect(frames == numbered(50), f"{len(frames)} of 50 frames arrived")
 
-    @_in_trio
+    @_trio_test
     async def test_close_amid_large_frames_never_delivers_a_part(self) -> None:
         frames = numbered(100, 200_000)
         async with self.wired() as wires:
@@ -316,7 +316,7 @@ class TransportSuite:
             )
             expect(not isinstance(error, FrameInvalid), "a close was reported as FrameInvalid")
 
-    @_in_trio
+    @_trio_test
     async def test_send_after_close_by_other_side_raises_in_the_end(self) -> None:
         async with self.wired() as wires:
             wires.far.channel.close()
@@ -332,7 +332,7 @@ class TransportSuite:
 
     # --- backpressure -------------------------------------------------------------------------
 
-    @_in_trio
+    @_trio_test
     async def test_other_side_that_takes_nothing_makes_unsent_bytes_grow_then_drain(self) -> None:
         frame, sent = bytes(1024 * 1024), 0
         async with self.wired() as wires, trio.open_nursery() as nursery:
@@ -356,7 +356,7 @@ class TransportSuite:
 
     # --- connecting ---------------------------------------------------------------------------
 
-    @_in_trio
+    @_trio_test
     async def test_dialling_again_after_a_close_makes_a_fresh_channel(self) -> None:
         async with self.wired() as wires:
             wires.near.channel.send_nowait([b"never taken"])
@@ -367,12 +367,12 @@ class TransportSuite:
             expect(await far.take(1) == [b"hello again"], "the new channel received an old frame")
             expect(await near.take(1) == [b"and again"], "the new channel received an old frame")
 
-    @_in_trio
+    @_trio_test
     async def test_listening_twice_on_any_address_gives_two(self) -> None:
         async with self.wired() as one, self.wired() as other:
             expect(one.url != other.url, f"both listen on {one.url}")
 
-    @_in_trio
+    @_trio_test
     async def test_listening_where_somebody_listens_says_so(self) -> None:
         async with self.wired() as wires:
             with Poller() as poller:
@@ -380,7 +380,7 @@ class TransportSuite:
             expect("in use" in text, f"the error does not mention 'in use': {text}")
             expect(wires.url in text, f"the error does not mention {wires.url}: {text}")
 
-    @_in_trio
+    @_trio_test
     async def test_listening_after_the_listener_left_works_again(self) -> None:
         transport = self.make(FRAME_BYTES_MAX)
         with Poller() as poller:
@@ -389,10 +389,10 @@ class TransportSuite:
             async with trio.open_nursery() as nursery:
                 text = await _expect_transport_error(transport.connect(url, poller, nursery))
             expect(url in text, f"the error does not mention {url}: {text}")
-            async with transport.listen(url, poller, Channel.close) as again:
-                expect(again == url, f"{again} instead of {url}")
+            async with transport.listen(url, poller, Channel.close) as rebound_url:
+                expect(rebound_url == url, f"{rebound_url} instead of {url}")
 
-    @_in_trio
+    @_trio_test
     async def test_url_without_sense_is_refused_by_name(self) -> None:
         transport = self.make(FRAME_BYTES_MAX)
         scheme = transport.schemes[0]
@@ -410,7 +410,7 @@ class TransportSuite:
 
     # --- one poller for many channels -------------------------------------------------------------
 
-    @_in_trio
+    @_trio_test
     async def test_many_channels_on_one_doorbell_lose_no_ring(self) -> None:
         channels, rounds = 20, 25
         async with self.wired() as wires, trio.open_nursery() as nursery:
@@ -431,7 +431,7 @@ class TransportSuite:
                         channel.send_nowait([b"%d" % echo_counts[channel]])
             nursery.cancel_scope.cancel()
 
-    @_in_trio
+    @_trio_test
     async def test_idle_channel_until_the_deadline_rings_for_nothing(self) -> None:
         async with self.wired() as wires:
             expect(await _drain(wires.near) == [], "received unexpected frames")

@@ -32,15 +32,18 @@ class KeyIndex(Generic[Key]):
     """
 
     def __init__(self, keys: Sequence[Key] = ()) -> None:
-        half = _BLOCK_KEYS_MAX // 2
+        half_block_size = _BLOCK_KEYS_MAX // 2
         # Each block is sorted and non-empty, and the blocks are in ascending order.
         self._blocks: list[list[Key]] = [
-            list(keys[start : start + half]) for start in range(0, len(keys), half)
+            list(keys[start : start + half_block_size])
+            for start in range(0, len(keys), half_block_size)
         ]
         self._last_keys: list[Key] = [
             block[-1] for block in self._blocks
         ]  # the last key of each block
-        self._shared = [False] * len(self._blocks)  # per block: whether a capture may still read it
+        self._is_block_shared = [False] * len(
+            self._blocks
+        )  # per block: whether a capture may still read it
         self._count = len(keys)
 
     def __len__(self) -> int:
@@ -59,7 +62,7 @@ class KeyIndex(Generic[Key]):
             middle = len(block) // 2
             self._blocks.insert(index + 1, block[middle:])
             del block[middle:]
-            self._shared.insert(index, False)
+            self._is_block_shared.insert(index, False)
             self._last_keys.insert(index, block[-1])
             self._last_keys[index + 1] = self._blocks[index + 1][-1]
 
@@ -71,7 +74,7 @@ class KeyIndex(Generic[Key]):
             return
         self._blocks.append([key])
         self._last_keys.append(key)
-        self._shared.append(False)
+        self._is_block_shared.append(False)
 
     def remove(self, key: Key) -> None:
         """Remove a key that is in the set."""
@@ -82,7 +85,7 @@ class KeyIndex(Generic[Key]):
         if block:
             self._last_keys[index] = block[-1]
         else:
-            del self._blocks[index], self._last_keys[index], self._shared[index]
+            del self._blocks[index], self._last_keys[index], self._is_block_shared[index]
 
     def remove_all(self, keys: Sequence[Key]) -> None:
         """Remove keys that are in the set, given in ascending order."""
@@ -105,14 +108,14 @@ class KeyIndex(Generic[Key]):
 
         This costs one reference per block now, and later one copy of each block that is modified.
         """
-        self._shared = [True] * len(self._blocks)
+        self._is_block_shared = [True] * len(self._blocks)
         return list(self._blocks)
 
     def _writable_block(self, index: int) -> list[Key]:
         """Return a writable block, copying it first if a capture shares it."""
-        if self._shared[index]:
+        if self._is_block_shared[index]:
             self._blocks[index] = list(self._blocks[index])
-            self._shared[index] = False
+            self._is_block_shared[index] = False
         return self._blocks[index]
 
     def first(self) -> Key | None:
@@ -136,7 +139,7 @@ class KeyIndex(Generic[Key]):
             for position in range(begin, len(block)):
                 yield block[position]
 
-    def between(self, start: Key, stop: Key | None, count: int) -> list[Key]:
+    def keys_between(self, start: Key, stop: Key | None, count: int) -> list[Key]:
         """Return the first ``count`` keys in ``[start, stop)``. A stop of None is unbounded."""
         keys: list[Key] = []
         for index in range(bisect_left(self._last_keys, start), len(self._blocks)):

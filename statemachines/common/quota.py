@@ -27,7 +27,7 @@ ENTRY_BYTES: Final = 256
 Never change this value, because replicated state depends on it.
 """
 
-QUOTA_EXCEEDED: Final = "quota exceeded: "
+QUOTA_EXCEEDED_PREFIX: Final = "quota exceeded: "
 """The prefix of a quota error message. The rejected command can succeed once data is deleted."""
 
 SET_QUOTA_PERMISSION: Final = Ownership("", "the quota", (RequiredPermission("administer"),))
@@ -38,8 +38,8 @@ same "unknown command" error that older releases return.
 """
 
 _FORMAT = 1
-_BYTES_MAX = 2**63 - 1
-_RECORD = "quota"
+_QUOTA_BYTES_MAX = 2**63 - 1
+_RECORD_TAG = "quota"
 
 
 class Usage(NamedTuple):
@@ -61,14 +61,15 @@ class Quota(NamedTuple):
         """Return the quota that a QUOTA command asks for."""
         expect_fields(fields, 4)
         for limit in fields[2:]:
-            if limit is not None and (type(limit) is not int or not 1 <= limit <= _BYTES_MAX):
+            if limit is not None and (type(limit) is not int or not 1 <= limit <= _QUOTA_BYTES_MAX):
                 fail_malformed("a quota is not a number from 1")
         return Quota(fields[2] or self.state_bytes, fields[3] or self.history_bytes)
 
     def exceeded_error(self) -> CommandFailed:
         """Return the error for a command that would add data to a full state."""
         return CommandFailed(
-            f"{QUOTA_EXCEEDED}the state has reached its limit of {self.state_bytes} bytes; delete"
+            f"{QUOTA_EXCEEDED_PREFIX}the state has reached its limit of {self.state_bytes}"
+            " bytes; delete"
             " data, or raise the limit with `paxos quota --state SIZE`"
         )
 
@@ -77,12 +78,12 @@ class Quota(NamedTuple):
 
         The default quota produces no record, so that older releases can read the snapshot.
         """
-        return () if self == default else ((_RECORD, *self, None),)
+        return () if self == default else ((_RECORD_TAG, *self, None),)
 
     @staticmethod
     def from_record(record: Fields) -> Quota | None:
         """Return the quota in a snapshot record, or None if it is another kind of record."""
-        return Quota(*record[1:3]) if len(record) == 4 and record[0] == _RECORD else None
+        return Quota(*record[1:3]) if len(record) == 4 and record[0] == _RECORD_TAG else None
 
 
 @runtime_checkable

@@ -22,7 +22,7 @@ Changes = TypeVar("Changes")
 
 _REVISION_MAX: Final = 2**63 - 1
 
-PERIOD: Final = 60_000_000
+PIN_PERIOD_US: Final = 60_000_000
 """A reader may pause for this many microseconds. Its history is freed within twice that time."""
 
 RETENTION_FACTOR: Final = 10
@@ -42,17 +42,17 @@ class Pin:
         since: All matching revisions after this one are retained, or still in the store's log.
         revisions: The retained ones, in ascending order.
         size: Their bytes.
-        lowest: The lowest revision that was requested in this period.
+        lowest_revision: The lowest revision that was requested in this period.
     """
 
-    __slots__ = ("lowest", "revisions", "since", "size")
+    __slots__ = ("lowest_revision", "revisions", "since", "size")
 
     def __init__(self, since: int) -> None:
-        self.since = self.lowest = since
+        self.since = self.lowest_revision = since
         self.revisions: deque[int] = deque()
         self.size = 0
 
-    def after(self, revision: int) -> Iterator[int]:
+    def revisions_after(self, revision: int) -> Iterator[int]:
         """Iterate over the retained revisions after ``revision``."""
         return islice(self.revisions, bisect_right(self.revisions, revision), None)
 
@@ -72,20 +72,25 @@ class ReaderHistory(Generic[Changes]):
         self.log: dict[int, Changes] = {}
         self.size = 0
         self.period_end = 0
-        self._lengths: Counter[int] = Counter()  # the number of pinned prefixes, by length
+        self._prefix_length_counts: Counter[int] = (
+            Counter()
+        )  # the number of pinned prefixes, by length
         self._refcounts: dict[int, tuple[int, int]] = {}  # each revision's bytes and number of pins
 
     def pin(self, pattern: Pattern, after: int) -> None:
         """Retain the changes after a revision that has not been compacted yet."""
         if pattern in self.pins:
             pin = self.pins[pattern]
-            if after < pin.lowest or after < pin.since:
-                pin.since, pin.lowest = min(pin.since, after), min(pin.lowest, after)
+            if after < pin.lowest_revision or after < pin.since:
+                pin.since, pin.lowest_revision = (
+                    min(pin.since, after),
+                    min(pin.lowest_revision, after),
+                )
             self.pins.move_to_end(pattern)
             return
         self.pins[pattern] = Pin(after)
         if not pattern[1]:
-            self._lengths[len(pattern[0])] += 1
+            self._prefix_length_counts[len(pattern[0])] += 1
         if len(self.pins) > PINS_MAX:
             self._remove(next(iter(self.pins)))
 
@@ -101,16 +106,18 @@ class ReaderHistory(Generic[Changes]):
     def _covering_patterns(self, text: str, exact: bool) -> Iterator[Pattern]:
         if exact:
             yield text, True
-        yield from ((text[:length], False) for length in sorted(self._lengths, reverse=True))
+        yield from (
+            (text[:length], False) for length in sorted(self._prefix_length_counts, reverse=True)
+        )
 
-    def pins_of(self, revision: int, keys: Iterable[str]) -> dict[Pin, None]:
+    def matching_pins(self, revision: int, keys: Iterable[str]) -> dict[Pin, None]:
         """Return the pins that need a revision. While there are pins, this runs for every write."""
         pins = self.pins
         matches: dict[Pin, None] = {}
         for key in keys:
             if (pattern := (key, True)) in pins and pins[pattern].since < revision:
                 matches[pins[pattern]] = None
-            for length in self._lengths:
+            for length in self._prefix_length_counts:
                 if (pattern := (key[:length], False)) in pins and pins[pattern].since < revision:
                     matches[pins[pattern]] = None
         return matches
@@ -138,13 +145,13 @@ class ReaderHistory(Generic[Changes]):
 
     def end_period(self, now: int) -> None:
         """Free what no reader has requested in the period that ends at replicated time ``now``."""
-        self.period_end = now + PERIOD
+        self.period_end = now + PIN_PERIOD_US
         for pattern, pin in list(self.pins.items()):
-            if pin.lowest == _REVISION_MAX:
+            if pin.lowest_revision == _REVISION_MAX:
                 self._remove(pattern)
             else:
-                self._release_through(pin, pin.lowest)
-                pin.lowest = _REVISION_MAX
+                self._release_through(pin, pin.lowest_revision)
+                pin.lowest_revision = _REVISION_MAX
 
     def drop_through(self, revision: int) -> None:
         """Drop all changes up to ``revision``."""
@@ -154,7 +161,7 @@ class ReaderHistory(Generic[Changes]):
     def _remove(self, pattern: Pattern) -> None:
         self._release_through(self.pins.pop(pattern), _REVISION_MAX)
         if not pattern[1]:
-            self._lengths -= Counter([len(pattern[0])])
+            self._prefix_length_counts -= Counter([len(pattern[0])])
 
     def _release_through(self, pin: Pin, revision: int) -> None:
         while pin.revisions and pin.revisions[0] <= revision:

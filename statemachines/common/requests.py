@@ -87,7 +87,7 @@ def response_row(items: object, count: int) -> tuple[Any, ...]:
     return items
 
 
-def age_of(response: tuple[int, bytes]) -> float | None:
+def response_age(response: tuple[int, bytes]) -> float | None:
     """Return a response's maximum staleness in seconds, or None if the read had no ``max_age``."""
     age: float | None = getattr(response, "age", None)
     return age
@@ -137,7 +137,7 @@ class MachineCaller:
     ) -> tuple[int, bytes]:
         """Run a query at a read level or with bounded staleness. Return the slot and the response.
 
-        Pass the result to ``age_of`` to get its staleness.
+        Pass the result to ``response_age`` to get its staleness.
         """
         try:
             if max_age is None:
@@ -156,7 +156,7 @@ class MachineCaller:
         if hasattr(type(self._client), "start_query"):  # on the type, as in ``execute_or_undo``
             pending = cast(EagerClient, self._client).start_query(self._machine, query)
 
-        async def result() -> tuple[int, bytes]:
+        async def await_result() -> tuple[int, bytes]:
             nonlocal pending
             if pending is None:
                 return await self.query(query, "linearizable")
@@ -168,7 +168,7 @@ class MachineCaller:
                     raise self._convert_error(error) from None
                 raise
 
-        return result
+        return await_result
 
     async def watch(self, query: bytes) -> tuple[int, bytes]:
         """Wait for the next watch event. Return the slot and the response."""

@@ -28,7 +28,7 @@ class SnapshotDamaged(ValueError):
     """The chunks are not a valid snapshot. The message says where the corruption was detected."""
 
 
-def cut_records(
+def encode_chunks(
     records: Iterable[tuple[Any, ...] | bytes], chunk_bytes_max: int | None = None
 ) -> Iterator[bytes]:
     """Encode records and yield them as chunks.
@@ -71,28 +71,30 @@ def read_records(chunks: Iterable[bytes]) -> Iterator[tuple[Any, ...]]:
     unpacker = Unpacker(
         use_list=False, max_buffer_size=0, max_array_len=_ARRAY_ITEMS_MAX, max_map_len=0
     )
-    checksum = count = number = 0
-    ended = False
-    for number, chunk in enumerate(chunks, 1):
+    checksum = count = chunk_number = 0
+    has_ended = False
+    for chunk_number, chunk in enumerate(chunks, 1):
         body = chunk[_CHECKSUM_BYTES:]
         checksum = zlib.crc32(body, checksum)
-        if ended or not body or chunk[:_CHECKSUM_BYTES] != checksum.to_bytes(4, "big"):
-            raise SnapshotDamaged(f"snapshot chunk {number} is corrupt or out of order")
-        for record in _unpack_chunk(unpacker, body, number):
-            if type(record) is tuple and not ended:
+        if has_ended or not body or chunk[:_CHECKSUM_BYTES] != checksum.to_bytes(4, "big"):
+            raise SnapshotDamaged(f"snapshot chunk {chunk_number} is corrupt or out of order")
+        for record in _unpack_chunk(unpacker, body, chunk_number):
+            if type(record) is tuple and not has_ended:
                 count += 1
                 yield record
-            elif type(record) is int and record == count and not ended:
-                ended = True
+            elif type(record) is int and record == count and not has_ended:
+                has_ended = True
             else:
-                raise SnapshotDamaged(f"snapshot chunk {number} holds no record after {count}")
-    if not ended:
-        raise SnapshotDamaged(f"the snapshot ends early, after chunk {number}")
+                raise SnapshotDamaged(
+                    f"snapshot chunk {chunk_number} holds no record after {count}"
+                )
+    if not has_ended:
+        raise SnapshotDamaged(f"the snapshot ends early, after chunk {chunk_number}")
 
 
-def _unpack_chunk(unpacker: Unpacker, body: bytes, number: int) -> list[Any]:
+def _unpack_chunk(unpacker: Unpacker, body: bytes, chunk_number: int) -> list[Any]:
     try:
         unpacker.feed(body)
         return list(unpacker)
     except (UnpackException, ValueError, TypeError, OverflowError, RecursionError) as error:
-        raise SnapshotDamaged(f"snapshot chunk {number} holds no records") from error
+        raise SnapshotDamaged(f"snapshot chunk {chunk_number} holds no records") from error

@@ -26,7 +26,7 @@ ChangedKeysLookup = Callable[[int], Iterable[str]]
 """Returns the keys that were changed at a revision."""
 
 
-class Interest:
+class WatchedPattern:
     """A watched key or prefix, which is tracked until the first change that matches it."""
 
     __slots__ = ("exact", "matched_at", "pattern", "queries", "since")
@@ -47,17 +47,17 @@ class Interest:
 class PendingWatch(NamedTuple):
     """A pending watch: its watched keys or prefixes, and the last revision it has seen."""
 
-    interests: tuple[Interest, ...]
+    interests: tuple[WatchedPattern, ...]
     after: int
 
     @property
     def matched_at(self) -> int:
         """The first revision that matched any of the interests, or 0 if none has."""
-        earliest = 0
+        first_revision = 0
         for interest in self.interests:
-            if interest.matched_at and (not earliest or interest.matched_at < earliest):
-                earliest = interest.matched_at
-        return earliest
+            if interest.matched_at and (not first_revision or interest.matched_at < first_revision):
+                first_revision = interest.matched_at
+        return first_revision
 
 
 class WatchIndex:
@@ -72,17 +72,19 @@ class WatchIndex:
     def __init__(self, pending_max: int = PENDING_WATCHES_MAX) -> None:
         self._pending_max = pending_max
         self._pending: OrderedDict[bytes, PendingWatch] = OrderedDict()  # by query, in LRU order
-        self._keys: dict[str, Interest] = {}  # unmatched interests, by key
-        self._prefixes: dict[str, Interest] = {}  # unmatched interests, by prefix
-        self._lengths: dict[int, int] = {}  # the number of those prefixes, by length
-        self._sorted_lengths: tuple[int, ...] = ()  # the keys of _lengths, sorted
+        self._keys: dict[str, WatchedPattern] = {}  # unmatched interests, by key
+        self._prefixes: dict[str, WatchedPattern] = {}  # unmatched interests, by prefix
+        self._prefix_length_counts: dict[int, int] = {}  # the number of those prefixes, by length
+        self._sorted_prefix_lengths: tuple[
+            int, ...
+        ] = ()  # the keys of _prefix_length_counts, sorted
         self.through = 0
         self.dirty = True  # a new index has not seen the pending watches yet
         self._dirty_queries: dict[bytes, None] | None = None  # None stands for all
-        self._all_polled_at = 0
+        self._last_full_poll_revision = 0
 
     @property
-    def patterns_count(self) -> int:
+    def pattern_count(self) -> int:
         """The number of watched keys and prefixes that have not changed."""
         return len(self._keys) + len(self._prefixes)
 
@@ -103,17 +105,17 @@ class WatchIndex:
 
         That is also due every ``period`` revisions, so that idle ones get progress notifications.
         """
-        if not self.dirty and self.through - self._all_polled_at < period:
+        if not self.dirty and self.through - self._last_full_poll_revision < period:
             return False
-        self.dirty, self._dirty_queries, self._all_polled_at = False, {}, self.through
+        self.dirty, self._dirty_queries, self._last_full_poll_revision = False, {}, self.through
         return True
 
     def take_dirty_queries(self, period: int) -> Collection[bytes] | None:
         """Like ``take_dirty_flag``, but return the watches to poll, or None for all."""
         queries, self._dirty_queries, self.dirty = self._dirty_queries, {}, False
-        if queries is not None and self.through - self._all_polled_at < period:
+        if queries is not None and self.through - self._last_full_poll_revision < period:
             return queries
-        self._all_polled_at = self.through
+        self._last_full_poll_revision = self.through
         return None
 
     def advance(self, keys_at: ChangedKeysLookup, through: int) -> None:
@@ -150,43 +152,43 @@ class WatchIndex:
             exact: Whether ``pattern`` is a key.
             after: The last revision that the watch has seen.
         """
-        self._drop(query)
+        self._drop_watch(query)
         patterns = (pattern,) if isinstance(pattern, str) else pattern
         interests = tuple(self._subscribe(query, each, exact) for each in dict.fromkeys(patterns))
         self._pending[query] = PendingWatch(interests, after)
         if len(self._pending) > self._pending_max:
-            self._drop(evicted := next(iter(self._pending)))
-            self.mark_dirty(evicted)
+            self._drop_watch(evicted_query := next(iter(self._pending)))
+            self.mark_dirty(evicted_query)
 
-    def _subscribe(self, query: bytes, pattern: str, exact: bool) -> Interest:
+    def _subscribe(self, query: bytes, pattern: str, exact: bool) -> WatchedPattern:
         """Return the interest for a key or prefix, and add a watch to it."""
         table = self._keys if exact else self._prefixes
         interest = table.get(pattern)
         if interest is None:
-            interest = table[pattern] = Interest(pattern, exact, self.through)
+            interest = table[pattern] = WatchedPattern(pattern, exact, self.through)
             if not exact:
-                self._count_length(len(pattern), 1)
+                self._adjust_length_count(len(pattern), 1)
         interest.queries[query] = None
         return interest
 
     def _match_key(self, key: str, revision: int) -> None:
         interest = self._keys.pop(key, None)
         if interest is not None:
-            self._match(interest, revision)
-        for length in self._sorted_lengths:
+            self._record_match(interest, revision)
+        for length in self._sorted_prefix_lengths:
             if length > len(key):
                 break
             interest = self._prefixes.pop(key[:length], None)
             if interest is not None:
-                self._match(interest, revision)
-                self._count_length(length, -1)
+                self._record_match(interest, revision)
+                self._adjust_length_count(length, -1)
 
-    def _match(self, interest: Interest, revision: int) -> None:
+    def _record_match(self, interest: WatchedPattern, revision: int) -> None:
         interest.matched_at = revision
         for query in interest.queries:
             self.mark_dirty(query)
 
-    def _drop(self, query: bytes) -> None:
+    def _drop_watch(self, query: bytes) -> None:
         watch = self._pending.pop(query, None)
         for interest in () if watch is None else watch.interests:
             del interest.queries[query]
@@ -196,13 +198,13 @@ class WatchIndex:
                 del self._keys[interest.pattern]
             else:
                 del self._prefixes[interest.pattern]
-                self._count_length(len(interest.pattern), -1)
+                self._adjust_length_count(len(interest.pattern), -1)
 
-    def _count_length(self, length: int, delta: int) -> None:
-        count = self._lengths.get(length, 0) + delta
+    def _adjust_length_count(self, length: int, delta: int) -> None:
+        count = self._prefix_length_counts.get(length, 0) + delta
         if count:
-            self._lengths[length] = count
+            self._prefix_length_counts[length] = count
         else:
-            del self._lengths[length]
-        if len(self._lengths) != len(self._sorted_lengths):
-            self._sorted_lengths = tuple(sorted(self._lengths))
+            del self._prefix_length_counts[length]
+        if len(self._prefix_length_counts) != len(self._sorted_prefix_lengths):
+            self._sorted_prefix_lengths = tuple(sorted(self._prefix_length_counts))

@@ -7,20 +7,21 @@ discard data that was forged by a relay (another edge that this edge follows). A
 is restored from a backup has a new ID.
 
 The follower (``paxos.edge``) updates the copy in two ways. ``APPLY_CHANGES`` applies all changes in
-a range of revisions. ``STAGE_PART`` stages changed keys, and ``SWITCH`` installs all staged parts
-atomically. The follower uses ``STAGE_PART`` and ``SWITCH`` if the copy is new, or if the cluster
-has compacted the changes that the copy lacks. ``APPLY_PARTS`` does ``APPLY_CHANGES`` with the
-staged parts, for a revision that is too large for one command.
+a range of revisions. ``STAGE_PART`` stages changed keys, and ``SWITCH_STATE`` installs all staged
+parts atomically. The follower uses ``STAGE_PART`` and ``SWITCH_STATE`` if the copy is new, or if
+the cluster has compacted the changes that the copy lacks. ``APPLY_PARTS`` does ``APPLY_CHANGES``
+with the staged parts, for a revision that is too large for one command.
 
 A copy is *complete* if it has keys of any form, and their leases. Otherwise it was last updated by
 or through release 0.5.0 or earlier. It then acts like an edge of that release, so that it never
 reports a hidden key as missing. A complete update has its format in the two-byte encoding (see
 ``edge_config.format``), so that an edge can still be downgraded until its cluster is upgraded. Any
-other update makes the copy incomplete. ``CONFIRM`` records that a digest has proved it complete.
+other update makes the copy incomplete. ``CONFIRM_COMPLETE`` records that a digest has proved it
+complete.
 
 Local writes wait in a queue, the *outbox*, until they are uploaded. ``get`` and ``list`` overlay
 these pending writes on the copy, while watches and history report only the cluster's changes. The
-uploader watches ``HEAD`` for the oldest pending write, and records that write's outcome with
+uploader watches ``OUTBOX_HEAD`` for the oldest pending write, and records that write's outcome with
 ``RECORD_OUTCOME``. A *mark* is the hash in a write's idempotency key, or the value of the cluster
 key that identifies the site's last upload.
 
@@ -28,12 +29,12 @@ Requests and responses::
 
     APPLY_CHANGES, cluster ID, scope, after, through, items -> revision
     APPLY_PARTS, cluster ID, scope, after, through, parts   -> revision
-    CONFIRM, cluster ID, scope, revision                    -> revision
+    CONFIRM_COMPLETE, cluster ID, scope, revision           -> revision
     STAGE_PART, number, items                               -> number of staged parts
-    SWITCH, cluster ID, scope, through, parts, mode         -> revision
+    SWITCH_STATE, cluster ID, scope, through, parts, mode   -> revision
     RECORD_OUTCOME, number, revision or nil, mark           -> number of pending writes
     EDGE_STATUS (a query) -> cluster ID, scope, revision, number of pending writes
-    HEAD (a watch)        -> number, mark, time, changes, is_blind, bases, previous mark
+    OUTBOX_HEAD (a watch) -> number, mark, time, changes, is_blind, bases, previous mark
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ from statemachines.config_copy.outbox import Change, Outbox
 from statemachines.config_copy.scope import check_in_scope, check_spans_in_scope
 from statemachines.config_copy.views import OverlayCache
 from statemachines.edge_config import format as form
-from statemachines.edge_config.deletions import Deletions
+from statemachines.edge_config.deletions import DeletionLog
 from statemachines.edge_config.format import (
     DEFAULT_LIMITS,
     FORMAT,
@@ -61,29 +62,29 @@ from statemachines.edge_config.format import (
     EdgeConfigLimits,
 )
 from statemachines.edge_config.kv import requests as kv
-from statemachines.edge_config.kv.ranges import Reader
-from statemachines.edge_config.leases import Leases
-from statemachines.edge_config.machine import EdgeConfig, holds, summary_fields
+from statemachines.edge_config.kv.ranges import RangeReader
+from statemachines.edge_config.leases import LeaseTable
+from statemachines.edge_config.machine import EdgeConfig, evaluate_condition, summary_fields
 from statemachines.edge_config.mvcc import LEASE, VALUE, MvccStore, Version, decode_version
 
 APPLY_CHANGES: Final = 40
 STAGE_PART: Final = 41
-SWITCH: Final = 42
+SWITCH_STATE: Final = 42
 EDGE_STATUS: Final = form.EDGE_STATUS
 RECORD_OUTCOME: Final = 44
-HEAD: Final = 45
-CONFIRM: Final = 46
+OUTBOX_HEAD: Final = 45
+CONFIRM_COMPLETE: Final = 46
 APPLY_PARTS: Final = 47
 
-UPDATE: Final = 0
-REPLACE: Final = 1
-REPAIR: Final = 2
-"""The modes of ``SWITCH``: update the current state, replace it, or replace forged data.
+MODE_UPDATE: Final = 0
+MODE_REPLACE: Final = 1
+MODE_REPAIR: Final = 2
+"""The modes of ``SWITCH_STATE``: update the current state, replace it, or replace forged data.
 
-Only ``REPAIR``, which replaces forged data, may lower the revision.
+Only ``MODE_REPAIR``, which replaces forged data, may lower the revision.
 """
 
-ALL_DELETIONS: Final = ("", None, "", 0, 0, 0, 0)
+ALL_DELETIONS_MARKER: Final = ("", None, "", 0, 0, 0, 0)
 """Among staged items, this one states that they have a deletion for each key deleted in the gap.
 
 It deletes a key that cannot exist, so earlier releases ignore it.
@@ -101,15 +102,17 @@ An older data directory keeps its level, because its log must replay with the sa
 UPLOAD_BYTES_MAX: Final = 2 * 1024 * 1024
 """The size limit of an upload: a cluster's default ``command_bytes_max``."""
 
-PATHS_ONLY: Final = "this edge may lack keys, because it last followed release 0.5.0 or earlier"
+INCOMPLETE_COPY_ERROR: Final = (
+    "this edge may lack keys, because it last followed release 0.5.0 or earlier"
+)
 """The start of the error for a request that only a complete copy can serve."""
 
 _UPLOAD_RESERVE_BYTES = 4096  # for the condition on the site's mark, and its new value
-_ENTRY_BYTES = 24  # an upper bound on the framing of one condition or operation
+_ENTRY_OVERHEAD_BYTES = 24  # an upper bound on the framing of one condition or operation
 
 _SNAPSHOT_NAME = "config_copy"
 _SNAPSHOT_FORMAT = 1
-_COMPLETE_RECORD = "complete"
+_COMPLETE_RECORD_TAG = "complete"
 
 
 class ConfigCopy(EdgeConfig):
@@ -123,43 +126,45 @@ class ConfigCopy(EdgeConfig):
         super().__init__(limits)
         # An edge has no peers to agree with, so it limits its history at any feature level.
         self._enforces_quota = True
-        self._store.compacted_deletions = Deletions(0)
+        self._store.compacted_deletions = DeletionLog(0)
         self._cluster_id = ""  # the cluster ID; empty until the first synchronization
         self._scope: tuple[str, ...] = ()
-        self._parts: list[Fields] = []  # items staged by STAGE_PART
-        self._parts_count = 0
-        self._forged_through = 0  # the highest forged revision that clients may have seen
-        self._complete_from: int | None = None  # the first revision at which the copy is complete
+        self._staged_items: list[Fields] = []  # items staged by STAGE_PART
+        self._staged_part_count = 0
+        self._last_forged_revision = 0  # the highest forged revision that clients may have seen
+        self._first_complete_revision: int | None = (
+            None  # the first revision at which the copy is complete
+        )
         self._command_hash = b""  # the hash of the current command
         self._outbox = Outbox()
         self._overlays = OverlayCache()
         self._sync_handlers: dict[int, Callable[[Fields], Fields]] = {
             APPLY_CHANGES: self._apply_changes,
             APPLY_PARTS: self._apply_parts,
-            CONFIRM: self._confirm,
+            CONFIRM_COMPLETE: self._confirm_complete,
             STAGE_PART: self._stage_part,
-            SWITCH: self._switch,
+            SWITCH_STATE: self._switch_state,
             RECORD_OUTCOME: self._record_outcome,
         }
         self._write_handlers: dict[int, Callable[[Fields, Stamp], Fields]] = {
             form.PUT: self._put,
             form.DELETE: self._delete,
             form.COMPARE_AND_SET: self._compare_and_set,
-            form.TRANSACTION: self._transaction,
+            form.TRANSACTION: self._apply_transaction,
         }
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Apply an update from the cluster, or add a local write to the outbox."""
         # An edge keeps the feature level of its data directory, so the log itself enables format 2.
         # A write that an earlier release rejected is then also rejected when it is replayed.
-        newest = FORMAT if self._complete_from is None else FORMAT_ANY_KEY
-        fields = unpack_fields(command, FORMAT, newest)
+        newest_format = FORMAT if self._first_complete_revision is None else FORMAT_ANY_KEY
+        fields = unpack_fields(command, FORMAT, newest_format)
         kind = fields[1]
         if at.time >= self._store.readers.period_end:
             self._store.readers.end_period(at.time)
         if kind in self._sync_handlers:
             return self._pack(self._sync_handlers[kind](form.unpack_request(command)))
-        if fields[0] != FORMAT and kind in kv.COMMANDS:
+        if fields[0] != FORMAT and kind in kv.COMMAND_KINDS:
             raise CommandFailed(
                 "an edge cannot do this: it serves only reads and watches to etcd clients; send"
                 " writes, leases and locks to a gateway of the cluster"
@@ -190,8 +195,8 @@ class ConfigCopy(EdgeConfig):
     def watch(self, query: bytes) -> bytes | None:
         """Poll a watch, with the same scope check as ``query``."""
         fields = form.unpack_request(query)
-        if fields[1] == HEAD:
-            return self._head()
+        if fields[1] == OUTBOX_HEAD:
+            return self._poll_outbox_head()
         return super().watch(self._admit_query(query, fields))
 
     def stirs(self) -> bool:
@@ -209,57 +214,60 @@ class ConfigCopy(EdgeConfig):
 
     def _decode_watch(self, fields: Fields) -> tuple[str | tuple[str, ...], bool, int]:
         pattern, exact, after = super()._decode_watch(fields)
-        if self._store.revision < after <= self._forged_through:
+        if self._store.revision < after <= self._last_forged_revision:
             raise form.compacted_error(after, self._store.oldest)
         # If ``after`` is the provisional revision of a pending write, start the watch at the
         # cluster's next change.
         return pattern, exact, self._store.revision if after >= PENDING_REVISION_BASE else after
 
-    def _decode_since(self, fields: Fields) -> tuple[tuple[str, ...], bool, int]:
-        prefixes, exact, after = super()._decode_since(fields)
+    def _decode_since_query(self, fields: Fields) -> tuple[tuple[str, ...], bool, int]:
+        prefixes, exact, after = super()._decode_since_query(fields)
         if fields[0] == FORMAT_WITH_LEASES:
             self._check_complete_at(after)
         return prefixes, exact, after
 
-    def _resume_after(self, after: int) -> int:
-        if self._store.revision < after <= self._forged_through:
+    def _check_resume_revision(self, after: int) -> int:
+        if self._store.revision < after <= self._last_forged_revision:
             raise form.compacted_error(after, self._store.oldest)
         self._check_complete_at(after)
         return after
 
-    def _reader(self, store: MvccStore) -> Reader:
+    def _create_reader(self, store: MvccStore) -> RangeReader:
         return _CopyReader(store, self._leases, self._check_complete_at)
 
     def _check_complete_at(self, revision: int) -> None:
         """Reject a retained revision at which the copy may have lacked keys."""
-        first = self._complete_from or 0
+        first = self._first_complete_revision or 0
         if revision < first > self._store.oldest:
             raise form.compacted_error(revision, first)
 
     def _admit_query(self, query: bytes, fields: Fields) -> bytes:
         """Reject a query or watch that the copy cannot answer fully. Return the one to run."""
         format_id, kind = fields[:2]
-        is_kv = format_id != FORMAT and kind in kv.QUERIES
+        is_kv = format_id != FORMAT and kind in kv.QUERY_KINDS
         if is_kv:
             self._check_scope(())
-            check_spans_in_scope(kv.spans(fields, self._limits), self._scope)
+            check_spans_in_scope(kv.query_spans(fields, self._limits), self._scope)
         elif len(fields) > 2:
-            self._check_scope(fields[2] if kind in (form.SINCE, form.DELETED) else fields[2:3])
+            self._check_scope(
+                fields[2] if kind in (form.CHANGES_SINCE, form.DELETED_KEYS) else fields[2:3]
+            )
         # The follower compares a digest to find out whether the copy is complete.
-        if format_id == FORMAT or self._complete_from is not None or kind == form.DIGEST:
+        if format_id == FORMAT or self._first_complete_revision is not None or kind == form.DIGEST:
             return query
         try:
             # A query that suits either format runs as format 1, which hides any outdated keys.
             return self._pack(unpack_fields(query, FORMAT))
         except CommandFailed:
             raise CommandFailed(
-                f"{PATHS_ONLY}: upgrade the cluster and any relay, and let the edge reconnect"
+                f"{INCOMPLETE_COPY_ERROR}: upgrade the cluster and any relay, and let the"
+                " edge reconnect"
             ) from None
 
-    def _check_scope(self, requested: Any) -> None:
+    def _check_scope(self, requested_keys: Any) -> None:
         if not self._cluster_id:
             raise CommandFailed("this edge has not reached the cluster that it follows yet")
-        check_in_scope(requested, self._scope)
+        check_in_scope(requested_keys, self._scope)
 
     # --- pending writes ---------------------------------------------------------------------------
 
@@ -281,7 +289,7 @@ class ConfigCopy(EdgeConfig):
         succeeded, revision, results = self._write(fields[0], (condition,), (then,), otherwise, at)
         return FORMAT, succeeded, revision, None if succeeded else results[0]
 
-    def _transaction(self, fields: Fields, at: Stamp) -> Fields:
+    def _apply_transaction(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 5)
         _, _, conditions, then, otherwise = fields
         return FORMAT, *self._write(fields[0], conditions, then, otherwise, at)
@@ -300,7 +308,7 @@ class ConfigCopy(EdgeConfig):
             for branch in (then, otherwise):
                 _check_upload_size(condition_keys, branch)
         succeeded = all(
-            holds(self._visible_version(key), field, comparison, operand)
+            evaluate_condition(self._visible_version(key), field, comparison, operand)
             for key, field, comparison, operand in conditions
         )
         operations = then if succeeded else otherwise
@@ -334,9 +342,9 @@ class ConfigCopy(EdgeConfig):
                 f"{len(self._outbox)} writes wait for the cluster already: no more until it is"
                 " reached"
             )
-        touched = dict.fromkeys((*condition_keys, *(each[1] for each in operations)))
-        bases = {key: self._outbox.base(key, self._store.live(key)) for key in touched}
-        is_blind = not condition_keys and touched.keys() == changes.keys()
+        touched_keys = dict.fromkeys((*condition_keys, *(each[1] for each in operations)))
+        bases = {key: self._outbox.base(key, self._store.live_version(key)) for key in touched_keys}
+        is_blind = not condition_keys and touched_keys.keys() == changes.keys()
         revision = self._outbox.add(
             self._command_hash, at.calendar, tuple(changes.values()), bases, is_blind=is_blind
         )
@@ -346,7 +354,7 @@ class ConfigCopy(EdgeConfig):
         """Return a key's locally visible version: from a pending write, or else from the copy."""
         version = self._outbox.overlay.get(key)
         if version is None:
-            return self._store.live(key)
+            return self._store.live_version(key)
         return None if version[VALUE] is None else version
 
     def _get(self, fields: Fields) -> Fields:
@@ -354,12 +362,12 @@ class ConfigCopy(EdgeConfig):
             return FORMAT, self._store.revision, self._visible_version(fields[2])
         return super()._get(fields)
 
-    def _range(self, fields: Fields) -> Fields:
+    def _query_range(self, fields: Fields) -> Fields:
         """List a range of keys, and overlay the pending writes; see ``OverlayCache``."""
-        _, revision, items, next_key = super()._range(fields)
-        format_id, _, prefix, start, stop, limit, requested, keys_only = fields
+        _, revision, items, next_key = super()._query_range(fields)
+        format_id, _, prefix, start, stop, limit, requested_revision, keys_only = fields
         overlay: Mapping[str, Version] = self._outbox.overlay
-        if requested is None:
+        if requested_revision is None:
             self._overlays.record(revision, overlay, self._store.oldest)
         elif revision != self._store.revision:
             # Without a start, this is not a later page, but a read of the cluster's history.
@@ -381,7 +389,7 @@ class ConfigCopy(EdgeConfig):
         next_key = keys[limit] if len(keys) > limit else next_key
         return FORMAT, revision, [merged[key] for key in keys[:limit]], next_key
 
-    def _head(self) -> bytes | None:
+    def _poll_outbox_head(self) -> bytes | None:
         write = self._outbox.head
         if write is None:
             return None
@@ -420,35 +428,35 @@ class ConfigCopy(EdgeConfig):
             if revision > store.revision + 1:
                 store.commit()
                 self._skip_to(revision - 1)
-            if value is not None or store.live(key) is not None:
+            if value is not None or store.live_version(key) is not None:
                 store.stage_any_key(key, value, content_type, time, *item[LEASE : LEASE + 1])
         store.commit()
         self._skip_to(through)
         self._outbox.drop_replicated(store.revision)
         if format_id == FORMAT:
-            self._complete_from = None
-        return FORMAT, self._trim(store.revision)
+            self._first_complete_revision = None
+        return FORMAT, self._trim_history(store.revision)
 
     def _apply_parts(self, fields: Fields) -> Fields:
         expect_fields(fields, 7)
-        if fields[6] != self._parts_count:
+        if fields[6] != self._staged_part_count:
             raise CommandFailed("parts are missing: begin again with the first")
-        result = self._apply_changes((*fields[:6], self._parts))
-        self._parts, self._parts_count = [], 0
+        result = self._apply_changes((*fields[:6], self._staged_items))
+        self._staged_items, self._staged_part_count = [], 0
         return result
 
-    def _confirm(self, fields: Fields) -> Fields:
+    def _confirm_complete(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
         if fields[2:] != (self._cluster_id, self._scope, self._store.revision):
             raise CommandFailed("this edge is not where these changes begin")
-        self._complete_from = self._store.revision
-        self._store.expire_readers(self._complete_from)
+        self._first_complete_revision = self._store.revision
+        self._store.expire_readers(self._first_complete_revision)
         return FORMAT, self._store.revision
 
     def _skip_to(self, revision: int) -> None:
         """Advance to ``revision``, skipping any number of revisions with no changes in scope."""
         store = self._store
-        self._watches.advance(store.keys_at, store.revision)
+        self._watches.advance(store.changed_keys, store.revision)
         store.skip_to(revision)
         self._watches.skip_to(revision)
 
@@ -457,104 +465,114 @@ class ConfigCopy(EdgeConfig):
         _, _, number, items = fields
         form.check_count(number, "the number")
         if number == 0:
-            self._parts, self._parts_count = [], 0
-        if number != self._parts_count or type(items) is not tuple:
+            self._staged_items, self._staged_part_count = [], 0
+        if number != self._staged_part_count or type(items) is not tuple:
             fail_malformed("a part out of place")
-        self._parts.extend(items)
-        self._parts_count += 1
-        return FORMAT, self._parts_count
+        self._staged_items.extend(items)
+        self._staged_part_count += 1
+        return FORMAT, self._staged_part_count
 
-    def _switch(self, fields: Fields) -> Fields:
+    def _switch_state(self, fields: Fields) -> Fields:
         expect_fields(fields, 7)
         format_id, _, cluster_id, scope, through, parts, mode = fields
         form.check_prefixes(scope, self._limits)
         form.check_count(through, "the revision")
         form.check_count(mode, "how it goes over")
-        if parts != self._parts_count:
+        if parts != self._staged_part_count:
             raise CommandFailed("parts are missing: begin again with the first")
         same_source = (cluster_id, scope) == (self._cluster_id, self._scope)
-        if mode == UPDATE and not same_source:
+        if mode == MODE_UPDATE and not same_source:
             raise CommandFailed("this edge is not where these changes begin")
         if same_source and through < self._store.revision:
-            if mode != REPAIR:
+            if mode != MODE_REPAIR:
                 raise CommandFailed("this edge has a later revision")
-            self._forged_through = self._store.revision
+            self._last_forged_revision = self._store.revision
         # The new store starts without history: it has only the latest version of each key.
-        kept = map(decode_version, self._store.latest.values()) if mode == UPDATE else ()
-        items = {item[0]: item for item in chain(kept, self._parts)}
-        base = [_version(item) for _, item in sorted(items.items()) if item[1] is not None]
+        kept_versions = (
+            map(decode_version, self._store.latest.values()) if mode == MODE_UPDATE else ()
+        )
+        items = {item[0]: item for item in chain(kept_versions, self._staged_items)}
+        base = [_item_to_version(item) for _, item in sorted(items.items()) if item[1] is not None]
         previous, self._store = self._store, MvccStore(self._store.keep_revisions, through, base)
-        if mode == UPDATE and ALL_DELETIONS in self._parts:
-            self._carry_deletions(previous)
+        if mode == MODE_UPDATE and ALL_DELETIONS_MARKER in self._staged_items:
+            self._inherit_deletions(previous)
         else:
-            self._store.compacted_deletions = Deletions(through)
+            self._store.compacted_deletions = DeletionLog(through)
         self._watches, self._overlays = WatchIndex(), OverlayCache()
         self._cluster_id, self._scope = cluster_id, scope
-        is_complete = format_id != FORMAT and (mode != UPDATE or self._complete_from is not None)
-        self._complete_from = through if is_complete else None
-        self._parts, self._parts_count = [], 0
+        is_complete = format_id != FORMAT and (
+            mode != MODE_UPDATE or self._first_complete_revision is not None
+        )
+        self._first_complete_revision = through if is_complete else None
+        self._staged_items, self._staged_part_count = [], 0
         self._outbox.drop_replicated(through)
         return FORMAT, through
 
-    def _carry_deletions(self, previous: MvccStore) -> None:
+    def _inherit_deletions(self, previous: MvccStore) -> None:
         """Record the deletions before a resynchronization, so that other keys' watches continue."""
         previous.compact_to(previous.revision)
         deletions = self._store.compacted_deletions = previous.compacted_deletions
         assert deletions is not None
-        for key, value, *_ in self._parts:
+        for key, value, *_ in self._staged_items:
             if key and value is None:
                 deletions.add(self._store.revision, key)
 
     # --- snapshots --------------------------------------------------------------------------------
 
-    def _records(self) -> Iterator[Fields | bytes]:
-        parts = list(self._parts)
-        if self._complete_from is not None:
+    def _snapshot_records(self) -> Iterator[Fields | bytes]:
+        parts = list(self._staged_items)
+        if self._first_complete_revision is not None:
             # Earlier releases ignore staged items, so this record does not prevent a downgrade.
             # They may copy it into their own snapshots; its revision shows if it is outdated.
-            parts.append((_COMPLETE_RECORD, self._complete_from, self._store.revision))
+            parts.append(
+                (_COMPLETE_RECORD_TAG, self._first_complete_revision, self._store.revision)
+            )
         metadata = (
             self._cluster_id,
             self._scope,
-            self._forged_through,
-            self._parts_count,
+            self._last_forged_revision,
+            self._staged_part_count,
             len(parts),
         )
         head = (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT, *metadata)
-        return chain((head, *parts, *self._outbox.records()), super()._records())
+        return chain((head, *parts, *self._outbox.records()), super()._snapshot_records())
 
     def _deletion_records(self) -> tuple[()]:
         """Return none, because they would prevent a downgrade, and an edge has no peers."""
         return ()
 
-    def _restore_records(self, records: Iterator[Fields], *, gaps: bool = True) -> None:
+    def _restore_records(self, records: Iterator[Fields], *, allow_gaps: bool = True) -> None:
         name, format_id, *metadata = next(records, (None, None))
         if (name, format_id) != (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT) or len(metadata) != 5:
             raise SnapshotDamaged(f"not a snapshot of {_SNAPSHOT_NAME}, format {_SNAPSHOT_FORMAT}")
-        cluster_id, scope, forged_through, parts_count, items_count = metadata
-        parts = [record for _, record in zip(range(items_count), records, strict=False)]
+        cluster_id, scope, last_forged_revision, part_count, item_count = metadata
+        parts = [record for _, record in zip(range(item_count), records, strict=False)]
         outbox = Outbox.from_records(records)
-        super()._restore_records(records, gaps=gaps)
-        self._cluster_id, self._scope, self._forged_through = cluster_id, scope, forged_through
-        self._complete_from = None
-        if parts and len(parts[-1]) == 3 and parts[-1][0] == _COMPLETE_RECORD:
+        super()._restore_records(records, allow_gaps=allow_gaps)
+        self._cluster_id, self._scope, self._last_forged_revision = (
+            cluster_id,
+            scope,
+            last_forged_revision,
+        )
+        self._first_complete_revision = None
+        if parts and len(parts[-1]) == 3 and parts[-1][0] == _COMPLETE_RECORD_TAG:
             _, first, revision = parts.pop()
-            self._complete_from = first if revision == self._store.revision else None
-        known_from = max(self._store.oldest, self._complete_from or 0)
-        self._store.compacted_deletions = Deletions(known_from)
-        self._parts, self._parts_count = parts, parts_count
+            self._first_complete_revision = first if revision == self._store.revision else None
+        first_known_revision = max(self._store.oldest, self._first_complete_revision or 0)
+        self._store.compacted_deletions = DeletionLog(first_known_revision)
+        self._staged_items, self._staged_part_count = parts, part_count
         self._outbox, self._overlays = outbox, OverlayCache()
 
 
-class _CopyReader(Reader):
+class _CopyReader(RangeReader):
     """A reader that also applies ``check`` to a past revision."""
 
-    def __init__(self, store: MvccStore, leases: Leases, check: Callable[[int], None]) -> None:
+    def __init__(self, store: MvccStore, leases: LeaseTable, check: Callable[[int], None]) -> None:
         super().__init__(store, leases)
         self._check = check
 
     def check_revision(self, revision: int) -> None:
-        """See ``Reader``."""
+        """See ``RangeReader``."""
         if revision > 0:
             self._check(revision)
         super().check_revision(revision)
@@ -563,12 +581,13 @@ class _CopyReader(Reader):
 def _check_upload_size(condition_keys: list[str], operations: Fields) -> None:
     """Reject a write whose upload would be too large. It has a condition on each touched key."""
     changes = [each[1:] for each in operations if each[0] != form.GET]
-    touched = [
+    touched_keys = [
         (key,) for key in dict.fromkeys([*condition_keys, *(each[1] for each in operations)])
     ]
     size = _UPLOAD_RESERVE_BYTES + sum(
-        _ENTRY_BYTES + sum(len(part.encode() if type(part) is str else part) for part in entry)
-        for entry in (*changes, *touched)
+        _ENTRY_OVERHEAD_BYTES
+        + sum(len(part.encode() if type(part) is str else part) for part in entry)
+        for entry in (*changes, *touched_keys)
     )
     if size > UPLOAD_BYTES_MAX:
         raise CommandFailed(
@@ -577,6 +596,6 @@ def _check_upload_size(condition_keys: list[str], operations: Fields) -> None:
         )
 
 
-def _version(item: Fields) -> Version:
+def _item_to_version(item: Fields) -> Version:
     key, value, content_type, created, revision, version, time, *lease = item
     return cast(Version, (key, value, content_type, created, revision, version, time, *lease[:1]))

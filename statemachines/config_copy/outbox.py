@@ -74,10 +74,10 @@ class Outbox:
         self.overlay: dict[str, Version] = {}
         self._writes: dict[int, Write] = {}
         # Indexes over ``_writes``, so that the cost per upload does not grow with the backlog.
-        self._uploaded: dict[int, Write] = {}
+        self._uploaded_writes: dict[int, Write] = {}
         self._dependents: dict[int, list[Write]] = {}  # dependent writes, by their base's number
-        self._by_key: dict[str, list[int]] = {}
-        self._bytes = 0
+        self._write_numbers_by_key: dict[str, list[int]] = {}
+        self._total_bytes = 0
 
     def __len__(self) -> int:
         return len(self._writes)
@@ -85,7 +85,7 @@ class Outbox:
     @property
     def is_full(self) -> bool:
         """Whether the outbox has reached its count or size limit."""
-        return len(self._writes) >= WRITES_MAX or self._bytes >= BYTES_MAX
+        return len(self._writes) >= WRITES_MAX or self._total_bytes >= BYTES_MAX
 
     @property
     def head(self) -> Write | None:
@@ -95,7 +95,7 @@ class Outbox:
     @property
     def pending_count(self) -> int:
         """The number of pending writes."""
-        return len(self._writes) - len(self._uploaded)
+        return len(self._writes) - len(self._uploaded_writes)
 
     def version(self, change: Change, time: int) -> Version | None:
         """Return the version that ``change`` would have as part of the next write."""
@@ -103,16 +103,16 @@ class Outbox:
         revision = PENDING_REVISION_BASE + self.last_number + 1
         return None if value is None else (key, value, content_type, revision, revision, 1, time)
 
-    def base(self, key: str, committed: Version | None) -> int:
+    def base(self, key: str, committed_version: Version | None) -> int:
         """Return the revision, real or provisional, that a new write to ``key`` is based on.
 
         Args:
             key: The key.
-            committed: The key's version in the copy, or None if it is missing there.
+            committed_version: The key's version in the copy, or None if it is missing there.
         """
-        numbers = self._by_key.get(key)
+        numbers = self._write_numbers_by_key.get(key)
         if not numbers:
-            return 0 if committed is None else committed[REVISION]
+            return 0 if committed_version is None else committed_version[REVISION]
         write = self._writes[numbers[-1]]
         if not write.applied_revision:
             return PENDING_REVISION_BASE + write.number
@@ -129,7 +129,7 @@ class Outbox:
     ) -> int:
         """Append a pending write, and return its provisional revision."""
         self.last_number += 1
-        self._put(
+        self._insert_write(
             Write(self.last_number, command_hash, time, tuple(changes), is_blind, dict(bases))
         )
         return PENDING_REVISION_BASE + self.last_number
@@ -152,42 +152,42 @@ class Outbox:
                         0 if revision is not None and key in deleted_keys else revision
                     )
         if revision is None:
-            self._drop(write)
+            self._drop_write(write)
         else:
             write.applied_revision = revision
-            self._uploaded[number] = write
+            self._uploaded_writes[number] = write
 
     def drop_replicated(self, revision: int) -> None:
         """Drop the uploaded writes that the copy, now at ``revision``, has received."""
         for write in [
-            each for each in self._uploaded.values() if each.applied_revision <= revision
+            each for each in self._uploaded_writes.values() if each.applied_revision <= revision
         ]:
-            self._drop(write)
+            self._drop_write(write)
 
-    def _put(self, write: Write) -> None:
+    def _insert_write(self, write: Write) -> None:
         self._writes[write.number] = write
-        self._bytes += write.size
+        self._total_bytes += write.size
         if write.applied_revision:
-            self._uploaded[write.number] = write
+            self._uploaded_writes[write.number] = write
         for base in write.bases.values():
             if base is not None and base > PENDING_REVISION_BASE:
                 self._dependents.setdefault(base - PENDING_REVISION_BASE, []).append(write)
         for key, _, _ in write.changes:
-            self._by_key.setdefault(key, []).append(write.number)
+            self._write_numbers_by_key.setdefault(key, []).append(write.number)
             self._update_overlay(key)
 
-    def _drop(self, write: Write) -> None:
+    def _drop_write(self, write: Write) -> None:
         del self._writes[write.number]
-        self._uploaded.pop(write.number, None)
-        self._bytes -= write.size
+        self._uploaded_writes.pop(write.number, None)
+        self._total_bytes -= write.size
         for key, _, _ in write.changes:
-            self._by_key[key].remove(write.number)
+            self._write_numbers_by_key[key].remove(write.number)
             self._update_overlay(key)
 
     def _update_overlay(self, key: str) -> None:
-        numbers = self._by_key[key]
+        numbers = self._write_numbers_by_key[key]
         if not numbers:
-            del self._by_key[key], self.overlay[key]
+            del self._write_numbers_by_key[key], self.overlay[key]
             return
         write = self._writes[numbers[-1]]
         _, value, content_type = next(each for each in write.changes if each[0] == key)
@@ -223,7 +223,7 @@ class Outbox:
         outbox.last_number, outbox.last_upload, count = next(records)
         for _ in range(count):
             number, command_hash, time, changes, is_blind, bases, applied_revision = next(records)
-            outbox._put(
+            outbox._insert_write(
                 Write(number, command_hash, time, changes, is_blind, dict(bases), applied_revision)
             )
         return outbox

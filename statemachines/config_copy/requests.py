@@ -18,13 +18,13 @@ from statemachines.common.requests import (
 from statemachines.config_copy import machine as copy
 from statemachines.edge_config import format as form
 from statemachines.edge_config.format import FORMAT
-from statemachines.edge_config.paging import ITEM_BYTES
+from statemachines.edge_config.paging import ITEM_OVERHEAD_BYTES
 from statemachines.edge_config.request_formats import unfiltered_query
 
 PART_BYTES_MAX = 512 * 1024
 """The size limit of the items in one ``STAGE_PART`` command. A larger item is sent alone."""
 
-_MACHINE = "edge configuration"
+_MACHINE_LABEL = "edge configuration"
 Item = tuple[Any, ...]
 """One version of a key: key, value, content type and metadata (see ``edge_config.format``)."""
 
@@ -44,34 +44,36 @@ class CopyStatus(NamedTuple):
     pending_count: int
 
 
-def since_query(scope: Sequence[str], after: int, format_id: int = FORMAT, skip: int = 0) -> bytes:
+def changes_since_query(
+    scope: Sequence[str], after: int, format_id: int = FORMAT, skip: int = 0
+) -> bytes:
     """Build a query for all changes in ``scope`` after ``after``, except the first ``skip``."""
-    return request(format_id, form.SINCE, tuple(scope), after, *((skip,) if skip else ()))
+    return request(format_id, form.CHANGES_SINCE, tuple(scope), after, *((skip,) if skip else ()))
 
 
-def deleted_query(scope: Sequence[str], after: int, format_id: int) -> bytes:
+def deleted_keys_query(scope: Sequence[str], after: int, format_id: int) -> bytes:
     """Build a query for the keys in ``scope`` that were deleted after revision ``after``."""
-    return request(format_id, form.DELETED, tuple(scope), after)
+    return request(format_id, form.DELETED_KEYS, tuple(scope), after)
 
 
-def decode_deleted(data: bytes) -> tuple[str, ...] | None:
+def decode_deleted_keys(data: bytes) -> tuple[str, ...] | None:
     """Return the deleted keys, or None if the source does not know them all."""
-    (keys,) = response_fields(data, 1, FORMAT, _MACHINE)
+    (keys,) = response_fields(data, 1, FORMAT, _MACHINE_LABEL)
     return None if keys is None else response_list(keys)
 
 
-def decode_since(data: bytes) -> tuple[int, list[Item]]:
+def decode_changes(data: bytes) -> tuple[int, list[Item]]:
     """Return the last revision that the response covers, and the changes."""
-    through, items = response_fields(data, 2, FORMAT, _MACHINE)
+    through, items = response_fields(data, 2, FORMAT, _MACHINE_LABEL)
     return through, list(response_list(items))
 
 
-def decode_since_part(data: bytes) -> tuple[int, list[Item], int]:
-    """Like ``decode_since``, but add the next ``skip``, which is 0 at the end of a revision."""
+def decode_changes_part(data: bytes) -> tuple[int, list[Item], int]:
+    """Like ``decode_changes``, but add the next ``skip``, which is 0 at the end of a revision."""
     try:
-        return *decode_since(data), 0
+        return *decode_changes(data), 0
     except AnswerInvalid:
-        through, items, skip = response_fields(data, 3, FORMAT, _MACHINE)
+        through, items, skip = response_fields(data, 3, FORMAT, _MACHINE_LABEL)
         return through, list(response_list(items)), skip
 
 
@@ -82,7 +84,7 @@ def item_query(key: str, revision: int | None, format_id: int) -> bytes:
 
 def decode_item(data: bytes) -> tuple[int, Item | None]:
     """Return the revision of the read, and the version if the key exists."""
-    revision, item = response_fields(data, 2, FORMAT, _MACHINE)
+    revision, item = response_fields(data, 2, FORMAT, _MACHINE_LABEL)
     return revision, None if item is None else response_list(item)
 
 
@@ -93,7 +95,7 @@ def status_query() -> bytes:
 
 def decode_status(data: bytes) -> CopyStatus:
     """Decode the response to ``status_query``."""
-    cluster_id, scope, revision, pending_count = response_fields(data, 4, FORMAT, _MACHINE)
+    cluster_id, scope, revision, pending_count = response_fields(data, 4, FORMAT, _MACHINE_LABEL)
     return CopyStatus(CopyPosition(cluster_id, scope, revision), pending_count)
 
 
@@ -105,16 +107,16 @@ class KeyInfo(NamedTuple):
     size: int
 
 
-def names_query(
+def key_info_query(
     prefix: str, start: str, limit: int, revision: int | None, format_id: int = FORMAT
 ) -> bytes:
     """Build a query that lists the keys with ``prefix`` from ``start`` on, at ``revision``."""
-    return request(format_id, form.NAMES, prefix, start, limit, revision)
+    return request(format_id, form.LIST_KEYS, prefix, start, limit, revision)
 
 
-def decode_names(data: bytes) -> tuple[int, list[KeyInfo], str | None]:
+def decode_key_infos(data: bytes) -> tuple[int, list[KeyInfo], str | None]:
     """Return the revision, the keys, and the start of the next page (None after the last)."""
-    revision, names, start = response_fields(data, 3, FORMAT, _MACHINE)
+    revision, names, start = response_fields(data, 3, FORMAT, _MACHINE_LABEL)
     return revision, [KeyInfo(*response_row(name, 3)) for name in response_list(names)], start
 
 
@@ -127,18 +129,18 @@ def digest_query(
 
 def decode_digest(data: bytes) -> tuple[int, bytes, str | None]:
     """Return the revision, the digest, and the start of the next page (None after the last)."""
-    revision, digest, stop = response_fields(data, 3, FORMAT, _MACHINE)
+    revision, digest, stop = response_fields(data, 3, FORMAT, _MACHINE_LABEL)
     return revision, digest, stop
 
 
-def head_query() -> bytes:
+def outbox_head_query() -> bytes:
     """Build a watch for the oldest pending write."""
-    return request(FORMAT, copy.HEAD)
+    return request(FORMAT, copy.OUTBOX_HEAD)
 
 
-def decode_head(data: bytes) -> tuple[Any, ...]:
+def decode_outbox_head(data: bytes) -> tuple[Any, ...]:
     """Return the fields of ``paxos.edge.uploader.PendingWrite``."""
-    return response_fields(data, 7, FORMAT, _MACHINE)
+    return response_fields(data, 7, FORMAT, _MACHINE_LABEL)
 
 
 def record_outcome_command(number: int, revision: int | None, last_upload: bytes | None) -> bytes:
@@ -165,16 +167,16 @@ def apply_changes_commands(
         if len(command) <= copy.UPLOAD_BYTES_MAX:
             yield command
             return
-    parts = yield from _part_commands(items)
+    parts = yield from _staging_commands(items)
     yield _encode_update(format_id, copy.APPLY_PARTS, *position, through, parts)
 
 
-def confirm_command(position: CopyPosition) -> bytes:
+def confirm_complete_command(position: CopyPosition) -> bytes:
     """Build a command that marks the copy as complete from its current ``position`` on."""
-    return request(FORMAT, copy.CONFIRM, *position)
+    return request(FORMAT, copy.CONFIRM_COMPLETE, *position)
 
 
-def switch_commands(
+def switch_state_commands(
     target: CopyPosition, items: Iterable[Item], mode: int, format_id: int = FORMAT
 ) -> Iterator[bytes]:
     """Yield the commands that switch a copy to a new state atomically.
@@ -183,18 +185,18 @@ def switch_commands(
         target: The new position.
         items: The keys that differ between the copy and the new state. A value of None deletes the
             key.
-        mode: ``UPDATE``, ``REPLACE`` or ``REPAIR`` from ``statemachines.config_copy.machine``.
+        mode: ``UPDATE``, ``REPLACE`` or ``MODE_REPAIR`` from ``statemachines.config_copy.machine``.
         format_id: The format in which the items were read.
     """
-    parts = yield from _part_commands(items)
-    yield _encode_update(format_id, copy.SWITCH, *target, parts, mode)
+    parts = yield from _staging_commands(items)
+    yield _encode_update(format_id, copy.SWITCH_STATE, *target, parts, mode)
 
 
 def _encode_update(format_id: int, kind: int, *fields: object) -> bytes:
     return (request if format_id == FORMAT else unfiltered_query)(FORMAT, kind, *fields)
 
 
-def _part_commands(items: Iterable[Item]) -> Generator[bytes, None, int]:
+def _staging_commands(items: Iterable[Item]) -> Generator[bytes, None, int]:
     """Yield the commands that stage ``items``, and return their number."""
     parts = 0
     for part in _split_parts(items):
@@ -208,7 +210,7 @@ def _split_parts(items: Iterable[Item]) -> Iterator[tuple[Item, ...]]:
     part: list[Item] = []
     size = 0
     for item in items:
-        length = ITEM_BYTES + len(item[0].encode()) + len(item[1] or b"") + len(item[2])
+        length = ITEM_OVERHEAD_BYTES + len(item[0].encode()) + len(item[1] or b"") + len(item[2])
         if len(part) == copy.PART_ITEMS_MAX or (part and size + length > PART_BYTES_MAX):
             yield tuple(part)
             part, size = [], 0

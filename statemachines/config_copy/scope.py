@@ -6,31 +6,31 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from paxos.core.state_machine import CommandFailed
-from statemachines.edge_config.format import SCHEMAS
+from statemachines.edge_config.format import SCHEMAS_KEY
 from statemachines.edge_config.kv.keys import key_to_text
 from statemachines.edge_config.kv.requests import Span
 
 
-def check_in_scope(requested: Any, scope: tuple[str, ...]) -> None:
+def check_in_scope(requested_keys: Any, scope: tuple[str, ...]) -> None:
     """Reject a tuple of keys or prefixes if any is outside ``scope``. It may be malformed."""
-    for text in requested if type(requested) is tuple else ():
+    for text in requested_keys if type(requested_keys) is tuple else ():
         if type(text) is str and not text.startswith(scope):
             raise _out_of_scope_error(text, scope)
 
 
 def check_spans_in_scope(spans: Iterable[Span], scope: tuple[str, ...]) -> None:
     """Reject spans unless every key that they could contain is in ``scope``."""
-    covered = sorted(_spans_of(scope), key=lambda span: span[0])
+    scope_spans = sorted(_scope_to_spans(scope), key=lambda span: span[0])
     for start, stop in spans:
-        covered_to: str | None = start
-        for first, end in covered:  # adjacent prefixes may cover a span together
-            if covered_to is not None and first <= covered_to:
-                covered_to = None if end is None else max(covered_to, end)
-        if covered_to is None or (stop is not None and stop <= covered_to):
+        coverage_end: str | None = start
+        for first, end in scope_spans:  # adjacent prefixes may cover a span together
+            if coverage_end is not None and first <= coverage_end:
+                coverage_end = None if end is None else max(coverage_end, end)
+        if coverage_end is None or (stop is not None and stop <= coverage_end):
             continue
         if start == "\0":
             raise _out_of_scope_error("", scope)
-        if covered_to == start:
+        if coverage_end == start:
             raise _out_of_scope_error(start, scope)
         scope_text = ", ".join(scope)
         raise CommandFailed(
@@ -39,13 +39,16 @@ def check_spans_in_scope(spans: Iterable[Span], scope: tuple[str, ...]) -> None:
         )
 
 
-def _spans_of(scope: tuple[str, ...]) -> Iterator[Span]:
+def _scope_to_spans(scope: tuple[str, ...]) -> Iterator[Span]:
     for prefix in scope:
-        if prefix == SCHEMAS:  # matches only a whole segment; see ``format.in_scope``
-            yield from ((SCHEMAS, f"{SCHEMAS}\0"), (f"{SCHEMAS}/", f"{SCHEMAS}0"))
-        elif stem := prefix.encode():
+        if prefix == SCHEMAS_KEY:  # matches only a whole segment; see ``format.in_scope``
+            yield from ((SCHEMAS_KEY, f"{SCHEMAS_KEY}\0"), (f"{SCHEMAS_KEY}/", f"{SCHEMAS_KEY}0"))
+        elif prefix_bytes := prefix.encode():
             # The end that etcd clients compute for a prefix. UTF-8 never contains 0xFF.
-            yield key_to_text(stem), key_to_text(stem[:-1] + bytes([stem[-1] + 1]))
+            yield (
+                key_to_text(prefix_bytes),
+                key_to_text(prefix_bytes[:-1] + bytes([prefix_bytes[-1] + 1])),
+            )
         else:
             yield "", None
 

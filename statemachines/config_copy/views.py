@@ -22,22 +22,22 @@ class OverlayCache:
 
     def __init__(self) -> None:
         self._overlays: dict[int, Mapping[str, Version]] = {}  # by revision, in ascending order
-        self._entries = 0
-        self._evicted_through = -1
+        self._entry_count = 0
+        self._last_evicted_revision = -1
 
     def record(self, revision: int, overlay: Mapping[str, Version], oldest: int) -> None:
         """Record the overlay at the current ``revision``. Revisions below ``oldest`` are gone."""
-        self._entries -= len(self._overlays.pop(revision, ()))
+        self._entry_count -= len(self._overlays.pop(revision, ()))
         if not overlay:
             return
         while self._overlays:
             first = next(iter(self._overlays))
-            if first >= oldest and self._entries <= ENTRIES_MAX:
+            if first >= oldest and self._entry_count <= ENTRIES_MAX:
                 break
-            self._entries -= len(self._overlays.pop(first))
-            self._evicted_through = first
+            self._entry_count -= len(self._overlays.pop(first))
+            self._last_evicted_revision = first
         self._overlays[revision] = dict(overlay)
-        self._entries += len(overlay)
+        self._entry_count += len(overlay)
 
     def at_revision(self, revision: int) -> Mapping[str, Version]:
         """Return the overlay for a later page of a listing that started at ``revision``.
@@ -45,6 +45,6 @@ class OverlayCache:
         Raises:
             CommandFailed: The overlay may have been evicted, so the listing must start again.
         """
-        if revision <= self._evicted_through:
-            raise compacted_error(revision, self._evicted_through + 1)
+        if revision <= self._last_evicted_revision:
+            raise compacted_error(revision, self._last_evicted_revision + 1)
         return self._overlays.get(revision, {})

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TypeVar
 
-from paxos.core.client.urgency import Handover, Urgent
+from paxos.core.client.urgency import LockHandoverCommand, UrgentCommand
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.client import Level, MachineClient
 
@@ -22,8 +22,8 @@ from statemachines.common.client import Level, MachineClient
 from statemachines.common.requests import AnswerInvalid as AnswerInvalid
 from statemachines.common.requests import (
     MachineCaller,
-    age_of,
     request,
+    response_age,
 )
 from statemachines.common.requests import RequestInvalid as RequestInvalid
 from statemachines.edge_config.format import (
@@ -44,19 +44,20 @@ from statemachines.edge_config.lease_requests import (
     LeaseState,
     LeasesUnavailable,
     Position,
-    decode_granted,
+    decode_grant_response,
     decode_lease,
     decode_position,
-    decode_renewed,
-    decode_revoked,
-    end_command,
+    decode_renew_response,
+    decode_revoke_response,
     grant_command,
     lease_query,
     position_query,
     renew_command,
+    revoke_command,
 )
 from statemachines.edge_config.requests import (
     IMPORT_BYTES_MAX,
+    changes_since_query,
     compact_command,
     compare_and_set_command,
     delete_command,
@@ -68,7 +69,6 @@ from statemachines.edge_config.requests import (
     put_command,
     range_query,
     retain_command,
-    since_query,
     stats_query,
     transaction_command,
     watch_query,
@@ -202,7 +202,7 @@ class EdgeConfigClient:
     ) -> None:
         self._client = client
         self._machine = machine
-        self._calls = MachineCaller(client, machine, decode_failure)
+        self._caller = MachineCaller(client, machine, decode_failure)
         self._limits = limits
 
     async def put(
@@ -218,7 +218,7 @@ class EdgeConfigClient:
             result = await self.transaction([], [put])
             return PutResult(result.revision, result.slot)
         command = put_command(key, value, content_type, self._limits)
-        slot, data = await self._calls.execute(command)
+        slot, data = await self._caller.execute(command)
         return decode_put(data, slot)
 
     async def put_json(self, key: str, document: object) -> PutResult:
@@ -227,7 +227,7 @@ class EdgeConfigClient:
 
     async def delete(self, key: str) -> DeleteResult:
         """Delete a key. Deleting an absent key is not an error."""
-        slot, data = await self._calls.execute(delete_command(key, self._limits))
+        slot, data = await self._caller.execute(delete_command(key, self._limits))
         return decode_delete(data, slot)
 
     async def compare_and_set(
@@ -235,7 +235,7 @@ class EdgeConfigClient:
     ) -> CompareAndSetResult:
         """Write a value if the key is in the expected state; see ``compare_and_set_command``."""
         command = compare_and_set_command(key, expected, value, content_type, self._limits)
-        slot, data = await self._calls.execute(command)
+        slot, data = await self._caller.execute(command)
         return decode_compare_and_set(data, slot)
 
     async def transaction(
@@ -247,8 +247,8 @@ class EdgeConfigClient:
         """Atomically run one of two branches; see ``transaction_command``."""
         command = transaction_command(conditions, then, otherwise, self._limits)
         if any(isinstance(each, Put) and each.lease and QUEUE_MARKER in each.key for each in then):
-            command = Handover(command)  # a recipe joins a wait queue, or takes its turn
-        slot, data = await self._calls.execute(command)
+            command = LockHandoverCommand(command)  # a recipe joins a wait queue, or takes its turn
+        slot, data = await self._caller.execute(command)
         return decode_transaction(data, slot)
 
     async def grant(self, seconds: float) -> LeaseGranted:
@@ -261,32 +261,32 @@ class EdgeConfigClient:
             LeasesUnavailable: The cluster's feature level does not support leases yet.
         """
         try:
-            slot, data = await self._calls.execute_or_undo(
-                Urgent(grant_command(seconds, self._limits)),
-                lambda response: [end_command(decode_granted(response, 0).lease)],
+            slot, data = await self._caller.execute_or_undo(
+                UrgentCommand(grant_command(seconds, self._limits)),
+                lambda response: [revoke_command(decode_grant_response(response, 0).lease)],
             )
         except CommandFailed as failure:
             if str(failure) == UNKNOWN_COMMAND:
                 raise LeasesUnavailable from None
             raise
-        return decode_granted(data, slot)
+        return decode_grant_response(data, slot)
 
     async def renew(self, lease: int) -> LeaseRenewed:
         """Restart a lease's TTL. Raise ``LeaseEnded`` if the lease has already ended."""
-        slot, data = await self._calls.execute(Urgent(renew_command(lease)))
-        return decode_renewed(data, slot)
+        slot, data = await self._caller.execute(UrgentCommand(renew_command(lease)))
+        return decode_renew_response(data, slot)
 
     async def end(self, lease: int) -> LeaseGivenUp:
         """Revoke a lease and delete its keys at one revision.
 
         It is not an error if the lease has already ended.
         """
-        slot, data = await self._calls.execute(Handover(end_command(lease)))
-        return decode_revoked(data, slot)
+        slot, data = await self._caller.execute(LockHandoverCommand(revoke_command(lease)))
+        return decode_revoke_response(data, slot)
 
     async def lease(self, lease: int, level: Level = "linearizable") -> LeaseState:
         """Return a lease's TTL and attached keys."""
-        slot, data = await self._calls.query(lease_query(lease), level)
+        slot, data = await self._caller.query(lease_query(lease), level)
         return decode_lease(data, slot)
 
     async def position(self, key: str, holders: str | None = None) -> Position:
@@ -294,21 +294,23 @@ class EdgeConfigClient:
 
         :meta private:
         """
-        _, data = await self._calls.query(position_query(key, holders), "session")
+        _, data = await self._caller.query(position_query(key, holders), "session")
         return decode_position(data)
 
     async def compact(self, revision: int) -> RetentionResult:
         """Discard history before ``revision``."""
-        slot, data = await self._calls.execute(compact_command(revision))
+        slot, data = await self._caller.execute(compact_command(revision))
         return decode_retention(data, slot)
 
     async def retain(self, revisions: int) -> RetentionResult:
         """Set the retention policy to keep the last ``revisions`` revisions."""
-        slot, data = await self._calls.execute(retain_command(revisions))
+        slot, data = await self._caller.execute(retain_command(revisions))
         return decode_retention(data, slot)
 
     async def import_entries(
-        self, entries: Iterable[Put], progress: Callable[[int], object] = lambda _written: None
+        self,
+        entries: Iterable[Put],
+        progress: Callable[[int], object] = lambda _written_count: None,
     ) -> ImportResult:
         """Write many entries as a sequence of size-limited transactions.
 
@@ -327,7 +329,7 @@ class EdgeConfigClient:
             raise RequestInvalid("there is nothing to import")
         written = 0
         for count, command in commands:
-            slot, data = await self._calls.execute(command)
+            slot, data = await self._caller.execute(command)
             written += count
             progress(written)
         return ImportResult(written, len(commands), decode_transaction(data, slot).revision, slot)
@@ -413,12 +415,12 @@ class EdgeConfigClient:
         level: Level = "linearizable",
     ) -> HistoryPage:
         """Read a key's retained changes after a revision, oldest first."""
-        slot, data = await self._calls.query(history_query(key, after, limit, self._limits), level)
+        slot, data = await self._caller.query(history_query(key, after, limit, self._limits), level)
         return decode_history(data, slot)
 
     async def stats(self, level: Level = "linearizable") -> Stats:
         """Return the store's statistics."""
-        slot, data = await self._calls.query(stats_query(), level)
+        slot, data = await self._caller.query(stats_query(), level)
         return decode_stats(data, slot)
 
     async def changes_since(
@@ -426,8 +428,8 @@ class EdgeConfigClient:
     ) -> WatchBatch:
         """Read the next changes below several prefixes. Unlike a watch, this does not wait."""
         return await _read_complete_revisions(
-            lambda after, skip: self._calls.query(
-                since_query(prefixes, after, self._limits, skip=skip), level
+            lambda after, skip: self._caller.query(
+                changes_since_query(prefixes, after, self._limits, skip=skip), level
             ),
             after,
         )
@@ -435,7 +437,7 @@ class EdgeConfigClient:
     async def is_edge(self, level: Level = "linearizable") -> bool:
         """Return whether the server is an edge, not a replica."""
         try:
-            await self._calls.query(request(FORMAT, EDGE_STATUS), level)
+            await self._caller.query(request(FORMAT, EDGE_STATUS), level)
         except CommandFailed:
             return False  # only an edge supports this query
         return True
@@ -465,7 +467,7 @@ class EdgeConfigClient:
             RevisionCompacted: Events after ``after`` have been compacted.
         """
         batch = await _read_complete_revisions(
-            lambda after, skip: self._calls.watch(
+            lambda after, skip: self._caller.watch(
                 watch_query(pattern, after, exact, self._limits, any_key=True, skip=skip)
             ),
             after,
@@ -484,8 +486,8 @@ class EdgeConfigClient:
         max_age: float | None,
     ) -> _T:
         """Run a query that supports bounded staleness, and decode its response."""
-        response = await self._calls.query(query, level, max_age)
-        return decode(response[1], response[0], age_of(response))
+        response = await self._caller.query(query, level, max_age)
+        return decode(response[1], response[0], response_age(response))
 
 
 async def _read_complete_revisions(
@@ -500,10 +502,10 @@ async def _read_complete_revisions(
         events += part.events
         if not skip or part.revision > after:
             # An incomplete last revision is requested again by the next call.
-            complete = (
+            complete_events = (
                 [each for each in events if each.revision <= part.revision] if skip else events
             )
-            return WatchBatch(tuple(complete), part.revision, slot)
+            return WatchBatch(tuple(complete_events), part.revision, slot)
 
 
 # These are iterators, not generators, so that leaving an ``async for`` early needs no cleanup.
@@ -534,7 +536,7 @@ class KeyValues:
         self._revision = revision  # None until the first page arrives
         self._level: Level = level
         self._max_age = max_age
-        self._start: str | None = ""  # the start of the next page; None after the last page
+        self._next_key: str | None = ""  # the start of the next page; None after the last page
         self._items: deque[KeyValue] = deque()
 
     @property
@@ -553,17 +555,17 @@ class KeyValues:
 
     async def __anext__(self) -> KeyValue:
         while not self._items:
-            if self._start is None:
+            if self._next_key is None:
                 raise StopAsyncIteration
             page = await self._config.page(
                 self._prefix,
-                start=self._start,
+                start=self._next_key,
                 revision=self._revision,
                 level=self._level,
                 max_age=self._max_age,
             )
             self._items.extend(page.items)
-            self._start, self._revision = page.next_key, page.revision
+            self._next_key, self._revision = page.next_key, page.revision
             if self._max_age is not None:
                 self.age, self._max_age = page.age, None
             if self._level == "linearizable":
@@ -586,20 +588,20 @@ class WatchBatches:
     ) -> None:
         self._config = config
         self._pattern = pattern
-        self._after = after
+        self._last_revision = after
         self._exact = exact
         if after is None:
-            self._start = config._calls.start_query(stats_query())
+            self._await_initial_stats = config._caller.start_query(stats_query())
 
     def __aiter__(self) -> WatchBatches:
         return self
 
     async def __anext__(self) -> WatchBatch:
-        if self._after is None:
-            slot, data = await self._start()
-            self._after = decode_stats(data, slot).revision
-        batch = await self._config.watch_once(self._pattern, self._after, self._exact)
-        self._after = batch.revision
+        if self._last_revision is None:
+            slot, data = await self._await_initial_stats()
+            self._last_revision = decode_stats(data, slot).revision
+        batch = await self._config.watch_once(self._pattern, self._last_revision, self._exact)
+        self._last_revision = batch.revision
         return batch
 
 

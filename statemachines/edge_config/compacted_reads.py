@@ -17,7 +17,7 @@ from statemachines.common.reader_history import Pattern
 from statemachines.edge_config.format import is_path
 from statemachines.edge_config.mvcc import KEY, REVISION, Change, MvccStore, Version
 
-Bounds = tuple[str, str | None]
+KeyBounds = tuple[str, str | None]
 """The first key and the end of a range."""
 
 
@@ -26,7 +26,7 @@ def changes_from(
     patterns: Sequence[Pattern],
     first: int,
     keys_max: int,
-    bounds: Bounds = ("", None),
+    bounds: KeyBounds = ("", None),
 ) -> tuple[MvccStore, int]:
     """Pin a watch's changes from revision ``first`` on. Return where and from where to scan.
 
@@ -43,22 +43,22 @@ def changes_from(
             store.readers.pin(pattern, after)
             continue
         if (pin := store.readers.renew(pattern, after)) is not None:
-            start = min(start, next(pin.after(after), start))
+            start = min(start, next(pin.revisions_after(after), start))
         elif not _is_unchanged(store, pattern, bounds, after, keys_max):
             return store, first
         store.readers.pin(pattern, store.oldest)
     return (store if start > store.oldest else _LogView(store, after)), start
 
 
-def state_at(store: MvccStore, pattern: Pattern, revision: int) -> MvccStore:
+def store_at_revision(store: MvccStore, pattern: Pattern, revision: int) -> MvccStore:
     """Return a store in which to read the keys of ``pattern`` at ``revision``."""
     if revision >= store.oldest or (pin := store.readers.renew(pattern, revision)) is None:
         return store
-    return _StateView(store, revision, pin.after(revision))
+    return _StateView(store, revision, pin.revisions_after(revision))
 
 
 def _is_unchanged(
-    store: MvccStore, pattern: Pattern, bounds: Bounds, after: int, keys_max: int
+    store: MvccStore, pattern: Pattern, bounds: KeyBounds, after: int, keys_max: int
 ) -> bool:
     """Return whether it is certain that no key of a range changed in ``(after, store.oldest]``."""
     (text, exact), (start, stop) = pattern, bounds
@@ -77,13 +77,13 @@ def _is_unchanged(
     return True
 
 
-class _View(MvccStore):
+class _StoreView(MvccStore):
     """A read-only view for one query, which shares the data of a store."""
 
     def __init__(self, store: MvccStore, oldest: int) -> None:
         self._store = store
         self.oldest = oldest
-        self.non_paths = cast(set[str], _NonPaths())
+        self.non_path_keys = cast(set[str], _NonPathKeys())
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._store, name)
@@ -93,54 +93,58 @@ class _JoinedLog:
     """The store's log and the retained revisions. Any other revision appears to be empty."""
 
     def __init__(self, store: MvccStore) -> None:
-        self._current, self._retained = store.log, store.readers.log
+        self._current_log, self._retained_log = store.log, store.readers.log
 
     def get(self, revision: int, default: tuple[Change, ...] = ()) -> tuple[Change, ...]:
-        return self._current.get(revision) or self._retained.get(revision, default)
+        return self._current_log.get(revision) or self._retained_log.get(revision, default)
 
     __getitem__ = get
 
 
-class _NonPaths:
+class _NonPathKeys:
     """All keys that are not paths. The store's own set lacks those that it has dropped."""
 
     def __contains__(self, key: str) -> bool:
         return not is_path(key)
 
 
-class _LogView(_View):
+class _LogView(_StoreView):
     """The changes of pinned keys after the revision ``oldest``."""
 
     def __init__(self, store: MvccStore, oldest: int) -> None:
         super().__init__(store, oldest)
         self.log = cast(dict[int, tuple[Change, ...]], _JoinedLog(store))
-        self._by_key = {}
+        self._change_index = {}
 
-    def last_change(self, pattern: str, exact: bool, keys_max: int) -> int:
-        return max(self._store.oldest, self._store.last_change(pattern, exact, keys_max))
+    def last_change_revision(self, pattern: str, exact: bool, keys_max: int) -> int:
+        return max(self._store.oldest, self._store.last_change_revision(pattern, exact, keys_max))
 
 
-class _StateView(_View):
+class _StateView(_StoreView):
     """The pinned keys at the revision ``oldest``, given the retained revisions after it."""
 
-    def __init__(self, store: MvccStore, oldest: int, retained: Iterator[int]) -> None:
+    def __init__(self, store: MvccStore, oldest: int, retained_revisions: Iterator[int]) -> None:
         super().__init__(store, oldest)
-        self._base: dict[str, Version | None] = {}
-        for revision in retained:
+        self._base_versions: dict[str, Version | None] = {}
+        for revision in retained_revisions:
             for version, previous in store.readers.log[revision]:
-                self._base.setdefault(version[KEY], previous)
-        self._dropped = sorted(key for key in self._base if key not in store.latest)
+                self._base_versions.setdefault(version[KEY], previous)
+        self._dropped_keys = sorted(key for key in self._base_versions if key not in store.latest)
         tombstones: dict[str, Version | bytes] = {
-            key: (key, None, "", 0, store.oldest, 0, 0) for key in self._dropped
+            key: (key, None, "", 0, store.oldest, 0, 0) for key in self._dropped_keys
         }
         self.latest = cast(dict[str, Version | bytes], ChainMap(store.latest, tombstones))
 
     def previous(self, version: Version) -> Version | None:
         key = version[KEY]
-        return self._base[key] if key in self._base else self._store.previous(version)
+        return (
+            self._base_versions[key]
+            if key in self._base_versions
+            else self._store.previous(version)
+        )
 
     def scan(self, start: str) -> Iterator[str]:
-        return merge(self._store.scan(start), (key for key in self._dropped if key >= start))
+        return merge(self._store.scan(start), (key for key in self._dropped_keys if key >= start))
 
     def keys_between(self, start: str, stop: str | None, count: int) -> list[str]:
         keys = takewhile(lambda key: stop is None or key < stop, self.scan(start))

@@ -14,34 +14,34 @@ from typing import Final
 from statemachines.common.fields import Fields
 
 DELETIONS_MAX: Final = 10_000
-KEYS_LENGTH_MAX: Final = 1024**2
+TOTAL_KEY_LENGTH_MAX: Final = 1024**2
 """The limits on the number of keys and on their total length. Replicated state depends on both."""
 
-RECORD: Final = "deleted"
+DELETION_RECORD_TAG: Final = "deleted"
 """The first field of this list's snapshot records."""
 
 
-class Deletions:
+class DeletionLog:
     """Every deletion after the revision ``since`` that is no longer in the store's log."""
 
     def __init__(self, since: int) -> None:
         self.since = since
         self._entries: deque[tuple[int, str]] = deque()
-        self._length = 0
+        self._total_key_length = 0
 
     def add(self, revision: int, key: str) -> None:
         """Append a deletion, and drop the oldest ones beyond the limits."""
         if revision > self.since:
             self._entries.append((revision, key))
-            self._length += len(key)
-        while len(self._entries) > DELETIONS_MAX or self._length > KEYS_LENGTH_MAX:
+            self._total_key_length += len(key)
+        while len(self._entries) > DELETIONS_MAX or self._total_key_length > TOTAL_KEY_LENGTH_MAX:
             self.drop_through(self._entries[0][0])
 
     def drop_through(self, revision: int) -> None:
         """Drop the deletions up to ``revision``."""
         self.since = max(self.since, revision)
         while self._entries and self._entries[0][0] <= revision:
-            self._length -= len(self._entries.popleft()[1])
+            self._total_key_length -= len(self._entries.popleft()[1])
 
     def after(self, after: int) -> Iterator[str]:
         """Yield the keys that were deleted after a revision, newest first."""
@@ -52,10 +52,10 @@ class Deletions:
 
     def records(self) -> list[Fields]:
         """Return the snapshot records. The first has ``since``, and no key."""
-        return [(RECORD, *each, None) for each in ((self.since, None), *self._entries)]
+        return [(DELETION_RECORD_TAG, *each, None) for each in ((self.since, None), *self._entries)]
 
     @classmethod
-    def from_records(cls, records: list[Fields]) -> Deletions:
+    def from_records(cls, records: list[Fields]) -> DeletionLog:
         """Rebuild the list. Raise ValueError or TypeError if a record is invalid."""
         deletions = cls(int(records[0][1]))
         for _, revision, key, _ in records[1:]:

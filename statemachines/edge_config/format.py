@@ -14,7 +14,7 @@ follows::
     RETAIN, revisions                                             -> oldest
     GRANT, length                                                 -> revision, lease
     RENEW, lease                                                  -> revision
-    END, lease                                                    -> revision, keys deleted
+    REVOKE, lease                                                 -> revision, keys deleted
     ADD, key, digits                                              -> revision, digits of the sum
     GET, key, revision                                            -> revision, item
     RANGE, prefix, start, stop, limit, revision, keys_only        -> revision, items, next key
@@ -22,22 +22,22 @@ follows::
     STATS                              -> revision, oldest, keys, versions, kept revisions
     WATCH, pattern, exact, after                                  -> next after, items
     LEASE, lease                                                  -> revision, length, keys
-    SINCE, prefixes, after                                        -> through, items
-    DELETED, prefixes, after                                      -> keys, or nil if unknown
-    NAMES, prefix, start, limit, revision                         -> revision, names, next key
+    CHANGES_SINCE, prefixes, after                                -> through, items
+    DELETED_KEYS, prefixes, after                                 -> keys, or nil if unknown
+    LIST_KEYS, prefix, start, limit, revision                     -> revision, names, next key
     DIGEST, prefix, start, stop, revision                         -> revision, digest, next key
-    POSITION, key, prefix or nil               -> revision, keys ahead, predecessor, length
+    QUEUE_POSITION, key, prefix or nil         -> revision, keys ahead, predecessor, length
 
 ``statemachines.common.quota`` defines one more command and query, QUOTA.
 
-SINCE returns all changes in ``(after, through]`` to keys that match one of the prefixes. As a query
-it returns immediately; as a watch it waits for a change. NAMES returns (key, revision, size) for
-each key. DIGEST returns a hash of the items that RANGE would return. At an edge, these three
-queries exclude pending writes. In them, the prefix ``.schemas`` matches only that key and the keys
-below it, so that permission to read the schemas is enough to replicate them.
+CHANGES_SINCE returns all changes in ``(after, through]`` to keys that match one of the prefixes. As
+a query it returns immediately; as a watch it waits for a change. NAMES returns (key, revision,
+size) for each key. DIGEST returns a hash of the items that RANGE would return. At an edge, these
+three queries exclude pending writes. In them, the prefix ``.schemas`` matches only that key and the
+keys below it, so that permission to read the schemas is enough to replicate them.
 
-POSITION locates a key in its wait queue; see ``statemachines.edge_config.wait_queues``. The number
-of keys ahead is nil if the key is absent. The length is that of a second queue, named by the
+QUEUE_POSITION locates a key in its wait queue; see ``statemachines.edge_config.wait_queues``. The
+number of keys ahead is nil if the key is absent. The length is that of a second queue, named by the
 prefix. Nodes before release 0.5.0 reject this query as unknown.
 
 A condition is (key, field, comparison, operand). An operation is (PUT, key, value, content_type)
@@ -101,17 +101,17 @@ WATCH: Final = 11
 
 GRANT: Final = 12
 RENEW: Final = 13
-END: Final = 14
+REVOKE: Final = 14
 LEASE: Final = 15
-SINCE: Final = 16
-NAMES: Final = 17
+CHANGES_SINCE: Final = 16
+LIST_KEYS: Final = 17
 DIGEST: Final = 18
 ADD: Final = 19
 
 EDGE_STATUS: Final = 43
 """A query that only an edge supports; see ``statemachines.config_copy.machine``."""
-POSITION: Final = 20
-DELETED: Final = 48
+QUEUE_POSITION: Final = 20
+DELETED_KEYS: Final = 48
 
 DIGITS_MAX: Final = 600
 """The maximum number of digits that ADD accepts.
@@ -120,15 +120,15 @@ Python's limit for converting text to ``int`` can be set as low as 640 digits. S
 limit gives the same result on every replica.
 """
 
-NOT_AN_INTEGER: Final = f"holds no whole number of up to {DIGITS_MAX} digits"
-_INTEGER: Final = re.compile(rb"\s*[-+]?[0-9]{1,%d}\s*" % DIGITS_MAX)
+NOT_AN_INTEGER_ERROR: Final = f"holds no whole number of up to {DIGITS_MAX} digits"
+_INTEGER_PATTERN: Final = re.compile(rb"\s*[-+]?[0-9]{1,%d}\s*" % DIGITS_MAX)
 
 UNKNOWN_COMMAND: Final = "malformed: unknown command"
 """The error for a command kind that is unknown, or not enabled at the current feature level."""
 
 UNKNOWN_QUERY: Final = "malformed: unknown query"
 
-EMPTY_KEY: Final = "bad key: it is empty"
+EMPTY_KEY_ERROR: Final = "bad key: it is empty"
 
 VALUE: Final = 0
 REVISION: Final = 1
@@ -151,13 +151,13 @@ An edge reports a pending write at this revision plus the write's sequence numbe
 COUNT_MAX: Final = 2**63 - 1
 """The largest revision, count or limit that a field may hold."""
 
-SCHEMAS: Final = ".schemas"
+SCHEMAS_KEY: Final = ".schemas"
 """The key that lists the prefixes with a schema.
 
 This key is rewritten on every schema change. Each schema is stored in ``.schemas/PREFIX``.
 """
 
-EDGE: Final = ".edge"
+EDGE_SEGMENT: Final = ".edge"
 """The segment under which a site stores its internal keys. See ``paxos.edge.uploader``."""
 
 JSON: Final = "application/json"
@@ -237,10 +237,10 @@ def unpack_request(query: bytes) -> Fields:
 # Control characters (Unicode category Cc, which will never change) and surrogates, which UTF-8
 # cannot encode. msgpack never decodes a surrogate, but a caller's string may contain one.
 _FORBIDDEN_CHARS = r"\x00-\x1f\x7f-\x9f\ud800-\udfff"
-_KEY = re.compile(rf"[^/{_FORBIDDEN_CHARS}]+(?:/[^/{_FORBIDDEN_CHARS}]+)*").fullmatch
-_SURROGATE = re.compile(r"[\ud800-\udfff]").search
-_PATTERN = re.compile(rf"[^{_FORBIDDEN_CHARS}]*").fullmatch
-_CONTENT_TYPE = re.compile(r"[\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?").fullmatch
+_match_path = re.compile(rf"[^/{_FORBIDDEN_CHARS}]+(?:/[^/{_FORBIDDEN_CHARS}]+)*").fullmatch
+_find_surrogate = re.compile(r"[\ud800-\udfff]").search
+_match_printable = re.compile(rf"[^{_FORBIDDEN_CHARS}]*").fullmatch
+_match_content_type = re.compile(r"[\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?").fullmatch
 COMMON_CONTENT_TYPES = {name: name for name in (JSON, BYTES, TEXT)}
 """Content types that need no validation, each mapped to one string that all items share."""
 
@@ -255,13 +255,13 @@ def check_key(key: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
     if type(key) is not str:
         fail_malformed("the key is not text")
     if limits.any_key:
-        _check_any_text(key, limits.any_key_length_max)
+        _check_key_text(key, limits.any_key_length_max)
         if not key:
-            raise CommandFailed(EMPTY_KEY)
+            raise CommandFailed(EMPTY_KEY_ERROR)
         return
     if len(key) > limits.key_bytes_max:
         raise CommandFailed(f"key too long: the limit is {limits.key_bytes_max} bytes")
-    if _KEY(key) is None:
+    if _match_path(key) is None:
         raise CommandFailed(
             "bad key: a key is segments joined by single slashes, none empty, without control"
             " characters"
@@ -271,22 +271,22 @@ def check_key(key: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
         raise CommandFailed(f"key too long: the limit is {limits.key_bytes_max} bytes")
 
 
-def _check_any_text(text: str, length_max: int) -> None:
+def _check_key_text(text: str, length_max: int) -> None:
     if len(text) > length_max:
         raise CommandFailed(f"key too long: the limit is {length_max} characters")
-    if not text.isascii() and _SURROGATE(text):
+    if not text.isascii() and _find_surrogate(text):
         raise CommandFailed("bad key: it cannot be encoded as UTF-8")
 
 
 def is_path(key: str, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> bool:
     """Return whether ``key`` is valid in format 1, the only format of releases up to 0.5.0."""
     limit = limits.key_bytes_max
-    return _KEY(key) is not None and (len(key) * 4 <= limit or len(key.encode()) <= limit)
+    return _match_path(key) is not None and (len(key) * 4 <= limit or len(key.encode()) <= limit)
 
 
-def non_paths(keys: list[str]) -> list[str]:
+def find_non_path_keys(keys: list[str]) -> list[str]:
     """Return the keys that fail ``is_path``. If there are none, one match finds that out."""
-    if _KEY("/".join(keys)) and 4 * max(map(len, keys)) <= DEFAULT_LIMITS.key_bytes_max:
+    if _match_path("/".join(keys)) and 4 * max(map(len, keys)) <= DEFAULT_LIMITS.key_bytes_max:
         return []
     return [key for key in keys if not is_path(key)]
 
@@ -296,14 +296,14 @@ def resume_bound(key: str, limits: EdgeConfigLimits) -> str | None:
 
     The bound is valid in format 1, is at least ``key``, and skips no path.
     """
-    valid = re.split(f"[{_FORBIDDEN_CHARS}]", key[: limits.key_bytes_max], maxsplit=1)[0]
-    if valid == key:
+    valid_prefix = re.split(f"[{_FORBIDDEN_CHARS}]", key[: limits.key_bytes_max], maxsplit=1)[0]
+    if valid_prefix == key:
         return key
-    head = key[: min(len(valid) + 1, limits.key_bytes_max)].rstrip("\U0010ffff")
+    head = key[: min(len(valid_prefix) + 1, limits.key_bytes_max)].rstrip("\U0010ffff")
     if not head:
         return None
     successors = map(chr, range(ord(head[-1]) + 1, 0x110000))
-    return head[:-1] + next(filter(_PATTERN, successors))
+    return head[:-1] + next(filter(_match_printable, successors))
 
 
 def check_pattern(pattern: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
@@ -311,11 +311,11 @@ def check_pattern(pattern: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) ->
     if type(pattern) is not str:
         fail_malformed("the prefix is not text")
     if limits.any_key:
-        _check_any_text(pattern, limits.any_key_length_max + 1)  # a bound may follow any key
+        _check_key_text(pattern, limits.any_key_length_max + 1)  # a bound may follow any key
         return
     if len(pattern) > limits.key_bytes_max:
         raise CommandFailed(f"prefix too long: the limit is {limits.key_bytes_max} characters")
-    if _PATTERN(pattern) is None:
+    if _match_printable(pattern) is None:
         raise CommandFailed("bad prefix: it contains a control character")
 
 
@@ -332,7 +332,7 @@ def check_prefixes(prefixes: object, limits: EdgeConfigLimits = DEFAULT_LIMITS) 
 def in_scope(key: str, prefixes: tuple[str, ...]) -> bool:
     """Return whether SINCE, NAMES and DIGEST return ``key`` for one of ``prefixes``."""
     return any(
-        key.partition("/")[0] == SCHEMAS if prefix == SCHEMAS else key.startswith(prefix)
+        key.partition("/")[0] == SCHEMAS_KEY if prefix == SCHEMAS_KEY else key.startswith(prefix)
         for prefix in prefixes
     )
 
@@ -349,14 +349,14 @@ def check_content_type(content_type: object, limits: EdgeConfigLimits = DEFAULT_
     """Validate that a content type is printable ASCII, and return it as an interned string."""
     if type(content_type) is not str:
         fail_malformed("the content type is not text")
-    common = COMMON_CONTENT_TYPES.get(content_type)
-    if common is not None:
-        return common
+    interned_type = COMMON_CONTENT_TYPES.get(content_type)
+    if interned_type is not None:
+        return interned_type
     if len(content_type) > limits.content_type_bytes_max:
         raise CommandFailed(
             f"content type too long: the limit is {limits.content_type_bytes_max} bytes"
         )
-    if _CONTENT_TYPE(content_type) is None:
+    if _match_content_type(content_type) is None:
         raise CommandFailed("bad content type: it must be printable ASCII text")
     return intern(content_type)
 
@@ -427,7 +427,7 @@ def check_operations(
         fail_malformed("the operations are not a list")
     if len(operations) > limits.operations_max:
         raise CommandFailed(f"too many operations: the limit is {limits.operations_max}")
-    changed: set[str] = set()
+    changed_keys: set[str] = set()
     for operation in operations:
         if type(operation) is not tuple or len(operation) < 2 or type(operation[0]) is not int:
             fail_malformed("an operation is not a kind and a key")
@@ -441,9 +441,9 @@ def check_operations(
         elif kind not in (DELETE, GET) or len(operation) != 2:
             fail_malformed("unknown operation")
         if kind != GET:
-            if key in changed:
+            if key in changed_keys:
                 raise CommandFailed(f"the transaction changes a key twice: {key}")
-            changed.add(key)
+            changed_keys.add(key)
 
 
 def compacted_error(revision: int, oldest: int, restore_revision: int = 0) -> CommandFailed:
@@ -471,38 +471,39 @@ def future_revision_error(revision: int, current: int) -> CommandFailed:
     )
 
 
-def lease_ended_error(lease: int) -> CommandFailed:
+def lease_expired_error(lease: int) -> CommandFailed:
     """Return the error for a lease that has ended or never existed."""
     return CommandFailed(f"lease {lease} has ended")
 
 
-def parse_lease_ended(text: str) -> int | None:
-    """Return the lease ID in a ``lease_ended_error`` message, or None for any other text."""
+def parse_lease_expired_error(text: str) -> int | None:
+    """Return the lease ID in a ``lease_expired_error`` message, or None for any other text."""
     match = re.fullmatch(r"lease (\d+) has ended", text)
     return None if match is None else int(match[1])
 
 
-def parse_compacted(text: str) -> tuple[int, ...] | None:
+def parse_compacted_error(text: str) -> tuple[int, ...] | None:
     """Return the arguments of a ``compacted_error`` message, or None for any other text."""
-    restored = r"is from before the cluster was restored, at revision (\d+)"
+    restore_pattern = r"is from before the cluster was restored, at revision (\d+)"
     match = re.fullmatch(
-        rf"compacted: revision (\d+) (?:{restored}|.*); the oldest kept revision is (\d+)", text
+        rf"compacted: revision (\d+) (?:{restore_pattern}|.*); the oldest kept revision is (\d+)",
+        text,
     )
     return None if match is None else (int(match[1]), int(match[3]), int(match[2] or 0))
 
 
 def parse_future_revision(text: str) -> tuple[int, int] | None:
     """Return (requested, current revision) from a ``future_revision_error`` message, or None."""
-    return _parse(r"future revision: (\d+) .* revision is (\d+)", text)
+    return _parse_int_pair(r"future revision: (\d+) .* revision is (\d+)", text)
 
 
-def _parse(pattern: str, text: str) -> tuple[int, int] | None:
+def _parse_int_pair(pattern: str, text: str) -> tuple[int, int] | None:
     match = re.fullmatch(pattern, text)
     return None if match is None else (int(match[1]), int(match[2]))
 
 
 def parse_integer(digits: object, label: str) -> int:
     """Parse a value as a decimal integer. ``label`` names the value in the error message."""
-    if type(digits) is not bytes or not _INTEGER.fullmatch(digits):
-        raise CommandFailed(f"{label} {NOT_AN_INTEGER}")
+    if type(digits) is not bytes or not _INTEGER_PATTERN.fullmatch(digits):
+        raise CommandFailed(f"{label} {NOT_AN_INTEGER_ERROR}")
     return int(digits)

@@ -19,16 +19,16 @@ from statemachines.edge_config.format import BYTES, DEFAULT_LIMITS, JSON, TEXT
 from statemachines.edge_config.keys import (
     VerbatimKey,
     escape_key,
-    is_native,
-    key_problem,
+    find_key_error,
+    is_natively_writable,
     parse_key,
 )
 
-_JSON_LITERAL = "$json"
-_TEXT_LITERAL = "$text"
-_BASE64_LITERAL = "$base64"
-_CONTENT_TYPE = "$content_type"
-_LITERALS = frozenset({_JSON_LITERAL, _TEXT_LITERAL, _BASE64_LITERAL, _CONTENT_TYPE})
+_JSON_KEY = "$json"
+_TEXT_KEY = "$text"
+_BASE64_KEY = "$base64"
+_CONTENT_TYPE_KEY = "$content_type"
+_RESERVED_KEYS = frozenset({_JSON_KEY, _TEXT_KEY, _BASE64_KEY, _CONTENT_TYPE_KEY})
 
 
 def flatten(document: object) -> list[Put]:
@@ -64,11 +64,16 @@ def flatten(document: object) -> list[Put]:
     while pending:
         path, value = pending.pop()
         # Stop at a path that is already too long, instead of copying it for each member.
-        fits = len(str(path)) <= DEFAULT_LIMITS.key_bytes_max
-        if fits and isinstance(value, dict) and value and _LITERALS.isdisjoint(value):
+        is_within_limit = len(str(path)) <= DEFAULT_LIMITS.key_bytes_max
+        if (
+            is_within_limit
+            and isinstance(value, dict)
+            and value
+            and _RESERVED_KEYS.isdisjoint(value)
+        ):
             pending.extend((f"{path}/{name}", inner) for name, inner in value.items())
             continue
-        entry = _entry(path, value)
+        entry = _parse_entry(path, value)
         if entry.key in entries:
             raise RequestInvalid(f"{path}: the document contains this path twice")
         entries[entry.key] = entry
@@ -90,61 +95,62 @@ def parse_document(text: str | bytes) -> list[Put]:
 
 def export_document(items: Iterable[KeyValue]) -> dict[str, Any]:
     """Return a flat document, keyed by path, that ``flatten`` converts to the same entries."""
-    return {_name(item): _literal(item.value, item.content_type) for item in items}
+    return {_export_key(item): _export_value(item.value, item.content_type) for item in items}
 
 
-def _name(item: KeyValue) -> str:
+def _export_key(item: KeyValue) -> str:
     """Return an item's key, percent-encoded if only an etcd client could have written the item."""
-    return item.key if is_native(item.key, item.value) else escape_key(item.key)
+    return item.key if is_natively_writable(item.key, item.value) else escape_key(item.key)
 
 
-def _entry(path: Any, value: object) -> Put:
+def _parse_entry(path: Any, value: object) -> Put:
     key = parse_key(path) if isinstance(path, str) else path
-    if not isinstance(key, VerbatimKey) and (problem := key_problem(key, DEFAULT_LIMITS)):
+    if not isinstance(key, VerbatimKey) and (problem := find_key_error(key, DEFAULT_LIMITS)):
         raise RequestInvalid(problem)
     try:
         if value and isinstance(value, dict):
-            return _literal_entry(key, value)
+            return _parse_literal_entry(key, value)
         return Put(key, json_value(value), JSON)
     except RequestInvalid as error:
         raise RequestInvalid(f"{path}: {error}") from None
 
 
-def _literal_entry(path: str, literal: dict[str, Any]) -> Put:
-    forms = literal.keys() - {_CONTENT_TYPE}
-    content_type = literal.get(_CONTENT_TYPE)
+def _parse_literal_entry(path: str, literal: dict[str, Any]) -> Put:
+    member_names = literal.keys() - {_CONTENT_TYPE_KEY}
+    content_type = literal.get(_CONTENT_TYPE_KEY)
     if content_type is not None and not isinstance(content_type, str):
-        raise RequestInvalid(f"{_CONTENT_TYPE} is not text")
-    if forms == {_JSON_LITERAL} and content_type is None:
-        return Put(path, json_value(literal[_JSON_LITERAL]), JSON)
-    if forms == {_TEXT_LITERAL} and isinstance(literal[_TEXT_LITERAL], str):
+        raise RequestInvalid(f"{_CONTENT_TYPE_KEY} is not text")
+    if member_names == {_JSON_KEY} and content_type is None:
+        return Put(path, json_value(literal[_JSON_KEY]), JSON)
+    if member_names == {_TEXT_KEY} and isinstance(literal[_TEXT_KEY], str):
         try:
-            return Put(path, literal[_TEXT_LITERAL].encode(), content_type or TEXT)
+            return Put(path, literal[_TEXT_KEY].encode(), content_type or TEXT)
         except UnicodeEncodeError:
-            raise RequestInvalid(f"{_TEXT_LITERAL} cannot be written in UTF-8") from None
-    if forms == {_BASE64_LITERAL} and isinstance(literal[_BASE64_LITERAL], str):
+            raise RequestInvalid(f"{_TEXT_KEY} cannot be written in UTF-8") from None
+    if member_names == {_BASE64_KEY} and isinstance(literal[_BASE64_KEY], str):
         try:
-            value = base64.b64decode(literal[_BASE64_LITERAL], validate=True)
+            value = base64.b64decode(literal[_BASE64_KEY], validate=True)
         except (binascii.Error, ValueError):
-            raise RequestInvalid(f"{_BASE64_LITERAL} is not base64") from None
+            raise RequestInvalid(f"{_BASE64_KEY} is not base64") from None
         return Put(path, value, content_type or BYTES)
     raise RequestInvalid(
-        f"an object with {_JSON_LITERAL}, {_TEXT_LITERAL} or {_BASE64_LITERAL} cannot have other"
-        f" members, except {_CONTENT_TYPE} with the last two. To use such a name in a key, write"
+        f"an object with {_JSON_KEY}, {_TEXT_KEY} or {_BASE64_KEY} cannot have other"
+        f" members, except {_CONTENT_TYPE_KEY} with the last two. To use such a name in a"
+        " key, write"
         " the whole path at the top level"
     )
 
 
-def _literal(value: bytes, content_type: str) -> Any:
+def _export_value(value: bytes, content_type: str) -> Any:
     """Return the JSON form that ``flatten`` converts to exactly this value and content type."""
     if content_type == JSON:
         try:
             document = json.loads(value)
             if json_value(document) == value:
-                return {_JSON_LITERAL: document} if isinstance(document, dict) else document
+                return {_JSON_KEY: document} if isinstance(document, dict) else document
         except (ValueError, RecursionError):
             pass  # another client stored invalid JSON; export the bytes unchanged
     try:
-        return {_TEXT_LITERAL: value.decode(), _CONTENT_TYPE: content_type}
+        return {_TEXT_KEY: value.decode(), _CONTENT_TYPE_KEY: content_type}
     except UnicodeDecodeError:
-        return {_BASE64_LITERAL: base64.b64encode(value).decode(), _CONTENT_TYPE: content_type}
+        return {_BASE64_KEY: base64.b64encode(value).decode(), _CONTENT_TYPE_KEY: content_type}

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from statemachines.common.client import Level
 from statemachines.edge_config.client import EdgeConfigClient, KeyValue, RequestInvalid
-from statemachines.edge_config.format import DEFAULT_LIMITS, EDGE
-from statemachines.edge_config.keys import is_binary, key_problem
+from statemachines.edge_config.format import DEFAULT_LIMITS, EDGE_SEGMENT
+from statemachines.edge_config.keys import find_key_error, is_binary
 from statemachines.edge_config.kv.keys import key_to_text, text_to_key
 from statemachines.edge_config.listing import read_listing
 
-DEFAULTS = "defaults"
+DEFAULTS_SEGMENT = "defaults"
 """The path segment that holds default settings, which all devices below its parent inherit."""
 
 
@@ -24,17 +24,17 @@ def inheritance_prefixes(device: str) -> list[str]:
     Raises:
         RequestInvalid: ``device`` is not a valid path.
     """
-    error = key_problem(device, DEFAULT_LIMITS)
+    error = find_key_error(device, DEFAULT_LIMITS)
     if error is not None:
         raise RequestInvalid(error)
     segments = device.split("/")
     default_prefixes = [
-        "/".join([*segments[:depth], DEFAULTS, ""]) for depth in range(len(segments))
+        "/".join([*segments[:depth], DEFAULTS_SEGMENT, ""]) for depth in range(len(segments))
     ]
     return [*default_prefixes, f"{device}/"]
 
 
-async def read_effective(
+async def read_effective_settings(
     store: EdgeConfigClient, device: str, level: Level, max_age: float | None
 ) -> tuple[int, dict[str, KeyValue]]:
     """Return a revision and the device's effective settings at that revision, sorted by name.
@@ -54,6 +54,10 @@ async def read_effective(
             if is_binary(item.key):
                 name = key_to_text(text_to_key(item.key).removeprefix(prefix.encode()))
             # Skip the defaults for the device's children, and the internal keys of edges.
-            if name and not name.startswith(f"{DEFAULTS}/") and EDGE not in name.split("/"):
+            if (
+                name
+                and not name.startswith(f"{DEFAULTS_SEGMENT}/")
+                and EDGE_SEGMENT not in name.split("/")
+            ):
                 settings[name] = item
     return listing.revision, dict(sorted(settings.items()))

@@ -16,7 +16,7 @@ from typing import Any, Protocol, cast
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.client import BoundedStalenessClient, Level, MachineClient
 from statemachines.common.errors import LeaseLost
-from statemachines.common.requests import age_of, as_name_tuple
+from statemachines.common.requests import as_name_tuple, response_age
 from statemachines.edge_config.client import (
     Condition,
     Delete,
@@ -37,10 +37,10 @@ from statemachines.edge_config.client import (
     json_value,
 )
 from statemachines.edge_config.format import BYTES, JSON, PENDING_REVISION_BASE, TEXT
-from statemachines.edge_config.inheritance import read_effective
+from statemachines.edge_config.inheritance import read_effective_settings
 from statemachines.edge_config.listing import read_listing
 
-_BYTES = (bytes, bytearray, memoryview)
+_BYTES_TYPES = (bytes, bytearray, memoryview)
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,7 +210,7 @@ class ConfigStore:
             raise decode_failure(failure) from None
         revision, data, content_type, mod_revision = decode_value(response[1])
         value = None if data is None else plain(data, content_type)
-        return Entry(key, value, mod_revision, revision, age_of(response))
+        return Entry(key, value, mod_revision, revision, response_age(response))
 
     async def delete(self, key: str) -> DeleteResult:
         """Delete a key. The result has ``deleted`` (whether it existed) and the ``revision``."""
@@ -227,7 +227,7 @@ class ConfigStore:
             max_age: The maximum staleness in seconds, instead of a level; see ``Client.read``.
         """
         listing = await read_listing(self._store, [prefix], level=level, max_age=max_age)
-        entries = tuple(_entry(item.key, item, listing.revision) for item in listing.items)
+        entries = tuple(_to_entry(item.key, item, listing.revision) for item in listing.items)
         return Listing(entries, listing.revision, listing.age)
 
     async def effective(
@@ -245,8 +245,8 @@ class ConfigStore:
             level: The consistency level; see ``Client.read``.
             max_age: The maximum staleness in seconds, instead of a level; see ``Client.read``.
         """
-        revision, settings = await read_effective(self._store, device, level, max_age)
-        return {name: _entry(item.key, item, revision) for name, item in settings.items()}
+        revision, settings = await read_effective_settings(self._store, device, level, max_age)
+        return {name: _to_entry(item.key, item, revision) for name, item in settings.items()}
 
     async def compare_and_set(self, key: str, changed: int, value: object) -> Attempt:
         """Write a value only if the key has not been modified since it was read.
@@ -291,7 +291,7 @@ class ConfigStore:
             return Attempt(True, result.revision, ())
         pairs = zip(unchanged, result.results, strict=True)
         entries = [
-            _entry(key, item if isinstance(item, KeyValue) else None, result.revision)
+            _to_entry(key, item if isinstance(item, KeyValue) else None, result.revision)
             for key, item in pairs
         ]
         return Attempt(False, result.revision, tuple(entries))
@@ -322,7 +322,7 @@ class Changes:
         return self
 
     async def __anext__(self) -> Change:
-        return _change(await anext(self._events))
+        return _to_change(await anext(self._events))
 
 
 # --- value encoding -------------------------------------------------------------------------------
@@ -330,7 +330,7 @@ class Changes:
 
 def stored(value: object) -> tuple[bytes, str]:
     """Encode a value as bytes and a content type. Strings are plain text, as in the CLI."""
-    if isinstance(value, _BYTES):
+    if isinstance(value, _BYTES_TYPES):
         return bytes(value), BYTES
     if isinstance(value, str):
         try:
@@ -350,10 +350,10 @@ def plain(data: bytes, content_type: str) -> Any:
         return data
 
 
-def _lease_id(leased: Leased | float | None) -> int:
-    if isinstance(leased, int | float):
-        raise TypeError(f"lease must be `client.lease(SECONDS)` or a lock, not {leased!r}")
-    return 0 if leased is None else leased.lease
+def _lease_id(lease_holder: Leased | float | None) -> int:
+    if isinstance(lease_holder, int | float):
+        raise TypeError(f"lease must be `client.lease(SECONDS)` or a lock, not {lease_holder!r}")
+    return 0 if lease_holder is None else lease_holder.lease
 
 
 @contextmanager
@@ -364,12 +364,12 @@ def _translate_lease_errors() -> Iterator[None]:
         raise LeaseLost(str(error)) from error
 
 
-def _entry(key: str, item: KeyValue | None, revision: int, age: float | None = None) -> Entry:
+def _to_entry(key: str, item: KeyValue | None, revision: int, age: float | None = None) -> Entry:
     if item is None:
         return Entry(key, None, 0, revision, age)
     return Entry(key, plain(item.value, item.content_type), item.mod_revision, revision, age)
 
 
-def _change(event: Event) -> Change:
+def _to_change(event: Event) -> Change:
     value = None if event.value is None else plain(event.value, event.content_type)
     return Change(event.key, value, event.type == "delete", event.revision)

@@ -28,9 +28,9 @@ from statemachines.edge_config.kv.keys import key_to_text, text_to_key
 ESCAPE_PREFIX: Final = "bytes://"
 """The start of a percent-encoded key. A path has no double slash, so it cannot start with this."""
 
-_UNPRINTABLE = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
+_UNPRINTABLE_PATTERN = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
 _SURROGATE_ESCAPE = re.compile(r"[\udc80-\udcff]")  # Python's surrogate escapes for non-UTF-8 bytes
-_BAD_ESCAPE = re.compile(r"%(?![0-9A-Fa-f]{2})")
+_BAD_ESCAPE_PATTERN = re.compile(r"%(?![0-9A-Fa-f]{2})")
 _DISPLAY_LENGTH_MAX = 60
 
 
@@ -43,26 +43,26 @@ class VerbatimKey(str):
     __slots__ = ()
 
 
-def path_problem(key: str, limits: EdgeConfigLimits) -> str | None:
+def find_path_error(key: str, limits: EdgeConfigLimits) -> str | None:
     """Return an error message with a suggested fix unless every release can name ``key``."""
     try:
         check_key(key, limits)
     except CommandFailed as failure:
-        return _explain_failure(key, str(failure), limits, rooted=False)
+        return _explain_failure(key, str(failure), limits, has_root_slash=False)
     return None
 
 
-def key_problem(key: Any, limits: EdgeConfigLimits) -> str | None:
-    """Like ``path_problem``, but allow a leading slash. This is the rule for a new key."""
-    rooted = isinstance(key, str) and key[:1] == "/"
+def find_key_error(key: Any, limits: EdgeConfigLimits) -> str | None:
+    """Like ``find_path_error``, but allow a leading slash. This is the rule for a new key."""
+    has_root_slash = isinstance(key, str) and key[:1] == "/"
     try:
-        check_key(f"_{key[1:]}" if rooted and key[1:2] not in ("", "/") else key, limits)
+        check_key(f"_{key[1:]}" if has_root_slash and key[1:2] not in ("", "/") else key, limits)
     except CommandFailed as failure:
-        return _explain_failure(key, str(failure), limits, rooted=rooted)
+        return _explain_failure(key, str(failure), limits, has_root_slash=has_root_slash)
     return None
 
 
-def prefix_problem(prefix: str, limits: EdgeConfigLimits) -> str | None:
+def find_prefix_error(prefix: str, limits: EdgeConfigLimits) -> str | None:
     """Return an error message with a suggested fix if no valid new key can match ``prefix``."""
     try:
         check_pattern(prefix, limits)
@@ -84,11 +84,11 @@ def similar_keys(key: str) -> list[str]:
     return [each for each in candidates if path and each != key]
 
 
-def stored_key(key: str) -> str:
+def to_stored_key(key: str) -> str:
     """Return the text under which the store holds ``key``, which may have surrogate escapes."""
     return (
         key_to_text(_encode_key(key))
-        if _UNPRINTABLE.search(key) and not _is_utf8(key)
+        if _UNPRINTABLE_PATTERN.search(key) and not _is_utf8(key)
         else str(key)
     )
 
@@ -98,10 +98,10 @@ def is_binary(key: str) -> bool:
     return not key.isascii() and text_to_key(key) != key.encode()
 
 
-def is_native(key: str, value: bytes) -> bool:
+def is_natively_writable(key: str, value: bytes) -> bool:
     """Return whether a key of the store can be written with this value without ``VerbatimKey``."""
-    fits = len(value) <= DEFAULT_LIMITS.value_bytes_max
-    return fits and key_problem(key, DEFAULT_LIMITS) is None and not is_binary(key)
+    value_fits = len(value) <= DEFAULT_LIMITS.value_bytes_max
+    return value_fits and find_key_error(key, DEFAULT_LIMITS) is None and not is_binary(key)
 
 
 def escape_key(key: str) -> str:
@@ -114,8 +114,10 @@ def printable_key(key: str) -> str:
 
     ``parse_key`` is the inverse.
     """
-    key = stored_key(key)
-    is_plain = not (_UNPRINTABLE.search(key) or key.startswith(ESCAPE_PREFIX) or is_binary(key))
+    key = to_stored_key(key)
+    is_plain = not (
+        _UNPRINTABLE_PATTERN.search(key) or key.startswith(ESCAPE_PREFIX) or is_binary(key)
+    )
     return key if is_plain else escape_key(key)
 
 
@@ -127,7 +129,7 @@ def parse_key(text: str) -> str:
     """
     if not text.startswith(ESCAPE_PREFIX):
         return text
-    if _BAD_ESCAPE.search(text):
+    if _BAD_ESCAPE_PATTERN.search(text):
         raise RequestInvalid(
             f"bad key {_short_repr(text)}: after {ESCAPE_PREFIX}, % must be followed by two"
             " hex digits; write"
@@ -152,10 +154,12 @@ def _encode_key(key: str) -> bytes:
 
 
 def _as_path(key: str) -> str:
-    return "/".join(segment for segment in _UNPRINTABLE.sub("", key).split("/") if segment)
+    return "/".join(segment for segment in _UNPRINTABLE_PATTERN.sub("", key).split("/") if segment)
 
 
-def _explain_failure(key: object, failure: str, limits: EdgeConfigLimits, *, rooted: bool) -> str:
+def _explain_failure(
+    key: object, failure: str, limits: EdgeConfigLimits, *, has_root_slash: bool
+) -> str:
     if not isinstance(key, str) or len(key) > limits.key_bytes_max:
         return failure
     if not key.strip("/"):
@@ -165,9 +169,9 @@ def _explain_failure(key: object, failure: str, limits: EdgeConfigLimits, *, roo
             f"bad key {_short_repr(key)}: it is not UTF-8; is the terminal or file in"
             " another encoding?"
         )
-    if _UNPRINTABLE.search(key):
+    if _UNPRINTABLE_PATTERN.search(key):
         problem = "it contains a newline or another control character"
-    elif key[0] == "/" and not rooted:
+    elif key[0] == "/" and not has_root_slash:
         problem = "it begins with a slash"
     elif key[-1] == "/":
         problem = "it ends with a slash"
@@ -176,7 +180,8 @@ def _explain_failure(key: object, failure: str, limits: EdgeConfigLimits, *, roo
     else:
         return failure
     return (
-        f"bad key {_short_repr(key)}: {problem}; write {_short_repr('/' * rooted + _as_path(key))}"
+        f"bad key {_short_repr(key)}: {problem}; write"
+        f" {_short_repr('/' * has_root_slash + _as_path(key))}"
     )
 
 

@@ -4,23 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from paxos.core.state_machine import Ownership, RequiredPermission, SharedUse, StoredNeed
-from statemachines.edge_config.leases import Leases
+from paxos.core.state_machine import Ownership, RequiredPermission, SharedUse, StoredPathPermission
+from statemachines.edge_config.leases import LeaseTable
 
 
 def holder_permissions(
-    leases: Leases, lease: int, permission: str
+    leases: LeaseTable, lease: int, permission: str
 ) -> Iterator[RequiredPermission | Ownership]:
     """Yield what renewing or revoking a lease needs: ownership, and ``permission`` on its keys."""
     if owner := leases.owner(lease):
         yield Ownership(owner, f"lease {lease}")
     permission_class = (
-        RequiredPermission if owner else StoredNeed
+        RequiredPermission if owner else StoredPathPermission
     )  # an owner has sent those keys itself
     yield from (permission_class(permission, key) for key in leases.owner_keys(lease))
 
 
-def attachment_permission(leases: Leases, lease: int, keys: Sequence[str]) -> Ownership:
+def attachment_permission(leases: LeaseTable, lease: int, keys: Sequence[str]) -> Ownership:
     """Return the permission to write ``keys`` with a lease."""
     owner = leases.owner(lease)
     if owner and all(leases.lease_by_key.get(key) == lease for key in keys):
@@ -29,5 +29,7 @@ def attachment_permission(leases: Leases, lease: int, keys: Sequence[str]) -> Ow
             owner, f"lease {lease}", tuple(RequiredPermission("read", key) for key in keys)
         )
     # A lease without an owner may be used by every client that is allowed to renew it.
-    renewal = () if owner else tuple(RequiredPermission("lease", key) for key in leases.keys(lease))
-    return Ownership(owner, f"lease {lease}", renewal)
+    renew_permissions = (
+        () if owner else tuple(RequiredPermission("lease", key) for key in leases.keys(lease))
+    )
+    return Ownership(owner, f"lease {lease}", renew_permissions)

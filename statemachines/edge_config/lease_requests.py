@@ -14,7 +14,7 @@ from statemachines.edge_config import format as form
 from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT, EdgeConfigLimits
 from statemachines.edge_config.request_formats import unfiltered_query
 
-_MACHINE = "the configuration store"
+_MACHINE_LABEL = "the configuration store"
 
 
 class LeaseEnded(CommandFailed):
@@ -25,7 +25,7 @@ class LeaseEnded(CommandFailed):
     """
 
     def __init__(self, lease: int) -> None:
-        super().__init__(str(form.lease_ended_error(lease)))
+        super().__init__(str(form.lease_expired_error(lease)))
         self.lease = lease
 
 
@@ -121,9 +121,9 @@ def renew_command(lease: int) -> bytes:
     return request(FORMAT, form.RENEW, lease)
 
 
-def end_command(lease: int) -> bytes:
+def revoke_command(lease: int) -> bytes:
     """Build the command that revokes a lease and deletes its keys."""
-    return request(FORMAT, form.END, lease)
+    return request(FORMAT, form.REVOKE, lease)
 
 
 def lease_query(lease: int) -> bytes:
@@ -133,40 +133,40 @@ def lease_query(lease: int) -> bytes:
 
 def position_query(key: str, holders: str | None = None) -> bytes:
     """Build the query for a key's ``Position``. ``holders`` is the prefix of a queue to count."""
-    return request(FORMAT, form.POSITION, key, holders)
+    return request(FORMAT, form.QUEUE_POSITION, key, holders)
 
 
 def decode_position(data: bytes) -> Position:
     """Decode the response to ``position_query``."""
-    return Position(*response_fields(data, 4, FORMAT, _MACHINE))
+    return Position(*response_fields(data, 4, FORMAT, _MACHINE_LABEL))
 
 
-def decode_granted(data: bytes, slot: int = 0) -> LeaseGranted:
+def decode_grant_response(data: bytes, slot: int = 0) -> LeaseGranted:
     """Decode the response to ``grant_command``."""
-    revision, lease = response_fields(data, 2, FORMAT, _MACHINE)
+    revision, lease = response_fields(data, 2, FORMAT, _MACHINE_LABEL)
     return LeaseGranted(lease, revision, slot)
 
 
-def decode_renewed(data: bytes, slot: int = 0) -> LeaseRenewed:
+def decode_renew_response(data: bytes, slot: int = 0) -> LeaseRenewed:
     """Decode the response to ``renew_command``."""
-    (revision,) = response_fields(data, 1, FORMAT, _MACHINE)
+    (revision,) = response_fields(data, 1, FORMAT, _MACHINE_LABEL)
     return LeaseRenewed(revision, slot)
 
 
-def decode_revoked(data: bytes, slot: int = 0) -> LeaseGivenUp:
-    """Decode the response to ``end_command``."""
-    revision, deleted = response_fields(data, 2, FORMAT, _MACHINE)
+def decode_revoke_response(data: bytes, slot: int = 0) -> LeaseGivenUp:
+    """Decode the response to ``revoke_command``."""
+    revision, deleted = response_fields(data, 2, FORMAT, _MACHINE_LABEL)
     return LeaseGivenUp(revision, deleted, slot)
 
 
 def decode_lease(data: bytes, slot: int = 0) -> LeaseState:
     """Decode the response to ``lease_query``."""
-    revision, ttl, keys = response_fields(data, 3, FORMAT, _MACHINE)
+    revision, ttl, keys = response_fields(data, 3, FORMAT, _MACHINE_LABEL)
     seconds = None if ttl is None else ttl / 1e6
     return LeaseState(seconds, response_list(keys), revision, slot)
 
 
 def decode_lease_failure(text: str) -> CommandFailed | None:
     """Return the typed error for a lease failure message, or None for any other message."""
-    lease = form.parse_lease_ended(text)
+    lease = form.parse_lease_expired_error(text)
     return None if lease is None else LeaseEnded(lease)

@@ -8,10 +8,10 @@ renew another's. ``KvClient`` may choose an ID. If the counter has already passe
 requests treat the lease as ended.
 
 A lease that ``KvClient`` granted is *outage-proof*. While one exists, the table asks for a tick
-every ``TICK``. A timer that fires more than ``LATENESS_MAX`` after it was due shows that the
-cluster had no leader, and every such lease then gets its full TTL again. After ``RESTARTS_MAX``
-outages without a renewal, a lease is only extended by the delay, so it still ends if every tick is
-late.
+every ``TICK_INTERVAL_US``. A timer that fires more than ``TICK_DELAY_US_MAX`` after it was due
+shows that the cluster had no leader, and every such lease then gets its full TTL again. After
+``TTL_RESETS_MAX`` outages without a renewal, a lease is only extended by the delay, so it still
+ends if every tick is late.
 
 All times are elapsed time (``Stamp.time``), so changing a wall clock cannot make a lease expire
 early or late.
@@ -29,13 +29,13 @@ from statemachines.common.fields import Fields
 from statemachines.edge_config.format import EdgeConfigLimits
 
 # Replicated state depends on these four values.
-TICK: Final = 500_000
-LATENESS_MAX: Final = 500_000
-RESTARTS_MAX: Final = 3
+TICK_INTERVAL_US: Final = 500_000
+TICK_DELAY_US_MAX: Final = 500_000
+TTL_RESETS_MAX: Final = 3
 _ID_SKIP_MAX = 2**20  # the counter jumps past a chosen ID that is at most this far ahead
 
-_TICK_RECORD = "tick"
-_OUTAGE_PROOF_RECORD = "outage-proof"
+_TICK_RECORD_TAG = "tick"
+_OUTAGE_RECORD_TAG = "outage-proof"
 _RECORD_FIELDS_MAX = 4
 _STALE_EXPIRIES_MAX = 64
 
@@ -55,7 +55,7 @@ class Lease(NamedTuple):
     owner: str = ""
 
 
-class Leases:
+class LeaseTable:
     """The leases of one state machine. This is replicated state.
 
     Attributes:
@@ -71,14 +71,16 @@ class Leases:
         self.last_id = 0
         self.lease_by_key: dict[str, int] = {}
         self._leases: dict[int, Lease] = {}
-        self._keys: dict[int, set[str]] = {}
+        self._keys_by_lease: dict[int, set[str]] = {}
         self._non_owner_keys: set[str] = (
             set()
         )  # keys last written by a user who does not own their lease
         self.expiry_heap: list[tuple[int, int]] = []
-        self._outages: dict[int, int] = {}  # per outage-proof lease: outages since its renewal
-        self._reused: set[int] = set()  # chosen IDs that the counter had passed
-        self._tick_at = 0
+        self._outage_counts: dict[
+            int, int
+        ] = {}  # per outage-proof lease: outages since its renewal
+        self._reused_ids: set[int] = set()  # chosen IDs that the counter had passed
+        self._next_tick_at = 0
 
     def __len__(self) -> int:
         return len(self._leases)
@@ -91,7 +93,7 @@ class Leases:
 
     def native_id(self, lease: int) -> int:
         """Return the ID if a native request may use that lease, or else 0, which no lease has."""
-        return lease if lease in self._leases and lease not in self._reused else 0
+        return lease if lease in self._leases and lease not in self._reused_ids else 0
 
     def get(self, lease: int) -> Lease | None:
         """Return a lease, or None if it has ended or never existed."""
@@ -104,7 +106,7 @@ class Leases:
 
     def keys(self, lease: int) -> list[str]:
         """Return the keys attached to a lease, sorted."""
-        return sorted(self._keys.get(lease, ()))
+        return sorted(self._keys_by_lease.get(lease, ()))
 
     def owner_keys(self, lease: int) -> list[str]:
         """Return a lease's keys, except those that a user other than its owner wrote last."""
@@ -112,7 +114,7 @@ class Leases:
 
     def count(self, lease: int) -> int:
         """Return the number of keys attached to a lease."""
-        return len(self._keys.get(lease, ()))
+        return len(self._keys_by_lease.get(lease, ()))
 
     def due(self) -> int | None:
         """Return the earliest expiry time, or None if there are no leases."""
@@ -131,20 +133,20 @@ class Leases:
     def timer(self) -> int | None:
         """Return the time of the next expiry or tick, or None if there are no leases."""
         due = self.due()
-        return min(due, self._tick_at) if due is not None and self._outages else due
+        return min(due, self._next_tick_at) if due is not None and self._outage_counts else due
 
     def tick(self, now: int) -> None:
         """Extend the outage-proof leases if the timer fires late. Precedes ``first_expired``."""
-        if not self._outages or (timer := self.timer()) is None or timer > now:
+        if not self._outage_counts or (timer := self.timer()) is None or timer > now:
             return
-        self._tick_at = now + TICK
-        if now - timer <= LATENESS_MAX:
+        self._next_tick_at = now + TICK_INTERVAL_US
+        if now - timer <= TICK_DELAY_US_MAX:
             return
-        for lease_id, outages in self._outages.items():
+        for lease_id, outages in self._outage_counts.items():
             ttl, expires_at, owner = self._leases[lease_id]
-            remaining = ttl if outages < RESTARTS_MAX else min(ttl, expires_at - timer)
+            remaining = ttl if outages < TTL_RESETS_MAX else min(ttl, expires_at - timer)
             self._leases[lease_id] = Lease(ttl, now + remaining, owner)
-            self._outages[lease_id] = min(outages + 1, RESTARTS_MAX)
+            self._outage_counts[lease_id] = min(outages + 1, TTL_RESETS_MAX)
 
     def first_expired(self, now: int) -> int | None:
         """Return the ID of the lease that expired first, or None if none has expired by ``now``.
@@ -172,32 +174,32 @@ class Leases:
 
     def grant_outage_proof(self, ttl: int, now: int, owner: str, requested_id: int) -> int:
         """Create an outage-proof lease with a free ``requested_id`` (0: any). Return its ID."""
-        if not self._outages:
-            self._tick_at = now + TICK
+        if not self._outage_counts:
+            self._next_tick_at = now + TICK_INTERVAL_US
         if requested_id:
             self._insert(requested_id, Lease(ttl, now + ttl, owner))
             if 0 < requested_id <= self.last_id:
-                self._reused.add(requested_id)
+                self._reused_ids.add(requested_id)
             elif self.last_id < requested_id <= self.last_id + _ID_SKIP_MAX:
                 self.last_id = requested_id
         lease_id = requested_id or self.grant(ttl, now, owner)
-        self._outages[lease_id] = 0
+        self._outage_counts[lease_id] = 0
         return lease_id
 
     def renew(self, lease: int, now: int) -> None:
         """Restart a lease's TTL from ``now``."""
         ttl, _, owner = self._leases[lease]
         self._leases[lease] = Lease(ttl, now + ttl, owner)
-        if lease in self._outages:
-            self._outages[lease] = 0
+        if lease in self._outage_counts:
+            self._outage_counts[lease] = 0
 
     def end(self, lease: int) -> None:
         """Remove a lease and detach its keys."""
         del self._leases[lease]
-        if lease in self._outages:
-            del self._outages[lease]
-            self._reused.discard(lease)
-        for key in self._keys.pop(lease, ()):
+        if lease in self._outage_counts:
+            del self._outage_counts[lease]
+            self._reused_ids.discard(lease)
+        for key in self._keys_by_lease.pop(lease, ()):
             del self.lease_by_key[key]
             self._non_owner_keys.discard(key)
         if len(self.expiry_heap) > 2 * len(self._leases) + _STALE_EXPIRIES_MAX:
@@ -212,13 +214,13 @@ class Leases:
         if caller and self._leases[lease].owner not in ("", caller):
             self._non_owner_keys.add(key)
         self.lease_by_key[key] = lease
-        self._keys.setdefault(lease, set()).add(key)
+        self._keys_by_lease.setdefault(lease, set()).add(key)
 
     def detach(self, key: str) -> None:
         """Detach a key from its lease, if it has one."""
         lease = self.lease_by_key.pop(key, None)
         if lease is not None:
-            self._keys[lease].remove(key)
+            self._keys_by_lease[lease].remove(key)
             self._non_owner_keys.discard(key)
 
     # --- snapshots --------------------------------------------------------------------------------
@@ -229,10 +231,10 @@ class Leases:
         There are no records if no lease was ever created.
         """
         return chain(
-            _records(
+            _lease_records(
                 self.last_id, dict(self._leases), dict(self.lease_by_key), set(self._non_owner_keys)
             ),
-            _outage_records(self._tick_at, dict(self._outages), set(self._reused)),
+            _outage_records(self._next_tick_at, dict(self._outage_counts), set(self._reused_ids)),
         )
 
     @staticmethod
@@ -258,12 +260,12 @@ class Leases:
                 self._non_owner_keys.add(first)
 
     def _restore_outages(self, name: str, lease_id: int, outages: int, is_reused: bool) -> None:
-        if name == _TICK_RECORD:
-            self._tick_at = lease_id
-        elif name == _OUTAGE_PROOF_RECORD and lease_id in self._leases:
-            self._outages[lease_id] = outages
+        if name == _TICK_RECORD_TAG:
+            self._next_tick_at = lease_id
+        elif name == _OUTAGE_RECORD_TAG and lease_id in self._leases:
+            self._outage_counts[lease_id] = outages
             if is_reused:
-                self._reused.add(lease_id)
+                self._reused_ids.add(lease_id)
         else:
             raise ValueError(f"unknown record {name!r} for lease {lease_id}")
 
@@ -272,7 +274,7 @@ class Leases:
         heapq.heappush(self.expiry_heap, (lease.expires_at, lease_id))
 
 
-def _records(
+def _lease_records(
     last_id: int, leases: dict[int, Lease], lease_by_key: dict[str, int], non_owner_keys: set[str]
 ) -> Iterator[Fields]:
     # Omit an empty owner, and omit the flag for a key that an administrator attached unless it is
@@ -286,9 +288,11 @@ def _records(
         yield (key, lease_id, True) if key in non_owner_keys else (key, lease_id)
 
 
-def _outage_records(tick_at: int, outages: dict[int, int], reused: set[int]) -> Iterator[Fields]:
+def _outage_records(
+    next_tick_at: int, outages: dict[int, int], reused_ids: set[int]
+) -> Iterator[Fields]:
     # These records have four fields, which distinguishes their names from attached keys.
     if outages:
-        yield _TICK_RECORD, tick_at, None, None
+        yield _TICK_RECORD_TAG, next_tick_at, None, None
     for lease_id, count in outages.items():
-        yield _OUTAGE_PROOF_RECORD, lease_id, count, lease_id in reused
+        yield _OUTAGE_RECORD_TAG, lease_id, count, lease_id in reused_ids

@@ -95,8 +95,8 @@ class _ListingRequest:
     async def read(self, revision: int | None) -> ListingResult:
         read_page = self.store.summary_page if self.keys_only else self.store.page
         groups: list[dict[str, KeyValue | KeySummary]] = []
-        ends: list[str | None] = []  # how far each finished group has been read
-        first: Page | SummaryPage | None = None
+        group_end_keys: list[str | None] = []  # how far each finished group has been read
+        first_page: Page | SummaryPage | None = None
         level, max_age = self.level, self.max_age
         for prefix in self.prefixes:
             # An edge recognizes the later pages of a listing by a start that is not empty.
@@ -113,25 +113,25 @@ class _ListingRequest:
                     level=level,
                     max_age=max_age,
                 )
-                if first is None:
-                    first = page
+                if first_page is None:
+                    first_page = page
                 elif revision is not None and self.follows_changes:
-                    await self._catch_up(groups, [*ends, start], revision, page.revision)
+                    await self._catch_up(groups, [*group_end_keys, start], revision, page.revision)
                 items.update((item.key, item) for item in page.items)
                 start, revision = page.next_key, page.revision
                 # A past revision is identical on all nodes, so later pages need no read barrier. A
                 # session read still makes a lagging node catch up first.
                 is_local = level == "local" and not self.follows_changes
                 level, max_age = "local" if is_local else "session", None
-            ends.append(self.stop if start is None else start)
-        assert first is not None  # there is at least one prefix
-        ordered = (tuple(each[key] for key in sorted(each)[: self.limit]) for each in groups)
-        return ListingResult(tuple(ordered), page.revision, page.slot, first.age)
+            group_end_keys.append(self.stop if start is None else start)
+        assert first_page is not None  # there is at least one prefix
+        sorted_groups = (tuple(each[key] for key in sorted(each)[: self.limit]) for each in groups)
+        return ListingResult(tuple(sorted_groups), page.revision, page.slot, first_page.age)
 
     async def _catch_up(
         self,
         groups: Sequence[dict[str, KeyValue | KeySummary]],
-        ends: Sequence[str | None],
+        group_end_keys: Sequence[str | None],
         after: int,
         through: int,
     ) -> None:
@@ -143,17 +143,23 @@ class _ListingRequest:
             for event in batch.events:
                 if event.revision > through or event.key < self.start:
                     continue
-                for prefix, items, stop in zip(prefixes, groups, ends, strict=True):
+                for prefix, items, stop in zip(prefixes, groups, group_end_keys, strict=True):
                     if event.key.startswith(prefix) and (stop is None or event.key < stop):
-                        self._apply(items, event)
+                        self._apply_event(items, event)
 
-    def _apply(self, items: dict[str, KeyValue | KeySummary], event: Event) -> None:
+    def _apply_event(self, items: dict[str, KeyValue | KeySummary], event: Event) -> None:
         if event.value is None:
             items.pop(event.key, None)
             return
-        rest = event.content_type, event.create_revision, event.revision, event.version, event.time
+        metadata = (
+            event.content_type,
+            event.create_revision,
+            event.revision,
+            event.version,
+            event.time,
+        )
         items[event.key] = (
-            KeySummary(event.key, len(event.value), *rest)
+            KeySummary(event.key, len(event.value), *metadata)
             if self.keys_only
-            else KeyValue(event.key, event.value, *rest)
+            else KeyValue(event.key, event.value, *metadata)
         )

@@ -4,7 +4,7 @@ Keys are paths such as ``site-7/cam-3/fps``, and values are bytes with a content
 has a store-wide revision, starting at 1; the changes of a transaction share one revision. A key may
 be attached to a lease, and is deleted when the lease ends.
 
-This module implements the commands and queries. ``MvccStore`` holds the history, ``Leases`` the
+This module implements the commands and queries. ``MvccStore`` holds the history, ``LeaseTable`` the
 leases, and ``WatchIndex`` the pending watches. ``statemachines.edge_config.format`` defines the
 wire format. The package ``kv`` adds requests with etcd's semantics on the same keys.
 
@@ -29,12 +29,12 @@ from paxos.core.state_machine import CommandFailed, Ownership, RequiredPermissio
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
 from statemachines.common.quota import QUOTA, Quota, Usage
 from statemachines.common.reader_history import RETENTION_FACTOR
-from statemachines.common.snapshot_records import cut_records, read_records
+from statemachines.common.snapshot_records import encode_chunks, read_records
 from statemachines.common.watch_index import WatchIndex
 from statemachines.edge_config import format as form
 from statemachines.edge_config import permissions
-from statemachines.edge_config.compacted_reads import changes_from, state_at
-from statemachines.edge_config.deletions import Deletions
+from statemachines.edge_config.compacted_reads import changes_from, store_at_revision
+from statemachines.edge_config.deletions import DeletionLog
 from statemachines.edge_config.format import (
     DEFAULT_LIMITS,
     FORMAT,
@@ -44,11 +44,11 @@ from statemachines.edge_config.format import (
 )
 from statemachines.edge_config.kv import leasing, ranges
 from statemachines.edge_config.kv import requests as kv
-from statemachines.edge_config.kv.changes import ChangesPage, changes, watched_pattern
-from statemachines.edge_config.kv.transactions import Plan
-from statemachines.edge_config.leases import Leases
+from statemachines.edge_config.kv.changes import ChangesPage, read_changes, watched_pattern
+from statemachines.edge_config.kv.transactions import TransactionPlan
+from statemachines.edge_config.leases import LeaseTable
 from statemachines.edge_config.mvcc import (
-    CREATED,
+    CREATE_REVISION,
     REVISION,
     VALUE,
     VERSION,
@@ -58,7 +58,13 @@ from statemachines.edge_config.mvcc import (
     version_bytes,
 )
 from statemachines.edge_config.paging import ResponseBudget, version_size
-from statemachines.edge_config.scans import ITEM_FIELDS, is_hidden, scan_changes, scan_keys, to_item
+from statemachines.edge_config.scans import (
+    ITEM_FIELD_COUNTS,
+    is_hidden,
+    scan_changes,
+    scan_keys,
+    to_item,
+)
 from statemachines.edge_config.scans import summary_fields as summary_fields
 from statemachines.edge_config.snapshots import restore_state, snapshot_records
 
@@ -66,14 +72,14 @@ _KV_LEASE_COMMANDS = {
     kv.GRANT: leasing.grant,
     kv.KEEP_ALIVE: leasing.keep_alive,
     kv.TIME_TO_LIVE: leasing.time_to_live,
-    kv.LEASES: leasing.list_leases,
+    kv.LIST_LEASES: leasing.list_leases,
 }
-_PUT = b"\x95\x01\x01"
+_PUT_PREFIX = b"\x95\x01\x01"
 """The first bytes of a put, as encoded by the built-in clients."""
 _COMPARE_FIELDS = {
     form.VALUE: VALUE,
     form.REVISION: REVISION,
-    form.CREATED: CREATED,
+    form.CREATED: CREATE_REVISION,
     form.VERSION: VERSION,
 }
 """The index in a ``Version`` of each field that a condition can compare."""
@@ -95,41 +101,41 @@ class EdgeConfig:
             FORMAT_WITH_LEASES: any_key,
         }
         self._store = MvccStore(limits.keep_revisions)
-        self._leases = Leases()
+        self._leases = LeaseTable()
         self._quota = self._default_quota = Quota(limits.state_bytes_max, limits.history_bytes_max)
         self._enforces_quota = False  # follows the feature level of the slot that is being applied
-        self._records_deletions = False  # likewise
+        self._tracks_deletions = False  # likewise
         self._watches = WatchIndex()
         self._pack: Callable[[object], bytes] = Packer().pack
-        self._commands: dict[int, Callable[[Fields, Stamp], Fields]] = {
+        self._command_handlers: dict[int, Callable[[Fields, Stamp], Fields]] = {
             form.PUT: self._put,
             form.DELETE: self._delete,
             form.COMPARE_AND_SET: self._compare_and_set,
-            form.TRANSACTION: self._transaction,
+            form.TRANSACTION: self._apply_transaction,
             form.COMPACT: self._compact,
-            form.RETAIN: self._retain,
+            form.RETAIN: self._set_retention,
         }
         # These commands are disabled below feature level ``FEATURE_CALENDAR``, because other nodes
         # may still run a release that lacks them.
-        self._gated_commands: dict[int, Callable[[Fields, Stamp], Fields]] = {
-            form.GRANT: self._grant,
-            form.RENEW: self._renew,
-            form.END: self._end,
-            form.ADD: self._add,
+        self._feature_gated_handlers: dict[int, Callable[[Fields, Stamp], Fields]] = {
+            form.GRANT: self._grant_lease,
+            form.RENEW: self._renew_lease,
+            form.REVOKE: self._revoke_lease,
+            form.ADD: self._increment,
             QUOTA: self._set_quota,
         }
-        self._queries: dict[int, Callable[[Fields], Fields]] = {
+        self._query_handlers: dict[int, Callable[[Fields], Fields]] = {
             form.GET: self._get,
-            form.RANGE: self._range,
-            form.HISTORY: self._history,
-            form.STATS: self._stats,
-            form.LEASE: self._lease,
-            form.SINCE: self._changes_since,
-            form.DELETED: self._deleted_keys,
-            form.NAMES: self._names,
-            form.DIGEST: self._digest,
-            form.POSITION: self._position,
-            QUOTA: self._usage,
+            form.RANGE: self._query_range,
+            form.HISTORY: self._query_history,
+            form.STATS: self._query_stats,
+            form.LEASE: self._query_lease,
+            form.CHANGES_SINCE: self._query_changes,
+            form.DELETED_KEYS: self._query_deleted_keys,
+            form.LIST_KEYS: self._list_keys,
+            form.DIGEST: self._query_digest,
+            form.QUEUE_POSITION: self._query_position,
+            QUOTA: self._query_usage,
         }
 
     # --- the StateMachine interface --------------------------------------------------------------
@@ -138,14 +144,14 @@ class EdgeConfig:
         """Apply a command; see ``StateMachine.apply`` and ``statemachines.edge_config.format``."""
         fields = unpack_fields(command, FORMAT, FORMAT_ANY_KEY if at.feature >= FEATURE_KV else 0)
         self._enforces_quota = at.feature >= FEATURE_QUOTAS
-        self._records_deletions = at.feature >= FEATURE_DELETIONS
+        self._tracks_deletions = at.feature >= FEATURE_DELETIONS
         if at.time >= self._store.readers.period_end:
             self._store.readers.end_period(at.time)
-        if fields[0] != FORMAT and fields[1] in kv.COMMANDS:
-            return self._pack(self._kv_command(fields, at))
-        handler = self._commands.get(fields[1])
+        if fields[0] != FORMAT and fields[1] in kv.COMMAND_KINDS:
+            return self._pack(self._apply_kv_command(fields, at))
+        handler = self._command_handlers.get(fields[1])
         if handler is None and at.has_calendar:
-            handler = self._gated_commands.get(fields[1])
+            handler = self._feature_gated_handlers.get(fields[1])
         if handler is None:
             raise CommandFailed(form.UNKNOWN_COMMAND)
         return self._pack(handler(fields, at))
@@ -155,13 +161,15 @@ class EdgeConfig:
         results: list[bytes | Exception] = []
         pack, store, calendar = self._pack, self._store, at.calendar
         self._enforces_quota = at.feature >= FEATURE_QUOTAS
-        self._records_deletions = at.feature >= FEATURE_DELETIONS
+        self._tracks_deletions = at.feature >= FEATURE_DELETIONS
         if at.time >= store.readers.period_end:
             store.readers.end_period(at.time)
-        trimmed_at = store.revision  # as in ``apply``, only a write that succeeds trims history
+        trimmed_revision = (
+            store.revision
+        )  # as in ``apply``, only a write that succeeds trims history
         for position, command in enumerate(commands, at.position):
             try:
-                if command.startswith(_PUT):
+                if command.startswith(_PUT_PREFIX):
                     _, _, key, value, content_type = unpack_fields(command, FORMAT)
                     content_type = self._check_put(key, value, content_type, self._limits)
                     if store.state_bytes >= self._quota.state_bytes:
@@ -171,15 +179,15 @@ class EdgeConfig:
                     revision = store.put(key, value, content_type, calendar)
                     results.append(pack((FORMAT, revision)))
                 else:
-                    if store.revision > trimmed_at:
-                        trimmed_at = self._trim(store.revision)
+                    if store.revision > trimmed_revision:
+                        trimmed_revision = self._trim_history(store.revision)
                     results.append(self.apply(command, at.moved_to(position)))
             except MemoryError:
                 raise
             except Exception as error:  # noqa: BLE001 - becomes the result, as in ``apply``
                 results.append(error)
-        if store.revision > trimmed_at:
-            self._trim(store.revision)
+        if store.revision > trimmed_revision:
+            self._trim_history(store.revision)
         return results
 
     def due(self) -> int | None:
@@ -189,17 +197,17 @@ class EdgeConfig:
     def pass_time(self, at: Stamp) -> None:
         """End all expired leases. Each lease's keys are deleted at a separate revision."""
         self._enforces_quota = at.feature >= FEATURE_QUOTAS
-        self._records_deletions = at.feature >= FEATURE_DELETIONS
+        self._tracks_deletions = at.feature >= FEATURE_DELETIONS
         self._leases.tick(at.time)
         while (lease := self._leases.first_expired(at.time)) is not None:
-            self._end_lease(lease, at)
+            self._delete_lease(lease, at)
 
     def query(self, query: bytes) -> bytes:
         """Run a query; see ``StateMachine.query`` and ``statemachines.edge_config.format``."""
         fields = form.unpack_request(query)
-        if fields[0] != FORMAT and fields[1] in kv.QUERIES:
-            return self._pack(self._kv_query(fields))
-        handler = self._queries.get(fields[1])
+        if fields[0] != FORMAT and fields[1] in kv.QUERY_KINDS:
+            return self._pack(self._run_kv_query(fields))
+        handler = self._query_handlers.get(fields[1])
         if handler is None:
             fail_malformed("unknown query")
         return self._pack(handler(fields))
@@ -215,37 +223,37 @@ class EdgeConfig:
         lookup, because each change is matched once for all watches.
         """
         store = self._store
-        self._watches.advance(store.keys_at, store.revision)
+        self._watches.advance(store.changed_keys, store.revision)
         pending = self._watches.find(query)
         matched_at = 0 if pending is None else pending.matched_at
         if pending is not None and not matched_at and not self._needs_progress(pending.after):
             return None
         fields = form.unpack_request(query)
-        is_kv = fields[0] != FORMAT and fields[1] in kv.WATCHES
+        is_kv = fields[0] != FORMAT and fields[1] in kv.WATCH_KINDS
         if pending is not None and not matched_at:
-            return self._pack(_progress(store.revision, is_kv=is_kv))
+            return self._pack(_progress_notification(store.revision, is_kv=is_kv))
         if is_kv:
             return self._watch_span(query, fields, matched_at)
         pattern, exact, after = self._decode_watch(fields)
         if after > store.revision:
             self._watches.mark_dirty(query)
             return None  # this replica lags behind the one that sent the previous response
-        return self._events(query, fields, pattern, exact, matched_at or after + 1)
+        return self._poll_events(query, fields, pattern, exact, matched_at or after + 1)
 
     def stirs(self) -> bool:
         """Return whether any pending watch may have a new event; see ``ReportsChanges``.
 
         This also returns True periodically, so that idle watches get progress notifications.
         """
-        self._watches.advance(self._store.keys_at, self._store.revision)
-        return self._watches.take_dirty_flag(self._window() // 4)
+        self._watches.advance(self._store.changed_keys, self._store.revision)
+        return self._watches.take_dirty_flag(self._retention_window() // 4)
 
     def stirred_queries(self) -> Collection[bytes] | None:
         """Return the watches that may have a new event; see ``ReportsChangedQueries``."""
         if type(self).watch is not EdgeConfig.watch:
             return None  # a subclass has watches that the index does not know
-        self._watches.advance(self._store.keys_at, self._store.revision)
-        return self._watches.take_dirty_queries(self._window() // 4)
+        self._watches.advance(self._store.changed_keys, self._store.revision)
+        return self._watches.take_dirty_queries(self._retention_window() // 4)
 
     def command_needs(self, command: bytes) -> Iterator[RequiredPermission | Ownership]:
         """Return the permissions that a command requires; see ``Guarded``."""
@@ -257,7 +265,7 @@ class EdgeConfig:
 
     def quota_usage(self) -> Usage | None:
         """Return the size of the state and of its history; see ``HasQuota``."""
-        return Usage(*self._usage((FORMAT, QUOTA))[1:])
+        return Usage(*self._query_usage((FORMAT, QUOTA))[1:])
 
     def snapshot(self) -> Iterator[bytes]:
         """Return the state as chunks: all keys at the oldest revision, then the later changes.
@@ -265,7 +273,7 @@ class EdgeConfig:
         The call cheaply captures the current state. Chunks are encoded lazily, and later commands
         do not affect them. Several snapshots may be read concurrently.
         """
-        return cut_records(self._records())
+        return encode_chunks(self._snapshot_records())
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state with a snapshot.
@@ -276,30 +284,30 @@ class EdgeConfig:
         self._restore_records(read_records(chunks))
 
     def _blank(self) -> EdgeConfig:
-        """Return an instance with no state; see ``paxos.core.serving.hooks.empty_copies``."""
+        """Return an instance with no state; see ``paxos.core.serving.hooks.make_empty_copies``."""
         return EdgeConfig(self._limits)
 
     def _take_state(self, other: EdgeConfig) -> None:
         self._store, self._leases, self._quota = other._store, other._leases, other._quota
         self._watches = WatchIndex()
 
-    def _records(self) -> Iterator[Fields | bytes]:
+    def _snapshot_records(self) -> Iterator[Fields | bytes]:
         tables = chain(self._quota.records(self._default_quota), self._leases.records())
         deletions = self._deletion_records()  # there are some only if all members read batches
-        return snapshot_records(self._store, chain(tables, deletions), in_batches=bool(deletions))
+        return snapshot_records(self._store, chain(tables, deletions), use_batches=bool(deletions))
 
     def _deletion_records(self) -> Sequence[Fields]:
         deletions = self._store.compacted_deletions
         return () if deletions is None else deletions.records()
 
-    def _restore_records(self, records: Iterator[Fields], *, gaps: bool = False) -> None:
-        self._store, self._leases, quota = restore_state(records, gaps)
+    def _restore_records(self, records: Iterator[Fields], *, allow_gaps: bool = False) -> None:
+        self._store, self._leases, quota = restore_state(records, allow_gaps)
         self._quota = quota or self._default_quota
         self._watches = WatchIndex()
 
     def skip_numbers(self, least: int) -> None:
         """Restart history at a later revision; see ``Numbered``. Keys keep their revisions."""
-        self._store.restart_at(least)
+        self._store.restart_history(least)
         self._leases.last_id = max(self._leases.last_id, least)
         self._watches = WatchIndex()
 
@@ -317,13 +325,13 @@ class EdgeConfig:
         if format_id != FORMAT:
             self._store.stage_any_key(key, value, content_type, at.calendar)
             return FORMAT, self._commit()
-        return FORMAT, self._trim(self._store.put(key, value, content_type, at.calendar))
+        return FORMAT, self._trim_history(self._store.put(key, value, content_type, at.calendar))
 
     def _delete(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 3)
         key = fields[2]
         form.check_key(key, self._limits_by_format[fields[0]])
-        deleted = self._store.live(key) is not None
+        deleted = self._store.live_version(key) is not None
         if deleted:
             self._leases.detach(key)
             self._store.stage(key, None, "", at.calendar)
@@ -335,24 +343,24 @@ class EdgeConfig:
         limits = self._limits_by_format[fields[0]]
         content_type = self._check_put(key, value, content_type, limits)
         form.check_operand(field, expected, limits)
-        current = self._store.live(key)
-        if not holds(current, field, form.EQUAL, expected):
+        current = self._store.live_version(key)
+        if not evaluate_condition(current, field, form.EQUAL, expected):
             return FORMAT, False, self._store.revision, to_item(current)
         self._check_growth([(key, value)])
         self._leases.detach(key)
         self._store.stage_any_key(key, value, content_type, at.calendar)
         return FORMAT, True, self._commit(), None
 
-    def _transaction(self, fields: Fields, at: Stamp) -> Fields:
+    def _apply_transaction(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 5)
         _, _, conditions, then, otherwise = fields
         limits = self._limits_by_format[fields[0]]
         form.check_conditions(conditions, limits)
         form.check_operations(then, limits, with_leases=at.has_calendar)
         form.check_operations(otherwise, limits, with_leases=at.has_calendar)
-        live = self._store.live
+        live = self._store.live_version
         succeeded = all(
-            holds(live(key), field, comparison, operand)
+            evaluate_condition(live(key), field, comparison, operand)
             for key, field, comparison, operand in conditions
         )
         operations = then if succeeded else otherwise
@@ -364,11 +372,11 @@ class EdgeConfig:
         results = [self._apply_operation(operation, at) for operation in operations]
         return FORMAT, succeeded, self._commit(), results
 
-    def _add(self, fields: Fields, at: Stamp) -> Fields:
+    def _increment(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 4)
         _, _, key, digits = fields
         form.check_key(key, self._limits_by_format[fields[0]])
-        current = self._store.live(key)
+        current = self._store.live_version(key)
         before = 0 if current is None else form.parse_integer(current[VALUE], key)
         total = b"%d" % (before + form.parse_integer(digits, "the command"))
         form.parse_integer(total, "the sum")
@@ -384,7 +392,7 @@ class EdgeConfig:
         self._store.expire_readers(revision)
         return FORMAT, self._store.oldest
 
-    def _retain(self, fields: Fields, _at: Stamp) -> Fields:
+    def _set_retention(self, fields: Fields, _at: Stamp) -> Fields:
         expect_fields(fields, 3)
         form.check_count(fields[2], "the number of revisions", minimum=1)
         self._store.keep_revisions = fields[2]
@@ -397,32 +405,32 @@ class EdgeConfig:
             raise CommandFailed(form.UNKNOWN_COMMAND)
         self._quota = self._quota.apply_command(fields)
         self._commit()
-        return self._usage(fields[:2])
+        return self._query_usage(fields[:2])
 
-    def _grant(self, fields: Fields, at: Stamp) -> Fields:
+    def _grant_lease(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 3)
         ttl = fields[2]
         form.check_count(ttl, "the length", minimum=1)
         self._leases.check_grant(ttl, self._limits)
         return FORMAT, self._store.revision, self._leases.grant(ttl, at.time, at.caller)
 
-    def _renew(self, fields: Fields, at: Stamp) -> Fields:
+    def _renew_lease(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 3)
         lease = fields[2]
         form.check_count(lease, "the lease", minimum=1)
         if not self._leases.native_id(lease):
-            raise form.lease_ended_error(lease)
+            raise form.lease_expired_error(lease)
         self._leases.renew(lease, at.time)
         return FORMAT, self._store.revision
 
-    def _end(self, fields: Fields, at: Stamp) -> Fields:
+    def _revoke_lease(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 3)
         lease = fields[2]
         form.check_count(lease, "the lease", minimum=1)
-        count = self._end_lease(lease, at) if self._leases.native_id(lease) else 0
+        count = self._delete_lease(lease, at) if self._leases.native_id(lease) else 0
         return FORMAT, self._store.revision, count
 
-    def _end_lease(self, lease: int, at: Stamp) -> int:
+    def _delete_lease(self, lease: int, at: Stamp) -> int:
         """End a lease, delete its keys at one revision, and return their number."""
         keys = self._leases.keys(lease)
         self._leases.end(lease)
@@ -434,7 +442,7 @@ class EdgeConfig:
     def _check_put(self, key: Any, value: Any, content_type: Any, limits: EdgeConfigLimits) -> str:
         store = self._store
         # A stored path was validated when it was first written.
-        if type(key) is not str or key not in store.latest or key in store.non_paths:
+        if type(key) is not str or key not in store.latest or key in store.non_path_keys:
             form.check_key(key, limits)
         form.check_value(value, limits)
         return form.check_content_type(content_type, self._limits)
@@ -446,7 +454,9 @@ class EdgeConfig:
         """
         store = self._store
         if store.state_bytes >= self._quota.state_bytes and self._enforces_quota:
-            growth = (entry_bytes(k, value) - version_bytes(store.live(k)) for k, value in changes)
+            growth = (
+                entry_bytes(k, value) - version_bytes(store.live_version(k)) for k, value in changes
+            )
             if sum(growth) > 0:
                 raise self._quota.exceeded_error()
 
@@ -461,7 +471,7 @@ class EdgeConfig:
             elif kind == form.DELETE:
                 sizes[key] = 0
             else:
-                current = self._store.live(key)
+                current = self._store.live_version(key)
                 size = 0 if current is None else len(current[VALUE] or b"")
                 total += sizes.get(key, size)
                 reads += 1
@@ -480,7 +490,7 @@ class EdgeConfig:
             if len(operation) == 5:
                 lease = operation[4]
                 if not self._leases.native_id(lease):
-                    raise form.lease_ended_error(lease)
+                    raise form.lease_expired_error(lease)
                 if self._leases.lease_by_key.get(operation[1]) != lease:
                     new_keys[lease] = new_keys.get(lease, 0) + 1
         limit = self._limits.lease_keys_max
@@ -498,10 +508,10 @@ class EdgeConfig:
                 self._leases.detach(key)
             content_type = form.check_content_type(operation[3], self._limits)
             # Older releases cannot read a snapshot with recorded leases.
-            recorded_lease = 0 if self._store.floor is None else lease
+            recorded_lease = 0 if self._store.compact_revision is None else lease
             self._store.stage_any_key(key, operation[2], content_type, time, recorded_lease)
             return True
-        current = self._store.live(key)
+        current = self._store.live_version(key)
         if kind == form.GET:
             return to_item(current)
         if current is None:
@@ -511,17 +521,17 @@ class EdgeConfig:
         return True
 
     def _commit(self) -> int:
-        return self._trim(self._store.commit())
+        return self._trim_history(self._store.commit())
 
-    def _trim(self, revision: int) -> int:
+    def _trim_history(self, revision: int) -> int:
         """Compact history according to the retention policy and quota. Return ``revision``."""
         store = self._store
         oldest = revision - store.keep_revisions
         if store.history_bytes > self._quota.history_bytes and self._enforces_quota:
-            oldest = max(oldest, store.oldest_within(self._quota.history_bytes))
+            oldest = max(oldest, store.compaction_target(self._quota.history_bytes))
         if oldest > store.oldest:
-            if store.compacted_deletions is None and self._records_deletions:
-                store.compacted_deletions = Deletions(store.oldest)
+            if store.compacted_deletions is None and self._tracks_deletions:
+                store.compacted_deletions = DeletionLog(store.oldest)
             if oldest > self._watches.through:
                 self._compact_before(oldest)
             else:
@@ -535,34 +545,34 @@ class EdgeConfig:
         if oldest > self._watches.through:
             # Match changes against pending watches before compacting them. Otherwise a watch could
             # not distinguish "no events" from "events lost".
-            self._watches.advance(store.keys_at, store.revision)
+            self._watches.advance(store.changed_keys, store.revision)
         self._watches.mark_all_dirty()
         store.compact_to(oldest)
 
     # --- requests with etcd's semantics; see ``kv.requests`` --------------------------------------
 
-    def _kv_command(self, fields: Fields, at: Stamp) -> Fields:
+    def _apply_kv_command(self, fields: Fields, at: Stamp) -> Fields:
         kind, store, limits = fields[1], self._store, self._limits_by_format[FORMAT_ANY_KEY]
         if kind == kv.WRITE:
-            operation = kv.parse_operation(kv.arguments(fields, tuple)[0], limits)
-            plan = Plan(operation, self._reader(store), limits)
-            if store.state_bytes >= self._quota.state_bytes and plan.growth() > 0:
+            operation = kv.parse_operation(kv.parse_arguments(fields, tuple)[0], limits)
+            plan = TransactionPlan(operation, self._create_reader(store), limits)
+            if store.state_bytes >= self._quota.state_bytes and plan.growth_bytes() > 0:
                 raise self._quota.exceeded_error()
             self._enable_kv()
             plan.stage(at)
             return FORMAT, self._commit(), plan.result
         rest: Fields = ()
         if kind == kv.COMPACT:
-            (revision,) = kv.arguments(fields, int)
+            (revision,) = kv.parse_arguments(fields, int)
             ranges.check_compaction(store, revision)
-            store.floor = revision
+            store.compact_revision = revision
             self._compact_before(revision - 1)
             store.expire_readers(revision - 1)
         elif kind == kv.REVOKE:
-            (lease,) = kv.arguments(fields, int)
+            (lease,) = kv.parse_arguments(fields, int)
             if lease not in self._leases:
-                raise form.lease_ended_error(lease)
-            self._end_lease(lease, at)
+                raise form.lease_expired_error(lease)
+            self._delete_lease(lease, at)
         else:
             rest = _KV_LEASE_COMMANDS[kind](fields, self._leases, at, limits)
         self._enable_kv()
@@ -571,32 +581,36 @@ class EdgeConfig:
     def _enable_kv(self) -> None:
         """Start to record leases, and leave revision 1 empty: etcd's clients take 0 for "none"."""
         store = self._store
-        if store.floor is None:
-            store.floor = -1
+        if store.compact_revision is None:
+            store.compact_revision = -1
         if not store.revision:
             store.skip_to(1)
 
-    def _kv_query(self, fields: Fields) -> Fields:
+    def _run_kv_query(self, fields: Fields) -> Fields:
         kind, store, limits = fields[1], self._store, self._limits_by_format[FORMAT_ANY_KEY]
         if kind == kv.READ:
-            plan = Plan(kv.parse_read(fields, limits), self._reader(store), limits)
+            plan = TransactionPlan(
+                kv.parse_read(fields, limits), self._create_reader(store), limits
+            )
             return FORMAT, store.revision, plan.result
         if kind == kv.PAGE:
-            return FORMAT, *self._page(*kv.parse_page(fields, limits))
-        if kind in kv.WATCHES:
+            return FORMAT, *self._read_page(*kv.parse_page(fields, limits))
+        if kind in kv.WATCH_KINDS:
             span, after, skip = kv.parse_changes(fields, limits)
-            return FORMAT, *self._span_changes(kind, span, self._resume_after(after) + 1, skip)
+            return FORMAT, *self._read_span_changes(
+                kind, span, self._check_resume_revision(after) + 1, skip
+            )
         expect_fields(fields, 2)
         return FORMAT, store.revision, store.oldest, store.state_bytes
 
-    def _page(self, read: kv.RangeOp, with_rows: bool) -> Fields:
-        store, span = self._store, kv.span_of(read.key, read.end)
+    def _read_page(self, read: kv.RangeOp, with_rows: bool) -> Fields:
+        store, span = self._store, kv.to_span(read.key, read.end)
         revision = read.revision if read.revision > 0 else store.revision
         source = store
         if revision < store.oldest:
-            source = state_at(store, watched_pattern(span), revision)
-        page = ranges.page(
-            self._reader(source), read, with_rows, self._limits_by_format[FORMAT_ANY_KEY]
+            source = store_at_revision(store, watched_pattern(span), revision)
+        page = ranges.read_page(
+            self._create_reader(source), read, with_rows, self._limits_by_format[FORMAT_ANY_KEY]
         )
         _, rows, _, matches, next_key = page
         # etcd's clients also page by themselves, with a limit.
@@ -604,15 +618,17 @@ class EdgeConfig:
             store.readers.pin(watched_pattern(span), revision)
         return page
 
-    def _span_changes(self, kind: int, span: kv.Span, first: int, skip: int) -> ChangesPage:
+    def _read_span_changes(self, kind: int, span: kv.Span, first: int, skip: int) -> ChangesPage:
         limits = self._limits
         source, first = changes_from(
             self._store, [watched_pattern(span)], first, limits.scan_max, span
         )
-        return changes(self._reader(source), span, first, skip, limits, kind == kv.BRIEF_CHANGES)
+        return read_changes(
+            self._create_reader(source), span, first, skip, limits, kind == kv.BRIEF_CHANGES
+        )
 
-    def _reader(self, store: MvccStore) -> ranges.Reader:
-        return ranges.Reader(store, self._leases)
+    def _create_reader(self, store: MvccStore) -> ranges.RangeReader:
+        return ranges.RangeReader(store, self._leases)
 
     # --- queries ----------------------------------------------------------------------------------
 
@@ -622,13 +638,13 @@ class EdgeConfig:
         form.check_key(key, self._limits_by_format[fields[0]])
         revision = self._check_revision(revision)
         version = self._store.version_at(key, revision)
-        return FORMAT, revision, version and version[: ITEM_FIELDS[fields[0]]]
+        return FORMAT, revision, version and version[: ITEM_FIELD_COUNTS[fields[0]]]
 
-    def _range(self, fields: Fields) -> Fields:
-        return self._scan(fields, for_edge=False)
+    def _query_range(self, fields: Fields) -> Fields:
+        return self._scan_range(fields, for_edge=False)
 
-    def _scan(self, fields: Fields, *, for_edge: bool) -> Fields:
-        """Run a RANGE query on the store. An edge overrides ``_range`` to add pending writes."""
+    def _scan_range(self, fields: Fields, *, for_edge: bool) -> Fields:
+        """Run a RANGE query on the store. An edge adds its pending writes in ``_query_range``."""
         expect_fields(fields, 8)
         format_id, _, prefix, start, stop, limit, revision, keys_only = fields
         limits = self._limits_by_format[format_id]
@@ -640,7 +656,7 @@ class EdgeConfig:
         form.check_flag(keys_only, "keys_only")
         source = store = self._store
         if type(revision) is int and not for_edge:
-            source = state_at(store, (prefix, False), revision)
+            source = store_at_revision(store, (prefix, False), revision)
         if source is store:
             revision = self._check_revision(revision)
         items, next_key = scan_keys(source, self._limits, fields, revision, for_edge)
@@ -648,7 +664,7 @@ class EdgeConfig:
             store.readers.pin((prefix, False), revision)
         return FORMAT, revision, items, next_key
 
-    def _history(self, fields: Fields) -> Fields:
+    def _query_history(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
         _, _, key, after, limit = fields
         form.check_key(key, self._limits_by_format[fields[0]])
@@ -663,17 +679,17 @@ class EdgeConfig:
             after = version[REVISION]
         return FORMAT, self._store.revision, items, None
 
-    def _stats(self, fields: Fields) -> Fields:
+    def _query_stats(self, fields: Fields) -> Fields:
         expect_fields(fields, 2)
         store = self._store
-        counts = (store.keys_count, store.versions_count, store.keep_revisions)
+        counts = (store.key_count, store.version_count, store.keep_revisions)
         return (FORMAT, store.revision, store.oldest, *counts)
 
-    def _usage(self, fields: Fields) -> Fields:
+    def _query_usage(self, fields: Fields) -> Fields:
         expect_fields(fields, 2)
         return FORMAT, self._store.state_bytes, self._store.history_bytes, *self._quota
 
-    def _lease(self, fields: Fields) -> Fields:
+    def _query_lease(self, fields: Fields) -> Fields:
         expect_fields(fields, 3)
         form.check_count(fields[2], "the lease", minimum=1)
         lease_id = self._leases.native_id(fields[2])
@@ -682,7 +698,7 @@ class EdgeConfig:
             keys = [key for key in keys if not is_hidden(self._store, key, self._limits)]
         return FORMAT, self._store.revision, None if lease is None else lease.ttl, keys
 
-    def _position(self, fields: Fields) -> Fields:
+    def _query_position(self, fields: Fields) -> Fields:
         expect_fields(fields, 4)
         _, _, key, other = fields
         form.check_key(key, self._limits_by_format[fields[0]])
@@ -690,51 +706,55 @@ class EdgeConfig:
         if other is not None:
             form.check_pattern(other, self._limits_by_format[fields[0]])
             length = store.queues.length(other)
-        current = store.live(key)
-        position = (None, None) if current is None else store.queues.position(key, current[CREATED])
+        current = store.live_version(key)
+        position = (
+            (None, None)
+            if current is None
+            else store.queues.position(key, current[CREATE_REVISION])
+        )
         return FORMAT, store.revision, *position, length
 
-    def _changes_since(self, fields: Fields) -> Fields:
-        prefixes, _, after = self._decode_since(fields)
+    def _query_changes(self, fields: Fields) -> Fields:
+        prefixes, _, after = self._decode_since_query(fields)
         store = self._store
         if after > store.revision:
             raise form.future_revision_error(after, store.revision)
         # The client has usually sent the same query as a watch, so the watch index already has the
         # first matching revision.
-        self._watches.advance(store.keys_at, store.revision)
+        self._watches.advance(store.changed_keys, store.revision)
         pending = self._watches.find(self._pack(fields))
         first = after + 1 if pending is None else pending.matched_at
         if not first:
             return FORMAT, store.revision, ()
-        return FORMAT, *self._changes(fields, prefixes, False, first)
+        return FORMAT, *self._read_changes(fields, prefixes, False, first)
 
-    def _changes(
+    def _read_changes(
         self, fields: Fields, pattern: str | tuple[str, ...], exact: bool, first: int
     ) -> Fields:
         patterns = [(pattern, exact)] if type(pattern) is str else [(p, exact) for p in pattern]
         source, first = changes_from(self._store, patterns, first, self._limits.scan_max)
         return scan_changes(source, self._watches, self._limits, fields, pattern, exact, first)
 
-    def _deleted_keys(self, fields: Fields) -> Fields:
-        prefixes, _, after = self._decode_since(fields)
-        deleted = self._store.deleted_after(after)
+    def _query_deleted_keys(self, fields: Fields) -> Fields:
+        prefixes, _, after = self._decode_since_query(fields)
+        deleted = self._store.deleted_keys(after)
         if deleted is None:
             return FORMAT, None
         keys = [key for key in dict.fromkeys(deleted) if form.in_scope(key, prefixes)]
         return FORMAT, keys if sum(map(len, keys)) <= self._limits.answer_bytes_max else None
 
-    def _names(self, fields: Fields) -> Fields:
+    def _list_keys(self, fields: Fields) -> Fields:
         expect_fields(fields, 6)
         _, _, prefix, start, limit, revision = fields
         range_fields = (fields[0], form.RANGE, prefix, start, None, limit, revision, True)
-        _, revision, items, next_key = self._scan(range_fields, for_edge=True)
+        _, revision, items, next_key = self._scan_range(range_fields, for_edge=True)
         return FORMAT, revision, [(item[0], item[4], item[1]) for item in items], next_key
 
-    def _digest(self, fields: Fields) -> Fields:
+    def _query_digest(self, fields: Fields) -> Fields:
         expect_fields(fields, 6)
         _, _, prefix, start, stop, revision = fields
         range_fields = (fields[0], form.RANGE, prefix, start, stop, form.COUNT_MAX, revision, False)
-        _, revision, items, next_key = self._scan(range_fields, for_edge=True)
+        _, revision, items, next_key = self._scan_range(range_fields, for_edge=True)
         digest = blake2b(self._pack(items), digest_size=32).digest()
         return FORMAT, revision, digest, next_key
 
@@ -754,8 +774,8 @@ class EdgeConfig:
     # --- watches ----------------------------------------------------------------------------------
 
     def _decode_watch(self, fields: Fields) -> tuple[str | tuple[str, ...], bool, int]:
-        if fields[1] == form.SINCE:
-            return self._decode_since(fields)
+        if fields[1] == form.CHANGES_SINCE:
+            return self._decode_since_query(fields)
         if fields[1] != form.WATCH:
             fail_malformed("not a watch")
         form.parse_skip(fields, 5)
@@ -768,22 +788,22 @@ class EdgeConfig:
         form.check_count(after, "the revision")
         return pattern, exact, after
 
-    def _decode_since(self, fields: Fields) -> tuple[tuple[str, ...], bool, int]:
+    def _decode_since_query(self, fields: Fields) -> tuple[tuple[str, ...], bool, int]:
         form.parse_skip(fields, 4)
         prefixes, after = fields[2:4]
         form.check_prefixes(prefixes, self._limits_by_format[fields[0]])
         form.check_count(after, "the revision")
         return prefixes, False, after
 
-    def _resume_after(self, after: int) -> int:
+    def _check_resume_revision(self, after: int) -> int:
         """Return the revision after which a ``KvClient`` watch starts. An edge overrides this."""
         return after
 
-    def _events(
+    def _poll_events(
         self, query: bytes, fields: Fields, pattern: str | tuple[str, ...], exact: bool, first: int
     ) -> bytes | None:
         """Return a watch's response from revision ``first`` on, or None if it must keep waiting."""
-        through, events, *skip = self._changes(fields, pattern, exact, first)
+        through, events, *skip = self._read_changes(fields, pattern, exact, first)
         if events or through < self._store.revision:
             return self._pack((FORMAT, through, events, *skip))
         # A SINCE watcher polls periodically anyway, so it needs no progress notifications.
@@ -791,7 +811,11 @@ class EdgeConfig:
             min(fields[4], first - 1) if isinstance(pattern, str) else form.PENDING_REVISION_BASE
         )
         self._watches.wait(query, pattern, exact, after)
-        return self._pack(_progress(through, is_kv=False)) if self._needs_progress(after) else None
+        return (
+            self._pack(_progress_notification(through, is_kv=False))
+            if self._needs_progress(after)
+            else None
+        )
 
     def _watch_span(self, query: bytes, fields: Fields, matched_at: int) -> bytes | None:
         """Poll a watch of ``KvClient``.
@@ -800,11 +824,11 @@ class EdgeConfig:
         watch waits again, and its next scan starts at the next such change.
         """
         span, after, skip = kv.parse_changes(fields, self._limits_by_format[FORMAT_ANY_KEY])
-        after = self._resume_after(after)
+        after = self._check_resume_revision(after)
         if after > self._store.revision:
             self._watches.mark_dirty(query)
             return None
-        page = self._span_changes(fields[1], span, matched_at or after + 1, skip)
+        page = self._read_span_changes(fields[1], span, matched_at or after + 1, skip)
         if page.events or page.through < self._store.revision or self._needs_progress(after):
             return self._pack((FORMAT, *page))
         self._watches.wait(query, *watched_pattern(span), after)
@@ -813,32 +837,32 @@ class EdgeConfig:
     def _needs_progress(self, after: int) -> bool:
         """Return whether an idle watch needs progress: it lags by half the retained history."""
         store = self._store
-        if after >= store.oldest and store.revision - after < max(1, self._window() // 2):
+        if after >= store.oldest and store.revision - after < max(1, self._retention_window() // 2):
             return False
         # A few large writes fill the history. If the watch can resume without progress, all idle
         # watches together get at most one notification per write.
         deletions = store.compacted_deletions
         if deletions is None:
-            can_resume = self._records_deletions and after >= store.oldest
+            can_resume = self._tracks_deletions and after >= store.oldest
         else:
             can_resume = after >= deletions.since
-        return not can_resume or store.revision - after >= self._watches.patterns_count
+        return not can_resume or store.revision - after >= self._watches.pattern_count
 
-    def _window(self) -> int:
+    def _retention_window(self) -> int:
         """Estimate how many revisions fit within both the retention count and the history quota."""
         store, history_bytes_max = self._store, self._quota.history_bytes
         if 2 * store.history_bytes <= history_bytes_max:
             return store.keep_revisions
         charged_bytes = max(1, store.history_bytes - store.exempt_revision()[1])
-        retained = store.revision - store.oldest
-        return min(store.keep_revisions, retained * history_bytes_max // charged_bytes)
+        retained_count = store.revision - store.oldest
+        return min(store.keep_revisions, retained_count * history_bytes_max // charged_bytes)
 
 
-def _progress(revision: int, *, is_kv: bool) -> Fields:
+def _progress_notification(revision: int, *, is_kv: bool) -> Fields:
     return (FORMAT, revision, revision, (), 0) if is_kv else (FORMAT, revision, ())
 
 
-def holds(version: Version | None, field: int, comparison: int, operand: Any) -> bool:
+def evaluate_condition(version: Version | None, field: int, comparison: int, operand: Any) -> bool:
     """Evaluate a condition. An absent key has the value None, and 0 for the other fields."""
     current: Any
     if version is None:

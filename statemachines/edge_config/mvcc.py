@@ -6,7 +6,7 @@ changes after it are the *log*. Invariants:
 * Every revision from ``oldest`` to ``revision`` can be read exactly.
 * Every change after ``oldest`` is retained, in order.
 * A key that was deleted at or before ``oldest`` leaves no tombstone.
-* A ``Capture`` is unaffected by later writes and compactions.
+* A ``StoreCapture`` is unaffected by later writes and compactions.
 
 Compacting one revision visits only the keys that it changed, so the cost of retention per write
 does not depend on the number of keys.
@@ -34,9 +34,9 @@ from statemachines.common.fields import Fields
 from statemachines.common.key_index import KeyIndex
 from statemachines.common.quota import ENTRY_BYTES
 from statemachines.common.reader_history import ReaderHistory
-from statemachines.edge_config.deletions import Deletions
-from statemachines.edge_config.format import is_path, non_paths
-from statemachines.edge_config.wait_queues import QUEUE_MARKER, WaitQueues
+from statemachines.edge_config.deletions import DeletionLog
+from statemachines.edge_config.format import find_non_path_keys, is_path
+from statemachines.edge_config.wait_queues import QUEUE_MARKER, WaitQueueIndex
 
 Version = tuple[str, bytes | None, str, int, int, int, int]
 """One version of a key, in the layout that responses and snapshots also use.
@@ -53,13 +53,13 @@ VALUE: Final = 1
 """None if the change deleted the key."""
 CONTENT_TYPE: Final = 2
 """The content type of the value; empty for a deletion."""
-CREATED: Final = 3
+CREATE_REVISION: Final = 3
 """The revision at which the key was last created; 0 for a deletion."""
 REVISION: Final = 4
 """The revision of this change."""
 VERSION: Final = 5
 """The number of writes since the key was created, starting at 1; 0 for a deletion."""
-TIME: Final = 6
+TIMESTAMP: Final = 6
 """The replicated time of the change, in microseconds since the Unix epoch."""
 LEASE: Final = 7
 """The lease with which the version was written. The field is absent if none was recorded."""
@@ -67,9 +67,9 @@ LEASE: Final = 7
 Change = tuple[Version, Version | None]
 """A key's new and previous versions. For a new key, the previous one is None or a deletion."""
 
-LARGE_BYTES: Final = 4 * 1024**2
-GRACE: Final = 60_000_000
-"""The newest revision that replaces more than ``LARGE_BYTES`` is exempt from the history quota for
+LARGE_REVISION_BYTES: Final = 4 * 1024**2
+GRACE_PERIOD_US: Final = 60_000_000
+"""The newest revision that replaces over ``LARGE_REVISION_BYTES`` is outside the history quota for
 this many microseconds. Watchers need many requests to read it, and the next write would otherwise
 compact it. Replicated state depends on both values.
 """
@@ -88,9 +88,9 @@ class EncodedBatch(NamedTuple):
     versions: list[bytes]
 
 
-def decode_version(stored: Version | bytes) -> Version:
+def decode_version(entry: Version | bytes) -> Version:
     """Return the version that an entry of ``MvccStore.latest`` holds."""
-    return unpackb(stored, use_list=False) if isinstance(stored, bytes) else stored
+    return unpackb(entry, use_list=False) if isinstance(entry, bytes) else entry
 
 
 def entry_bytes(key: str, value: bytes | None) -> int:
@@ -107,11 +107,11 @@ def version_bytes(version: Version | None) -> int:
 
 def net_changes(changes: Sequence[Change]) -> dict[str, Change]:
     """Return the changes of one revision by key. A write and a later deletion become one change."""
-    net = {change[0][KEY]: change for change in changes}
-    if len(net) < len(changes):
+    changes_by_key = {change[0][KEY]: change for change in changes}
+    if len(changes_by_key) < len(changes):
         for version, previous in reversed(changes):
-            net[version[KEY]] = net[version[KEY]][0], previous
-    return net
+            changes_by_key[version[KEY]] = changes_by_key[version[KEY]][0], previous
+    return changes_by_key
 
 
 def recorded_lease(version: Fields) -> int:
@@ -123,7 +123,7 @@ class MvccStore:
     """A key-value map with a history of revisions.
 
     The attributes are plain because every command reads them. Callers may assign only
-    ``keep_revisions``, ``floor`` and ``compacted_deletions``.
+    ``keep_revisions``, ``compact_revision`` and ``compacted_deletions``.
 
     Args:
         keep_revisions: The number of revisions to retain before the current one, at least 1.
@@ -144,9 +144,9 @@ class MvccStore:
         state_bytes: The ``version_bytes`` of all current keys.
         history_bytes: The ``version_bytes`` of all overwritten and deleted versions in the log.
         queues: The current keys of recipes, in order of creation.
-        non_paths: The retained keys that are not paths under the default limits.
-        floor: None until the first command of ``KvClient``. Then the revision of its last
-            compaction, or -1. That compaction retains the revision before it, for its events.
+        non_path_keys: The retained keys that are not paths under the default limits.
+        compact_revision: None until the first command of ``KvClient``. Then the revision of its
+            last compaction, or -1. That compaction retains the revision before it, for its events.
         compacted_deletions: The deletions up to ``oldest``, or None if they are not recorded.
         readers: The compacted changes that this node retains. They are not replicated.
     """
@@ -164,24 +164,27 @@ class MvccStore:
         self.oldest = oldest
         self.latest: dict[str, Version | bytes] = {}
         self.state_bytes = self.history_bytes = 0
-        self.non_paths: set[str] = set()
-        self.floor: int | None = None
-        self.compacted_deletions: Deletions | None = None
+        self.non_path_keys: set[str] = set()
+        self.compact_revision: int | None = None
+        self.compacted_deletions: DeletionLog | None = None
         self.readers: ReaderHistory[tuple[Change, ...]] = ReaderHistory()
-        self.queues = WaitQueues()
+        self.queues = WaitQueueIndex()
         self._pack = Packer().pack
-        self._load(base)
+        self._load_base(base)
         self._index = KeyIndex(list(self.latest))
         self.log: dict[int, tuple[Change, ...]] = {}
-        self._by_key: dict[int, dict[str, Change]] = {}  # see ``_LINEAR_SEARCH_MAX``
-        self._staged: list[Change] = []  # written at revision + 1, not yet committed
+        self._change_index: dict[int, dict[str, Change]] = {}  # see ``_LINEAR_SEARCH_MAX``
+        self._staged_changes: list[Change] = []  # written at revision + 1, not yet committed
         self._staged_bytes = 0  # what those changes add to ``history_bytes``
-        self._large_revision = (0, 0)  # the newest large revision and its bytes; see ``GRACE``
+        self._large_revision = (
+            0,
+            0,
+        )  # the newest large revision and its bytes; see ``GRACE_PERIOD_US``
         self._tombstone_count = 0  # keys whose newest version is a deletion
-        self._deletions: deque[Version] = deque()  # the tombstones in the log, oldest first
-        self._captures: list[weakref.ref[Capture]] = []  # captures that may still be read
+        self._tombstones: deque[Version] = deque()  # the tombstones in the log, oldest first
+        self._captures: list[weakref.ref[StoreCapture]] = []  # captures that may still be read
 
-    def _load(self, base: Iterable[Version | EncodedBatch]) -> None:
+    def _load_base(self, base: Iterable[Version | EncodedBatch]) -> None:
         for each in base:
             if isinstance(each, EncodedBatch):
                 keys = each.keys
@@ -190,28 +193,28 @@ class MvccStore:
                 keys = [each[KEY]]
                 self.latest[each[KEY]] = self._encode_version(each)
                 self.state_bytes += version_bytes(each)
-            self.non_paths.update(non_paths(keys))
+            self.non_path_keys.update(find_non_path_keys(keys))
             for key in keys:
                 if QUEUE_MARKER in key:
-                    self.queues.add(key, decode_version(self.latest[key])[CREATED])
+                    self.queues.add(key, decode_version(self.latest[key])[CREATE_REVISION])
 
     def _encode_version(self, version: Version) -> Version | bytes:
         value = version[VALUE]
         return version if value is None or len(value) > _ENCODED_BYTES_MAX else self._pack(version)
 
     @property
-    def keys_count(self) -> int:
+    def key_count(self) -> int:
         """The number of existing keys."""
         return len(self.latest) - self._tombstone_count
 
     @property
-    def versions_count(self) -> int:
+    def version_count(self) -> int:
         """The number of retained versions, including deletions. This scans the whole log."""
         changes = [change for changes in self.log.values() for change in changes]
-        creations = sum(previous is None or previous[VALUE] is None for _, previous in changes)
+        creation_count = sum(previous is None or previous[VALUE] is None for _, previous in changes)
         deletions = sum(version[VALUE] is None for version, _ in changes)
         # The keys that existed at ``oldest``, plus every change since.
-        return self.keys_count - creations + deletions + len(changes)
+        return self.key_count - creation_count + deletions + len(changes)
 
     # --- writing ---------------------------------------------------------------------------------
 
@@ -222,33 +225,33 @@ class MvccStore:
         may be staged only once per commit, except that a deletion may follow a write.
         """
         latest = self.latest
-        previous = self.newest(key)
-        replaced = version_bytes(previous)
-        self.state_bytes += entry_bytes(key, value) - replaced
-        self.history_bytes += replaced
-        self._staged_bytes += replaced
+        previous = self.newest_version(key)
+        replaced_bytes = version_bytes(previous)
+        self.state_bytes += entry_bytes(key, value) - replaced_bytes
+        self.history_bytes += replaced_bytes
+        self._staged_bytes += replaced_bytes
         if value is None:
             version: Version = (key, None, "", 0, self.revision + 1, 0, time)
             latest[key] = version
             self._tombstone_count += 1
-            self._deletions.append(version)
+            self._tombstones.append(version)
             if QUEUE_MARKER in key and previous is not None:
-                self.queues.remove(key, previous[CREATED])
+                self.queues.remove(key, previous[CREATE_REVISION])
         else:
-            version = self._write(key, value, content_type, time, previous)
-        self._staged.append((version, previous))
+            version = self._write_version(key, value, content_type, time, previous)
+        self._staged_changes.append((version, previous))
 
     def stage_any_key(
         self, key: str, value: bytes | None, content_type: str, time: int, lease: int = 0
     ) -> None:
         """Like ``stage``, for a key that may not be a path. This also records a write's lease."""
         if key not in self.latest and not is_path(key):
-            self.non_paths.add(key)
+            self.non_path_keys.add(key)
         self.stage(key, value, content_type, time)
         if lease:
-            version, previous = self._staged[-1]
+            version, previous = self._staged_changes[-1]
             self.latest[key] = version = cast(Version, (*version, lease))
-            self._staged[-1] = version, previous
+            self._staged_changes[-1] = version, previous
 
     def stage_deletions(self, keys: Iterable[str], time: int) -> None:
         """Delete existing keys as ``stage`` would, without its calls."""
@@ -258,10 +261,10 @@ class MvccStore:
             latest[key] = tombstone = key, None, "", 0, revision, 0, time
             size += ENTRY_BYTES + len(key) + len(previous[VALUE] or b"")
             self._tombstone_count += 1
-            self._deletions.append(tombstone)
-            self._staged.append((tombstone, previous))
+            self._tombstones.append(tombstone)
+            self._staged_changes.append((tombstone, previous))
             if QUEUE_MARKER in key:
-                self.queues.remove(key, previous[CREATED])
+                self.queues.remove(key, previous[CREATE_REVISION])
         self.state_bytes -= size
         self.history_bytes += size
         self._staged_bytes += size
@@ -271,11 +274,11 @@ class MvccStore:
         previous: Any = self.latest.get(key)
         if type(previous) is bytes:
             previous = decode_version(previous)
-        if previous is None or (replaced := previous[VALUE]) is None:
+        if previous is None or (old_value := previous[VALUE]) is None:
             self.stage(key, value, content_type, time)
             return self.commit()
-        key, created, count = previous[KEY], previous[CREATED], previous[VERSION]
-        replaced_bytes = len(replaced)
+        key, created, count = previous[KEY], previous[CREATE_REVISION], previous[VERSION]
+        replaced_bytes = len(old_value)
         self.state_bytes += len(value) - replaced_bytes
         self.history_bytes += ENTRY_BYTES + len(key) + replaced_bytes
         self.revision = revision = self.revision + 1
@@ -283,7 +286,7 @@ class MvccStore:
         self.log[revision] = ((version, previous),)
         return revision
 
-    def _write(
+    def _write_version(
         self, key: str, value: bytes, content_type: str, time: int, previous: Version | None
     ) -> Version:
         revision = self.revision + 1
@@ -297,7 +300,7 @@ class MvccStore:
                 self.queues.add(key, created)
         else:
             key = previous[KEY]  # all versions share one key string
-            created, count = previous[CREATED], previous[VERSION] + 1
+            created, count = previous[CREATE_REVISION], previous[VERSION] + 1
         version = key, value, content_type, created, revision, count, time
         self.latest[key] = version
         return version
@@ -307,10 +310,10 @@ class MvccStore:
 
         This does not compact; see ``compact_to``.
         """
-        if self._staged:
+        if self._staged_changes:
             self.revision += 1
-            self.log[self.revision], self._staged = tuple(self._staged), []
-            if self._staged_bytes > LARGE_BYTES:
+            self.log[self.revision], self._staged_changes = tuple(self._staged_changes), []
+            if self._staged_bytes > LARGE_REVISION_BYTES:
                 self._large_revision = self.revision, self._staged_bytes
             self._staged_bytes = 0
         return self.revision
@@ -321,8 +324,8 @@ class MvccStore:
             # No existing history would be retained, so skip the revisions in between.
             self.compact_to(self.revision)
             self.revision = self.oldest = revision - self.keep_revisions
-        for skipped in range(self.revision + 1, revision + 1):
-            self.log[skipped] = ()
+        for skipped_revision in range(self.revision + 1, revision + 1):
+            self.log[skipped_revision] = ()
         self.revision = max(self.revision, revision)
 
     # --- compaction ------------------------------------------------------------------------------
@@ -331,27 +334,27 @@ class MvccStore:
         """Discard history before revision ``oldest``, in time proportional to what is discarded."""
         if oldest <= self.oldest:
             return
-        compacted = range(self.oldest + 1, oldest + 1)
+        revisions = range(self.oldest + 1, oldest + 1)
         if self._captures:
-            for revision in compacted:
+            for revision in revisions:
                 self._save_for_captures(revision, self.log[revision])
         if self.readers.pins:
-            self._save_for_readers(compacted)
-        if self._by_key:
-            for revision in compacted:
-                self._by_key.pop(revision, None)
-        for changes in map(self.log.pop, compacted):
+            self._save_for_readers(revisions)
+        if self._change_index:
+            for revision in revisions:
+                self._change_index.pop(revision, None)
+        for changes in map(self.log.pop, revisions):
             for version, previous in changes:
                 self.history_bytes -= version_bytes(previous)
                 if self.latest[version[KEY]] is version:
                     self.latest[version[KEY]] = self._encode_version(version)
         self.oldest = oldest
-        if self._deletions and self._deletions[0][REVISION] <= oldest:
+        if self._tombstones and self._tombstones[0][REVISION] <= oldest:
             self._drop_tombstones()
 
     def _drop_tombstones(self) -> None:
         """Remove the keys that were deleted at or before the oldest revision."""
-        latest, deletions, keys = self.latest, self._deletions, []
+        latest, deletions, keys = self.latest, self._tombstones, []
         while deletions and deletions[0][REVISION] <= self.oldest:
             deletion = deletions.popleft()
             if self.compacted_deletions is not None:
@@ -360,10 +363,10 @@ class MvccStore:
                 del latest[key]
                 keys.append(key)
         self._index.remove_all(sorted(keys))
-        self.non_paths.difference_update(keys)
+        self.non_path_keys.difference_update(keys)
         self._tombstone_count -= len(keys)
 
-    def oldest_within(self, history_bytes_max: int) -> int:
+    def compaction_target(self, history_bytes_max: int) -> int:
         """Return the revision to compact to so that history fits into ``history_bytes_max``.
 
         The latest revision is always kept, so that an up-to-date watch does not miss that
@@ -383,12 +386,14 @@ class MvccStore:
     def exempt_revision(self) -> tuple[int, int]:
         """Return the revision that is exempt from the history quota and its bytes, or zeros."""
         revision = self._large_revision[0]
-        if self.floor is None or revision <= self.oldest:  # older releases exempt nothing
+        if (
+            self.compact_revision is None or revision <= self.oldest
+        ):  # older releases exempt nothing
             return 0, 0
-        started_at, now = (self.log[each][0][0][TIME] for each in (revision, self.revision))
-        return self._large_revision if abs(now - started_at) < GRACE else (0, 0)
+        started_at, now = (self.log[each][0][0][TIMESTAMP] for each in (revision, self.revision))
+        return self._large_revision if abs(now - started_at) < GRACE_PERIOD_US else (0, 0)
 
-    def restart_at(self, min_revision: int) -> None:
+    def restart_history(self, min_revision: int) -> None:
         """Discard all history, and continue at a new revision that is at least ``min_revision``."""
         self.compact_to(self.revision)
         self.revision = self.oldest = self.restore_revision = max(min_revision, self.revision + 1)
@@ -403,7 +408,7 @@ class MvccStore:
     def _save_for_readers(self, revisions: range) -> None:
         for revision in revisions:
             changes = self.log[revision]
-            if pins := self.readers.pins_of(revision, [new[KEY] for new, _ in changes]):
+            if pins := self.readers.matching_pins(revision, [new[KEY] for new, _ in changes]):
                 size = sum([max(version_bytes(new), version_bytes(old)) for new, old in changes])
                 self.readers.retain(revision, changes, size, pins, self.keep_revisions)
 
@@ -411,34 +416,34 @@ class MvccStore:
         for reference in tuple(self._captures):
             capture = reference()
             if capture is not None:
-                capture.preserve(revision, changes)
+                capture.save_unread_changes(revision, changes)
 
     # --- reading ---------------------------------------------------------------------------------
 
-    def keys_at(self, revision: int) -> list[str]:
+    def changed_keys(self, revision: int) -> list[str]:
         """Return the keys that were changed at a retained revision."""
         return [version[KEY] for version, _ in self.log[revision]]
 
-    def deleted_after(self, after: int) -> list[str] | None:
+    def deleted_keys(self, after: int) -> list[str] | None:
         """Return the keys that were deleted after a revision, or None if they are not all known."""
-        keys = [each[KEY] for each in self._deletions if each[REVISION] > after]
+        keys = [each[KEY] for each in self._tombstones if each[REVISION] > after]
         if after >= self.oldest:
             return keys
-        compacted = self.compacted_deletions
+        deletion_log = self.compacted_deletions
         return (
             None
-            if compacted is None or after < compacted.since
-            else [*compacted.after(after), *keys]
+            if deletion_log is None or after < deletion_log.since
+            else [*deletion_log.after(after), *keys]
         )
 
-    def newest(self, key: str) -> Version | None:
+    def newest_version(self, key: str) -> Version | None:
         """Return the newest retained version of a key, which may be a deletion."""
-        stored = self.latest.get(key)
-        return decode_version(stored) if isinstance(stored, bytes) else stored
+        entry = self.latest.get(key)
+        return decode_version(entry) if isinstance(entry, bytes) else entry
 
-    def live(self, key: str) -> Version | None:
+    def live_version(self, key: str) -> Version | None:
         """Return the current version of a key, or None if the key does not exist."""
-        latest = self.newest(key)
+        latest = self.newest_version(key)
         return None if latest is None or latest[VALUE] is None else latest
 
     def version_at(self, key: str, revision: int) -> Version | None:
@@ -446,30 +451,30 @@ class MvccStore:
 
         The cost is proportional to the number of later versions of the key.
         """
-        version = self.newest(key)
+        version = self.newest_version(key)
         while version is not None and version[REVISION] > revision:
             version = self.previous(version)
         return None if version is None or version[VALUE] is None else version
 
     def previous(self, version: Version) -> Version | None:
         """Return the previous version of a key, if the log still has it."""
-        change = self.change_at(version[REVISION], version[KEY])
+        change = self.find_change(version[REVISION], version[KEY])
         return None if change is None else change[1]
 
-    def change_at(self, revision: int, key: str) -> Change | None:
+    def find_change(self, revision: int, key: str) -> Change | None:
         """Return the net change of a key at a revision, if the log has one."""
         changes = self.log.get(revision, ())
         if len(changes) > _LINEAR_SEARCH_MAX:
-            if revision not in self._by_key:
-                self._by_key[revision] = net_changes(changes)
-            return self._by_key[revision].get(key)
+            if revision not in self._change_index:
+                self._change_index[revision] = net_changes(changes)
+            return self._change_index[revision].get(key)
         result = None
         for change in changes:
             if change[0][KEY] == key:
                 result = change if result is None else (change[0], result[1])
         return result
 
-    def last_change(self, pattern: str, exact: bool, keys_max: int) -> int:
+    def last_change_revision(self, pattern: str, exact: bool, keys_max: int) -> int:
         """Return a revision after which no key that matches ``pattern`` has changed.
 
         If more than ``keys_max`` keys match, this is the current revision.
@@ -491,12 +496,12 @@ class MvccStore:
 
     def keys_between(self, start: str, stop: str | None, count: int) -> list[str]:
         """Return the first ``count`` retained keys in ``[start, stop)``, including deleted ones."""
-        return self._index.between(start, stop, count)
+        return self._index.keys_between(start, stop, count)
 
     def history(self, key: str, after: int) -> list[Version]:
         """Return the retained versions of a key after revision ``after``, oldest first."""
         versions: list[Version] = []
-        version = self.newest(key)
+        version = self.newest_version(key)
         while version is not None and version[REVISION] > after:
             # Skip a compacted tombstone that a later version still refers to.
             if version[VALUE] is not None or version[REVISION] > self.oldest:
@@ -507,17 +512,17 @@ class MvccStore:
 
     # --- captures --------------------------------------------------------------------------------
 
-    def capture(self) -> Capture:
+    def capture(self) -> StoreCapture:
         """Return a point-in-time view of the store. This costs one reference per index block.
 
         Several captures may exist at once. A capture's overhead ends when it is garbage collected.
         """
-        capture = Capture(self, self._index.capture())
+        capture = StoreCapture(self, self._index.capture())
         self._captures.append(weakref.ref(capture, self._captures.remove))
         return capture
 
 
-class Capture:
+class StoreCapture:
     """A point-in-time view of a store that keeps changing. Read ``base``, then ``log``, once each.
 
     Args:
@@ -539,42 +544,46 @@ class Capture:
         self.restore_revision = store.restore_revision
         self._store = store
         self._blocks = blocks
-        self._base_through = ""  # the base has been read up to this key
-        self._log_through = store.oldest  # the log has been read up to this revision
+        self._last_read_key = ""  # the base has been read up to this key
+        self._last_read_revision = store.oldest  # the log has been read up to this revision
         # Base versions and changes that the store has compacted but this capture has not read yet.
-        self._versions: dict[str, Version | None] = {}
-        self._changes: dict[int, Sequence[Change]] = {}
+        self._saved_versions: dict[str, Version | None] = {}
+        self._saved_changes: dict[int, Sequence[Change]] = {}
 
-    def preserve(self, revision: int, changes: Sequence[Change]) -> None:
+    def save_unread_changes(self, revision: int, changes: Sequence[Change]) -> None:
         """Save any unread data that the store is about to lose by compacting ``changes``."""
-        if self._log_through < revision <= self.revision:
-            self._changes[revision] = changes
+        if self._last_read_revision < revision <= self.revision:
+            self._saved_changes[revision] = changes
         if not self._blocks:
             return
         for version, previous in changes:
-            if version[KEY] > self._base_through:
+            if version[KEY] > self._last_read_key:
                 # For the first compacted change of a key, the previous version is the base.
-                self._versions.setdefault(version[KEY], previous)
+                self._saved_versions.setdefault(version[KEY], previous)
 
     def base(self) -> Iterator[tuple[str, Version | bytes]]:
         """Yield the keys at ``oldest`` in order, with their versions, encoded unless large."""
-        saved, store = self._versions, self._store
+        saved_versions, store = self._saved_versions, self._store
         for block in self._blocks:
-            for key, stored in zip(block, list(map(store.latest.get, block)), strict=True):
-                if type(stored) is bytes and key not in saved:  # it is older than the log
-                    yield key, stored
+            for key, entry in zip(block, list(map(store.latest.get, block)), strict=True):
+                if type(entry) is bytes and key not in saved_versions:  # it is older than the log
+                    yield key, entry
                     continue
-                version = saved.pop(key) if key in saved else store.version_at(key, self.oldest)
+                version = (
+                    saved_versions.pop(key)
+                    if key in saved_versions
+                    else store.version_at(key, self.oldest)
+                )
                 if version is not None and version[VALUE] is not None:
                     yield key, store._encode_version(version)
-            self._base_through = block[-1]
+            self._last_read_key = block[-1]
         self._blocks = ()
-        saved.clear()
+        saved_versions.clear()
 
     def log(self) -> Iterator[Version]:
         """Yield every change after ``oldest``, in order."""
         for revision in range(self.oldest + 1, self.revision + 1):
-            compacted = self._changes.pop(revision, None)
-            self._log_through = revision
-            for version, _ in self._store.log[revision] if compacted is None else compacted:
+            saved_changes = self._saved_changes.pop(revision, None)
+            self._last_read_revision = revision
+            for version, _ in self._store.log[revision] if saved_changes is None else saved_changes:
                 yield version

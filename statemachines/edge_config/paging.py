@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.mvcc import CONTENT_TYPE, KEY, VALUE, Version
 
-ITEM_BYTES = 64
+ITEM_OVERHEAD_BYTES = 64
 """An upper bound on the encoded size of an item's numbers and framing."""
 
 # An edge applies a SINCE response as one command, and a watch response must fit one frame.
@@ -19,12 +19,12 @@ _FRAME_BYTES_MAX = 7 * 1024**2
 class ResponseBudget:
     """The remaining size, item and scan budget of one response. The first item always fits."""
 
-    __slots__ = ("_bytes", "_has_items", "_items", "_scan")
+    __slots__ = ("_bytes_left", "_has_items", "_items_left", "_scans_left")
 
     def __init__(self, limits: EdgeConfigLimits, items: int) -> None:
-        self._items = min(items, limits.answer_items_max)
-        self._bytes = limits.answer_bytes_max
-        self._scan = limits.scan_max
+        self._items_left = min(items, limits.answer_items_max)
+        self._bytes_left = limits.answer_bytes_max
+        self._scans_left = limits.scan_max
         self._has_items = False
 
     def reserve(self, size: int | None, items: int = 1) -> bool:
@@ -32,16 +32,16 @@ class ResponseBudget:
 
         A size of None means that an entry was scanned but is not returned.
         """
-        if self._scan == 0:
+        if self._scans_left == 0:
             return False
-        self._scan -= 1
+        self._scans_left -= 1
         if size is None:
             return True
-        if self._has_items and (items > self._items or size > self._bytes):
+        if self._has_items and (items > self._items_left or size > self._bytes_left):
             return False
         self._has_items = True
-        self._items -= items
-        self._bytes -= size
+        self._items_left -= items
+        self._bytes_left -= size
         return True
 
 
@@ -55,7 +55,10 @@ def is_too_large(changes: Sequence[Version], *, for_edge: bool) -> bool:
     if for_edge and len(changes) > _COMMAND_ITEMS_MAX:
         return True
     size = sum(
-        ITEM_BYTES + len(each[KEY].encode()) + len(each[VALUE] or b"") + len(each[CONTENT_TYPE])
+        ITEM_OVERHEAD_BYTES
+        + len(each[KEY].encode())
+        + len(each[VALUE] or b"")
+        + len(each[CONTENT_TYPE])
         for each in changes
     )
     return size > (_COMMAND_BYTES_MAX if for_edge else _FRAME_BYTES_MAX)

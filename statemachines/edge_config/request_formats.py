@@ -20,7 +20,7 @@ from statemachines.edge_config.format import (
     EdgeConfigLimits,
     any_key_limits,
 )
-from statemachines.edge_config.keys import VerbatimKey, escape_key, key_problem, stored_key
+from statemachines.edge_config.keys import VerbatimKey, escape_key, find_key_error, to_stored_key
 
 _COMPATIBLE_FORMAT: Final = b"\xcc\x01"
 """The number 1 in msgpack's two-byte encoding."""
@@ -49,8 +49,8 @@ def lowest_format(validate: Callable[[EdgeConfigLimits], object], limits: EdgeCo
 def resolve_key(key: object, limits: EdgeConfigLimits) -> tuple[int, str]:
     """Validate a key to read, compare or delete. Return its format and its text in the store."""
     if not isinstance(key, str) or not key:
-        raise RequestInvalid(key_problem(key, limits))
-    text = stored_key(key)
+        raise RequestInvalid(find_key_error(key, limits))
+    text = to_stored_key(key)
     return lowest_format(lambda each: form.check_key(text, each), limits), text
 
 
@@ -61,24 +61,24 @@ def check_write(key: str, value: bytes, limits: EdgeConfigLimits, *, exists: boo
     """
     if isinstance(key, VerbatimKey):
         return
-    if not exists and (error := key_problem(key, limits)):
+    if not exists and (error := find_key_error(key, limits)):
         if error.startswith("bad key"):
-            escaped = escape_key(stored_key(key))
-            error += f" (if the key is intended: {escaped}, or VerbatimKey in Python)"
+            escaped_key = escape_key(to_stored_key(key))
+            error += f" (if the key is intended: {escaped_key}, or VerbatimKey in Python)"
         raise RequestInvalid(error)
     check(form.check_value, value, limits)
 
 
-def prefix_format(prefix: str, limits: EdgeConfigLimits) -> int:
+def format_for_prefix(prefix: str, limits: EdgeConfigLimits) -> int:
     """Validate a prefix and return its format.
 
     A prefix that no path can match gets format 2, so that an old node rejects it instead of
     reporting that there are no such keys.
     """
-    format_id = bound_format(prefix, limits)
+    format_id = format_for_bound(prefix, limits)
     return FORMAT_ANY_KEY if prefix[:1] == "/" or "//" in prefix else format_id
 
 
-def bound_format(bound: str, limits: EdgeConfigLimits) -> int:
+def format_for_bound(bound: str, limits: EdgeConfigLimits) -> int:
     """Validate the start or end of a range and return its format."""
     return lowest_format(lambda each: form.check_pattern(bound, each), limits)

@@ -27,19 +27,19 @@ from statemachines.edge_config.format import (
     JSON,
     EdgeConfigLimits,
 )
-from statemachines.edge_config.keys import key_problem, printable_key
+from statemachines.edge_config.keys import find_key_error, printable_key
 from statemachines.edge_config.lease_requests import LeaseEnded as LeaseEnded
 from statemachines.edge_config.request_formats import (
-    bound_format,
     check_write,
+    format_for_bound,
+    format_for_prefix,
     lowest_format,
-    prefix_format,
     resolve_key,
     unfiltered_query,
 )
 from statemachines.edge_config.types import (
     COMPARISONS,
-    FIELDS,
+    CONDITION_FIELDS,
     Condition,
     Delete,
     Get,
@@ -124,24 +124,24 @@ def transaction_command(
     Raises:
         RequestInvalid: A condition or operation is invalid, or a branch changes a key twice.
     """
-    packed = tuple(_condition_fields(condition) for condition in conditions)
-    branches = [tuple(map(_operation_fields, branch)) for branch in (then, otherwise)]
+    condition_fields = tuple(_encode_condition(condition) for condition in conditions)
+    branches = [tuple(map(_encode_operation, branch)) for branch in (then, otherwise)]
     try:
-        _check_transaction(packed, branches, limits)
+        _check_transaction(condition_fields, branches, limits)
         format_id = FORMAT
     except RequestInvalid:
-        _check_puts(then, [each.key for each in conditions if _needs_key(each)], limits)
+        _check_puts(then, [each.key for each in conditions if _requires_existing_key(each)], limits)
         _check_puts(otherwise, (), limits)
-        packed = _with_stored_keys(packed, 0, limits)
-        branches = [_with_stored_keys(branch, 1, limits) for branch in branches]
-        format_id = lowest_format(partial(_check_transaction, packed, branches), limits)
+        condition_fields = _resolve_keys(condition_fields, 0, limits)
+        branches = [_resolve_keys(branch, 1, limits) for branch in branches]
+        format_id = lowest_format(partial(_check_transaction, condition_fields, branches), limits)
     for put in (*then, *otherwise):
         if isinstance(put, Put) and put.content_type == JSON:
             try:
                 _check_json(put.value)
             except RequestInvalid as error:
                 raise RequestInvalid(f"{printable_key(put.key)}: {error}") from None
-    return request(format_id, form.TRANSACTION, packed, *branches)
+    return request(format_id, form.TRANSACTION, condition_fields, *branches)
 
 
 def compact_command(revision: int) -> bytes:
@@ -171,8 +171,8 @@ def import_parts(
         if entry.key in seen:
             raise RequestInvalid(f"duplicate key in the import: {printable_key(entry.key)}")
         seen.add(entry.key)
-        full = len(pending) == limits.operations_max
-        if pending and (full or size + len(entry.value) > IMPORT_BYTES_MAX):
+        is_full = len(pending) == limits.operations_max
+        if pending and (is_full or size + len(entry.value) > IMPORT_BYTES_MAX):
             yield pending
             pending, size = [], 0
         pending.append(entry)
@@ -250,9 +250,9 @@ def range_query(
     Raises:
         RequestInvalid: An argument is invalid.
     """
-    format_id = prefix_format(prefix, limits)
+    format_id = format_for_prefix(prefix, limits)
     for bound in (start, "" if stop is None else stop):
-        format_id = max(format_id, bound_format(bound, limits))
+        format_id = max(format_id, format_for_bound(bound, limits))
     if limit is None:
         limit = limits.answer_items_max
     check(form.check_count, limit, "the limit", 1)
@@ -298,16 +298,16 @@ def watch_query(
     if exact:
         format_id, pattern = resolve_key(pattern, limits)
     else:
-        format_id = prefix_format(pattern, limits)
+        format_id = format_for_prefix(pattern, limits)
     return _changes_query(format_id, form.WATCH, (pattern, exact), after, skip, any_key)
 
 
-def since_query(
+def changes_since_query(
     prefixes: Sequence[str], after: int, limits: EdgeConfigLimits = DEFAULT_LIMITS, *, skip: int = 0
 ) -> bytes:
     """Like ``watch_query`` with ``any_key``, for several prefixes. As a query, it does not wait."""
-    format_id = max((prefix_format(prefix, limits) for prefix in prefixes), default=FORMAT)
-    return _changes_query(format_id, form.SINCE, (tuple(prefixes),), after, skip, True)
+    format_id = max((format_for_prefix(prefix, limits) for prefix in prefixes), default=FORMAT)
+    return _changes_query(format_id, form.CHANGES_SINCE, (tuple(prefixes),), after, skip, True)
 
 
 def _changes_query(
@@ -333,31 +333,31 @@ def _prepare_write(
     ), key
 
 
-def _needs_key(condition: Condition) -> bool:
+def _requires_existing_key(condition: Condition) -> bool:
     """Return whether a condition is false if its key does not exist."""
-    absent = None if condition.field == "value" else 0
+    absent_value = None if condition.field == "value" else 0
     if condition.comparison == "==":
-        return condition.operand != absent
+        return condition.operand != absent_value
     return condition.comparison == ">" or (condition.comparison, condition.operand) == (
         "!=",
-        absent,
+        absent_value,
     )
 
 
 def _check_puts(
-    operations: Sequence[Operation], existing: Sequence[str], limits: EdgeConfigLimits
+    operations: Sequence[Operation], existing_keys: Sequence[str], limits: EdgeConfigLimits
 ) -> None:
     for put in operations:
         if isinstance(put, Put):
             try:
-                check_write(put.key, put.value, limits, exists=put.key in existing)
+                check_write(put.key, put.value, limits, exists=put.key in existing_keys)
             except RequestInvalid as error:
-                if key_problem(put.key, limits):
+                if find_key_error(put.key, limits):
                     raise
                 raise RequestInvalid(f"{put.key}: {error}") from None
 
 
-def _with_stored_keys(
+def _resolve_keys(
     items: tuple[Any, ...], key_index: int, limits: EdgeConfigLimits
 ) -> tuple[Any, ...]:
     return tuple(
@@ -369,12 +369,12 @@ def _with_stored_keys(
 def _check_transaction(
     conditions: tuple[Any, ...], branches: Sequence[tuple[Any, ...]], limits: EdgeConfigLimits
 ) -> None:
-    _check_each(form.check_conditions, conditions, 0, limits)
+    _check_items(form.check_conditions, conditions, 0, limits)
     for branch in branches:
-        _check_each(form.check_operations, branch, 1, limits)
+        _check_items(form.check_operations, branch, 1, limits)
 
 
-def _check_each(
+def _check_items(
     check: Callable[[tuple[Any, ...], EdgeConfigLimits], None],
     items: tuple[Any, ...],
     key_index: int,
@@ -409,10 +409,10 @@ def _check_json(value: bytes) -> None:
     try:
         _JSON_DECODER.decode(value.decode())
     except (ValueError, RecursionError):
-        raise RequestInvalid(f"the value is not JSON: {_json_error(value)}") from None
+        raise RequestInvalid(f"the value is not JSON: {_describe_json_error(value)}") from None
 
 
-def _json_error(value: bytes) -> str:
+def _describe_json_error(value: bytes) -> str:
     try:
         parse_json(value)
     except InputInvalid as error:
@@ -428,10 +428,12 @@ _JSON_DECODER = json.JSONDecoder(parse_constant=_reject_constant)
 """A shared decoder, because ``json.loads`` would create a new one for each value."""
 
 
-def _condition_fields(condition: Condition) -> tuple[object, ...]:
-    field = FIELDS.get(condition.field)
+def _encode_condition(condition: Condition) -> tuple[object, ...]:
+    field = CONDITION_FIELDS.get(condition.field)
     if field is None:
-        raise RequestInvalid(f"unknown field {condition.field!r}; use one of {', '.join(FIELDS)}")
+        raise RequestInvalid(
+            f"unknown field {condition.field!r}; use one of {', '.join(CONDITION_FIELDS)}"
+        )
     comparison = COMPARISONS.get(condition.comparison)
     if comparison is None:
         choices = " ".join(COMPARISONS)
@@ -439,7 +441,7 @@ def _condition_fields(condition: Condition) -> tuple[object, ...]:
     return condition.key, field, comparison, condition.operand
 
 
-def _operation_fields(operation: Operation) -> tuple[object, ...]:
+def _encode_operation(operation: Operation) -> tuple[object, ...]:
     match operation:
         case Put():
             lease = (operation.lease,) if operation.lease else ()

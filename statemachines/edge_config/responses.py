@@ -42,8 +42,8 @@ from statemachines.edge_config.types import (
     WatchBatch,
 )
 
-_MACHINE = "the configuration store"
-_ARRAY_OF_FOUR = b"\x94"
+_MACHINE_LABEL = "the configuration store"
+_FOUR_ITEM_ARRAY_HEADER = b"\x94"
 _OLD_NODE_ERROR = f"malformed: unknown format; this node knows format {FORMAT}"
 
 
@@ -52,41 +52,41 @@ _OLD_NODE_ERROR = f"malformed: unknown format; this node knows format {FORMAT}"
 
 def decode_put(data: bytes, slot: int = 0) -> PutResult:
     """Decode the response to ``put_command``."""
-    (revision,) = response_fields(data, 1, FORMAT, _MACHINE)
+    (revision,) = response_fields(data, 1, FORMAT, _MACHINE_LABEL)
     return PutResult(revision, slot)
 
 
 def decode_delete(data: bytes, slot: int = 0) -> DeleteResult:
     """Decode the response to ``delete_command``."""
-    revision, deleted = _fields(data, 2)
+    revision, deleted = _decode_fields(data, 2)
     return DeleteResult(revision, deleted, slot)
 
 
 def decode_compare_and_set(data: bytes, slot: int = 0) -> CompareAndSetResult:
     """Decode the response to ``compare_and_set_command``."""
-    succeeded, revision, item = _fields(data, 3)
-    return CompareAndSetResult(succeeded, revision, _key_value(item), slot)
+    succeeded, revision, item = _decode_fields(data, 3)
+    return CompareAndSetResult(succeeded, revision, _decode_key_value(item), slot)
 
 
 def decode_transaction(data: bytes, slot: int = 0) -> TransactionResult:
     """Decode the response to ``transaction_command``."""
-    succeeded, revision, results = _fields(data, 3)
+    succeeded, revision, results = _decode_fields(data, 3)
     items = tuple(
-        item if type(item) is bool else _key_value(item) for item in response_list(results)
+        item if type(item) is bool else _decode_key_value(item) for item in response_list(results)
     )
     return TransactionResult(succeeded, revision, items, slot)
 
 
 def decode_retention(data: bytes, slot: int = 0) -> RetentionResult:
     """Decode the response to ``compact_command`` or ``retain_command``."""
-    (oldest,) = _fields(data, 1)
+    (oldest,) = _decode_fields(data, 1)
     return RetentionResult(oldest, slot)
 
 
 def decode_get(data: bytes, slot: int = 0, age: float | None = None) -> GetResult:
     """Decode the response to ``get_query``."""
-    revision, item = _fields(data, 2)
-    return GetResult(_key_value(item), revision, slot, age)
+    revision, item = _decode_fields(data, 2)
+    return GetResult(_decode_key_value(item), revision, slot, age)
 
 
 def decode_value(data: bytes) -> tuple[int, bytes | None, str, int]:
@@ -96,7 +96,7 @@ def decode_value(data: bytes) -> tuple[int, bytes | None, str, int]:
         The revision of the read, the value (None if absent), its content type, and the revision of
             its last modification (0 if absent).
     """
-    revision, item = response_fields(data, 2, FORMAT, _MACHINE)
+    revision, item = response_fields(data, 2, FORMAT, _MACHINE_LABEL)
     if item is None:
         return revision, None, "", 0
     _, value, content_type, _, mod_revision, _, _ = response_row(item, 7)
@@ -105,7 +105,7 @@ def decode_value(data: bytes) -> tuple[int, bytes | None, str, int]:
 
 def decode_page(data: bytes, slot: int = 0, age: float | None = None) -> Page:
     """Decode the response to ``range_query``."""
-    revision, items, next_key = _fields(data, 3)
+    revision, items, next_key = _decode_fields(data, 3)
     return Page(
         tuple(KeyValue(*response_row(item, 7)) for item in response_list(items)),
         revision,
@@ -117,27 +117,27 @@ def decode_page(data: bytes, slot: int = 0, age: float | None = None) -> Page:
 
 def decode_summary_page(data: bytes, slot: int = 0, age: float | None = None) -> SummaryPage:
     """Decode the response to ``range_query`` with ``keys_only``."""
-    revision, items, next_key = _fields(data, 3)
+    revision, items, next_key = _decode_fields(data, 3)
     summaries = tuple(KeySummary(*response_row(item, 7)) for item in response_list(items))
     return SummaryPage(summaries, revision, next_key, slot, age)
 
 
 def decode_history(data: bytes, slot: int = 0) -> HistoryPage:
     """Decode the response to ``history_query``."""
-    revision, items, next_after = _fields(data, 3)
-    return HistoryPage(tuple(map(_event, response_list(items))), revision, next_after, slot)
+    revision, items, next_after = _decode_fields(data, 3)
+    return HistoryPage(tuple(map(_decode_event, response_list(items))), revision, next_after, slot)
 
 
 def decode_stats(data: bytes, slot: int = 0) -> Stats:
     """Decode the response to ``stats_query``."""
-    revision, oldest, keys, versions, keep = _fields(data, 5)
-    return Stats(revision, oldest, keys, versions, keep, slot)
+    revision, oldest, keys, versions, keep_revisions = _decode_fields(data, 5)
+    return Stats(revision, oldest, keys, versions, keep_revisions, slot)
 
 
 def decode_watch(data: bytes, slot: int = 0) -> WatchBatch:
     """Decode a response to ``watch_query`` that has only whole revisions."""
-    revision, items = _fields(data, 2)
-    return WatchBatch(tuple(map(_event, response_list(items))), revision, slot)
+    revision, items = _decode_fields(data, 2)
+    return WatchBatch(tuple(map(_decode_event, response_list(items))), revision, slot)
 
 
 def decode_watch_part(data: bytes, slot: int = 0) -> tuple[WatchBatch, int]:
@@ -147,10 +147,10 @@ def decode_watch_part(data: bytes, slot: int = 0) -> tuple[WatchBatch, int]:
         The events, and the ``skip`` with which to request the rest of the revision after the
             batch's ``revision``. It is 0 if the batch has only whole revisions.
     """
-    if data[:1] != _ARRAY_OF_FOUR:
+    if data[:1] != _FOUR_ITEM_ARRAY_HEADER:
         return decode_watch(data, slot), 0
-    revision, items, skip = _fields(data, 3)
-    return WatchBatch(tuple(map(_event, response_list(items))), revision, slot), skip
+    revision, items, skip = _decode_fields(data, 3)
+    return WatchBatch(tuple(map(_decode_event, response_list(items))), revision, slot), skip
 
 
 def decode_failure(failure: CommandFailed) -> CommandFailed:
@@ -158,7 +158,7 @@ def decode_failure(failure: CommandFailed) -> CommandFailed:
     text = str(failure)
     if text == _OLD_NODE_ERROR:
         return KeysUnavailable()
-    parsed = form.parse_compacted(text)
+    parsed = form.parse_compacted_error(text)
     if parsed is not None:
         return RevisionCompacted(*parsed)
     parsed = form.parse_future_revision(text)
@@ -167,15 +167,15 @@ def decode_failure(failure: CommandFailed) -> CommandFailed:
     return decode_lease_failure(text) or failure
 
 
-def _fields(data: bytes, count: int) -> tuple[Any, ...]:
-    return response_fields(data, count, FORMAT, _MACHINE)
+def _decode_fields(data: bytes, count: int) -> tuple[Any, ...]:
+    return response_fields(data, count, FORMAT, _MACHINE_LABEL)
 
 
-def _key_value(item: object) -> KeyValue | None:
+def _decode_key_value(item: object) -> KeyValue | None:
     return None if item is None else KeyValue(*response_row(item, 7))
 
 
-def _event(item: object) -> Event:
+def _decode_event(item: object) -> Event:
     key, value, content_type, created, revision, version, time = response_row(item, 7)
     kind: Literal["put", "delete"] = "delete" if value is None else "put"
     return Event(kind, key, value, content_type, revision, created, version, time)

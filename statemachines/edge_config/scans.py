@@ -17,13 +17,13 @@ from statemachines.edge_config.format import (
 from statemachines.edge_config.mvcc import KEY, MvccStore, Version
 from statemachines.edge_config.paging import ResponseBudget, is_too_large, version_size
 
-ITEM_FIELDS: Final = {FORMAT: 7, FORMAT_ANY_KEY: 7, FORMAT_WITH_LEASES: 8}
+ITEM_FIELD_COUNTS: Final = {FORMAT: 7, FORMAT_ANY_KEY: 7, FORMAT_WITH_LEASES: 8}
 """The greatest number of fields in an item, by the format of the request."""
 
 
 def to_item(version: Fields | None, format_id: int = FORMAT) -> Fields | None:
     """Return a version as an item of a response to a request in the format ``format_id``."""
-    return version and version[: ITEM_FIELDS[format_id]]
+    return version and version[: ITEM_FIELD_COUNTS[format_id]]
 
 
 def summary_fields(version: Version) -> Fields:
@@ -34,7 +34,7 @@ def summary_fields(version: Version) -> Fields:
 
 def is_hidden(store: MvccStore, key: str, limits: EdgeConfigLimits) -> bool:
     """Return whether format 1 hides a key."""
-    return key in store.non_paths and not form.is_path(key, limits)
+    return key in store.non_path_keys and not form.is_path(key, limits)
 
 
 def scan_keys(
@@ -42,27 +42,27 @@ def scan_keys(
 ) -> tuple[list[Fields | None], str | None]:
     """Return the items and the next key for a validated RANGE query."""
     format_id, _, prefix, start, stop, limit, _, keys_only = fields
-    non_paths = store.non_paths
+    non_path_keys = store.non_path_keys
     budget = ResponseBudget(limits, limit)
     items: list[Fields | None] = []
-    fields_count = ITEM_FIELDS[format_id]
+    field_count = ITEM_FIELD_COUNTS[format_id]
     for key in store.scan(max(start, prefix)):
         if not key.startswith(prefix) or (stop is not None and key >= stop):
             break
-        if for_edge and prefix == form.SCHEMAS and not form.in_scope(key, (prefix,)):
+        if for_edge and prefix == form.SCHEMAS_KEY and not form.in_scope(key, (prefix,)):
             continue
         version = store.version_at(key, revision)
         key_size = 0  # the item limit already bounds a page of paths
-        if key in non_paths:
+        if key in non_path_keys:
             key_size = len(key)
             if format_id == FORMAT and is_hidden(store, key, limits):
                 version = None
         size = None if version is None else key_size if keys_only else version_size(version)
         if not budget.reserve(size):
-            is_valid = format_id != FORMAT or key not in non_paths
+            is_valid = format_id != FORMAT or key not in non_path_keys
             return items, key if is_valid else form.resume_bound(key, limits)
         if version is not None:
-            items.append(summary_fields(version) if keys_only else version[:fields_count])
+            items.append(summary_fields(version) if keys_only else version[:field_count])
     return items, None
 
 
@@ -89,15 +89,15 @@ def scan_changes(
         return end, []
     # For the same reason, stop at the last matching change if that is cheap to find.
     patterns = (pattern,) if type(pattern) is str else pattern
-    last = max([0, *[store.last_change(each, exact, end - first) for each in patterns]])
+    last = max([0, *[store.last_change_revision(each, exact, end - first) for each in patterns]])
     budget = ResponseBudget(limits, limits.answer_items_max)
-    is_since = fields[1] == form.SINCE
-    (skip,) = fields[4 if is_since else 5 :] or (0,)
+    is_edge_query = fields[1] == form.CHANGES_SINCE
+    (skip,) = fields[4 if is_edge_query else 5 :] or (0,)
     events: list[Fields | None] = []
     through = first - 1
     for revision in range(first, last + 1):
         matches = _matching_changes(store, limits, fields[0], pattern, exact, revision)
-        if matches[1:] and not events and (skip or is_too_large(matches, for_edge=is_since)):
+        if matches[1:] and not events and (skip or is_too_large(matches, for_edge=is_edge_query)):
             if fields[0] == FORMAT:
                 raise form.compacted_error(revision - 1, revision)
             part = list(takewhile(lambda each: budget.reserve(version_size(each)), matches[skip:]))
@@ -121,16 +121,16 @@ def _matching_changes(
     """Return the items of one revision that match a pattern, in the format ``format_id``."""
     if exact:
         assert isinstance(pattern, str)
-        change = store.change_at(revision, pattern)
+        change = store.find_change(revision, pattern)
         matches = [] if change is None else [change[0]]
     else:
         matches = [new for new, _ in store.log[revision] if new[KEY].startswith(pattern)]
-        if matches and not isinstance(pattern, str) and form.SCHEMAS in pattern:
+        if matches and not isinstance(pattern, str) and form.SCHEMAS_KEY in pattern:
             matches = [new for new in matches if form.in_scope(new[KEY], pattern)]
     if not matches:
         return matches
-    if format_id == FORMAT and store.non_paths:
+    if format_id == FORMAT and store.non_path_keys:
         matches = [new for new in matches if not is_hidden(store, new[KEY], limits)]
     # Clients expect one change per key and revision, so a deletion replaces an earlier write.
-    net = {new[KEY]: new[: ITEM_FIELDS[format_id]] for new in matches}
-    return cast(list[Version], list(net.values()))
+    items_by_key = {new[KEY]: new[: ITEM_FIELD_COUNTS[format_id]] for new in matches}
+    return cast(list[Version], list(items_by_key.values()))

@@ -93,7 +93,7 @@ class Get:
 Operation = Put | Delete | Get
 
 
-FIELDS = {
+CONDITION_FIELDS = {
     "value": form.VALUE,
     "revision": form.REVISION,
     "created": form.CREATED,

@@ -16,26 +16,26 @@ SHARED_PREFIX = "shared-"
 """In shared mode, the last segment of a waiter's key starts with this string."""
 
 
-def queue_of(key: str) -> tuple[str, bool]:
+def parse_queue_key(key: str) -> tuple[str, bool]:
     """Return the prefix of a key's queue, and whether the key is a waiter in shared mode."""
     parent, slash, name = key.rpartition("/")
     return parent + slash, name.startswith(SHARED_PREFIX)
 
 
-class WaitQueues:
+class WaitQueueIndex:
     """The existing keys that contain ``QUEUE_MARKER``, by queue, mode and creation revision."""
 
     def __init__(self) -> None:
         self._queues: dict[tuple[str, bool], KeyIndex[tuple[int, str]]] = {}
 
-    def add(self, key: str, created: int) -> None:
-        """Add a key that was created at revision ``created``."""
-        self._queues.setdefault(queue_of(key), KeyIndex()).add((created, key))
+    def add(self, key: str, create_revision: int) -> None:
+        """Add a key that was created at revision ``create_revision``."""
+        self._queues.setdefault(parse_queue_key(key), KeyIndex()).add((create_revision, key))
 
-    def remove(self, key: str, created: int) -> None:
+    def remove(self, key: str, create_revision: int) -> None:
         """Remove a key that was added with the same arguments."""
-        queue = self._queues[name := queue_of(key)]
-        queue.remove((created, key))
+        queue = self._queues[name := parse_queue_key(key)]
+        queue.remove((create_revision, key))
         if not queue:
             del self._queues[name]
 
@@ -43,16 +43,16 @@ class WaitQueues:
         """Return the number of keys in a queue."""
         return sum(len(self._queues.get((prefix, shared), ())) for shared in (False, True))
 
-    def position(self, key: str, created: int) -> tuple[int, str | None]:
+    def position(self, key: str, create_revision: int) -> tuple[int, str | None]:
         """Return the number of older keys that block ``key``, and the newest of them.
 
         Shared waiters do not block each other.
         """
-        prefix, shared = queue_of(key)
-        count, nearest = 0, []
+        prefix, shared = parse_queue_key(key)
+        count, predecessors = 0, []
         for mode in (False,) if shared else (False, True):
             if queue := self._queues.get((prefix, mode)):
-                older, newest = queue.rank_and_predecessor((created, ""))
-                count += older
-                nearest += [] if newest is None else [newest]
-        return count, max(nearest)[1] if nearest else None
+                older_count, predecessor = queue.rank_and_predecessor((create_revision, ""))
+                count += older_count
+                predecessors += [] if predecessor is None else [predecessor]
+        return count, max(predecessors)[1] if predecessors else None

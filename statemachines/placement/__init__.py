@@ -37,7 +37,7 @@ POLICIES: Final = (BALANCED, COST, LATENCY, ENERGY)
 Kind = Literal["cloud", "edge", "any"]
 Policy = Literal["balanced", "cost", "latency", "energy"]
 
-_PICO: Final = UNIT * UNIT
+_UNIT_SQUARED: Final = UNIT * UNIT
 _REASONS_MAX: Final = 3
 """The maximum number of nodes that a rejection message lists, to keep the message short."""
 
@@ -198,10 +198,10 @@ def terms(job: Job, node: Node, holder: Node | None) -> Terms:
         holder: The node that holds the task's input, if it is registered. The input then crosses
             both nodes' links.
     """
-    return Terms(*_terms(job, node, holder))
+    return Terms(*_estimate_costs(job, node, holder))
 
 
-def _terms(job: Job, node: Node, holder: Node | None) -> tuple[int, int, int, int, int]:
+def _estimate_costs(job: Job, node: Node, holder: Node | None) -> tuple[int, int, int, int, int]:
     size, demand, capacity, speed = job.size, job.demand, node.capacity, node.speed
     compute = -(-size * UNIT // speed)
     load = node.placed
@@ -227,8 +227,8 @@ def _terms(job: Job, node: Node, holder: Node | None) -> tuple[int, int, int, in
     energy = 0
     square, slope, _ = node.curve
     if square or slope:
-        energy = -(-(square * (2 * load + demand) + slope * UNIT) * usage // (_PICO * UNIT))
-    return wait, delay, compute, -(-node.price * usage // _PICO), energy
+        energy = -(-(square * (2 * load + demand) + slope * UNIT) * usage // (_UNIT_SQUARED * UNIT))
+    return wait, delay, compute, -(-node.price * usage // _UNIT_SQUARED), energy
 
 
 Rank = tuple[bool, bool, int, int, str]
@@ -282,14 +282,14 @@ def candidate(
     job: Job, node: Node, holder: Node | None, now: int, weights: Weights = EQUAL_WEIGHTS
 ) -> Candidate:
     """Evaluate a node that accepts tasks and can run this one. See ``terms`` for the arguments."""
-    estimate = _terms(job, node, holder)
+    estimate = _estimate_costs(job, node, holder)
     finish = now + estimate[0] + estimate[1] + estimate[2]
-    cost, preferred = _score(job, node, estimate, weights)
-    rank = _rank(job, node, cost, preferred, finish)
+    cost, preferred = _policy_cost(job, node, estimate, weights)
+    rank = _rank_key(job, node, cost, preferred, finish)
     return Candidate(node.id, Terms(*estimate), cost, finish, rank[0], preferred, rank)
 
 
-def _score(
+def _policy_cost(
     job: Job, node: Node, estimate: tuple[int, int, int, int, int], weights: Weights
 ) -> tuple[int, bool]:
     """Return the cost under the task's policy, and whether the node is preferred."""
@@ -309,7 +309,7 @@ def _score(
             assert_never(job.policy)
 
 
-def _rank(job: Job, node: Node, cost: int, preferred: bool, finish: int) -> Rank:
+def _rank_key(job: Job, node: Node, cost: int, preferred: bool, finish: int) -> Rank:
     if 0 < job.deadline < finish:
         return True, False, finish, 0, node.id
     policy = job.policy
@@ -344,10 +344,10 @@ def place_one(
     best: Rank | None = None
     for node in nodes.values():
         if not node.closed and not obstacle(job, node):
-            estimate = _terms(job, node, holder)
+            estimate = _estimate_costs(job, node, holder)
             finish = now + estimate[0] + estimate[1] + estimate[2]
-            cost, preferred = _score(job, node, estimate, weights)
-            rank = _rank(job, node, cost, preferred, finish)
+            cost, preferred = _policy_cost(job, node, estimate, weights)
+            rank = _rank_key(job, node, cost, preferred, finish)
             if best is None or rank < best:
                 best = rank
     return None if best is None else best[-1]
@@ -389,12 +389,15 @@ def impossible(job: Job, nodes: Mapping[str, Node]) -> str:
     if not reasons:
         return ""
     summary = "; ".join(reasons[:_REASONS_MAX])
-    omitted = len(reasons) - _REASONS_MAX
-    return f"no node could run it: {summary}{f'; and {omitted} more' if omitted > 0 else ''}"
+    omitted_count = len(reasons) - _REASONS_MAX
+    return (
+        "no node could run it:"
+        f" {summary}{f'; and {omitted_count} more' if omitted_count > 0 else ''}"
+    )
 
 
 def decimal(number: int) -> str:
     """Format micro-units as a decimal number. For example, 1500000 becomes "1.5"."""
     sign = "-" if number < 0 else ""
-    whole, rest = divmod(abs(number), UNIT)
-    return f"{sign}{whole}.{rest:06}".rstrip("0").rstrip(".")
+    integer_part, rest = divmod(abs(number), UNIT)
+    return f"{sign}{integer_part}.{rest:06}".rstrip("0").rstrip(".")

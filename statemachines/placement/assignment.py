@@ -53,13 +53,13 @@ def weighted_costs(
     sizes: Sequence[int], nodes: Sequence[UnitCosts], weights: Weights = EQUAL_WEIGHTS
 ) -> list[list[int]]:
     """Return the weighted cost of each task size on each node, in micro-units, rounded up."""
-    per_unit = [
+    unit_costs = [
         weights.time_weight * node.compute
         + weights.delay_weight * node.transfer
         + weights.price_weight * node.price
         for node in nodes
     ]
-    return [[-(-size * cost // (UNIT * UNIT)) for cost in per_unit] for size in sizes]
+    return [[-(-size * cost // (UNIT * UNIT)) for cost in unit_costs] for size in sizes]
 
 
 def assign(
@@ -81,20 +81,20 @@ def assign(
     """
     if any(demand < 1 for demand in demands):
         raise ValueError("a task demands nothing")
-    search = _Search(costs, demands, capacities, steps_max)
-    if search.is_flow():
+    search = _AssignmentSolver(costs, demands, capacities, steps_max)
+    if search.can_solve_as_flow():
         search.solve_flow()
         return search.result(exact=True)
     if start is None:
         search.place_by_regret()
     else:
-        search.start_from(start)
-    search.improve()
+        search.set_initial_assignment(start)
+    search.run_local_search()
     exact = len(costs) <= EXACT_TASKS_MAX and search.branch_and_bound()
     return search.result(exact=exact)
 
 
-class _Search:
+class _AssignmentSolver:
     """One problem instance and the best solution found so far.
 
     Unassigned tasks go to an extra last node, which has unlimited capacity and costs more than any
@@ -108,8 +108,8 @@ class _Search:
         capacities: Sequence[int],
         steps_max: int,
     ) -> None:
-        allowed = [[cost for cost in row if cost is not None] for row in costs]
-        self._unassigned_cost = 1 + sum(max(row, default=0) for row in allowed)
+        allowed_costs = [[cost for cost in row if cost is not None] for row in costs]
+        self._unassigned_cost = 1 + sum(max(row, default=0) for row in allowed_costs)
         forbidden_cost = self._unassigned_cost * (len(costs) + 1)
         self._costs = [
             [*(forbidden_cost if cost is None else cost for cost in row), self._unassigned_cost]
@@ -118,23 +118,23 @@ class _Search:
         self._forbidden_cost = forbidden_cost
         self._demands = demands
         self._free_capacity = [*capacities, sum(demands)]
-        self._steps = steps_max
-        self._choice = [len(capacities)] * len(costs)
+        self._steps_left = steps_max
+        self._node_by_task = [len(capacities)] * len(costs)
 
     def result(self, *, exact: bool) -> Assignment:
-        unassigned = len(self._free_capacity) - 1
-        choice = tuple(None if node == unassigned else node for node in self._choice)
+        unassigned_index = len(self._free_capacity) - 1
+        choice = tuple(None if node == unassigned_index else node for node in self._node_by_task)
         total = sum(
             row[node]
-            for row, node in zip(self._costs, self._choice, strict=True)
-            if node != unassigned
+            for row, node in zip(self._costs, self._node_by_task, strict=True)
+            if node != unassigned_index
         )
         return Assignment(choice, total, exact)
 
-    def is_flow(self) -> bool:
+    def can_solve_as_flow(self) -> bool:
         """Return whether all demands are equal and the flow algorithm fits the step limit."""
-        tasks, nodes = len(self._choice), len(self._free_capacity)
-        return len(set(self._demands)) <= 1 and tasks * (2 * nodes**2 + tasks) <= self._steps
+        tasks, nodes = len(self._node_by_task), len(self._free_capacity)
+        return len(set(self._demands)) <= 1 and tasks * (2 * nodes**2 + tasks) <= self._steps_left
 
     def solve_flow(self) -> None:
         """Solve as a minimum-cost flow, by successive shortest paths.
@@ -144,7 +144,7 @@ class _Search:
         arc's length is the cheapest move of a task between two nodes. After each step, the tasks
         placed so far have the minimum total cost.
         """
-        count, nodes = len(self._choice), len(self._free_capacity)
+        count, nodes = len(self._node_by_task), len(self._free_capacity)
         # Append each choice to the cost as a low-order digit, to break ties lexicographically.
         rows = [
             [
@@ -153,7 +153,7 @@ class _Search:
             ]
             for task, row in enumerate(self._costs)
         ]
-        assigned: list[list[int]] = [[] for _ in self._free_capacity]
+        tasks_by_node: list[list[int]] = [[] for _ in self._free_capacity]
         moves: list[list[tuple[int, int]]] = [[] for _ in self._free_capacity]
         for task in range(count):
             demand = self._demands[task]
@@ -164,30 +164,31 @@ class _Search:
                 if self._free_capacity[node] >= demand
             )
             self._free_capacity[node] -= demand
-            touched = [node]
+            changed_nodes = [node]
             while (previous := predecessors[node]) is not None:
-                moved = moves[previous][node][1]
-                assigned[previous].remove(moved)
-                assigned[node].append(moved)
+                moved_task = moves[previous][node][1]
+                tasks_by_node[previous].remove(moved_task)
+                tasks_by_node[node].append(moved_task)
                 node = previous
-                touched.append(node)
-            assigned[node].append(task)
-            for node in touched:
+                changed_nodes.append(node)
+            tasks_by_node[node].append(task)
+            for node in changed_nodes:
                 moves[node] = [
                     min(
-                        (rows[other][target] - rows[other][node], other) for other in assigned[node]
+                        (rows[other][target] - rows[other][node], other)
+                        for other in tasks_by_node[node]
                     )
                     for target in range(nodes)
                 ]
-        for node, tasks in enumerate(assigned):
+        for node, tasks in enumerate(tasks_by_node):
             for task in tasks:
-                self._choice[task] = node
+                self._node_by_task[task] = node
 
-    def start_from(self, start: Sequence[int | None]) -> None:
+    def set_initial_assignment(self, start: Sequence[int | None]) -> None:
         """Start from a known assignment."""
         for task, node in enumerate(start):
             if node is not None:
-                self._choice[task] = node
+                self._node_by_task[task] = node
                 self._free_capacity[node] -= self._demands[task]
 
     def place_by_regret(self) -> None:
@@ -207,23 +208,23 @@ class _Search:
                 for index, cost in enumerate(row)
                 if self._free_capacity[index] >= demand and cost < self._forbidden_cost
             )
-            self._choice[task] = node
+            self._node_by_task[task] = node
             self._free_capacity[node] -= demand
 
-    def improve(self) -> None:
+    def run_local_search(self) -> None:
         """Local search: move one task or swap two, while the cost falls and steps remain."""
-        tasks = range(len(self._choice))
+        tasks = range(len(self._node_by_task))
         improved = True
-        while improved and self._steps > 0:
+        while improved and self._steps_left > 0:
             improved = False
             for task in tasks:
-                if self._steps <= 0:
+                if self._steps_left <= 0:
                     break
-                self._steps -= len(self._free_capacity) + len(tasks) - task
-                improved = self._move(task) or self._exchange(task) or improved
+                self._steps_left -= len(self._free_capacity) + len(tasks) - task
+                improved = self._try_move(task) or self._try_swap(task) or improved
 
-    def _move(self, task: int) -> bool:
-        row, demand, source = self._costs[task], self._demands[task], self._choice[task]
+    def _try_move(self, task: int) -> bool:
+        row, demand, source = self._costs[task], self._demands[task], self._node_by_task[task]
         cost, target = min(
             (cost, node)
             for node, cost in enumerate(row)
@@ -233,13 +234,13 @@ class _Search:
             return False
         self._free_capacity[source] += demand
         self._free_capacity[target] -= demand
-        self._choice[task] = target
+        self._node_by_task[task] = target
         return True
 
-    def _exchange(self, task: int) -> bool:
+    def _try_swap(self, task: int) -> bool:
         row, demand = self._costs[task], self._demands[task]
-        for other in range(task + 1, len(self._choice)):
-            source, target = self._choice[task], self._choice[other]
+        for other in range(task + 1, len(self._node_by_task)):
+            source, target = self._node_by_task[task], self._node_by_task[other]
             other_row = self._costs[other]
             if row[target] + other_row[source] >= row[source] + other_row[target]:
                 continue
@@ -248,7 +249,7 @@ class _Search:
             if -self._free_capacity[source] <= delta <= self._free_capacity[target]:
                 self._free_capacity[source] += delta
                 self._free_capacity[target] -= delta
-                self._choice[task], self._choice[other] = target, source
+                self._node_by_task[task], self._node_by_task[other] = target, source
                 return True
         return False
 
@@ -264,8 +265,8 @@ class _Search:
         lower_bounds = [0] * (count + 1)
         for task in reversed(range(count)):
             lower_bounds[task] = lower_bounds[task + 1] + min(rows[task])
-        best = 1 + sum(row[node] for row, node in zip(rows, self._choice, strict=True))
-        self._free_capacity = _total_capacity(self._free_capacity, self._choice, demands)
+        best = 1 + sum(row[node] for row, node in zip(rows, self._node_by_task, strict=True))
+        self._free_capacity = _total_capacity(self._free_capacity, self._node_by_task, demands)
         path: list[int] = []
         path_costs = [0]
         node = 0
@@ -273,15 +274,15 @@ class _Search:
             task = len(path)
             if task == count:
                 best = path_costs[-1]
-                self._choice = path.copy()
+                self._node_by_task = path.copy()
             elif node < len(self._free_capacity):
-                self._steps -= 1
+                self._steps_left -= 1
                 cost = path_costs[-1] + rows[task][node]
                 if (
                     self._free_capacity[node] >= demands[task]
                     and cost + lower_bounds[task + 1] < best
                 ):
-                    if self._steps <= 0:
+                    if self._steps_left <= 0:
                         return False
                     path.append(node)
                     path_costs.append(cost)
@@ -315,13 +316,13 @@ def _shortest_paths(
     predecessors: list[int | None] = [None] * len(start)
     frontier = list(range(len(start)))
     while frontier:
-        reached = []
+        next_frontier = []
         for node in frontier:
             length = lengths[node]
             for target, (cost, _) in enumerate(moves[node]):
                 if length + cost < lengths[target]:
                     lengths[target] = length + cost
                     predecessors[target] = node
-                    reached.append(target)
-        frontier = reached
+                    next_frontier.append(target)
+        frontier = next_frontier
     return lengths, predecessors

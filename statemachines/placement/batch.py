@@ -38,11 +38,11 @@ _ASSIGN_STEPS_MAX: Final = 4_000
 # Costs are in units of 1e-15. These penalties exceed any real cost. In increasing order, they mark
 # nodes that the policy does not prefer, that would miss the deadline, and that cannot run the task.
 _COST_SCALE: Final = 10**9
-_NOT_PREFERRED: Final = 1 << 300
-_LATE: Final = 1 << 310
-_INFEASIBLE: Final = 1 << 320
+_NOT_PREFERRED_PENALTY: Final = 1 << 300
+_LATE_PENALTY: Final = 1 << 310
+_INFEASIBLE_COST: Final = 1 << 320
 
-_DURATION: Final = "duration"
+_DURATION_POLICY: Final = "duration"
 """A pseudo-policy whose cost is the task's duration. It is used for deadline checks."""
 
 
@@ -63,63 +63,66 @@ def place_many(
     Returns:
         For each task, an open node that can run it, or None if there is none.
     """
-    plan = _Plan(nodes, now, weights)
+    plan = _PlacementPlan(nodes, now, weights)
     choice: list[int | None] = []
     greedy_costs = []
     for job in jobs:
-        index, cost = plan.best(job)
+        index, cost = plan.choose_node(job)
         plan.add_load(job, index)
         choice.append(index)
         greedy_costs.append(cost)
     if len(jobs) * len(nodes) <= _ASSIGN_CELLS_MAX:
-        _optimize(plan, jobs, choice, greedy_costs)
+        _optimize_assignment(plan, jobs, choice, greedy_costs)
     return [None if index is None else plan.ids[index] for index in choice]
 
 
-def _optimize(
-    plan: _Plan, jobs: Sequence[Job], choice: list[int | None], greedy_costs: Sequence[int]
+def _optimize_assignment(
+    plan: _PlacementPlan, jobs: Sequence[Job], choice: list[int | None], greedy_costs: Sequence[int]
 ) -> None:
     """Replace ``choice`` with an assignment in which no task queues, unless that costs more."""
     has_queuing = plan.is_overloaded(choice)
     # Energy cost depends on the other tasks on a node, so a cost matrix cannot express it.
-    movable = [number for number, job in enumerate(jobs) if job.policy != ENERGY]
-    for number in movable:
+    movable_jobs = [number for number, job in enumerate(jobs) if job.policy != ENERGY]
+    for number in movable_jobs:
         plan.add_load(jobs[number], choice[number], -1)
-    feasible = []
+    feasible_jobs = []
     costs = []
-    for number in movable:
+    for number in movable_jobs:
         job = jobs[number]
-        row = [cost if cost < _LATE else None for cost in plan.penalize_late(job, plan.row(job))]
+        row = [
+            cost if cost < _LATE_PENALTY else None
+            for cost in plan.add_late_penalty(job, plan.row(job))
+        ]
         if any(cost is not None for cost in row):
-            feasible.append(number)
+            feasible_jobs.append(number)
             costs.append(row)
         else:
             plan.add_load(job, choice[number])
-    demands = [jobs[number].demand for number in feasible]
-    start = None if has_queuing else [choice[number] for number in feasible]
+    demands = [jobs[number].demand for number in feasible_jobs]
+    start = None if has_queuing else [choice[number] for number in feasible_jobs]
     assignment = assign(costs, demands, plan.free, _ASSIGN_STEPS_MAX, start)
     if None not in assignment.choice and assignment.total <= sum(
-        greedy_costs[number] for number in feasible
+        greedy_costs[number] for number in feasible_jobs
     ):
-        for number, index in zip(feasible, assignment.choice, strict=True):
+        for number, index in zip(feasible_jobs, assignment.choice, strict=True):
             choice[number] = index
 
 
-class _Curves(NamedTuple):
+class _EnergyCurves(NamedTuple):
     """The energy per unit of size on each node, for tasks of one demand.
 
     Attributes:
-        empty: The energy extrapolated to zero free capacity.
-        per_free: The energy saved per unit of free capacity.
-        full: The energy, plus a penalty, if the task does not fit now.
+        intercept: The energy extrapolated to zero free capacity.
+        saving_per_unit: The energy saved per unit of free capacity.
+        overload_cost: The energy, plus a penalty, if the task does not fit now.
     """
 
-    empty: list[int]
-    per_free: list[int]
-    full: list[int]
+    intercept: list[int]
+    saving_per_unit: list[int]
+    overload_cost: list[int]
 
 
-class _Plan:
+class _PlacementPlan:
     """The open nodes and their planned load, as parallel lists sorted by node ID.
 
     If a node reports more load than its placed tasks explain, the excess is treated as constant
@@ -132,41 +135,43 @@ class _Plan:
         self._weights = weights
         self._nodes = [nodes[id_] for id_ in sorted(nodes) if not nodes[id_].closed]
         self.ids = [node.id for node in self._nodes]
-        self._free: list[int] = []
+        self._free_capacity: list[int] = []
         self._backlog: list[int] = []
         for node in self._nodes:
             external_load = max(0, node.reported - node.placed)
-            self._free.append(node.capacity - node.placed - external_load)
+            self._free_capacity.append(node.capacity - node.placed - external_load)
             self._backlog.append(node.backlog + external_load)
         # Each node's queuing time when it is full: first unweighted, then weighted for the
         # ``balanced`` policy.
-        self._queue = [self._queue_time(index) for index in range(len(self._nodes))]
-        self._weighted_queue = [self._weigh(wait) for wait in self._queue]
+        self._queue_times = [self._queue_time(index) for index in range(len(self._nodes))]
+        self._weighted_queue_times = [self._apply_time_weight(wait) for wait in self._queue_times]
         self._capacity_min = min((node.capacity for node in self._nodes), default=0)
         self._index_by_id = {id_: index for index, id_ in enumerate(self.ids)}
-        self._non_cloud_penalty = [_NOT_PREFERRED * (node.kind != CLOUD) for node in self._nodes]
+        self._non_cloud_penalty = [
+            _NOT_PREFERRED_PENALTY * (node.kind != CLOUD) for node in self._nodes
+        ]
         # Caches, keyed by the task fields that each result depends on.
-        self._slopes: dict[tuple[str, int], list[int]] = {}
-        self._links: dict[tuple[str, str], tuple[list[int], list[int]]] = {}
-        self._ineligible: dict[tuple[object, ...], list[int]] = {}
-        self._curves: dict[int, _Curves] = {}
+        self._unit_cost_cache: dict[tuple[str, int], list[int]] = {}
+        self._link_cost_cache: dict[tuple[str, str], tuple[list[int], list[int]]] = {}
+        self._ineligible_cache: dict[tuple[object, ...], list[int]] = {}
+        self._curve_cache: dict[int, _EnergyCurves] = {}
 
     @property
     def free(self) -> list[int]:
         """The free capacity of each node."""
-        return [max(0, free) for free in self._free]
+        return [max(0, free) for free in self._free_capacity]
 
     def is_overloaded(self, choice: Sequence[int | None]) -> bool:
         """Return whether any of the chosen nodes is over capacity."""
-        return any(index is not None and self._free[index] < 0 for index in choice)
+        return any(index is not None and self._free_capacity[index] < 0 for index in choice)
 
     def add_load(self, job: Job, index: int | None, sign: int = 1) -> None:
         """Add a task to a node's load, or remove it if ``sign`` is -1."""
         if index is not None:
-            self._free[index] -= sign * job.demand
+            self._free_capacity[index] -= sign * job.demand
             self._backlog[index] += sign * job.work
-            self._queue[index] = self._queue_time(index)
-            self._weighted_queue[index] = self._weigh(self._queue[index])
+            self._queue_times[index] = self._queue_time(index)
+            self._weighted_queue_times[index] = self._apply_time_weight(self._queue_times[index])
 
     def row(self, job: Job) -> list[int]:
         """Return the task's cost on each node, excluding queuing time and energy."""
@@ -177,7 +182,7 @@ class _Plan:
                 row = [
                     cost
                     if index == data_index and self._nodes[index].kind == EDGE
-                    else cost + _NOT_PREFERRED
+                    else cost + _NOT_PREFERRED_PENALTY
                     for index, cost in enumerate(row)
                 ]
             else:
@@ -186,62 +191,66 @@ class _Plan:
                     for cost, penalty in zip(row, self._non_cloud_penalty, strict=True)
                 ]
         for index in self._ineligible_nodes(job):
-            row[index] = _INFEASIBLE
+            row[index] = _INFEASIBLE_COST
         return row
 
-    def best(self, job: Job) -> tuple[int | None, int]:
+    def choose_node(self, job: Job) -> tuple[int | None, int]:
         """Return the best node and its cost, including queuing time."""
         row = self.row(job)
         if job.policy in (BALANCED, LATENCY):
-            min_cost = min(row, default=_INFEASIBLE)
-            if min_cost >= _INFEASIBLE:
+            min_cost = min(row, default=_INFEASIBLE_COST)
+            if min_cost >= _INFEASIBLE_COST:
                 return None, 0
             index = row.index(min_cost)
             # The cheapest node needs no queuing, so no other node can be better.
-            if job.demand <= self._free[index] and not self._is_late(job, index):
+            if job.demand <= self._free_capacity[index] and not self._is_late(job, index):
                 return index, min_cost
         costs = self._current_costs(job, row)
-        min_cost = min(costs, default=_INFEASIBLE)
-        if min_cost >= _INFEASIBLE:
+        min_cost = min(costs, default=_INFEASIBLE_COST)
+        if min_cost >= _INFEASIBLE_COST:
             return None, 0
         index = costs.index(min_cost)
         if self._is_late(job, index):
-            costs = self.penalize_late(job, costs)
+            costs = self.add_late_penalty(job, costs)
             min_cost = min(costs)
             index = costs.index(min_cost)
         if job.policy in (COST, ENERGY) and costs.count(min_cost) > 1:
-            durations = zip(costs, self._durations(job), strict=True)
+            durations = zip(costs, self._estimate_durations(job), strict=True)
             _, index = min(
                 (time, index) for index, (cost, time) in enumerate(durations) if cost == min_cost
             )
         return index, min_cost
 
-    def penalize_late(self, job: Job, row: list[int]) -> list[int]:
+    def add_late_penalty(self, job: Job, row: list[int]) -> list[int]:
         """Return ``row`` with a penalty for the nodes where the task would miss its deadline."""
         if not job.deadline:
             return row
         time_left = self._time_left(job)
         return [
-            cost if duration <= time_left or cost >= _INFEASIBLE else _LATE + duration
-            for cost, duration in zip(row, self._durations(job), strict=True)
+            cost if duration <= time_left or cost >= _INFEASIBLE_COST else _LATE_PENALTY + duration
+            for cost, duration in zip(row, self._estimate_durations(job), strict=True)
         ]
 
     def _current_costs(self, job: Job, row: list[int]) -> list[int]:
-        demand, free_capacity = job.demand, self._free
+        demand, free_capacity = job.demand, self._free_capacity
         if job.policy == ENERGY:
-            curves = self._curves_of(job.demand)
+            curves = self._energy_curves(job.demand)
             return [
-                cost if cost >= _INFEASIBLE else empty - per_free * free if demand <= free else full
-                for cost, free, empty, per_free, full in zip(
+                cost
+                if cost >= _INFEASIBLE_COST
+                else intercept - saving_per_unit * free
+                if demand <= free
+                else overload_cost
+                for cost, free, intercept, saving_per_unit, overload_cost in zip(
                     row, free_capacity, *curves, strict=True
                 )
             ]
         if job.policy == COST:
             return [
-                cost if demand <= free else cost + _NOT_PREFERRED
+                cost if demand <= free else cost + _NOT_PREFERRED_PENALTY
                 for cost, free in zip(row, free_capacity, strict=True)
             ]
-        queue = self._queue if job.policy == LATENCY else self._weighted_queue
+        queue = self._queue_times if job.policy == LATENCY else self._weighted_queue_times
         return [
             cost if demand <= free else cost + wait
             for cost, free, wait in zip(row, free_capacity, queue, strict=True)
@@ -250,77 +259,79 @@ class _Plan:
     def _time_left(self, job: Job) -> int:
         return (job.deadline - self._now) * _COST_SCALE
 
-    def _durations(self, job: Job) -> list[int]:
-        row, demand = self._linear_costs(job, _DURATION), job.demand
+    def _estimate_durations(self, job: Job) -> list[int]:
+        row, demand = self._linear_costs(job, _DURATION_POLICY), job.demand
         return [
             duration if demand <= free else duration + wait
-            for duration, free, wait in zip(row, self._free, self._queue, strict=True)
+            for duration, free, wait in zip(
+                row, self._free_capacity, self._queue_times, strict=True
+            )
         ]
 
     def _is_late(self, job: Job, index: int) -> bool:
         if not job.deadline:
             return False
-        per_byte, fixed = self._link_costs(_DURATION, job.data)
-        slope = self._slopes_of(_DURATION, job.demand)[index]
-        duration = job.size * slope + job.transfer * per_byte[index] + fixed[index]
-        if job.demand > self._free[index]:
-            duration += self._queue[index]
+        byte_costs, fixed_costs = self._link_costs(_DURATION_POLICY, job.data)
+        slope = self._unit_costs(_DURATION_POLICY, job.demand)[index]
+        duration = job.size * slope + job.transfer * byte_costs[index] + fixed_costs[index]
+        if job.demand > self._free_capacity[index]:
+            duration += self._queue_times[index]
         return duration > self._time_left(job)
 
     def _queue_time(self, index: int) -> int:
         node = self._nodes[index]
         return -(-self._backlog[index] * _COST_SCALE * UNIT * UNIT // (node.capacity * node.speed))
 
-    def _weigh(self, wait: int) -> int:
+    def _apply_time_weight(self, wait: int) -> int:
         return -(-wait * self._weights.time_weight // UNIT)
 
     def _linear_costs(self, job: Job, policy: str) -> list[int]:
-        slopes = self._slopes_of(policy, job.demand)
-        per_byte, fixed = self._link_costs(policy, job.data)
+        slopes = self._unit_costs(policy, job.demand)
+        byte_costs, fixed_costs = self._link_costs(policy, job.data)
         size, transfer = job.size, job.transfer
         if not transfer:
-            return [size * slope + start for slope, start in zip(slopes, fixed, strict=True)]
+            return [size * slope + start for slope, start in zip(slopes, fixed_costs, strict=True)]
         return [
-            size * slope + transfer * byte + start
-            for slope, byte, start in zip(slopes, per_byte, fixed, strict=True)
+            size * slope + transfer * byte_cost + start
+            for slope, byte_cost, start in zip(slopes, byte_costs, fixed_costs, strict=True)
         ]
 
-    def _slopes_of(self, policy: str, demand: int) -> list[int]:
+    def _unit_costs(self, policy: str, demand: int) -> list[int]:
         """Return the cost per unit of size on each node."""
-        weights = _WEIGHTS.get(policy, self._weights)
+        weights = _POLICY_WEIGHTS.get(policy, self._weights)
         if not weights.price_weight:
             demand = 0
-        slopes = self._slopes.get((policy, demand))
+        slopes = self._unit_cost_cache.get((policy, demand))
         if slopes is None:
             time = weights.time_weight * _COST_SCALE
             price = weights.price_weight * demand
             slopes = [-(-(time + price * node.price // 1000) // node.speed) for node in self._nodes]
-            self._slopes[policy, demand] = slopes
+            self._unit_cost_cache[policy, demand] = slopes
         return slopes
 
     def _link_costs(self, policy: str, data: str) -> tuple[list[int], list[int]]:
         """Return each node's transfer cost per byte, and its fixed latency cost."""
-        links = self._links.get((policy, data))
+        links = self._link_cost_cache.get((policy, data))
         if links is None:
-            weight = _WEIGHTS.get(policy, self._weights).delay_weight
+            weight = _POLICY_WEIGHTS.get(policy, self._weights).delay_weight
             holder = self._all_nodes.get(data)
             holder_delay, bandwidth_max = (
-                (0, _INFEASIBLE)
+                (0, _INFEASIBLE_COST)
                 if holder is None
                 else (
                     holder.delay,
                     holder.bandwidth,
                 )
             )
-            per_byte = [
+            byte_costs = [
                 -(-weight * _COST_SCALE // min(node.bandwidth, bandwidth_max))
                 for node in self._nodes
             ]
-            fixed = [(node.delay + holder_delay) * weight * 1000 for node in self._nodes]
+            fixed_costs = [(node.delay + holder_delay) * weight * 1000 for node in self._nodes]
             data_index = self._index_by_id.get(data)
             if data_index is not None:
-                per_byte[data_index] = fixed[data_index] = 0
-            links = self._links[policy, data] = per_byte, fixed
+                byte_costs[data_index] = fixed_costs[data_index] = 0
+            links = self._link_cost_cache[policy, data] = byte_costs, fixed_costs
         return links
 
     def _ineligible_nodes(self, job: Job) -> list[int]:
@@ -328,31 +339,31 @@ class _Plan:
         labels = tuple(sorted(job.labels.items())) if job.labels else ()
         # Most demands fit on every node, and those can share one cache entry.
         key = job.kind, labels, job.demand if job.demand > self._capacity_min else 0
-        ineligible = self._ineligible.get(key)
-        if ineligible is None:
-            ineligible = [index for index, node in enumerate(self._nodes) if obstacle(job, node)]
-            self._ineligible[key] = ineligible
-        return ineligible
+        node_indexes = self._ineligible_cache.get(key)
+        if node_indexes is None:
+            node_indexes = [index for index, node in enumerate(self._nodes) if obstacle(job, node)]
+            self._ineligible_cache[key] = node_indexes
+        return node_indexes
 
-    def _curves_of(self, demand: int) -> _Curves:
-        curves = self._curves.get(demand)
+    def _energy_curves(self, demand: int) -> _EnergyCurves:
+        curves = self._curve_cache.get(demand)
         if curves is None:
-            curves = self._curves[demand] = _Curves([], [], [])
+            curves = self._curve_cache[demand] = _EnergyCurves([], [], [])
             for node in self._nodes:
                 square, slope, _ = node.curve
-                per_free = 2 * square * _COST_SCALE * UNIT // node.speed
+                saving_per_unit = 2 * square * _COST_SCALE * UNIT // node.speed
                 base_energy = (square * demand + slope * UNIT) * _COST_SCALE * UNIT // node.speed
-                curves.empty.append(per_free * node.capacity + base_energy)
-                curves.per_free.append(per_free)
-                full = per_free * (node.capacity - demand) + base_energy
-                curves.full.append(full + _NOT_PREFERRED)
+                curves.intercept.append(saving_per_unit * node.capacity + base_energy)
+                curves.saving_per_unit.append(saving_per_unit)
+                overload_cost = saving_per_unit * (node.capacity - demand) + base_energy
+                curves.overload_cost.append(overload_cost + _NOT_PREFERRED_PENALTY)
         return curves
 
 
-_WEIGHTS: Final = {
+_POLICY_WEIGHTS: Final = {
     COST: Weights(0, 0, UNIT),
     LATENCY: Weights(UNIT, UNIT, 0),
     ENERGY: Weights(0, 0, 0),
-    _DURATION: Weights(UNIT, UNIT, 0),
+    _DURATION_POLICY: Weights(UNIT, UNIT, 0),
 }
 """The fixed weights of each policy other than ``balanced``."""

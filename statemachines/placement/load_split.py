@@ -53,13 +53,13 @@ def split_by_cost(load: int, nodes: Iterable[Node]) -> Split:
     Raises:
         LoadTooLarge: The load exceeds the total capacity.
     """
-    ordered = _validate_and_sort(load, nodes)
-    shares = {node.id: 0 for node in ordered}
+    sorted_nodes = _validate_and_sort(load, nodes)
+    shares = {node.id: 0 for node in sorted_nodes}
     remaining = load
-    for node in sorted(ordered, key=lambda node: (node.price, node.id)):
+    for node in sorted(sorted_nodes, key=lambda node: (node.price, node.id)):
         shares[node.id] = min(remaining, node.capacity)
         remaining -= shares[node.id]
-    total_price = sum(node.price * shares[node.id] for node in ordered)
+    total_price = sum(node.price * shares[node.id] for node in sorted_nodes)
     return Split(shares, -(-total_price // UNIT))
 
 
@@ -81,33 +81,33 @@ def split_by_energy(
     Raises:
         LoadTooLarge: The load exceeds the total capacity.
     """
-    ordered = _validate_and_sort(load, nodes)
+    sorted_nodes = _validate_and_sort(load, nodes)
     if idle_is_free:
-        return _Search(load, ordered, steps_max).run()
-    shares = _fill(load, [_MarginalCost.from_node(node) for node in ordered])
+        return _EnergySplitSolver(load, sorted_nodes, steps_max).run()
+    shares = _allocate_load(load, [_MarginalCost.from_node(node) for node in sorted_nodes])
     assert shares is not None
-    return _make_split(ordered, shares, idle_is_free=False)
+    return _make_split(sorted_nodes, shares, idle_is_free=False)
 
 
 def _validate_and_sort(load: int, nodes: Iterable[Node]) -> list[Node]:
-    ordered = sorted(nodes, key=lambda node: node.id)
-    if any(one.id == other.id for one, other in pairwise(ordered)):
+    sorted_nodes = sorted(nodes, key=lambda node: node.id)
+    if any(first.id == other.id for first, other in pairwise(sorted_nodes)):
         raise ValueError("a node is listed twice")
     if load < 0:
         raise ValueError(f"the load {decimal(load)} is negative")
-    capacity = sum(node.capacity for node in ordered)
+    capacity = sum(node.capacity for node in sorted_nodes)
     if load > capacity:
         raise LoadTooLarge(
             f"the load {decimal(load)} is above the capacity of all nodes, {decimal(capacity)}"
         )
-    return ordered
+    return sorted_nodes
 
 
 # Energies below are exact, in units of 1e-18: a micro-unit coefficient times a squared micro-unit
 # load.
 
 
-def _energy(node: Node, share: int) -> int:
+def _node_energy(node: Node, share: int) -> int:
     square, slope, idle = node.curve
     return (square * share + slope * UNIT) * share + idle * UNIT * UNIT
 
@@ -122,7 +122,7 @@ def _make_split(
 
 def _total_energy(nodes: Sequence[Node], shares: Sequence[int], *, idle_is_free: bool) -> int:
     return sum(
-        _energy(node, share)
+        _node_energy(node, share)
         for node, share in zip(nodes, shares, strict=True)
         if share or not idle_is_free
     )
@@ -154,33 +154,33 @@ class _MarginalCost:
         return self.square * (2 * self.capacity - 1) + self.base
 
 
-def _fill(load: int, lines: Sequence[_MarginalCost]) -> list[int] | None:
+def _allocate_load(load: int, marginal_costs: Sequence[_MarginalCost]) -> list[int] | None:
     """Allocate the load to the cheapest micro-units. Return None if it exceeds the capacity.
 
     This is water-filling. It is optimal in whole micro-units because marginal costs never decrease
     on a node.
     """
-    if sum(line.capacity for line in lines) < load:
+    if sum(marginal_cost.capacity for marginal_cost in marginal_costs) < load:
         return None
     # Bisect for the lowest marginal cost at which the load fits.
-    low, high = -1, max((line.max_cost for line in lines), default=0)
+    low, high = -1, max((marginal_cost.max_cost for marginal_cost in marginal_costs), default=0)
     while high - low > 1:
         middle = (low + high) // 2
-        if sum(line.count(middle) for line in lines) >= load:
+        if sum(marginal_cost.count(middle) for marginal_cost in marginal_costs) >= load:
             high = middle
         else:
             low = middle
     # Take every cheaper unit, then units at exactly that cost from the first nodes.
-    shares = [line.count(high - 1) for line in lines]
+    shares = [marginal_cost.count(high - 1) for marginal_cost in marginal_costs]
     remaining = load - sum(shares)
-    for index, line in enumerate(lines):
-        extra = min(remaining, line.count(high) - shares[index])
+    for index, marginal_cost in enumerate(marginal_costs):
+        extra = min(remaining, marginal_cost.count(high) - shares[index])
         shares[index] += extra
         remaining -= extra
     return shares
 
 
-class _Search:
+class _EnergySplitSolver:
     """A branch-and-bound search for the nodes to switch on. Identical nodes are used in order.
 
     The lower bound spreads each undecided node's idle energy evenly over its capacity, which never
@@ -191,69 +191,75 @@ class _Search:
         self._load = load
         # Sort identical nodes together, so that the search only decides how many of them to use.
         self._nodes = sorted(nodes, key=lambda node: (node.curve, node.capacity, node.id))
-        self._lines = [_MarginalCost.from_node(node) for node in self._nodes]
-        self._relaxed = [
+        self._marginal_costs = [_MarginalCost.from_node(node) for node in self._nodes]
+        self._relaxed_costs = [
             _MarginalCost(
-                line.square,
-                line.base + node.curve.idle * UNIT * UNIT // node.capacity,
-                line.capacity,
+                marginal_cost.square,
+                marginal_cost.base + node.curve.idle * UNIT * UNIT // node.capacity,
+                marginal_cost.capacity,
             )
-            for node, line in zip(self._nodes, self._lines, strict=True)
+            for node, marginal_cost in zip(self._nodes, self._marginal_costs, strict=True)
         ]
-        self._steps = steps_max
-        self._best: tuple[int, list[int]] | None = None
-        self._exact = True
+        self._steps_left = steps_max
+        self._best_solution: tuple[int, list[int]] | None = None
+        self._is_optimal = True
 
     def run(self) -> Split:
         # Depth first with an explicit stack, because the node count may exceed the recursion limit.
         stack: list[tuple[bool, ...]] = [()]
         while stack:
-            chosen = stack.pop()
-            bound = self._lower_bound(chosen)
-            if bound is None or len(chosen) == len(self._nodes):
+            power_states = stack.pop()
+            bound = self._lower_bound(power_states)
+            if bound is None or len(power_states) == len(self._nodes):
                 continue
-            if self._steps == 0:
-                self._exact = False
+            if self._steps_left == 0:
+                self._is_optimal = False
                 break
-            self._steps -= 1
-            index = len(chosen)
-            stack.append((*chosen, False))
-            if not (index and self._same_as_previous(index) and not chosen[-1]):
-                stack.append((*chosen, True))
-        assert self._best is not None
-        shares = {node.id: share for node, share in zip(self._nodes, self._best[1], strict=True)}
+            self._steps_left -= 1
+            index = len(power_states)
+            stack.append((*power_states, False))
+            if not (index and self._equals_previous_node(index) and not power_states[-1]):
+                stack.append((*power_states, True))
+        assert self._best_solution is not None
+        shares = {
+            node.id: share for node, share in zip(self._nodes, self._best_solution[1], strict=True)
+        }
         by_id = sorted(self._nodes, key=lambda node: node.id)
         return _make_split(
-            by_id, [shares[node.id] for node in by_id], idle_is_free=True, exact=self._exact
+            by_id, [shares[node.id] for node in by_id], idle_is_free=True, exact=self._is_optimal
         )
 
-    def _same_as_previous(self, index: int) -> bool:
-        one, other = self._nodes[index - 1], self._nodes[index]
-        return (one.curve, one.capacity) == (other.curve, other.capacity)
+    def _equals_previous_node(self, index: int) -> bool:
+        first, other = self._nodes[index - 1], self._nodes[index]
+        return (first.curve, first.capacity) == (other.curve, other.capacity)
 
-    def _lower_bound(self, chosen: tuple[bool, ...]) -> int | None:
+    def _lower_bound(self, power_states: tuple[bool, ...]) -> int | None:
         """Return the lower bound of a partial solution, or None if it cannot beat the best.
 
         If the shares computed for the bound use the least energy so far, they become the best
         solution.
         """
-        lines = [
-            *(line for line, active in zip(self._lines, chosen, strict=False) if active),
-            *self._relaxed[len(chosen) :],
+        marginal_costs = [
+            *(
+                marginal_cost
+                for marginal_cost, active in zip(self._marginal_costs, power_states, strict=False)
+                if active
+            ),
+            *self._relaxed_costs[len(power_states) :],
         ]
-        filled = _fill(self._load, lines)
-        if filled is None:
+        allocation = _allocate_load(self._load, marginal_costs)
+        if allocation is None:
             return None
-        active = iter(filled)
-        shares = [next(active) if is_on else 0 for is_on in chosen] + list(active)
+        active = iter(allocation)
+        shares = [next(active) if is_on else 0 for is_on in power_states] + list(active)
         energy = _total_energy(self._nodes, shares, idle_is_free=True)
-        if self._best is None or energy < self._best[0]:
-            self._best = energy, shares
+        if self._best_solution is None or energy < self._best_solution[0]:
+            self._best_solution = energy, shares
         bound = 0
         for index, (node, share) in enumerate(zip(self._nodes, shares, strict=True)):
-            if index < len(chosen):
-                bound += _energy(node, share) if chosen[index] else 0
+            if index < len(power_states):
+                bound += _node_energy(node, share) if power_states[index] else 0
             else:
-                line = self._relaxed[index]
-                bound += (line.square * share + line.base) * share
-        return bound if bound < self._best[0] else None
+                marginal_cost = self._relaxed_costs[index]
+                bound += (marginal_cost.square * share + marginal_cost.base) * share
+        return bound if bound < self._best_solution[0] else None

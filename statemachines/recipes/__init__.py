@@ -5,5 +5,5 @@ store. Its coroutines await only the client, so the same code runs on trio, on a
 ``paxos.blocking``, in plain threads.
 """
 
-SECONDS = 10.0
+DEFAULT_TTL_S = 10.0
 """The default lease duration, which limits how long a dead process can block others."""

@@ -14,22 +14,22 @@ from statemachines.edge_config.client import (
     RequestInvalid,
 )
 from statemachines.edge_config.format import BYTES, DEFAULT_LIMITS
-from statemachines.recipes import SECONDS
+from statemachines.recipes import DEFAULT_TTL_S
 from statemachines.recipes.deadline import ResponseTimeout
 from statemachines.recipes.fenced import Ticket
 from statemachines.recipes.key_layout import recipe_prefix
 from statemachines.recipes.lease_holder import LeasedResource, LeaseLostOutcomeUnknown
 from statemachines.recipes.protocols import RecipeClient
-from statemachines.recipes.wait_queue import join, list_keys, position, wait_for_change
+from statemachines.recipes.wait_queue import join, list_keys, read_position, wait_for_change
 
-_RELEASED = b"met"
+_RELEASE_MARKER = b"met"
 """The value that releases a waiter.
 
 The value is written to each waiter's own key, because the other members of the group may leave
 before that waiter checks.
 """
 
-_ORDERED_GROUPS = 4
+_FIFO_GROUP_COUNT = 4
 """The number of groups at the head of the queue that are formed in order of arrival.
 
 In a burst, the callers behind them form groups with their neighbors. Otherwise all of them would
@@ -60,7 +60,7 @@ class Barrier(LeasedResource):
         name: str,
         size: int,
         *,
-        seconds: float = SECONDS,
+        seconds: float = DEFAULT_TTL_S,
         wait: float | None = None,
         machine: str = "config",
     ) -> None:
@@ -80,24 +80,26 @@ class Barrier(LeasedResource):
         try:
             await self._form_groups(store, ticket)
         except LeaseLost:
-            if not await self._was_counted(store, key):
+            if not await self._was_released(store, key):
                 raise
         except ResponseTimeout:
             raise
         except TimeoutError:
             # Leave first, so that the others cannot pass with a caller that has given up.
             await store.end(lease)
-            if not await self._was_counted(store, key):
+            if not await self._was_released(store, key):
                 raise
 
     async def _form_groups(self, store: EdgeConfigClient, ticket: Ticket) -> None:
         """Release complete groups while ``ticket`` is waiting, and wait until it is released."""
         # The last caller of a group has all the others ahead of it, so a caller with fewer can
         # leave the work to a later one.
-        while (ahead := (await position(store, ticket)).ahead or 0) >= self._size - 1:
+        while (
+            predecessor_count := (await read_position(store, ticket)).ahead or 0
+        ) >= self._size - 1:
             waiters = []
-            if ahead >= _ORDERED_GROUPS * self._size:
-                waiters = await self._neighbors(store, ticket.key)
+            if predecessor_count >= _FIFO_GROUP_COUNT * self._size:
+                waiters = await self._list_adjacent_waiters(store, ticket.key)
             if len(waiters) < self._size:
                 entries, _ = await list_keys(store, self._prefix)
                 waiters = [item for item in entries if item.version == 1]
@@ -110,7 +112,7 @@ class Barrier(LeasedResource):
                 return
         await _wait_for_release(store, ticket.key)
 
-    async def _neighbors(self, store: EdgeConfigClient, key: str) -> list[KeySummary]:
+    async def _list_adjacent_waiters(self, store: EdgeConfigClient, key: str) -> list[KeySummary]:
         """Return waiters in key order from ``key`` on, until they are enough for a group."""
         waiters: list[KeySummary] = []
         start: str | None = key
@@ -122,7 +124,7 @@ class Barrier(LeasedResource):
             start = page.next_key
         return waiters
 
-    async def _was_counted(self, store: EdgeConfigClient, key: str) -> bool:
+    async def _was_released(self, store: EdgeConfigClient, key: str) -> bool:
         """Return whether a waiter was released, even if its key has been deleted since.
 
         Raises:
@@ -133,7 +135,7 @@ class Barrier(LeasedResource):
             raise LeaseLostOutcomeUnknown(
                 f"the lease expired at {self._description}, and this caller may have been counted"
             )
-        return any(change.value == _RELEASED for change in changes)
+        return any(change.value == _RELEASE_MARKER for change in changes)
 
     async def _arrive_and_wait(self) -> None:
         """Wait for the group, and leave without waiting long for the cluster."""
@@ -149,7 +151,7 @@ class Barrier(LeasedResource):
             result = await store.transaction(
                 [Condition(item.key, "revision", "==", item.mod_revision) for item in group],
                 [
-                    Put(item.key, _RELEASED, BYTES, lease=lease)
+                    Put(item.key, _RELEASE_MARKER, BYTES, lease=lease)
                     for item, lease in zip(group, leases, strict=True)
                 ],
             )
@@ -168,7 +170,7 @@ async def _wait_for_release(store: EdgeConfigClient, key: str) -> None:
         result = await store.get(key, level="session")
         if result.item is None:
             raise LeaseLost("the lease ended while waiting at the barrier")
-        if result.item.value == _RELEASED:
+        if result.item.value == _RELEASE_MARKER:
             return
         await wait_for_change(store, key, result.revision)
 

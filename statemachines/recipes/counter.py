@@ -11,7 +11,7 @@ from statemachines.common.client import MachineClient
 from statemachines.common.requests import RequestInvalid, request, response_fields
 from statemachines.edge_config import format as form
 from statemachines.edge_config.client import EdgeConfigClient
-from statemachines.recipes.key_layout import single_key
+from statemachines.recipes.key_layout import recipe_key
 
 
 class Counter:
@@ -26,7 +26,7 @@ class Counter:
     def __init__(self, client: MachineClient, name: str, machine: str = "config") -> None:
         self._client = client
         self._machine = machine
-        self._key = single_key("counter", name)
+        self._key = recipe_key("counter", name)
 
     def __repr__(self) -> str:
         return f"<Counter at key {self._key!r}>"
@@ -51,7 +51,7 @@ class Counter:
                     "this cluster does not support counters yet: upgrade all its nodes, then run"
                     " `paxos upgrade`"
                 ) from None
-            if str(failure).endswith(form.NOT_AN_INTEGER):
+            if str(failure).endswith(form.NOT_AN_INTEGER_ERROR):
                 raise RequestInvalid(str(failure)) from None
             raise
         return int(response_fields(response, 2, form.FORMAT, "edge configuration")[1])

@@ -13,10 +13,10 @@ from paxos.errors import NoReplicaReachable, OutcomeUnknown, RequestRefused
 from statemachines.common.client import Level, Undo
 from statemachines.recipes.protocols import RecipeClient
 
-CALL_S_MIN = 2.0
+CALL_TIMEOUT_S_MIN = 2.0
 """The time that a call with a shorter ``wait`` still has to connect and get its responses."""
 
-REQUEST_S_MIN = 1.0
+REQUEST_TIMEOUT_S_MIN = 1.0
 """The time that a request still has at the deadline, when a call takes what is available."""
 
 
@@ -55,12 +55,12 @@ class DeadlineClient:
         self._client = client
         self._now = client.leases.now
         self._deadline = self._now() + max(0.0, wait)
-        self._request_deadline = max(self._deadline, self._now() + CALL_S_MIN)
+        self._request_deadline = max(self._deadline, self._now() + CALL_TIMEOUT_S_MIN)
         self._timeout_message = f"timed out waiting for {description}"
 
     async def execute(self, machine: str, command: bytes) -> tuple[int, bytes]:
         """Submit a command; see ``MachineClient``."""
-        with self._request() as timeout:
+        with self._request_timeout() as timeout:
             result = await self._client.submit(machine, command, timeout=timeout)
         return result.slot, result.data
 
@@ -68,14 +68,14 @@ class DeadlineClient:
         """Submit a command that is undone on cancellation; see ``UndoingClient``."""
         if not hasattr(type(self._client), "execute_or_undo"):  # as in ``Calls.execute_or_undo``
             return await self.execute(machine, command)
-        with self._request() as timeout:
+        with self._request_timeout() as timeout:
             return await self._client.execute_or_undo(machine, command, undo, timeout=timeout)
 
     async def query(
         self, machine: str, query: bytes, level: Level = "linearizable"
     ) -> tuple[int, bytes]:
         """Run a query; see ``MachineClient``."""
-        with self._request() as timeout:
+        with self._request_timeout() as timeout:
             return await self._client.read(machine, query, level=level, timeout=timeout)
 
     async def watch_once(self, machine: str, query: bytes) -> tuple[int, bytes]:
@@ -89,10 +89,10 @@ class DeadlineClient:
         raise TimeoutError(self._timeout_message)
 
     @contextmanager
-    def _request(self) -> Iterator[float]:
+    def _request_timeout(self) -> Iterator[float]:
         """Provide a request's timeout, and convert the error that ends the request at that time."""
         started_at = self._now()
-        timeout = max(self._request_deadline - started_at, REQUEST_S_MIN)
+        timeout = max(self._request_deadline - started_at, REQUEST_TIMEOUT_S_MIN)
         try:
             yield timeout
         except (RequestRefused, OutcomeUnknown) as error:

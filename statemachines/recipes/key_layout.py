@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from statemachines.edge_config.client import RequestInvalid
 from statemachines.edge_config.format import DEFAULT_LIMITS
-from statemachines.edge_config.keys import path_problem
+from statemachines.edge_config.keys import find_path_error
 
 RESERVED_SEGMENT = "@"
 
@@ -19,16 +19,16 @@ def recipe_prefix(recipe: str, name: str) -> str:
     Raises:
         RequestInvalid: ``name`` cannot be part of a key.
     """
-    return f"{single_key(recipe, name)}/{RESERVED_SEGMENT}/"
+    return f"{recipe_key(recipe, name)}/{RESERVED_SEGMENT}/"
 
 
-def single_key(recipe: str, name: str) -> str:
+def recipe_key(recipe: str, name: str) -> str:
     """Return the key of a recipe that is stored in a single key.
 
     Raises:
         RequestInvalid: ``name`` cannot be part of a key.
     """
-    error = path_problem(name, DEFAULT_LIMITS)
+    error = find_path_error(name, DEFAULT_LIMITS)
     if error is not None:
         raise RequestInvalid(f"the name of a {recipe}: {error}")
     if RESERVED_SEGMENT in name.split("/"):

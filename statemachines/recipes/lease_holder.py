@@ -18,7 +18,7 @@ from paxos.core.errors import PaxosError
 from statemachines.common.errors import LeaseLost
 from statemachines.common.requests import check_seconds
 from statemachines.edge_config.client import EdgeConfigClient, LeaseEnded
-from statemachines.recipes import SECONDS
+from statemachines.recipes import DEFAULT_TTL_S
 from statemachines.recipes.deadline import DeadlineClient, ResponseTimeout
 from statemachines.recipes.protocols import Cleanup, KeptLease, RecipeClient, Renewed
 
@@ -49,7 +49,7 @@ class LeasedResource(ABC):
         client: RecipeClient,
         description: str,
         *,
-        seconds: float = SECONDS,
+        seconds: float = DEFAULT_TTL_S,
         wait: float | None = None,
         machine: str = "config",
     ) -> None:
@@ -58,11 +58,11 @@ class LeasedResource(ABC):
             check_seconds(wait, "wait")
         self._client = client
         self._description = description
-        self._seconds = seconds
-        self._wait = wait
+        self._ttl_s = seconds
+        self._wait_timeout_s = wait
         self._machine = machine
         self._store = EdgeConfigClient(client, machine)
-        self._busy = False  # held, or being acquired
+        self._is_in_use = False  # held, or being acquired
         self._lease_handle: KeptLease | None = None
         self._cancel_scope: AbstractContextManager[object] | None = None
 
@@ -98,14 +98,20 @@ class LeasedResource(ABC):
                 ``wait`` seconds.
             LeaseLost: The lease is shorter than the cluster's response time.
         """
-        if self._busy:
+        if self._is_in_use:
             raise RuntimeError(
                 f"this object already holds or awaits {self._description}: create a new one"
             )
-        self._busy = True
-        deadline = math.inf if self._wait is None else self._client.leases.now() + self._wait
+        self._is_in_use = True
+        deadline = (
+            math.inf
+            if self._wait_timeout_s is None
+            else self._client.leases.now() + self._wait_timeout_s
+        )
         try:
-            await self._acquire_with_retries(self._store_with_timeout(self._wait), deadline)
+            await self._acquire_with_retries(
+                self._store_with_timeout(self._wait_timeout_s), deadline
+            )
             return True
         except BaseException:
             await self.release()  # KeyboardInterrupt can arrive after the resource was acquired
@@ -123,25 +129,25 @@ class LeasedResource(ABC):
         """Acquire the resource. If the lease ends while waiting, retry with a new lease."""
         now = self._client.leases.now
         early_expiries, started_at = 0, now()
-        while not await self._attempt(store):
+        while not await self._try_acquire(store):
             early_expiries, started_at = (
                 (early_expiries + 1 if now() < started_at + 1 else 0),
                 now(),
             )
             if early_expiries == EARLY_EXPIRIES_MAX:
                 raise LeaseLost(
-                    f"a lease of {self._seconds:g} seconds expires before {self._description}"
+                    f"a lease of {self._ttl_s:g} seconds expires before {self._description}"
                     " can be"
                     " acquired: increase `seconds`"
                 )
             if started_at >= deadline:
                 raise TimeoutError(f"timed out acquiring {self._description}")
 
-    async def _attempt(self, store: EdgeConfigClient) -> bool:
+    async def _try_acquire(self, store: EdgeConfigClient) -> bool:
         leases = self._client.leases
         sent_at = leases.now()
-        lease = (await store.grant(self._seconds)).lease
-        handle = leases.keep(self._machine, lease, self._seconds, sent_at, self._restore_callback())
+        lease = (await store.grant(self._ttl_s)).lease
+        handle = leases.keep(self._machine, lease, self._ttl_s, sent_at, self._restore_callback())
         try:
             await self._acquire_with_lease(store, lease)
             if handle.lost and not self._outlives_lease:
@@ -169,7 +175,7 @@ class LeasedResource(ABC):
 
     async def release(self) -> None:
         """Release the resource if it is held. If the cluster is unreachable, the lease expires."""
-        handle, self._lease_handle, self._busy = self._lease_handle, None, False
+        handle, self._lease_handle, self._is_in_use = self._lease_handle, None, False
         if handle is not None:
             await self._revoke(handle)
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.edge_config.json_client import stored
-from statemachines.recipes import SECONDS
+from statemachines.recipes import DEFAULT_TTL_S
 from statemachines.recipes.fenced import FencedResource
 from statemachines.recipes.key_layout import recipe_prefix
 from statemachines.recipes.prefix_view import PrefixView, list_values
@@ -27,7 +27,7 @@ class Lock(FencedResource):
         machine: The state machine name of the configuration store.
     """
 
-    _recipe = "lock"
+    _recipe_name = "lock"
 
     def __init__(
         self,
@@ -35,19 +35,19 @@ class Lock(FencedResource):
         name: str,
         *,
         shared: bool = False,
-        seconds: float = SECONDS,
+        seconds: float = DEFAULT_TTL_S,
         wait: float | None = None,
         owner: object = "",
         machine: str = "config",
     ) -> None:
-        description = f"the {self._recipe} {name!r}"
+        description = f"the {self._recipe_name} {name!r}"
         super().__init__(client, description, seconds=seconds, wait=wait, machine=machine)
-        self._prefix = recipe_prefix(self._recipe, name)
-        self._shared = shared
+        self._prefix = recipe_prefix(self._recipe_name, name)
+        self._is_shared = shared
         self._owner = stored(owner)
 
     async def _acquire_with_lease(self, store: EdgeConfigClient, lease: int) -> None:
-        self._ticket = await join(store, self._prefix, lease, *self._owner, shared=self._shared)
+        self._ticket = await join(store, self._prefix, lease, *self._owner, shared=self._is_shared)
         await wait_for_turn(store, self._ticket)
 
 
@@ -57,7 +57,7 @@ class Election(Lock):
     Calling ``leader`` or ``leaders`` only observes the election, and needs no ``owner``.
     """
 
-    _recipe = "election"
+    _recipe_name = "election"
 
     async def leader(self) -> Any:
         """Return the current leader's value, or None if there is no leader."""

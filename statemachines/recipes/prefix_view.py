@@ -16,8 +16,8 @@ T = TypeVar("T")
 async def list_values(store: EdgeConfigClient, prefix: str) -> tuple[list[Any], int]:
     """Return the values below ``prefix``, oldest key first, and the revision of the read."""
     items = await read_listing(store, [prefix])
-    ordered = sorted(items.items, key=lambda item: item.create_revision)
-    return [plain(item.value, item.content_type) for item in ordered], items.revision
+    sorted_items = sorted(items.items, key=lambda item: item.create_revision)
+    return [plain(item.value, item.content_type) for item in sorted_items], items.revision
 
 
 class PrefixView(Generic[T]):
@@ -39,7 +39,7 @@ class PrefixView(Generic[T]):
         self._prefix = prefix
         self._transform = transform
         self._last_value: list[T] = []  # the last yielded value, if any
-        self._after = 0
+        self._last_revision = 0
 
     def __aiter__(self) -> PrefixView[T]:
         return self
@@ -47,8 +47,8 @@ class PrefixView(Generic[T]):
     async def __anext__(self) -> T:
         while True:
             if self._last_value:
-                await wait_for_change(self._store, self._prefix, self._after)
-            values, self._after = await list_values(self._store, self._prefix)
+                await wait_for_change(self._store, self._prefix, self._last_revision)
+            values, self._last_revision = await list_values(self._store, self._prefix)
             current = self._transform(values)
             if self._last_value != [current]:
                 self._last_value = [current]

@@ -15,7 +15,7 @@ from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import Condition, Delete, EdgeConfigClient, Get, KeyValue, Put
 from statemachines.edge_config.format import BYTES
 from statemachines.edge_config.json_client import plain, stored
-from statemachines.recipes import SECONDS
+from statemachines.recipes import DEFAULT_TTL_S
 from statemachines.recipes.deadline import ResponseTimeout
 from statemachines.recipes.fenced import FencedResource, Ticket
 from statemachines.recipes.key_layout import recipe_prefix
@@ -53,7 +53,7 @@ class ClaimedItem(FencedResource):
         client: RecipeClient,
         name: str,
         *,
-        seconds: float = SECONDS,
+        seconds: float = DEFAULT_TTL_S,
         wait: float | None = None,
         machine: str = "config",
     ) -> None:
@@ -73,14 +73,14 @@ class ClaimedItem(FencedResource):
     async def _acquire_with_lease(self, store: EdgeConfigClient, lease: int) -> None:
         ticket = await join(store, self._waiters_prefix, lease)
         await _wait_for_turn_or_deadline(store, ticket)
-        contended = False
+        lost_race = False
         while True:
-            item, revision = await self._first_free(store)
+            item, revision = await self._find_unclaimed_item(store)
             if item is None:
                 await wait_for_change(store, self._items_prefix, revision)
                 continue
-            if contended:
-                contended = False
+            if lost_race:
+                lost_race = False
                 await _wait_for_turn_or_deadline(
                     self._store_with_timeout(_CONTENTION_BACKOFF_S), ticket
                 )
@@ -101,9 +101,9 @@ class ClaimedItem(FencedResource):
                 return
             if entry is None:
                 raise LeaseLost("the lease ended before there was an item")
-            contended = True
+            lost_race = True
 
-    async def _first_free(self, store: EdgeConfigClient) -> tuple[str | None, int]:
+    async def _find_unclaimed_item(self, store: EdgeConfigClient) -> tuple[str | None, int]:
         """Return the key of the first unclaimed item (or None), and the revision of the scan."""
         start: str | None = ""
         revision: int | None = None
@@ -142,7 +142,7 @@ class ClaimedItem(FencedResource):
 
     async def _pop(self) -> Any:
         """Take the next item, delete it and return its value. If this raises, the item stays."""
-        store = self._store_with_timeout(self._wait)
+        store = self._store_with_timeout(self._wait_timeout_s)
         try:
             await self.acquire()
             assert self._lease_handle is not None
@@ -162,7 +162,7 @@ class ClaimedItem(FencedResource):
         if handle is None:
             return
         assert self._item is not None
-        restore = partial(_restore, self._item, self._require_ticket(), handle.lease)
+        restore = partial(_restore_item, self._item, self._require_ticket(), handle.lease)
         cleanup = self._client.leases.undo(self._machine, restore, f"restore {self._item.key}")
         self._lease_handle = None
         handle.drop()
@@ -179,7 +179,9 @@ async def _wait_for_turn_or_deadline(store: EdgeConfigClient, ticket: Ticket) ->
         return
 
 
-async def _restore(item: KeyValue, marker: Ticket, lease: int, store: EdgeConfigClient) -> None:
+async def _restore_item(
+    item: KeyValue, marker: Ticket, lease: int, store: EdgeConfigClient
+) -> None:
     """Write an item back under its key if the consumer that wrote ``marker`` deleted it.
 
     This function is idempotent. It reads the key history to find out who deleted the item, because
@@ -193,8 +195,8 @@ async def _restore(item: KeyValue, marker: Ticket, lease: int, store: EdgeConfig
     if any(change.type == "put" for change in changes):
         return  # already restored
     if changes:
-        released = (await store.history(marker.key, marker.revision, limit=1)).events
-        if released and released[0].revision != changes[0].revision:
+        marker_events = (await store.history(marker.key, marker.revision, limit=1)).events
+        if marker_events and marker_events[0].revision != changes[0].revision:
             return  # the marker was deleted first, so another consumer deleted the item
     # If the history is empty, either the item is untouched or the history was compacted. After a
     # compaction, restore the item anyway: a duplicate is better than a lost item.
@@ -231,7 +233,7 @@ class Queue:
         assert isinstance(sequence, KeyValue)
         await self._store.put(f"{self._prefix}items/{sequence.version:016}", data, content_type)
 
-    def take(self, *, seconds: float = SECONDS, wait: float | None = None) -> ClaimedItem:
+    def take(self, *, seconds: float = DEFAULT_TTL_S, wait: float | None = None) -> ClaimedItem:
         """Return a context manager that claims the next item; see ``ClaimedItem``."""
         return ClaimedItem(
             self._client, self._name, seconds=seconds, wait=wait, machine=self._machine

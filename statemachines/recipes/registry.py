@@ -7,7 +7,7 @@ from typing import Any
 
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.edge_config.json_client import stored
-from statemachines.recipes import SECONDS
+from statemachines.recipes import DEFAULT_TTL_S
 from statemachines.recipes.key_layout import recipe_prefix
 from statemachines.recipes.lease_holder import LeasedResource
 from statemachines.recipes.prefix_view import PrefixView, list_values
@@ -31,7 +31,7 @@ class Entry(LeasedResource):
         name: str,
         value: object,
         *,
-        seconds: float = SECONDS,
+        seconds: float = DEFAULT_TTL_S,
         machine: str = "config",
     ) -> None:
         super().__init__(client, f"the entry in {name!r}", seconds=seconds, machine=machine)
@@ -69,7 +69,7 @@ class Registry:
     def __repr__(self) -> str:
         return f"<Registry {self._name!r}>"
 
-    def entry(self, value: object, *, seconds: float = SECONDS) -> Entry:
+    def entry(self, value: object, *, seconds: float = DEFAULT_TTL_S) -> Entry:
         """Return a context manager that registers ``value`` for the duration of its block."""
         return Entry(self._client, self._name, value, seconds=seconds, machine=self._machine)
 

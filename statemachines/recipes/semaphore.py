@@ -5,12 +5,12 @@ from __future__ import annotations
 from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import Condition, Delete, EdgeConfigClient, Put
 from statemachines.edge_config.format import BYTES
-from statemachines.recipes import SECONDS
+from statemachines.recipes import DEFAULT_TTL_S
 from statemachines.recipes.deadline import ResponseTimeout
 from statemachines.recipes.fenced import FencedResource, Ticket
 from statemachines.recipes.key_layout import recipe_prefix
 from statemachines.recipes.protocols import RecipeClient
-from statemachines.recipes.wait_queue import join, position, wait_for_change, wait_for_deletion
+from statemachines.recipes.wait_queue import join, read_position, wait_for_change, wait_for_deletion
 
 
 class Semaphore(FencedResource):
@@ -34,7 +34,7 @@ class Semaphore(FencedResource):
         name: str,
         places: int,
         *,
-        seconds: float = SECONDS,
+        seconds: float = DEFAULT_TTL_S,
         wait: float | None = None,
         machine: str = "config",
     ) -> None:
@@ -73,7 +73,7 @@ class Semaphore(FencedResource):
 
         The permit stays free, because every later waiter counts this one.
         """
-        status = await position(store, ticket, self._holders_prefix)
+        status = await read_position(store, ticket, self._holders_prefix)
         if status.holders + (status.ahead or 0) < self._permits:
             return True
         if wait and status.predecessor is None:

@@ -13,7 +13,7 @@ from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import EdgeConfigClient, KeySummary, RevisionCompacted
 from statemachines.edge_config.format import BYTES, UNKNOWN_QUERY
 from statemachines.edge_config.lease_requests import Position
-from statemachines.edge_config.wait_queues import SHARED_PREFIX, queue_of
+from statemachines.edge_config.wait_queues import SHARED_PREFIX, parse_queue_key
 from statemachines.recipes.fenced import Ticket
 
 
@@ -37,11 +37,13 @@ async def wait_for_turn(store: EdgeConfigClient, ticket: Ticket) -> None:
     Raises:
         LeaseLost: The waiter's key was deleted.
     """
-    while (status := await position(store, ticket)).predecessor is not None:
+    while (status := await read_position(store, ticket)).predecessor is not None:
         await wait_for_deletion(store, status.predecessor, status.revision)
 
 
-async def position(store: EdgeConfigClient, ticket: Ticket, holders: str | None = None) -> Position:
+async def read_position(
+    store: EdgeConfigClient, ticket: Ticket, holders: str | None = None
+) -> Position:
     """Locate ``ticket`` in its queue, and count the keys below ``holders`` at the same revision.
 
     Raises:
@@ -62,14 +64,14 @@ async def _position_by_listing(
     store: EdgeConfigClient, ticket: Ticket, holders: str | None
 ) -> Position:
     """Compute a position from the list of all waiters, for a node before release 0.5.0."""
-    prefix, shared = queue_of(ticket.key)
+    prefix, shared = parse_queue_key(ticket.key)
     waiters, revision = await list_keys(store, prefix)
     if all(item.key != ticket.key for item in waiters):
         return Position(revision, None, None, 0)
     predecessors = [
         item.key
         for item in waiters
-        if item.create_revision < ticket.revision and not (shared and queue_of(item.key)[1])
+        if item.create_revision < ticket.revision and not (shared and parse_queue_key(item.key)[1])
     ]
     # A waiter that takes a permit between the two reads is counted twice, which is safe.
     holder_keys = [] if holders is None else (await list_keys(store, holders))[0]

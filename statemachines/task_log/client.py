@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
-from paxos.core.client.urgency import Urgent
+from paxos.core.client.urgency import UrgentCommand
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.client import Level, MachineClient
 from statemachines.common.requests import MachineCaller
@@ -83,7 +83,7 @@ class TaskLogClient:
     ) -> None:
         self.limits = limits
         """The task log's limits, which should match the cluster's."""
-        self._calls = MachineCaller(client, machine, decode_failure)
+        self._caller = MachineCaller(client, machine, decode_failure)
         self._now_us = now_us
 
     # --- tasks -----------------------------------------------------------------------------------
@@ -97,41 +97,41 @@ class TaskLogClient:
         specs = tuple(tasks)
         command = requests.submit_command(specs, self.limits, wait_for_node=wait_for_node)
         if wait_for_node:
-            slot, data = await self._execute_at_level_8(command, "waiting for a node")
+            slot, data = await self._execute_scheduler_command(command, "waiting for a node")
             return responses.decode_submit(data, slot)
         try:
-            slot, data = await self._calls.execute(command)
+            slot, data = await self._caller.execute(command)
         except CommandFailed as failure:
-            refused = str(failure) == requests.refusal_of_durations(specs, self.limits)
-            if self._now_us is None or not refused:
+            needs_dates = str(failure) == requests.refusal_of_durations(specs, self.limits)
+            if self._now_us is None or not needs_dates:
                 raise
             dated_specs = requests.with_dates(specs, self._now_us())
-            slot, data = await self._calls.execute(
+            slot, data = await self._caller.execute(
                 requests.submit_command(dated_specs, self.limits)
             )
         return responses.decode_submit(data, slot)
 
     async def cancel(self, task_id: str) -> Changed:
         """Cancel an unfinished task. Any claim on it becomes invalid."""
-        slot, data = await self._calls.execute(requests.cancel_command(task_id))
+        slot, data = await self._caller.execute(requests.cancel_command(task_id))
         return responses.decode_changed(data, slot)
 
     async def retry(self, task_id: str) -> Changed:
         """Restart a dead or cancelled task, and reset its attempt count."""
-        slot, data = await self._calls.execute(requests.retry_command(task_id))
+        slot, data = await self._caller.execute(requests.retry_command(task_id))
         return responses.decode_changed(data, slot)
 
     async def replan(self, after: int = 0, limit: int | None = None) -> Replanned:
         """Redo placement for a batch of placed, unclaimed tasks; see ``replan_command``."""
         batch_size = self.limits.replan_tasks_max if limit is None else limit
-        slot, data = await self._calls.execute(
+        slot, data = await self._caller.execute(
             requests.replan_command(after, batch_size, self.limits)
         )
         return responses.decode_replan(data, slot)
 
     async def tick(self) -> Ticked:
         """Process a limited number of timers that are due in replicated time."""
-        slot, data = await self._calls.execute(requests.tick_command())
+        slot, data = await self._caller.execute(requests.tick_command())
         return responses.decode_tick(data, slot)
 
     async def retain(self, count: int, age: int = 0) -> Retention:
@@ -139,7 +139,7 @@ class TaskLogClient:
 
         An ``age`` of 0 means no time limit.
         """
-        slot, data = await self._calls.execute(requests.retain_command(count, age))
+        slot, data = await self._caller.execute(requests.retain_command(count, age))
         return responses.decode_retain(data, slot)
 
     # --- schedules -------------------------------------------------------------------------------
@@ -147,22 +147,24 @@ class TaskLogClient:
     async def schedule(self, spec: ScheduleSpec) -> int:
         """Create or update a schedule, and return the date of its next occurrence."""
         command = requests.schedule_command(spec, self.limits)
-        _, data = await self._execute_at_level_8(command, "a schedule")
+        _, data = await self._execute_scheduler_command(command, "a schedule")
         return responses.decode_schedule(data)
 
     async def unschedule(self, name: str) -> bool:
         """Delete a schedule, and return whether it existed."""
-        _, data = await self._execute_at_level_8(requests.unschedule_command(name), "a schedule")
+        _, data = await self._execute_scheduler_command(
+            requests.unschedule_command(name), "a schedule"
+        )
         return responses.decode_unschedule(data)
 
     async def schedules(self, level: Level = "linearizable") -> list[ScheduleSummary]:
         """Read all schedules, sorted by name."""
-        _, data = await self._calls.query(requests.schedules_query(), level)
+        _, data = await self._caller.query(requests.schedules_query(), level)
         return responses.decode_schedules(data)
 
-    async def _execute_at_level_8(self, command: bytes, feature: str) -> tuple[int, bytes]:
+    async def _execute_scheduler_command(self, command: bytes, feature: str) -> tuple[int, bytes]:
         try:
-            return await self._calls.execute(command)
+            return await self._caller.execute(command)
         except CommandFailed as failure:
             if str(failure) != UNKNOWN_COMMAND:
                 raise
@@ -175,7 +177,7 @@ class TaskLogClient:
     async def register(self, node: NodeSpec, registration: int = 0) -> Registered:
         """Register a node, or update its properties if its current ``registration`` is given."""
         command = requests.register_command(node, registration, self.limits)
-        slot, data = await self._calls.execute(command)
+        slot, data = await self._caller.execute(command)
         return responses.decode_register(data, slot)
 
     async def declare(
@@ -187,23 +189,23 @@ class TaskLogClient:
             SchedulerUnavailable: The cluster is below feature level 8.
         """
         command = requests.declare_command(node, registration, kinds, slots, self.limits)
-        slot, data = await self._execute_at_level_8(command, "declaring task kinds")
+        slot, data = await self._execute_scheduler_command(command, "declaring task kinds")
         return responses.decode_register(data, slot)
 
     async def report(self, node: str, registration: int, load: int) -> Reported:
         """Send a node's heartbeat, with its load in micro-units of capacity."""
         command = requests.report_command(node, registration, load)
-        slot, data = await self._calls.execute(Urgent(command))
+        slot, data = await self._caller.execute(UrgentCommand(command))
         return responses.decode_report(data, slot)
 
     async def leave(self, node: str, registration: int) -> Changed:
         """End a node's registration. Its claimed and queued tasks are reassigned."""
-        slot, data = await self._calls.execute(requests.leave_command(node, registration))
+        slot, data = await self._caller.execute(requests.leave_command(node, registration))
         return responses.decode_changed(data, slot)
 
     async def drain(self, node: str, drained: bool = True) -> Changed:
         """Stop (or resume) placing new tasks on a node. The node may finish claimed tasks."""
-        slot, data = await self._calls.execute(requests.drain_command(node, drained))
+        slot, data = await self._caller.execute(requests.drain_command(node, drained))
         return responses.decode_changed(data, slot)
 
     # --- claims ----------------------------------------------------------------------------------
@@ -222,7 +224,7 @@ class TaskLogClient:
             ]
 
         command = requests.claim_command(node, registration, count, lease, self.limits)
-        slot, data = await self._calls.execute_or_undo(command, release)
+        slot, data = await self._caller.execute_or_undo(command, release)
         return responses.decode_claim(data, slot)
 
     async def extend(
@@ -230,28 +232,28 @@ class TaskLogClient:
     ) -> Extended:
         """Extend claims, given as (ID, token) pairs, to expire ``lease`` microseconds from now."""
         command = requests.extend_command(node, registration, claims, lease, self.limits)
-        slot, data = await self._calls.execute(Urgent(command))
-        extended = responses.decode_extend(data, slot)
-        if len(extended.held) != len(claims):
-            raise AnswerInvalid(f"got {len(extended.held)} results for {len(claims)} claims")
-        return extended
+        slot, data = await self._caller.execute(UrgentCommand(command))
+        result = responses.decode_extend(data, slot)
+        if len(result.held) != len(claims):
+            raise AnswerInvalid(f"got {len(result.held)} results for {len(claims)} claims")
+        return result
 
     async def progress(self, task_id: str, token: int, progress: bytes) -> Changed:
         """Publish the progress of a claimed task to watchers."""
         command = requests.progress_command(task_id, token, progress, self.limits)
-        slot, data = await self._calls.execute(command)
+        slot, data = await self._caller.execute(command)
         return responses.decode_changed(data, slot)
 
     async def complete(self, task_id: str, token: int, result: bytes) -> Changed:
         """Complete a claimed task. Repeating the call with the same result is idempotent."""
         command = requests.complete_command(task_id, token, result, self.limits)
-        slot, data = await self._calls.execute(command)
+        slot, data = await self._caller.execute(command)
         return responses.decode_changed(data, slot)
 
     async def fail(self, task_id: str, token: int, reason: str, retry: bool = True) -> Failed:
         """Record a failed attempt. If ``retry`` is false, the task becomes dead."""
         command = requests.fail_command(task_id, token, reason, retry, self.limits)
-        slot, data = await self._calls.execute(command)
+        slot, data = await self._caller.execute(command)
         return responses.decode_fail(data, slot)
 
     async def release(self, task_id: str, token: int, reason: str) -> Failed:
@@ -262,7 +264,7 @@ class TaskLogClient:
         """
         command = requests.give_back_command(task_id, token, reason, self.limits)
         try:
-            slot, data = await self._calls.execute(command)
+            slot, data = await self._caller.execute(command)
         except CommandFailed as error:
             if str(error) != UNKNOWN_COMMAND:
                 raise
@@ -275,7 +277,7 @@ class TaskLogClient:
 
     async def get(self, task_id: str, level: Level = "linearizable") -> TaskRead:
         """Read one task, with its payload and result."""
-        slot, data = await self._calls.query(requests.get_query(task_id), level)
+        slot, data = await self._caller.query(requests.get_query(task_id), level)
         return responses.decode_get(data, slot)
 
     async def page(
@@ -289,7 +291,7 @@ class TaskLogClient:
     ) -> TaskPage:
         """Read one page of tasks; see ``list_query``."""
         query = requests.list_query(state, kind, node, after, limit, self.limits)
-        slot, data = await self._calls.query(query, level)
+        slot, data = await self._caller.query(query, level)
         return responses.decode_list(data, slot)
 
     def tasks(
@@ -300,22 +302,22 @@ class TaskLogClient:
 
     async def nodes(self, level: Level = "linearizable") -> NodeList:
         """Read all known nodes."""
-        slot, data = await self._calls.query(requests.nodes_query(), level)
+        slot, data = await self._caller.query(requests.nodes_query(), level)
         return responses.decode_nodes(data, slot)
 
     async def stats(self, level: Level = "linearizable") -> Stats:
         """Return the task log's statistics."""
-        _, data = await self._calls.query(requests.stats_query(), level)
+        _, data = await self._caller.query(requests.stats_query(), level)
         return responses.decode_stats(data)
 
     async def backlog(self, level: Level = "linearizable") -> list[Backlog]:
         """Read the number and age of ready tasks by kind and labels, oldest first."""
-        _, data = await self._calls.query(requests.backlog_query(), level)
+        _, data = await self._caller.query(requests.backlog_query(), level)
         return responses.decode_backlog(data)
 
     async def explain(self, task_id: str, level: Level = "linearizable") -> TaskExplanation:
         """Explain a task's current placement, and where it would be placed now."""
-        slot, data = await self._calls.query(requests.explain_query(task_id), level)
+        slot, data = await self._caller.query(requests.explain_query(task_id), level)
         return responses.decode_explain(data, slot)
 
     # --- watches ---------------------------------------------------------------------------------
@@ -325,7 +327,7 @@ class TaskLogClient:
 
         The watch runs on one replica, which may lag, so the next claim can still be empty.
         """
-        await self._calls.watch(requests.work_query(node, registration))
+        await self._caller.watch(requests.work_query(node, registration))
 
     async def watch_once(self, scope: Scope, name: str, after: int) -> ChangeBatch:
         """Wait for the next changes after a revision. ``watch`` calls this in a loop.
@@ -333,7 +335,7 @@ class TaskLogClient:
         Raises:
             ChangesCompacted: Changes after ``after`` have been compacted.
         """
-        slot, data = await self._calls.watch(requests.watch_query(scope, name, after))
+        slot, data = await self._caller.watch(requests.watch_query(scope, name, after))
         batch = responses.decode_watch(data, slot)
         if batch.revision <= after:
             raise AnswerInvalid(
@@ -369,7 +371,7 @@ class Tasks:
         self._log = log
         self._filter = (state, kind, node)
         self._level: Level = level
-        self._after: int | None = 0  # the start of the next page; None after the last page
+        self._cursor: int | None = 0  # the start of the next page; None after the last page
         self._tasks: deque[Task] = deque()
 
     def __aiter__(self) -> Tasks:
@@ -377,11 +379,11 @@ class Tasks:
 
     async def __anext__(self) -> Task:
         while not self._tasks:
-            if self._after is None:
+            if self._cursor is None:
                 raise StopAsyncIteration
-            page = await self._log.page(*self._filter, after=self._after, level=self._level)
+            page = await self._log.page(*self._filter, after=self._cursor, level=self._level)
             self._tasks.extend(page.tasks)
-            self._after = page.next_after
+            self._cursor = page.next_after
         return self._tasks.popleft()
 
 
@@ -397,19 +399,21 @@ class Changes:
         self._log = log
         self._scope: Scope = scope
         self._name = name
-        self._after = after
+        self._last_revision = after
         self._changes: deque[TaskChange | NodeChange] = deque()
         if after is None:
-            self._start = log._calls.start_query(requests.stats_query())
+            self._await_initial_stats = log._caller.start_query(requests.stats_query())
 
     def __aiter__(self) -> Changes:
         return self
 
     async def __anext__(self) -> TaskChange | NodeChange:
-        if self._after is None:
-            self._after = responses.decode_stats((await self._start())[1]).revision
+        if self._last_revision is None:
+            self._last_revision = responses.decode_stats(
+                (await self._await_initial_stats())[1]
+            ).revision
         while not self._changes:
-            batch = await self._log.watch_once(self._scope, self._name, self._after)
+            batch = await self._log.watch_once(self._scope, self._name, self._last_revision)
             self._changes.extend(batch.changes)
-            self._after = batch.revision
+            self._last_revision = batch.revision
         return self._changes.popleft()

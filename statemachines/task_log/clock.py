@@ -53,15 +53,15 @@ class TaskClock:
         calendar_now: The calendar time of the current command.
         has_calendar: Whether the log has a separate calendar time. If not, the two clocks are
             equal.
-        jumps: The history of the offset ``offset`` (calendar time minus elapsed time), as sorted
-            (elapsed time, offset) pairs. The first pair has elapsed time 0.
+        offset_history: The history of the offset ``offset`` (calendar time minus elapsed time), as
+            sorted (elapsed time, offset) pairs. The first pair has elapsed time 0.
     """
 
     def __init__(self) -> None:
         self.now = 0
         self.calendar_now = 0
         self.has_calendar = False
-        self.jumps: list[tuple[int, int]] = [(0, 0)]
+        self.offset_history: list[tuple[int, int]] = [(0, 0)]
 
     # --- setting the time -------------------------------------------------------------------------
 
@@ -85,15 +85,15 @@ class TaskClock:
 
     def record_jump(self) -> None:
         """Record any calendar jump, once the current command has succeeded."""
-        since, offset = self.jumps[-1]
+        since, offset = self.offset_history[-1]
         if offset == self.offset:
             return
         if since == self.now:
-            del self.jumps[-1]
-        self.jumps.append((self.now, self.offset))
-        if len(self.jumps) > JUMPS_MAX:
-            del self.jumps[0]
-        self.jumps[0] = (0, self.jumps[0][1])
+            del self.offset_history[-1]
+        self.offset_history.append((self.now, self.offset))
+        if len(self.offset_history) > JUMPS_MAX:
+            del self.offset_history[0]
+        self.offset_history[0] = (0, self.offset_history[0][1])
 
     # --- deadlines and start times ----------------------------------------------------------------
 
@@ -122,9 +122,11 @@ class TaskClock:
         """Convert an elapsed time to calendar time. Future times use the current offset."""
         if time >= self.now:
             return time + self.offset
-        return time + self.jumps[bisect_right(self.jumps, (time, COUNT_MAX)) - 1][1]
+        return (
+            time + self.offset_history[bisect_right(self.offset_history, (time, COUNT_MAX)) - 1][1]
+        )
 
-    def date(self, timestamp: int, submitted: int) -> int:
+    def resolve_date(self, timestamp: int, submitted: int) -> int:
         """Convert a ``not_before`` or ``deadline`` to a date. 0 stays 0."""
         return (
             timestamp
@@ -138,8 +140,8 @@ class TaskClock:
         if spec.not_before >= 0 and spec.deadline >= 0:
             return spec
         return spec._replace(
-            not_before=self.date(spec.not_before, submitted),
-            deadline=self.date(spec.deadline, submitted),
+            not_before=self.resolve_date(spec.not_before, submitted),
+            deadline=self.resolve_date(spec.deadline, submitted),
         )
 
     def to_calendar(self, task: Task) -> Task:
@@ -160,7 +162,7 @@ def waits_for_date(task: Task) -> bool:
     return task.state == WAITING and task.attempt == 0 and task.spec.not_before > 0
 
 
-def timer_of(task: Task) -> int:
+def next_timer_time(task: Task) -> int:
     """Return the elapsed time at which a task's next timer fires, or 0 if it has none."""
     until = 0 if waits_for_date(task) else task.until
     if task.state < DONE and task.spec.deadline < 0:
@@ -169,7 +171,7 @@ def timer_of(task: Task) -> int:
     return until
 
 
-def date_of(task: Task) -> int:
+def next_timer_date(task: Task) -> int:
     """Return the next date at which a task changes state, or 0 if there is none."""
     until = task.until if waits_for_date(task) else 0
     deadline = max(0, task.spec.deadline) if task.state < DONE else 0

@@ -8,7 +8,7 @@ follows::
 
     SUBMIT, [TaskSpec, ...]                   -> revision, [(id, created), ...]
     REGISTER, NodeSpec, registration          -> registration, until, drained
-    REPORT, node, registration, load          -> revision, until, drained, next due or nil
+    HEARTBEAT, node, registration, load       -> revision, until, drained, next due or nil
     LEAVE, node, registration                 -> revision
     DRAIN, node, drained                      -> revision
     CLAIM, node, registration, count, lease   -> revision, [Claim, ...], queued
@@ -23,14 +23,14 @@ follows::
     TICK                                      -> revision, more, next due or nil
     RETAIN, count, age                        -> revision, count, age
     ENQUEUE, [TaskSpec, ...]                  -> as SUBMIT
-    DECLARE, NodeSpec, registration, kinds or nil, slots -> as REGISTER
+    DECLARE_WORKER, NodeSpec, registration, kinds or nil, slots -> as REGISTER
     SCHEDULE, ScheduleSpec                    -> next occurrence
     UNSCHEDULE, name                          -> whether it existed
     BACKLOG                                   -> [Backlog, ...]
-    SCHEDULES                                 -> [ScheduleSummary, ...]
+    LIST_SCHEDULES                            -> [ScheduleSummary, ...]
     GET, id                                   -> revision, Task or nil
     LIST, state, kind, node, after, limit     -> revision, [Task, ...], next after or nil
-    NODES                                     -> revision, [Node, ...]
+    LIST_NODES                                -> revision, [Node, ...]
     STATS                                     -> Stats
     EXPLAIN, id                               -> revision, Task, chosen, candidates, refused
     WATCH, scope, name, after                 -> next after, [TaskChange or NodeChange, ...]
@@ -71,7 +71,7 @@ FORMAT: Final = 1
 
 SUBMIT: Final = 1
 REGISTER: Final = 2
-REPORT: Final = 3
+HEARTBEAT: Final = 3
 LEAVE: Final = 4
 DRAIN: Final = 5
 CLAIM: Final = 6
@@ -87,20 +87,20 @@ RETAIN: Final = 15
 RELEASE: Final = 16
 """A command that is accepted only from feature level 3 on, when every replica supports it."""
 ENQUEUE: Final = 17
-DECLARE: Final = 18
+DECLARE_WORKER: Final = 18
 SCHEDULE: Final = 19
 UNSCHEDULE: Final = 20
-SCHEDULER_COMMANDS: Final = (ENQUEUE, DECLARE, SCHEDULE, UNSCHEDULE)
+SCHEDULER_COMMANDS: Final = (ENQUEUE, DECLARE_WORKER, SCHEDULE, UNSCHEDULE)
 """The commands that need feature level 8."""
 
 GET: Final = 32
 LIST: Final = 33
-NODES: Final = 34
+LIST_NODES: Final = 34
 STATS: Final = 35
 EXPLAIN: Final = 36
 WATCH: Final = 37
 BACKLOG: Final = 38
-SCHEDULES: Final = 39
+LIST_SCHEDULES: Final = 39
 
 UNKNOWN_COMMAND: Final = "malformed: unknown command"
 """The error for a command kind that is unknown, or not enabled at the current feature level."""
@@ -112,7 +112,7 @@ CLAIMED: Final = 4
 DONE: Final = 5
 DEAD: Final = 6
 CANCELLED: Final = 7
-STATES: Final = {
+STATE_NAMES: Final = {
     BLOCKED: "blocked",
     WAITING: "waiting",
     READY: "ready",
@@ -137,38 +137,38 @@ POLICIES: Final = {BALANCED: "balanced", COST: "cost", LATENCY: "latency", ENERG
 """Placement policies."""
 
 LIVE: Final = 1
-LAPSED: Final = 2
-NODE_STATES: Final = {LIVE: "live", LAPSED: "lapsed"}
+EXPIRED: Final = 2
+NODE_STATES: Final = {LIVE: "live", EXPIRED: "lapsed"}
 """Node states. A node is lapsed after its lease has expired or it has left."""
 
-EVERYTHING: Final = 0
-ONE_TASK: Final = 1
-ONE_NODE: Final = 2
-WORK: Final = 3
+SCOPE_ALL: Final = 0
+SCOPE_TASK: Final = 1
+SCOPE_NODE: Final = 2
+SCOPE_WORK: Final = 3
 """Watch scopes.
 
-ONE_NODE matches changes to the node and to tasks placed on or finished by it. A WORK watch waits
+SCOPE_NODE matches changes to the node and to tasks placed on or finished by it. A WORK watch waits
 until the node should send a claim, and its ``after`` field holds the node's registration. It
 responds with an empty batch as soon as a claim would either get a task or be rejected.
 """
 
-TASK: Final = 1
-NODE: Final = 2
+TASK_CHANGE: Final = 1
+NODE_CHANGE: Final = 2
 """The third field of a change, which marks it as a task change or a node change."""
 
 MICRO: Final = 1_000_000
 """1.0 in micro-units, and one second in microseconds."""
 
-NUMBER_MAX: Final = 10**15
+QUANTITY_MAX: Final = 10**15
 """The largest size, demand, capacity, price, speed, delay or number of bytes."""
 
 COUNT_MAX: Final = 2**63 - 1
 """The largest revision, token, time, limit or reported estimate."""
 
-BACKOFF_MAX: Final = 3600 * MICRO
+BACKOFF_US_MAX: Final = 3600 * MICRO
 """The longest wait before another attempt."""
 
-KINDS_MAX: Final = 1024
+TASK_KINDS_MAX: Final = 1024
 """The number of task kinds that a worker can declare: the longest array in a request."""
 
 SCHEDULES_MAX: Final = 2000
@@ -191,7 +191,7 @@ class TaskSpec(NamedTuple):
         deadline: The date at which an unfinished task becomes dead. Encoded like ``not_before``.
         attempts: The maximum number of attempts, from 1 to 100.
         backoff: The wait after the first failed attempt. It doubles each time, up to
-            ``BACKOFF_MAX``.
+            ``BACKOFF_US_MAX``.
         depends_on: The IDs of the tasks that must be done first.
         node_kind: ANY, CLOUD or EDGE.
         labels: The (name, value) pairs that the node must have, sorted by name.
@@ -259,7 +259,7 @@ class Task(NamedTuple):
         revision: The revision of its last change.
         submitted: The time of its submission.
         changed: The time of its last change.
-        state: One of ``STATES``.
+        state: One of ``STATE_NAMES``.
         node: The node on which it is placed, is claimed or finished; otherwise empty.
         registration: The registration of ``node`` while the task is placed or claimed; otherwise 0.
         attempt: The number of attempts since it was submitted or retried.
@@ -414,7 +414,7 @@ class Stats(NamedTuple):
     Attributes:
         revision: The current revision.
         oldest: The oldest revision that a watch can resume from.
-        states: The number of tasks in each state, in the order of ``STATES``.
+        states: The number of tasks in each state, in the order of ``STATE_NAMES``.
         unplaced: The number of READY tasks that are not placed on any node.
         live_nodes: The number of nodes with a valid registration.
         lapsed_nodes: The number of nodes without one.
@@ -552,22 +552,22 @@ def parse_unknown_task(text: str) -> str | None:
     return None if match is None else match[1]
 
 
-def parse_token_invalid(text: str) -> tuple[int, str] | None:
+def parse_token_error(text: str) -> tuple[int, str] | None:
     """Return (token, why) from a ``invalid_token_error`` message, or None for any other text."""
     match = re.fullmatch(r"token (\d+) is no longer valid: (.*)", text, re.DOTALL)
     return None if match is None else (int(match[1]), match[2])
 
 
-def parse_registration_invalid(text: str) -> tuple[str, int, str] | None:
+def parse_registration_error(text: str) -> tuple[str, int, str] | None:
     """Return (node, registration, why) from a ``invalid_registration_error`` message, or None."""
     match = re.fullmatch(r"registration (\d+) of node (\S+) is no longer valid: (.*)", text)
     return None if match is None else (match[2], int(match[1]), match[3])
 
 
-def parse_compacted(text: str) -> tuple[int, int, int] | None:
+def parse_compacted_error(text: str) -> tuple[int, int, int] | None:
     """Return the arguments of a ``compacted_error`` message, or None for any other text."""
-    restored = r"are from before the cluster was restored, at revision (\d+)"
+    restore_pattern = r"are from before the cluster was restored, at revision (\d+)"
     match = re.fullmatch(
-        rf"compacted: changes after revision (\d+) (?:{restored}|.*); .* from is (\d+)", text
+        rf"compacted: changes after revision (\d+) (?:{restore_pattern}|.*); .* from is (\d+)", text
     )
     return None if match is None else (int(match[1]), int(match[3]), int(match[2] or 0))

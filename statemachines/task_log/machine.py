@@ -1,6 +1,6 @@
 """The task log's state machine: a replicated queue that assigns tasks to worker nodes.
 
-This module validates and dispatches commands. ``TaskRules`` implements the state transitions,
+This module validates and dispatches commands. ``TaskTransitions`` implements the state transitions,
 ``TaskStore`` holds the tasks, ``NodeTable`` holds the nodes, and ``TaskQueries`` serves queries and
 watches. ``statemachines.task_log.format`` defines the wire format.
 
@@ -24,7 +24,7 @@ from paxos.core.state_machine import CommandFailed, Ownership, RequiredPermissio
 from statemachines import placement
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
 from statemachines.common.quota import QUOTA, Quota, Usage
-from statemachines.common.snapshot_records import cut_records, read_records
+from statemachines.common.snapshot_records import encode_chunks, read_records
 from statemachines.task_log import format as form
 from statemachines.task_log import permissions, validation
 from statemachines.task_log.clock import TaskClock
@@ -37,7 +37,7 @@ from statemachines.task_log.format import (
     FORMAT,
     LIVE,
     READY,
-    STATES,
+    STATE_NAMES,
     Task,
     TaskLogLimits,
     TaskSpec,
@@ -46,7 +46,7 @@ from statemachines.task_log.nodes import NodeRecord, NodeTable
 from statemachines.task_log.queries import TaskQueries
 from statemachines.task_log.snapshot import load_state, snapshot_records
 from statemachines.task_log.store import TaskStore
-from statemachines.task_log.transitions import TaskRules
+from statemachines.task_log.transitions import TaskTransitions
 
 _RECORD_ITEMS_MAX = 64  # the longest list that a snapshot record can hold
 
@@ -66,7 +66,7 @@ class TaskLog:
     """Marks this state machine as one where ``submit`` and ``claim`` permissions imply ``read``."""
 
     def __init__(self, limits: TaskLogLimits = DEFAULT_LIMITS) -> None:
-        self._hides_nodes = False  # from the caller of the current command
+        self._redacts_node_names = False  # from the caller of the current command
         if max(limits.depends_on_max, limits.labels_max) > _RECORD_ITEMS_MAX:
             raise ValueError(f"a task can have at most {_RECORD_ITEMS_MAX} dependencies and labels")
         self._limits = limits
@@ -74,12 +74,12 @@ class TaskLog:
         self._commands: dict[int, Callable[[Fields], Fields]] = {
             form.SUBMIT: self._submit,
             form.REGISTER: self._register,
-            form.REPORT: self._report,
-            form.LEAVE: self._leave,
+            form.HEARTBEAT: self._record_heartbeat,
+            form.LEAVE: self._deregister,
             form.DRAIN: self._drain,
             form.CLAIM: self._claim,
-            form.EXTEND: self._extend,
-            form.PROGRESS: self._progress,
+            form.EXTEND: self._extend_claims,
+            form.PROGRESS: self._set_progress,
             form.COMPLETE: self._complete,
             form.FAIL: self._fail,
             form.RELEASE: self._release,
@@ -87,9 +87,9 @@ class TaskLog:
             form.RETRY: self._retry,
             form.REPLAN: self._replan,
             form.TICK: self._tick,
-            form.RETAIN: self._retain,
+            form.RETAIN: self._set_retention,
             form.ENQUEUE: self._submit,
-            form.DECLARE: self._declare,
+            form.DECLARE_WORKER: self._declare_worker,
             form.SCHEDULE: self._schedule,
             form.UNSCHEDULE: self._unschedule,
             QUOTA: self._set_quota,
@@ -98,7 +98,7 @@ class TaskLog:
         self._nodes = NodeTable()
         quota = Quota(limits.state_bytes_max, limits.history_bytes_max)
         self._store = TaskStore(self._nodes, limits.keep_changes, limits.keep_finished, quota)
-        self._rules = TaskRules(self._store, self._nodes, self._clock, limits)
+        self._rules = TaskTransitions(self._store, self._nodes, self._clock, limits)
         self._queries = TaskQueries(self._store, self._nodes, self._rules, self._clock, limits)
 
     # --- the StateMachine interface --------------------------------------------------------------
@@ -111,7 +111,7 @@ class TaskLog:
         """
         fields = unpack_fields(command, FORMAT)
         kind = fields[1]
-        self._hides_nodes = permissions.hides_nodes(at)
+        self._redacts_node_names = permissions.should_redact_nodes(at)
         handler = self._commands.get(kind)
         self._rules.enforces_quota = at.feature >= FEATURE_QUOTAS
         if (
@@ -122,7 +122,7 @@ class TaskLog:
         ):
             fail_malformed("unknown command")
         steps, previous = self._limits.steps_max, self._clock.advance(at)
-        self._rules.begin(steps * 3 // 2 if kind == form.TICK else steps)
+        self._rules.reset_budgets(steps * 3 // 2 if kind == form.TICK else steps)
         was_late_binding = self._rules.late_binding
         self._rules.late_binding |= at.feature >= FEATURE_SCHEDULER
         try:
@@ -143,7 +143,7 @@ class TaskLog:
             return None
         due = (
             0
-            if self._nodes.to_reassign or self._store.with_blocked_dependents
+            if self._nodes.reassignment_queue or self._store.unblock_queue
             else self._rules.next_due()
         )
         # Work that exceeded one step's budget continues in the next batch.
@@ -153,12 +153,12 @@ class TaskLog:
         """Process a limited number of due timers and follow-ups; see ``Timed``."""
         self._rules.enforces_quota = at.feature >= FEATURE_QUOTAS
         self._clock.advance(at)
-        self._rules.begin(self._limits.steps_max)
+        self._rules.reset_budgets(self._limits.steps_max)
         self._finish_step()
 
     def _finish_step(self) -> None:
         self._clock.record_jump()
-        self._rules.follow_up()
+        self._rules.run_deferred_work()
         if self._store.needs_compaction:
             self._queries.before_compaction()
             self._store.compact_changes()
@@ -210,7 +210,7 @@ class TaskLog:
         The call captures the current state. Chunks are encoded lazily, and later commands do not
         affect them. Several snapshots may be read concurrently.
         """
-        return cut_records(snapshot_records(self._store, self._nodes, self._rules, self._clock))
+        return encode_chunks(snapshot_records(self._store, self._nodes, self._rules, self._clock))
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state with a snapshot.
@@ -223,7 +223,7 @@ class TaskLog:
         self._take_state(new)
 
     def _blank(self) -> TaskLog:
-        """Return an instance with no state; see ``paxos.core.serving.hooks.empty_copies``."""
+        """Return an instance with no state; see ``paxos.core.serving.hooks.make_empty_copies``."""
         return TaskLog(self._limits)
 
     def _take_state(self, other: TaskLog) -> None:
@@ -235,7 +235,7 @@ class TaskLog:
 
         Existing claims and registrations keep their tokens.
         """
-        self._store.restart_at(least)
+        self._store.restart_history(least)
         self._queries = TaskQueries(
             self._store, self._nodes, self._rules, self._clock, self._limits
         )
@@ -257,11 +257,11 @@ class TaskLog:
         quota = self._store.quota
         if new and self._store.state_bytes >= quota.state_bytes and self._rules.enforces_quota:
             raise quota.exceeded_error()
-        eligible: dict[str, placement.Node] = {}
+        eligible_nodes: dict[str, placement.Node] = {}
         for spec in new.values():
-            self._check_new(spec, new)
+            self._check_new_task(spec, new)
             if fields[1] == form.SUBMIT:
-                self._check_feasible(spec, eligible)
+                self._check_feasible(spec, eligible_nodes)
         for spec in new.values():
             self._rules.create(spec, self._missing_dependencies(spec))
         created = []
@@ -271,27 +271,31 @@ class TaskLog:
             created.append((spec.id, task.created))
         return FORMAT, self._store.revision, created
 
-    def _check_new(self, spec: TaskSpec, new: dict[str, TaskSpec]) -> None:
+    def _check_new_task(self, spec: TaskSpec, new: dict[str, TaskSpec]) -> None:
         """Reject a task that can never complete."""
         if 0 < spec.deadline <= self._clock.calendar_now:
             raise CommandFailed(f"the deadline of task {spec.id} is in the past")
         now = self._clock.now
-        if 0 < self._clock.date(spec.deadline, now) <= self._clock.date(spec.not_before, now):
+        if (
+            0
+            < self._clock.resolve_date(spec.deadline, now)
+            <= self._clock.resolve_date(spec.not_before, now)
+        ):
             raise validation.deadline_before_start_error(spec)
         for name in spec.depends_on:
             other = self._store.find(name)
             if other is None and name not in new:
                 raise CommandFailed(f"task {spec.id} depends on {name}, which does not exist")
             if other is not None and other.state in (DEAD, CANCELLED):
-                state = STATES[other.state]
+                state = STATE_NAMES[other.state]
                 raise CommandFailed(f"task {spec.id} depends on {name}, which is {state}")
 
-    def _check_feasible(self, spec: TaskSpec, eligible: dict[str, placement.Node]) -> None:
-        """Reject a task that no known node could run; see ``NodeTable.could_run``."""
-        if not self._nodes.could_run(spec, eligible):
+    def _check_feasible(self, spec: TaskSpec, eligible_nodes: dict[str, placement.Node]) -> None:
+        """Reject a task that no known node could run; see ``NodeTable.has_eligible_node``."""
+        if not self._nodes.has_eligible_node(spec, eligible_nodes):
             reason = placement.impossible(self._nodes.job(spec), self._nodes.views)
             if reason:
-                if self._hides_nodes:
+                if self._redacts_node_names:
                     reason = "no node could run it: check its labels, demand and node kind"
                 raise CommandFailed(f"task {spec.id} cannot be met: {reason}")
 
@@ -305,9 +309,9 @@ class TaskLog:
 
     def _cancel(self, fields: Fields) -> Fields:
         expect_fields(fields, 3)
-        task = self._find(fields[2])
+        task = self._require_task(fields[2])
         if task.state in (DONE, DEAD) or self._rules.is_late(task):
-            state = STATES[DONE if task.state == DONE else DEAD]
+            state = STATE_NAMES[DONE if task.state == DONE else DEAD]
             raise CommandFailed(f"task {task.spec.id} is {state}")
         if task.state != CANCELLED:
             task = self._rules.finish(task, CANCELLED)
@@ -315,13 +319,13 @@ class TaskLog:
 
     def _retry(self, fields: Fields) -> Fields:
         expect_fields(fields, 3)
-        task = self._find(fields[2])
+        task = self._require_task(fields[2])
         spec = task.spec
         if self._clock.is_late(task) and task.state != DONE:
             raise CommandFailed(f"the deadline of task {spec.id} is in the past")
         if task.state not in (DEAD, CANCELLED):
             raise CommandFailed(
-                f"task {spec.id} is {STATES[task.state]}: only dead and cancelled tasks can be"
+                f"task {spec.id} is {STATE_NAMES[task.state]}: only dead and cancelled tasks can be"
                 " retried"
             )
         for name in spec.depends_on:
@@ -329,14 +333,14 @@ class TaskLog:
             if other is None:
                 raise CommandFailed(f"task {spec.id} depends on {name}, which is no longer kept")
             if other.state in (DEAD, CANCELLED):
-                state = STATES[other.state]
+                state = STATE_NAMES[other.state]
                 raise CommandFailed(
                     f"task {spec.id} depends on {name}, which is {state}: retry that first"
                 )
         task = self._rules.restart(task, self._missing_dependencies(spec))
         return FORMAT, task.revision
 
-    def _find(self, task_id: object) -> Task:
+    def _require_task(self, task_id: object) -> Task:
         validation.check_id(task_id)
         assert isinstance(task_id, str)
         task = self._store.find(task_id)
@@ -351,7 +355,7 @@ class TaskLog:
         spec, schedules = validation.check_schedule(fields[2], self._limits), self._rules.schedules
         if spec.task.id not in schedules.by_name and len(schedules.by_name) >= form.SCHEDULES_MAX:
             raise CommandFailed(f"too many schedules: the limit is {form.SCHEDULES_MAX}")
-        return FORMAT, schedules.define(spec).next
+        return FORMAT, schedules.upsert(spec).next
 
     def _unschedule(self, fields: Fields) -> Fields:
         expect_fields(fields, 3)
@@ -368,23 +372,25 @@ class TaskLog:
         validation.check_lease(lease, limits)
         record = self._check_registration(name, registration)
         worker = self._nodes.worker(registration)
-        worker.stalled = False
+        worker.is_stalled = False
         if record.drained:
             return FORMAT, store.revision, (), len(worker.queue)
         if not worker.queue and not rules.late_binding:
-            rules.follow_up()  # this may place unplaced tasks on the node
+            rules.run_deferred_work()  # this may place unplaced tasks on the node
         claims: list[Fields] = []
         bytes_left = limits.answer_bytes_max
         # Allow a limited number of extra iterations for tasks that have missed their deadline.
         for _ in range(count + limits.steps_max):
-            first = rules.next_task(worker) if len(claims) < count and rules.may_claim else None
+            first = (
+                rules.next_task(worker) if len(claims) < count and rules.has_claim_budget else None
+            )
             if first is None:
                 break
             task = rules.apply_timers(first)
             if task.state != READY:
                 continue
             spec = task.spec
-            if not worker.fits(spec.demand):
+            if not worker.has_capacity(spec.demand):
                 break  # smaller tasks must not starve the head of the queue
             bytes_left -= len(spec.payload)
             if claims and bytes_left < 0:
@@ -392,29 +398,29 @@ class TaskLog:
             task = rules.claim(task, worker, lease)
             if task.state == CLAIMED:
                 claims.append((self._clock.spec(task), task.attempt, task.token, task.until))
-        rules.review_displaced(worker)
+        rules.reassign_displaced_tasks(worker)
         return FORMAT, store.revision, claims, len(worker.queue)
 
-    def _extend(self, fields: Fields) -> Fields:
+    def _extend_claims(self, fields: Fields) -> Fields:
         expect_fields(fields, 6)
         _, _, name, registration, claims, lease = fields
         validation.check_claims(claims, self._limits)
         validation.check_lease(lease, self._limits)
         self._check_registration(name, registration)
         until = self._clock.now + lease
-        still_held = []
+        held_flags = []
         for task_id, token in claims:
             task = self._store.find(task_id)
             if task is not None:
                 task = self._rules.apply_timers(task)
                 if task.state == CLAIMED and task.token == token and task.node == name:
                     self._rules.extend(task, until)
-                    still_held.append(True)
+                    held_flags.append(True)
                     continue
-            still_held.append(False)
-        return FORMAT, self._store.revision, until, still_held
+            held_flags.append(False)
+        return FORMAT, self._store.revision, until, held_flags
 
-    def _progress(self, fields: Fields) -> Fields:
+    def _set_progress(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
         _, _, task_id, token, progress = fields
         validation.check_bytes(progress, "the progress", self._limits.progress_bytes_max)
@@ -426,7 +432,7 @@ class TaskLog:
         _, _, task_id, token, result = fields
         validation.check_bytes(result, "the result", self._limits.payload_bytes_max)
         validation.check_count(token, "the token", 1)
-        task = self._find(task_id)
+        task = self._require_task(task_id)
         if task.state == DONE and task.token == token and task.result == result:
             return FORMAT, task.revision
         task = self._rules.finish(self._require_claim(task_id, token), DONE, "", result)
@@ -451,7 +457,7 @@ class TaskLog:
         """Return the task if ``token`` is its current, unexpired claim; otherwise raise."""
         validation.check_count(token, "the token", 1)
         assert isinstance(token, int)
-        task = self._find(task_id)
+        task = self._require_task(task_id)
         if task.state != CLAIMED or task.token != token:
             _reject_token(task, token)
         reason = self._rules.expiry_reason(task)
@@ -476,15 +482,15 @@ class TaskLog:
             return FORMAT, record.registration, until, record.drained
         previous = self._nodes.record(spec.name)
         if previous is None and len(self._nodes) >= self._limits.nodes_max:
-            lapsed = min(
+            expired_node = min(
                 filter(self._rules.is_expired, self._nodes.records()),
                 key=lambda each: each.registration,
                 default=None,
             )
-            if lapsed is None:
+            if expired_node is None:
                 raise CommandFailed(f"too many nodes: the limit is {self._limits.nodes_max}")
-            self._rules.expire_node_if_due(lapsed)
-            self._nodes.remove(lapsed.spec.name)
+            self._rules.expire_node_if_due(expired_node)
+            self._nodes.remove(expired_node.spec.name)
         drained = previous is not None and previous.drained
         # A worker that keeps restarting must not get the same tasks reserved again each time.
         old = (
@@ -492,14 +498,14 @@ class TaskLog:
             if previous and previous.state == LIVE
             else None
         )
-        stalled = old is not None and (old.stalled or bool(old.reserved))
+        is_stalled = old is not None and (old.is_stalled or bool(old.reservations))
         registration = self._store.next_revision()
         self._rules.put_node(NodeRecord(spec, registration, LIVE, drained, until, 0), notify=True)
-        self._nodes.worker(registration).stalled = stalled
-        self._rules.sweep_all()
+        self._nodes.worker(registration).is_stalled = is_stalled
+        self._rules.retry_unplaced_tasks()
         return FORMAT, registration, until, drained
 
-    def _declare(self, fields: Fields) -> Fields:
+    def _declare_worker(self, fields: Fields) -> Fields:
         expect_fields(fields, 6)
         kinds, slots = fields[4:]
         validation.check_worker(kinds, slots)
@@ -509,19 +515,19 @@ class TaskLog:
         worker.kinds, worker.slots = None if kinds is None else dict.fromkeys(kinds), slots
         return response
 
-    def _report(self, fields: Fields) -> Fields:
+    def _record_heartbeat(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
         _, _, name, registration, load = fields
-        validation.check_count(load, "the load", 0, form.NUMBER_MAX)
+        validation.check_count(load, "the load", 0, form.QUANTITY_MAX)
         record = self._check_registration(name, registration)
         until = self._clock.now + record.spec.lease
         self._rules.put_node(record._replace(load=load, until=until), notify=False)
         # If follow-ups remain, ask the node to report again now. Follow-ups run only during
         # commands, and there might be no other command.
-        due = self._rules.next_due() if self._rules.follow_up() else self._clock.now
+        due = self._rules.next_due() if self._rules.run_deferred_work() else self._clock.now
         return FORMAT, self._store.revision, until, record.drained, due
 
-    def _leave(self, fields: Fields) -> Fields:
+    def _deregister(self, fields: Fields) -> Fields:
         expect_fields(fields, 4)
         self._rules.end_registration(self._check_registration(fields[2], fields[3]))
         return FORMAT, self._store.revision
@@ -539,7 +545,7 @@ class TaskLog:
             self._store.next_revision()
             self._rules.put_node(record._replace(drained=drained), notify=True)
             if not drained:
-                self._rules.sweep_all()
+                self._rules.retry_unplaced_tasks()
         return FORMAT, self._store.revision
 
     def _check_registration(self, name: object, registration: object) -> NodeRecord:
@@ -579,15 +585,15 @@ class TaskLog:
             after = task.created
             if task.registration:
                 tasks.append(task)
-        moved = self._rules.replan(tasks)
-        return FORMAT, store.revision, len(tasks), moved, next_after
+        moved_count = self._rules.replan(tasks)
+        return FORMAT, store.revision, len(tasks), moved_count, next_after
 
     def _tick(self, fields: Fields) -> Fields:
         expect_fields(fields, 2)
-        done = self._rules.follow_up()
+        done = self._rules.run_deferred_work()
         return FORMAT, self._store.revision, not done, self._rules.next_due()
 
-    def _retain(self, fields: Fields) -> Fields:
+    def _set_retention(self, fields: Fields) -> Fields:
         expect_fields(fields, 4)
         _, _, count, age = fields
         validation.check_count(count, "the number of finished tasks")
@@ -609,7 +615,7 @@ def _reject_token(task: Task, token: int) -> NoReturn:
     elif task.state == DONE:
         reason = f"task {task_id} is done, with token {task.token}"
     elif task.reason:
-        reason = f"task {task_id} is {STATES[task.state]}: {task.reason}"
+        reason = f"task {task_id} is {STATE_NAMES[task.state]}: {task.reason}"
     else:
-        reason = f"task {task_id} is {STATES[task.state]}"
+        reason = f"task {task_id} is {STATE_NAMES[task.state]}"
     raise form.invalid_token_error(token, reason)

@@ -9,8 +9,8 @@ from the tasks.
 Invariants:
 
 * A node has at most one live registration.
-* A seat's ``committed`` is the total demand of its claimed tasks.
-* Every seat with tasks to reassign is listed in ``to_reassign``.
+* A seat's ``claimed_demand`` is the total demand of its claimed tasks.
+* Every seat with tasks to reassign is listed in ``reassignment_queue``.
 """
 
 from __future__ import annotations
@@ -23,14 +23,18 @@ from statemachines.common.key_index import KeyIndex
 from statemachines.task_log import format as form
 from statemachines.task_log.format import Node, NodeSpec, Task, TaskSpec
 
-DRAINED = "it is drained"
-LAPSED = "its lease has lapsed"
+DRAINED_REASON = "it is drained"
+EXPIRED_REASON = "its lease has lapsed"
 
-_JOBS_MAX = 4096
+_JOB_CACHE_SIZE = 4096
 """The size of the cache of ``placement.Job`` objects, which cost more to build than to look up."""
 
-_KINDS: dict[int, placement.Kind] = {form.ANY: "any", form.CLOUD: "cloud", form.EDGE: "edge"}
-_POLICIES: dict[int, placement.Policy] = {
+_NODE_KIND_NAMES: dict[int, placement.Kind] = {
+    form.ANY: "any",
+    form.CLOUD: "cloud",
+    form.EDGE: "edge",
+}
+_POLICY_NAMES: dict[int, placement.Policy] = {
     form.BALANCED: "balanced",
     form.COST: "cost",
     form.LATENCY: "latency",
@@ -54,29 +58,30 @@ class WorkerState:
 
     Attributes:
         registration: The registration's token.
-        is_ended: Whether the registration has ended, so that all its tasks must be reassigned.
+        is_deregistered: Whether the registration has ended, so that all its tasks must be
+            reassigned.
         queue: The placed, unclaimed tasks, by ``queue_key``.
         claims: The claimed tasks, by their ``created`` revision.
-        committed: The total demand of the claimed tasks.
+        claimed_demand: The total demand of the claimed tasks.
         view: The node as the placement code sees it, including the load of these tasks. It is
             ``_NO_NODE`` if the seat is void.
-        reserved: The part of ``queue`` that no other node may claim. The rest was placed below
+        reservations: The part of ``queue`` that no other node may claim. The rest was placed below
             feature level 8, and is also in the pool.
         kinds: The task kinds that the worker declared, as an ordered set, or None for any.
         unsupported_kinds: The kinds for which a worker that declared none has reported a missing
             handler.
         slots: The number of tasks that the worker runs concurrently.
-        stalled: Whether the worker left a reservation unused, and has not sent a claim since.
+        is_stalled: Whether the worker left a reservation unused, and has not sent a claim since.
     """
 
-    def __init__(self, registration: int, view: placement.Node, is_ended: bool) -> None:
+    def __init__(self, registration: int, view: placement.Node, is_deregistered: bool) -> None:
         self.registration = registration
-        self.is_ended = is_ended
+        self.is_deregistered = is_deregistered
         self.queue: KeyIndex[tuple[int, int]] = KeyIndex()
         self.claims: KeyIndex[int] = KeyIndex()
-        self.committed = 0
+        self.claimed_demand = 0
         self.view = view
-        self.reserved: KeyIndex[tuple[int, int]] = KeyIndex()
+        self.reservations: KeyIndex[tuple[int, int]] = KeyIndex()
         self.reset_worker()
 
     def reset_worker(self) -> None:
@@ -84,15 +89,15 @@ class WorkerState:
         self.kinds: dict[str, None] | None = None
         self.unsupported_kinds: tuple[str, ...] = ()
         self.slots = form.COUNT_MAX
-        self.stalled = False
+        self.is_stalled = False
 
-    def handles(self, kind: str) -> bool:
+    def has_handler(self, kind: str) -> bool:
         """Return whether the worker has a handler for a task kind, as far as is known."""
         return kind not in self.unsupported_kinds if self.kinds is None else kind in self.kinds
 
-    def fits(self, demand: int) -> bool:
+    def has_capacity(self, demand: int) -> bool:
         """Return whether the node can start a task with this demand now."""
-        return self.committed + demand <= self.view.capacity and len(self.claims) < self.slots
+        return self.claimed_demand + demand <= self.view.capacity and len(self.claims) < self.slots
 
 
 class NodeTable:
@@ -100,8 +105,8 @@ class NodeTable:
 
     Attributes:
         views: The placement view of each known node, by name. Read-only.
-        to_reassign: The registrations with tasks to reassign: non-empty void seats, and drained
-            seats with queued tasks.
+        reassignment_queue: The registrations with tasks to reassign: non-empty void seats, and
+            drained seats with queued tasks.
         timers: The expiry of each live registration, as (time, name).
     """
 
@@ -110,18 +115,18 @@ class NodeTable:
         self._workers: dict[int, WorkerState] = {}
         self._jobs: dict[tuple[object, ...], placement.Job] = {}  # a cache
         self.views: dict[str, placement.Node] = {}
-        self._by_label: dict[tuple[str, str], dict[str, placement.Node]] = {}
-        self.to_reassign: KeyIndex[int] = KeyIndex()
+        self._nodes_by_label: dict[tuple[str, str], dict[str, placement.Node]] = {}
+        self.reassignment_queue: KeyIndex[int] = KeyIndex()
         self.timers: KeyIndex[tuple[int, str]] = KeyIndex()
-        self._open_count = 0  # the number of nodes that accept new tasks
+        self._schedulable_count = 0  # the number of nodes that accept new tasks
 
     def __len__(self) -> int:
         return len(self._records)
 
     @property
-    def open_count(self) -> int:
+    def schedulable_count(self) -> int:
         """The number of nodes that accept new tasks."""
-        return self._open_count
+        return self._schedulable_count
 
     def record(self, name: str) -> NodeRecord | None:
         """Return a node's record, or None if the node is unknown."""
@@ -146,23 +151,23 @@ class NodeTable:
         name = record.spec.name
         previous = self._records.get(name)
         if previous is not None:
-            self._open_count -= not self.views[name].closed
+            self._schedulable_count -= not self.views[name].closed
         self._records[name] = record
         has_ended = previous is not None and (
-            record.registration != previous.registration or record.state == form.LAPSED
+            record.registration != previous.registration or record.state == form.EXPIRED
         )
         if previous is not None and previous.state == form.LIVE:
             self.timers.remove((previous.until, name))
             if has_ended:
-                self._end_worker(previous.registration)
+                self._deregister_worker(previous.registration)
         view = self._placement_view(record, previous)
         if view is not self.views.get(name):
             if previous is not None:
                 self._unindex_labels(previous.spec)
             self.views[name] = view
             for label in record.spec.labels:
-                self._by_label.setdefault(label, {})[name] = view
-        self._open_count += not view.closed
+                self._nodes_by_label.setdefault(label, {})[name] = view
+        self._schedulable_count += not view.closed
         if record.state == form.LIVE:
             self.timers.add((record.until, name))
             worker = self._workers.get(record.registration)
@@ -177,27 +182,27 @@ class NodeTable:
 
     def _unindex_labels(self, spec: NodeSpec) -> None:
         for label in spec.labels:
-            names = self._by_label[label]
+            names = self._nodes_by_label[label]
             del names[spec.name]
             if not names:
-                del self._by_label[label]
+                del self._nodes_by_label[label]
 
-    def could_run(self, spec: TaskSpec, eligible: dict[str, placement.Node]) -> bool:
+    def has_eligible_node(self, spec: TaskSpec, eligible_nodes: dict[str, placement.Node]) -> bool:
         """Return whether any known node meets a task's constraints.
 
         In a large fleet, this check dominates the cost of a submission. It therefore first tries
-        the nodes in ``eligible``, which matched earlier tasks. It then tries only the nodes that
-        have the task's rarest label, and adds a matching node to ``eligible``.
+        the nodes in ``eligible_nodes``, which matched earlier tasks. It then tries only the nodes
+        that have the task's rarest label, and adds a matching node to ``eligible_nodes``.
         """
         job = self.job(spec)
-        if any(not placement.obstacle(job, node) for node in eligible.values()):
+        if any(not placement.obstacle(job, node) for node in eligible_nodes.values()):
             return True
         nodes = self.views
         for label in spec.labels:
-            nodes = min(nodes, self._by_label.get(label, {}), key=len)
+            nodes = min(nodes, self._nodes_by_label.get(label, {}), key=len)
         for name, node in nodes.items():
             if not placement.obstacle(job, node):
-                eligible[name] = node
+                eligible_nodes[name] = node
                 return True
         return False
 
@@ -213,7 +218,13 @@ class NodeTable:
         else:
             view = _new_view(spec)
         view.reported = record.load
-        view.closed = LAPSED if record.state == form.LAPSED else DRAINED if record.drained else ""
+        view.closed = (
+            EXPIRED_REASON
+            if record.state == form.EXPIRED
+            else DRAINED_REASON
+            if record.drained
+            else ""
+        )
         return view
 
     # --- seats ------------------------------------------------------------------------------------
@@ -224,17 +235,17 @@ class NodeTable:
         key = (spec.deadline, *spec[9:])
         job = self._jobs.get(key)
         if job is None:
-            if len(self._jobs) >= _JOBS_MAX:
+            if len(self._jobs) >= _JOB_CACHE_SIZE:
                 self._jobs.clear()
             job = self._jobs[key] = placement.Job(
                 size=spec.size,
                 demand=spec.demand,
-                kind=_KINDS[spec.node_kind],
+                kind=_NODE_KIND_NAMES[spec.node_kind],
                 labels=dict(spec.labels),
                 deadline=spec.deadline,
                 data=spec.data_node,
                 transfer=spec.data_bytes,
-                policy=_POLICIES[spec.policy],
+                policy=_POLICY_NAMES[spec.policy],
             )
         return job
 
@@ -249,14 +260,14 @@ class NodeTable:
             )
         if task.state == form.CLAIMED:
             worker.claims.add(task.created)
-            worker.committed += task.spec.demand
+            worker.claimed_demand += task.spec.demand
         else:
             worker.queue.add(queue_key(task))
             if task.until:
-                worker.reserved.add(queue_key(task))
-        if not worker.is_ended:
+                worker.reservations.add(queue_key(task))
+        if not worker.is_deregistered:
             worker.view.take(self.job(task.spec))
-        if worker.is_ended or worker.view.closed:
+        if worker.is_deregistered or worker.view.closed:
             self._update_reassignment(worker)
 
     def remove_task(self, task: Task) -> None:
@@ -264,35 +275,37 @@ class NodeTable:
         worker = self._workers[task.registration]
         if task.state == form.CLAIMED:
             worker.claims.remove(task.created)
-            worker.committed -= task.spec.demand
+            worker.claimed_demand -= task.spec.demand
         else:
             worker.queue.remove(queue_key(task))
             if task.until:
-                worker.reserved.remove(queue_key(task))
-        if not worker.is_ended:
+                worker.reservations.remove(queue_key(task))
+        if not worker.is_deregistered:
             worker.view.release(self.job(task.spec))
-        if worker.is_ended or worker.view.closed:
+        if worker.is_deregistered or worker.view.closed:
             self._update_reassignment(worker)
 
-    def _end_worker(self, registration: int) -> None:
+    def _deregister_worker(self, registration: int) -> None:
         worker = self._workers[registration]
-        worker.is_ended, worker.view = True, _NO_NODE
+        worker.is_deregistered, worker.view = True, _NO_NODE
         worker.reset_worker()
         self._update_reassignment(worker)
 
     def _update_reassignment(self, worker: WorkerState) -> None:
-        """Update ``to_reassign`` for one seat, and delete the seat if it is void and empty."""
-        has_queued = len(worker.queue) > 0
-        if worker.is_ended:
-            needs_reassignment = has_queued or len(worker.claims) > 0
+        """Update ``reassignment_queue`` for one seat, and delete it if it is void and empty."""
+        has_queued_tasks = len(worker.queue) > 0
+        if worker.is_deregistered:
+            needs_reassignment = has_queued_tasks or len(worker.claims) > 0
         else:
-            needs_reassignment = has_queued and bool(worker.view.closed)
-        is_listed = next(self.to_reassign.scan(worker.registration), None) == worker.registration
+            needs_reassignment = has_queued_tasks and bool(worker.view.closed)
+        is_listed = (
+            next(self.reassignment_queue.scan(worker.registration), None) == worker.registration
+        )
         if needs_reassignment and not is_listed:
-            self.to_reassign.add(worker.registration)
+            self.reassignment_queue.add(worker.registration)
         elif is_listed and not needs_reassignment:
-            self.to_reassign.remove(worker.registration)
-        if worker.is_ended and not needs_reassignment:
+            self.reassignment_queue.remove(worker.registration)
+        if worker.is_deregistered and not needs_reassignment:
             del self._workers[worker.registration]
 
     # --- reading ----------------------------------------------------------------------------------
@@ -304,9 +317,9 @@ class NodeTable:
             if worker is None:
                 yield Node(*record, 0, 0, 0, 0)
             else:
-                backlog = 0 if worker.is_ended else form.clamp_estimate(worker.view.backlog)
+                backlog = 0 if worker.is_deregistered else form.clamp_estimate(worker.view.backlog)
                 yield Node(
-                    *record, len(worker.queue), len(worker.claims), worker.committed, backlog
+                    *record, len(worker.queue), len(worker.claims), worker.claimed_demand, backlog
                 )
 
 
@@ -318,7 +331,7 @@ def queue_key(task: Task) -> tuple[int, int]:
 def _new_view(spec: NodeSpec) -> placement.Node:
     return placement.Node(
         id=spec.name,
-        kind=_KINDS[spec.kind],
+        kind=_NODE_KIND_NAMES[spec.kind],
         labels=dict(spec.labels),
         capacity=spec.capacity,
         speed=spec.speed,
@@ -329,5 +342,5 @@ def _new_view(spec: NodeSpec) -> placement.Node:
     )
 
 
-_NO_NODE = placement.Node(id="", kind="cloud", closed=LAPSED)
+_NO_NODE = placement.Node(id="", kind="cloud", closed=EXPIRED_REASON)
 """The placement view of an ended registration. Its load is meaningless."""

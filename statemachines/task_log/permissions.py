@@ -11,12 +11,12 @@ from collections.abc import Iterator
 
 from paxos.core.config import FEATURE_HIDDEN_PATHS
 from paxos.core.state_machine import (
-    FROM_FEATURE_EXACT,
+    EXACT_REQUESTS_GATE,
     Ownership,
     RequiredPermission,
     Stamp,
-    StoredNeed,
-    WorkerNeed,
+    StoredPathPermission,
+    WorkerPermission,
 )
 from statemachines.common.fields import Fields, fail_malformed, unpack_fields
 from statemachines.common.quota import QUOTA, SET_QUOTA_PERMISSION
@@ -28,8 +28,8 @@ from statemachines.task_log.store import TaskStore
 
 _WORKER_COMMANDS = (
     form.REGISTER,
-    form.DECLARE,
-    form.REPORT,
+    form.DECLARE_WORKER,
+    form.HEARTBEAT,
     form.LEAVE,
     form.CLAIM,
     form.EXTEND,
@@ -47,21 +47,24 @@ def command_permissions(
     fields = unpack_fields(command, form.FORMAT)
     kind = fields[1]
     if kind in form.SCHEDULER_COMMANDS:
-        yield FROM_FEATURE_EXACT
+        yield EXACT_REQUESTS_GATE
     if kind in (form.SUBMIT, form.ENQUEUE):
         specs = validation.check_submission(fields[2] if len(fields) == 3 else None, limits)
         for spec in specs:
             yield RequiredPermission("submit", spec.kind)
             for other in (spec.id, *spec.depends_on):
-                yield from (StoredNeed("read", stored_kind) for stored_kind in _kind(store, other))
+                yield from (
+                    StoredPathPermission("read", stored_kind)
+                    for stored_kind in _iter_stored_kind(store, other)
+                )
     elif kind in (form.CANCEL, form.RETRY):
-        yield _task_permission("submit", store, _id(fields))
+        yield _task_permission("submit", store, _parse_task_id(fields))
     elif kind == form.SCHEDULE:
         task = validation.check_schedule(fields[2] if len(fields) == 3 else None, limits).task
         yield RequiredPermission("submit", task.kind)
         yield _schedule_permission(schedules, task.id)
     elif kind == form.UNSCHEDULE:
-        yield _schedule_permission(schedules, _id(fields))
+        yield _schedule_permission(schedules, _parse_task_id(fields))
     elif kind in _WORKER_COMMANDS:
         yield RequiredPermission("claim")
     elif kind == form.TICK:
@@ -78,36 +81,43 @@ def query_permissions(query: bytes, store: TaskStore) -> Iterator[RequiredPermis
     """Yield the permissions that a query or watch requires."""
     fields = unpack_fields(query, form.FORMAT)
     kind = fields[1]
-    if kind in (form.NODES, form.EXPLAIN):  # an explanation lists every worker
-        yield WorkerNeed("read")
+    if kind in (form.LIST_NODES, form.EXPLAIN):  # an explanation lists every worker
+        yield WorkerPermission("read")
     elif kind == form.GET:
-        yield _task_permission("read", store, _id(fields))
+        yield _task_permission("read", store, _parse_task_id(fields))
     elif kind == form.LIST:
         yield RequiredPermission(
             "read", fields[3] if len(fields) > 3 and type(fields[3]) is str else ""
         )
     elif kind in (form.STATS, QUOTA):
         yield RequiredPermission("read", None)
-    elif kind in (form.BACKLOG, form.SCHEDULES):
+    elif kind in (form.BACKLOG, form.LIST_SCHEDULES):
         yield RequiredPermission("read")
     elif kind == form.WATCH:
         scope, name = fields[2:4] if len(fields) > 3 else (None, None)
-        if scope == form.ONE_TASK and type(name) is str:
+        if scope == form.SCOPE_TASK and type(name) is str:
             yield _task_permission("read", store, name)
             if len(fields) > 4 and type(fields[4]) is int:
-                yield from (StoredNeed("read", k) for k in _former_kinds(store, name, fields[4]))
+                yield from (
+                    StoredPathPermission("read", k)
+                    for k in _discarded_task_kinds(store, name, fields[4])
+                )
         else:
-            yield RequiredPermission("claim") if scope == form.WORK else RequiredPermission("read")
+            yield (
+                RequiredPermission("claim")
+                if scope == form.SCOPE_WORK
+                else RequiredPermission("read")
+            )
     else:
         fail_malformed("unknown query")
 
 
-def hides_nodes(at: Stamp) -> bool:
+def should_redact_nodes(at: Stamp) -> bool:
     """Return whether a refusal must not name workers, which an ACL may hide from the caller."""
     return bool(at.caller) and at.feature >= FEATURE_HIDDEN_PATHS
 
 
-def _id(fields: Fields) -> str:
+def _parse_task_id(fields: Fields) -> str:
     task_id = fields[2] if len(fields) > 2 else None
     validation.check_id(task_id)
     assert isinstance(task_id, str)
@@ -120,7 +130,7 @@ def _task_permission(permission: str, store: TaskStore, task_id: str) -> Require
     return (
         RequiredPermission(permission, None)
         if task is None
-        else StoredNeed(permission, task.spec.kind)
+        else StoredPathPermission(permission, task.spec.kind)
     )
 
 
@@ -130,11 +140,11 @@ def _schedule_permission(schedules: ScheduleTable, name: str) -> RequiredPermiss
     return (
         RequiredPermission("submit", None)
         if schedule is None
-        else StoredNeed("submit", schedule.spec.task.kind)
+        else StoredPathPermission("submit", schedule.spec.task.kind)
     )
 
 
-def _former_kinds(store: TaskStore, task_id: str, after: int) -> list[str]:
+def _discarded_task_kinds(store: TaskStore, task_id: str, after: int) -> list[str]:
     """Return the kinds of discarded tasks with this ID, whose changes a watch would still get."""
     task = store.find(task_id)
     end = store.revision + 1 if task is None else task.created
@@ -142,7 +152,7 @@ def _former_kinds(store: TaskStore, task_id: str, after: int) -> list[str]:
     return sorted({c.kind for c in changes if isinstance(c, TaskChange) and c.id == task_id})
 
 
-def _kind(store: TaskStore, task_id: str) -> Iterator[str]:
+def _iter_stored_kind(store: TaskStore, task_id: str) -> Iterator[str]:
     """Yield the kind of a task, if the task exists."""
     task = store.find(task_id)
     if task is not None:

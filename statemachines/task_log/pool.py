@@ -16,7 +16,7 @@ from statemachines.task_log.format import ANY, Backlog, Task, TaskSpec
 from statemachines.task_log.nodes import WorkerState, queue_key
 
 _Name = TypeVar("_Name")
-_Key = tuple[int, int]
+_SortKey = tuple[int, int]
 _Selector = tuple[int, tuple[tuple[str, str], ...]]  # a node kind and labels
 _ALL_KINDS = ""
 
@@ -25,21 +25,21 @@ class ReadyPool:
     """The READY tasks. Reserved ones count toward the backlog, but are in no queue."""
 
     def __init__(self) -> None:
-        self._queues: dict[tuple[str, _Selector, int], KeyIndex[_Key]] = {}
-        self._heads: dict[_Selector, dict[str, KeyIndex[_Key]]] = {}
+        self._queues: dict[tuple[str, _Selector, int], KeyIndex[_SortKey]] = {}
+        self._queue_heads: dict[_Selector, dict[str, KeyIndex[_SortKey]]] = {}
         # The selectors without their label values. A node fills in its own values to look them up.
-        self._shapes: Counter[tuple[int, tuple[str, ...]]] = Counter()
-        self._ages: dict[tuple[str, _Selector], KeyIndex[_Key]] = {}
+        self._selector_shapes: Counter[tuple[int, tuple[str, ...]]] = Counter()
+        self._ready_times: dict[tuple[str, _Selector], KeyIndex[_SortKey]] = {}
 
     def add(self, task: Task) -> None:
         """Index a READY task."""
         spec = task.spec
         selector = spec.node_kind, spec.labels
-        _add(self._ages, (spec.kind, selector), (task.changed, task.created))
+        _add_to_index(self._ready_times, (spec.kind, selector), (task.changed, task.created))
         if not task.until:
             name, key = (spec.kind, selector, spec.demand), queue_key(task)
             head = self._queues[name].first() if name in self._queues else None
-            _add(self._queues, name, key)
+            _add_to_index(self._queues, name, key)
             if head is None or key < head:
                 self._replace_head(spec, head, key)
 
@@ -47,40 +47,40 @@ class ReadyPool:
         """Remove a task that was added."""
         spec = task.spec
         selector = spec.node_kind, spec.labels
-        _remove(self._ages, (spec.kind, selector), (task.changed, task.created))
+        _remove_from_index(self._ready_times, (spec.kind, selector), (task.changed, task.created))
         if not task.until:
             name, key = (spec.kind, selector, spec.demand), queue_key(task)
             queue = self._queues[name]
             was_head = queue.first() == key
-            _remove(self._queues, name, key)
+            _remove_from_index(self._queues, name, key)
             if was_head:
                 self._replace_head(spec, key, queue.first())
 
-    def _replace_head(self, spec: TaskSpec, old: _Key | None, new: _Key | None) -> None:
+    def _replace_head(self, spec: TaskSpec, old: _SortKey | None, new: _SortKey | None) -> None:
         selector = spec.node_kind, spec.labels
         shape = spec.node_kind, tuple(dict(spec.labels))
-        heads = self._heads.setdefault(selector, {})
+        heads = self._queue_heads.setdefault(selector, {})
         if not heads:
-            self._shapes[shape] += 1
+            self._selector_shapes[shape] += 1
         for kind in (spec.kind, _ALL_KINDS):
             if new is not None:
-                _add(heads, kind, new)
+                _add_to_index(heads, kind, new)
             if old is not None:
-                _remove(heads, kind, old)
+                _remove_from_index(heads, kind, old)
         if not heads:
-            del self._heads[selector]
-            self._shapes[shape] -= 1
-            if not self._shapes[shape]:
-                del self._shapes[shape]
+            del self._queue_heads[selector]
+            self._selector_shapes[shape] -= 1
+            if not self._selector_shapes[shape]:
+                del self._selector_shapes[shape]
 
-    def heads(self, node_kind: int, worker: WorkerState) -> Iterator[Iterator[_Key]]:
+    def heads(self, node_kind: int, worker: WorkerState) -> Iterator[Iterator[_SortKey]]:
         """Yield sorted runs of queue heads, which include all that a node may run.
 
         The caller must still check each task's kind and demand.
         """
         labels, kinds = worker.view.labels, worker.kinds
-        for required_kind, names in self._shapes:
-            heads = self._heads.get(
+        for required_kind, names in self._selector_shapes:
+            heads = self._queue_heads.get(
                 (required_kind, tuple((name, labels.get(name, "")) for name in names))
             )
             if heads is None or required_kind not in (ANY, node_kind):
@@ -92,18 +92,20 @@ class ReadyPool:
 
     def backlog(self) -> Iterator[Backlog]:
         """Yield the ready tasks by kind and selector, with ``since`` in elapsed time."""
-        for kind, selector in sorted(self._ages):
-            ages = self._ages[kind, selector]
-            yield Backlog(kind, *selector, len(ages), next(ages.scan())[0])
+        for kind, selector in sorted(self._ready_times):
+            ready_times = self._ready_times[kind, selector]
+            yield Backlog(kind, *selector, len(ready_times), next(ready_times.scan())[0])
 
 
-def _add(indexes: dict[_Name, KeyIndex[_Key]], name: _Name, key: _Key) -> None:
+def _add_to_index(indexes: dict[_Name, KeyIndex[_SortKey]], name: _Name, key: _SortKey) -> None:
     if name not in indexes:
         indexes[name] = KeyIndex()
     indexes[name].add(key)
 
 
-def _remove(indexes: dict[_Name, KeyIndex[_Key]], name: _Name, key: _Key) -> None:
+def _remove_from_index(
+    indexes: dict[_Name, KeyIndex[_SortKey]], name: _Name, key: _SortKey
+) -> None:
     indexes[name].remove(key)
     if not indexes[name]:
         del indexes[name]

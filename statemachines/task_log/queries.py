@@ -22,14 +22,14 @@ from statemachines.task_log import validation
 from statemachines.task_log.clock import TaskClock
 from statemachines.task_log.format import (
     DONE,
-    EVERYTHING,
     FORMAT,
     LIVE,
     NODE_STATES,
-    ONE_NODE,
-    ONE_TASK,
-    STATES,
-    WORK,
+    SCOPE_ALL,
+    SCOPE_NODE,
+    SCOPE_TASK,
+    SCOPE_WORK,
+    STATE_NAMES,
     NodeChange,
     Stats,
     Task,
@@ -39,7 +39,7 @@ from statemachines.task_log.format import (
 from statemachines.task_log.nodes import NodeTable
 from statemachines.task_log.schedules import occurrence_id
 from statemachines.task_log.store import TaskStore
-from statemachines.task_log.transitions import TaskRules
+from statemachines.task_log.transitions import TaskTransitions
 
 
 class TaskQueries:
@@ -57,7 +57,7 @@ class TaskQueries:
         self,
         store: TaskStore,
         nodes: NodeTable,
-        rules: TaskRules,
+        rules: TaskTransitions,
         clock: TaskClock,
         limits: TaskLogLimits,
     ) -> None:
@@ -67,15 +67,15 @@ class TaskQueries:
         self._clock = clock
         self._limits = limits
         self._watches = WatchIndex()
-        self._readers: ReaderHistory[TaskChange | NodeChange] = ReaderHistory()
+        self._reader_history: ReaderHistory[TaskChange | NodeChange] = ReaderHistory()
         self._queries: dict[int, Callable[[Fields], Fields]] = {
             form.GET: self._get,
-            form.LIST: self._list,
-            form.NODES: self._list_nodes,
-            form.STATS: self._stats,
+            form.LIST: self._list_tasks,
+            form.LIST_NODES: self._list_nodes,
+            form.STATS: self._query_stats,
             form.EXPLAIN: self._explain,
-            form.BACKLOG: self._backlog,
-            form.SCHEDULES: self._schedules,
+            form.BACKLOG: self._query_backlog,
+            form.LIST_SCHEDULES: self._list_schedules,
         }
 
     def run_query(self, fields: Fields) -> Fields:
@@ -91,10 +91,10 @@ class TaskQueries:
         task = self._store.find(fields[2])
         return FORMAT, self._store.revision, None if task is None else self._clock.to_calendar(task)
 
-    def _list(self, fields: Fields) -> Fields:
+    def _list_tasks(self, fields: Fields) -> Fields:
         expect_fields(fields, 7)
         _, _, state, kind, node, after, limit = fields
-        if type(state) is not int or (state != 0 and state not in STATES):
+        if type(state) is not int or (state != 0 and state not in STATE_NAMES):
             fail_malformed("unknown state")
         for name, label in ((kind, "the kind"), (node, "the node")):
             if name != "":
@@ -116,7 +116,7 @@ class TaskQueries:
                 bytes_left -= _summary_bytes(task)
                 if items and bytes_left < 0:
                     return FORMAT, self._store.revision, items, after
-                items.append(self._summary(task))
+                items.append(self._summarize_task(task))
             scan_budget -= 1
             after = task.created
         return FORMAT, self._store.revision, items, None
@@ -127,7 +127,7 @@ class TaskQueries:
         nodes = [node._replace(until=node.until + offset) for node in self._nodes.rows()]
         return FORMAT, self._store.revision, nodes
 
-    def _stats(self, fields: Fields) -> Fields:
+    def _query_stats(self, fields: Fields) -> Fields:
         expect_fields(fields, 2)
         store = self._store
         states = dict.fromkeys(NODE_STATES, 0)
@@ -136,10 +136,10 @@ class TaskQueries:
         stats = Stats(
             store.revision,
             store.oldest,
-            tuple(store.count(state) for state in STATES),
-            len(store.unplaced),
+            tuple(store.count(state) for state in STATE_NAMES),
+            len(store.unplaced_tasks),
             states[LIVE],
-            states[form.LAPSED],
+            states[form.EXPIRED],
             store.keep_finished,
             store.keep_age,
             self._clock.calendar_now,
@@ -157,11 +157,11 @@ class TaskQueries:
                 break
         return results
 
-    def _backlog(self, fields: Fields) -> Fields:
+    def _query_backlog(self, fields: Fields) -> Fields:
         expect_fields(fields, 2)
         return FORMAT, self.backlog()
 
-    def _schedules(self, fields: Fields) -> Fields:
+    def _list_schedules(self, fields: Fields) -> Fields:
         expect_fields(fields, 2)
         rows = []
         for name, schedule in sorted(self._rules.schedules.by_name.items()):
@@ -179,7 +179,7 @@ class TaskQueries:
             raise form.unknown_task_error(fields[2])
         revision = self._store.revision
         if task.state >= DONE:
-            return FORMAT, revision, self._summary(task), None, (), ()
+            return FORMAT, revision, self._summarize_task(task), None, (), ()
         job, views = self._rules.job(task), self._nodes.views
         record = self._nodes.record(task.node)
         if record is not None and record.registration == task.registration:
@@ -203,18 +203,18 @@ class TaskQueries:
         return (
             FORMAT,
             revision,
-            self._summary(task),
+            self._summarize_task(task),
             explanation.chosen,
             candidates,
             explanation.refused,
         )
 
-    def _summary(self, task: Task) -> Task:
+    def _summarize_task(self, task: Task) -> Task:
         """Return a task with its payload and result replaced by their lengths."""
-        converted = self._clock.to_calendar(task)
-        spec: Any = converted.spec._replace(payload=len(task.spec.payload))  # type: ignore[arg-type]
+        calendar_task = self._clock.to_calendar(task)
+        spec: Any = calendar_task.spec._replace(payload=len(task.spec.payload))  # type: ignore[arg-type]
         result: Any = None if task.result is None else len(task.result)
-        return converted._replace(spec=spec, result=result)
+        return calendar_task._replace(spec=spec, result=result)
 
     # --- watches ----------------------------------------------------------------------------------
 
@@ -225,15 +225,17 @@ class TaskQueries:
     def before_compaction(self) -> None:
         """Retain the changes that are about to be compacted and that a watch here has not read."""
         self.match_changes()
-        store, readers, keep = self._store, self._readers, self._limits.keep_changes
+        store, readers, keep_changes = self._store, self._reader_history, self._limits.keep_changes
         if self._clock.now >= readers.period_end:
             readers.end_period(self._clock.now)
         if not readers.pins:
             return
-        for revision in range(store.oldest + 1, store.revision - keep + 1):
-            if pins := readers.pins_of(revision, self._changed_keys(revision)):
+        for revision in range(store.oldest + 1, store.revision - keep_changes + 1):
+            if pins := readers.matching_pins(revision, self._changed_keys(revision)):
                 change = store.changes[revision]
-                readers.retain(revision, change, ENTRY_BYTES + _change_bytes(change), pins, keep)
+                readers.retain(
+                    revision, change, ENTRY_BYTES + _change_bytes(change), pins, keep_changes
+                )
         readers.shrink(RETENTION_FACTOR * store.quota.history_bytes)
 
     def stirred_queries(self) -> Collection[bytes] | None:
@@ -244,7 +246,11 @@ class TaskQueries:
     def _changed_keys(self, revision: int) -> list[str]:
         """Return the ``WatchIndex`` keys of the change at a revision."""
         change = self._store.changes[revision]
-        return [_key(scope, n) for scope in (ONE_TASK, ONE_NODE) for n in _names(change, scope)]
+        return [
+            _watch_key(scope, n)
+            for scope in (SCOPE_TASK, SCOPE_NODE)
+            for n in _affected_names(change, scope)
+        ]
 
     def watch(self, query: bytes) -> Fields | None:
         """Return the response fields for a watch, or None if it must keep waiting."""
@@ -254,15 +260,15 @@ class TaskQueries:
         if pending is not None and not pending.matched_at:
             return self._progress_notification(pending.after)
         scope, name, after = _decode_watch(query)
-        if scope == WORK or after > store.revision:
+        if scope == SCOPE_WORK or after > store.revision:
             self._watches.mark_dirty(query)  # the index cannot tell when this watch has an event
-        if scope == WORK:
+        if scope == SCOPE_WORK:
             return self._poll_work(name, after)
         if pending is not None:
-            return self._changes(query, scope, name, pending.matched_at)
+            return self._poll_changes(query, scope, name, pending.matched_at)
         if after > store.revision:
             return None  # this replica lags behind the one that sent the previous response
-        return self._changes(query, scope, name, after + 1)
+        return self._poll_changes(query, scope, name, after + 1)
 
     def _poll_work(self, name: str, registration: int) -> Fields | None:
         """Return a response if the node should send a claim, else None."""
@@ -272,34 +278,34 @@ class TaskQueries:
             if record.drained:
                 return None
             # A stalled worker gets reservations again once it has sent a claim, even an empty one.
-            if not worker.stalled:
+            if not worker.is_stalled:
                 first = self._rules.next_task(worker)
-                if first is None or not worker.fits(first.spec.demand):
+                if first is None or not worker.has_capacity(first.spec.demand):
                     return None
         elif self._store.revision < registration:
             return None  # this replica lags behind the one that registered the node
         return FORMAT, self._store.revision, ()
 
-    def _changes(self, query: bytes, scope: int, name: str, first: int) -> Fields | None:
+    def _poll_changes(self, query: bytes, scope: int, name: str, first: int) -> Fields | None:
         """Return a watch's response from revision ``first`` on, or None if it must keep waiting."""
-        store, readers = self._store, self._readers
-        pattern = ("", False) if scope == EVERYTHING else (_key(scope, name), True)
+        store, readers = self._store, self._reader_history
+        pattern = ("", False) if scope == SCOPE_ALL else (_watch_key(scope, name), True)
         # A task records its latest change, so a watch of it need not scan any later ones.
-        task = store.find(name) if scope == ONE_TASK else None
+        task = store.find(name) if scope == SCOPE_TASK else None
         last = store.revision if task is None else task.revision
         revisions: Iterable[int] = range(max(first, store.oldest + 1), last + 1)
         if first <= store.oldest and (first <= last or first <= store.restore_revision):
             if (pin := readers.renew(pattern, first - 1)) is None:
                 raise form.compacted_error(first - 1, store.oldest, store.restore_revision)
-            revisions = chain(pin.after(first - 1), revisions)
+            revisions = chain(pin.revisions_after(first - 1), revisions)
         readers.pin(pattern, max(first - 1, store.oldest))
-        results, through = self._scan(scope, name, revisions)
+        results, through = self._scan_changes(scope, name, revisions)
         if results or through < store.revision:
             return FORMAT, through, results
         self._watches.wait(query, *pattern, first - 1)
         return self._progress_notification(first - 1)
 
-    def _scan(
+    def _scan_changes(
         self, scope: int, name: str, revisions: Iterable[int]
     ) -> tuple[list[TaskChange | NodeChange], int]:
         """Return the matching changes that fit into a response, and the revision that it covers."""
@@ -309,8 +315,10 @@ class TaskQueries:
         for count, revision in enumerate(revisions):
             if count == limits.scan_max:
                 return results, revision - 1
-            change = (store.changes if revision > store.oldest else self._readers.log)[revision]
-            if scope == EVERYTHING or name in _names(change, scope):
+            change = (store.changes if revision > store.oldest else self._reader_history.log)[
+                revision
+            ]
+            if scope == SCOPE_ALL or name in _affected_names(change, scope):
                 bytes_left -= _change_bytes(change)
                 if results and (bytes_left < 0 or len(results) == limits.answer_items_max):
                     return results, revision - 1
@@ -326,16 +334,16 @@ class TaskQueries:
         return None
 
 
-def _names(change: TaskChange | NodeChange, scope: int) -> tuple[str, ...]:
+def _affected_names(change: TaskChange | NodeChange, scope: int) -> tuple[str, ...]:
     """Return the task ID or node name that a change concerns, depending on ``scope``."""
     if isinstance(change, NodeChange):
-        return (change.name,) if scope == ONE_NODE else ()
-    if scope == ONE_TASK:
+        return (change.name,) if scope == SCOPE_NODE else ()
+    if scope == SCOPE_TASK:
         return (change.id,)
     return (change.node,) if change.node else ()
 
 
-def _key(scope: int, name: str) -> str:
+def _watch_key(scope: int, name: str) -> str:
     return f"{scope}{name}"
 
 
@@ -345,12 +353,12 @@ def _decode_watch(query: bytes) -> tuple[int, str, int]:
         fail_malformed("not a watch")
     expect_fields(fields, 5)
     _, _, scope, name, after = fields
-    if type(scope) is not int or not EVERYTHING <= scope <= WORK:
+    if type(scope) is not int or not SCOPE_ALL <= scope <= SCOPE_WORK:
         fail_malformed("unknown scope")
-    if scope == EVERYTHING:
+    if scope == SCOPE_ALL:
         if name != "":
             fail_malformed("a watch of everything has no name")
-    elif scope == ONE_TASK:
+    elif scope == SCOPE_TASK:
         validation.check_id(name)
     else:
         validation.check_name(name, "the name of the node")

@@ -45,15 +45,15 @@ def micro(amount: Decimal | int | str) -> int:
     if isinstance(amount, bool) or not isinstance(amount, Decimal | int | str):
         raise RequestInvalid(f"not a decimal number: {amount!r}")
     try:
-        exact = Decimal(amount)
+        value = Decimal(amount)
     except InvalidOperation:
         raise RequestInvalid(f"not a decimal number: {amount!r}") from None
-    if not exact.is_finite() or exact.copy_abs() > form.NUMBER_MAX:
+    if not value.is_finite() or value.copy_abs() > form.QUANTITY_MAX:
         raise RequestInvalid(f"out of range: {amount}")
     # Check the exponent first: as a fraction, 1E-1000000 would need a million digits.
-    too_precise = bool(exact) and exact.adjusted() < -6
-    numerator, denominator = (0, 1) if too_precise or not exact else exact.as_integer_ratio()
-    if too_precise or numerator * MICRO % denominator:
+    is_too_precise = bool(value) and value.adjusted() < -6
+    numerator, denominator = (0, 1) if is_too_precise or not value else value.as_integer_ratio()
+    if is_too_precise or numerator * MICRO % denominator:
         raise RequestInvalid(f"finer than a millionth: {amount}")
     return numerator * MICRO // denominator
 
@@ -176,7 +176,7 @@ def refusal_of_durations(
     Below feature level 3, the task log accepts only dates, and rejects relative times.
     """
     try:
-        validation.check_submission(tuple(map(tuple, tasks)), limits, durations=False)
+        validation.check_submission(tuple(map(tuple, tasks)), limits, allow_durations=False)
     except CommandFailed as failure:
         return str(failure)
     return None
@@ -210,18 +210,18 @@ def declare_command(
     limits: TaskLogLimits = DEFAULT_LIMITS,
 ) -> bytes:
     """Like ``register_command``, with the worker's task kinds (None for any) and concurrency."""
-    declared = None if kinds is None else tuple(sorted(as_name_tuple(kinds)))
+    sorted_kinds = None if kinds is None else tuple(sorted(as_name_tuple(kinds)))
     check(validation.check_node, tuple(node), limits)
     check(validation.check_count, registration, "the registration")
-    check(validation.check_worker, declared, slots)
-    return _encode(form.DECLARE, node, registration, declared, slots)
+    check(validation.check_worker, sorted_kinds, slots)
+    return _encode(form.DECLARE_WORKER, node, registration, sorted_kinds, slots)
 
 
 def report_command(node: str, registration: int, load: int) -> bytes:
     """Build a node's heartbeat, with its load in micro-units of capacity."""
     _check_registration(node, registration)
-    check(validation.check_count, load, "the load", 0, form.NUMBER_MAX)
-    return _encode(form.REPORT, node, registration, load)
+    check(validation.check_count, load, "the load", 0, form.QUANTITY_MAX)
+    return _encode(form.HEARTBEAT, node, registration, load)
 
 
 def leave_command(node: str, registration: int) -> bytes:
@@ -377,7 +377,7 @@ def list_query(
     limits: TaskLogLimits = DEFAULT_LIMITS,
 ) -> bytes:
     """Build the query for a page of tasks in submission order. Empty filters match all tasks."""
-    number = _enum_value(form.STATES, state, "state") if state else 0
+    number = _enum_value(form.STATE_NAMES, state, "state") if state else 0
     for name, label in ((kind, "the kind"), (node, "the node")):
         if name:
             check(validation.check_name, name, label)
@@ -390,7 +390,7 @@ def list_query(
 
 def nodes_query() -> bytes:
     """Build the query for all known nodes."""
-    return _encode(form.NODES)
+    return _encode(form.LIST_NODES)
 
 
 def stats_query() -> bytes:
@@ -405,7 +405,7 @@ def backlog_query() -> bytes:
 
 def schedules_query() -> bytes:
     """Build the query for all schedules."""
-    return _encode(form.SCHEDULES)
+    return _encode(form.LIST_SCHEDULES)
 
 
 def explain_query(task_id: str) -> bytes:
@@ -418,12 +418,12 @@ def watch_query(scope: Scope, name: str, after: int) -> bytes:
     """Build a watch for changes after a revision: to everything, to one task or to one node."""
     check(validation.check_count, after, "the revision")
     if scope == "everything":
-        return _encode(form.WATCH, form.EVERYTHING, "", after)
+        return _encode(form.WATCH, form.SCOPE_ALL, "", after)
     if scope == "task":
         check(validation.check_id, name)
-        return _encode(form.WATCH, form.ONE_TASK, name, after)
+        return _encode(form.WATCH, form.SCOPE_TASK, name, after)
     check(validation.check_name, name, "the name of the node")
-    return _encode(form.WATCH, form.ONE_NODE, name, after)
+    return _encode(form.WATCH, form.SCOPE_NODE, name, after)
 
 
 def work_query(node: str, registration: int) -> bytes:
@@ -432,7 +432,7 @@ def work_query(node: str, registration: int) -> bytes:
     The watch responds as soon as a claim would either get a task or be rejected.
     """
     _check_registration(node, registration)
-    return _encode(form.WATCH, form.WORK, node, registration)
+    return _encode(form.WATCH, form.SCOPE_WORK, node, registration)
 
 
 # --- validation and encoding ----------------------------------------------------------------------
@@ -460,7 +460,7 @@ def _encode_time(date: int, duration: int | None, label: str) -> int:
     if date:
         raise RequestInvalid(f"{label} is given twice, as a date and as a duration")
     check(validation.check_count, duration, label)
-    return -max(validation.DURATION_MIN, duration)
+    return -max(validation.DURATION_US_MIN, duration)
 
 
 def _enum_value(names: Mapping[int, str], name: str, label: str) -> int:

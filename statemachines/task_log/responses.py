@@ -331,7 +331,7 @@ class ChangeBatch:
 
 def decode_submit(data: bytes, slot: int = 0) -> Submitted:
     """Decode the response to ``submit_command``."""
-    revision, created = _fields(data, 2)
+    revision, created = _decode_fields(data, 2)
     return Submitted(
         revision, tuple(response_row(each, 2) for each in response_list(created)), slot
     )
@@ -339,79 +339,79 @@ def decode_submit(data: bytes, slot: int = 0) -> Submitted:
 
 def decode_register(data: bytes, slot: int = 0) -> Registered:
     """Decode the response to ``register_command``."""
-    registration, until, drained = _fields(data, 3)
+    registration, until, drained = _decode_fields(data, 3)
     return Registered(registration, until, drained, slot)
 
 
 def decode_report(data: bytes, slot: int = 0) -> Reported:
     """Decode the response to ``report_command``."""
-    revision, until, drained, next_due = _fields(data, 4)
+    revision, until, drained, next_due = _decode_fields(data, 4)
     return Reported(revision, until, drained, next_due, slot)
 
 
 def decode_changed(data: bytes, slot: int = 0) -> Changed:
     """Decode the response to a leave, drain, progress, complete, cancel or retry command."""
-    (revision,) = _fields(data, 1)
+    (revision,) = _decode_fields(data, 1)
     return Changed(revision, slot)
 
 
 def decode_claim(data: bytes, slot: int = 0) -> Claimed:
     """Decode the response to ``claim_command``."""
-    revision, rows, queued = _fields(data, 3)
+    revision, rows, queued = _decode_fields(data, 3)
     claims = []
     for row in response_list(rows):
         spec, *rest = response_row(row, 4)
-        claims.append(Claim(_spec(spec), *rest))
+        claims.append(Claim(_decode_spec(spec), *rest))
     return Claimed(revision, tuple(claims), queued, slot)
 
 
 def decode_extend(data: bytes, slot: int = 0) -> Extended:
     """Decode the response to ``extend_command``."""
-    revision, until, held = _fields(data, 3)
+    revision, until, held = _decode_fields(data, 3)
     return Extended(revision, until, response_list(held), slot)
 
 
 def decode_fail(data: bytes, slot: int = 0) -> Failed:
     """Decode the response to ``fail_command``."""
-    revision, state = _fields(data, 2)
-    if type(state) is not int or state not in form.STATES:
+    revision, state = _decode_fields(data, 2)
+    if type(state) is not int or state not in form.STATE_NAMES:
         raise AnswerInvalid(f"invalid response: unknown task state {state!r}")
-    return Failed(revision, form.STATES[state], slot)
+    return Failed(revision, form.STATE_NAMES[state], slot)
 
 
 def decode_replan(data: bytes, slot: int = 0) -> Replanned:
     """Decode the response to ``replan_command``."""
-    revision, looked_at, moved, next_after = _fields(data, 4)
-    return Replanned(revision, looked_at, moved, next_after, slot)
+    revision, examined_count, moved, next_after = _decode_fields(data, 4)
+    return Replanned(revision, examined_count, moved, next_after, slot)
 
 
 def decode_tick(data: bytes, slot: int = 0) -> Ticked:
     """Decode the response to ``tick_command``."""
-    revision, more, next_due = _fields(data, 3)
+    revision, more, next_due = _decode_fields(data, 3)
     return Ticked(revision, more, next_due, slot)
 
 
 def decode_retain(data: bytes, slot: int = 0) -> Retention:
     """Decode the response to ``retain_command``."""
-    revision, count, age = _fields(data, 3)
+    revision, count, age = _decode_fields(data, 3)
     return Retention(revision, count, age, slot)
 
 
 def decode_get(data: bytes, slot: int = 0) -> TaskRead:
     """Decode the response to ``get_query``."""
-    revision, task = _fields(data, 2)
-    return TaskRead(revision, None if task is None else _task(task), slot)
+    revision, task = _decode_fields(data, 2)
+    return TaskRead(revision, None if task is None else _decode_task(task), slot)
 
 
 def decode_list(data: bytes, slot: int = 0) -> TaskPage:
     """Decode the response to ``list_query``."""
-    revision, tasks, next_after = _fields(data, 3)
-    return TaskPage(revision, tuple(map(_task, response_list(tasks))), next_after, slot)
+    revision, tasks, next_after = _decode_fields(data, 3)
+    return TaskPage(revision, tuple(map(_decode_task, response_list(tasks))), next_after, slot)
 
 
 def decode_nodes(data: bytes, slot: int = 0) -> NodeList:
     """Decode the response to ``nodes_query``."""
-    revision, rows = _fields(data, 2)
+    revision, rows = _decode_fields(data, 2)
     nodes = []
     for row in response_list(rows):
         spec, *rest = response_row(row, len(Node._fields))
@@ -421,36 +421,39 @@ def decode_nodes(data: bytes, slot: int = 0) -> NodeList:
 
 def decode_stats(data: bytes) -> Stats:
     """Decode the response to ``stats_query``."""
-    return Stats(*_fields(data, len(Stats._fields)))
+    return Stats(*_decode_fields(data, len(Stats._fields)))
 
 
 def decode_schedule(data: bytes) -> int:
     """Decode the response to ``schedule_command``: the date of the next occurrence."""
-    date: int = _fields(data, 1)[0]
+    date: int = _decode_fields(data, 1)[0]
     return date
 
 
 def decode_unschedule(data: bytes) -> bool:
     """Decode the response to ``unschedule_command``: whether the schedule existed."""
-    return bool(_fields(data, 1)[0])
+    return bool(_decode_fields(data, 1)[0])
 
 
 def decode_schedules(data: bytes) -> list[form.ScheduleSummary]:
     """Decode the response to ``schedules_query``."""
-    return [form.ScheduleSummary(*response_row(row, 7)) for row in response_list(*_fields(data, 1))]
+    return [
+        form.ScheduleSummary(*response_row(row, 7))
+        for row in response_list(*_decode_fields(data, 1))
+    ]
 
 
 def decode_backlog(data: bytes) -> list[form.Backlog]:
     """Decode the response to ``backlog_query``."""
-    return [form.Backlog(*response_row(row, 5)) for row in response_list(*_fields(data, 1))]
+    return [form.Backlog(*response_row(row, 5)) for row in response_list(*_decode_fields(data, 1))]
 
 
 def decode_explain(data: bytes, slot: int = 0) -> TaskExplanation:
     """Decode the response to ``explain_query``."""
-    revision, task, chosen, candidates, refused = _fields(data, 5)
+    revision, task, chosen, candidates, refused = _decode_fields(data, 5)
     return TaskExplanation(
         revision,
-        _task(task),
+        _decode_task(task),
         chosen,
         tuple(Candidate(*response_row(each, 10)) for each in response_list(candidates)),
         tuple(response_row(each, 2) for each in response_list(refused)),
@@ -460,8 +463,8 @@ def decode_explain(data: bytes, slot: int = 0) -> TaskExplanation:
 
 def decode_watch(data: bytes, slot: int = 0) -> ChangeBatch:
     """Decode the response to ``watch_query``, or the empty response to ``work_query``."""
-    revision, changes = _fields(data, 2)
-    return ChangeBatch(revision, tuple(map(_change, response_list(changes))), slot)
+    revision, changes = _decode_fields(data, 2)
+    return ChangeBatch(revision, tuple(map(_decode_change, response_list(changes))), slot)
 
 
 def decode_failure(failure: CommandFailed) -> CommandFailed:
@@ -469,32 +472,32 @@ def decode_failure(failure: CommandFailed) -> CommandFailed:
     text = str(failure)
     if (task := form.parse_unknown_task(text)) is not None:
         return TaskUnknown(task)
-    if (token := form.parse_token_invalid(text)) is not None:
+    if (token := form.parse_token_error(text)) is not None:
         return TokenInvalid(*token)
-    if (registration := form.parse_registration_invalid(text)) is not None:
+    if (registration := form.parse_registration_error(text)) is not None:
         return RegistrationInvalid(*registration)
-    if (compacted := form.parse_compacted(text)) is not None:
-        return ChangesCompacted(*compacted)
+    if (compaction_info := form.parse_compacted_error(text)) is not None:
+        return ChangesCompacted(*compaction_info)
     return failure
 
 
 # --- helpers -------------------------------------------------------------------------------------
 
 
-def _fields(data: bytes, count: int) -> tuple[Any, ...]:
+def _decode_fields(data: bytes, count: int) -> tuple[Any, ...]:
     return response_fields(data, count, FORMAT, "the task log")
 
 
-def _spec(fields: object) -> TaskSpec:
+def _decode_spec(fields: object) -> TaskSpec:
     return TaskSpec(*response_row(fields, len(TaskSpec._fields)))
 
 
-def _task(fields: object) -> Task:
+def _decode_task(fields: object) -> Task:
     spec, *rest = response_row(fields, len(Task._fields))
-    return Task(_spec(spec), *rest)
+    return Task(_decode_spec(spec), *rest)
 
 
-def _change(fields: object) -> TaskChange | NodeChange:
+def _decode_change(fields: object) -> TaskChange | NodeChange:
     if type(fields) is tuple and len(fields) == len(TaskChange._fields):
         return TaskChange(*fields)
     return NodeChange(*response_row(fields, len(NodeChange._fields)))

@@ -12,13 +12,13 @@ from typing import Final
 from statemachines.common.key_index import KeyIndex
 from statemachines.task_log.clock import TaskClock
 from statemachines.task_log.format import DONE, MICRO, Schedule, ScheduleSpec, TaskSpec
-from statemachines.task_log.recurrence import END, latest_occurrence, next_occurrence
+from statemachines.task_log.recurrence import TIME_MAX_US, latest_occurrence, next_occurrence
 from statemachines.task_log.store import TaskStore
 
-LATENESS_MAX: Final = 10 * MICRO
+MISFIRE_GRACE_US: Final = 10 * MICRO
 """How late an occurrence may be under ``missed="skip"``. A failover takes less time."""
 
-RETRY_INTERVAL: Final = MICRO // 2
+RETRY_INTERVAL_US: Final = MICRO // 2
 """How often a postponed occurrence is tried again."""
 
 
@@ -33,9 +33,9 @@ class ScheduleTable:
         self._store = store
         self._clock = clock
         self.by_name: dict[str, Schedule] = {}
-        self._dates: KeyIndex[tuple[int, str]] = KeyIndex()
+        self._due_index: KeyIndex[tuple[int, str]] = KeyIndex()
 
-    def define(self, spec: ScheduleSpec) -> Schedule:
+    def upsert(self, spec: ScheduleSpec) -> Schedule:
         """Create or update a schedule. If its times are unchanged, it keeps its position."""
         old = self.by_name.get(spec.task.id)
         if old is not None and old.spec.when == spec.when:
@@ -49,35 +49,35 @@ class ScheduleTable:
         name = schedule.spec.task.id
         self.remove(name)
         self.by_name[name] = schedule
-        self._dates.add((schedule.due, name))
+        self._due_index.add((schedule.due, name))
         return schedule
 
     def remove(self, name: str) -> bool:
         """Delete a schedule, and return whether it existed."""
         old = self.by_name.pop(name, None)
         if old is not None:
-            self._dates.remove((old.due, name))
+            self._due_index.remove((old.due, name))
         return old is not None
 
-    def due(self) -> int | None:
+    def next_due(self) -> int | None:
         """Return the elapsed time at which to call ``advance``, or None."""
-        first = self._dates.first()
-        return None if first is None or first[0] >= END else first[0] - self._clock.offset
+        first = self._due_index.first()
+        return None if first is None or first[0] >= TIME_MAX_US else first[0] - self._clock.offset
 
     def advance(self, is_full: bool) -> TaskSpec | None:
         """Process the schedule that is due first, and return the task to create, if any."""
-        name, now = next(self._dates.scan())[1], self._clock.calendar_now
+        name, now = next(self._due_index.scan())[1], self._clock.calendar_now
         schedule = self.by_name[name]
         spec, occurrence, _, last = schedule
         previous = self._store.find(occurrence_id(name, last))
         overlaps = previous is not None and previous.state < DONE
         if is_full or (overlaps and spec.overlap == "wait"):
-            self.put(schedule._replace(due=now + RETRY_INTERVAL))
+            self.put(schedule._replace(due=now + RETRY_INTERVAL_US))
             return None
         if spec.missed != "all":
             occurrence = latest_occurrence(spec.when, occurrence, now)
         is_skipped = (overlaps and spec.overlap == "skip") or (
-            spec.missed == "skip" and now - occurrence > LATENESS_MAX
+            spec.missed == "skip" and now - occurrence > MISFIRE_GRACE_US
         )
         next_time = next_occurrence(spec.when, occurrence)
         self.put(Schedule(spec, next_time, next_time, last if is_skipped else occurrence))

@@ -26,33 +26,33 @@ from statemachines.task_log.format import (
 )
 from statemachines.task_log.nodes import NodeRecord, NodeTable, WorkerState
 from statemachines.task_log.recurrence import Timetable
-from statemachines.task_log.store import Capture, TaskStore
-from statemachines.task_log.transitions import TaskRules
+from statemachines.task_log.store import TaskStore, TaskStoreCapture
+from statemachines.task_log.transitions import TaskTransitions
 
-_NAME = "task_log"
+_SNAPSHOT_NAME = "task_log"
 _FORMAT = 1
-_FORMAT_CALENDAR = 2
+_FORMAT_WITH_CALENDAR = 2
 """The snapshot format of a task log that has calendar (wall-clock) time.
 
 Its header is longer, and records of the calendar's jumps precede the node records.
 """
 
 # The tags of the records that follow the tasks from feature level 8 on.
-_SCHEDULER = "scheduler"
-_WORKER = "worker"
-_SCHEDULE = "schedule"
+_SCHEDULER_TAG = "scheduler"
+_WORKER_TAG = "worker"
+_SCHEDULE_TAG = "schedule"
 
 
 def snapshot_records(
-    store: TaskStore, nodes: NodeTable, rules: TaskRules, clock: TaskClock
+    store: TaskStore, nodes: NodeTable, rules: TaskTransitions, clock: TaskClock
 ) -> Iterator[Fields]:
     """Capture the current state, and return an iterator that produces its records lazily."""
     records = nodes.records()
     capture = store.capture()
-    jumps = tuple(clock.jumps) if clock.has_calendar else ()
-    head = (
-        _NAME,
-        _FORMAT_CALENDAR if clock.has_calendar else _FORMAT,
+    clock_jumps = tuple(clock.offset_history) if clock.has_calendar else ()
+    header = (
+        _SNAPSHOT_NAME,
+        _FORMAT_WITH_CALENDAR if clock.has_calendar else _FORMAT,
         store.revision,
         store.oldest,
         store.keep_finished,
@@ -61,40 +61,43 @@ def snapshot_records(
         rules.sweep_cursor,
         len(records),
         len(capture.changes),
-        *((clock.offset, len(jumps)) if clock.has_calendar else ()),
+        *((clock.offset, len(clock_jumps)) if clock.has_calendar else ()),
         *((store.restore_revision,) if store.restore_revision else ()),
     )
     return chain(
-        _records(head, jumps, records, capture),
+        _iter_records(header, clock_jumps, records, capture),
         store.quota.records(store.default_quota),
         list(_scheduler_records(nodes, rules)) if rules.late_binding else (),
     )
 
 
-def _scheduler_records(nodes: NodeTable, rules: TaskRules) -> Iterator[Fields]:
-    yield (_SCHEDULER,)
+def _scheduler_records(nodes: NodeTable, rules: TaskTransitions) -> Iterator[Fields]:
+    yield (_SCHEDULER_TAG,)
     for record in nodes.records():
         if record.state == form.LIVE:
             worker = nodes.worker(record.registration)
             # Kinds are joined, because an array in a record has at most 64 items.
             kinds = None if worker.kinds is None else " ".join(worker.kinds)
             yield (
-                _WORKER,
+                _WORKER_TAG,
                 worker.registration,
                 kinds,
                 " ".join(worker.unsupported_kinds),
                 worker.slots,
-                worker.stalled,
+                worker.is_stalled,
             )
     for _, schedule in sorted(rules.schedules.by_name.items()):
-        yield _SCHEDULE, *schedule
+        yield _SCHEDULE_TAG, *schedule
 
 
-def _records(
-    head: Fields, jumps: Iterable[Fields], nodes: list[NodeRecord], capture: Capture
+def _iter_records(
+    header: Fields,
+    clock_jumps: Iterable[Fields],
+    nodes: list[NodeRecord],
+    capture: TaskStoreCapture,
 ) -> Iterator[Fields]:
-    yield head
-    yield from jumps
+    yield header
+    yield from clock_jumps
     yield from nodes
     yield from capture.changes
     yield from capture.tasks()
@@ -104,7 +107,7 @@ def load_state(
     records: Iterator[Fields],
     store: TaskStore,
     nodes: NodeTable,
-    rules: TaskRules,
+    rules: TaskTransitions,
     clock: TaskClock,
 ) -> None:
     """Load snapshot records into empty state objects.
@@ -113,9 +116,9 @@ def load_state(
         SnapshotDamaged: The records are not a valid task log snapshot.
     """
     try:
-        name, format_id, *head = next(records, ())
-        if name != _NAME or format_id not in (_FORMAT, _FORMAT_CALENDAR):
-            raise SnapshotDamaged(f"not a snapshot of {_NAME}, format {_FORMAT}")
+        name, format_id, *header = next(records, ())
+        if name != _SNAPSHOT_NAME or format_id not in (_FORMAT, _FORMAT_WITH_CALENDAR):
+            raise SnapshotDamaged(f"not a snapshot of {_SNAPSHOT_NAME}, format {_FORMAT}")
         (
             store.revision,
             store.oldest,
@@ -123,30 +126,31 @@ def load_state(
             store.keep_age,
             now,
             rules.sweep_cursor,
-            nodes_count,
-            changes_count,
+            node_count,
+            change_count,
             *extra,
-        ) = head
-        has_calendar = format_id == _FORMAT_CALENDAR
-        offset, jumps_count, *extra = extra if has_calendar else (0, 0, *extra)
+        ) = header
+        has_calendar = format_id == _FORMAT_WITH_CALENDAR
+        offset, clock_jump_count, *extra = extra if has_calendar else (0, 0, *extra)
         (store.restore_revision,) = extra or (0,)
         clock.set_time(ClockReading(now, offset, has_calendar))
         if has_calendar:
-            clock.jumps = [
-                (since, jump_offset) for since, jump_offset in _take(records, jumps_count)
+            clock.offset_history = [
+                (since, jump_offset)
+                for since, jump_offset in _take_records(records, clock_jump_count)
             ]
-        for node in _take(records, nodes_count):
+        for node in _take_records(records, node_count):
             nodes.put(NodeRecord(NodeSpec(*node[0]), *node[1:]))
-        for change in _take(records, changes_count):
-            is_task = change[2] == form.TASK
+        for change in _take_records(records, change_count):
+            is_task = change[2] == form.TASK_CHANGE
             store.changes[change[0]] = TaskChange(*change) if is_task else NodeChange(*change)
         for record in records:
-            if record[0] == _SCHEDULER:
+            if record[0] == _SCHEDULER_TAG:
                 rules.late_binding = True
-            elif record[0] == _WORKER:
+            elif record[0] == _WORKER_TAG:
                 _load_worker(nodes.worker(record[1]), record[2:])
-            elif record[0] == _SCHEDULE:
-                rules.schedules.put(Schedule(_schedule_spec(record[1]), *record[2:]))
+            elif record[0] == _SCHEDULE_TAG:
+                rules.schedules.put(Schedule(_decode_schedule_spec(record[1]), *record[2:]))
             elif (quota := Quota.from_record(record)) is None:
                 store.add(Task(TaskSpec(*record[0]), *record[1:]))
             else:
@@ -160,17 +164,17 @@ def load_state(
 
 
 def _load_worker(worker: WorkerState, fields: Fields) -> None:
-    kinds, unsupported, worker.slots, worker.stalled = fields
+    kinds, unsupported_kinds, worker.slots, worker.is_stalled = fields
     worker.kinds = None if kinds is None else dict.fromkeys(kinds.split())
-    worker.unsupported_kinds = tuple(unsupported.split())
+    worker.unsupported_kinds = tuple(unsupported_kinds.split())
 
 
-def _schedule_spec(fields: Fields) -> ScheduleSpec:
+def _decode_schedule_spec(fields: Fields) -> ScheduleSpec:
     task, when, *rules = fields
     return ScheduleSpec(TaskSpec(*task), when if type(when) is int else Timetable(*when), *rules)
 
 
-def _take(records: Iterator[Fields], count: int) -> Iterable[Fields]:
+def _take_records(records: Iterator[Fields], count: int) -> Iterable[Fields]:
     for _ in range(count):
         record = next(records, None)
         if record is None:

@@ -8,7 +8,7 @@ Invariants:
 
 * All indexes are derived from the tasks alone, so a restored store behaves like the original.
 * A task is replaced, never modified in place.
-* A ``Capture`` is unaffected by later changes.
+* A ``TaskStoreCapture`` is unaffected by later changes.
 
 Index entries are removed eagerly. With lazy deletion, the work of a command would depend on old
 history, and would differ between a store and its restored copy.
@@ -22,7 +22,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from statemachines.common.key_index import KeyIndex
 from statemachines.common.quota import ENTRY_BYTES, Quota
 from statemachines.task_log import format as form
-from statemachines.task_log.clock import date_of, timer_of
+from statemachines.task_log.clock import next_timer_date, next_timer_time
 from statemachines.task_log.format import NodeChange, Task, TaskChange
 from statemachines.task_log.nodes import NodeTable, queue_key
 from statemachines.task_log.pool import ReadyPool
@@ -49,11 +49,12 @@ class TaskStore:
         changes: The change for every revision from ``oldest + 1`` to ``revision``.
         timers: Task timers in elapsed time, as (time, created).
         calendar_timers: Task timers in calendar time, as (date, created).
-        unplaced: The READY tasks that are not placed on a node, by ``queue_key``.
+        unplaced_tasks: The READY tasks that are not placed on a node, by ``queue_key``.
         pool: The READY tasks, by their requirements.
-        with_blocked_dependents: The finished tasks that still have BLOCKED dependents, as
+        unblock_queue: The finished tasks that still have BLOCKED dependents, as
             (revision, created).
-        deletable: The finished tasks that no unfinished task depends on, as (revision, created).
+        deletable_tasks: The finished tasks that no unfinished task depends on, as (revision,
+            created).
         keep_finished: The number of finished tasks to retain. Commands assign it.
         keep_age: How long to retain a finished task, in microseconds; 0 for no limit. Commands
             assign it.
@@ -78,22 +79,24 @@ class TaskStore:
         self.restore_revision = 0
         self.changes: dict[int, TaskChange | NodeChange] = {}
         self._tasks: dict[int, Task] = {}  # by created
-        self._created: dict[str, int] = {}  # by id
-        self._order: KeyIndex[int] = KeyIndex()  # ``created`` of all tasks
-        self._states: dict[int, KeyIndex[int]] = {state: KeyIndex() for state in form.STATES}
-        self._kinds: dict[str, KeyIndex[int]] = {}
-        self._by_node: dict[str, KeyIndex[int]] = {}  # by node
+        self._create_revisions: dict[str, int] = {}  # by id
+        self._submission_order: KeyIndex[int] = KeyIndex()  # ``created`` of all tasks
+        self._state_index: dict[int, KeyIndex[int]] = {
+            state: KeyIndex() for state in form.STATE_NAMES
+        }
+        self._kind_index: dict[str, KeyIndex[int]] = {}
+        self._node_index: dict[str, KeyIndex[int]] = {}  # by node
         # For each task ID: the BLOCKED tasks that wait for that task, and the number of unfinished
         # tasks that depend on it.
-        self._blocked_on: dict[str, KeyIndex[int]] = {}
+        self._blocked_dependents: dict[str, KeyIndex[int]] = {}
         self._dependent_counts: dict[str, int] = {}
         self.timers: KeyIndex[tuple[int, int]] = KeyIndex()
         self.calendar_timers: KeyIndex[tuple[int, int]] = KeyIndex()
-        self.unplaced: KeyIndex[tuple[int, int]] = KeyIndex()
+        self.unplaced_tasks: KeyIndex[tuple[int, int]] = KeyIndex()
         self.pool = ReadyPool()
-        self.with_blocked_dependents: KeyIndex[tuple[int, int]] = KeyIndex()
-        self.deletable: KeyIndex[tuple[int, int]] = KeyIndex()
-        self._captures: list[weakref.ref[Capture]] = []  # captures that may still be read
+        self.unblock_queue: KeyIndex[tuple[int, int]] = KeyIndex()
+        self.deletable_tasks: KeyIndex[tuple[int, int]] = KeyIndex()
+        self._captures: list[weakref.ref[TaskStoreCapture]] = []  # captures that may still be read
 
     def __len__(self) -> int:
         return len(self._tasks)
@@ -102,25 +105,25 @@ class TaskStore:
 
     def find(self, task_id: str) -> Task | None:
         """Return the task with this ID, or None."""
-        created = self._created.get(task_id)
+        created = self._create_revisions.get(task_id)
         return None if created is None else self._tasks[created]
 
-    def by_created(self, created: int) -> Task:
+    def get_by_revision(self, created: int) -> Task:
         """Return the task created at a revision. The task must exist."""
         return self._tasks[created]
 
     def count(self, state: int) -> int:
         """Return the number of tasks in a state."""
-        return len(self._states[state])
+        return len(self._state_index[state])
 
     @property
     def finished_count(self) -> int:
         """The number of DONE, DEAD and CANCELLED tasks."""
         return self.count(form.DONE) + self.count(form.DEAD) + self.count(form.CANCELLED)
 
-    def first_blocked_on(self, task_id: str) -> int | None:
+    def first_blocked_dependent(self, task_id: str) -> int | None:
         """Return the creation revision of the first BLOCKED task waiting for this one, or None."""
-        dependents = self._blocked_on.get(task_id)
+        dependents = self._blocked_dependents.get(task_id)
         return None if dependents is None else dependents.first()
 
     def scan(self, state: int, kind: str, node: str, after: int) -> Iterator[Task]:
@@ -128,14 +131,14 @@ class TaskStore:
 
         The caller must still apply the other filters. A filter of 0 or "" matches any task.
         """
-        indexes = [self._order]
+        indexes = [self._submission_order]
         if state:
-            indexes.append(self._states[state])
-        empty: KeyIndex[int] = KeyIndex()
+            indexes.append(self._state_index[state])
+        empty_index: KeyIndex[int] = KeyIndex()
         if kind:
-            indexes.append(self._kinds.get(kind, empty))
+            indexes.append(self._kind_index.get(kind, empty_index))
         if node:
-            indexes.append(self._by_node.get(node, empty))
+            indexes.append(self._node_index.get(node, empty_index))
         for created in min(indexes, key=len).scan(after + 1):
             yield self._tasks[created]
 
@@ -162,7 +165,7 @@ class TaskStore:
             del self.changes[revision]
         self.oldest = max(self.oldest, oldest)
 
-    def restart_at(self, min_revision: int) -> None:
+    def restart_history(self, min_revision: int) -> None:
         """Discard all changes, and continue at a new revision that is at least ``min_revision``."""
         self.changes.clear()
         self.revision = self.oldest = self.restore_revision = max(min_revision, self.revision + 1)
@@ -171,12 +174,12 @@ class TaskStore:
         """Add a new task."""
         created = task.created
         self._tasks[created] = task
-        self._created[task.spec.id] = created
-        self._order.add(created)
-        _index(self._kinds, task.spec.kind).add(created)
-        self._states[task.state].add(created)
+        self._create_revisions[task.spec.id] = created
+        self._submission_order.add(created)
+        _get_or_create_index(self._kind_index, task.spec.kind).add(created)
+        self._state_index[task.state].add(created)
         if task.node:
-            _index(self._by_node, task.node).add(created)
+            _get_or_create_index(self._node_index, task.node).add(created)
         if task.state < form.DONE:
             self._pin_dependencies(task)
         self._add_blockers(created, task.missing)
@@ -190,44 +193,44 @@ class TaskStore:
         self._unindex_task(old)
         self._tasks[created] = new
         if old.state != new.state:
-            self._states[old.state].remove(created)
-            self._states[new.state].add(created)
+            self._state_index[old.state].remove(created)
+            self._state_index[new.state].add(created)
         if old.node != new.node:
             if old.node:
-                _drop(self._by_node, old.node, created)
+                _remove_from_index(self._node_index, old.node, created)
             if new.node:
-                _index(self._by_node, new.node).add(created)
+                _get_or_create_index(self._node_index, new.node).add(created)
         if old.state < form.DONE <= new.state:
             self._unpin_dependencies(old)
         elif new.state < form.DONE <= old.state:
             self._pin_dependencies(new)
         if old.missing != new.missing:
-            new_missing = frozenset(new.missing)
+            new_blockers = frozenset(new.missing)
             self._remove_blockers(
-                created, [name for name in old.missing if name not in new_missing]
+                created, [name for name in old.missing if name not in new_blockers]
             )
-            old_missing = frozenset(old.missing)
-            self._add_blockers(created, [name for name in new.missing if name not in old_missing])
+            old_blockers = frozenset(old.missing)
+            self._add_blockers(created, [name for name in new.missing if name not in old_blockers])
         self._index_task(new)
 
     def remove(self, task: Task) -> None:
-        """Remove a task that is ``deletable``."""
+        """Remove a task that is ``deletable_tasks``."""
         created = task.created
         if self._captures:
             self._save_for_captures(task)
         self._unindex_task(task)
-        del self._tasks[created], self._created[task.spec.id]
-        self._order.remove(created)
-        self._states[task.state].remove(created)
-        _drop(self._kinds, task.spec.kind, created)
+        del self._tasks[created], self._create_revisions[task.spec.id]
+        self._submission_order.remove(created)
+        self._state_index[task.state].remove(created)
+        _remove_from_index(self._kind_index, task.spec.kind, created)
         if task.node:
-            _drop(self._by_node, task.node, created)
+            _remove_from_index(self._node_index, task.node, created)
 
     # --- indexes derived from a task's state ------------------------------------------------------
 
     def _index_task(self, task: Task) -> None:
         created, state = task.created, task.state
-        timer, date = timer_of(task), date_of(task)
+        timer, date = next_timer_time(task), next_timer_date(task)
         if timer:
             self.timers.add((timer, created))
         if date:
@@ -235,21 +238,21 @@ class TaskStore:
         if task.registration:
             self._nodes.add_task(task)
         elif state == form.READY:
-            self.unplaced.add(queue_key(task))
+            self.unplaced_tasks.add(queue_key(task))
         if state == form.READY:
             self.pool.add(task)
         if state < form.DONE:
             self.state_bytes += task_bytes(task)
         else:
             self.history_bytes += task_bytes(task)
-            if task.spec.id in self._blocked_on:
-                self.with_blocked_dependents.add((task.revision, created))
+            if task.spec.id in self._blocked_dependents:
+                self.unblock_queue.add((task.revision, created))
             if task.spec.id not in self._dependent_counts:
-                self.deletable.add((task.revision, created))
+                self.deletable_tasks.add((task.revision, created))
 
     def _unindex_task(self, task: Task) -> None:
         created, state = task.created, task.state
-        timer, date = timer_of(task), date_of(task)
+        timer, date = next_timer_time(task), next_timer_date(task)
         if timer:
             self.timers.remove((timer, created))
         if date:
@@ -257,33 +260,33 @@ class TaskStore:
         if task.registration:
             self._nodes.remove_task(task)
         elif state == form.READY:
-            self.unplaced.remove(queue_key(task))
+            self.unplaced_tasks.remove(queue_key(task))
         if state == form.READY:
             self.pool.remove(task)
         if state < form.DONE:
             self.state_bytes -= task_bytes(task)
         else:
             self.history_bytes -= task_bytes(task)
-            if task.spec.id in self._blocked_on:
-                self.with_blocked_dependents.remove((task.revision, created))
+            if task.spec.id in self._blocked_dependents:
+                self.unblock_queue.remove((task.revision, created))
             if task.spec.id not in self._dependent_counts:
-                self.deletable.remove((task.revision, created))
+                self.deletable_tasks.remove((task.revision, created))
 
     def _add_blockers(self, created: int, names: Iterable[str]) -> None:
         """Index the dependencies that a BLOCKED task waits for."""
         for name in names:
-            dependents = self._blocked_on.get(name)
+            dependents = self._blocked_dependents.get(name)
             if dependents is None:
-                dependents = self._blocked_on[name] = KeyIndex()
+                dependents = self._blocked_dependents[name] = KeyIndex()
                 self._update_blocked_dependents(name, True)
             dependents.add(created)
 
     def _remove_blockers(self, created: int, names: Iterable[str]) -> None:
         for name in names:
-            dependents = self._blocked_on[name]
+            dependents = self._blocked_dependents[name]
             dependents.remove(created)
             if not dependents:
-                del self._blocked_on[name]
+                del self._blocked_dependents[name]
                 self._update_blocked_dependents(name, False)
 
     def _update_blocked_dependents(self, name: str, has_dependents: bool) -> None:
@@ -292,9 +295,9 @@ class TaskStore:
         if task is None or task.state < form.DONE:
             return
         if has_dependents:
-            self.with_blocked_dependents.add((task.revision, task.created))
+            self.unblock_queue.add((task.revision, task.created))
         else:
-            self.with_blocked_dependents.remove((task.revision, task.created))
+            self.unblock_queue.remove((task.revision, task.created))
 
     def _pin_dependencies(self, task: Task) -> None:
         for name in task.spec.depends_on:
@@ -303,7 +306,7 @@ class TaskStore:
             if count == 0:
                 dependency = self.find(name)
                 if dependency is not None and dependency.state >= form.DONE:
-                    self.deletable.remove((dependency.revision, dependency.created))
+                    self.deletable_tasks.remove((dependency.revision, dependency.created))
 
     def _unpin_dependencies(self, task: Task) -> None:
         for name in task.spec.depends_on:
@@ -314,13 +317,13 @@ class TaskStore:
             del self._dependent_counts[name]
             dependency = self.find(name)
             if dependency is not None and dependency.state >= form.DONE:
-                self.deletable.add((dependency.revision, dependency.created))
+                self.deletable_tasks.add((dependency.revision, dependency.created))
 
     # --- captures --------------------------------------------------------------------------------
 
-    def capture(self) -> Capture:
+    def capture(self) -> TaskStoreCapture:
         """Return a point-in-time view of all tasks and changes. Drop it to release its memory."""
-        capture = Capture(self, self._order.capture(), self.revision)
+        capture = TaskStoreCapture(self, self._submission_order.capture(), self.revision)
         self._captures.append(weakref.ref(capture, self._captures.remove))
         return capture
 
@@ -328,10 +331,10 @@ class TaskStore:
         for reference in tuple(self._captures):
             capture = reference()
             if capture is not None:
-                capture.preserve(task)
+                capture.save_unread_task(task)
 
 
-class Capture:
+class TaskStoreCapture:
     """A point-in-time view of a store that keeps changing. Read ``tasks`` only once.
 
     Args:
@@ -347,34 +350,34 @@ class Capture:
         self._store = store
         self._blocks = blocks
         self._revision = revision
-        self._through = 0  # tasks have been read up to this creation revision
-        self._replaced: dict[int, Task] = {}  # the captured versions of unread tasks
+        self._last_read_revision = 0  # tasks have been read up to this creation revision
+        self._saved_tasks: dict[int, Task] = {}  # the captured versions of unread tasks
         self.changes = tuple(store.changes.values())
 
-    def preserve(self, task: Task) -> None:
+    def save_unread_task(self, task: Task) -> None:
         """Save an unread task that the store is about to replace or delete."""
-        if self._through < task.created <= self._revision:
-            self._replaced.setdefault(task.created, task)
+        if self._last_read_revision < task.created <= self._revision:
+            self._saved_tasks.setdefault(task.created, task)
 
     def tasks(self) -> Iterator[Task]:
         """Yield every task as it was at the time of the capture, in submission order."""
-        replaced = self._replaced
+        saved_tasks = self._saved_tasks
         for block in self._blocks:
             for created in block:
-                task = replaced.pop(created, None)
-                self._through = created
-                yield self._store.by_created(created) if task is None else task
+                task = saved_tasks.pop(created, None)
+                self._last_read_revision = created
+                yield self._store.get_by_revision(created) if task is None else task
         self._blocks = ()
 
 
-def _index(indexes: dict[str, KeyIndex[int]], name: str) -> KeyIndex[int]:
+def _get_or_create_index(indexes: dict[str, KeyIndex[int]], name: str) -> KeyIndex[int]:
     index = indexes.get(name)
     if index is None:
         index = indexes[name] = KeyIndex()
     return index
 
 
-def _drop(indexes: dict[str, KeyIndex[int]], name: str, created: int) -> None:
+def _remove_from_index(indexes: dict[str, KeyIndex[int]], name: str, created: int) -> None:
     index = indexes[name]
     index.remove(created)
     if not index:

@@ -35,10 +35,10 @@ from statemachines.task_log.format import (
     CLAIMED,
     DEAD,
     DONE,
-    LAPSED,
+    EXPIRED,
     LIVE,
     READY,
-    TASK,
+    TASK_CHANGE,
     WAITING,
     NodeChange,
     Task,
@@ -47,11 +47,11 @@ from statemachines.task_log.format import (
     TaskSpec,
 )
 from statemachines.task_log.nodes import NodeRecord, NodeTable, WorkerState, queue_key
-from statemachines.task_log.scheduler import RESERVATION_TTL, Scheduler
+from statemachines.task_log.scheduler import RESERVATION_TTL_US, Scheduler
 from statemachines.task_log.schedules import ScheduleTable
 from statemachines.task_log.store import TaskStore
 
-_SWEEP_START = (-form.COUNT_MAX, 0)
+_SWEEP_START_KEY = (-form.COUNT_MAX, 0)
 
 
 class NodeChoice(NamedTuple):
@@ -62,7 +62,7 @@ class NodeChoice(NamedTuple):
     estimate: Fields
 
 
-class TaskRules:
+class TaskTransitions:
     """The state transitions of one task log.
 
     Args:
@@ -97,43 +97,43 @@ class TaskRules:
         self.schedules = ScheduleTable(store, clock)
         # Each runs one follow-up and returns True, or returns False if it has none to run.
         self._follow_ups: tuple[Callable[[], bool], ...] = (
-            self._reassign_one,
+            self._reassign_next_task,
             self._update_one_dependent,
-            self._sweep_one,
-            self._delete_one,
+            self._place_next_task,
+            self._evict_oldest_task,
             self._run_one_schedule,
         )
 
     # --- time and follow-ups ----------------------------------------------------------------------
 
-    def begin(self, steps: int) -> None:
+    def reset_budgets(self, steps: int) -> None:
         """Reset the budgets for a command that may run ``steps`` follow-ups."""
         self._steps = steps
         self._evaluations = self._limits.evaluations_max
 
-    def follow_up(self) -> bool:
+    def run_deferred_work(self) -> bool:
         """Run due timers and follow-ups within the budget. Return True if none remain."""
         self._expire_nodes()
         # Reserve a quarter of the steps for the other follow-ups, however many timers are due.
         reserved_steps = self._steps // 4
         while self._steps > reserved_steps:
-            first = self._first_due()
+            first = self._next_task_timer()
             if first is None or first[0] > self._clock.now:
                 break
             self._steps -= 1
-            task = self.apply_timers(self._store.by_created(first[1]))
+            task = self.apply_timers(self._store.get_by_revision(first[1]))
             if task.state == READY and 0 < task.until <= self._clock.now:
                 if self._evaluations <= 0:
                     break
-                self._review_reservation(task)
-        for follow_up in self._follow_ups:
-            while self._steps > 0 and follow_up():
+                self._reevaluate_reservation(task)
+        for run_step in self._follow_ups:
+            while self._steps > 0 and run_step():
                 self._steps -= 1
         due = self.next_due()
         is_due = due is not None and due <= self._clock.now
         return not is_due and self._steps > 0 and self.sweep_cursor is None
 
-    def _first_due(self) -> tuple[int, int] | None:
+    def _next_task_timer(self) -> tuple[int, int] | None:
         """Return the next task timer as (elapsed time, created), or None."""
         timer, date = self._store.timers.first(), self._store.calendar_timers.first()
         if date is None:
@@ -143,9 +143,9 @@ class TaskRules:
 
     def next_due(self) -> int | None:
         """Return the elapsed time of the next task, node or schedule timer, or None."""
-        node, task = self._nodes.timers.first(), self._first_due()
+        node, task = self._nodes.timers.first(), self._next_task_timer()
         times = [first[0] for first in (node, task) if first is not None]
-        if (occurrence := self.schedules.due()) is not None:
+        if (occurrence := self.schedules.next_due()) is not None:
             times.append(occurrence)
         return min(times, default=None)
 
@@ -169,7 +169,7 @@ class TaskRules:
 
     def is_expired(self, record: NodeRecord) -> bool:
         """Return whether a registration has ended, even if its timer has not fired."""
-        return record.state == LAPSED or record.until <= self._clock.now
+        return record.state == EXPIRED or record.until <= self._clock.now
 
     def apply_timers(self, task: Task) -> Task:
         """Apply any due transition to a task, and return the updated task."""
@@ -200,65 +200,65 @@ class TaskRules:
             assert record is not None
             self.end_registration(record)
 
-    def _reassign_one(self) -> bool:
+    def _reassign_next_task(self) -> bool:
         """Reassign one task of an ended registration or of a drained node."""
-        registration = self._nodes.to_reassign.first()
+        registration = self._nodes.reassignment_queue.first()
         if registration is None:
             return False
         worker = self._nodes.worker(registration)
-        claimed = worker.claims.first() if worker.is_ended else None
-        if claimed is not None:
-            self.apply_timers(self._store.by_created(claimed))
+        first_claim = worker.claims.first() if worker.is_deregistered else None
+        if first_claim is not None:
+            self.apply_timers(self._store.get_by_revision(first_claim))
             return True
-        queued = worker.queue.first()
-        assert queued is not None
-        self.make_ready(self._store.by_created(queued[1]))
+        queue_head = worker.queue.first()
+        assert queue_head is not None
+        self.make_ready(self._store.get_by_revision(queue_head[1]))
         return True
 
     def _update_one_dependent(self) -> bool:
         """Update one blocked task that has a finished dependency."""
-        first = self._store.with_blocked_dependents.first()
+        first = self._store.unblock_queue.first()
         if first is None:
             return False
-        created = self._store.first_blocked_on(self._store.by_created(first[1]).spec.id)
+        created = self._store.first_blocked_dependent(self._store.get_by_revision(first[1]).spec.id)
         assert created is not None
-        self.check_dependencies(self._store.by_created(created))
+        self.check_dependencies(self._store.get_by_revision(created))
         return True
 
-    def _sweep_one(self) -> bool:
+    def _place_next_task(self) -> bool:
         """Try to place the next unplaced task."""
         if self.sweep_cursor is None:
             return False
-        key = next(self._store.unplaced.scan(self.sweep_cursor), None)
-        if key is None or self.late_binding or not self._nodes.open_count:
+        key = next(self._store.unplaced_tasks.scan(self.sweep_cursor), None)
+        if key is None or self.late_binding or not self._nodes.schedulable_count:
             self.sweep_cursor = None
             return False
         if self._evaluations <= 0:
             return False
         self.sweep_cursor = key[0], key[1] + 1
-        task = self._store.by_created(key[1])
-        choice = self._choose(task)
+        task = self._store.get_by_revision(key[1])
+        choice = self._choose_node(task)
         if choice is not None:
-            self._put(task, _with_placement(task, choice))
+            self._store_task(task, _with_placement(task, choice))
         return True
 
-    def _delete_one(self) -> bool:
+    def _evict_oldest_task(self) -> bool:
         """Discard the oldest finished task if a limit of count, bytes or age is exceeded."""
         store = self._store
-        first = store.deletable.first()
+        first = store.deletable_tasks.first()
         if first is None:
             return False
-        task = store.by_created(first[1])
-        too_old = 0 < store.keep_age <= self._clock.now - task.changed
-        too_large = self.enforces_quota and store.history_bytes > store.quota.history_bytes
-        if store.finished_count <= store.keep_finished and not (too_old or too_large):
+        task = store.get_by_revision(first[1])
+        is_expired = 0 < store.keep_age <= self._clock.now - task.changed
+        is_over_quota = self.enforces_quota and store.history_bytes > store.quota.history_bytes
+        if store.finished_count <= store.keep_finished and not (is_expired or is_over_quota):
             return False
         store.remove(task)
         return True
 
     def _run_one_schedule(self) -> bool:
         """Process one due occurrence of a schedule."""
-        due, store = self.schedules.due(), self._store
+        due, store = self.schedules.next_due(), self._store
         if due is None or due > self._clock.now:
             return False
         spec = self.schedules.advance(
@@ -274,7 +274,7 @@ class TaskRules:
         """Add a new task as BLOCKED, WAITING or READY."""
         now = self._clock.now
         base = Task(spec, 0, 0, now, now, BLOCKED, "", 0, 0, 0, 0, missing, "", None, b"", ())
-        return self._put(None, base) if missing else self._enqueue(None, base, 0)
+        return self._store_task(None, base) if missing else self._enqueue(None, base, 0)
 
     def make_ready(self, task: Task, reason: str = "", backoff: int = 0) -> Task:
         """Make a task READY and place it, or WAITING if a start time or backoff applies."""
@@ -286,10 +286,10 @@ class TaskRules:
         if self.late_binding:
             return self.scheduler.next_task(worker)
         first = worker.queue.first()
-        return None if first is None else self._store.by_created(first[1])
+        return None if first is None else self._store.get_by_revision(first[1])
 
     @property
-    def may_claim(self) -> bool:
+    def has_claim_budget(self) -> bool:
         """Whether the current command's budget allows another call to ``claim``."""
         return not self.late_binding or self._evaluations > 0
 
@@ -301,16 +301,16 @@ class TaskRules:
         estimate = task.why
         if self.late_binding:
             if task.until:
-                candidate = self.scheduler.estimate_start(self.job(task), worker)
+                candidate = self.scheduler.estimate_immediate_cost(self.job(task), worker)
             else:
-                self._evaluations -= self._nodes.open_count
-                chosen = self.scheduler.choose(task, self.job(task), worker)
+                self._evaluations -= self._nodes.schedulable_count
+                chosen = self.scheduler.choose_node(task, self.job(task), worker)
                 assert chosen is not None
                 if chosen.id != worker.view.id:
-                    return self._put(task, self._with_reservation(task, chosen))
+                    return self._store_task(task, self._with_reservation(task, chosen))
                 candidate = chosen
             estimate = self._estimate_fields(candidate)
-        return self._put(
+        return self._store_task(
             task,
             task._replace(
                 node=worker.view.id,
@@ -329,7 +329,7 @@ class TaskRules:
 
     def set_progress(self, task: Task, progress: bytes) -> Task:
         """Record the progress of a claimed task."""
-        return self._put(task, task._replace(progress=progress))
+        return self._store_task(task, task._replace(progress=progress))
 
     def fail(self, task: Task, reason: str, retry: bool) -> Task:
         """End a claim with a failed attempt."""
@@ -337,13 +337,13 @@ class TaskRules:
             return self.finish(task, DEAD, reason)
         if self.late_binding and reason == form.no_handler_reason(task.node, task.spec.kind):
             worker = self._nodes.worker(task.registration)
-            if worker.kinds is None and len(worker.unsupported_kinds) < form.KINDS_MAX:
+            if worker.kinds is None and len(worker.unsupported_kinds) < form.TASK_KINDS_MAX:
                 worker.unsupported_kinds = tuple(
                     sorted({*worker.unsupported_kinds, task.spec.kind})
                 )
-            if not worker.handles(task.spec.kind):
+            if not worker.has_handler(task.spec.kind):
                 return self.release(task, reason)
-        backoff = min(task.spec.backoff << (task.attempt - 1), form.BACKOFF_MAX)
+        backoff = min(task.spec.backoff << (task.attempt - 1), form.BACKOFF_US_MAX)
         return self._retry(task, reason, backoff)
 
     def release(self, task: Task, reason: str) -> Task:
@@ -352,12 +352,12 @@ class TaskRules:
         The task goes to another node if possible.
         """
         base = task._replace(attempt=task.attempt - 1, reason=reason, progress=b"")
-        return self._enqueue(task, base, 0, excluded=task.node)
+        return self._enqueue(task, base, 0, excluded_node=task.node)
 
     def finish(self, task: Task, state: int, reason: str = "", result: bytes | None = None) -> Task:
         """Finish a task. Its dependents are updated later, by follow-ups."""
         was_claimed = task.state == CLAIMED
-        return self._put(
+        return self._store_task(
             task,
             task._replace(
                 state=state,
@@ -376,7 +376,7 @@ class TaskRules:
         base = task._replace(
             state=BLOCKED, node="", attempt=0, missing=missing, reason="", progress=b"", why=()
         )
-        return self._put(task, base) if missing else self._enqueue(task, base, 0)
+        return self._store_task(task, base) if missing else self._enqueue(task, base, 0)
 
     def check_dependencies(self, task: Task) -> Task:
         """Update a BLOCKED task from the current states of its dependencies."""
@@ -385,7 +385,7 @@ class TaskRules:
             other = self._store.find(name)
             assert other is not None  # a dependency of an unfinished task is always retained
             if other.state in (DEAD, CANCELLED):
-                state = form.STATES[other.state]
+                state = form.STATE_NAMES[other.state]
                 return self.finish(task, DEAD, f"it depends on {name}, which is {state}")
             if other.state != DONE:
                 missing.append(name)
@@ -400,11 +400,11 @@ class TaskRules:
             return self.finish(task, DEAD, f"all {task.attempt} attempts are used up: {reason}")
         return self.make_ready(task, reason, backoff)
 
-    def _enqueue(self, old: Task | None, base: Task, backoff: int, excluded: str = "") -> Task:
+    def _enqueue(self, old: Task | None, base: Task, backoff: int, excluded_node: str = "") -> Task:
         """Make a task WAITING, or READY and placed if a node can take it.
 
-        The node named by ``excluded`` is chosen only if no other node can take the task. Once a
-        task has been ready, it stays eligible to run, even if calendar time jumps back to before
+        The node named by ``excluded_node`` is chosen only if no other node can take the task. Once
+        a task has been ready, it stays eligible to run, even if calendar time jumps back to before
         the task's ``not_before``.
         """
         has_started = old is not None and old.state in (WAITING, READY, CLAIMED)
@@ -412,22 +412,22 @@ class TaskRules:
         if backoff:
             until = self._clock.now + backoff
         if until:
-            return self._put(
+            return self._store_task(
                 old, base._replace(state=WAITING, node="", registration=0, until=until, why=())
             )
         if self.late_binding:
-            return self._put(old, self._try_reserve(base, excluded))
+            return self._store_task(old, self._try_reserve(base, excluded_node))
         had_budget = self._evaluations > 0
-        choice = self._choose(base, excluded)
+        choice = self._choose_node(base, excluded_node)
         if choice is not None:
-            return self._put(old, _with_placement(base, choice))
-        new = self._put(old, _as_unplaced(base))
-        if not had_budget and self._nodes.open_count:
+            return self._store_task(old, _with_placement(base, choice))
+        new = self._store_task(old, _as_unplaced(base))
+        if not had_budget and self._nodes.schedulable_count:
             key = queue_key(new)
             self.sweep_cursor = key if self.sweep_cursor is None else min(key, self.sweep_cursor)
         return new
 
-    def _put(self, old: Task | None, new: Task) -> Task:
+    def _store_task(self, old: Task | None, new: Task) -> Task:
         """Store a task at a new revision, and record the change for watches."""
         revision = self._store.next_revision()
         if old is None:
@@ -436,15 +436,15 @@ class TaskRules:
         else:
             # A reservation does not reset the age of a ready task.
             stays_ready = self.late_binding and old.state == new.state == READY
-            changed = old.changed if stays_ready else self._clock.now
-            new = new._replace(revision=revision, changed=changed)
+            changed_at = old.changed if stays_ready else self._clock.now
+            new = new._replace(revision=revision, changed=changed_at)
             self._store.replace(old, new)
         spec = new.spec
         self._store.record_change(
             TaskChange(
                 revision,
                 self._clock.calendar_now,
-                TASK,
+                TASK_CHANGE,
                 spec.id,
                 spec.kind,
                 new.state,
@@ -459,15 +459,15 @@ class TaskRules:
 
     # --- reservations -----------------------------------------------------------------------------
 
-    def _try_reserve(self, task: Task, excluded: str = "") -> Task:
+    def _try_reserve(self, task: Task, excluded_node: str = "") -> Task:
         """Return a task as READY, and reserved if the scheduler finds a node within the budget."""
         self._expire_nodes()
         if self._evaluations <= 0:
             return _as_unplaced(task)
-        self._evaluations -= self._nodes.open_count
+        self._evaluations -= self._nodes.schedulable_count
         if not task.created:  # a new task is last in submission order
             task = task._replace(created=self._store.revision + 1)
-        candidate = self.scheduler.choose(task, self.job(task), excluded=excluded)
+        candidate = self.scheduler.choose_node(task, self.job(task), excluded_node=excluded_node)
         return _as_unplaced(task) if candidate is None else self._with_reservation(task, candidate)
 
     def _with_reservation(self, task: Task, candidate: placement.Candidate) -> Task:
@@ -477,30 +477,30 @@ class TaskRules:
             state=READY,
             node=candidate.id,
             registration=record.registration,
-            until=self._clock.now + RESERVATION_TTL + 2 * record.spec.delay,
+            until=self._clock.now + RESERVATION_TTL_US + 2 * record.spec.delay,
             why=self._estimate_fields(candidate),
         )
 
-    def _review_reservation(self, task: Task) -> None:
+    def _reevaluate_reservation(self, task: Task) -> None:
         """Renew, move or end a reservation."""
         worker = self._nodes.worker(task.registration)
-        if not worker.view.closed and worker.fits(task.spec.demand):
+        if not worker.view.closed and worker.has_capacity(task.spec.demand):
             # The next best worker may be dead too, so let the live ones come for the task.
-            worker.stalled = True
+            worker.is_stalled = True
             new = _as_unplaced(task)
         else:
             new = self._try_reserve(task)
         if new.registration == task.registration:
             self._store.replace(task, new)
         else:
-            self._put(task, new)
+            self._store_task(task, new)
 
-    def review_displaced(self, worker: WorkerState) -> None:
+    def reassign_displaced_tasks(self, worker: WorkerState) -> None:
         """Reconsider the tasks that expected to start at once on a node that is now full."""
-        for _, created in list(islice(worker.reserved.scan(), self._limits.claim_tasks_max)):
-            task = self._store.by_created(created)
-            if not task.why[1] and not worker.fits(task.spec.demand):
-                self._review_reservation(task)
+        for _, created in list(islice(worker.reservations.scan(), self._limits.claim_tasks_max)):
+            task = self._store.get_by_revision(created)
+            if not task.why[1] and not worker.has_capacity(task.spec.demand):
+                self._reevaluate_reservation(task)
 
     # --- placement --------------------------------------------------------------------------------
 
@@ -511,7 +511,7 @@ class TaskRules:
         """
         nodes = self._nodes
         self._expire_nodes()
-        if self.late_binding or not nodes.open_count:
+        if self.late_binding or not nodes.schedulable_count:
             return 0
         tasks = sorted(tasks, key=queue_key)  # earlier tasks get the shortest waits
         jobs = [self.job(task) for task in tasks]
@@ -520,17 +520,17 @@ class TaskRules:
         targets = place_many(jobs, nodes.views, self._clock.calendar_now)
         for task, job in zip(tasks, jobs, strict=True):
             nodes.worker(task.registration).view.take(job)
-        moved = 0
+        moved_count = 0
         for task, name in zip(tasks, targets, strict=True):
             if name is not None and name != task.node:
-                self._put(task, _with_placement(task, self._choice(task, name)))
-                moved += 1
-        return moved
+                self._store_task(task, _with_placement(task, self._make_node_choice(task, name)))
+                moved_count += 1
+        return moved_count
 
-    def sweep_all(self) -> None:
+    def retry_unplaced_tasks(self) -> None:
         """Retry the placement of all unplaced tasks, because a node has become available."""
-        if self._store.unplaced and not self.late_binding:
-            self.sweep_cursor = _SWEEP_START
+        if self._store.unplaced_tasks and not self.late_binding:
+            self.sweep_cursor = _SWEEP_START_KEY
 
     def job(self, task: Task) -> placement.Job:
         """Return a task's placement requirements, with its deadline in calendar time."""
@@ -539,29 +539,31 @@ class TaskRules:
             return job
         return replace(job, deadline=task.submitted - deadline + self._clock.offset)
 
-    def _choose(self, task: Task, excluded: str = "") -> NodeChoice | None:
+    def _choose_node(self, task: Task, excluded_node: str = "") -> NodeChoice | None:
         """Choose a task's node. Return None if none fits or the evaluation budget is spent."""
         nodes = self._nodes
         self._expire_nodes()
-        if self._evaluations <= 0 or not nodes.open_count:
+        if self._evaluations <= 0 or not nodes.schedulable_count:
             return None
         self._evaluations -= len(nodes)
         if not task.registration:
             name = placement.place_one(self.job(task), nodes.views, self._clock.calendar_now)
-            return None if name is None else self._choice(task, name)
+            return None if name is None else self._make_node_choice(task, name)
         # Exclude the task's own load while choosing.
         view, job = nodes.worker(task.registration).view, self.job(task)
         view.release(job)
         name = None
-        if excluded:
-            others = {name: view for name, view in nodes.views.items() if name != excluded}
-            name = placement.place_one(job, others, self._clock.calendar_now)
+        if excluded_node:
+            other_nodes = {
+                name: view for name, view in nodes.views.items() if name != excluded_node
+            }
+            name = placement.place_one(job, other_nodes, self._clock.calendar_now)
         name = name or placement.place_one(job, nodes.views, self._clock.calendar_now)
-        choice = None if name is None else self._choice(task, name)
+        choice = None if name is None else self._make_node_choice(task, name)
         view.take(job)
         return choice
 
-    def _choice(self, task: Task, name: str) -> NodeChoice:
+    def _make_node_choice(self, task: Task, name: str) -> NodeChoice:
         record = self._nodes.record(name)
         assert record is not None
         views, job, now = self._nodes.views, self.job(task), self._clock.calendar_now
@@ -582,7 +584,7 @@ class TaskRules:
             spec = new.spec
             self._store.record_change(
                 NodeChange(
-                    self._store.revision, self._clock.calendar_now, form.NODE,
+                    self._store.revision, self._clock.calendar_now, form.NODE_CHANGE,
                     spec.name, spec.kind, new.state, new.drained,
                 )
             )  # fmt: skip
@@ -590,9 +592,9 @@ class TaskRules:
     def end_registration(self, record: NodeRecord) -> NodeRecord:
         """Mark a node as lapsed, which invalidates its claims and placements."""
         self._store.next_revision()
-        lapsed = record._replace(state=LAPSED)
-        self.put_node(lapsed, notify=True)
-        return lapsed
+        expired_record = record._replace(state=EXPIRED)
+        self.put_node(expired_record, notify=True)
+        return expired_record
 
 
 def _as_unplaced(task: Task) -> Task:

@@ -15,15 +15,15 @@ from paxos.core.state_machine import CommandFailed
 from statemachines.common.fields import fail_malformed
 from statemachines.task_log import recurrence
 from statemachines.task_log.format import (
-    BACKOFF_MAX,
+    BACKOFF_US_MAX,
     CLOUD,
     COUNT_MAX,
     DEFAULT_LIMITS,
     EDGE,
-    KINDS_MAX,
     NODE_KINDS,
-    NUMBER_MAX,
     POLICIES,
+    QUANTITY_MAX,
+    TASK_KINDS_MAX,
     Missed,
     NodeSpec,
     Overlap,
@@ -35,21 +35,21 @@ from statemachines.task_log.format import (
 ATTEMPTS_MAX: Final = 100
 PRIORITY_MAX: Final = 100
 ID_CHARS_MAX: Final = 128
-DURATION_MIN: Final = 1000
+DURATION_US_MIN: Final = 1000
 """The shortest relative start time or deadline, in microseconds.
 
 Relative times are encoded as negative numbers. This minimum ensures that a value such as -1 is
 rejected as an invalid date instead of being read as a relative time.
 """
 NAME_CHARS_MAX: Final = 64
-INTERVAL_MIN: Final = 100_000
+INTERVAL_US_MIN: Final = 100_000
 """The shortest interval of a schedule, in microseconds. Timers are only as exact as heartbeats."""
-_OFFSETS_MAX = 512  # enough for four clock changes a year
+_UTC_OFFSETS_MAX = 512  # enough for four clock changes a year
 _CRON_CHARS_MAX = 200
 
 # ASCII only: Unicode's printable set grows with each version, so it could differ between replicas.
-_NAME = re.compile(r"[\x21-\x7e]+").fullmatch
-_SURROGATE = re.compile(r"[\ud800-\udfff]").search
+_match_name = re.compile(r"[\x21-\x7e]+").fullmatch
+_find_surrogate = re.compile(r"[\ud800-\udfff]").search
 
 
 # --- single fields --------------------------------------------------------------------------------
@@ -63,9 +63,9 @@ def check_count(count: object, label: str, minimum: int = 0, maximum: int = COUN
         raise CommandFailed(f"{label} is not from {minimum} to {maximum}")
 
 
-def check_time(value: object, label: str, durations: bool) -> None:
-    """Validate a date or, if ``durations`` is true, a duration encoded as a negative number."""
-    if durations and type(value) is int and -COUNT_MAX <= value <= -DURATION_MIN:
+def check_time(value: object, label: str, allow_durations: bool) -> None:
+    """Validate a date or, with ``allow_durations``, a duration encoded as a negative number."""
+    if allow_durations and type(value) is int and -COUNT_MAX <= value <= -DURATION_US_MIN:
         return
     check_count(value, label)
 
@@ -78,7 +78,7 @@ def check_name(name: object, label: str, maximum: int = NAME_CHARS_MAX) -> None:
         raise CommandFailed(f"{label} is empty")
     if len(name) > maximum:
         raise CommandFailed(f"{label} is too long: the limit is {maximum} characters")
-    if _NAME(name) is None:
+    if _match_name(name) is None:
         raise CommandFailed(f"{label} may hold only printable ASCII characters without spaces")
 
 
@@ -97,7 +97,7 @@ def check_bytes(data: object, label: str, maximum: int) -> None:
 
 def check_reason(reason: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> None:
     """Validate that a failure reason is valid Unicode text within the length limit."""
-    if type(reason) is not str or _SURROGATE(reason) is not None:
+    if type(reason) is not str or _find_surrogate(reason) is not None:
         fail_malformed("the reason is not text")
     if len(reason) > limits.reason_chars_max:
         raise CommandFailed(
@@ -138,15 +138,15 @@ def check_labels(labels: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> None
 
 
 def check_task(
-    fields: object, limits: TaskLogLimits = DEFAULT_LIMITS, durations: bool = True
+    fields: object, limits: TaskLogLimits = DEFAULT_LIMITS, allow_durations: bool = True
 ) -> TaskSpec:
     """Validate one task on its own, and return its spec.
 
     Args:
         fields: The task's decoded fields.
         limits: The task log's limits.
-        durations: Whether ``not_before`` and ``deadline`` may be relative times. Below feature
-            level 3, the task log accepts only dates.
+        allow_durations: Whether ``not_before`` and ``deadline`` may be relative times. Below
+            feature level 3, the task log accepts only dates.
     """
     if type(fields) is not tuple or len(fields) != len(TaskSpec._fields):
         fail_malformed("a task has another number of fields")
@@ -155,18 +155,18 @@ def check_task(
     check_name(spec.kind, "the kind")
     check_bytes(spec.payload, "the payload", limits.payload_bytes_max)
     check_count(spec.priority, "the priority", -PRIORITY_MAX, PRIORITY_MAX)
-    check_time(spec.not_before, "not_before", durations)
-    check_time(spec.deadline, "the deadline", durations)
+    check_time(spec.not_before, "not_before", allow_durations)
+    check_time(spec.deadline, "the deadline", allow_durations)
     check_count(spec.attempts, "the number of attempts", 1, ATTEMPTS_MAX)
-    check_count(spec.backoff, "the backoff in microseconds", 0, BACKOFF_MAX)
+    check_count(spec.backoff, "the backoff in microseconds", 0, BACKOFF_US_MAX)
     if type(spec.node_kind) is not int or spec.node_kind not in NODE_KINDS:
         fail_malformed("unknown kind of node")
     check_labels(spec.labels, limits)
-    check_count(spec.demand, "the demand", 1, NUMBER_MAX)
-    check_count(spec.size, "the size", 0, NUMBER_MAX)
+    check_count(spec.demand, "the demand", 1, QUANTITY_MAX)
+    check_count(spec.size, "the size", 0, QUANTITY_MAX)
     if spec.data_node != "":
         check_name(spec.data_node, "the node that holds the data")
-    check_count(spec.data_bytes, "the number of bytes to transfer", 0, NUMBER_MAX)
+    check_count(spec.data_bytes, "the number of bytes to transfer", 0, QUANTITY_MAX)
     if type(spec.policy) is not int or spec.policy not in POLICIES:
         fail_malformed("unknown policy")
     _check_dependencies(spec, limits)
@@ -194,12 +194,12 @@ def deadline_before_start_error(spec: TaskSpec) -> CommandFailed:
 
 
 def check_submission(
-    tasks: object, limits: TaskLogLimits = DEFAULT_LIMITS, durations: bool = True
+    tasks: object, limits: TaskLogLimits = DEFAULT_LIMITS, allow_durations: bool = True
 ) -> tuple[TaskSpec, ...]:
     """Validate the tasks of a submission and their dependencies, and return their specs.
 
     A task may depend on earlier tasks in the same submission, and on previously submitted tasks.
-    For ``durations``, see ``check_task``.
+    For ``allow_durations``, see ``check_task``.
     """
     if type(tasks) is not tuple:
         fail_malformed("the tasks are not a list")
@@ -209,7 +209,7 @@ def check_submission(
         raise CommandFailed(
             f"too many tasks in one submission: the limit is {limits.submit_tasks_max}"
         )
-    specs = tuple(check_task(fields, limits, durations) for fields in tasks)
+    specs = tuple(check_task(fields, limits, allow_durations) for fields in tasks)
     if sum(len(spec.depends_on) for spec in specs) > limits.submit_depends_on_max:
         raise CommandFailed(
             f"too many dependencies in one submission: the limit is {limits.submit_depends_on_max}"
@@ -230,7 +230,7 @@ def _reject_forward_dependency(
     specs: Sequence[TaskSpec], positions: dict[str, int], spec: TaskSpec, dependency: str
 ) -> NoReturn:
     """Raise the error for a dependency on a later task, naming the cycle if there is one."""
-    came_from = {dependency: spec.id}
+    parents = {dependency: spec.id}
     pending = [dependency]
     while pending:
         name = pending.pop()
@@ -238,10 +238,10 @@ def _reject_forward_dependency(
             if other == spec.id:
                 path = [spec.id, name]
                 while path[-1] != spec.id:
-                    path.append(came_from[path[-1]])
+                    path.append(parents[path[-1]])
                 raise CommandFailed(f"the dependencies form a cycle: {' <- '.join(path)}")
-            if other in positions and other not in came_from:
-                came_from[other] = name
+            if other in positions and other not in parents:
+                parents[other] = name
                 pending.append(other)
     raise CommandFailed(
         f"task {spec.id} depends on {dependency}, which comes later in the submission"
@@ -256,16 +256,16 @@ def check_node(fields: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> NodeSp
     check_name(spec.name, "the name of the node")
     if type(spec.kind) is not int or spec.kind not in (CLOUD, EDGE):
         fail_malformed("a node is neither cloud nor edge")
-    check_count(spec.capacity, "the capacity", 1, NUMBER_MAX)
+    check_count(spec.capacity, "the capacity", 1, QUANTITY_MAX)
     check_labels(spec.labels, limits)
-    check_count(spec.price, "the price", 0, NUMBER_MAX)
-    check_count(spec.speed, "the speed", 1, NUMBER_MAX)
+    check_count(spec.price, "the price", 0, QUANTITY_MAX)
+    check_count(spec.speed, "the speed", 1, QUANTITY_MAX)
     if type(spec.energy) is not tuple or len(spec.energy) != 3:
         fail_malformed("the energy curve is not (a, b, c)")
     for coefficient in spec.energy:
-        check_count(coefficient, "a coefficient of the energy curve", 0, NUMBER_MAX)
-    check_count(spec.delay, "the delay", 0, NUMBER_MAX)
-    check_count(spec.bandwidth, "the bandwidth", 1, NUMBER_MAX)
+        check_count(coefficient, "a coefficient of the energy curve", 0, QUANTITY_MAX)
+    check_count(spec.delay, "the delay", 0, QUANTITY_MAX)
+    check_count(spec.bandwidth, "the bandwidth", 1, QUANTITY_MAX)
     check_lease(spec.lease, limits)
     return spec
 
@@ -275,8 +275,8 @@ def check_worker(kinds: object, slots: object) -> None:
     check_count(slots, "the number of slots", 1)
     if kinds is None:
         return
-    if type(kinds) is not tuple or len(kinds) > KINDS_MAX:
-        fail_malformed(f"the kinds are not a list of at most {KINDS_MAX}")
+    if type(kinds) is not tuple or len(kinds) > TASK_KINDS_MAX:
+        fail_malformed(f"the kinds are not a list of at most {TASK_KINDS_MAX}")
     for kind in kinds:
         check_name(kind, "the kind")
 
@@ -306,20 +306,20 @@ def check_schedule(fields: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> Sc
     """Validate a schedule, and return its spec."""
     if type(fields) is not tuple or len(fields) != len(ScheduleSpec._fields):
         fail_malformed("a schedule has the wrong number of fields")
-    template, when, missed, overlap = fields
+    template, timing, missed_policy, overlap = fields
     task = check_task(template, limits)
     check_schedule_name(task.id)
     if task.depends_on or task.not_before > 0 or task.deadline > 0:
         raise CommandFailed("a recurring task cannot have dependencies or dates; use durations")
-    if missed not in get_args(Missed):
+    if missed_policy not in get_args(Missed):
         raise CommandFailed("missed must be latest, all or skip")
     if overlap not in get_args(Overlap):
         raise CommandFailed("overlap must be allow, skip or wait")
-    if type(when) is not int:
-        when = _check_timetable(when)
-    elif not INTERVAL_MIN <= when <= NUMBER_MAX:
+    if type(timing) is not int:
+        timing = _check_timetable(timing)
+    elif not INTERVAL_US_MIN <= timing <= QUANTITY_MAX:
         raise CommandFailed("the interval must be from 0.1 seconds to 31 years")
-    return ScheduleSpec(task, when, missed, overlap)
+    return ScheduleSpec(task, timing, missed_policy, overlap)
 
 
 def _check_timetable(fields: object) -> recurrence.Timetable:
@@ -327,13 +327,23 @@ def _check_timetable(fields: object) -> recurrence.Timetable:
         fail_malformed("the timetable has the wrong fields")
     table = recurrence.Timetable(*fields)
     check_name(table.text.replace(" ", "_"), "the cron expression", _CRON_CHARS_MAX)
-    bitmaps = (table.minutes, recurrence.DAY_MINUTES), (table.days, recurrence.CYCLE_DAYS)
+    bitmaps = (
+        (table.minutes, recurrence.MINUTES_PER_DAY),
+        (table.days, recurrence.CALENDAR_CYCLE_DAYS),
+    )
     for bitmap, bits in bitmaps:
         if len(bitmap) != (bits + 7) // 8 or not 0 < int.from_bytes(bitmap, "little") < 1 << bits:
             fail_malformed("the timetable has an invalid bitmap")
-    count, rest = divmod(len(table.offsets), recurrence.OFFSET.size)
-    entries = () if rest or count > _OFFSETS_MAX else recurrence.OFFSET.iter_unpack(table.offsets)
-    starts = [*(start for start, _ in entries), recurrence.END // recurrence.MINUTE]
-    if starts[0] or starts != sorted(set(starts)):
+    count, rest = divmod(len(table.offsets), recurrence.UTC_OFFSET_STRUCT.size)
+    entries = (
+        ()
+        if rest or count > _UTC_OFFSETS_MAX
+        else recurrence.UTC_OFFSET_STRUCT.iter_unpack(table.offsets)
+    )
+    start_minutes = [
+        *(start for start, _ in entries),
+        recurrence.TIME_MAX_US // recurrence.MINUTE_US,
+    ]
+    if start_minutes[0] or start_minutes != sorted(set(start_minutes)):
         fail_malformed("the timetable has invalid UTC offsets")
     return table

@@ -16,9 +16,14 @@ import json
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from statemachines.typed.compatibility import conflict, differences, find_reordering, intersect
+from statemachines.typed.compatibility import (
+    find_conflict,
+    find_difference,
+    find_reordering,
+    intersect,
+)
 
-Description = dict[str, Any]
+SchemaDescription = dict[str, Any]
 
 PARSE_ERRORS = (AttributeError, LookupError, TypeError, ValueError)
 """The errors from a schema in a format that this release does not know."""
@@ -40,7 +45,7 @@ def encode(value: object) -> bytes:
     return json.dumps(value, separators=(",", ":")).encode()
 
 
-def incompatibility(active: Description, local: Description, version: int) -> str:
+def find_incompatibility(active: SchemaDescription, local: SchemaDescription, version: int) -> str:
     """Return why a generation cannot run ``version`` under the active schema, and the fix.
 
     A command or field that the code lacks is no reason by itself, so that a deployment can be
@@ -48,9 +53,9 @@ def incompatibility(active: Description, local: Description, version: int) -> st
     """
     is_exact = local["last"] == version
     next_version = version + 1
-    if reason := conflict(active["state"], local["state"], "state"):
+    if reason := find_conflict(active["state"], local["state"], "state"):
         return f"{reason}. {_NEW_CLASSES_HINT.format(next_version)}"
-    if is_exact and (reason := differences(active["state"], local["state"], "state")):
+    if is_exact and (reason := find_difference(active["state"], local["state"], "state")):
         return f"{reason}. {_NEW_VERSION_HINT.format(next_version)}"
     if reason := find_reordering(active["state"], local["state"], "state"):
         return f"{reason}. Restore the order"
@@ -65,21 +70,27 @@ def incompatibility(active: Description, local: Description, version: int) -> st
         return f"{reason}. {hint.format(next_version)}"
     for name, command in active["commands"].items():
         if name in local["commands"]:
-            reason = _command_change(name, command, local["commands"][name], is_exact, next_version)
+            reason = _find_command_change(
+                name, command, local["commands"][name], is_exact, next_version
+            )
             if reason:
                 return reason
     return ""
 
 
-def _command_change(
-    name: str, active: Description, local: Description, is_exact: bool, next_version: int
+def _find_command_change(
+    name: str,
+    active: SchemaDescription,
+    local: SchemaDescription,
+    is_exact: bool,
+    next_version: int,
 ) -> str:
-    if reason := conflict(active["fields"], local["fields"], name, removals_ok=True):
+    if reason := find_conflict(active["fields"], local["fields"], name, allow_removals=True):
         return f"{reason}. {_SAME_FIELDS_HINT}"
     path = f"{name}'s result"
-    if reason := conflict(active["result"], local["result"], path):
+    if reason := find_conflict(active["result"], local["result"], path):
         return f"{reason}. {_NEW_CLASSES_HINT.format(next_version)}"
-    if is_exact and (reason := differences(active["result"], local["result"], path)):
+    if is_exact and (reason := find_difference(active["result"], local["result"], path)):
         return f"{reason}. {_NEW_VERSION_HINT.format(next_version)}"
     if reason := find_reordering(active["result"], local["result"], path):
         return f"{reason}. Restore the order"
@@ -95,29 +106,32 @@ def common_schema(
 ) -> bytes | None:
     """Return the schema that all members can run; see ``HasSchema.common_schema``."""
     try:
-        members = [_generation(json.loads(each), version) for each in descriptions]
+        members = [_find_generation(json.loads(each), version) for each in descriptions]
         schema = _common_schema(version, members, json.loads(active) if active else None, may_widen)
     except PARSE_ERRORS:
         return None  # a member's machine is not typed, or its description is of a later release
     return None if schema is None else encode(schema)
 
 
-def _generation(generations: Iterable[Description], version: int) -> Description:
+def _find_generation(generations: Iterable[SchemaDescription], version: int) -> SchemaDescription:
     (generation,) = (each for each in generations if each["first"] <= version <= each["last"])
     return generation
 
 
 def _common_schema(
-    version: int, members: list[Description], active: Description | None, may_widen: bool
-) -> Description | None:
+    version: int,
+    members: list[SchemaDescription],
+    active: SchemaDescription | None,
+    may_widen: bool,
+) -> SchemaDescription | None:
     # Classes that also serve a later version may have commands that need its migrated state.
-    exact = next((each for each in members if each["last"] == version), None)
-    base = active or exact
+    exact_match = next((each for each in members if each["last"] == version), None)
+    base = active or exact_match
     if base is None:
         return None
     commands = dict(base["commands"])
-    if active is not None and exact is not None and may_widen:
-        for name, command in exact["commands"].items():
+    if active is not None and exact_match is not None and may_widen:
+        for name, command in exact_match["commands"].items():
             commands[name] = {**commands.get(name, command), "fields": command["fields"]}
     schema = {
         "state": base["state"],
@@ -125,12 +139,12 @@ def _common_schema(
         **({"transactional": True} if "transactional" in base else {}),
         "commands": dict(_common_commands(commands, members, version)),
     }
-    return None if any(incompatibility(schema, each, version) for each in members) else schema
+    return None if any(find_incompatibility(schema, each, version) for each in members) else schema
 
 
 def _common_commands(
-    commands: Description, members: list[Description], version: int
-) -> Iterator[tuple[str, Description]]:
+    commands: SchemaDescription, members: list[SchemaDescription], version: int
+) -> Iterator[tuple[str, SchemaDescription]]:
     for name in sorted(commands):
         if any(name not in each["commands"] for each in members):
             continue
@@ -139,7 +153,7 @@ def _common_commands(
             fields = fields and intersect(fields, each["commands"][name]["fields"])
         command = {**commands[name], "fields": fields}
         if fields is not None and not any(
-            _command_change(name, command, each["commands"][name], each["last"] == version, 0)
+            _find_command_change(name, command, each["commands"][name], each["last"] == version, 0)
             for each in members
         ):
             yield name, command

@@ -9,7 +9,7 @@ from functools import partial
 from itertools import repeat
 from typing import Any, Protocol, TypeVar
 
-from paxos.core.state_machine import UNKNOWN_MACHINE, CommandFailed
+from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed
 from paxos.errors import RequestFailed, RequestForbidden
 from statemachines.common.client import Level, MachineClient
 from statemachines.common.requests import AnswerInvalid
@@ -17,7 +17,7 @@ from statemachines.typed.encoding import Mismatch
 from statemachines.typed.names import wire_name
 from statemachines.typed.rejections import decode_rejection
 from statemachines.typed.requests import (
-    NO_FORMAT_2,
+    FORMAT_2_ERROR_SUFFIX,
     NOT_KNOWN,
     Command,
     Encoding,
@@ -30,9 +30,9 @@ from statemachines.typed.requests import (
 
 R = TypeVar("R")
 
-_METHODS: dict[type, str] = {Command: "submit", Query: "read", Watch: "watch"}
+_METHOD_NAMES: dict[type, str] = {Command: "submit", Query: "read", Watch: "watch"}
 
-FALLBACK_CALLS = 20
+FALLBACK_CALL_COUNT = 20
 """After a cluster has refused request format 2, this many calls skip it before the next attempt."""
 
 
@@ -50,27 +50,29 @@ class _ClientBase:
     def __init__(self, client: Any, machine: str) -> None:
         self._client = client
         self._machine = machine
-        self._fallbacks: dict[type, Iterator[Encoding]] = {}  # by the kind of request
-        self._is_upgraded = False  # whether the cluster has applied a command in format 2
+        self._fallback_encodings: dict[type, Iterator[Encoding]] = {}  # by the kind of request
+        self._is_cluster_upgraded = False  # whether the cluster has applied a command in format 2
 
     def __repr__(self) -> str:
         return f"<typed.{type(self).__name__} for {self._machine!r} on {self._client!r}>"
 
     def _first_encoding(self, request: Request, kind: type) -> Encoding:
         if isinstance(request, kind):
-            fallbacks = self._fallbacks.get(kind)
+            fallbacks = self._fallback_encodings.get(kind)
             return Encoding.EXACT if fallbacks is None else next(fallbacks, Encoding.EXACT)
         is_class = isinstance(request, type)
         cls: Any = request if is_class else type(request)
-        actual = next((each for each in _METHODS if issubclass(cls, each)), None)
+        actual = next((each for each in _METHOD_NAMES if issubclass(cls, each)), None)
         if actual is None:
-            raise TypeError(f"{_METHODS[kind]}() takes a typed.{kind.__name__}, not {request!r}")
+            raise TypeError(
+                f"{_METHOD_NAMES[kind]}() takes a typed.{kind.__name__}, not {request!r}"
+            )
         description = "a class, not an instance" if is_class else f"a {actual.__name__}"
         raise TypeError(
-            f"{cls.__name__} is {description}: call {_METHODS[actual]}({cls.__name__}(...))"
+            f"{cls.__name__} is {description}: call {_METHOD_NAMES[actual]}({cls.__name__}(...))"
         )
 
-    def _with_timeout(self, name: str) -> Any:
+    def _require_timeout_method(self, name: str) -> Any:
         """Return a method that takes a timeout, which only built-in connections must have."""
         # Look at the type: a wrapper that forwards unknown attributes would be bypassed otherwise.
         if not hasattr(type(self._client), name):
@@ -82,11 +84,11 @@ class _ClientBase:
     def _submit(self, timeout: float | None, data: bytes) -> Any:
         if timeout is None:
             return self._client.execute(self._machine, data)
-        return self._with_timeout("submit")(self._machine, data, timeout=timeout)
+        return self._require_timeout_method("submit")(self._machine, data, timeout=timeout)
 
     def _read(self, level: Level, max_age: float | None, timeout: float | None, data: bytes) -> Any:
         if timeout is not None:
-            read = self._with_timeout("read")
+            read = self._require_timeout_method("read")
             return read(self._machine, data, level=level, max_age=max_age, timeout=timeout)
         if max_age is None:
             return self._client.query(self._machine, data, level)
@@ -96,9 +98,9 @@ class _ClientBase:
         options = {} if timeout is None else {"timeout": timeout}
         return self._client.watch_once(self._machine, data, **options)
 
-    def _result(self, request: Request, kind: type, encoding: Encoding, reply: Any) -> Any:
+    def _decode_result(self, request: Request, kind: type, encoding: Encoding, reply: Any) -> Any:
         if kind is Command and encoding is Encoding.EXACT:
-            self._is_upgraded = True
+            self._is_cluster_upgraded = True
         try:
             return decode_request_result(
                 request, reply[1] if isinstance(reply, tuple | list) else reply.data
@@ -110,7 +112,7 @@ class _ClientBase:
             ) from None
 
     def _next_encoding(
-        self, request: Request, kind: type, attempted: Encoding, failure: CommandFailed
+        self, request: Request, kind: type, last_encoding: Encoding, failure: CommandFailed
     ) -> Encoding:
         """Return how to send a request that a cluster below feature level 8 could not decode.
 
@@ -119,32 +121,34 @@ class _ClientBase:
         """
         reason = getattr(failure, "reason", str(failure))
         is_denied = isinstance(failure, RequestForbidden)
-        if reason.startswith(f"{UNKNOWN_MACHINE} {self._machine!r}"):
+        if reason.startswith(f"{UNKNOWN_MACHINE_PREFIX} {self._machine!r}"):
             hint = "Either the name is wrong, or not every member runs code that has it yet"
             raise _unknown_request_error(
                 f"{reason}. Nothing was applied. {hint}", reason, failure
             ) from None
         if not is_denied and not reason.startswith(NOT_KNOWN):
             raise decode_rejection(failure) from failure.__cause__
-        if attempted is Encoding.EXACT:
-            is_explicit_safe = is_denied or kind is not Command or reason.endswith(NO_FORMAT_2)
+        if last_encoding is Encoding.EXACT:
+            can_send_all_fields = (
+                is_denied or kind is not Command or reason.endswith(FORMAT_2_ERROR_SUFFIX)
+            )
             if (
-                (is_denied and not self._is_upgraded)
+                (is_denied and not self._is_cluster_upgraded)
                 or reason == NOT_KNOWN
-                or reason.endswith(NO_FORMAT_2)
+                or reason.endswith(FORMAT_2_ERROR_SUFFIX)
             ):
-                encoding = Encoding.EXPLICIT if is_explicit_safe else Encoding.COMPACT
-                self._fallbacks[kind] = repeat(encoding, FALLBACK_CALLS)
+                encoding = Encoding.EXPLICIT if can_send_all_fields else Encoding.COMPACT
+                self._fallback_encodings[kind] = repeat(encoding, FALLBACK_CALL_COUNT)
                 return encoding
-        if attempted is Encoding.EXPLICIT and encode(request, attempted) != encode(
+        if last_encoding is Encoding.EXPLICIT and encode(request, last_encoding) != encode(
             request, Encoding.COMPACT
         ):
             return Encoding.COMPACT
-        self._fallbacks.pop(kind, None)  # the format was not the cause
+        self._fallback_encodings.pop(kind, None)  # the format was not the cause
         if is_denied:
             raise failure
-        name, wire = type(request).__name__, wire_name(type(request))
-        wire_hint = "" if wire == name else f" (wire name {wire!r})"
+        name, stored_name = type(request).__name__, wire_name(type(request))
+        wire_hint = "" if stored_name == name else f" (wire name {stored_name!r})"
         raise _unknown_request_error(
             f"state machine {self._machine!r} does not know {name}{wire_hint}"
             f"{reason.removeprefix(NOT_KNOWN)}. Nothing was applied. Either {name} is not listed in"
@@ -180,7 +184,9 @@ class Client(_ClientBase):
         encoding = self._first_encoding(request, kind)
         while True:
             try:
-                return self._result(request, kind, encoding, await send(encode(request, encoding)))
+                return self._decode_result(
+                    request, kind, encoding, await send(encode(request, encoding))
+                )
             except CommandFailed as failure:
                 encoding = self._next_encoding(request, kind, encoding, failure)
 
@@ -257,7 +263,7 @@ class BlockingClient(_ClientBase):
         encoding = self._first_encoding(request, kind)
         while True:
             try:
-                return self._result(request, kind, encoding, send(encode(request, encoding)))
+                return self._decode_result(request, kind, encoding, send(encode(request, encoding)))
             except CommandFailed as failure:
                 encoding = self._next_encoding(request, kind, encoding, failure)
 

@@ -9,16 +9,16 @@ from collections.abc import Iterator
 from typing import Any
 
 from statemachines.typed.arms import (
-    NONE,
+    NONE_SCHEMA,
     Schema,
-    arms_of,
-    content_of,
-    covers,
-    is_plain,
-    join,
-    kind_of,
-    literal_of,
-    overlap,
+    arms_overlap,
+    is_scalar_or_literal,
+    is_supertype,
+    literal_value,
+    make_union,
+    schema_content,
+    schema_kind,
+    union_arms,
 )
 from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
 from statemachines.typed.validation import validator
@@ -30,14 +30,14 @@ _ENUM_KINDS = ("enum", "flags")
 
 def describe(schema: Schema) -> str:
     """Return a short name for a schema, similar to its annotation."""
-    arms = arms_of(schema)
+    arms = union_arms(schema)
     if len(arms) > 1:
         return " | ".join(map(describe, arms))
-    kind, content = kind_of(schema), content_of(schema)
+    kind, content = schema_kind(schema), schema_content(schema)
     if kind == "scalar":
-        return "None" if schema == NONE else str(content)
+        return "None" if schema == NONE_SCHEMA else str(content)
     if kind == "literal":
-        return ascii(literal_of(schema))
+        return ascii(literal_value(schema))
     if kind == "tagged":
         return str(content[0])
     if kind in _SINGLE_ITEM_KINDS:
@@ -52,24 +52,24 @@ def _same_default(a: str | None, b: str | None) -> bool:
     """Compare encoded defaults, ignoring the order of the fields within them."""
     if a is None or b is None or a == b:
         return a == b
-    first, second = (to_bytes(_sorted(from_bytes(bytes.fromhex(each)))) for each in (a, b))
+    first, second = (to_bytes(_sort_fields(from_bytes(bytes.fromhex(each)))) for each in (a, b))
     return first == second
 
 
-def _sorted(plain: Any) -> Any:
+def _sort_fields(plain: Any) -> Any:
     if type(plain) is dict:
-        return {name: _sorted(plain[name]) for name in sorted(plain)}
-    return tuple(map(_sorted, plain)) if type(plain) is tuple else plain
+        return {name: _sort_fields(plain[name]) for name in sorted(plain)}
+    return tuple(map(_sort_fields, plain)) if type(plain) is tuple else plain
 
 
-def _type_changed(old: Schema, new: Schema, path: str) -> str:
+def _type_change_message(old: Schema, new: Schema, path: str) -> str:
     return f"the type of {path} has changed from {describe(old)} to {describe(new)}"
 
 
-def _children(old: Schema, new: Schema, path: str) -> list[tuple[Schema, Schema, str]] | None:
+def _pair_children(old: Schema, new: Schema, path: str) -> list[tuple[Schema, Schema, str]] | None:
     """Pair up the items of two collections or tagged arms. Return None if their shapes differ."""
-    kind, before, after = kind_of(old), content_of(old), content_of(new)
-    if kind != kind_of(new):
+    kind, before, after = schema_kind(old), schema_content(old), schema_content(new)
+    if kind != schema_kind(new):
         return None
     if kind in _SINGLE_ITEM_KINDS:
         return [(before, after, f"{path}[]")]
@@ -83,8 +83,8 @@ def _children(old: Schema, new: Schema, path: str) -> list[tuple[Schema, Schema,
 
 def _as_tuple(schema: Schema, other: Schema) -> Schema:
     """Restrict a tuple of any length to the length of ``other``, if that is a fixed tuple."""
-    if (kind_of(schema), kind_of(other)) == ("items", "tuple"):
-        return {"tuple": [content_of(schema)] * len(content_of(other))}
+    if (schema_kind(schema), schema_kind(other)) == ("items", "tuple"):
+        return {"tuple": [schema_content(schema)] * len(schema_content(other))}
     return schema
 
 
@@ -97,23 +97,23 @@ def intersect(a: Schema, b: Schema) -> Schema | None:
     A field that only one side has is dropped if it has a default there. A field whose defaults
     differ becomes required. The result does not depend on the order of the arguments, and its
     fields are sorted. It forgets the defaults of dropped fields, so for three or more schemas,
-    check each pair for changed defaults with ``conflict``.
+    check each pair for changed defaults with ``find_conflict``.
     """
-    shared = (_intersect_arms(x, y) for x in arms_of(a) for y in arms_of(b))
-    return join(each for each in shared if each is not None)
+    intersections = (_intersect_arms(x, y) for x in union_arms(a) for y in union_arms(b))
+    return make_union(each for each in intersections if each is not None)
 
 
 def _intersect_arms(a: Schema, b: Schema) -> Schema | None:
-    if is_plain(a) or is_plain(b):
-        return b if covers(a, b) else a if covers(b, a) else None
+    if is_scalar_or_literal(a) or is_scalar_or_literal(b):
+        return b if is_supertype(a, b) else a if is_supertype(b, a) else None
     a, b = _as_tuple(a, b), _as_tuple(b, a)
-    kind, first, second = kind_of(a), content_of(a), content_of(b)
-    if kind == kind_of(b) == "fields":
+    kind, first, second = schema_kind(a), schema_content(a), schema_content(b)
+    if kind == schema_kind(b) == "fields":
         return _intersect_fields(first, second)
-    if kind == kind_of(b) and kind in _ENUM_KINDS:
+    if kind == schema_kind(b) and kind in _ENUM_KINDS:
         names = [name for name in first if name in second]
         return {kind: names} if names or kind == "flags" else None
-    children = _children(a, b, "")
+    children = _pair_children(a, b, "")
     inner = [intersect(x, y) for x, y, _ in children or ()]
     if children is None or None in inner:
         return None
@@ -134,12 +134,12 @@ def _intersect_fields(a: dict[str, Any], b: dict[str, Any]) -> Schema | None:
         if inner is None:
             return None
         # Equal bytes can still mean different values, for example if a nested default has changed.
-        is_shared = default and _same_default(default, other) and _accepts(inner, default)
+        is_shared = default and _same_default(default, other) and _accepts_value(inner, default)
         fields[name] = [inner, min(default, other) if is_shared else None]
     return {"fields": fields}
 
 
-def _accepts(schema: Schema, encoded: str) -> bool:
+def _accepts_value(schema: Schema, encoded: str) -> bool:
     try:
         validator(schema)(from_bytes(bytes.fromhex(encoded)), "")
     except Mismatch:
@@ -150,92 +150,100 @@ def _accepts(schema: Schema, encoded: str) -> bool:
 # --- conflicts ------------------------------------------------------------------------------------
 
 
-def conflict(old: Schema, new: Schema, path: str, *, removals_ok: bool = False) -> str:
+def find_conflict(old: Schema, new: Schema, path: str, *, allow_removals: bool = False) -> str:
     """Return why ``new`` rejects or reinterprets a value that ``old`` accepts, or ``""``.
 
     Args:
         old: The schema under which values were written.
         new: The schema under which they are read.
         path: Names the value in the message.
-        removals_ok: Tolerate removed fields, enum members, literal values and union arms. A value
-            that uses one of them is rejected by ``new``, but is never reinterpreted.
+        allow_removals: Tolerate removed fields, enum members, literal values and union arms. A
+            value that uses one of them is rejected by ``new``, but is never reinterpreted.
     """
-    return next(_conflicts(old, new, path, removals_ok), "")
+    return next(_iter_conflicts(old, new, path, allow_removals), "")
 
 
-def changed_default(old: Schema, new: Schema, path: str) -> str:
+def find_changed_default(old: Schema, new: Schema, path: str) -> str:
     """Return the first conflict that is a changed default, or ``""``."""
-    messages = _conflicts(old, new, path, True)
+    messages = _iter_conflicts(old, new, path, True)
     return next((each for each in messages if each.startswith("the default of ")), "")
 
 
-def _conflicts(old: Schema, new: Schema, path: str, removals_ok: bool) -> Iterator[str]:
-    before, after = arms_of(old), arms_of(new)
-    readers = [(arm, _readers(arm, before, after)) for arm in before]
-    has_reader = any(matches for arm, matches in readers if arm != NONE)
-    for arm, matches in readers:
+def _iter_conflicts(old: Schema, new: Schema, path: str, allow_removals: bool) -> Iterator[str]:
+    before, after = union_arms(old), union_arms(new)
+    arm_matches = [(arm, _matching_arms(arm, before, after)) for arm in before]
+    has_match = any(matches for arm, matches in arm_matches if arm != NONE_SCHEMA)
+    for arm, matches in arm_matches:
         if len(matches) > 1 and any(
             not any(_arm_conflicts(arm, each, path, False)) for each in matches
         ):
             continue  # one arm accepts all of its values, and the arms of a union are disjoint
         for each in matches:
-            yield from _arm_conflicts(arm, each, path, removals_ok)
+            yield from _arm_conflicts(arm, each, path, allow_removals)
         if matches:
             continue
-        if any(_is_retagged(arm, each) for each in after if each not in before):
+        if any(_has_tagging_changed(arm, each) for each in after if each not in before):
             yield (
                 f"{path} stores {describe(arm)} differently: an alternative is stored with its"
                 " class name only if it could be mistaken for another one"
             )
-        elif not has_reader:
-            yield _type_changed(old, new, path)
-        elif not removals_ok:
+        elif not has_match:
+            yield _type_change_message(old, new, path)
+        elif not allow_removals:
             yield f"{path} no longer accepts {describe(arm)}"
 
 
-def _readers(arm: Schema, before: list[Schema], after: list[Schema]) -> list[Schema]:
+def _matching_arms(arm: Schema, before: list[Schema], after: list[Schema]) -> list[Schema]:
     """Return the new arms that could decode an old arm's values, or else its replacement."""
-    if matches := [each for each in after if overlap(arm, each)]:
+    if matches := [each for each in after if arms_overlap(arm, each)]:
         return matches
-    kind = kind_of(arm)
+    kind = schema_kind(arm)
     if kind not in ("fields", "enum"):
         return []
-    added = [n for n in after if kind_of(n) == kind and not any(overlap(o, n) for o in before)]
-    if all(len([each for each in arms if each != NONE]) == 1 for arms in (before, after)):
-        return added
-    return [each for each in added if all(name in content_of(each) for name in content_of(arm))]
+    added_arms = [
+        n for n in after if schema_kind(n) == kind and not any(arms_overlap(o, n) for o in before)
+    ]
+    if all(len([each for each in arms if each != NONE_SCHEMA]) == 1 for arms in (before, after)):
+        return added_arms
+    return [
+        each
+        for each in added_arms
+        if all(name in schema_content(each) for name in schema_content(arm))
+    ]
 
 
-def _is_retagged(old: Schema, new: Schema) -> bool:
-    if (kind_of(old) == "tagged") == (kind_of(new) == "tagged"):
+def _has_tagging_changed(old: Schema, new: Schema) -> bool:
+    if (schema_kind(old) == "tagged") == (schema_kind(new) == "tagged"):
         return False
-    old, new = (content_of(each)[1] if kind_of(each) == "tagged" else each for each in (old, new))
-    return kind_of(old) == kind_of(new) and overlap(old, new)
+    old, new = (
+        schema_content(each)[1] if schema_kind(each) == "tagged" else each for each in (old, new)
+    )
+    return schema_kind(old) == schema_kind(new) and arms_overlap(old, new)
 
 
-def _arm_conflicts(old: Schema, new: Schema, path: str, removals_ok: bool) -> Iterator[str]:
-    kind, before, after = kind_of(old), content_of(old), content_of(new)
-    if kind == kind_of(new) == "fields":
-        yield from _field_conflicts(before, after, path, removals_ok)
-    elif kind == kind_of(new) and kind in _ENUM_KINDS:
-        if not removals_ok:
+def _arm_conflicts(old: Schema, new: Schema, path: str, allow_removals: bool) -> Iterator[str]:
+    kind, before, after = schema_kind(old), schema_content(old), schema_content(new)
+    if kind == schema_kind(new) == "fields":
+        yield from _field_conflicts(before, after, path, allow_removals)
+    elif kind == schema_kind(new) and kind in _ENUM_KINDS:
+        if not allow_removals:
             yield from (f"{path} no longer has the member {n}" for n in before if n not in after)
-    elif (children := _children(old, _as_tuple(new, old), path)) is not None:
+    elif (children := _pair_children(old, _as_tuple(new, old), path)) is not None:
         for child in children:
-            yield from _conflicts(*child, removals_ok)
-    elif not covers(new, old):
-        yield _type_changed(old, new, path)
+            yield from _iter_conflicts(*child, allow_removals)
+    elif not is_supertype(new, old):
+        yield _type_change_message(old, new, path)
 
 
 def _field_conflicts(
-    old: dict[str, Any], new: dict[str, Any], path: str, removals_ok: bool
+    old: dict[str, Any], new: dict[str, Any], path: str, allow_removals: bool
 ) -> Iterator[str]:
     for name, (schema, default) in old.items():
         if name not in new:
-            if not removals_ok:
+            if not allow_removals:
                 yield f"the field {path}.{name} was removed or renamed"
             continue
-        yield from _conflicts(schema, new[name][0], f"{path}.{name}", removals_ok)
+        yield from _iter_conflicts(schema, new[name][0], f"{path}.{name}", allow_removals)
         if default is not None and new[name][1] is None:
             yield f"{path}.{name} no longer has a default"
         elif default is not None and not _same_default(default, new[name][1]):
@@ -248,45 +256,45 @@ def _field_conflicts(
 # --- differences ----------------------------------------------------------------------------------
 
 
-def differences(old: Schema, new: Schema, path: str) -> str:
+def find_difference(old: Schema, new: Schema, path: str) -> str:
     """Return the first difference that could change encoded bytes or their meaning, or ``""``."""
-    return next(_differences(old, new, path), "")
+    return next(_iter_differences(old, new, path), "")
 
 
 def find_reordering(old: Schema, new: Schema, path: str) -> str:
     """Return the first difference in the order of the fields that both have, or ``""``."""
-    messages = _differences(old, new, path)
+    messages = _iter_differences(old, new, path)
     return next((each for each in messages if each.startswith("the fields of ")), "")
 
 
-def _differences(old: Schema, new: Schema, path: str) -> Iterator[str]:
-    kind, before, after = kind_of(old), content_of(old), content_of(new)
-    same_kind = kind == kind_of(new)
+def _iter_differences(old: Schema, new: Schema, path: str) -> Iterator[str]:
+    kind, before, after = schema_kind(old), schema_content(old), schema_content(new)
+    same_kind = kind == schema_kind(new)
     if same_kind and kind == "optional":
-        yield from _differences(before, after, path)
+        yield from _iter_differences(before, after, path)
     elif same_kind and kind == "union" and len(before) == len(after):
-        changed = [each for each in before if each not in after]
+        changed_arms = [each for each in before if each not in after]
         replacements = iter([each for each in after if each not in before])
         for each in before:
-            match = next(replacements) if each in changed else after[after.index(each)]
-            yield from _differences(each, match, path)
+            match = next(replacements) if each in changed_arms else after[after.index(each)]
+            yield from _iter_differences(each, match, path)
     elif same_kind and kind == "fields":
         yield from _field_differences(before, after, path)
     elif same_kind and kind in _ENUM_KINDS:
         yield from (f"{path} no longer has the member {n}" for n in before if n not in after)
         yield from (f"{path} has the new member {n}" for n in after if n not in before)
-    elif (children := _children(old, new, path)) is not None:
+    elif (children := _pair_children(old, new, path)) is not None:
         for child in children:
-            yield from _differences(*child)
+            yield from _iter_differences(*child)
     elif old != new:
-        yield _type_changed(old, new, path)
+        yield _type_change_message(old, new, path)
 
 
 def _field_differences(old: dict[str, Any], new: dict[str, Any], path: str) -> Iterator[str]:
     yield from (f"the field {path}.{n} was removed or renamed" for n in old if n not in new)
     yield from (f"the field {path}.{n} is new" for n in new if n not in old)
     for name in (name for name in old if name in new):
-        yield from _differences(old[name][0], new[name][0], f"{path}.{name}")
+        yield from _iter_differences(old[name][0], new[name][0], f"{path}.{name}")
         if old[name][1] != new[name][1]:
             yield f"the default of {path}.{name} has changed"
     if [name for name in old if name in new] != [name for name in new if name in old]:

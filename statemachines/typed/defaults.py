@@ -11,37 +11,46 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from statemachines.typed.arms import TAG_KEY, Schema, arms_of, content_of, is_plain, kind_of
+from statemachines.typed.arms import (
+    TAG_KEY,
+    Schema,
+    is_scalar_or_literal,
+    schema_content,
+    schema_kind,
+    union_arms,
+)
 from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
 from statemachines.typed.serializers import Convert
 from statemachines.typed.validation import validator
 
-DEFAULT_PREFIX = "\0"
+DEFAULT_VALUE_MARKER = "\0"
 """Precedes the wire name of a field that has the sender's default. Wire names are printable."""
 
-_Fields = list[tuple[str, Convert, bytes | None]]
+_FieldConverters = list[tuple[str, Convert, bytes | None]]
 """The wire name, the conversion and the encoded default of each field of a record."""
 
 
-def make_default_adder(schema: Schema, prefix: str = DEFAULT_PREFIX) -> Convert:
+def make_default_adder(schema: Schema, prefix: str = DEFAULT_VALUE_MARKER) -> Convert:
     """Return a function that adds the omitted fields to plain data, with ``prefix`` as a prefix."""
 
-    def compile_record(fields: _Fields) -> Convert:
-        nested = [(name, convert) for name, convert, _ in fields if convert is not _identity]
+    def compile_record(fields: _FieldConverters) -> Convert:
+        nested_converters = [
+            (name, convert) for name, convert, _ in fields if convert is not _identity
+        ]
         defaults = [
             (n, prefix + n, convert(from_bytes(data))) for n, convert, data in fields if data
         ]
 
         def add(plain: dict[str, Any]) -> Any:
-            added = plain | {
-                name: convert(plain[name]) for name, convert in nested if name in plain
+            result = plain | {
+                name: convert(plain[name]) for name, convert in nested_converters if name in plain
             }
-            for name, prefixed, default in defaults:
+            for name, prefixed_name, default in defaults:
                 if name not in plain:
-                    added[prefixed] = default
-            return added
+                    result[prefixed_name] = default
+            return result
 
-        return add if nested or defaults else _identity
+        return add if nested_converters or defaults else _identity
 
     return _compile(schema, compile_record, validate_input=True)
 
@@ -52,13 +61,13 @@ def make_default_resolver(schema: Schema) -> Convert:
     Data that does not match the schema passes through, for the decoder to reject.
     """
 
-    def compile_record(fields: _Fields) -> Convert:
+    def compile_record(fields: _FieldConverters) -> Convert:
         by_name = {name: (convert, default) for name, convert, default in fields}
 
         def resolve(plain: dict[Any, Any]) -> Any:
             resolved = {}
             for key, value in plain.items():
-                name = key.removeprefix(DEFAULT_PREFIX) if type(key) is str else key
+                name = key.removeprefix(DEFAULT_VALUE_MARKER) if type(key) is str else key
                 if name in by_name:
                     convert, default = by_name[name]
                     value = convert(value)
@@ -78,49 +87,53 @@ def _identity(plain: Any) -> Any:
 
 
 def _compile(
-    schema: Schema, compile_record: Callable[[_Fields], Convert], *, validate_input: bool
+    schema: Schema, compile_record: Callable[[_FieldConverters], Convert], *, validate_input: bool
 ) -> Convert:
     """Return a converter for each record in plain data, or ``_identity`` if none changes."""
     inner = partial(_compile, compile_record=compile_record, validate_input=validate_input)
-    kind, content = kind_of(schema), content_of(schema)
+    kind, content = schema_kind(schema), schema_content(schema)
     if kind == "fields":
         fields = [
             (name, inner(each), None if default is None else bytes.fromhex(default))
             for name, (each, default) in content.items()
         ]
-        return _if_type(dict, compile_record(fields))
+        return _restrict_to_type(dict, compile_record(fields))
     if kind in ("items", "set"):
-        return _items(inner(content))
+        return _items_converter(inner(content))
     if kind == "map":
-        return _items(_tuple([inner(each) for each in content]))
+        return _items_converter(_tuple_converter([inner(each) for each in content]))
     if kind == "tuple":
-        return _tuple([inner(each) for each in content])
+        return _tuple_converter([inner(each) for each in content])
     if kind == "tagged":
-        pair = _tuple([_identity, inner(content[1])])
-        return _identity if pair is _identity else _if_type(dict, partial(_tagged, pair))
+        pair = _tuple_converter([_identity, inner(content[1])])
+        return (
+            _identity
+            if pair is _identity
+            else _restrict_to_type(dict, partial(_convert_tagged, pair))
+        )
     if kind in ("optional", "union"):
-        arms = [(arm, inner(arm)) for arm in arms_of(schema) if not is_plain(arm)]
+        arms = [(arm, inner(arm)) for arm in union_arms(schema) if not is_scalar_or_literal(arm)]
         if all(convert is _identity for _, convert in arms):
             return _identity
-        return arms[0][1] if len(arms) == 1 else _union(arms, validate_input)
+        return arms[0][1] if len(arms) == 1 else _union_converter(arms, validate_input)
     return _identity
 
 
-def _if_type(kind: type, convert: Convert) -> Convert:
+def _restrict_to_type(kind: type, convert: Convert) -> Convert:
     if convert is _identity:
         return _identity
     return lambda plain: convert(plain) if type(plain) is kind else plain
 
 
-def _items(convert: Convert) -> Convert:
+def _items_converter(convert: Convert) -> Convert:
     return (
         _identity
         if convert is _identity
-        else _if_type(tuple, lambda plain: tuple(map(convert, plain)))
+        else _restrict_to_type(tuple, lambda plain: tuple(map(convert, plain)))
     )
 
 
-def _tuple(converters: list[Convert]) -> Convert:
+def _tuple_converter(converters: list[Convert]) -> Convert:
     def convert_all(plain: tuple[Any, ...]) -> Any:
         if len(plain) != len(converters):
             return plain
@@ -129,15 +142,15 @@ def _tuple(converters: list[Convert]) -> Convert:
     return (
         _identity
         if all(convert is _identity for convert in converters)
-        else _if_type(tuple, convert_all)
+        else _restrict_to_type(tuple, convert_all)
     )
 
 
-def _tagged(pair: Convert, plain: dict[str, Any]) -> Any:
+def _convert_tagged(pair: Convert, plain: dict[str, Any]) -> Any:
     return plain | {TAG_KEY: pair(plain[TAG_KEY])} if TAG_KEY in plain else plain
 
 
-def _union(arms: list[tuple[Schema, Convert]], validate_input: bool) -> Convert:
+def _union_converter(arms: list[tuple[Schema, Convert]], validate_input: bool) -> Convert:
     candidates = [(validator(arm), convert) for arm, convert in arms]
 
     def convert_first_match(plain: Any) -> Any:

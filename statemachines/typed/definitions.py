@@ -13,17 +13,17 @@ from types import CodeType
 from typing import Any, ClassVar, Final, get_origin
 
 from statemachines.typed.encoding import SCALARS
-from statemachines.typed.layout import Layout
+from statemachines.typed.layout import StateLayout
 from statemachines.typed.names import annotations_of
 from statemachines.typed.requests import Command, type_arguments
 
-_CONTAINERS = (dict, list, set, deque, bytearray)
+_MUTABLE_CONTAINER_TYPES = (dict, list, set, deque, bytearray)
 
-DATA_TYPES = (*SCALARS, *_CONTAINERS, tuple, frozenset, Enum)
+DATA_TYPES = (*SCALARS, *_MUTABLE_CONTAINER_TYPES, tuple, frozenset, Enum)
 """The types of the attributes that look like a part of the state."""
 
 
-def check_state(layout: Layout, requests: Iterable[type]) -> None:
+def check_state(layout: StateLayout, requests: Iterable[type]) -> None:
     """Raise TypeError if a state class has data outside its fields, which a restart would lose.
 
     A plain dataclass is refused only if the attribute is evidently not a constant or a cache.
@@ -49,15 +49,15 @@ def check_state(layout: Layout, requests: Iterable[type]) -> None:
         if not isinstance(value, (*DATA_TYPES, dataclasses.Field)):
             continue
         is_variable = isinstance(value, dataclasses.Field) or (
-            isinstance(value, _CONTAINERS) and not value
+            isinstance(value, _MUTABLE_CONTAINER_TYPES) and not value
         )
         if is_strict:
-            is_lost = is_variable or not attribute.isupper()
+            is_lost_on_restart = is_variable or not attribute.isupper()
         else:
-            is_lost = not attribute.startswith("_") and (
+            is_lost_on_restart = not attribute.startswith("_") and (
                 is_variable or _is_assigned(attribute, [cls, *requests])
             )
-        if is_lost:
+        if is_lost_on_restart:
             fix = (
                 "give it a type annotation" if annotation is None else "add @dataclass to its class"
             )
@@ -97,26 +97,31 @@ def check_request(request: type, states: list[type]) -> None:
             inspect.signature(function, follow_wrapped=False).bind(None, *parameters.split())
         except TypeError:
             raise TypeError(f"{name}.{method} has the wrong parameters: use `{expected}`") from None
-    declared = type_arguments(request)[0]
-    if isinstance(declared, type) and dataclasses.is_dataclass(declared) and declared not in states:
+    declared_state = type_arguments(request)[0]
+    if (
+        isinstance(declared_state, type)
+        and dataclasses.is_dataclass(declared_state)
+        and declared_state not in states
+    ):
         # A class with the same fields will do, such as a copy for another version.
         field_names = {each.name for each in dataclasses.fields(states[0])}
         missing = [
-            each.name for each in dataclasses.fields(declared) if each.name not in field_names
+            each.name for each in dataclasses.fields(declared_state) if each.name not in field_names
         ]
         if missing and not hasattr(states[0], missing[0]):
             raise TypeError(
-                f"{name} is declared for the state {declared.__qualname__}, but this machine's"
+                f"{name} is declared for the state {declared_state.__qualname__}, but this"
+                " machine's"
                 f" state is {states[0].__qualname__}, which has no field {missing[0]}: list it in"
                 " the right machine, or correct its base class"
             )
 
 
-def check_synchronous(function: Any, name: str, *, may_yield: bool = False) -> None:
+def check_synchronous(function: Any, name: str, *, allow_generator: bool = False) -> None:
     """Raise TypeError if calling a function would not run its body."""
     if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"{name} cannot be async, because it must not do I/O: remove `async`")
-    if inspect.isgeneratorfunction(function) and not may_yield:
+    if inspect.isgeneratorfunction(function) and not allow_generator:
         raise TypeError(f"{name} cannot be a generator: replace `yield` with `return`")
 
 
@@ -130,10 +135,12 @@ def _class_attributes(cls: type) -> Iterator[tuple[str, object]]:
 def _is_assigned(attribute: str, classes: list[type]) -> bool:
     """Whether a method of these classes assigns to an attribute of this name."""
     members = (value for cls in classes for each in cls.__mro__ for value in vars(each).values())
-    return any(_assigns(each.__code__, attribute) for each in members if inspect.isfunction(each))
+    return any(
+        _assigns_attribute(each.__code__, attribute) for each in members if inspect.isfunction(each)
+    )
 
 
-def _assigns(code: CodeType, attribute: str) -> bool:
+def _assigns_attribute(code: CodeType, attribute: str) -> bool:
     return attribute in code.co_names and any(
         (each.opname, each.argval) == ("STORE_ATTR", attribute)
         for each in dis.get_instructions(code)

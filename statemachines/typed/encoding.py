@@ -43,7 +43,7 @@ class Mismatch(TypeError):
 # Creating a packer costs more than packing a request. A call removes the packer that it uses from
 # this list, so threads never share one.
 _idle_packers: list[Callable[[Any], bytes]] = []
-_REUSE_BYTES_MAX = 256 * 1024  # a packer's buffer never shrinks
+_PACKER_REUSE_BYTES_MAX = 256 * 1024  # a packer's buffer never shrinks
 
 
 def packer() -> Callable[[Any], bytes]:
@@ -61,7 +61,7 @@ def to_bytes(plain: Any) -> bytes:
     except IndexError:
         pack = packer()
     data = pack(plain)
-    if len(data) <= _REUSE_BYTES_MAX:
+    if len(data) <= _PACKER_REUSE_BYTES_MAX:
         _idle_packers.append(pack)
     return data
 
@@ -91,57 +91,57 @@ def from_bytes(data: bytes, items_max: int | None = None) -> Any:
 
 # --- extension types ------------------------------------------------------------------------------
 
-_DECIMALS = Context(capitals=1, traps=[InvalidOperation])
-_DATE = struct.Struct(">HBB")
-_CLOCK = struct.Struct(">BBBIB")  # hour, minute, second, microsecond, fold
-_OFFSET = struct.Struct(">q")  # microseconds east of UTC; absent in a naive value
-_DURATION = struct.Struct(">iII")
+_DECIMAL_CONTEXT = Context(capitals=1, traps=[InvalidOperation])
+_DATE_STRUCT = struct.Struct(">HBB")
+_TIME_STRUCT = struct.Struct(">BBBIB")  # hour, minute, second, microsecond, fold
+_UTC_OFFSET_STRUCT = struct.Struct(">q")  # microseconds east of UTC; absent in a naive value
+_DURATION_STRUCT = struct.Struct(">iII")
 _MICROSECOND = timedelta(microseconds=1)
 
 
 def _pack_decimal(value: Decimal) -> bytes:
     if value.is_snan():
         raise Mismatch("a signaling NaN cannot be replicated")  # it cannot be compared or hashed
-    return _DECIMALS.to_sci_string(value).encode()
+    return _DECIMAL_CONTEXT.to_sci_string(value).encode()
 
 
 def _unpack_decimal(data: bytes) -> Decimal:
-    value = Decimal(data.decode("ascii"), _DECIMALS)
+    value = Decimal(data.decode("ascii"), _DECIMAL_CONTEXT)
     if _pack_decimal(value) != data:
         raise ValueError("not a canonical decimal")
     return value
 
 
 def _unpack_duration(data: bytes) -> timedelta:
-    days, seconds, microseconds = _DURATION.unpack(data)
+    days, seconds, microseconds = _DURATION_STRUCT.unpack(data)
     if seconds >= 86_400 or microseconds >= 1_000_000:
         raise ValueError("not a canonical duration")
     return timedelta(days, seconds, microseconds)
 
 
 def _pack_date(value: date) -> bytes:
-    return _DATE.pack(value.year, value.month, value.day)
+    return _DATE_STRUCT.pack(value.year, value.month, value.day)
 
 
-def _pack_clock(value: time | datetime) -> bytes:
+def _pack_time(value: time | datetime) -> bytes:
     # Only the UTC offset is stored, because a zone's rules differ between hosts.
-    data = _CLOCK.pack(value.hour, value.minute, value.second, value.microsecond, value.fold)
+    data = _TIME_STRUCT.pack(value.hour, value.minute, value.second, value.microsecond, value.fold)
     offset = value.utcoffset()
     if offset is not None:
-        return data + _OFFSET.pack(offset // _MICROSECOND)
+        return data + _UTC_OFFSET_STRUCT.pack(offset // _MICROSECOND)
     if value.tzinfo is not None:
         raise Mismatch(f"{value!r} has no fixed UTC offset: use datetime.timezone")
     return data
 
 
-def _unpack_clock(kind: Callable[..., Any], day: tuple[int, ...], data: bytes) -> Any:
-    *clock, fold = _CLOCK.unpack_from(data)
-    rest = data[_CLOCK.size :]
-    zone = timezone(_OFFSET.unpack(rest)[0] * _MICROSECOND) if rest else None
-    return kind(*day, *clock, zone, fold=fold)
+def _unpack_time(kind: Callable[..., Any], day: tuple[int, ...], data: bytes) -> Any:
+    *time_fields, fold = _TIME_STRUCT.unpack_from(data)
+    rest = data[_TIME_STRUCT.size :]
+    zone = timezone(_UTC_OFFSET_STRUCT.unpack(rest)[0] * _MICROSECOND) if rest else None
+    return kind(*day, *time_fields, zone, fold=fold)
 
 
-_EXTENSIONS: dict[type, tuple[int, Callable[[Any], bytes], Callable[[bytes], Any]]] = {
+_EXTENSION_CODECS: dict[type, tuple[int, Callable[[Any], bytes], Callable[[bytes], Any]]] = {
     int: (  # only integers beyond msgpack's 64 bits
         1,
         lambda value: value.to_bytes(value.bit_length() // 8 + 1, "big", signed=True),
@@ -149,28 +149,30 @@ _EXTENSIONS: dict[type, tuple[int, Callable[[Any], bytes], Callable[[bytes], Any
     ),
     Decimal: (2, _pack_decimal, _unpack_decimal),
     UUID: (3, lambda value: value.bytes, lambda data: UUID(bytes=data)),
-    date: (4, _pack_date, lambda data: date(*_DATE.unpack(data))),
-    time: (5, _pack_clock, lambda data: _unpack_clock(time, (), data)),
+    date: (4, _pack_date, lambda data: date(*_DATE_STRUCT.unpack(data))),
+    time: (5, _pack_time, lambda data: _unpack_time(time, (), data)),
     datetime: (
         6,
-        lambda value: _pack_date(value) + _pack_clock(value),
-        lambda data: _unpack_clock(datetime, _DATE.unpack_from(data), data[_DATE.size :]),
+        lambda value: _pack_date(value) + _pack_time(value),
+        lambda data: _unpack_time(
+            datetime, _DATE_STRUCT.unpack_from(data), data[_DATE_STRUCT.size :]
+        ),
     ),
     timedelta: (
         7,
-        lambda value: _DURATION.pack(value.days, value.seconds, value.microseconds),
+        lambda value: _DURATION_STRUCT.pack(value.days, value.seconds, value.microseconds),
         _unpack_duration,
     ),
 }
 """The extension code, encoder and decoder of each type. The codes are part of the wire format."""
 
-_DECODERS = {code: decode for code, _, decode in _EXTENSIONS.values()}
+_DECODERS = {code: decode for code, _, decode in _EXTENSION_CODECS.values()}
 
 
 def _pack_extension(value: Any) -> ExtType:
-    if type(value) not in _EXTENSIONS:
+    if type(value) not in _EXTENSION_CODECS:
         raise Mismatch(f"{value!r} cannot be replicated")
-    code, encode, _ = _EXTENSIONS[type(value)]
+    code, encode, _ = _EXTENSION_CODECS[type(value)]
     return ExtType(code, encode(value))
 
 

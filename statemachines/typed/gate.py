@@ -10,7 +10,7 @@ from typing import Any
 
 from paxos.core.errors import CommandUnreadable
 from statemachines.typed.arms import Schema
-from statemachines.typed.compatibility import conflict, intersect
+from statemachines.typed.compatibility import find_conflict, intersect
 from statemachines.typed.defaults import make_default_adder, make_default_resolver
 from statemachines.typed.encoding import Mismatch
 from statemachines.typed.generation import Generation
@@ -34,26 +34,35 @@ class SchemaGate:
     Attributes:
         matches_cluster: Whether the classes decode exactly what the cluster accepts. This is the
             usual case, in which ``check`` need not be called.
-        disabled: The commands and fields that the classes have and the cluster does not accept.
+        disabled_paths: The commands and fields that the classes have and the cluster does not
+            accept.
         add_result_defaults: For each command, adds the schema's defaults to a result. The classes
             may have more fields, for a later version, and every replica must send the same bytes.
     """
 
     def __init__(self, generation: Generation, commands: Mapping[str, Any]) -> None:
         local = generation.commands
-        accepted: dict[str, Schema] = {name: each["fields"] for name, each in commands.items()}
+        cluster_schemas: dict[str, Schema] = {
+            name: each["fields"] for name, each in commands.items()
+        }
         self.add_result_defaults = {
             name: make_default_adder(each["result"]) for name, each in commands.items()
         }
-        self._resolvers = {name: make_default_resolver(schema) for name, schema in accepted.items()}
-        self._cluster_validators = {name: validator(schema) for name, schema in accepted.items()}
+        self._default_resolvers = {
+            name: make_default_resolver(schema) for name, schema in cluster_schemas.items()
+        }
+        self._cluster_validators = {
+            name: validator(schema) for name, schema in cluster_schemas.items()
+        }
         self._local_validators = {name: validator(schema) for name, schema in local.items()}
-        self.disabled = [
-            each for name in local for each in _disabled(name, local[name], accepted.get(name))
+        self.disabled_paths = [
+            each
+            for name in local
+            for each in _find_disabled_paths(name, local[name], cluster_schemas.get(name))
         ]
-        self.matches_cluster = not self.disabled and all(
-            name in local and not conflict(schema, local[name], name)
-            for name, schema in accepted.items()
+        self.matches_cluster = not self.disabled_paths and all(
+            name in local and not find_conflict(schema, local[name], name)
+            for name, schema in cluster_schemas.items()
         )
 
     def check(self, name: str, fields: Any, is_exact: bool) -> Any:
@@ -70,27 +79,27 @@ class SchemaGate:
         """
         if name not in self._cluster_validators:
             raise unknown_request_error(is_exact)
-        resolved = self._resolvers[name](fields)
-        check_fields(self._cluster_validators[name], name, resolved if is_exact else fields)
+        resolved_fields = self._default_resolvers[name](fields)
+        check_fields(self._cluster_validators[name], name, resolved_fields if is_exact else fields)
         try:
-            self._local_validators[name](resolved, name)
+            self._local_validators[name](resolved_fields, name)
         except KeyError:
             raise _unreadable_error(f"there is no command named {name!r}") from None
         except Mismatch as mismatch:
             raise _unreadable_error(str(mismatch)) from None
-        return resolved
+        return resolved_fields
 
 
 def _unreadable_error(reason: str) -> CommandUnreadable:
     return CommandUnreadable(f"the cluster applied a command there, but {reason}. {_REMOVAL_HINT}")
 
 
-def _disabled(name: str, local: Any, accepted: Any) -> list[str]:
-    if accepted is None:
+def _find_disabled_paths(name: str, local: Any, cluster_schema: Any) -> list[str]:
+    if cluster_schema is None:
         return [name]
-    if not conflict(local, accepted, name):
+    if not find_conflict(local, cluster_schema, name):
         return []
-    fields = accepted["fields"]
+    fields = cluster_schema["fields"]
     paths = [
         f"{name}.{field}"
         for field, (schema, _) in local["fields"].items()

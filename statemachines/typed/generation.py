@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from paxos.core.state_machine import Stamp
-from statemachines.typed.compatibility import changed_default, conflict
+from statemachines.typed.compatibility import find_changed_default, find_conflict
 from statemachines.typed.definitions import check_request, check_state, check_synchronous
-from statemachines.typed.hooks import Hooks
-from statemachines.typed.layout import Layout
+from statemachines.typed.hooks import OptionalHooks
+from statemachines.typed.layout import StateLayout
 from statemachines.typed.plain_store import PlainStore
 from statemachines.typed.requests import index_requests, result_annotation
 from statemachines.typed.schema import schema_of
@@ -27,13 +27,13 @@ Migration = Callable[[Any, Stamp], Any]
 
 
 class Generation:
-    """The classes that serve the versions ``first`` to ``last``.
+    """The classes that serve the versions ``first_version`` to ``last_version``.
 
     Args:
         state: The state class.
         requests: The request classes.
-        first: The first version.
-        last: The last version.
+        first_version: The first version.
+        last_version: The last version.
         previous: The generation of version ``first - 1``, if the code still has it.
         migrate: The migration to each version, or a single one if there is only one step.
 
@@ -45,38 +45,46 @@ class Generation:
         self,
         state: type,
         requests: Iterable[Any],
-        first: int,
-        last: int,
+        first_version: int,
+        last_version: int,
         previous: Generation | None,
         migrate: Migration | Mapping[int, Migration] | None,
     ) -> None:
-        self.first, self.last = first, last
-        self.layout = Layout(state)
+        self.first_version, self.last_version = first_version, last_version
+        self.layout = StateLayout(state)
         self.requests = index_requests(requests)
-        self._states: list[type] = [self.layout.cls, *(previous._states if previous else ())]
+        self._state_classes: list[type] = [
+            self.layout.cls,
+            *(previous._state_classes if previous else ()),
+        ]
         classes = [each for group in self.requests for each in group.values()]
         check_state(self.layout, classes)
         for each in classes:
-            check_request(each, self._states)
-        self.hooks = Hooks(self.layout.cls, self.requests)
+            check_request(each, self._state_classes)
+        self.hooks = OptionalHooks(self.layout.cls, self.requests)
         self.commands = {name: schema_of(each) for name, each in self.requests.commands.items()}
         """The schema of each command's fields."""
-        self._migrations = _by_version(migrate, range(first if previous else first + 1, last + 1))
+        self._migrations = _index_migrations(
+            migrate, range(first_version if previous else first_version + 1, last_version + 1)
+        )
         if previous is not None:
             self._check_upgrade(previous)
 
     def _check_upgrade(self, previous: Generation) -> None:
         name = self.layout.cls.__qualname__
-        reason = conflict(previous.layout.schema(), self.layout.schema(), name)
-        if reason and self.first not in self._migrations:
+        reason = find_conflict(previous.layout.schema(), self.layout.schema(), name)
+        if reason and self.first_version not in self._migrations:
             raise TypeError(
-                f"{reason}, so version {self.first} needs migrate=, to convert the state"
+                f"{reason}, so version {self.first_version} needs migrate=, to convert the state"
             )
         for old, new in zip(previous.requests, self.requests, strict=True):
-            for wire in old.keys() & new.keys():
-                if reason := changed_default(schema_of(old[wire]), schema_of(new[wire]), wire):
+            for wire_name in old.keys() & new.keys():
+                if reason := find_changed_default(
+                    schema_of(old[wire_name]), schema_of(new[wire_name]), wire_name
+                ):
                     raise TypeError(
-                        f"{reason} in version {self.first}. Clients omit a field that equals its"
+                        f"{reason} in version {self.first_version}. Clients omit a field that"
+                        " equals its"
                         " default, so their requests would change meaning during the rollout. Keep"
                         " the default, or give the request a new wire name"
                     )
@@ -84,8 +92,8 @@ class Generation:
     def describe(self) -> dict[str, Any]:
         """Return the JSON description that ``statemachines.typed.active_schema`` compares."""
         return {
-            "first": self.first,
-            "last": self.last,
+            "first": self.first_version,
+            "last": self.last_version,
             "state": self.layout.schema(),
             **({"transactional": True} if self.layout.is_transactional else {}),
             "timers": self.hooks.has_timers,
@@ -99,7 +107,7 @@ class Generation:
             },
         }
 
-    def keeps_items(self, version: int) -> bool:
+    def can_reuse_items(self, version: int) -> bool:
         """Whether ``version`` takes over the items of a transactional state as they are."""
         return self.layout.is_transactional and version not in self._migrations
 
@@ -109,7 +117,7 @@ class Generation:
         # An earlier version of these classes may have been deployed without ``State``.
         was_transactional = isinstance(store, TransactionalStore)
         is_transactional = layout.is_transactional and (
-            was_transactional or at.version == self.last
+            was_transactional or at.version == self.last_version
         )
         kind = TransactionalStore if is_transactional else PlainStore
         migration = self._migrations.get(at.version)
@@ -132,7 +140,7 @@ class Generation:
         return new
 
 
-def _by_version(
+def _index_migrations(
     migrate: Migration | Mapping[int, Migration] | None, steps: range
 ) -> Mapping[int, Migration]:
     if migrate is None:

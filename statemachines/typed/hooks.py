@@ -14,11 +14,11 @@ from collections.abc import Callable
 
 from statemachines.typed.definitions import check_synchronous
 from statemachines.typed.names import wire_name
-from statemachines.typed.requests import Requests
+from statemachines.typed.requests import RequestClasses
 from statemachines.typed.state import State
 
 _PERMISSIONS_HINT = "define needs(self, state) on each command, query or watch"
-_HAND_WRITTEN = {
+_UNSUPPORTED_METHODS = {
     "command_needs": (None, _PERMISSIONS_HINT),
     "query_needs": (None, _PERMISSIONS_HINT),
     "apply_all": (["commands", "at"], "define apply on each typed.Command"),
@@ -28,7 +28,7 @@ _HAND_WRITTEN = {
 """The parameters that identify each hand-written method (None for any), and the typed way."""
 
 
-class Hooks:
+class OptionalHooks:
     """The optional methods that a machine's classes define.
 
     Attributes:
@@ -42,28 +42,32 @@ class Hooks:
             that cannot work.
     """
 
-    def __init__(self, state: type, requests: Requests) -> None:
+    def __init__(self, state: type, requests: RequestClasses) -> None:
         classes = [each for group in requests for each in group.values()]
         for each in (state, *classes):
-            _reject_hand_written(each)
-        report_unused = _reject if issubclass(state, State) else _warn
+            _reject_unsupported_methods(each)
+        report_unused = _reject_unused_hook if issubclass(state, State) else _warn_unused_hook
         self.has_timers = _has_timers(state, report_unused)
         self.has_skip_numbers = _is_hook(state, "skip_numbers", 1)
-        if not self.has_skip_numbers and _signature(state, "skip_numbers") is not None:
+        if not self.has_skip_numbers and _method_signature(state, "skip_numbers") is not None:
             report_unused(state, "skip_numbers", "it must be skip_numbers(self, least)")
-        guarded = {}
+        guarded_classes = {}
         for each in classes:
             if _is_hook(each, "needs", 1):
-                guarded[wire_name(each)] = each
-            elif _signature(each, "needs") is not None:
+                guarded_classes[wire_name(each)] = each
+            elif _method_signature(each, "needs") is not None:
                 report_unused(
                     each, "needs", "to declare permissions, it must be needs(self, state)"
                 )
-        self.guarded_commands = {n: each for n, each in guarded.items() if n in requests.commands}
-        self.guarded_reads = {n: each for n, each in guarded.items() if n not in requests.commands}
+        self.guarded_commands = {
+            n: each for n, each in guarded_classes.items() if n in requests.commands
+        }
+        self.guarded_reads = {
+            n: each for n, each in guarded_classes.items() if n not in requests.commands
+        }
 
 
-def _signature(cls: type, name: str) -> inspect.Signature | None:
+def _method_signature(cls: type, name: str) -> inspect.Signature | None:
     """Return a method's signature as an instance sees it, or None if there is no such method."""
     if any(field.name == name for field in dataclasses.fields(cls)):
         return None
@@ -80,20 +84,22 @@ def _signature(cls: type, name: str) -> inspect.Signature | None:
 
 
 def _is_hook(cls: type, name: str, arguments: int) -> bool:
-    signature = _signature(cls, name)
+    signature = _method_signature(cls, name)
     if signature is None:
         return False
     try:
         signature.bind(*[None] * arguments)
     except TypeError:
         return False
-    check_synchronous(getattr(cls, name), f"{cls.__qualname__}.{name}", may_yield=name == "needs")
+    check_synchronous(
+        getattr(cls, name), f"{cls.__qualname__}.{name}", allow_generator=name == "needs"
+    )
     return True
 
 
 def _has_timers(state: type, report_unused: Callable[[type, str, str], None]) -> bool:
     advice = "timers need both due(self) and pass_time(self, at)"
-    due = _signature(state, "due")
+    due = _method_signature(state, "due")
     if due is not None and _is_hook(state, "pass_time", 1) and _is_hook(state, "due", 0):
         if issubclass(state, State) and re.search(r"\bdate|\btime", str(due.return_annotation)):
             raise TypeError(
@@ -101,30 +107,30 @@ def _has_timers(state: type, report_unused: Callable[[type, str, str], None]) ->
                 " microseconds"
             )
         return True
-    if _signature(state, "pass_time") is not None:
+    if _method_signature(state, "pass_time") is not None:
         report_unused(state, "pass_time", advice)
     elif due is not None and not due.parameters:
-        returns = str(due.return_annotation).removeprefix("typing.")
-        if due.return_annotation is due.empty or returns in ("int | None", "Optional[int]"):
+        return_type = str(due.return_annotation).removeprefix("typing.")
+        if due.return_annotation is due.empty or return_type in ("int | None", "Optional[int]"):
             report_unused(state, "due", advice)
     return False
 
 
-def _reject(cls: type, name: str, advice: str) -> None:
+def _reject_unused_hook(cls: type, name: str, advice: str) -> None:
     raise TypeError(
         f"the replica would never call {cls.__qualname__}.{name}: {advice}. If it is a helper,"
         " rename it"
     )
 
 
-def _warn(cls: type, name: str, advice: str) -> None:
+def _warn_unused_hook(cls: type, name: str, advice: str) -> None:
     # With a plain state this is not an error, because released programs may have such a helper.
     warnings.warn(f"the replica never calls {cls.__qualname__}.{name}: {advice}", stacklevel=2)
 
 
-def _reject_hand_written(cls: type) -> None:
-    for name, (parameters, advice) in _HAND_WRITTEN.items():
-        signature = _signature(cls, name)
+def _reject_unsupported_methods(cls: type) -> None:
+    for name, (parameters, advice) in _UNSUPPORTED_METHODS.items():
+        signature = _method_signature(cls, name)
         if signature is not None and parameters in (None, list(signature.parameters)):
             raise TypeError(
                 f"{cls.__qualname__}.{name} is never called in a typed machine: {advice}"

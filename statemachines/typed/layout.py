@@ -7,7 +7,14 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, get_args, get_origin
 
 from paxos.core.errors import ConfigurationInvalid
-from statemachines.typed.arms import SCALAR_TYPES, Schema, arms_of, content_of, is_plain, kind_of
+from statemachines.typed.arms import (
+    SCALAR_TYPES,
+    Schema,
+    is_scalar_or_literal,
+    schema_content,
+    schema_kind,
+    union_arms,
+)
 from statemachines.typed.encoding import from_bytes, to_bytes
 from statemachines.typed.names import declared_fields
 from statemachines.typed.serialization import form_of, unwrap_annotation
@@ -17,7 +24,7 @@ from statemachines.typed.state import State
 CHUNK_BYTES_MAX = 16 * 1024
 """The size of a snapshot chunk. It is small because encoding a chunk blocks the event loop."""
 
-_CHANGED_BY_ENCODING = ("Decimal", "time", "datetime")  # a time zone becomes an offset
+_LOSSY_SCALAR_NAMES = ("Decimal", "time", "datetime")  # a time zone becomes an offset
 
 
 class ValueCodec(NamedTuple):
@@ -53,7 +60,7 @@ class StateField(NamedTuple):
     """The encoded default of a single value. A snapshot omits a value that equals it."""
 
 
-class Layout:
+class StateLayout:
     """A validated state class.
 
     Args:
@@ -78,12 +85,14 @@ class Layout:
         if not dataclasses.is_dataclass(cls):
             raise TypeError(f"{cls.__qualname__} is not a dataclass: add @dataclass")
         self.fields: dict[str, StateField] = {}
-        for name, wire, annotation, *_ in declared_fields(cls):
+        for name, wire_name, annotation, *_ in declared_fields(cls):
             path = f"{cls.__qualname__}.{name}"
             try:
                 if not hasattr(state, name):
                     raise TypeError("it needs a default")
-                field = _field(name, path, unwrap_annotation(annotation), getattr(state, name))
+                field = _build_state_field(
+                    name, path, unwrap_annotation(annotation), getattr(state, name)
+                )
                 default = field.default_bytes
                 if default and default != to_bytes(
                     field.value.serializer.pack(getattr(other, name))
@@ -93,7 +102,7 @@ class Layout:
                     )
             except TypeError as error:
                 raise TypeError(f"{path}: {error}") from None
-            self.fields[wire] = field
+            self.fields[wire_name] = field
         self.attributes = tuple(field.attribute for field in self.fields.values())
 
     def schema(self) -> Schema:
@@ -117,7 +126,7 @@ class Layout:
         )
 
 
-def _field(name: str, path: str, annotation: Any, value: Any) -> StateField:
+def _build_state_field(name: str, path: str, annotation: Any, value: Any) -> StateField:
     kind, inner = get_origin(annotation), get_args(annotation)
     if kind is set:
         raise TypeError(
@@ -127,20 +136,20 @@ def _field(name: str, path: str, annotation: Any, value: Any) -> StateField:
     if kind in (dict, list) and (type(value) is not kind or value):
         raise TypeError(f"declare it as field(default_factory={kind.__name__})")
     if kind is dict and len(inner) == 2:
-        key, item = map(_value_codec, inner)
+        key, item = map(_build_value_codec, inner)
         schema = {"state_dict": [key.serializer.schema, item.serializer.schema]}
         return StateField(name, path, annotation, dict, schema, key, item)
     if kind is list and len(inner) == 1:
-        item = _value_codec(inner[0])
+        item = _build_value_codec(inner[0])
         return StateField(
             name, path, annotation, list, {"state_list": item.serializer.schema}, item, item
         )
-    item = _value_codec(annotation)
+    item = _build_value_codec(annotation)
     default = to_bytes(item.serializer.pack(value))
     return StateField(name, path, annotation, None, item.serializer.schema, item, item, default)
 
 
-def _value_codec(annotation: Any) -> ValueCodec:
+def _build_value_codec(annotation: Any) -> ValueCodec:
     serializer = form_of(annotation)
     if serializer.mutable:
         name = annotation.__name__ if isinstance(annotation, type) else annotation
@@ -159,16 +168,16 @@ def _value_codec(annotation: Any) -> ValueCodec:
     def round_trip(value: Any) -> Any:
         return decode(encode(value))
 
-    leaves = _leaves(serializer.schema)
-    if not all(map(is_plain, leaves)):
+    leaves = _leaf_schemas(serializer.schema)
+    if not all(map(is_scalar_or_literal, leaves)):
         return ValueCodec(serializer, round_trip, encode, decode)
-    normalize = round_trip if any(each in _CHANGED_BY_ENCODING for each in leaves) else pack
-    if kind_of(serializer.schema) == "tuple" and normalize is pack:
-        normalize = _tuple_check(content_of(serializer.schema), pack)
+    normalize = round_trip if any(each in _LOSSY_SCALAR_NAMES for each in leaves) else pack
+    if schema_kind(serializer.schema) == "tuple" and normalize is pack:
+        normalize = _make_tuple_validator(schema_content(serializer.schema), pack)
     return ValueCodec(serializer, normalize, normalize, None)
 
 
-def _tuple_check(schemas: list[Schema], pack: Convert) -> Convert:
+def _make_tuple_validator(schemas: list[Schema], pack: Convert) -> Convert:
     """Return a faster ``pack`` for a tuple whose items have exactly the annotated scalar types."""
     types = [SCALAR_TYPES[each][0] if isinstance(each, str) else None for each in schemas]
     return lambda value: (
@@ -176,14 +185,14 @@ def _tuple_check(schemas: list[Schema], pack: Convert) -> Convert:
     )
 
 
-def _leaves(schema: Schema) -> list[Schema]:
+def _leaf_schemas(schema: Schema) -> list[Schema]:
     """Return the types in a schema, looking through unions and tuples."""
     leaves: list[Schema] = []
-    for arm in arms_of(schema):
-        if kind_of(arm) == "items":
-            leaves += _leaves(content_of(arm))
-        elif kind_of(arm) == "tuple":
-            leaves += [leaf for each in content_of(arm) for leaf in _leaves(each)]
+    for arm in union_arms(schema):
+        if schema_kind(arm) == "items":
+            leaves += _leaf_schemas(schema_content(arm))
+        elif schema_kind(arm) == "tuple":
+            leaves += [leaf for each in schema_content(arm) for leaf in _leaf_schemas(each)]
         else:
             leaves.append(arm)
     return leaves

@@ -13,8 +13,8 @@ from typing import Any, Generic, TypeVar
 from paxos.core.config import FEATURE_EXACT_REQUESTS
 from paxos.core.errors import CommandUnreadable, MachineIncompatible
 from paxos.core.state_machine import (
-    CHECKED_BYTES,
-    FROM_FEATURE_EXACT,
+    EXACT_REQUESTS_GATE,
+    MIGRATION_CHECK_BYTES,
     CommandFailed,
     Ownership,
     RequiredPermission,
@@ -26,8 +26,8 @@ from statemachines.typed.gate import SchemaGate
 from statemachines.typed.generation import Generation, Migration, Store
 from statemachines.typed.layout import CHUNK_BYTES_MAX
 from statemachines.typed.plain_store import PlainStore
-from statemachines.typed.rejections import raise_with_class
-from statemachines.typed.requests import Command, Query, Watch, codec_of, decode, parse
+from statemachines.typed.rejections import raise_tagged_error
+from statemachines.typed.requests import Command, Query, Watch, decode, get_codec, parse
 from statemachines.typed.schema import defaults_used
 from statemachines.typed.serializers import Convert
 from statemachines.typed.state import StateError
@@ -78,12 +78,12 @@ class Machine(Generic[S]):
         oldest_version: int | None = None,
     ) -> None:
         first = _first_version(version, previous, oldest_version)
-        earlier: list[Generation] = [] if previous is None else previous._generations
-        predecessor = earlier[-1] if earlier else None
+        old_generations: list[Generation] = [] if previous is None else previous._generations
+        predecessor = old_generations[-1] if old_generations else None
         self._generation = Generation(state, requests, first, version, predecessor, migrate)
-        self._generations: list[Generation] = [*earlier, self._generation]
+        self._generations: list[Generation] = [*old_generations, self._generation]
         self.machine_version = version
-        self.oldest_version = self._generations[0].first
+        self.oldest_version = self._generations[0].first_version
         self._store = _new_store(self._generation)
         self._switch_version(version)
 
@@ -113,21 +113,21 @@ class Machine(Generic[S]):
         try:
             request = self._decode_command(name, fields, is_exact)
             add_defaults = None
-            if is_exact and self._gate is not None:
-                add_defaults = self._gate.add_result_defaults[name]
+            if is_exact and self._schema_gate is not None:
+                add_defaults = self._schema_gate.add_result_defaults[name]
             elif is_exact:
-                add_defaults = codec_of(type(request)).add_result_defaults
+                add_defaults = get_codec(type(request)).add_result_defaults
             store = self._store
             if isinstance(store, PlainStore):  # no extra frame: old logs may depend on the depth
                 return _encode_result(request, request.apply(store.state, at), add_defaults)
             return store.write(_apply, request, at, add_defaults)
         except CommandFailed as error:
             if is_exact:
-                raise_with_class(error)
+                raise_tagged_error(error)
             raise
 
     def _decode_command(self, name: str, fields: Any, is_exact: bool) -> Any:
-        gate = self._gate
+        gate = self._schema_gate
         if gate is not None and not gate.matches_cluster:
             fields = gate.check(name, fields, is_exact)
         try:
@@ -153,7 +153,7 @@ class Machine(Generic[S]):
             return self._store.read(_run_query, decode(name, fields, is_exact, classes), is_exact)
         except CommandFailed as error:
             if is_exact:
-                raise_with_class(error)
+                raise_tagged_error(error)
             raise
 
     def snapshot(self) -> Iterable[bytes]:
@@ -186,7 +186,7 @@ class Machine(Generic[S]):
         return clone
 
     def _blank(self) -> Machine[S] | None:
-        """Return an instance with no state; see ``paxos.core.serving.hooks.empty_copies``."""
+        """Return an instance with no state; see ``paxos.core.serving.hooks.make_empty_copies``."""
         if not self._is_transactional:
             return None
         clone = copy.copy(self)
@@ -200,7 +200,7 @@ class Machine(Generic[S]):
 
     def due(self) -> int | None:
         """Return the replicated time of the state's next timer, or None."""
-        return self._store.read(_due) if self._has_timers else None
+        return self._store.read(_call_due) if self._has_timers else None
 
     def pass_time(self, at: Stamp) -> None:
         """Fire the state's timers that are due."""
@@ -221,7 +221,9 @@ class Machine(Generic[S]):
         if parsed is None:
             return _DEFAULT_COMMAND_PERMISSIONS
         permissions = partial(
-            self._permissions, partial(self._decode_command, *parsed), _DEFAULT_COMMAND_PERMISSIONS
+            self._resolve_permissions,
+            partial(self._decode_command, *parsed),
+            _DEFAULT_COMMAND_PERMISSIONS,
         )
         return _require_exact_feature(permissions) if parsed[2] else permissions()
 
@@ -231,9 +233,11 @@ class Machine(Generic[S]):
         parsed = _parse_if_known(query, classes)
         if parsed is None:
             return _DEFAULT_QUERY_PERMISSIONS
-        return self._permissions(partial(decode, *parsed, classes), _DEFAULT_QUERY_PERMISSIONS)
+        return self._resolve_permissions(
+            partial(decode, *parsed, classes), _DEFAULT_QUERY_PERMISSIONS
+        )
 
-    def _permissions(
+    def _resolve_permissions(
         self, create: Callable[[], Any], default: Iterable[RequiredPermission]
     ) -> Iterable[Any]:
         try:
@@ -243,23 +247,23 @@ class Machine(Generic[S]):
         except Exception:  # noqa: BLE001 - once authorized, the request is decoded again and fails
             return default
         if isinstance(self._store, PlainStore):
-            return _permissions(self._store.state, request)
+            return _declared_permissions(self._store.state, request)
         # ``needs`` may be a generator, which must finish within the transaction.
-        return self._store.read(lambda state: list(_permissions(state, request)))
+        return self._store.read(lambda state: list(_declared_permissions(state, request)))
 
     # --- versions; see ``paxos.core.state_machine.HasSchema`` ---
 
-    def _generation_of(self, version: int) -> Generation:
-        return next(each for each in self._generations if version <= each.last)
+    def _find_generation(self, version: int) -> Generation:
+        return next(each for each in self._generations if version <= each.last_version)
 
     def _switch_version(self, version: int) -> None:
         """Run the classes of ``version``, with all their commands and hooks."""
         self._version = version
-        self._generation = self._generation_of(version)
+        self._generation = self._find_generation(version)
         self._commands, self._queries, self._watches = self._generation.requests
         self._has_timers = self._generation.hooks.has_timers
         self._guarded_commands = self._generation.hooks.guarded_commands
-        self._gate: SchemaGate | None = None
+        self._schema_gate: SchemaGate | None = None
 
     def describe(self) -> bytes:
         """Return the schemas of all supported versions."""
@@ -277,51 +281,53 @@ class Machine(Generic[S]):
         Raises:
             MachineIncompatible: The classes differ from the schema.
         """
-        generation = self._generation_of(version)
+        generation = self._find_generation(version)
         if generation is not self._generation or version > self._version:
             self._store = _new_store(generation)  # the machine is new, or is about to be restored
         self._switch_version(version)
         if not schema:
             # Releases before feature level 6 ignore these hooks, and may still be members.
             self._has_timers, self._guarded_commands = False, {}
-            self._use_store(PlainStore)
+            self._switch_store_type(PlainStore)
             return
         try:
             active = json.loads(schema)
-            self._enforce(active)
+            self._enforce_schema(active)
         except active_schema.PARSE_ERRORS as error:
             raise MachineIncompatible(
                 f"its schema cannot be read ({error!r}). Upgrade multipaxos on this node to the"
                 " release that the other members run"
             ) from error
         # The classes may derive from ``State`` only for the sake of a later version.
-        self._use_store(TransactionalStore if "transactional" in active else PlainStore)
+        self._switch_store_type(TransactionalStore if "transactional" in active else PlainStore)
 
-    def _use_store(self, kind: type[Store]) -> None:
+    def _switch_store_type(self, kind: type[Store]) -> None:
         if not isinstance(self._store, kind):
             try:
                 self._store = kind(self._generation.layout, copy.copy(self.state))
             except StateError as error:
                 raise MachineIncompatible(f"{error}. Correct it in a new version") from None
 
-    def _enforce(self, active: active_schema.Description) -> None:
+    def _enforce_schema(self, active: active_schema.SchemaDescription) -> None:
         generation = self._generation
-        if reason := active_schema.incompatibility(active, generation.describe(), self._version):
+        if reason := active_schema.find_incompatibility(
+            active, generation.describe(), self._version
+        ):
             raise MachineIncompatible(reason)
         commands = active["commands"]
         self._has_timers = active["timers"]
         self._guarded_commands = {
             n: c for n, c in self._guarded_commands.items() if commands.get(n, {}).get("needs")
         }
-        self._gate = SchemaGate(generation, commands)
+        self._schema_gate = SchemaGate(generation, commands)
 
     def disabled(self) -> Sequence[str]:
         """Return the commands and fields that this code knows, but the cluster does not accept."""
-        return () if self._gate is None else self._gate.disabled
+        return () if self._schema_gate is None else self._schema_gate.disabled_paths
 
     def migrate(self, at: Stamp) -> None:
         """Convert the state to ``at.version``, and run that version."""
-        self._store = self._generation_of(at.version).migrate_store(self._store, at)
+        self._store = self._find_generation(at.version).migrate_store(self._store, at)
         self._switch_version(at.version)
 
     def rehearse(self, version: int, at: Stamp) -> Iterable[bytes]:
@@ -330,14 +336,18 @@ class Machine(Generic[S]):
         is_trivial = (
             type(self) is Machine  # a subclass may have overridden ``migrate`` or ``snapshot``
             and isinstance(self._store, TransactionalStore)
-            and all(self._generation_of(each).keeps_items(each) for each in steps)
+            and all(self._find_generation(each).can_reuse_items(each) for each in steps)
         )
-        trial = copy.copy(self) if is_trivial else self._fork()
+        machine_copy = copy.copy(self) if is_trivial else self._fork()
         for each in steps:
-            trial.migrate(at.at_version(each))
-        chunks = trial._snapshot_in_place() if type(self) is Machine else trial.snapshot()
+            machine_copy.migrate(at.at_version(each))
+        chunks = (
+            machine_copy._snapshot_in_place() if type(self) is Machine else machine_copy.snapshot()
+        )
         # Validated items can always be stored, so read only what the activation's digest covers.
-        return list(islice(chunks, CHECKED_BYTES // CHUNK_BYTES_MAX)) if is_trivial else chunks
+        return (
+            list(islice(chunks, MIGRATION_CHECK_BYTES // CHUNK_BYTES_MAX)) if is_trivial else chunks
+        )
 
     # --- the check of slots that precede the first activation ---
 
@@ -367,12 +377,12 @@ class Machine(Generic[S]):
             new_defaults = defaults_used(self._generations[0].commands[name], fields, name)
         except Mismatch as mismatch:
             return str(mismatch)
-        changed = [
+        changed_paths = [
             path
             for path, default in old_defaults.items()
             if new_defaults.get(path, default) != default
         ]
-        return f"the default of {changed[0]} has changed" if changed else ""
+        return f"the default of {changed_paths[0]} has changed" if changed_paths else ""
 
 
 def _new_store(generation: Generation) -> Store:
@@ -382,7 +392,7 @@ def _new_store(generation: Generation) -> Store:
 
 # These run inside the transaction, so a result that cannot be encoded undoes the command.
 
-_due: Callable[[Any], int | None] = methodcaller("due")
+_call_due: Callable[[Any], int | None] = methodcaller("due")
 
 
 def _apply(state: Any, command: Any, at: Stamp, add_defaults: Convert | None) -> bytes:
@@ -394,19 +404,19 @@ def _run_query(state: Any, request: Any, is_exact: bool) -> bytes | None:
     if result is None and isinstance(request, Watch):
         return None
     return _encode_result(
-        request, result, codec_of(type(request)).add_result_defaults if is_exact else None
+        request, result, get_codec(type(request)).add_result_defaults if is_exact else None
     )
 
 
 def _encode_result(request: Any, result: object, add_defaults: Convert | None) -> bytes:
     try:
-        plain = codec_of(type(request)).result.pack(result)
+        plain = get_codec(type(request)).result.pack(result)
         return to_bytes(plain if add_defaults is None else add_defaults(plain))
     except Mismatch as error:
         raise Mismatch(f"the result of {type(request).__name__}: {error}") from None
 
 
-def _permissions(state: Any, request: Any) -> Iterable[Any]:
+def _declared_permissions(state: Any, request: Any) -> Iterable[Any]:
     permissions: Iterable[Any] = request.needs(state)
     return (
         (permissions,) if hasattr(permissions, "_fields") else permissions
@@ -416,7 +426,7 @@ def _permissions(state: Any, request: Any) -> Iterable[Any]:
 def _require_exact_feature(
     permissions: Callable[[], Iterable[Any]],
 ) -> Iterator[RequiredPermission | Ownership]:
-    yield FROM_FEATURE_EXACT
+    yield EXACT_REQUESTS_GATE
     # Below that level, no user code runs, as on members of earlier releases.
     yield from permissions()
 

@@ -6,7 +6,7 @@ import dataclasses
 from collections.abc import Callable
 from typing import Annotated, Any, NamedTuple, get_args, get_origin, get_type_hints
 
-_KEY = "paxos.wire_name"  # in the metadata of a dataclass field
+_WIRE_NAME_KEY = "paxos.wire_name"  # in the metadata of a dataclass field
 
 
 def field(
@@ -28,7 +28,10 @@ def field(
         options: Other arguments of ``dataclasses.field``.
     """
     if name is not None:
-        options["metadata"] = {**(options.get("metadata") or {}), _KEY: validate_name(name)}
+        options["metadata"] = {
+            **(options.get("metadata") or {}),
+            _WIRE_NAME_KEY: validate_name(name),
+        }
     return dataclasses.field(default=default, default_factory=default_factory, **options)
 
 
@@ -61,14 +64,14 @@ def is_named_tuple(cls: type) -> bool:
     return issubclass(cls, tuple) and hasattr(cls, "_field_defaults")
 
 
-def is_model(cls: type) -> bool:
+def is_pydantic_model(cls: type) -> bool:
     """Return whether a class is a pydantic model, without importing pydantic."""
     return hasattr(cls, "__pydantic_validator__") and hasattr(cls, "model_fields")
 
 
 def is_record(cls: type) -> bool:
     """Return whether a class is stored as a map of its fields."""
-    return dataclasses.is_dataclass(cls) or is_named_tuple(cls) or is_model(cls)
+    return dataclasses.is_dataclass(cls) or is_named_tuple(cls) or is_pydantic_model(cls)
 
 
 def declared_fields(cls: Any) -> list[DeclaredField]:
@@ -77,9 +80,9 @@ def declared_fields(cls: Any) -> list[DeclaredField]:
     Raises:
         TypeError: An annotation is missing or undefined, or two fields have the same wire name.
     """
-    if is_model(cls):
+    if is_pydantic_model(cls):
         annotations = {n: each.rebuild_annotation() for n, each in cls.model_fields.items()}
-        fields = {name: _model_field(each) for name, each in cls.model_fields.items()}
+        fields = {name: _convert_pydantic_field(each) for name, each in cls.model_fields.items()}
     elif is_named_tuple(cls):
         annotations = annotations_of(cls, include_extras=True)
         defaults = cls._field_defaults
@@ -93,16 +96,19 @@ def declared_fields(cls: Any) -> list[DeclaredField]:
         if name not in annotations:
             raise TypeError(f"{path} has no type annotation")
         annotation = annotations[name]
-        wire = each.metadata.get(_KEY) or _annotated_name(annotation, path) or name
-        if wire in by_wire_name:
-            raise TypeError(f"{path} has the same wire name as {by_wire_name[wire].name}: {wire!r}")
-        by_wire_name[wire] = DeclaredField(
-            name, wire, annotation, each.default, each.default_factory, each.init
+        stored_name = each.metadata.get(_WIRE_NAME_KEY) or _annotated_name(annotation, path) or name
+        if stored_name in by_wire_name:
+            raise TypeError(
+                f"{path} has the same wire name as {by_wire_name[stored_name].name}:"
+                f" {stored_name!r}"
+            )
+        by_wire_name[stored_name] = DeclaredField(
+            name, stored_name, annotation, each.default, each.default_factory, each.init
         )
     return list(by_wire_name.values())
 
 
-def _model_field(info: Any) -> Any:
+def _convert_pydantic_field(info: Any) -> Any:
     if info.default_factory is not None:
         return field(default_factory=info.default_factory)
     return field() if info.is_required() else field(default=info.default)
@@ -115,7 +121,7 @@ def _annotated_name(annotation: Any, path: str) -> str | None:
             if isinstance(extra, dataclasses.Field):
                 if extra.default is not extra.default_factory:  # both are MISSING otherwise
                     raise TypeError(f"{path}: put the default after `=`, not inside Annotated")
-                return extra.metadata.get(_KEY)
+                return extra.metadata.get(_WIRE_NAME_KEY)
     elif any(_annotated_name(each, path) for each in inner):
         raise TypeError(f"{path}: Annotated with a wire name must enclose the whole annotation")
     return None

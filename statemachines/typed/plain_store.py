@@ -14,12 +14,12 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
 from typing import Any, TypeVar
 
-from statemachines.common.snapshot_records import cut_records, read_records
+from statemachines.common.snapshot_records import encode_chunks, read_records
 from statemachines.typed.containers import Container
 from statemachines.typed.definitions import DATA_TYPES
 from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
-from statemachines.typed.layout import CHUNK_BYTES_MAX, Layout, StateField
-from statemachines.typed.serializers import Serializer, fixed_tuple
+from statemachines.typed.layout import CHUNK_BYTES_MAX, StateField, StateLayout
+from statemachines.typed.serializers import Serializer, fixed_tuple_serializer
 
 R = TypeVar("R")
 
@@ -32,7 +32,7 @@ class PlainStore:
         state: The instance, which the store takes over.
     """
 
-    def __init__(self, layout: Layout, state: Any) -> None:
+    def __init__(self, layout: StateLayout, state: Any) -> None:
         self.layout = layout
         self.state = state
         for name in layout.attributes:
@@ -52,11 +52,11 @@ class PlainStore:
     def copy(self) -> PlainStore:
         """Return a copy that shares only immutable values with this store."""
         state = copy.copy(self.state)
-        for name, value in self._values().items():
+        for name, value in self._field_values().items():
             object.__setattr__(state, name, value)  # the class may be frozen
         return PlainStore(self.layout, state)
 
-    def _values(self, in_place: bool = False) -> dict[str, Any]:
+    def _field_values(self, in_place: bool = False) -> dict[str, Any]:
         values = {name: getattr(self.state, name) for name in self.layout.attributes}
         return values if in_place else {name: _shallow_copy(each) for name, each in values.items()}
 
@@ -66,10 +66,10 @@ class PlainStore:
         Raises:
             Mismatch: The state has data that a restore would lose.
         """
-        self._check_undeclared()
-        return cut_records(self._records(self._values(in_place)), CHUNK_BYTES_MAX)
+        self._check_extra_attributes()
+        return encode_chunks(self._snapshot_records(self._field_values(in_place)), CHUNK_BYTES_MAX)
 
-    def _check_undeclared(self) -> None:
+    def _check_extra_attributes(self) -> None:
         state, cls = self.state, self.layout.cls
         names = [
             name
@@ -79,16 +79,20 @@ class PlainStore:
         ]
         if not names:
             return
-        restored = _instance(self.layout, self._values())  # ``__post_init__`` may derive them
+        restored_state = _build_state(
+            self.layout, self._field_values()
+        )  # ``__post_init__`` may derive them
         for name in names:
-            if not hasattr(restored, name) or getattr(restored, name) != getattr(state, name):
+            if not hasattr(restored_state, name) or getattr(restored_state, name) != getattr(
+                state, name
+            ):
                 raise Mismatch(
                     f"{cls.__qualname__}.{name} is not a field, so a restart would lose it:"
                     " declare it with a type annotation in a new version, or correct its spelling."
                     " If it is only a cache, start its name with an underscore"
                 )
 
-    def _records(self, values: dict[str, Any]) -> Iterator[tuple[str, bytes]]:
+    def _snapshot_records(self, values: dict[str, Any]) -> Iterator[tuple[str, bytes]]:
         for name, field in self.layout.fields.items():
             value, pack = values[field.attribute], snapshot_serializer(field).pack
             try:
@@ -103,7 +107,7 @@ class PlainStore:
                 raise Mismatch(f"{field.path}: {error}") from None
 
     @classmethod
-    def restore(cls, layout: Layout, chunks: Iterable[bytes]) -> PlainStore:
+    def restore(cls, layout: StateLayout, chunks: Iterable[bytes]) -> PlainStore:
         """Return the store that a snapshot holds.
 
         Raises:
@@ -126,13 +130,13 @@ class PlainStore:
             for name, field in layout.fields.items()
             if decoded[name]
         }
-        return cls(layout, _instance(layout, values))
+        return cls(layout, _build_state(layout, values))
 
 
 def snapshot_serializer(field: StateField) -> Serializer:
     """Return the serializer for a field's records: a value, a list item, or a (key, value) pair."""
     return (
-        fixed_tuple([field.key.serializer, field.value.serializer])
+        fixed_tuple_serializer([field.key.serializer, field.value.serializer])
         if field.kind is dict
         else field.value.serializer
     )
@@ -149,7 +153,7 @@ def _is_data(name: str, value: object) -> bool:
     return isinstance(value, DATA_TYPES) or dataclasses.is_dataclass(value)
 
 
-def _instance(layout: Layout, values: dict[str, Any]) -> Any:
+def _build_state(layout: StateLayout, values: dict[str, Any]) -> Any:
     """Return a state with exactly these values, whatever its constructor does to its arguments."""
     state = layout.factory()
     if hasattr(state, "__post_init__") or layout.undeclared_attributes(state):

@@ -10,7 +10,7 @@ from copy import deepcopy
 from enum import Enum, auto
 from typing import Any
 
-from statemachines.typed.names import is_model, is_named_tuple
+from statemachines.typed.names import is_named_tuple, is_pydantic_model
 
 RecordFactory = Callable[[dict[str, Any]], Any]
 """Creates a record from the fields that differ from their defaults, by attribute name."""
@@ -27,7 +27,7 @@ class Decoding(Enum):
     """It can do both. Logged commands of request format 1 must replay this way."""
 
 
-def builder(
+def make_record_factory(
     cls: Any, defaults: dict[str, Any], decoding: Decoding, *, is_mutable: bool
 ) -> RecordFactory:
     """Return the function that creates records of a class.
@@ -38,20 +38,20 @@ def builder(
         decoding: What the class's constructor may do. That of a pydantic model never runs.
         is_mutable: Whether a field can hold a list, set or dictionary.
     """
-    if is_model(cls):
-        return lambda values: _model(cls, defaults | values, set(values))
+    if is_pydantic_model(cls):
+        return lambda values: _build_pydantic_model(cls, defaults | values, set(values))
     if decoding is Decoding.CONVERTING or not _has_own_constructor(cls):
         return lambda values: cls(**values)
 
-    def build(provided: dict[str, Any]) -> Any:
+    def build(explicit_fields: dict[str, Any]) -> Any:
         # The constructor still runs, because it may derive attributes that are not fields.
         try:
-            record = cls(**(deepcopy(provided) if is_mutable else provided))
+            record = cls(**(deepcopy(explicit_fields) if is_mutable else explicit_fields))
         except Exception as error:
             if decoding is Decoding.SENT or isinstance(error, MemoryError):
                 raise
             record = None
-        values = defaults | provided
+        values = defaults | explicit_fields
         if is_named_tuple(cls):
             return tuple.__new__(cls, [values[name] for name in cls._fields])
         record = object.__new__(cls) if record is None else record
@@ -71,13 +71,13 @@ def _has_own_constructor(cls: Any) -> bool:
     return hasattr(cls, "__post_init__") or not is_generated
 
 
-def _model(cls: Any, values: dict[str, Any], provided: set[str]) -> Any:
+def _build_pydantic_model(cls: Any, values: dict[str, Any], explicit_fields: set[str]) -> Any:
     # Unpickling takes this path too. ``model_construct`` would run ``model_post_init``.
     model = object.__new__(cls)
     model.__setstate__(
         {
             "__dict__": {name: values[name] for name in cls.model_fields},
-            "__pydantic_fields_set__": provided,
+            "__pydantic_fields_set__": explicit_fields,
             "__pydantic_extra__": None,
             "__pydantic_private__": None,
         }

@@ -24,13 +24,13 @@ SEPARATOR = "\x1f"
 _LIBRARY_PREFIXES = ("paxos.", "statemachines.")
 
 
-def raise_with_class(error: CommandFailed) -> None:
+def raise_tagged_error(error: CommandFailed) -> None:
     """Raise an error whose text includes the class of ``error``, if the client needs that."""
-    names = tuple(each.__name__ for each in type(error).__mro__ if _is_rejection(each))
+    names = tuple(each.__name__ for each in type(error).__mro__ if _is_user_error_class(each))
     if not names:
         return
     fields = {} if isinstance(error, RequestFailed) else {"args": error.args, **vars(error)}
-    attributes = {name: value for name, value in fields.items() if _is_plain(value)}
+    attributes = {name: value for name, value in fields.items() if _is_serializable(value)}
     text = f"{error}{SEPARATOR}{b64encode(to_bytes((names, attributes))).decode()}"
     raise CommandFailed(text) from error
 
@@ -44,7 +44,7 @@ def decode_rejection(failure: CommandFailed) -> CommandFailed:
             return failure
     except (TypeError, ValueError):
         return failure  # an ordinary message
-    classes = [each for each in _subclasses(CommandFailed) if _is_rejection(each)]
+    classes = [each for each in _subclasses(CommandFailed) if _is_user_error_class(each)]
     # Each version of a machine may have its own copy of a class, so derive from all of that name.
     matches = ([each for each in classes if each.__name__ == name] for name in names)
     cls = _combine_classes(tuple(dict.fromkeys(next(filter(None, matches), []))))
@@ -56,15 +56,15 @@ def decode_rejection(failure: CommandFailed) -> CommandFailed:
     return error
 
 
-def _is_rejection(cls: type) -> bool:
+def _is_user_error_class(cls: type) -> bool:
     """Whether a class is one that the user's code can raise, and the client would not know."""
     is_user_class = not cls.__module__.startswith(_LIBRARY_PREFIXES) or cls is StateError
     return is_user_class and issubclass(cls, CommandFailed)
 
 
-def _is_plain(value: object) -> bool:
+def _is_serializable(value: object) -> bool:
     if type(value) is tuple:
-        return len(value) <= ITEMS_MAX and all(map(_is_plain, value))
+        return len(value) <= ITEMS_MAX and all(map(_is_serializable, value))
     with suppress(Mismatch):
         return type(value) in SCALARS and bool(to_bytes(value))
     return False

@@ -2,8 +2,8 @@
 
 A request is encoded as the wire name of its class and a map of its fields, and a result as its
 value. In format 1, both omit the fields that equal their defaults, and the replica's constructors
-convert the fields again. Format 2 adds the key ``DEFAULT_PREFIX`` to the map, and delivers exactly
-what was sent: the request and its result include the sender's defaults (see ``defaults``),
+convert the fields again. Format 2 adds the key ``DEFAULT_VALUE_MARKER`` to the map, and delivers
+exactly what was sent: the request and its result include the sender's defaults (see ``defaults``),
 constructors cannot change a field (see ``records``), and a rejection includes its class (see
 ``rejections``). Commands need feature level 8 for format 2.
 """
@@ -18,7 +18,11 @@ from typing import Any, Generic, NamedTuple, TypeVar, get_args, get_origin
 
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.requests import RequestInvalid
-from statemachines.typed.defaults import DEFAULT_PREFIX, make_default_adder, make_default_resolver
+from statemachines.typed.defaults import (
+    DEFAULT_VALUE_MARKER,
+    make_default_adder,
+    make_default_resolver,
+)
 from statemachines.typed.encoding import ITEMS_MAX, Mismatch, from_bytes, to_bytes
 from statemachines.typed.names import validate_name, wire_name
 from statemachines.typed.records import Decoding
@@ -95,11 +99,11 @@ class Watch(_Request, Generic[S, R]):
 
 Request = Command[Any, Any] | Query[Any, Any] | Watch[Any, Any]
 
-KINDS = (Command, Query, Watch)
+REQUEST_BASE_CLASSES = (Command, Query, Watch)
 
-_FORMAT_2 = {DEFAULT_PREFIX: None}
+_FORMAT_2_MARKER = {DEFAULT_VALUE_MARKER: None}
 
-NO_FORMAT_2 = f" has no field {DEFAULT_PREFIX!a}"
+FORMAT_2_ERROR_SUFFIX = f" has no field {DEFAULT_VALUE_MARKER!a}"
 """Ends the error for a command in format 2 at feature levels 6 and 7. Earlier ones say nothing."""
 
 
@@ -115,7 +119,7 @@ class Encoding(Enum):
     """Format 1 without the defaults, which a replica accepts even if it lacks their fields."""
 
 
-class Codec:
+class RequestCodec:
     """The serializers for one request class and its results."""
 
     def __init__(self, cls: type) -> None:
@@ -124,12 +128,12 @@ class Codec:
         self.unpack_exact = record_serializer(cls, Decoding.SENT).unpack
         self.result = result_serializer(cls)
         self.add_defaults = make_default_adder(self.serializer.schema)
-        self.resolve = make_default_resolver(self.serializer.schema)
+        self.resolve_defaults = make_default_resolver(self.serializer.schema)
         self.add_result_defaults = make_default_adder(self.result.schema)
-        self.resolve_result = make_default_resolver(self.result.schema)
+        self.resolve_result_defaults = make_default_resolver(self.result.schema)
 
 
-codec_of: Callable[[type], Codec] = cache(Codec)
+get_codec: Callable[[type], RequestCodec] = cache(RequestCodec)
 """Returns the serializers for a request class."""
 
 
@@ -153,9 +157,9 @@ def encode(request: Request, encoding: Encoding) -> bytes:
     cls = type(request)
     try:
         if encoding is Encoding.EXACT:
-            codec = codec_of(cls)
+            codec = get_codec(cls)
             data = to_bytes(
-                (codec.name, _FORMAT_2 | codec.add_defaults(codec.serializer.pack(request)))
+                (codec.name, _FORMAT_2_MARKER | codec.add_defaults(codec.serializer.pack(request)))
             )
         else:
             serializer = record_serializer(cls)
@@ -188,7 +192,7 @@ def parse(data: bytes) -> tuple[str, Any, bool]:
     if type(plain) is not tuple or len(plain) != 2 or type(plain[0]) is not str:
         raise CommandFailed(NOT_KNOWN)
     name, fields = plain
-    return name, fields, type(fields) is dict and DEFAULT_PREFIX in fields
+    return name, fields, type(fields) is dict and DEFAULT_VALUE_MARKER in fields
 
 
 def decode(name: str, fields: Any, is_exact: bool, classes: Mapping[str, Any]) -> Any:
@@ -199,17 +203,17 @@ def decode(name: str, fields: Any, is_exact: bool, classes: Mapping[str, Any]) -
     """
     if name not in classes:
         raise unknown_request_error(is_exact)
-    codec = codec_of(classes[name])
+    codec = get_codec(classes[name])
     try:
         return (
-            codec.unpack_exact(codec.resolve(fields))
+            codec.unpack_exact(codec.resolve_defaults(fields))
             if is_exact
             else codec.serializer.unpack(fields)
         )
     except Mismatch:
         if not is_exact:
             raise CommandFailed(NOT_KNOWN) from None
-    check_fields(validator(codec.serializer.schema), name, codec.resolve(fields))
+    check_fields(validator(codec.serializer.schema), name, codec.resolve_defaults(fields))
     raise unknown_request_error(is_exact)
 
 
@@ -236,15 +240,15 @@ def check_fields(validate: Callable[[Any, str], None], name: str, fields: Any) -
 
 def decode_request_result(request: Request, data: bytes) -> Any:
     """Decode the result of a request, in either format. Raise ``Mismatch`` if it does not match."""
-    codec = codec_of(type(request))
-    return codec.result.unpack(codec.resolve_result(from_bytes(data)))
+    codec = get_codec(type(request))
+    return codec.result.unpack(codec.resolve_result_defaults(from_bytes(data)))
 
 
 def type_arguments(request: type) -> tuple[Any, ...]:
     """Return ``S`` and ``R`` of a class's ``Command[S, R]``, ``Query[S, R]`` or ``Watch[S, R]``."""
     for each in request.__mro__:
         for base in vars(each).get("__orig_bases__", ()):
-            if get_origin(base) in KINDS:
+            if get_origin(base) in REQUEST_BASE_CLASSES:
                 return get_args(base)
     raise TypeError(
         f"{request.__qualname__} must derive from Command[state, result], or Query or Watch"
@@ -268,7 +272,7 @@ result_serializer: Callable[[type], Serializer] = cache(_make_result_serializer)
 """Returns the serializer for the results of a request class."""
 
 
-class Requests(NamedTuple):
+class RequestClasses(NamedTuple):
     """The request classes of a machine, by wire name."""
 
     commands: dict[str, Any]
@@ -276,18 +280,20 @@ class Requests(NamedTuple):
     watches: dict[str, Any]
 
 
-def index_requests(classes: Iterable[Any]) -> Requests:
+def index_requests(classes: Iterable[Any]) -> RequestClasses:
     """Validate request classes, and group them by kind.
 
     Raises:
         TypeError: A class is not a request, cannot be replicated, or shares its wire name.
     """
-    index = Requests({}, {}, {})
+    index = RequestClasses({}, {}, {})
     by_name: dict[str, type] = {}
     for each in classes:
         is_class = isinstance(each, type)
         groups = [
-            g for g, kind in zip(index, KINDS, strict=True) if is_class and issubclass(each, kind)
+            g
+            for g, kind in zip(index, REQUEST_BASE_CLASSES, strict=True)
+            if is_class and issubclass(each, kind)
         ]
         if len(groups) != 1:
             raise TypeError(
@@ -299,6 +305,6 @@ def index_requests(classes: Iterable[Any]) -> Requests:
                 f"each request needs a unique name, but {by_name[name].__qualname__} and"
                 f" {each.__qualname__} are both stored as {name!r}"
             )
-        codec_of(each)  # validate now, not at the first request
+        get_codec(each)  # validate now, not at the first request
         by_name[name] = groups[0][name] = each
     return index

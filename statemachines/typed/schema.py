@@ -11,7 +11,7 @@ a scalar type, or an object with one of these members:
 - ``state_dict``, ``state_list``: like ``map`` and ``items``, for a top-level field of the state.
 
 The members of ``fields`` are in source order, which determines the encoded bytes. Do not sort keys
-when storing a schema, and compare schemas with ``differences``: ``==`` ignores the order.
+when storing a schema, and compare schemas with ``find_difference``: ``==`` ignores the order.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ from copy import deepcopy
 from typing import Any
 
 from statemachines.typed.arms import Schema
-from statemachines.typed.compatibility import conflict, differences, intersect
-from statemachines.typed.layout import Layout
+from statemachines.typed.compatibility import find_conflict, find_difference, intersect
+from statemachines.typed.layout import StateLayout
 from statemachines.typed.serialization import form_of
 from statemachines.typed.validation import defaults_used, validator
 
 __all__ = [
     "Schema",
-    "conflict",
     "defaults_used",
-    "differences",
+    "find_conflict",
+    "find_difference",
     "intersect",
     "schema_of",
     "state_schema",
@@ -44,4 +44,4 @@ def schema_of(annotation: Any) -> Schema:
 
 def state_schema(state: type) -> Schema:
     """Describe a state class: its fields in order, their container kinds, types and defaults."""
-    return Layout(state).schema()
+    return StateLayout(state).schema()

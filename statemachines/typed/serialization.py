@@ -20,11 +20,11 @@ from statemachines.typed.names import (
     DeclaredField,
     annotations_of,
     declared_fields,
-    is_model,
     is_named_tuple,
+    is_pydantic_model,
     is_record,
 )
-from statemachines.typed.records import Decoding, builder
+from statemachines.typed.records import Decoding, make_record_factory
 from statemachines.typed.serializers import Serializer
 
 __all__ = [
@@ -33,16 +33,16 @@ __all__ = [
     "Mismatch",
     "Serializer",
     "annotations_of",
-    "fields_of",
     "form_of",
     "from_bytes",
     "packer",
+    "record_fields",
     "record_serializer",
     "to_bytes",
     "unwrap_annotation",
 ]
 
-_SUPPORTED_TYPES = (
+_SUPPORTED_TYPES_TEXT = (
     "None, bool, int, float, str, bytes, Decimal, UUID, date, time, datetime, timedelta, enums,"
     " Literal, frozen dataclasses and pydantic models, named tuples, unions, tuple[X, ...],"
     " tuple[X, Y], frozenset[X], and outside the state list[X], set[X] and dict[K, V]"
@@ -92,48 +92,50 @@ def form_of(
         return _union_serializer(annotation, build)
     if kind is tuple and inner:
         if inner[-1] is Ellipsis:
-            return serializers.variadic_tuple(build(inner[0]))
-        return serializers.fixed_tuple([build(each) for each in inner])
+            return serializers.variadic_tuple_serializer(build(inner[0]))
+        return serializers.fixed_tuple_serializer([build(each) for each in inner])
     if kind is list and len(inner) == 1:
-        return serializers.list_of(build(inner[0]))
+        return serializers.list_serializer(build(inner[0]))
     if kind in (set, frozenset) and len(inner) == 1:
-        return serializers.set_of(kind, build(inner[0]))
+        return serializers.set_serializer(kind, build(inner[0]))
     if kind is dict and len(inner) == 2:
-        return serializers.dict_of(build(inner[0]), build(inner[1]))
-    raise _unsupported(annotation)
+        return serializers.dict_serializer(build(inner[0]), build(inner[1]))
+    raise _unsupported_type_error(annotation)
 
 
-def _unsupported(annotation: Any) -> TypeError:
-    return TypeError(f"{annotation} cannot be replicated; supported types: {_SUPPORTED_TYPES}")
+def _unsupported_type_error(annotation: Any) -> TypeError:
+    return TypeError(f"{annotation} cannot be replicated; supported types: {_SUPPORTED_TYPES_TEXT}")
 
 
-def _class_serializer(cls: type, enclosing: Within, decoding: Decoding) -> Serializer:
+def _class_serializer(cls: type, enclosing_types: Within, decoding: Decoding) -> Serializer:
     if cls in SCALARS:
-        return serializers.scalar(cls)
+        return serializers.scalar_serializer(cls)
     if issubclass(cls, Flag):
-        return serializers.flags(cls)
+        return serializers.flags_serializer(cls)
     if issubclass(cls, Enum):
-        return serializers.enum(cls, cls)
+        return serializers.enum_serializer(cls, cls)
     if is_record(cls):
-        return _record(cls, fields_of(cls, enclosing, decoding), decoding)
-    raise _unsupported(cls)
+        return _build_record_serializer(
+            cls, record_fields(cls, enclosing_types, decoding), decoding
+        )
+    raise _unsupported_type_error(cls)
 
 
 # --- unions ---------------------------------------------------------------------------------------
 
 
-def _alternatives(annotation: Any) -> Iterator[Any]:
+def _flatten_union(annotation: Any) -> Iterator[Any]:
     annotation = unwrap_annotation(annotation)
     if get_origin(annotation) in (Union, UnionType):
         for each in get_args(annotation):
-            yield from _alternatives(each)
+            yield from _flatten_union(each)
     else:
         yield annotation
 
 
 def _union_serializer(annotation: Any, build: Callable[[Any], Serializer]) -> Serializer:
     """Return the serializer for a union, or for a ``Literal``, which is a union of values."""
-    alternatives = list(_alternatives(annotation))
+    alternatives = list(_flatten_union(annotation))
     values = [v for each in alternatives if get_origin(each) is Literal for v in get_args(each)]
     types = [each for each in alternatives if get_origin(each) is not Literal]
     is_optional = NoneType in types or None in values
@@ -152,16 +154,20 @@ def _union_serializer(annotation: Any, build: Callable[[Any], Serializer]) -> Se
     for kind in dict.fromkeys(type(member) for member in members):
         if issubclass(kind, Flag):
             raise TypeError(f"{annotation} cannot be replicated: use {kind.__name__} itself")
-        classes.setdefault(kind, serializers.enum(kind, [m for m in members if type(m) is kind]))
+        classes.setdefault(
+            kind, serializers.enum_serializer(kind, [m for m in members if type(m) is kind])
+        )
     if constants := [v for v in values if v is not None and not isinstance(v, Enum)]:
         if any(type(value) not in (str, bytes, int, bool) for value in constants):
-            raise _unsupported(annotation)
-        plain.append(serializers.literal(constants))
+            raise _unsupported_type_error(annotation)
+        plain.append(serializers.literal_serializer(constants))
     arms = [*plain, *classes.values()]
     if not arms:
-        return serializers.scalar(NoneType)
-    serializer = arms[0] if len(arms) == 1 else serializers.union(plain, classes, str(annotation))
-    return serializers.optional(serializer) if is_optional else serializer
+        return serializers.scalar_serializer(NoneType)
+    serializer = (
+        arms[0] if len(arms) == 1 else serializers.union_serializer(plain, classes, str(annotation))
+    )
+    return serializers.optional_serializer(serializer) if is_optional else serializer
 
 
 # --- records --------------------------------------------------------------------------------------
@@ -184,18 +190,18 @@ def record_serializer(cls: type, decoding: Decoding = Decoding.CONVERTING) -> Se
     return form_of(cls, (), decoding)
 
 
-def _record(cls: type, fields: Sequence[_Field], decoding: Decoding) -> Serializer:
+def _build_record_serializer(cls: type, fields: Sequence[_Field], decoding: Decoding) -> Serializer:
     """Return the serializer for a dataclass: a map of the fields that differ from their defaults.
 
     Adding a field with a default is therefore backward compatible: the encoding is unchanged as
     long as the field is not used.
     """
     packers = [
-        (name, wire, serializer.pack, default, encoded)
-        for name, wire, serializer, default, encoded in fields
+        (name, wire_name, serializer.pack, default, encoded)
+        for name, wire_name, serializer, default, encoded in fields
     ]
     unpackers = {field.wire_name: (field.name, field.serializer.unpack) for field in fields}
-    required = frozenset(field.wire_name for field in fields if field.default_bytes is None)
+    required_names = frozenset(field.wire_name for field in fields if field.default_bytes is None)
     # A mutable default is decoded for each value, because ``apply`` could modify a shared one.
     mutable_defaults = {
         field.wire_name: from_bytes(field.default_bytes)
@@ -203,65 +209,67 @@ def _record(cls: type, fields: Sequence[_Field], decoding: Decoding) -> Serializ
         if field.serializer.mutable and field.default_bytes is not None
     }
     defaults = {field.name: field.default for field in fields if field.default_bytes is not None}
-    build = builder(cls, defaults, decoding, is_mutable=any(f.serializer.mutable for f in fields))
+    build = make_record_factory(
+        cls, defaults, decoding, is_mutable=any(f.serializer.mutable for f in fields)
+    )
 
     def pack(value: Any) -> Any:
         if type(value) is not cls:
             raise Mismatch(f"{value!r} is not {cls.__name__}")
         packed = {}
-        for name, wire, pack_field, default, default_bytes in packers:
+        for name, wire_name, pack_field, default, default_bytes in packers:
             item = getattr(value, name)
             try:
                 plain = pack_field(item)
                 # Compare the bytes too: True == 1 in Python, but they encode differently.
                 if default_bytes is None or to_bytes(plain) != default_bytes or item != default:
-                    packed[wire] = plain
+                    packed[wire_name] = plain
             except Mismatch as error:
                 raise Mismatch(f"{cls.__name__}.{name}: {error}") from None
         return packed
 
     def unpack(plain: Any) -> Any:
-        if type(plain) is not dict or not required <= plain.keys() <= unpackers.keys():
+        if type(plain) is not dict or not required_names <= plain.keys() <= unpackers.keys():
             raise Mismatch(f"{plain!r} does not have the fields of {cls.__name__}")
         values = {}
-        for wire, each in (mutable_defaults | plain if mutable_defaults else plain).items():
-            name, unpack_field = unpackers[wire]
+        for wire_name, each in (mutable_defaults | plain if mutable_defaults else plain).items():
+            name, unpack_field = unpackers[wire_name]
             values[name] = unpack_field(each)
         return build(values)
 
     schema = {
-        wire: [serializer.schema, None if default_bytes is None else default_bytes.hex()]
-        for _, wire, serializer, _, default_bytes in fields
+        wire_name: [serializer.schema, None if default_bytes is None else default_bytes.hex()]
+        for _, wire_name, serializer, _, default_bytes in fields
     }
-    mutable = (
+    mutability_errors = (
         f"in {cls.__name__}.{f.name}, {f.serializer.mutable}"
         for f in fields
         if f.serializer.mutable
     )
-    return Serializer(pack, unpack, {"fields": schema}, next(mutable, ""))
+    return Serializer(pack, unpack, {"fields": schema}, next(mutability_errors, ""))
 
 
-def fields_of(
-    cls: type, enclosing: Within = (), decoding: Decoding = Decoding.STORED
+def record_fields(
+    cls: type, enclosing_types: Within = (), decoding: Decoding = Decoding.STORED
 ) -> list[_Field]:
     """Return the fields of a record class, or raise TypeError if it cannot be replicated."""
     name = cls.__qualname__
-    if cls in enclosing:
+    if cls in enclosing_types:
         raise TypeError(f"{name} is recursive, which is not supported")
-    if is_model(cls):
-        _check_model(cls)
+    if is_pydantic_model(cls):
+        _check_pydantic_model(cls)
     elif not is_named_tuple(cls) and not cls.__dataclass_params__.frozen:  # type: ignore[attr-defined]
         raise TypeError(f"{name} is mutable: declare it with @dataclass(frozen=True)")
     fields = []
-    for declared in declared_fields(cls):
+    for declared_field in declared_fields(cls):
         try:
-            fields.append(_field(cls, declared, (*enclosing, cls), decoding))
+            fields.append(_build_field(cls, declared_field, (*enclosing_types, cls), decoding))
         except TypeError as error:
-            raise TypeError(f"{name}.{declared.name}: {error}") from None
+            raise TypeError(f"{name}.{declared_field.name}: {error}") from None
     return fields
 
 
-def _check_model(cls: Any) -> None:
+def _check_pydantic_model(cls: Any) -> None:
     name = cls.__qualname__
     if not cls.model_config.get("frozen"):
         raise TypeError(f"{name} is mutable: declare it as class {name}(BaseModel, frozen=True)")
@@ -271,11 +279,13 @@ def _check_model(cls: Any) -> None:
         raise TypeError(f"{name} is a RootModel, which is not supported: use the type of its root")
 
 
-def _field(cls: type, declared: DeclaredField, enclosing: Within, decoding: Decoding) -> _Field:
-    name, wire, annotation, default, factory, init = declared
+def _build_field(
+    cls: type, declared_field: DeclaredField, enclosing_types: Within, decoding: Decoding
+) -> _Field:
+    name, wire_name, annotation, default, factory, init = declared_field
     if not init:
         raise TypeError("init=False is not supported: use a property")
-    serializer = form_of(annotation, enclosing, decoding)
+    serializer = form_of(annotation, enclosing_types, decoding)
     if (get_origin(factory) or factory) in _EMPTY_FACTORIES:
         default = factory()
     elif factory is not dataclasses.MISSING and not getattr(cls, "__sent_by_clients__", False):
@@ -283,11 +293,11 @@ def _field(cls: type, declared: DeclaredField, enclosing: Within, decoding: Deco
         # records may be created by ``apply``, where it could return a different value per replica.
         raise TypeError("use a plain default, or an empty collection as default_factory")
     if default is dataclasses.MISSING:
-        return _Field(name, wire, serializer)
+        return _Field(name, wire_name, serializer)
     plain = serializer.pack(default)
     return _Field(
         name,
-        wire,
+        wire_name,
         serializer,
         serializer.unpack(plain) if serializer.mutable else default,
         to_bytes(plain),

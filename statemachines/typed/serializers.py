@@ -11,7 +11,15 @@ from enum import Enum, Flag
 from functools import partial
 from typing import Any, NamedTuple
 
-from statemachines.typed.arms import TAG_KEY, Schema, arms_of, is_plain, join, overlap, plain_types
+from statemachines.typed.arms import (
+    TAG_KEY,
+    Schema,
+    arms_overlap,
+    is_scalar_or_literal,
+    make_union,
+    union_arms,
+    wire_types,
+)
 from statemachines.typed.encoding import SCALARS, Mismatch, to_bytes
 from statemachines.typed.names import validate_name, wire_name
 
@@ -31,13 +39,13 @@ class Serializer(NamedTuple):
     """Names a mutable type within the annotation, and its alternative. Empty if there is none."""
 
 
-def first_mutable(serializers: Iterable[Serializer]) -> str:
+def first_mutability_error(serializers: Iterable[Serializer]) -> str:
     """Return the first non-empty ``Serializer.mutable``."""
     return next((serializer.mutable for serializer in serializers if serializer.mutable), "")
 
 
 def _join_schemas(schemas: Iterable[Schema]) -> Schema:
-    schema = join(schemas)
+    schema = make_union(schemas)
     if schema is None:
         raise TypeError("an empty union cannot be replicated")
     return schema
@@ -46,7 +54,7 @@ def _join_schemas(schemas: Iterable[Schema]) -> Schema:
 # --- single values --------------------------------------------------------------------------------
 
 
-def scalar(kind: type) -> Serializer:
+def scalar_serializer(kind: type) -> Serializer:
     """Return the serializer for a type in ``SCALARS``."""
     name, types = kind.__name__, SCALARS[kind]
 
@@ -58,12 +66,14 @@ def scalar(kind: type) -> Serializer:
     return Serializer(check, check, name)
 
 
-def literal(values: Sequence[Any]) -> Serializer:
+def literal_serializer(values: Sequence[Any]) -> Serializer:
     """Return the serializer for a ``Literal`` of strings, bytes, integers and booleans."""
-    allowed = [(type(value), value) for value in values]  # True == 1, but they are different values
+    allowed_values = [
+        (type(value), value) for value in values
+    ]  # True == 1, but they are different values
 
     def check(value: Any) -> Any:
-        if (type(value), value) in allowed:
+        if (type(value), value) in allowed_values:
             return value
         raise Mismatch(f"{value!r} is not one of {', '.join(map(repr, values))}")
 
@@ -72,7 +82,7 @@ def literal(values: Sequence[Any]) -> Serializer:
     )
 
 
-def enum(kind: type[Enum], members: Iterable[Enum]) -> Serializer:
+def enum_serializer(kind: type[Enum], members: Iterable[Enum]) -> Serializer:
     """Return the serializer for members of an enum, which are stored by name.
 
     Values are not stored, because inserting a member renumbers those that use ``auto()``.
@@ -92,7 +102,7 @@ def enum(kind: type[Enum], members: Iterable[Enum]) -> Serializer:
     return Serializer(pack, unpack, {"enum": sorted(by_name)})
 
 
-def flags(kind: type[Flag]) -> Serializer:
+def flags_serializer(kind: type[Flag]) -> Serializer:
     """Return the serializer for a ``Flag``, which is stored as the sorted names of its bits."""
     bits = dict(sorted((str(member.name), member.value) for member in kind))
     mask = sum(bits.values())
@@ -122,7 +132,7 @@ def _convert_items(convert: Convert, value: Any) -> Any:
     raise Mismatch(f"{value!r} is not a tuple")
 
 
-def variadic_tuple(item: Serializer) -> Serializer:
+def variadic_tuple_serializer(item: Serializer) -> Serializer:
     """Return the serializer for ``tuple[X, ...]``."""
     schema = {"items": item.schema}
     return Serializer(
@@ -133,7 +143,7 @@ def variadic_tuple(item: Serializer) -> Serializer:
     )
 
 
-def fixed_tuple(items: Sequence[Serializer]) -> Serializer:
+def fixed_tuple_serializer(items: Sequence[Serializer]) -> Serializer:
     """Return the serializer for a fixed-length tuple."""
 
     def convert_all(converters: Sequence[Convert], value: Any) -> Any:
@@ -145,11 +155,11 @@ def fixed_tuple(items: Sequence[Serializer]) -> Serializer:
         partial(convert_all, [item.pack for item in items]),
         partial(convert_all, [item.unpack for item in items]),
         {"tuple": [item.schema for item in items]},
-        first_mutable(items),
+        first_mutability_error(items),
     )
 
 
-def list_of(item: Serializer) -> Serializer:
+def list_serializer(item: Serializer) -> Serializer:
     """Return the serializer for ``list[X]``, which has the same encoding as ``tuple[X, ...]``."""
 
     def pack(value: Any) -> Any:
@@ -165,7 +175,7 @@ def list_of(item: Serializer) -> Serializer:
     )
 
 
-def set_of(kind: type[Any], item: Serializer) -> Serializer:
+def set_serializer(kind: type[Any], item: Serializer) -> Serializer:
     """Return the serializer for a set or frozenset, whose items are sorted by their bytes."""
     if item.mutable:
         raise TypeError(f"the items of a set must be immutable, but {item.mutable}")
@@ -183,11 +193,11 @@ def set_of(kind: type[Any], item: Serializer) -> Serializer:
     )
 
 
-def dict_of(key: Serializer, item: Serializer) -> Serializer:
+def dict_serializer(key: Serializer, item: Serializer) -> Serializer:
     """Return the serializer for ``dict[K, V]``, which is stored as pairs in insertion order."""
     if key.mutable:
         raise TypeError(f"the keys of a dict must be immutable, but {key.mutable}")
-    pack_key, pack_item, pair = key.pack, item.pack, fixed_tuple([key, item])
+    pack_key, pack_item, pair = key.pack, item.pack, fixed_tuple_serializer([key, item])
 
     def pack(value: Any) -> Any:
         if isinstance(value, dict):
@@ -205,7 +215,7 @@ def dict_of(key: Serializer, item: Serializer) -> Serializer:
 # --- unions ---------------------------------------------------------------------------------------
 
 
-def optional(serializer: Serializer) -> Serializer:
+def optional_serializer(serializer: Serializer) -> Serializer:
     """Return the serializer for ``X | None``."""
     pack, unpack = serializer.pack, serializer.unpack
     return Serializer(
@@ -216,7 +226,9 @@ def optional(serializer: Serializer) -> Serializer:
     )
 
 
-def union(scalars: Sequence[Serializer], classes: dict[type, Serializer], text: str) -> Serializer:
+def union_serializer(
+    scalars: Sequence[Serializer], classes: dict[type, Serializer], text: str
+) -> Serializer:
     """Return the serializer for a union.
 
     A value is encoded as it would be outside the union, so adding an arm keeps stored data
@@ -229,30 +241,36 @@ def union(scalars: Sequence[Serializer], classes: dict[type, Serializer], text: 
         text: Names the union in errors.
     """
     plain_arms = [
-        arm for serializer in scalars for arm in arms_of(serializer.schema) if is_plain(arm)
+        arm
+        for serializer in scalars
+        for arm in union_arms(serializer.schema)
+        if is_scalar_or_literal(arm)
     ]
     packers: dict[type, list[Convert]] = {}
     unpackers: dict[type, list[Convert]] = {}
-    tagged: dict[str, Convert] = {}
+    unpackers_by_tag: dict[str, Convert] = {}
     schemas = list(plain_arms)
     for serializer in scalars:
         for kind in dict.fromkeys(
-            t for arm in arms_of(serializer.schema) for t in plain_types(arm)
+            t for arm in union_arms(serializer.schema) for t in wire_types(arm)
         ):
             packers.setdefault(kind, []).append(serializer.pack)
             unpackers.setdefault(kind, []).append(serializer.unpack)
     for kind, serializer in classes.items():
-        others = [*plain_arms, *(each.schema for k, each in classes.items() if k is not kind)]
-        if any(overlap(serializer.schema, other) for other in others):
+        other_schemas = [
+            *plain_arms,
+            *(each.schema for k, each in classes.items() if k is not kind),
+        ]
+        if any(arms_overlap(serializer.schema, other) for other in other_schemas):
             tag = validate_name(wire_name(kind))
-            if tag in tagged:
+            if tag in unpackers_by_tag:
                 raise TypeError(f"{text} has two classes named {tag}: set __wire_name__ in one")
-            tagged[tag] = serializer.unpack
-            packers[kind] = [partial(_tag, tag, serializer.pack)]
+            unpackers_by_tag[tag] = serializer.unpack
+            packers[kind] = [partial(_pack_tagged, tag, serializer.pack)]
             schemas.append({"tagged": [tag, serializer.schema]})
         else:
             packers[kind] = [serializer.pack]
-            unpackers.setdefault(plain_types(serializer.schema)[0], []).append(serializer.unpack)
+            unpackers.setdefault(wire_types(serializer.schema)[0], []).append(serializer.unpack)
             schemas.append(serializer.schema)
 
     def convert_first_match(converters: Sequence[Convert], value: Any) -> Any:
@@ -274,14 +292,16 @@ def union(scalars: Sequence[Serializer], classes: dict[type, Serializer], text: 
     def unpack(plain: Any) -> Any:
         if type(plain) is dict and len(plain) == 1 and TAG_KEY in plain:
             match plain[TAG_KEY]:
-                case (str(tag), inner) if tag in tagged:
-                    return tagged[tag](inner)
+                case (str(tag), inner) if tag in unpackers_by_tag:
+                    return unpackers_by_tag[tag](inner)
         return convert_first_match(unpackers.get(type(plain), ()), plain)
 
-    return Serializer(pack, unpack, _join_schemas(schemas), first_mutable(classes.values()))
+    return Serializer(
+        pack, unpack, _join_schemas(schemas), first_mutability_error(classes.values())
+    )
 
 
-def _tag(tag: str, pack: Convert, value: Any) -> Any:
+def _pack_tagged(tag: str, pack: Convert, value: Any) -> Any:
     return {TAG_KEY: (tag, pack(value))}
 
 

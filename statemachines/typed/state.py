@@ -23,21 +23,21 @@ class StateError(CommandCrashed):
         )
 
 
-class Guard:
+class WriteGuard:
     """Tracks whether a state may be changed now, and how to undo the current command.
 
     Attributes:
-        undo: For each change of a container, a function that reverses it, and its arguments.
-        pending: The dictionaries whose deletions wait for the commit.
+        undo_log: For each change of a container, a function that reverses it, and its arguments.
+        dirty_dicts: The dictionaries whose deletions wait for the commit.
     """
 
-    __slots__ = ("is_writing", "pending", "state", "undo")
+    __slots__ = ("dirty_dicts", "is_writing", "state", "undo_log")
 
     def __init__(self, state: object) -> None:
         self.state = state
         self.is_writing = False
-        self.undo: list[tuple[Any, ...]] = []
-        self.pending: list[Any] = []
+        self.undo_log: list[tuple[Any, ...]] = []
+        self.dirty_dicts: list[Any] = []
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Become None in a deep copy of the state, which is an ordinary dataclass."""

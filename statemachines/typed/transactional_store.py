@@ -17,22 +17,22 @@ from itertools import chain, compress, count, islice
 from operator import attrgetter, is_not
 from typing import Any, TypeVar
 
-from statemachines.common.snapshot_records import cut_records, read_records
+from statemachines.common.snapshot_records import encode_chunks, read_records
 from statemachines.typed.containers import StateDict, StateList
 from statemachines.typed.encoding import Mismatch, from_bytes, packer, to_bytes
-from statemachines.typed.layout import CHUNK_BYTES_MAX, Layout, StateField
+from statemachines.typed.layout import CHUNK_BYTES_MAX, StateField, StateLayout
 from statemachines.typed.plain_store import snapshot_serializer
-from statemachines.typed.state import Guard, StateError
+from statemachines.typed.state import StateError, WriteGuard
 
 R = TypeVar("R")
 
-_NEEDS_PLAIN = re.compile(
+_BUILTIN_REQUIRED_PATTERN = re.compile(
     r"must be (list), not StateList|type (list|dict) is not JSON serializable"
 )
 """The errors of ``heapq`` and ``json``, which are written in C and accept only real containers."""
 
-_GROUP_VALUES = 14  # the most whole pairs in an array whose header is one byte
-_ARRAY_32 = b"\xdd"  # msgpack's header of an array with a length of four bytes
+_VALUES_PER_GROUP = 14  # the most whole pairs in an array whose header is one byte
+_ARRAY_32_HEADER = b"\xdd"  # msgpack's header of an array with a length of four bytes
 
 
 class TransactionalStore:
@@ -46,37 +46,39 @@ class TransactionalStore:
         StateError: A value has the wrong type, or an attribute is not a field.
     """
 
-    def __init__(self, layout: Layout, source: Any) -> None:
+    def __init__(self, layout: StateLayout, source: Any) -> None:
         self.layout = layout
         self.state = state = layout.factory()
-        self._guard = Guard(state)
+        self._guard = WriteGuard(state)
         self._fields = tuple(layout.fields.values())
         # With two more names, the getter returns a tuple for any number of fields.
-        self._get = attrgetter(*layout.attributes, "__guard__", "__class__")
+        self._get_field_values = attrgetter(*layout.attributes, "__guard__", "__class__")
         self._attribute_count = len(vars(state))
-        self._check_declared(source)
+        self._check_extra_attributes(source)
         object.__setattr__(state, "__guard__", self._guard)
-        self._set((f, _to_stored(f, getattr(source, f.attribute))) for f in self._fields)
+        self._set_fields(
+            (f, _to_stored_value(f, getattr(source, f.attribute))) for f in self._fields
+        )
 
-    def _set(self, stored: Iterable[tuple[StateField, Any]]) -> None:
+    def _set_fields(self, stored: Iterable[tuple[StateField, Any]]) -> None:
         for field, value in stored:
             if field.kind is not None:
                 kind = StateDict if field.kind is dict else StateList
                 value = kind.wrap(field, self._guard, value)
             object.__setattr__(self.state, field.attribute, value)
-        self._committed: tuple[Any, ...] = self._get(self.state)
+        self._committed_values: tuple[Any, ...] = self._get_field_values(self.state)
 
     def copy(self) -> TransactionalStore:
         """Return a copy that shares only immutable values with this store."""
         return TransactionalStore(self.layout, self.state)
 
-    def with_layout(self, layout: Layout) -> TransactionalStore:
+    def with_layout(self, layout: StateLayout) -> TransactionalStore:
         """Return this state as an instance of a compatible class. Do not change both stores.
 
         The result is that of a snapshot and a restore. But the containers share their items, which
         do not depend on the class unless their keys are records or only one class encodes them.
         """
-        values, shared = list(self._committed), []
+        values, shared_containers = list(self._committed_values), []
         for position, (name, old) in enumerate(self.layout.fields.items()):
             if old.kind is not None:
                 new, values[position] = layout.fields[name], values[position].stored(in_place=True)
@@ -88,27 +90,27 @@ class TransactionalStore:
                         else {key: encode(value) for key, value in items.items()}
                     )
                 if old.kind is list or not (old.key.load or new.key.load):
-                    shared.append((new, values[position]))
+                    shared_containers.append((new, values[position]))
                     values[position] = old.kind()
-        store = self.restore(layout, cut_records(self._records(values)))
-        store._set(shared)
+        store = self.restore(layout, encode_chunks(self._snapshot_records(values)))
+        store._set_fields(shared_containers)
         return store
 
     # --- transactions ---
 
-    def write(self, function: Callable[..., R], *arguments: Any, may_change: bool = True) -> R:
+    def write(self, function: Callable[..., R], *arguments: Any, is_writable: bool = True) -> R:
         """Call a function with the state. Keep its changes if it returns and they are valid."""
         state, guard = self.state, self._guard
         copies: dict[str, Any] = {}
-        guard.is_writing = may_change
+        guard.is_writing = is_writable
         try:
             while True:
                 try:
                     result = function(state, *arguments)
                     if len(state.__dict__) != self._attribute_count or any(
-                        map(is_not, self._get(state), self._committed)
+                        map(is_not, self._get_field_values(state), self._committed_values)
                     ):
-                        self._accept_assignments(copies)
+                        self._commit_assignments(copies)
                     break
                 except BaseException as error:
                     self._rollback()
@@ -118,14 +120,14 @@ class TransactionalStore:
                         raise
         finally:
             guard.is_writing = False
-        guard.undo.clear()
-        while guard.pending:
-            guard.pending.pop().commit()
+        guard.undo_log.clear()
+        while guard.dirty_dicts:
+            guard.dirty_dicts.pop().commit()
         return result
 
     def read(self, function: Callable[..., R], *arguments: Any) -> R:
         """Call a function with the state, and raise StateError if it changes anything."""
-        return self.write(function, *arguments, may_change=False)
+        return self.write(function, *arguments, is_writable=False)
 
     def dry_run(self, function: Callable[[Any], R]) -> R:
         """Call a function that may change the state, and discard its changes."""
@@ -133,16 +135,16 @@ class TransactionalStore:
 
     def _rollback(self) -> None:
         guard = self._guard
-        while guard.pending:
-            guard.pending.pop().discard_pending()
-        while guard.undo:
-            reverse, *arguments = guard.undo.pop()
-            reverse(*arguments)
+        while guard.dirty_dicts:
+            guard.dirty_dicts.pop().discard_pending()
+        while guard.undo_log:
+            undo, *arguments = guard.undo_log.pop()
+            undo(*arguments)
         vars(self.state).clear()
         self._reset_attributes()
 
     def _reset_attributes(self) -> None:
-        for name, value in zip(self.layout.attributes, self._committed, strict=False):
+        for name, value in zip(self.layout.attributes, self._committed_values, strict=False):
             object.__setattr__(self.state, name, value)
 
     def _use_plain_copy(self, error: str, copies: dict[str, Any]) -> bool:
@@ -151,11 +153,13 @@ class TransactionalStore:
         The error does not tell which field it was. Each attempt replaces one more container with a
         plain copy, smallest first, so that a small heap does not cost a copy of a large table.
         """
-        match = _NEEDS_PLAIN.search(error)
+        match = _BUILTIN_REQUIRED_PATTERN.search(error)
         if match is None:
             return False
         kind = dict if match[2] == "dict" else list
-        containers = [each for each in self._committed if isinstance(each, StateDict | StateList)]
+        containers = [
+            each for each in self._committed_values if isinstance(each, StateDict | StateList)
+        ]
         candidates = [
             c for c in containers if c.field.kind is kind and c.field.attribute not in copies
         ]
@@ -167,29 +171,29 @@ class TransactionalStore:
             object.__setattr__(self.state, name, items.copy())
         return True
 
-    def _accept_assignments(self, copies: dict[str, Any]) -> None:
+    def _commit_assignments(self, copies: dict[str, Any]) -> None:
         """Validate the fields that a call assigned, and make them the committed values."""
         state = self.state
-        self._check_declared(state)
-        committed = list(self._committed)
-        assigned = []
+        self._check_extra_attributes(state)
+        new_values = list(self._committed_values)
+        assignments = []
         for position, field in enumerate(self._fields):
             if not hasattr(state, field.attribute):
                 raise StateError(f"{field.path} cannot be deleted")
             value = getattr(state, field.attribute)
-            if value is committed[position]:
+            if value is new_values[position]:
                 continue
             if field.kind is None:
                 self._guard.check(field.attribute)
-                committed[position] = _to_stored(field, value)
+                new_values[position] = _to_stored_value(field, value)
             else:  # copy them all first, because the call may have swapped two containers
-                assigned.append((committed[position], _container(field, value).copy()))
-        for container, items in assigned:
-            _assign(container, items, copies.get(container.field.attribute))
-        self._committed = tuple(committed)
+                assignments.append((new_values[position], _require_container(field, value).copy()))
+        for container, items in assignments:
+            _replace_items(container, items, copies.get(container.field.attribute))
+        self._committed_values = tuple(new_values)
         self._reset_attributes()
 
-    def _check_declared(self, state: object) -> None:
+    def _check_extra_attributes(self, state: object) -> None:
         for name in self.layout.undeclared_attributes(state):
             raise StateError(
                 f"{self.layout.cls.__qualname__}.{name} is not a field: declare it with a type"
@@ -202,23 +206,23 @@ class TransactionalStore:
         """Return chunks that are encoded lazily. Unless ``in_place``, capture the state first."""
         values = [
             each.stored(in_place) if isinstance(each, StateDict | StateList) else each
-            for each in self._committed
+            for each in self._committed_values
         ]
-        return cut_records(self._records(values), CHUNK_BYTES_MAX)
+        return encode_chunks(self._snapshot_records(values), CHUNK_BYTES_MAX)
 
-    def _records(self, values: list[Any]) -> Iterator[tuple[Any, ...]]:
+    def _snapshot_records(self, values: list[Any]) -> Iterator[tuple[Any, ...]]:
         for (name, field), value in zip(self.layout.fields.items(), values, strict=False):
             if field.kind is list:
-                yield from _batches(name, iter(value))
+                yield from _encode_batches(name, iter(value))
             elif field.kind is dict:
                 keys = value if field.key.load is None else map(field.key.serializer.pack, value)
                 pairs = zip(keys, value.values(), strict=True)
-                yield from _batches(name, chain.from_iterable(pairs))
+                yield from _encode_batches(name, chain.from_iterable(pairs))
             elif (data := to_bytes(field.value.serializer.pack(value))) != field.default_bytes:
                 yield name, data
 
     @classmethod
-    def restore(cls, layout: Layout, chunks: Iterable[bytes]) -> TransactionalStore:
+    def restore(cls, layout: StateLayout, chunks: Iterable[bytes]) -> TransactionalStore:
         """Return the store that a snapshot holds. It may be the snapshot of a plain state.
 
         Raises:
@@ -246,33 +250,33 @@ class TransactionalStore:
             else:
                 decoded[name] = value
         store = cls(layout, layout.factory())
-        store._set((fields[name], value) for name, value in decoded.items())
+        store._set_fields((fields[name], value) for name, value in decoded.items())
         return store
 
 
-def _container(field: StateField, value: Any) -> Any:
+def _require_container(field: StateField, value: Any) -> Any:
     assert field.kind is not None
     if not isinstance(value, field.kind):
         raise StateError(f"{field.path}: {value!r} is not a {field.kind.__name__}")
     return value
 
 
-def _to_stored(field: StateField, value: Any) -> Any:
+def _to_stored_value(field: StateField, value: Any) -> Any:
     """Validate the value of a field. Return a container's items in their stored form."""
     if isinstance(value, StateDict | StateList) and value.field.annotation == field.annotation:
         return value.stored()
     key, store = field.key.normalize, field.value.store
     try:
         if field.kind is dict:
-            return {key(k): store(v) for k, v in _container(field, value).items()}
+            return {key(k): store(v) for k, v in _require_container(field, value).items()}
         if field.kind is list:
-            return list(map(store, _container(field, value)))
+            return list(map(store, _require_container(field, value)))
         return field.value.normalize(value)
     except Mismatch as error:
         raise StateError(f"{field.path}: {error}") from None
 
 
-def _assign(container: Any, items: Any, original: Any) -> None:
+def _replace_items(container: Any, items: Any, original: Any) -> None:
     """Replace a container's items. ``original`` is its plain copy, if the call was given one."""
     if isinstance(items, dict):
         new, old = (chain(each, each.values()) for each in (items, original or {}))
@@ -288,9 +292,9 @@ def _assign(container: Any, items: Any, original: Any) -> None:
             container[min(len(items), len(original)) :] = items[len(original) :]
 
 
-def _batches(name: str, values: Iterator[Any]) -> Iterator[tuple[str, bytes, int]]:
+def _encode_batches(name: str, values: Iterator[Any]) -> Iterator[tuple[str, bytes, int]]:
     pack, batch, length = packer(), bytearray(), 0
-    while group := tuple(islice(values, _GROUP_VALUES)):
+    while group := tuple(islice(values, _VALUES_PER_GROUP)):
         batch += memoryview(pack(group))[1:]  # without the header of the array
         length += len(group)
         if len(batch) >= CHUNK_BYTES_MAX:
@@ -301,7 +305,7 @@ def _batches(name: str, values: Iterator[Any]) -> Iterator[tuple[str, bytes, int
 
 
 def _restore_batch(field: StateField, items: Any, data: bytes, length: int) -> None:
-    values = from_bytes(_ARRAY_32 + length.to_bytes(4, "big") + data)
+    values = from_bytes(_ARRAY_32_HEADER + length.to_bytes(4, "big") + data)
     # The schema in force vouches for the rest, and decoding every item is what a batch avoids.
     (field.value.load or field.value.serializer.unpack)(values[-1])
     if field.kind is list:

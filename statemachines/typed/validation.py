@@ -6,20 +6,20 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from statemachines.typed.arms import (
-    NONE,
+    NONE_SCHEMA,
     SCALAR_TYPES,
     TAG_KEY,
     Schema,
-    arms_of,
-    content_of,
-    kind_of,
-    literal_of,
-    plain_types,
+    literal_value,
+    schema_content,
+    schema_kind,
+    union_arms,
+    wire_types,
 )
 from statemachines.typed.encoding import Mismatch
 
 _Defaults = dict[str, str] | None
-_Check = Callable[[Any, str, _Defaults], None]
+_Validator = Callable[[Any, str, _Defaults], None]
 """Validates plain data at a path. Adds the defaults of omitted fields to a dictionary, if given."""
 
 _DISPLAY_LENGTH_MAX = 60  # characters of a name from a request that an error repeats
@@ -46,7 +46,7 @@ def defaults_used(schema: Schema, plain: Any, path: str) -> dict[str, str]:
     return defaults
 
 
-def _wrong_type(path: str) -> Mismatch:
+def _wrong_type_error(path: str) -> Mismatch:
     return Mismatch(f"{path} has a different type")
 
 
@@ -54,81 +54,81 @@ def _short_repr(value: str | bytes) -> str:
     return ascii(value[:_DISPLAY_LENGTH_MAX])  # repr() depends on the interpreter's Unicode version
 
 
-def _compile(schema: Schema) -> _Check:
-    kind, content = kind_of(schema), content_of(schema)
+def _compile(schema: Schema) -> _Validator:
+    kind, content = schema_kind(schema), schema_content(schema)
     if kind in ("optional", "union"):
-        return _union(arms_of(schema))
+        return _compile_union(union_arms(schema))
     if kind in ("items", "set", "state_list"):
-        return _items(_compile(content))
+        return _compile_items(_compile(content))
     if kind in ("map", "state_dict"):
-        return _items(_tuple(content))
+        return _compile_items(_compile_tuple(content))
     if kind == "flags":
-        return _items(_enum(content))
+        return _compile_items(_compile_enum(content))
     return _COMPILERS[kind](content)
 
 
-def _scalar(name: str) -> _Check:
+def _compile_scalar(name: str) -> _Validator:
     types = SCALAR_TYPES[name]
 
     def check(plain: Any, path: str, defaults: _Defaults) -> None:
         if type(plain) not in types:
-            raise _wrong_type(path)
+            raise _wrong_type_error(path)
 
     return check
 
 
-def _literal(encoded: Sequence[str]) -> _Check:
-    values = [literal_of({"literal": [each]}) for each in encoded]
-    allowed = [(type(value), value) for value in values]
+def _compile_literal(encoded: Sequence[str]) -> _Validator:
+    values = [literal_value({"literal": [each]}) for each in encoded]
+    allowed_values = [(type(value), value) for value in values]
 
     def check(plain: Any, path: str, defaults: _Defaults) -> None:
-        if (type(plain), plain) not in allowed:
+        if (type(plain), plain) not in allowed_values:
             raise Mismatch(f"{path} is not one of the allowed values")
 
     return check
 
 
-def _enum(names: Sequence[str]) -> _Check:
+def _compile_enum(names: Sequence[str]) -> _Validator:
     members = frozenset(names)
 
     def check(plain: Any, path: str, defaults: _Defaults) -> None:
         if type(plain) is not str:
-            raise _wrong_type(path)
+            raise _wrong_type_error(path)
         if plain not in members:
             raise Mismatch(f"{path} has no member {_short_repr(plain)}")
 
     return check
 
 
-def _items(inner: _Check) -> _Check:
+def _compile_items(inner: _Validator) -> _Validator:
     def check(plain: Any, path: str, defaults: _Defaults) -> None:
         if type(plain) is not tuple:
-            raise _wrong_type(path)
+            raise _wrong_type_error(path)
         for item in plain:
             inner(item, path, defaults)
 
     return check
 
 
-def _tuple(schemas: Sequence[Schema]) -> _Check:
+def _compile_tuple(schemas: Sequence[Schema]) -> _Validator:
     checks = [(_compile(each), f"[{position}]") for position, each in enumerate(schemas)]
 
     def check(plain: Any, path: str, defaults: _Defaults) -> None:
         if type(plain) is not tuple or len(plain) != len(checks):
-            raise _wrong_type(path)
+            raise _wrong_type_error(path)
         for (inner, suffix), item in zip(checks, plain, strict=True):
             inner(item, path + suffix, defaults)
 
     return check
 
 
-def _fields(fields: dict[str, Any]) -> _Check:
+def _compile_fields(fields: dict[str, Any]) -> _Validator:
     # Sorted, so that the first error does not depend on the order of the fields in the source.
     checks = [(name, _compile(fields[name][0]), fields[name][1]) for name in sorted(fields)]
 
     def check(plain: Any, path: str, defaults: _Defaults) -> None:
         if type(plain) is not dict or TAG_KEY in plain:
-            raise _wrong_type(path)
+            raise _wrong_type_error(path)
         for name in plain:
             if name not in fields:
                 raise Mismatch(f"{path} has no field {_short_repr(name)}")
@@ -143,7 +143,7 @@ def _fields(fields: dict[str, Any]) -> _Check:
     return check
 
 
-def _tag_of(plain: Any) -> str | None:
+def _extract_tag(plain: Any) -> str | None:
     if type(plain) is dict and len(plain) == 1:
         match plain.get(TAG_KEY):
             case (str(tag), _):
@@ -151,32 +151,32 @@ def _tag_of(plain: Any) -> str | None:
     return None
 
 
-def _tagged(content: Sequence[Any]) -> _Check:
-    return _union([{"tagged": content}])
+def _compile_tagged(content: Sequence[Any]) -> _Validator:
+    return _compile_union([{"tagged": content}])
 
 
-def _union(arms: Sequence[Schema]) -> _Check:
-    tagged: dict[str, _Check] = {}
-    untagged: dict[type, list[_Check]] = {}
+def _compile_union(arms: Sequence[Schema]) -> _Validator:
+    checks_by_tag: dict[str, _Validator] = {}
+    checks_by_type: dict[type, list[_Validator]] = {}
     for arm in arms:
-        if kind_of(arm) == "tagged":
-            tag, inner = content_of(arm)
-            tagged[tag] = _compile(inner)
+        if schema_kind(arm) == "tagged":
+            tag, inner = schema_content(arm)
+            checks_by_tag[tag] = _compile(inner)
         else:
-            compiled = _compile(arm)
-            for kind in plain_types(arm):
-                untagged.setdefault(kind, []).append(compiled)
-    is_optional = NONE in arms
+            arm_check = _compile(arm)
+            for kind in wire_types(arm):
+                checks_by_type.setdefault(kind, []).append(arm_check)
+    is_optional = NONE_SCHEMA in arms
 
     def check(plain: Any, path: str, defaults: _Defaults) -> None:
         if plain is None and is_optional:
             return
-        if (tag := _tag_of(plain)) is not None:
-            if tag not in tagged:
+        if (tag := _extract_tag(plain)) is not None:
+            if tag not in checks_by_tag:
                 raise Mismatch(f"{path} has no alternative {_short_repr(tag)}")
-            tagged[tag](plain[TAG_KEY][1], f"{path}<{tag}>", defaults)
+            checks_by_tag[tag](plain[TAG_KEY][1], f"{path}<{tag}>", defaults)
             return
-        candidates = untagged.get(type(plain), ())
+        candidates = checks_by_type.get(type(plain), ())
         if len(candidates) == 1:
             candidates[0](plain, path, defaults)
             return
@@ -191,17 +191,17 @@ def _union(arms: Sequence[Schema]) -> _Check:
         raise (
             Mismatch(f"{path} matches none of its alternatives")
             if candidates
-            else _wrong_type(path)
+            else _wrong_type_error(path)
         )
 
     return check
 
 
-_COMPILERS: dict[str, Callable[[Any], _Check]] = {
-    "scalar": _scalar,
-    "literal": _literal,
-    "enum": _enum,
-    "tuple": _tuple,
-    "fields": _fields,
-    "tagged": _tagged,
+_COMPILERS: dict[str, Callable[[Any], _Validator]] = {
+    "scalar": _compile_scalar,
+    "literal": _compile_literal,
+    "enum": _compile_enum,
+    "tuple": _compile_tuple,
+    "fields": _compile_fields,
+    "tagged": _compile_tagged,
 }

@@ -23,14 +23,14 @@ from statemachines.worker.handlers import to_worker_loop
 R = TypeVar("R")
 
 
-class Bridge:
+class AsyncioBridge:
     """Connects the running asyncio loop with a trio run in another thread."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._context = contextvars.copy_context()
         self._context.run(to_worker_loop.set, self._run_in_trio)
-        self._token: Future[trio.lowlevel.TrioToken] = Future()
+        self._trio_token: Future[trio.lowlevel.TrioToken] = Future()
 
     async def run(self, main: Callable[[], Awaitable[None]]) -> None:
         """Run ``main`` in the trio thread. If cancelled, cancel it and wait for it to end."""
@@ -39,7 +39,7 @@ class Bridge:
 
         async def serve() -> None:
             with scope:
-                self._token.set_result(trio.lowlevel.current_trio_token())
+                self._trio_token.set_result(trio.lowlevel.current_trio_token())
                 await main()
 
         def thread_main() -> None:
@@ -64,21 +64,23 @@ class Bridge:
             with suppress(trio.RunFinishedError):
                 token.result().run_sync_soon(function)
 
-        self._token.add_done_callback(schedule)
+        self._trio_token.add_done_callback(schedule)
 
     def call_soon_in_asyncio(self, function: Callable[..., object], *args: object) -> None:
         """Schedule ``function`` in the asyncio loop, with the context of the worker's creator."""
         self._loop.call_soon_threadsafe(function, *args, context=self._context.copy())
 
     async def run_in_asyncio(
-        self, function: Callable[..., Awaitable[R]], *args: Any, **kw: Any
+        self, function: Callable[..., Awaitable[R]], *args: Any, **kwargs: Any
     ) -> R:
         """Await an asyncio function from trio. If cancelled, cancel it and wait for it to end."""
         result: Future[R] = Future()
         done, tasks = trio.Event(), list[asyncio.Task[None]]()
 
         def start() -> None:
-            tasks.append(self._loop.create_task(_capture(partial(function, *args, **kw), result)))
+            tasks.append(
+                self._loop.create_task(_capture_result(partial(function, *args, **kwargs), result))
+            )
             tasks[0].add_done_callback(lambda _: self.call_soon_in_trio(done.set))
 
         self.call_soon_in_asyncio(start)
@@ -101,9 +103,9 @@ class Bridge:
 
         async def call() -> None:
             with scope:
-                await _capture(function, result)
+                await _capture_result(function, result)
 
-        self._token.result().run_sync_soon(trio.lowlevel.spawn_system_task, call)
+        self._trio_token.result().run_sync_soon(trio.lowlevel.spawn_system_task, call)
         try:
             return await asyncio.wrap_future(result)
         except asyncio.CancelledError:
@@ -115,7 +117,7 @@ class Bridge:
         return _Proxy(self, target)
 
 
-async def _capture(function: Callable[[], Awaitable[R]], result: Future[R]) -> None:
+async def _capture_result(function: Callable[[], Awaitable[R]], result: Future[R]) -> None:
     """Store the result of ``function``, or its exception. ``SystemExit`` must not stop the loop."""
     try:
         result.set_result(await function())
@@ -127,7 +129,7 @@ async def _capture(function: Callable[[], Awaitable[R]], result: Future[R]) -> N
 
 
 class _Proxy:
-    def __init__(self, bridge: Bridge, target: object) -> None:
+    def __init__(self, bridge: AsyncioBridge, target: object) -> None:
         self._bridge = bridge
         self._target = target
 

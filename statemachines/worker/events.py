@@ -15,7 +15,7 @@ import trio
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
 
-RETRY_S: Final = 0.5
+RETRY_DELAY_S: Final = 0.5
 """The seconds to wait before retrying a request when the cluster is unreachable."""
 
 T = TypeVar("T")
@@ -68,19 +68,19 @@ class ConnectivityTracker:
     """
 
     def __init__(self, on_event: Observer) -> None:
-        self.connected = True
+        self.is_connected = True
         self._on_event = on_event
 
     def mark_disconnected(self, error: PaxosError) -> None:
         """Record that a request got no response."""
-        if self.connected:
-            self.connected = False
+        if self.is_connected:
+            self.is_connected = False
             self._on_event(WorkerEvent("cut off", detail=str(error)))
 
     def mark_connected(self) -> None:
         """Record that the cluster responded."""
-        if not self.connected:
-            self.connected = True
+        if not self.is_connected:
+            self.is_connected = True
             self._on_event(WorkerEvent("back"))
 
     async def call_with_retry(self, request: Callable[..., Awaitable[T]], *arguments: object) -> T:
@@ -97,7 +97,7 @@ class ConnectivityTracker:
                 raise
             except PaxosError as error:
                 self.mark_disconnected(error)
-                await trio.sleep(RETRY_S)
+                await trio.sleep(RETRY_DELAY_S)
             else:
                 self.mark_connected()
                 return response

@@ -41,7 +41,7 @@ def in_trio() -> bool:
     return True
 
 
-async def _in_worker_loop(function: Callable[[T], Awaitable[R]], argument: T) -> R:
+async def _run_in_worker_loop(function: Callable[[T], Awaitable[R]], argument: T) -> R:
     """Await a trio function, from trio or from an asyncio handler."""
     forward = to_worker_loop.get()
     if forward is None or in_trio():
@@ -117,7 +117,7 @@ class Work:
         Raises:
             TaskFailed: ``data`` exceeds the task log's size limit.
         """
-        return await _in_worker_loop(self._report_progress, data)
+        return await _run_in_worker_loop(self._report_progress, data)
 
     def progress_from_thread(self, data: bytes) -> bool:
         """Like ``progress``, for a function that runs under ``in_thread``.
@@ -164,7 +164,7 @@ def in_thread(function: Callable[[Work], bytes], threads: int = THREADS_MAX) -> 
     async def handle(work: Work) -> bytes:
         return await trio.to_thread.run_sync(call, work, abandon_on_cancel=True, limiter=limiter)
 
-    return partial(_in_worker_loop, handle)
+    return partial(_run_in_worker_loop, handle)
 
 
 def in_executor(executor: Executor, function: Callable[[Job], bytes]) -> Handler:
@@ -188,7 +188,7 @@ def in_executor(executor: Executor, function: Callable[[Job], bytes]) -> Handler
             raise BrokenExecutor(f"{type(error).__name__}: {error}") from error
         return await wait_future(future)
 
-    return partial(_in_worker_loop, handle)
+    return partial(_run_in_worker_loop, handle)
 
 
 async def wait_future(future: Future[R]) -> R:

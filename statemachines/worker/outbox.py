@@ -36,10 +36,10 @@ MAGIC: Final = b"POB\x01"
 REWRITE_BYTES: Final = 1024 * 1024
 """The file is compacted when it reaches both this size and twice its initial size."""
 
-_HEADER: Final = struct.Struct(">4sIQI")
-_DONE: Final = 1
-_FAILED: Final = 2
-_ACKNOWLEDGED: Final = 3
+_HEADER_STRUCT: Final = struct.Struct(">4sIQI")
+_DONE_RECORD: Final = 1
+_FAILED_RECORD: Final = 2
+_ACK_RECORD: Final = 3
 
 
 class OutboxFailed(PaxosError):
@@ -99,7 +99,7 @@ class MemoryOutbox:
 
     def write(self, reports: Sequence[Report], settled: Iterable[int] = ()) -> None:
         """Store ``reports``, and remove the reports whose tokens are in ``settled``."""
-        _check_new(self._pending, reports)
+        _check_not_pending(self._pending, reports)
         _apply_write(self._pending, reports, settled)
 
 
@@ -124,10 +124,10 @@ class FileOutbox:
         self._disk = disk if disk is not None else RealDisk()
         self._pending: dict[int, Report] = {}
         self._file: File | None = None
-        self._end = 0  # where the next batch begins
-        self._batches = 0  # the number of batches in the file
-        self._rewrite_at = 0  # the file size that triggers compaction
-        self._failed = False
+        self._write_offset = 0  # where the next batch begins
+        self._batch_count = 0  # the number of batches in the file
+        self._compaction_threshold = 0  # the file size that triggers compaction
+        self._has_failed = False
         try:
             self._disk.make_directory(directory)
             self._lock = self._disk.lock(directory)
@@ -155,14 +155,14 @@ class FileOutbox:
             ValueError: A report with the same token is already pending.
         """
         tokens = tuple(settled)
-        _check_new(self._pending, reports)
-        with self._fatal_errors():
+        _check_not_pending(self._pending, reports)
+        with self._fail_on_error():
             _apply_write(self._pending, reports, tokens)
-            if self._end >= self._rewrite_at:
+            if self._write_offset >= self._compaction_threshold:
                 self._rewrite_file()
             else:
                 self._append(
-                    [*map(_fields, reports), *((_ACKNOWLEDGED, token) for token in tokens)]
+                    [*map(_to_record, reports), *((_ACK_RECORD, token) for token in tokens)]
                 )
 
     def close(self) -> None:
@@ -170,14 +170,14 @@ class FileOutbox:
         if self._file is not None:
             self._file.close()
             self._file = None
-        self._failed = True
+        self._has_failed = True
         self._lock.release()
 
     # --- reading ---------------------------------------------------------------------------------
 
     def _open(self) -> None:
         path = self._directory / FILE_NAME
-        with self._fatal_errors():
+        with self._fail_on_error():
             names = self._disk.names(self._directory)
             data = self._disk.read(path) if FILE_NAME in names else None
         if data is not None:
@@ -189,20 +189,20 @@ class FileOutbox:
                     " results it contained will run again when their leases expire"
                 ) from None
         # Never append to a recovered file, because it may end with a torn write.
-        with self._fatal_errors():
+        with self._fail_on_error():
             self._rewrite_file()
 
     def _recover(self, data: bytes) -> None:
-        batches = list(_batches(data))
+        batches = list(_iter_batches(data))
         if not batches:
             raise _ParseError("the file is not an outbox, or its first batch is corrupt")
         _, end = batches[-1]
-        if _has_batch_after(data, end):
+        if _has_later_batch(data, end):
             raise _ParseError(f"the file is corrupt at byte {end}")
-        header, *records = (record for body, _ in batches for record in _unpack(body))
+        header, *records = (record for body, _ in batches for record in _unpack_records(body))
         self._check_owner(header)
         for record in records:
-            _replay(self._pending, record)
+            _replay_record(self._pending, record)
 
     def _check_owner(self, header: Any) -> None:
         if type(header) is not tuple or len(header) != 2 or header[0] != FORMAT:
@@ -220,9 +220,9 @@ class FileOutbox:
         old_file, self._file = self._file, self._disk.create(temp_path)
         if old_file is not None:
             old_file.close()
-        self._end = self._batches = 0
-        self._append([(FORMAT, self._owner), *map(_fields, self._pending.values())])
-        self._rewrite_at = max(REWRITE_BYTES, 2 * self._end)
+        self._write_offset = self._batch_count = 0
+        self._append([(FORMAT, self._owner), *map(_to_record, self._pending.values())])
+        self._compaction_threshold = max(REWRITE_BYTES, 2 * self._write_offset)
         self._disk.rename(temp_path, self._directory / FILE_NAME)
         self._disk.sync_directory(self._directory)
 
@@ -230,25 +230,25 @@ class FileOutbox:
         if self._file is None:
             raise OutboxFailed(f"{self._directory}: the outbox is closed")
         body: bytes = packb(records)
-        rest = _frame(self._batches, body)
+        rest = _encode_batch(self._batch_count, body)
         while rest:
-            written = self._file.write_durably((rest,), self._end)
-            self._end += written
+            written = self._file.write_durably((rest,), self._write_offset)
+            self._write_offset += written
             rest = rest[written:]
-        self._batches += 1
+        self._batch_count += 1
 
     @contextmanager
-    def _fatal_errors(self) -> Iterator[None]:
+    def _fail_on_error(self) -> Iterator[None]:
         """Mark the outbox as permanently failed if the body raises."""
-        if self._failed:
+        if self._has_failed:
             raise OutboxFailed(f"{self._directory}: the outbox has already failed, or is closed")
         try:
             yield
         except OSError as error:
-            self._failed = True
+            self._has_failed = True
             raise OutboxFailed(f"{self._directory}: {error.strerror or error}") from error
         except BaseException:
-            self._failed = True
+            self._has_failed = True
             raise
 
 
@@ -256,30 +256,31 @@ class _ParseError(Exception):
     """The outbox file cannot be parsed. The message gives the reason."""
 
 
-def _check_new(pending: Mapping[int, Report], reports: Sequence[Report]) -> None:
+def _check_not_pending(pending: Mapping[int, Report], reports: Sequence[Report]) -> None:
     for report in reports:
         if report.token in pending:
             raise ValueError(f"token {report.token} of task {report.task} is already pending")
 
 
 def _apply_write(
-    pending: dict[int, Report], reports: Sequence[Report], acknowledged: Iterable[int]
+    pending: dict[int, Report], reports: Sequence[Report], acked_tokens: Iterable[int]
 ) -> None:
     pending.update((report.token, report) for report in reports)
-    for token in acknowledged:
+    for token in acked_tokens:
         pending.pop(token, None)
 
 
-def _fields(report: Report) -> tuple[object, ...]:
+def _to_record(report: Report) -> tuple[object, ...]:
     match report:
         case Done():
-            return _DONE, report.task, report.token, report.result
+            return _DONE_RECORD, report.task, report.token, report.result
         case Failed():
-            return _FAILED, report.task, report.token, report.reason, report.retry
+            return _FAILED_RECORD, report.task, report.token, report.reason, report.retry
 
 
-def _replay(pending: dict[int, Report], record: Any) -> None:
-    # Literals for _DONE, _FAILED and _ACKNOWLEDGED, because bare names would be capture patterns.
+def _replay_record(pending: dict[int, Report], record: Any) -> None:
+    # Literals for _DONE_RECORD, _FAILED_RECORD and _ACK_RECORD, because bare names would be capture
+    # patterns.
     match record:
         case (1, str(task), int(token), bytes(result)):
             pending[token] = Done(task, token, result)
@@ -291,48 +292,50 @@ def _replay(pending: dict[int, Report], record: Any) -> None:
             raise _ParseError("the file contains an unknown record type")
 
 
-def _frame(number: int, body: bytes) -> bytes:
-    return _HEADER.pack(MAGIC, len(body), number, _checksum(number, body)) + body
+def _encode_batch(number: int, body: bytes) -> bytes:
+    return _HEADER_STRUCT.pack(MAGIC, len(body), number, _checksum(number, body)) + body
 
 
 def _checksum(number: int, body: bytes) -> int:
     return zlib.crc32(body, zlib.crc32(struct.pack(">QI", number, len(body))))
 
 
-def _batches(data: bytes) -> Iterator[tuple[bytes, int]]:
+def _iter_batches(data: bytes) -> Iterator[tuple[bytes, int]]:
     """Yield the body and end offset of each batch, up to the first invalid one."""
     end = number = 0
-    while (body := _batch_at(data, end, number)) is not None:
-        end += _HEADER.size + len(body)
+    while (body := _read_batch(data, end, number)) is not None:
+        end += _HEADER_STRUCT.size + len(body)
         number += 1
         yield body, end
 
 
-def _batch_at(data: bytes, start: int, number: int | None = None) -> bytes | None:
+def _read_batch(data: bytes, start: int, number: int | None = None) -> bytes | None:
     """Return the body of the batch at ``start``, or None if it is invalid or misnumbered."""
-    if len(data) - start < _HEADER.size:
+    if len(data) - start < _HEADER_STRUCT.size:
         return None
-    magic, length, stored_number, checksum = _HEADER.unpack_from(data, start)
-    if magic != MAGIC or number not in (None, stored_number):
+    magic, length, stored_batch_number, checksum = _HEADER_STRUCT.unpack_from(data, start)
+    if magic != MAGIC or number not in (None, stored_batch_number):
         return None
-    begin = start + _HEADER.size
+    begin = start + _HEADER_STRUCT.size
     body = data[begin : begin + length]
-    return body if len(body) == length and _checksum(stored_number, body) == checksum else None
+    return (
+        body if len(body) == length and _checksum(stored_batch_number, body) == checksum else None
+    )
 
 
-def _has_batch_after(data: bytes, start: int) -> bool:
+def _has_later_batch(data: bytes, start: int) -> bool:
     """Return whether a valid batch begins at or after the offset ``start``.
 
     Such a batch proves that the bytes before it were durable, so they cannot be a torn write.
     """
     while (start := data.find(MAGIC, start)) >= 0:
-        if _batch_at(data, start) is not None:
+        if _read_batch(data, start) is not None:
             return True
         start += 1
     return False
 
 
-def _unpack(body: bytes) -> Sequence[Any]:
+def _unpack_records(body: bytes) -> Sequence[Any]:
     try:
         records = unpackb(body, use_list=False, max_map_len=0, max_ext_len=0)
     except (UnpackException, ValueError, TypeError, OverflowError, RecursionError):

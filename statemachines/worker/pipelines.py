@@ -56,7 +56,7 @@ class TaskNotDone(PaxosError):
     """
 
     def __init__(self, task: Task) -> None:
-        state = form.STATES[task.state]
+        state = form.STATE_NAMES[task.state]
         super().__init__(f"task {task.spec.id} is {state}: {task.reason or 'no reason was given'}")
         self.task = task
 
@@ -64,7 +64,7 @@ class TaskNotDone(PaxosError):
 # --- calls ----------------------------------------------------------------------------------------
 
 
-def _ignore(_task_id: str, _data: bytes) -> None:
+def _ignore_progress(_task_id: str, _data: bytes) -> None:
     pass
 
 
@@ -75,7 +75,7 @@ async def execute(
     *,
     task_id: str,
     depends_on: Sequence[str] = (),
-    on_progress: OnProgress = _ignore,
+    on_progress: OnProgress = _ignore_progress,
     **options: Unpack[TaskOptions],
 ) -> bytes:
     """Submit a task, wait indefinitely, and return its result.
@@ -98,14 +98,14 @@ async def execute(
         RequestInvalid, CommandFailed: As for ``TaskLogClient.submit``.
     """
     spec = task_spec(task_id, kind, payload, depends_on=depends_on, limits=log.limits, **options)
-    submitted = await log.submit([spec])
-    return await wait_result(log, task_id, on_progress, after=submitted.created[0][1])
+    submission = await log.submit([spec])
+    return await wait_result(log, task_id, on_progress, after=submission.created[0][1])
 
 
 async def wait_result(
     log: TaskLogClient,
     task_id: str,
-    on_progress: OnProgress = _ignore,
+    on_progress: OnProgress = _ignore_progress,
     *,
     after: int | None = None,
 ) -> bytes:
@@ -206,7 +206,7 @@ def pipeline(log: TaskLogClient, name: str, steps: Sequence[Step]) -> list[TaskS
 
 
 async def execute_pipeline(
-    log: TaskLogClient, name: str, steps: Sequence[Step], on_progress: OnProgress = _ignore
+    log: TaskLogClient, name: str, steps: Sequence[Step], on_progress: OnProgress = _ignore_progress
 ) -> bytes:
     """Submit all steps atomically, wait for the last one, and return its result.
 
@@ -224,8 +224,8 @@ async def execute_pipeline(
         RequestInvalid, CommandFailed: As for ``TaskLogClient.submit``.
     """
     specs = pipeline(log, name, steps)
-    last, created = (await log.submit(specs)).created[-1]
-    return await wait_result(log, last, on_progress, after=created)
+    last, create_revision = (await log.submit(specs)).created[-1]
+    return await wait_result(log, last, on_progress, after=create_revision)
 
 
 def edge_to_cloud(

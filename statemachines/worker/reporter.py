@@ -43,7 +43,7 @@ class ReportSender:
         on_change: Called when a report is about to be sent, and when it is no longer in flight.
 
     Attributes:
-        unsent: The number of pending reports that have not been sent yet.
+        unsent_count: The number of pending reports that have not been sent yet.
     """
 
     def __init__(
@@ -62,9 +62,9 @@ class ReportSender:
         self._pending: dict[int, Report | TaskReleased] = {
             report.token: report for report in outbox.pending
         }
-        self.unsent = len(self._pending)
-        self._to_write: list[Report | TaskReleased] = []  # pending, but not yet in the outbox
-        self._acknowledged: list[int] = []  # acknowledged, but still in the outbox
+        self.unsent_count = len(self._pending)
+        self._write_queue: list[Report | TaskReleased] = []  # pending, but not yet in the outbox
+        self._acked_tokens: list[int] = []  # acknowledged, but still in the outbox
         self._notifier = Notifier()
 
     @property
@@ -75,8 +75,8 @@ class ReportSender:
     def add(self, report: Report | TaskReleased) -> None:
         """Queue a task's outcome for delivery."""
         self._pending[report.token] = report
-        self.unsent += 1
-        self._to_write.append(report)
+        self.unsent_count += 1
+        self._write_queue.append(report)
         self._notifier.notify()
 
     async def run(self) -> None:
@@ -86,28 +86,28 @@ class ReportSender:
             OutboxFailed: The outbox's disk failed.
         """
         async with trio.open_nursery() as nursery:
-            for recovered in self._outbox.pending:
-                nursery.start_soon(self._deliver, recovered)
+            for recovered_report in self._outbox.pending:
+                nursery.start_soon(self._deliver, recovered_report)
             while True:
                 await self._notifier.wait()
-                reports, self._to_write = self._to_write, []
+                reports, self._write_queue = self._write_queue, []
                 await self._write([each for each in reports if not isinstance(each, TaskReleased)])
                 for report in reports:
                     nursery.start_soon(self._deliver, report)
 
-    async def flush_acknowledged(self) -> None:
+    async def flush_acks(self) -> None:
         """Remove acknowledged reports from the outbox, so that a restart does not resend them."""
         await self._write([])
 
     async def _write(self, reports: Sequence[Report]) -> None:
-        acknowledged, self._acknowledged = self._acknowledged, []
+        acked_tokens, self._acked_tokens = self._acked_tokens, []
         if type(self._outbox) is MemoryOutbox:  # it never blocks, so a thread would only add delay
-            self._outbox.write(reports, acknowledged)
+            self._outbox.write(reports, acked_tokens)
         else:
-            await trio.to_thread.run_sync(self._outbox.write, reports, acknowledged)
+            await trio.to_thread.run_sync(self._outbox.write, reports, acked_tokens)
 
     async def _deliver(self, report: Report | TaskReleased) -> None:
-        self.unsent -= 1
+        self.unsent_count -= 1
         self._on_change()
         try:
             event = await self._connectivity.call_with_retry(self._send, report)
@@ -115,13 +115,13 @@ class ReportSender:
             event = WorkerEvent("lost", report.task, report.token, str(error))
         except (CommandFailed, RequestInvalid) as error:
             event = WorkerEvent("refused", report.task, report.token, str(error))
-            await self._fail_rejected(report, str(error))
+            await self._fail_rejected_task(report, str(error))
         self._on_event(event)
         del self._pending[report.token]
-        self._acknowledged.append(report.token)
+        self._acked_tokens.append(report.token)
         self._on_change()
 
-    async def _fail_rejected(self, report: Report | TaskReleased, detail: str) -> None:
+    async def _fail_rejected_task(self, report: Report | TaskReleased, detail: str) -> None:
         """Fail a task permanently after the task log has rejected its result.
 
         The task is not retried, because the next attempt's result would be rejected too. The worker

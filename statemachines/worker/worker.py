@@ -39,7 +39,7 @@ from statemachines.task_log.responses import (
     TokenInvalid,
 )
 from statemachines.worker.events import (
-    RETRY_S,
+    RETRY_DELAY_S,
     ConnectivityTracker,
     Notifier,
     Observer,
@@ -84,7 +84,7 @@ prefers other nodes.
 """
 
 BEATS_PER_LEASE: Final = 3
-"""The number of renewals per lease period. A failed renewal is retried within ``RETRY_S``."""
+"""The number of renewals per lease period. A failed renewal is retried within ``RETRY_DELAY_S``."""
 
 ANY_KIND: Final = "*"
 """The key of the fallback handler, which runs every kind that has no specific handler."""
@@ -98,11 +98,11 @@ class WorkerBroken(PaxosError):
     """An executor is broken. The finished tasks have been reported; start a new worker."""
 
 
-def _no_load() -> int:
+def _zero_load() -> int:
     return 0
 
 
-def _ignore(_event: WorkerEvent) -> None:
+def _ignore_event(_event: WorkerEvent) -> None:
     pass
 
 
@@ -137,48 +137,50 @@ class TaskWorker:
         *,
         outbox: Outbox | None = None,
         slots: int = SLOTS,
-        load: Callable[[], int] = _no_load,
-        observe: Observer = _ignore,
+        load: Callable[[], int] = _zero_load,
+        observe: Observer = _ignore_event,
     ) -> None:
         if slots < 1:
             raise ValueError(f"slots must be at least 1, not {slots}")
         self._log = log
         self._node = node
         self._handlers = dict(handlers)
-        self._slots = slots
-        self._load = load
+        self._concurrency = slots
+        self._get_external_load = load
         self._on_event = observe
         self._limits = log.limits
-        self._heartbeat_s = node.lease / form.MICRO / BEATS_PER_LEASE
+        self._heartbeat_interval_s = node.lease / form.MICRO / BEATS_PER_LEASE
         self._registration = 0  # 0 if not registered
-        self._declared = False  # whether the task log knows the kinds, which needs feature level 8
+        self._has_declared_kinds = (
+            False  # whether the task log knows the kinds, which needs feature level 8
+        )
         # Whether one of this worker's register commands had an unknown outcome.
         self._registration_uncertain = False
         # Running claims by token. When its handler ends, a claim moves to the pending reports until
         # the task log responds. Leases are extended in both stages.
-        self._running: dict[int, _RunningClaim] = {}
+        self._running_claims: dict[int, _RunningClaim] = {}
         self._connectivity = ConnectivityTracker(observe)
-        self._reports = ReportSender(
+        self._report_sender = ReportSender(
             log,
             outbox if outbox is not None else MemoryOutbox(),
             self._connectivity,
             self._on_report,
             self._notify_waiters,
         )
-        self._due_at = math.inf  # when the task log's next timer is due, on trio's clock
-        self._stopped = False
+        self._next_timer_at = math.inf  # when the task log's next timer is due, on trio's clock
+        self._is_stopped = False
         self._idle_scope = (
             trio.CancelScope()
         )  # stop() cancels this scope; it wraps waits, not commands
         self._work_wait_scope = trio.CancelScope()  # cancelled if the registration is lost
-        self._slot_freed = Notifier()
-        self._work_ended = Notifier()
-        self._due_changed = Notifier()
+        self._free_slot_notifier = Notifier()
+        self._idle_notifier = Notifier()
+        self._timer_notifier = Notifier()
         self._executor_error: BrokenExecutor | None = None
         self._pause_reason = ""  # why this node cannot run tasks now; empty if it can
         self._pause_count = 0  # consecutive pauses after NodeUnable; while this is above 0,
         # the worker claims one task at a time
-        self._failures = 0  # consecutive task failures
+        self._consecutive_failures = 0  # consecutive task failures
         self._has_run = False
         self._nursery: trio.Nursery | None = None
         self._outbox = outbox
@@ -189,10 +191,10 @@ class TaskWorker:
 
         ``run`` returns once running tasks have finished and are reported.
         """
-        self._stopped = True
+        self._is_stopped = True
         self._stop_in_thread()
         self._idle_scope.cancel()
-        self._slot_freed.notify()
+        self._free_slot_notifier.notify()
 
     async def run(self) -> None:
         """Run tasks until ``stop`` is called.
@@ -218,7 +220,7 @@ class TaskWorker:
         with unwrap_groups():
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
-                nursery.start_soon(self._reports.run)
+                nursery.start_soon(self._report_sender.run)
                 # Deliver the reports left by the previous process first, because registering
                 # invalidates that process's claims.
                 await self._wait_idle()
@@ -237,77 +239,79 @@ class TaskWorker:
 
     async def _run_from_asyncio(self) -> None:
         """Run a second worker in a trio thread, with this worker's log, handlers and observer."""
-        from statemachines.worker.asyncio_bridge import Bridge  # lazy: trio needs no asyncio
+        from statemachines.worker.asyncio_bridge import AsyncioBridge  # lazy: trio needs no asyncio
 
-        bridge = Bridge()
+        bridge = AsyncioBridge()
         worker = TaskWorker(
             bridge.proxy(self._log),
             self._node,
             {kind: partial(bridge.run_in_asyncio, each) for kind, each in self._handlers.items()},
             outbox=self._outbox,
-            slots=self._slots,
-            load=self._load,
+            slots=self._concurrency,
+            load=self._get_external_load,
             observe=partial(bridge.call_soon_in_asyncio, self._on_event),
         )
         self._stop_in_thread = partial(bridge.call_soon_in_trio, worker.stop)
-        if self._stopped:
+        if self._is_stopped:
             worker.stop()
         await bridge.run(worker.run)
 
     def _notify_waiters(self) -> None:
         """Wake the coroutines that wait for a free slot or for all work to end."""
-        self._slot_freed.notify()
-        self._work_ended.notify()
+        self._free_slot_notifier.notify()
+        self._idle_notifier.notify()
 
     def _on_report(self, event: WorkerEvent) -> None:
         if event.what == "done":
-            self._failures = 0
+            self._consecutive_failures = 0
         elif event.what == "failed":
-            self._failures += 1
+            self._consecutive_failures += 1
             self._set_next_due(0)  # report now, to learn when the retry is due
         self._on_event(event)
 
-    def _set_next_due(self, after_us: int | None) -> None:
+    def _set_next_due(self, delay_us: int | None) -> None:
         """Record the microseconds until the task log's next timer, or None if there is none."""
-        after_s = math.inf if after_us is None else after_us / form.MICRO
-        self._due_at = trio.current_time() + after_s
-        self._due_changed.notify()
+        delay_s = math.inf if delay_us is None else delay_us / form.MICRO
+        self._next_timer_at = trio.current_time() + delay_s
+        self._timer_notifier.notify()
 
     async def _wait_idle(self) -> None:
-        while self._running or self._reports.pending:
-            await self._work_ended.wait()
+        while self._running_claims or self._report_sender.pending:
+            await self._idle_notifier.wait()
 
     # --- the registration ------------------------------------------------------------------------
 
     async def _register(self) -> None:
         """Register the node, retrying until it succeeds or the worker is stopped."""
-        while not self._stopped:
+        while not self._is_stopped:
             try:
-                registered = await self._declare(0) or await self._log.register(self._node)
+                response = await self._register_with_kinds(0) or await self._log.register(
+                    self._node
+                )
             except CommandFailed:
                 raise
             except PaxosError as error:
                 self._registration_uncertain = True
                 self._connectivity.mark_disconnected(error)
-                await self._run_until_stopped(trio.sleep, RETRY_S)
+                await self._run_until_stopped(trio.sleep, RETRY_DELAY_S)
             else:
                 self._connectivity.mark_connected()
-                self._registration = registered.registration
+                self._registration = response.registration
                 self._set_next_due(0)
-                self._on_event(WorkerEvent("registered", token=registered.registration))
+                self._on_event(WorkerEvent("registered", token=response.registration))
                 return
 
-    async def _declare(self, registration: int) -> Registered | None:
+    async def _register_with_kinds(self, registration: int) -> Registered | None:
         """Register with the task kinds. Return None if the cluster does not support that yet."""
         # With too many kinds to declare, the task log learns the missing ones from failures.
-        accepts_any = ANY_KIND in self._handlers or len(self._handlers) > form.KINDS_MAX
-        kinds = None if accepts_any else list(self._handlers)
+        accepts_any_kind = ANY_KIND in self._handlers or len(self._handlers) > form.TASK_KINDS_MAX
+        kinds = None if accepts_any_kind else list(self._handlers)
         try:
-            registered = await self._log.declare(self._node, registration, kinds, self._slots)
+            response = await self._log.declare(self._node, registration, kinds, self._concurrency)
         except SchedulerUnavailable:
             return None
-        self._declared = True
-        return registered
+        self._has_declared_kinds = True
+        return response
 
     async def _reregister(self) -> None:
         """Replace a registration that has ended.
@@ -342,54 +346,59 @@ class TaskWorker:
             except PaxosError:
                 pass  # the registration has ended, or will expire
             self._registration = 0
-        await self._reports.flush_acknowledged()
+        await self._report_sender.flush_acks()
 
     async def _renew_leases(self) -> None:
         """Renew the registration and all claims, ``BEATS_PER_LEASE`` times per lease period."""
-        wait_s = self._heartbeat_s
+        wait_s = self._heartbeat_interval_s
         while True:
             await trio.sleep(wait_s)
             registration = self._registration
             if not registration:
                 continue  # not registered during a pause
             try:
-                await self._extend(registration)
+                await self._extend_claims(registration)
             except RegistrationInvalid:
                 # Free the slots and wake the claim loop, which gets the same error and registers
                 # again. The claim loop's watch might not return by itself: a rejected command
                 # changes no state, so the log lists this node as live and idle until another
                 # command succeeds.
                 if registration == self._registration:
-                    for token in self._running:
+                    for token in self._running_claims:
                         self._cancel_claim(token)
                     self._work_wait_scope.cancel()
             except CommandFailed:
                 raise
             except PaxosError as error:
                 self._connectivity.mark_disconnected(error)
-                wait_s = min(RETRY_S, self._heartbeat_s)
+                wait_s = min(RETRY_DELAY_S, self._heartbeat_interval_s)
             else:
                 self._connectivity.mark_connected()
-                wait_s = self._heartbeat_s
+                wait_s = self._heartbeat_interval_s
 
-    async def _extend(self, registration: int) -> None:
+    async def _extend_claims(self, registration: int) -> None:
         await self._send_heartbeat(registration)
-        for claims in _batches(self._active_claims(), self._limits.claim_tasks_max):
-            extended = await self._log.extend(
+        for claims in _batch_claims(self._active_claims(), self._limits.claim_tasks_max):
+            response = await self._log.extend(
                 self._node.name, registration, claims, self._node.lease
             )
-            for (_, token), is_held in zip(claims, extended.held, strict=True):
+            for (_, token), is_held in zip(claims, response.held, strict=True):
                 if not is_held:
                     self._cancel_claim(token)
-        if self._running and not self._declared:  # the cluster may have been upgraded
-            await self._declare(registration)
+        if (
+            self._running_claims and not self._has_declared_kinds
+        ):  # the cluster may have been upgraded
+            await self._register_with_kinds(registration)
 
     async def _send_heartbeat(self, registration: int) -> None:
-        capacity, excess = self._node.capacity, max(0, self._failures - FAILURES_TOLERATED)
-        load = max(self._load(), capacity - (capacity >> excess))
+        capacity, excess_failures = (
+            self._node.capacity,
+            max(0, self._consecutive_failures - FAILURES_TOLERATED),
+        )
+        load = max(self._get_external_load(), capacity - (capacity >> excess_failures))
         response = await self._log.report(self._node.name, registration, load)
         now, due = response.until - self._node.lease, response.next_due
-        self._set_next_due(None if due is None or self._declared else due - now)
+        self._set_next_due(None if due is None or self._has_declared_kinds else due - now)
 
     async def _drive_timers(self) -> None:
         """Send a heartbeat whenever a timer in the task log is due.
@@ -398,11 +407,11 @@ class TaskWorker:
         due in one second would wait for the next lease extension.
         """
         while True:
-            with trio.move_on_at(self._due_at):
-                await self._due_changed.wait()
+            with trio.move_on_at(self._next_timer_at):
+                await self._timer_notifier.wait()
                 continue  # the due time has changed
             await trio.sleep(REPORTS_APART_S)
-            self._due_at = math.inf
+            self._next_timer_at = math.inf
             if not self._registration:
                 continue
             try:
@@ -415,8 +424,8 @@ class TaskWorker:
                 self._connectivity.mark_disconnected(error)
 
     def _active_claims(self) -> list[tuple[str, int]]:
-        running = [(run.claim.task.id, token) for token, run in self._running.items()]
-        return running + [(each.task, token) for token, each in self._reports.pending.items()]
+        running = [(run.claim.task.id, token) for token, run in self._running_claims.items()]
+        return running + [(each.task, token) for token, each in self._report_sender.pending.items()]
 
     async def _rebalance(self) -> None:
         """Request replans while this node is idle and other nodes have queued tasks.
@@ -424,60 +433,60 @@ class TaskWorker:
         Placed tasks move only on request, so a new or fast node would otherwise stay idle. The
         interval backs off exponentially while replans move nothing.
         """
-        wait_s, after = self._heartbeat_s, 0
-        while not self._declared:
+        wait_s, after = self._heartbeat_interval_s, 0
+        while not self._has_declared_kinds:
             await trio.sleep(wait_s)
             try:
-                busy = self._running or self._stopped or not self._registration
-                if busy or not await self._others_have_backlog():
-                    wait_s, after = self._heartbeat_s, 0
+                is_busy = self._running_claims or self._is_stopped or not self._registration
+                if is_busy or not await self._peers_have_backlog():
+                    wait_s, after = self._heartbeat_interval_s, 0
                     continue
-                replanned = await self._log.replan(after)
+                response = await self._log.replan(after)
             except CommandFailed:
                 raise
             except PaxosError as error:
                 self._connectivity.mark_disconnected(error)
             else:
-                after = replanned.next_after or 0
-                if replanned.moved:
-                    wait_s = self._heartbeat_s
+                after = response.next_after or 0
+                if response.moved:
+                    wait_s = self._heartbeat_interval_s
                 elif not after:
                     wait_s = min(2 * wait_s, REPLAN_S_MAX)
 
-    async def _others_have_backlog(self) -> bool:
+    async def _peers_have_backlog(self) -> bool:
         nodes = (await self._log.nodes("session")).nodes
         own_nodes = [node for node in nodes if node.spec.name == self._node.name]
-        others = [node for node in nodes if node.spec.name != self._node.name]
-        open_and_empty = all(not node.drained and not node.queued for node in own_nodes)
-        return open_and_empty and any(node.queued for node in others)
+        other_nodes = [node for node in nodes if node.spec.name != self._node.name]
+        is_available = all(not node.drained and not node.queued for node in own_nodes)
+        return is_available and any(node.queued for node in other_nodes)
 
     # --- claims ----------------------------------------------------------------------------------
 
     def _free_slots(self) -> int:
-        slots = 1 if self._pause_count else self._slots
+        slots = 1 if self._pause_count else self._concurrency
         # A slot is free once its report is sent. The next claim then follows the report into the
         # same batch, and finds the capacity that the report releases.
-        used = len(self._running) + self._reports.unsent
-        free = min(slots - used, UNREPORTED_MAX - len(self._reports.pending))
+        used_slots = len(self._running_claims) + self._report_sender.unsent_count
+        free = min(slots - used_slots, UNREPORTED_MAX - len(self._report_sender.pending))
         return min(free, self._limits.claim_tasks_max)
 
     async def _claim_until_stopped(self) -> None:
         has_more = False  # whether the last claim was full, so that more tasks may be queued
-        while not self._stopped:
+        while not self._is_stopped:
             if self._pause_reason:
                 await self._pause()
                 continue
             free_slots = self._free_slots()
             if free_slots < 1:
-                await self._slot_freed.wait()
+                await self._free_slot_notifier.wait()
                 continue
             registration = self._registration
             try:
                 if not has_more and not await self._run_until_stopped(
-                    self._wait_work, registration
+                    self._wait_for_work, registration
                 ):
                     return
-                claimed = await self._log.claim(
+                response = await self._log.claim(
                     self._node.name, registration, free_slots, self._node.lease
                 )
             except RegistrationInvalid:
@@ -487,11 +496,11 @@ class TaskWorker:
             except PaxosError as error:
                 # If the command was applied, its claims are never extended, and expire.
                 self._connectivity.mark_disconnected(error)
-                await self._run_until_stopped(trio.sleep, RETRY_S)
+                await self._run_until_stopped(trio.sleep, RETRY_DELAY_S)
             else:
                 self._connectivity.mark_connected()
-                has_more = len(claimed.claims) == free_slots
-                for claim in claimed.claims:
+                has_more = len(response.claims) == free_slots
+                for claim in response.claims:
                     self._start_task(claim)
 
     async def _pause(self) -> None:
@@ -508,7 +517,7 @@ class TaskWorker:
         await self._run_until_stopped(self._check_not_replaced)
         await self._register()
 
-    async def _wait_work(self, registration: int) -> None:
+    async def _wait_for_work(self, registration: int) -> None:
         """Wait until this node's next claim would either get a task or be rejected."""
         with trio.CancelScope() as self._work_wait_scope:
             await self._log.wait_work(self._node.name, registration)
@@ -517,7 +526,7 @@ class TaskWorker:
         self, wait: Callable[..., Awaitable[None]], *arguments: object
     ) -> bool:
         """Run ``wait`` until it finishes or the worker is stopped. Return True if it finished."""
-        if self._stopped:
+        if self._is_stopped:
             return False
         with trio.CancelScope() as self._idle_scope:
             await wait(*arguments)
@@ -525,24 +534,24 @@ class TaskWorker:
 
     def _start_task(self, claim: Claim) -> None:
         self._on_event(WorkerEvent("claimed", claim.task.id, claim.token))
-        run = self._running[claim.token] = _RunningClaim(claim)
+        run = self._running_claims[claim.token] = _RunningClaim(claim)
         assert self._nursery is not None
-        self._nursery.start_soon(self._run, run)
+        self._nursery.start_soon(self._run_claim, run)
 
     # --- running ---------------------------------------------------------------------------------
 
-    async def _run(self, run: _RunningClaim) -> None:
+    async def _run_claim(self, run: _RunningClaim) -> None:
         token = run.claim.token
         report: Report | TaskReleased | None = None
         try:
             with run.scope:
                 report = await self._run_handler(run)
         finally:
-            del self._running[token]
+            del self._running_claims[token]
         if report is None:
             self._on_event(WorkerEvent("lost", run.claim.task.id, token, "cancelled"))
         else:
-            self._reports.add(report)
+            self._report_sender.add(report)
             if not isinstance(report, TaskReleased):
                 self._pause_count = 0  # the node can run tasks again
         self._notify_waiters()
@@ -561,7 +570,7 @@ class TaskWorker:
                 attempt=run.claim.attempt,
                 token=token,
                 node=self._node.name,
-                inputs=await self._inputs(run),
+                inputs=await self._fetch_inputs(run),
             )
             with unwrap_groups():  # a handler's own nursery raises exception groups
                 result: object = await handler(Work(job, partial(self._report_progress, run)))
@@ -576,7 +585,7 @@ class TaskWorker:
                 )
         except NodeUnable as error:
             self._pause_reason = str(error)
-            self._slot_freed.notify()
+            self._free_slot_notifier.notify()
             return TaskReleased(spec.id, token, self._sanitize_reason(str(error)))
         except BrokenExecutor as error:
             # The executor will reject every other task too, so this is not the task's failure.
@@ -601,10 +610,10 @@ class TaskWorker:
     def _sanitize_reason(self, text: str) -> str:
         """Return ``text`` as a valid failure reason: UTF-8 encodable and within the limit."""
         limit = self._limits.reason_chars_max
-        clean = text.encode("utf-8", "replace").decode()
-        return clean if len(clean) <= limit else clean[: limit - 1] + "…"
+        sanitized_text = text.encode("utf-8", "replace").decode()
+        return sanitized_text if len(sanitized_text) <= limit else sanitized_text[: limit - 1] + "…"
 
-    async def _inputs(self, run: _RunningClaim) -> dict[str, bytes]:
+    async def _fetch_inputs(self, run: _RunningClaim) -> dict[str, bytes]:
         """Return the results of the task's dependencies."""
         inputs: dict[str, bytes] = {}
         for name in run.claim.task.depends_on:
@@ -621,7 +630,7 @@ class TaskWorker:
                 f"the progress is too long: {len(data)} bytes, the limit is {limit}", retry=False
             )
         await trio.lowlevel.checkpoint()
-        if not self._connectivity.connected or run.scope.cancel_called:
+        if not self._connectivity.is_connected or run.scope.cancel_called:
             return False
         try:
             await self._log.progress(run.claim.task.id, run.claim.token, data)
@@ -641,7 +650,7 @@ class TaskWorker:
 
         A pending report is still sent, and the task log decides whether to accept it.
         """
-        run = self._running.get(token)
+        run = self._running_claims.get(token)
         if run is not None:
             run.scope.cancel()
 
@@ -653,7 +662,7 @@ def _is_interrupt(error: BaseException) -> bool:
     return isinstance(error, KeyboardInterrupt)
 
 
-def _batches(
+def _batch_claims(
     claims: Sequence[tuple[str, int]], limit: int
 ) -> Iterator[tuple[tuple[str, int], ...]]:
     rest = iter(claims)

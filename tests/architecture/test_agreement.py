@@ -57,7 +57,7 @@ def test_agreement_does_not_import_election_or_serving_modules() -> None:
     assert needed & FORBIDDEN_MODULES == set()
 
 
-def test_forbidden_modules_exist() -> None:
+def test_forbidden_import_list_contains_only_existing_modules() -> None:
     names = {source.module.rpartition(".")[2] for source in load_below("paxos.core")}
     assert names >= FORBIDDEN_MODULES
 

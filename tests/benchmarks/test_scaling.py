@@ -16,7 +16,7 @@ from benchmarks.growth_scaling import GROWTH_MAX, WORKLOADS, Scaling, lock_waite
 from paxos.core.acl import AccessControlList, Grant, change
 from paxos.core.state_machine import Stamp
 from statemachines.edge_config import client
-from statemachines.edge_config.leases import Leases
+from statemachines.edge_config.leases import LeaseTable
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.edge_config.mvcc import MvccStore
 
@@ -94,7 +94,7 @@ def test_changing_a_grant_copies_none_of_the_others() -> None:
 
 
 def test_revoked_leases_do_not_accumulate_in_the_expiry_heap() -> None:
-    leases = Leases()
+    leases = LeaseTable()
     leases.grant(10, 0)
     for _ in range(1000):
         leases.end(leases.grant(1000, 0))

@@ -39,7 +39,7 @@ def issue_client(cluster: Replicas, name: str, directory: Path) -> dict[str, str
     return {CONFIG_ENV_VAR: str(directory / "cluster.toml")}
 
 
-def test_path_with_a_leading_slash_is_granted_and_explained(secure: Replicas) -> None:
+def test_grant_and_explain_accept_a_path_with_a_leading_slash(secure: Replicas) -> None:
     def explain(key: str) -> str:
         return secure("access", "explain", "pg", "write", key).output.strip()
 
@@ -51,7 +51,7 @@ def test_path_with_a_leading_slash_is_granted_and_explained(secure: Replicas) ->
     assert secure("access", "revoke", "pg", "write", "/service/pg").exit_code == 0
 
 
-def test_impersonation_is_granted_and_explained_but_not_for_a_node(secure: Replicas) -> None:
+def test_grant_and_explain_accept_impersonation_of_users_but_not_nodes(secure: Replicas) -> None:
     assert secure("access", "grant", "gw", "impersonate", "everyone").exit_code == 0
     allowed = secure("access", "explain", "gw", "impersonate", "bob")
     assert allowed.output == "yes: gw impersonate everyone\n"
@@ -63,7 +63,7 @@ def test_impersonation_is_granted_and_explained_but_not_for_a_node(secure: Repli
 
 
 @pytest.mark.slow
-def test_client_does_what_was_granted_and_no_more(secure: Replicas, tmp_path: Path) -> None:
+def test_client_is_limited_to_its_granted_permissions(secure: Replicas, tmp_path: Path) -> None:
     alice = issue_client(secure, "alice", tmp_path / "alice")
     nothing = paxos("config", "put", "site-7/fps", "30", env=alice)
     assert nothing.exit_code == 1
@@ -83,7 +83,9 @@ def test_client_does_what_was_granted_and_no_more(secure: Replicas, tmp_path: Pa
     assert not (tmp_path / "b").exists()
 
 
-def test_grant_with_wildcard_name_list_or_unknown_machine_is_rejected(secure: Replicas) -> None:
+def test_grant_with_wildcard_name_list_or_unknown_state_machine_is_rejected(
+    secure: Replicas,
+) -> None:
     for words, why in [
         (("bob", "read", "site-7/*"), "no wildcards"),
         (("bob,eve", "read"), "WHO is one name"),
@@ -106,7 +108,7 @@ def test_key_grant_does_not_cover_tasks_and_error_suggests_the_task_grant(
     assert paxos("task", "list", "--kind", "site-7", env=dana).exit_code == 0
 
 
-def test_status_warns_administrators_of_an_all_machines_grant_until_narrowed(
+def test_status_warns_administrators_about_a_grant_on_all_state_machines(
     secure: Replicas, tmp_path: Path
 ) -> None:
     fay, grant = issue_client(secure, "fay", tmp_path / "fay"), ("fay", "read", "site-7")
@@ -120,7 +122,7 @@ def test_status_warns_administrators_of_an_all_machines_grant_until_narrowed(
     assert paxos("config", "get", "site-7/fps", env=fay).exit_code == 0
 
 
-def test_revoke_without_machine_also_removes_the_all_machines_grant(secure: Replicas) -> None:
+def test_unscoped_revoke_also_removes_a_grant_on_all_state_machines(secure: Replicas) -> None:
     grant = ("gil", "read", "site-7")
     for machine in ("", "config"):
         assert secure("access", "grant", *grant, "--machine", machine).exit_code == 0

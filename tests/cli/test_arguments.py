@@ -176,7 +176,7 @@ def test_invalid_member_change_exits_2_without_side_effects(
     assert not (tmp_path / "a").exists()
 
 
-def test_config_file_that_is_missing_exits_2_and_names_it(tmp_path: Path) -> None:
+def test_missing_config_file_is_reported_with_exit_status_2(tmp_path: Path) -> None:
     result = run("status", "--config", str(tmp_path / "none.toml"))
     assert result.exit_code == 2
     assert "none.toml" in result.output
@@ -189,7 +189,7 @@ def test_config_path_is_read_from_the_environment(tmp_path: Path) -> None:
     assert "named.toml" in result.output
 
 
-def test_endpoints_win_over_the_environment(tmp_path: Path) -> None:
+def test_endpoints_option_overrides_the_environment(tmp_path: Path) -> None:
     result = run(
         *("status", "--endpoints", "tcp://127.0.0.1:1", "--timeout", "0.2"),
         env={CONFIG_ENV_VAR: str(tmp_path / "named.toml")},

@@ -13,8 +13,8 @@ from paxos.cli.options import CONFIG_ENV_VAR
 from paxos.cluster.credentials import credentials_of
 from paxos.net.peer_identity import Role
 from paxos.security.authority import Authority
-from paxos.security.certificates import hosts_in
-from paxos.security.revocation import read_revoked
+from paxos.security.certificates import read_san_hosts
+from paxos.security.revocation import read_revocation_list
 from tests.cli.replicas import json_lines, paxos
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
@@ -125,7 +125,7 @@ def test_revoke_appends_to_a_list_without_a_trailing_newline(
     revoked.write_text("# who left", encoding=encoding)
     revoked.chmod(0o644)
     (gone,) = cert(founded, "revoke", "client", "alice")
-    assert list(read_revoked(revoked)) == [gone["serial"]]
+    assert list(read_revocation_list(revoked)) == [gone["serial"]]
     assert revoked.stat().st_mode & 0o777 == 0o644
 
 
@@ -176,7 +176,7 @@ def test_gateway_certificate_keeps_its_hosts_when_renewed(founded, tmp_path, opt
     (issued,) = cert(founded, "issue", "gateway", "gw", str(tmp_path / "gw"), *options)
     (renewed,) = cert(founded, "renew", "--in", str(tmp_path / "gw"))
     assert renewed["serial"] != issued["serial"]
-    assert hosts_in(Path(renewed["file"]).read_bytes()) == hosts
+    assert read_san_hosts(Path(renewed["file"]).read_bytes()) == hosts
 
 
 @pytest.mark.parametrize(

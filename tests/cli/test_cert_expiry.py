@@ -68,7 +68,9 @@ def test_expired_ca_is_reported_and_cannot_issue_certificates(
     assert not (tmp_path / "al").exists()
 
 
-def test_renewal_keeps_other_cas_and_refuses_their_key(env: dict[str, str], tmp_path: Path) -> None:
+def test_ca_renewal_keeps_other_cas_and_rejects_their_keys(
+    env: dict[str, str], tmp_path: Path
+) -> None:
     tls, other = tmp_path / "c/tls", tmp_path / "other/tls"
     assert paxos("cert", "init", "--shared", str(other.parent)).exit_code == 0
     expire(tls, 10)

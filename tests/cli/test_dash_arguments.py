@@ -72,7 +72,9 @@ def test_options_still_parse_next_to_a_value_with_a_leading_dash() -> None:
     "arguments",
     [("k", "--if-absnt"), ("k", "--if-valeu=5"), ("k", "v", "--force"), ("k", "v", "-x")],
 )
-def test_mistyped_option_is_refused_and_never_a_value(arguments: tuple[str, ...]) -> None:
+def test_mistyped_option_is_rejected_instead_of_parsed_as_a_value(
+    arguments: tuple[str, ...],
+) -> None:
     result = run(put, *arguments)
     assert result.exit_code == 2
     assert "No such option" in result.output

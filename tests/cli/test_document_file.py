@@ -160,7 +160,7 @@ def test_key_with_a_double_slash_is_rejected_with_a_suggestion(
     assert "write 'site-7/fps'" in refused.stderr
 
 
-def test_import_with_an_oversized_value_names_its_key_and_writes_nothing(
+def test_import_with_an_oversized_value_reports_its_key_and_writes_nothing(
     tcp_cluster: Replicas,
 ) -> None:
     entries = {f"long/{number}": "x" for number in range(300)} | {"long/170": "x" * 2**20}

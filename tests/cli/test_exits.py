@@ -13,7 +13,7 @@ from click.testing import Result
 
 import transports
 from paxos import codec
-from paxos.cli.connect import exit_statuses
+from paxos.cli.connect import translate_request_errors
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.options import Target
 from paxos.cli.outcomes import report_write_errors
@@ -50,17 +50,17 @@ from tests.cli.replicas import json_lines, paxos
     ],
     ids=lambda value: type(value).__name__ if isinstance(value, Exception) else "",
 )
-def test_error_of_each_kind_has_its_exit_status_and_keeps_its_text(
+def test_each_error_type_maps_to_its_exit_status_and_message(
     error: Exception, status: Exit
 ) -> None:
-    with pytest.raises(CommandError) as raised, exit_statuses():
+    with pytest.raises(CommandError) as raised, translate_request_errors():
         raise error
     assert raised.value.exit_code == status
     assert str(error) in raised.value.message
 
 
 def test_unexpected_error_propagates() -> None:
-    with pytest.raises(ZeroDivisionError), exit_statuses():
+    with pytest.raises(ZeroDivisionError), translate_request_errors():
         raise ZeroDivisionError
 
 
@@ -192,12 +192,16 @@ def test_every_kind_of_unanswered_write_has_unknown_outcome(
     assert json_lines(ended)[0]["outcome"] == "unknown"
 
 
-def test_timed_out_write_names_its_request_and_the_command_that_explains_it(
+def test_write_timeout_prints_the_request_id_and_the_explain_command(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     target = Target((), 1.0, json=True, cluster=None, urls={}, file=None)
     error = OutcomeUnknown("request 17.42: it was sent", "17.42")
-    with pytest.raises(CommandError) as raised, report_write_errors(target), exit_statuses():
+    with (
+        pytest.raises(CommandError) as raised,
+        report_write_errors(target),
+        translate_request_errors(),
+    ):
         raise error
     assert "`paxos explain 17.42`" in raised.value.hint
     assert json.loads(capsys.readouterr().out)["request"] == "17.42"

@@ -13,9 +13,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.cli.demo.reporter import BARS, DemoReporter, sparkline
+from paxos.cli.demo.reporter import SPARKLINE_CHARS, DemoReporter, sparkline
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.output import bytes_text, print_json, print_table, value_fields, value_text
+from paxos.cli.output import format_bytes, print_json, print_table, value_fields, value_text
 
 
 def test_json_output_is_one_line_with_unescaped_unicode(
@@ -52,7 +52,7 @@ def test_table_without_a_terminal_is_aligned_plain_text(capsys: pytest.CaptureFi
     [(None, "-"), (0, "0 B"), (1023, "1023 B"), (1024, "1.0 KiB"), (3 * 2**40, "3072.0 GiB")],
 )
 def test_byte_counts_use_human_readable_units(count: int | None, text: str) -> None:
-    assert bytes_text(count) == text
+    assert format_bytes(count) == text
 
 
 def test_error_hint_is_printed_on_its_own_line(capsys: pytest.CaptureFixture[str]) -> None:
@@ -73,9 +73,9 @@ def test_json_output_is_utf_8_in_an_ascii_locale() -> None:
 
 def test_sparkline_falls_back_to_ascii(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(io.BytesIO(), encoding="ascii"))
-    assert DemoReporter().draw([0, 1, 8]) == " .#"
+    assert DemoReporter().render_sparkline([0, 1, 8]) == " .#"
     monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(io.BytesIO(), encoding="utf-8"))
-    assert DemoReporter().draw([0, 1, 8]) == " ▁█"
+    assert DemoReporter().render_sparkline([0, 1, 8]) == " ▁█"
 
 
 def test_narrator_prints_all_text_literally_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -102,6 +102,6 @@ def test_narrator_prints_all_text_literally_on_a_terminal(monkeypatch: pytest.Mo
 @given(st.lists(st.integers(min_value=0, max_value=10_000), max_size=40))
 def test_sparkline_is_blank_exactly_for_zero_counts(counts: list[int]) -> None:
     drawn = sparkline(counts)
-    assert [bar == BARS[0] for bar in drawn] == [count == 0 for count in counts]
+    assert [bar == SPARKLINE_CHARS[0] for bar in drawn] == [count == 0 for count in counts]
     if any(counts):
-        assert drawn[counts.index(max(counts))] == BARS[-1]
+        assert drawn[counts.index(max(counts))] == SPARKLINE_CHARS[-1]

@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from paxos.cli import service_streams
-from paxos.cli.service_streams import ServiceOutput
+from paxos.cli.service_streams import NonBlockingOutput
 from tests.cli.replicas import replicas, wait_until
 
 FULL = "/dev/full"
@@ -37,7 +37,7 @@ def spot(tmp_path):
 
 
 def test_lines_dropped_on_a_full_disk_are_reported_once_space_is_free(spot):
-    output = ServiceOutput(spot.descriptor, format_lost)
+    output = NonBlockingOutput(spot.descriptor, format_lost)
     output.write(b"one\n")
     output.finish()
     spot.fill()
@@ -51,8 +51,8 @@ def test_lines_dropped_on_a_full_disk_are_reported_once_space_is_free(spot):
 
 
 def test_dropped_lines_are_reported_without_a_further_write(spot, monkeypatch):
-    monkeypatch.setattr(service_streams, "RETRY_S", 0.01)
-    output = ServiceOutput(spot.descriptor, format_lost)
+    monkeypatch.setattr(service_streams, "RETRY_INTERVAL_S", 0.01)
+    output = NonBlockingOutput(spot.descriptor, format_lost)
     spot.fill()
     output.write(b"one\n")
     output.finish()
@@ -64,7 +64,7 @@ def test_dropped_lines_are_reported_without_a_further_write(spot, monkeypatch):
 def test_stalled_reader_does_not_block_the_writer(monkeypatch):
     monkeypatch.setattr(service_streams, "BUFFER_BYTES_MAX", 100_000)
     reading, writing = os.pipe()
-    output = ServiceOutput(writing, format_lost)
+    output = NonBlockingOutput(writing, format_lost)
     line = b"x" * 999 + b"\n"
     for _ in range(1000):
         output.write(line)

@@ -13,7 +13,7 @@ import pytest
 from paxos.cli import main
 from paxos.cli.access import command as access
 from paxos.cli.options import CONFIG_ENV_VAR
-from paxos.client.grant_advice import with_valid_advice
+from paxos.client.grant_advice import fix_grant_hint
 from paxos.core.acl import AccessControlList, Grant, RequiredPermission, no_rights, refusal
 from tests.cli.replicas import json_lines, paxos
 from tests.docs.pages import ROOT
@@ -118,11 +118,11 @@ def follow(tmp_path, monkeypatch):
     """Run advice up to the point where it would contact the cluster, and return its grants."""
     assert paxos("init", str(tmp_path / "c"), "--replicas", "1").exit_code == 0
     monkeypatch.setattr(access, "_run_with_access", lambda _target, _change: [])
-    monkeypatch.setattr(access, "key_machine", AsyncMock(return_value="config"))
+    monkeypatch.setattr(access, "default_grant_machine", AsyncMock(return_value="config"))
 
     def run(message):
-        advice = with_valid_advice(str(message))
-        assert with_valid_advice(advice) == advice  # an edge passes its text on to a client
+        advice = fix_grant_hint(str(message))
+        assert fix_grant_hint(advice) == advice  # an edge passes its text on to a client
         words = shlex.split(advice.partition(": paxos access grant ")[2])
         environment = {CONFIG_ENV_VAR: str(tmp_path / "c" / "cluster.toml")}
         done = paxos("access", "grant", "--json", *words, env=environment)

@@ -37,7 +37,7 @@ def test_unknown_command_without_a_close_match_lists_all_commands():
 
 
 @pytest.mark.parametrize("command", ["serve --node 1", "recover d --from x --replicas 3", "status"])
-def test_missing_config_error_names_the_environment_variable(command):
+def test_missing_config_error_mentions_the_environment_variable(command):
     ended = paxos(*command.split(), env={"PAXOS_CONFIG": ""})
     assert ended.exit_code == 2
     assert "set PAXOS_CONFIG to the cluster.toml" in ended.stderr

@@ -126,14 +126,18 @@ def test_child_processes_are_dead_before_the_next_holder_gets_the_lock(
 
 
 @pytest.mark.slow
-def test_command_ends_when_the_holder_is_killed(begin: StartCommand, tmp_path: Path) -> None:
+def test_command_is_terminated_when_the_lock_holder_is_killed(
+    begin: StartCommand, tmp_path: Path
+) -> None:
     holder = lock(begin, tmp_path, PIPELINE)
     started(tmp_path)
     holder.kill()
     wait_until(lambda: not running(tmp_path), "the command has ended")
 
 
-def test_command_ends_when_the_watchdog_is_killed_too(begin: StartCommand, tmp_path: Path) -> None:
+def test_command_is_terminated_when_the_watchdog_is_killed_too(
+    begin: StartCommand, tmp_path: Path
+) -> None:
     holder = lock(begin, tmp_path, PIPELINE)
     parent = int(stat(started(tmp_path)[0])[1])
     holder.send_signal(signal.SIGSTOP)
@@ -142,7 +146,7 @@ def test_command_ends_when_the_watchdog_is_killed_too(begin: StartCommand, tmp_p
     wait_until(lambda: not running(tmp_path), "the command has ended")
 
 
-def test_background_process_ends_with_the_command_but_a_daemon_stays(
+def test_command_exit_terminates_background_processes_but_not_daemons(
     cluster: Replicas, begin: StartCommand, tmp_path: Path, terminal: Any
 ) -> None:
     script = f"trap '' HUP; {SLEEPER} & setsid {SLEEPER} & read line; exit $line"
@@ -192,5 +196,5 @@ def test_process_table_from_ps_agrees_with_proc() -> None:
     if not Path("/bin/ps").exists():
         pytest.skip("ps is not installed")
     expected = (os.getppid(), os.getpgrp(), True)
-    assert watchdog._table_from_ps()[os.getpid()] == expected
-    assert watchdog._table_from_proc()[os.getpid()] == expected
+    assert watchdog._read_ps_table()[os.getpid()] == expected
+    assert watchdog._read_proc_table()[os.getpid()] == expected

@@ -29,7 +29,7 @@ from paxos.core.messages import (
 from paxos.net import handshake
 from paxos.net.handshake import Welcome
 from paxos.net.poller import Poller
-from paxos.net.status import MEMBERSHIP_UPDATE, members_document
+from paxos.net.status import MEMBERSHIP_UPDATE_ID, members_document
 from paxos.operations.live import LiveCluster
 from paxos.transport import Channel, ChannelClosed
 from transports import transport_for
@@ -71,7 +71,7 @@ class ScriptedNodes:
             if channel not in greeted:
                 greeted.add(channel)
                 said = handshake.decode_hello(frame)
-                welcome = handshake.reply(said, Welcome(CLUSTER, node, 1, 7, URLS, FEATURE))
+                welcome = handshake.build_welcome(said, Welcome(CLUSTER, node, 1, 7, URLS, FEATURE))
                 channel.send_nowait([handshake.encode(welcome)])
                 continue
             message = codec.decode_client(frame)
@@ -154,7 +154,7 @@ async def test_unanswered_request_is_retried_on_a_new_connection() -> None:
 
 
 @virtual_time
-async def test_request_that_is_refused_raises_the_reason() -> None:
+async def test_rejected_admin_request_raises_an_error_with_the_reason() -> None:
     async with scripted() as nodes:
         await nodes.node(1, lambda _: [AdminAnswer(1, Status.REFUSED, 0, "because")])
         with pytest.raises(AdminRefused, match="because"):
@@ -186,7 +186,7 @@ async def test_request_is_never_sent_to_another_cluster() -> None:
 
 @virtual_time
 async def test_membership_notification_is_not_mistaken_for_the_response() -> None:
-    news = StatusAnswer(MEMBERSHIP_UPDATE, members_document(URLS))
+    news = StatusAnswer(MEMBERSHIP_UPDATE_ID, members_document(URLS))
     async with scripted() as nodes:
         url = await nodes.node(1, lambda _: [news, AdminAnswer(1, Status.DONE, 5, "after news")])
         assert (await transfer(url)).text == "after news"

@@ -54,7 +54,7 @@ def test_event_loop_call_is_not_delayed_by_the_socket_wait(
         assert time.monotonic() - start < 30
 
 
-def test_cancelling_some_asyncio_calls_does_not_affect_the_others(served: Path) -> None:
+def test_canceling_some_asyncio_calls_does_not_affect_the_others(served: Path) -> None:
     async def main() -> None:
         async with paxos.open_client(served) as client:
             calls = [asyncio.create_task(client.config.put(f"some/{n}", n)) for n in range(40)]

@@ -106,7 +106,7 @@ async def keys_outside_the_queue(client):
 
 
 @pytest.mark.parametrize("name", HOLD_NOTHING)
-def test_cancelled_call_leaks_no_keys(name):
+def test_canceled_call_leaks_no_keys(name):
     async def check(client, effects, is_done):
         assert await keys_outside_the_queue(client) == []
 
@@ -114,7 +114,7 @@ def test_cancelled_call_leaks_no_keys(name):
 
 
 @pytest.mark.parametrize("name", COMMANDS)
-def test_cancelled_command_is_applied_at_most_once(name):
+def test_canceled_command_is_applied_at_most_once(name):
     commands, call = COMMANDS[name]
     before = 0
 
@@ -128,7 +128,7 @@ def test_cancelled_command_is_applied_at_most_once(name):
 
 
 @pytest.mark.parametrize("name", CONSUMERS)
-def test_cancelled_consumer_loses_no_item(name):
+def test_canceled_consumer_loses_no_item(name):
     async def check(client, effects, is_done):
         with suppress(TimeoutError):
             effects.append(await client.queue("q").get(wait=0))

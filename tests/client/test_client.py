@@ -136,7 +136,7 @@ async def test_write_submitted_from_a_callback_needs_no_extra_wakeup(
     assert waits <= writes + 5
 
 
-async def test_callback_that_raises_ends_the_client_with_its_error(
+async def test_callback_exception_stops_the_client_and_propagates(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     def explode(position: int, outcome: Outcome) -> None:
@@ -168,7 +168,7 @@ async def test_read_many_returns_one_outcome_per_query_in_order(
             assert "nobody" in unknown.reason
 
 
-async def test_read_many_without_a_quorum_refuses_each(
+async def test_read_many_without_a_quorum_rejects_every_query(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster:
@@ -200,7 +200,7 @@ async def test_read_nowait_calls_back_once_for_each_query(
     assert answers == [(0, Done(done.slot, b"x")), (1, Done(done.slot, b"1"))]
 
 
-async def test_cancelled_calls_return_immediately_and_do_not_affect_later_ones(
+async def test_canceled_calls_return_immediately_and_do_not_affect_later_ones(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster, cluster.client(timeout=60) as client:
@@ -252,7 +252,7 @@ async def test_concurrent_commands_are_flushed_in_bounded_batches(
         async with cluster.client() as client:
             await client.submit(ledger_name, b"x")
             encode = codec.encode
-            monkeypatch.setattr(client_module, "FLUSH_COUNT", 4)
+            monkeypatch.setattr(client_module, "FLUSH_THRESHOLD", 4)
             monkeypatch.setattr(client_module.codec, "encode", note)
             async with trio.open_nursery() as nursery:
                 for _ in range(10):
@@ -266,7 +266,7 @@ async def test_concurrent_commands_are_flushed_in_bounded_batches(
 async def test_only_requests_over_the_in_flight_limit_are_refused(
     memory_cluster: Any, ledger_name: str, monkeypatch: pytest.MonkeyPatch, portion: int
 ) -> None:
-    monkeypatch.setattr(client_module, "FLUSH_COUNT", portion)
+    monkeypatch.setattr(client_module, "FLUSH_THRESHOLD", portion)
     ended: list[str] = []
     async with memory_cluster() as cluster:
         await cluster.start()
@@ -307,7 +307,7 @@ async def test_closing_the_client_gives_pending_writes_an_unknown_outcome(ledger
         await client.submit(ledger_name, b"y")
 
 
-async def test_watch_survives_the_death_of_the_replica_that_served_it(
+async def test_watch_fails_over_when_its_replica_dies(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster:

@@ -21,7 +21,7 @@ from tests.client.flavors import FLAVORS
 
 
 @pytest.mark.parametrize("way", FLAVORS)
-def test_any_key_is_listed_read_watched_overwritten_and_deleted(way: str) -> None:
+def test_arbitrary_etcd_key_can_be_listed_read_watched_overwritten_and_deleted(way: str) -> None:
     async def scenario(client: Any) -> None:
         kv, config = KvClient(client), client.config
         written = [(await kv.put(Put(key, b"v"))).revision for key in KEYS]
@@ -45,7 +45,7 @@ def test_any_key_is_listed_read_watched_overwritten_and_deleted(way: str) -> Non
     FLAVORS[way](scenario)
 
 
-def test_key_with_surrogate_escapes_names_the_binary_key() -> None:
+def test_key_with_surrogate_escapes_maps_to_the_binary_key() -> None:
     async def scenario(client: Any, kv: KvClient) -> None:
         await kv.put(Put(b"caf\xe9", b"\xff"))
         assert (await client.config.get("caf\udce9")).value == b"\xff"
@@ -74,7 +74,7 @@ def test_new_key_may_start_with_a_slash_but_a_likely_typo_is_rejected(part: str)
     run(scenario)
 
 
-def test_history_lease_and_exact_watch_report_any_key() -> None:
+def test_history_lease_and_exact_watch_support_arbitrary_etcd_keys() -> None:
     async def scenario(client: Any, kv: KvClient) -> None:
         store = EdgeConfigClient(client)
         lease = (await store.grant(60)).lease
@@ -90,7 +90,7 @@ def test_history_lease_and_exact_watch_report_any_key() -> None:
     run(scenario)
 
 
-def test_export_then_import_restores_any_key_and_a_large_value() -> None:
+def test_export_and_import_round_trip_arbitrary_keys_and_large_values() -> None:
     async def scenario(client: Any, kv: KvClient) -> None:
         store, everything = EdgeConfigClient(client), Range(b"\0", b"\0")
         for key in KEYS:

@@ -141,7 +141,7 @@ def test_transaction_delete_treats_a_string_as_one_key(run: Any) -> None:
     run(scenario)
 
 
-def test_wrong_duration_or_lease_type_raises_an_error_naming_the_argument(run: Any) -> None:
+def test_wrong_duration_or_lease_type_error_identifies_the_argument(run: Any) -> None:
     async def scenario(client: Any) -> None:
         with pytest.raises(TypeError, match="max_age is a number of seconds"):
             await client.config.get("a", max_age="1s")

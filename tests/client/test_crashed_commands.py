@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import paxos
-from paxos.cli.connect import exit_statuses
+from paxos.cli.connect import translate_request_errors
 from paxos.cli.exits import CommandError, Exit
 from tests.client.flavors import FLAVORS, Counter
 
@@ -45,14 +45,14 @@ def test_exception_in_apply_query_or_watch_raises_command_crashed(run: Any) -> N
     run(scenario, lambda module: module.open_local({"m": Buggy}, replicas=1))
 
 
-def test_command_crashed_when_copied_keeps_its_message_and_reason() -> None:
+def test_copied_command_crashed_error_keeps_its_message_and_reason() -> None:
     error = paxos.CommandCrashed("KeyError", 7)
     other = copy.deepcopy(error)
     assert (str(other), other.reason, other.slot) == (str(error), "KeyError", 7)
 
 
 def test_cli_reports_a_crashed_command_as_a_state_machine_exception() -> None:
-    with pytest.raises(CommandError) as caught, exit_statuses():
+    with pytest.raises(CommandError) as caught, translate_request_errors():
         raise paxos.CommandCrashed("KeyError", 7)
     assert caught.value.exit_code == Exit.REFUSED
     assert caught.value.message.startswith("the state machine raised KeyError")

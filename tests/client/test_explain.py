@@ -11,7 +11,7 @@ import paxos
 
 
 @pytest.mark.usefixtures("autojump_clock")
-async def test_timed_out_call_names_its_request_and_the_client_explains_it(
+async def test_timeout_error_has_a_request_id_that_explain_accepts(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster, cluster.client() as client:

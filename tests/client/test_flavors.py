@@ -171,7 +171,7 @@ def test_async_client_has_working_connection_methods(way: str) -> None:
 # --- asyncio --------------------------------------------------------------------------------------
 
 
-def test_cancelled_asyncio_calls_are_applied_at_most_once() -> None:
+def test_canceled_asyncio_calls_are_applied_at_most_once() -> None:
     async def main() -> None:
         async with paxos.open_local(MACHINES, replicas=1) as client:
             calls = [asyncio.create_task(client.submit("counter", b"x")) for _ in range(60)]
@@ -187,7 +187,7 @@ def test_cancelled_asyncio_calls_are_applied_at_most_once() -> None:
     asyncio.run(main())
 
 
-def test_asyncio_batch_cancelled_before_sending_is_never_sent() -> None:
+def test_asyncio_batch_canceled_before_sending_is_never_sent() -> None:
     async def main() -> None:
         async with paxos.open_local(MACHINES) as client:
             many = asyncio.create_task(client.submit_many("counter", [b"x"] * 5))
@@ -293,7 +293,7 @@ def test_blocking_client_is_usable_after_keyboard_interrupt() -> None:
         assert client.submit("counter", b"x").data == b"2"
 
 
-def test_blocking_call_in_a_callback_is_an_error_and_not_a_hang() -> None:
+def test_blocking_call_in_a_callback_raises_instead_of_hanging() -> None:
     with paxos.blocking.open_local(MACHINES, replicas=1) as client:
         told: SimpleQueue[object] = SimpleQueue()
 

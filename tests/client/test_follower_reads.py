@@ -12,7 +12,7 @@ from tests.cli.replicas import Replicas, json_lines, wait_until
 from tests.client.flavors import FLAVORS
 
 
-def test_answer_unpacks_as_a_slot_and_data_pair() -> None:
+def test_result_unpacks_as_a_slot_and_data_pair() -> None:
     slot, data = answer = paxos.Answer(3, b"v")
     assert answer == (slot, data) == (3, b"v")
     assert answer.age is None

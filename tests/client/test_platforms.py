@@ -32,7 +32,7 @@ def test_gevent_or_eventlet_monkey_patching_is_rejected(
 
 
 @pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)
-def test_client_without_epoll_or_kqueue_names_the_supported_systems(
+def test_unsupported_platform_error_lists_the_supported_systems(
     run: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(selectors, "DefaultSelector", selectors.SelectSelector)

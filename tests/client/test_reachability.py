@@ -11,7 +11,7 @@ import trio
 import paxos
 from paxos import cluster as cluster_file
 from paxos.client import reachability
-from paxos.client.reachability import DENIAL_GRACE_S, Reachability, is_denial
+from paxos.client.reachability import DENIAL_GRACE_S, ReachabilityTracker, is_permanent_error
 from paxos.net.peer_identity import Role
 from paxos.security.authority import Authority
 from paxos.security.tokens import new_token
@@ -110,25 +110,29 @@ async def test_token_is_rejected_by_a_cluster_without_tokens(
             await client.watch_once("config", b"")
 
 
-def test_tls_errors_about_certificates_are_denials_and_other_errors_are_not() -> None:
-    texts = [*session._REASONS.values(), *session._VERIFY_CODES.values(), session._UNTRUSTED_CA]
-    assert [is_denial(text) for text in texts] == ["certificate" in text for text in texts]
+def test_only_certificate_tls_errors_count_as_access_denied() -> None:
+    texts = [
+        *session._SSL_ERROR_MESSAGES.values(),
+        *session._VERIFY_ERROR_MESSAGES.values(),
+        session._UNTRUSTED_CA_ERROR,
+    ]
+    assert [is_permanent_error(text) for text in texts] == ["certificate" in text for text in texts]
     for text in ("client eve: its certificate was revoked", "x: its CA 'a' is no longer trusted"):
-        assert is_denial(text)
+        assert is_permanent_error(text)
     for text in ("connection timed out", "node 1 has 9 client connections, its limit"):
-        assert not is_denial(text)
+        assert not is_permanent_error(text)
 
 
-def test_denial_is_permanent_only_if_it_lasts_and_no_replica_is_left_to_try() -> None:
-    urls, seen = ("a", "b", "c"), Reachability()
-    seen.record_lost("a", "invalid token", 0)
-    seen.record_lost("b", "invalid token", 1)
+def test_denial_is_permanent_only_after_grace_period_and_trying_all_replicas() -> None:
+    urls, seen = ("a", "b", "c"), ReachabilityTracker()
+    seen.record_disconnect("a", "invalid token", 0)
+    seen.record_disconnect("b", "invalid token", 1)
     assert not seen.denial_reason(urls, urls, DENIAL_GRACE_S)  # c was not tried
-    seen.record_lost("c", "nobody listens", 2)
+    seen.record_disconnect("c", "nobody listens", 2)
     assert not seen.denial_reason(urls, urls, DENIAL_GRACE_S - 1)
     assert "a: invalid token" in seen.denial_reason(urls, urls, DENIAL_GRACE_S)
-    seen.record_lost("b", "nobody listens", DENIAL_GRACE_S)
+    seen.record_disconnect("b", "nobody listens", DENIAL_GRACE_S)
     assert not seen.denial_reason(urls, urls, DENIAL_GRACE_S)  # one denial during an outage
     seen.record_connected("b")
-    seen.record_lost("b", "invalid token", DENIAL_GRACE_S)
+    seen.record_disconnect("b", "invalid token", DENIAL_GRACE_S)
     assert not seen.denial_reason(urls, urls, DENIAL_GRACE_S + 1)  # the time starts again

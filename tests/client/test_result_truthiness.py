@@ -17,7 +17,7 @@ from tests.client.flavors import FLAVORS
 
 
 @pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)
-def test_results_of_the_store_are_true_on_success(run: Any) -> None:
+def test_config_store_results_are_truthy_on_success(run: Any) -> None:
     async def scenario(client: Any) -> None:
         config = client.config
         assert not await config.get("k")
@@ -36,7 +36,7 @@ def test_results_of_the_store_are_true_on_success(run: Any) -> None:
     run(scenario)
 
 
-def test_results_of_the_byte_level_client_are_true_on_success() -> None:
+def test_byte_level_client_results_are_truthy_on_success() -> None:
     async def scenario(client: Any) -> None:
         store = EdgeConfigClient(client)
         assert not await store.get("k")

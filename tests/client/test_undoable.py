@@ -67,7 +67,7 @@ def run_cancelled(way: str, scenario: Any) -> None:
 
 
 @pytest.mark.parametrize("way", FLAVORS)
-def test_cancelled_claim_releases_its_tasks_without_using_an_attempt(way: str) -> None:
+def test_canceled_claim_releases_its_tasks_without_using_an_attempt(way: str) -> None:
     async def scenario(client: Any, cancelled: Any) -> None:
         log = TaskLogClient(client)
         registration = (await log.register(node_spec("n", "cloud", lease=HOUR))).registration
@@ -80,7 +80,7 @@ def test_cancelled_claim_releases_its_tasks_without_using_an_attempt(way: str) -
 
 
 @pytest.mark.parametrize("way", FLAVORS)
-def test_cancelled_grant_leaves_no_lease(way: str) -> None:
+def test_canceled_grant_leaves_no_lease(way: str) -> None:
     async def scenario(client: Any, cancelled: Any) -> None:
         store = EdgeConfigClient(client)
         before = (await store.grant(3600)).lease

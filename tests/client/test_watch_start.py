@@ -17,7 +17,7 @@ from tests.client.flavors import FLAVORS, MACHINES
 
 @pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)
 @pytest.mark.parametrize("replicas", [1, 3])
-def test_watch_reports_a_write_just_after_the_call_and_none_before(run: Any, replicas: int) -> None:
+def test_watch_reports_only_writes_made_after_the_call(run: Any, replicas: int) -> None:
     async def scenario(client: Any) -> None:
         for number in range(5):
             await client.config.put("jobs/before", number)
@@ -42,7 +42,7 @@ def test_task_watch_reports_a_submission_just_after_the_call(way: str) -> None:
 
 
 @pytest.mark.slow
-def test_watch_whose_start_fails_raises_at_its_iteration_and_can_be_retried() -> None:
+def test_failed_watch_start_raises_on_iteration_and_can_be_retried() -> None:
     async def main() -> None:
         cluster = paxos.memory_cluster(1)
         async with paxos.open_client(cluster) as client:

@@ -45,7 +45,7 @@ def parse_error(text: str) -> str:
     return str(caught.value)
 
 
-def test_cluster_file_dumped_and_parsed_is_equal() -> None:
+def test_cluster_file_round_trips() -> None:
     original = replace(
         three_nodes(),
         alpha=7,
@@ -66,7 +66,7 @@ def test_cluster_file_without_optional_tables_has_the_defaults() -> None:
     assert cluster.parse(short, PATH) == three_nodes()
 
 
-def test_cluster_file_comments_name_every_key() -> None:
+def test_cluster_file_comments_mention_every_key() -> None:
     shapes = {
         "nodes": NodeEntry,
         "joined": NodeEntry,
@@ -209,7 +209,9 @@ def test_joined_nodes_do_not_change_the_initial_configuration() -> None:
         ("incarnation = 105", "incarnation = 105\nport = 1", ["[[joined]] number 1", "'port'"]),
     ],
 )
-def test_invalid_joined_node_error_names_the_entry(old: str, new: str, parts: list[str]) -> None:
+def test_invalid_joined_node_error_identifies_the_entry(
+    old: str, new: str, parts: list[str]
+) -> None:
     text = cluster.dump(replace(three_nodes(), joined=(joined_node(5), joined_node(7))))
     assert old in text
     said = parse_error(text.replace(old, new))
@@ -243,7 +245,7 @@ def test_invalid_initial_roles_are_rejected() -> None:
     assert "node 1 is a witness, which is not supported at feature level 1" in said
 
 
-def test_joined_must_be_an_array_of_tables() -> None:
+def test_joined_setting_must_be_an_array_of_tables() -> None:
     text = cluster.dump(three_nodes())
     assert "write [[joined]]" in parse_error(text + "\n[joined]\n")
     assert "write [[joined]]" in parse_error("joined = [1]\n" + text)
@@ -310,7 +312,7 @@ def test_missing_cluster_file_error_suggests_init(tmp_path: Path) -> None:
         ("[timing]", "[limits]", ["TOML"]),
     ],
 )
-def test_invalid_setting_error_names_the_key(old: str, new: str, parts: list[str]) -> None:
+def test_invalid_setting_error_identifies_the_key(old: str, new: str, parts: list[str]) -> None:
     text = parse_error(edited(old, new))
     for part in parts:
         assert part in text

@@ -6,9 +6,9 @@ import pytest
 
 from paxos import codec
 from paxos.core.messages import Activate, Malformed, OpenSession
-from paxos.core.serving.results import REJECTED
+from paxos.core.serving.results import REJECTED_PLACEHOLDER
 from paxos.core.serving.versions import encode_batch_item
-from paxos.core.state_machine import CRASHED
+from paxos.core.state_machine import CRASH_PREFIX
 from tests.codec.examples import MESSAGES_6
 
 FRAMES = ["33 91 c3 94 a3696e76 01 02 c402 7b7d", "33 91 c2"]
@@ -29,9 +29,9 @@ def test_activation_bytes_are_unchanged():
     assert codec.unpack_batch(bytes.fromhex(ENTRY_BYTES) + opening) == [ENTRY, OpenSession(7)]
 
 
-def test_texts_that_replicas_compare_are_unchanged():
-    assert REJECTED == b"<rejected with CommandFailed>"
-    assert CRASHED == "unhandled exception in the state machine: "
+def test_replicated_error_texts_are_unchanged():
+    assert REJECTED_PLACEHOLDER == b"<rejected with CommandFailed>"
+    assert CRASH_PREFIX == "unhandled exception in the state machine: "
 
 
 def test_client_cannot_forge_an_activation():
@@ -50,7 +50,7 @@ def test_client_cannot_forge_an_activation():
         "92 c400 c400",
     ],
 )
-def test_malformed_activation_ends_the_batch(item):
+def test_malformed_activation_stops_batch_decoding(item):
     assert codec.unpack_batch(bytes.fromhex(item)) == [Malformed(0, 0)]
 
 

@@ -11,7 +11,7 @@ from paxos.core.consensus.quorum import Quorums
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Voter
 from paxos.core.messages import Activate, Malformed, Rehearse, Rehearsed, UrgentSubmit
-from paxos.core.serving.versions import CHECKED_BYTES, ResultHash, encode_batch_item
+from paxos.core.serving.versions import MIGRATION_CHECK_BYTES, ResultHash, encode_batch_item
 
 
 def test_rehearsal_report_bytes_are_unchanged():
@@ -42,14 +42,14 @@ def test_entry_bytes_are_unchanged(entry, item):
 @pytest.mark.parametrize(
     "item", ["90", "93 c401ff c400 c400", "93 c400 01 c400", "94" + "c400" * 4]
 )
-def test_malformed_entry_ends_the_batch(item):
+def test_malformed_entry_stops_batch_decoding(item):
     assert codec.unpack_batch(bytes.fromhex(item)) == [Malformed(0, 0)]
 
 
 def test_digest_of_a_migration_is_unchanged_and_ignores_chunk_boundaries():
     for chunks in ([b"a" * 300_000], [b"a" * 1000] * 300):
-        result = ResultHash(CHECKED_BYTES)
-        assert result.read(iter(chunks), CHECKED_BYTES)
+        result = ResultHash(MIGRATION_CHECK_BYTES)
+        assert result.read(iter(chunks), MIGRATION_CHECK_BYTES)
         assert result.digest().hex() == "f8d96215976251d7e3e71cb90d0dfeb1"
 
 

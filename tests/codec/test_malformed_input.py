@@ -36,7 +36,7 @@ FRAMES = [
     for message in (*MESSAGES, *MESSAGES_2, *MESSAGES_3, *MESSAGES_FOLLOWER_READS, *MESSAGES_4)
 ]
 ENTRIES = [codec.encode_record(record) for record in (*RECORDS, *RECORDS_2, *RECORDS_3)]
-TAGS = sorted(codec.messages._DECODE)
+TAGS = sorted(codec.messages._MESSAGE_DECODERS)
 
 # Arbitrary msgpack values, as a hostile peer might send after a tag.
 wire_scalars = st.one_of(

@@ -113,8 +113,8 @@ def test_list_items_are_encoded_by_concatenation(session: int, count: int) -> No
 
 
 def test_dispatch_tables_cover_every_type_once() -> None:
-    assert set(codec.messages._ENCODE) == set(MESSAGE_TYPES)
-    assert set(codec.records._ENCODE_RECORD) == set(RECORD_TYPES)
+    assert set(codec.messages._MESSAGE_ENCODERS) == set(MESSAGE_TYPES)
+    assert set(codec.records._RECORD_ENCODERS) == set(RECORD_TYPES)
     tags = {
         type(each): codec.encode(each)[0]
         for each in (
@@ -128,10 +128,10 @@ def test_dispatch_tables_cover_every_type_once() -> None:
         )
     }
     assert len(set(tags.values())) == len(MESSAGE_TYPES)
-    assert sorted([*tags.values(), codec.SUBMIT_NAMED]) == sorted(codec.messages._DECODE)
+    assert sorted([*tags.values(), codec.SUBMIT_NAMED]) == sorted(codec.messages._MESSAGE_DECODERS)
     records = (*RECORDS, *RECORDS_2, *RECORDS_3, *RECORDS_DATED, *RECORDS_CHAINED)
     entries = {codec.encode_record(each)[0] for each in records}
-    assert entries == set(codec.records._DECODE_RECORD)
+    assert entries == set(codec.records._RECORD_DECODERS)
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ from paxos.codec.snapshot import (
 from paxos.core.config import Configuration, Governing, Member, Part
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Voter
-from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotHead, SnapshotPart
+from paxos.core.snapshot import SESSIONS_SECTION, Snapshot, SnapshotHead, SnapshotPart
 
 VOTERS = [Voter(n, 100 + n) for n in (1, 2, 3)]
 MEMBERS = tuple(Member(v.node, v.incarnation, Part.VOTER, f"tcp://{v.node}", 1) for v in VOTERS)
@@ -38,12 +38,14 @@ def read_snapshot(data: bytes) -> Snapshot:
     return read(len(data), lambda offset, length: data[offset : offset + length])
 
 
-SMALL = make_snapshot([(SESSIONS, b"table"), ("a", b""), ("a", b"one"), ("b", b"two")])
+SMALL = make_snapshot([(SESSIONS_SECTION, b"table"), ("a", b""), ("a", b"one"), ("b", b"two")])
 BYTES = b"".join(encode(SMALL))
 
 
 @given(
-    st.lists(st.tuples(st.sampled_from([SESSIONS, "a", "é"]), st.binary(max_size=50)), max_size=8),
+    st.lists(
+        st.tuples(st.sampled_from([SESSIONS_SECTION, "a", "é"]), st.binary(max_size=50)), max_size=8
+    ),
     st.integers(1, 300),
     st.sampled_from([(Governing(1, FIRST),), (Governing(3, FIRST), Governing(8, SECOND))]),
     st.binary(max_size=16),
@@ -138,7 +140,9 @@ def test_trailing_data_and_short_file_are_detected() -> None:
 
 def test_splice_of_two_snapshots_is_rejected() -> None:
     other = b"".join(
-        encode(make_snapshot([(SESSIONS, b"table"), ("a", b""), ("a", b"two"), ("b", b"two")]))
+        encode(
+            make_snapshot([(SESSIONS_SECTION, b"table"), ("a", b""), ("a", b"two"), ("b", b"two")])
+        )
     )
     assert len(other) == len(BYTES)
     for at in range(1, len(BYTES)):

@@ -144,19 +144,19 @@ def test_batch_of_a_noop_is_empty() -> None:
     ],
     ids=["submit", "open session", "acl", "medium", "large"],
 )
-def test_submission_read_from_a_frame_is_ready_for_a_batch(sent, header, needs_name) -> None:
+def test_submission_extracted_from_a_frame_can_be_batched(sent, header, needs_name) -> None:
     submission = codec.read_submission(3, codec.encode(sent))
     assert (submission.client, submission.session, submission.first) == (3, *header)
     assert submission.needs_name is needs_name
     assert codec.unpack_batch(submission.payload) == [sent]
 
 
-def test_submission_read_from_another_kind_of_frame_raises() -> None:
+def test_extracting_a_submission_from_another_frame_type_raises() -> None:
     with pytest.raises(codec.ProtocolError, match="neither a Submit nor an OpenSession"):
         codec.read_submission(3, codec.encode(Redirect(1)).ljust(20))
 
 
 @pytest.mark.parametrize("payload", [codec.encode(GOOD), codec.encode(OPENING), b"", b"put"])
-def test_submission_with_an_unwrapped_payload_raises_and_names_the_fix(payload: bytes) -> None:
+def test_submission_with_an_unwrapped_payload_raises_and_suggests_a_fix(payload: bytes) -> None:
     with pytest.raises(ValueError, match=r"paxos\.codec\.read_submission"):
         Submission(3, 5, 9, payload)

@@ -100,10 +100,10 @@ class TracingCluster(SteppedCluster):
         self._known[node] = (Phase.IDLE, replica.learner.decided_through)
         return replica
 
-    def react(self, node: NodeId, event: Event) -> list[Effect]:
+    def step_replica(self, node: NodeId, event: Event) -> list[Effect]:
         if isinstance(event, Received) and not isinstance(event.message, TakeOver):
             self._say(f"{event.sender.node} > {node}  {event.message}")
-        effects = super().react(node, event)
+        effects = super().step_replica(node, event)
         self._tell_news(node)
         for effect in effects:
             if isinstance(effect, Reply):
@@ -166,7 +166,7 @@ class TracingCluster(SteppedCluster):
         self.start(int(node))
 
     def do_snapshot(self, node: str) -> None:
-        self.enqueue(int(node), TakeSnapshot(1))
+        self.send_admin(int(node), TakeSnapshot(1))
 
     def do_join(self, node: str) -> None:
         self.join(int(node))
@@ -174,7 +174,7 @@ class TracingCluster(SteppedCluster):
     def do_members(self, *words: str) -> None:
         *nodes, _at, leader = words
         latest = self.configuration(int(leader))
-        self.enqueue(
+        self.send_admin(
             int(leader), Reconfigure(1, next_configuration(latest, member_roles(map(int, nodes))))
         )
 

@@ -47,7 +47,7 @@ def test_grant_covers_its_path_and_descendants_by_whole_segments() -> None:
         assert not may(rights, "bob", "read", path), path
 
 
-def test_grant_applies_only_to_its_user_permission_and_machine() -> None:
+def test_grant_applies_only_to_its_user_permission_and_state_machine() -> None:
     rights = make_acl(Grant("bob", "read", "config"))
     assert may(rights, "bob", "read", "")
     assert not may(rights, "bob", "read", "a", "other")
@@ -56,14 +56,14 @@ def test_grant_applies_only_to_its_user_permission_and_machine() -> None:
     assert not may(rights, "", "read", "a")
 
 
-def test_grant_without_a_machine_applies_to_all_machines() -> None:
+def test_grant_without_a_state_machine_applies_to_all_state_machines() -> None:
     rights = make_acl(Grant("bob", "read", "", "a"))
     assert may(rights, "bob", "read", "a/b", "other")
     assert may(rights, "bob", "read", None)
     assert not may(rights, "bob", "read", "b", "other")
 
 
-def test_administrator_may_do_everything_everywhere() -> None:
+def test_administrator_has_all_permissions() -> None:
     assert may(make_acl(), "anna", "write", "a", "whatever")
 
 
@@ -165,7 +165,7 @@ def test_malformed_acl_command_is_rejected(command: bytes) -> None:
         make_acl().apply("anna", command, AT)
 
 
-def test_change_over_a_limit_is_refused() -> None:
+def test_acl_change_that_exceeds_a_limit_is_rejected() -> None:
     rights = make_acl()
     names = [Grant(f"n{number}", "read", "config") for number in range(GRANTS_MAX)]
     with pytest.raises(CommandFailed, match="too many changes at once"):

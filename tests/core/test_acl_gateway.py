@@ -18,7 +18,7 @@ from paxos.core.config import FEATURE_KV
 from paxos.core.serving.authorizer import Authorizer
 from paxos.core.serving.sessions import SessionTable
 from paxos.core.state_machine import (
-    FROM_FEATURE_KV,
+    KV_FEATURE_GATE,
     CommandFailed,
     Ownership,
     RequiredPermission,
@@ -66,7 +66,7 @@ def test_grant_covers_keys_below_its_path_and_no_sibling(path, covered, others):
     assert [key for key in covered + others if may_read(acl, "alice", key)] == covered
 
 
-def test_longest_path_covers_keys_of_any_length_below_it():
+def test_grant_on_a_maximum_length_path_covers_all_descendant_keys():
     path = "/" + "x" * (PATH_CHARS_MAX - 1)
     acl = table(Grant("alice", "read", "", path))
     assert may_read(acl, "alice", path + "/" * 1_000_000)
@@ -92,7 +92,7 @@ def test_path_with_an_empty_segment_or_control_character_is_invalid(path):
         ),
     ],
 )
-def test_new_grant_below_level_7_fails_as_in_earlier_releases(grant, text):
+def test_new_grant_below_feature_level_7_fails_as_in_older_releases(grant, text):
     acl = table()
     acl.feature = FEATURE_KV - 1
     with pytest.raises(CommandFailed) as caught:
@@ -104,7 +104,7 @@ def test_new_grant_below_level_7_fails_as_in_earlier_releases(grant, text):
 
 
 @pytest.mark.parametrize("grant", [trust(""), trust("group:"), trust("a")._replace(machine="m")])
-def test_impersonate_grant_without_callers_or_with_a_machine_is_invalid(grant):
+def test_impersonate_grant_without_callers_or_with_a_state_machine_is_invalid(grant):
     assert grant_fault(grant).startswith("impersonate takes a name")
 
 
@@ -121,7 +121,7 @@ def test_impersonate_grant_without_callers_or_with_a_machine_is_invalid(grant):
         ([Grant("gw", "administer")], False),
     ],
 )
-def test_gateway_has_a_callers_grants_only_with_a_grant_that_covers_the_caller(grants, allowed):
+def test_gateway_needs_an_impersonate_grant_to_use_a_callers_permissions(grants, allowed):
     acl = table(ALICE, *grants)
     assert may_read(acl, via("alice"), "a") is allowed
     assert acl.is_known(via("alice")) is allowed
@@ -140,7 +140,7 @@ def test_revoked_impersonate_grant_ends_the_callers_access():
     assert not may_read(acl, via("alice"), "a")
 
 
-def test_administrator_is_impersonated_only_if_named():
+def test_impersonating_an_administrator_requires_an_explicit_grant():
     ops = [Grant("group:ops", "administer"), Grant("olga", "member", "", "ops")]
     acl = table(trust("everyone"), trust("group:ops"), *ops)
     assert not may_read(acl, via("admin"), "a")
@@ -159,12 +159,12 @@ def test_impersonated_administrator_cannot_administer_the_cluster():
 
 
 @pytest.mark.parametrize("who", ["admin", via("admin")])
-def test_impersonated_name_cannot_make_the_first_grant(who):
+def test_impersonated_user_cannot_create_the_first_grant(who):
     with pytest.raises(CommandFailed):
         AccessControlList().apply(via("admin"), change("grant", [Grant(who, "administer")]), AT)
 
 
-def test_session_of_an_impersonated_name_survives_a_snapshot():
+def test_session_of_an_impersonated_user_survives_a_snapshot():
     assert AccessControlList().restore(table().capture([(5, via("alice"))])) == {5: via("alice")}
 
 
@@ -187,7 +187,7 @@ class Owned:
     query_needs = command_needs
 
 
-def test_ownership_follows_the_callers_name_only_through_a_trusted_gateway():
+def test_caller_keeps_ownership_only_through_a_trusted_gateway():
     authorizer = Authorizer({"m": Owned()}, SessionTable(1))
     grants = [ADMIN, trust("alice"), trust("admin")]
     authorizer.acl.apply("admin", change("grant", grants), AT)
@@ -203,12 +203,12 @@ class Newer:
     """A state machine whose requests exist only from level 7 on."""
 
     def command_needs(self, command):
-        return [FROM_FEATURE_KV, RequiredPermission("read", command.decode())]
+        return [KV_FEATURE_GATE, RequiredPermission("read", command.decode())]
 
     query_needs = command_needs
 
 
-def test_level_7_permissions_are_checked_for_queries_but_not_commands_below_level_7():
+def test_new_permission_checks_apply_only_to_queries_below_feature_level_7():
     authorizer = Authorizer({"m": Newer()}, SessionTable(1))
     authorizer.acl.apply("admin", change("grant", [ADMIN, ALICE]), AT)
     authorizer.check_command("alice", "m", b"a")

@@ -11,7 +11,7 @@ from benchmarks.call_counter import CallCounter
 from paxos.codec import unpack_batch, wrap_submission
 from paxos.core.config import Configuration, Configurations
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
-from paxos.core.consensus.catch_up import CATCH_UP_REPEAT, CATCH_UP_SWITCH_AFTER
+from paxos.core.consensus.catch_up import PEER_RETRY_THRESHOLD, PEER_SWITCH_THRESHOLD
 from paxos.core.consensus.proposer import Phase
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.consensus.records import DecidedRecord, WatermarkRecord, replay
@@ -69,7 +69,7 @@ def single_node_cluster(roles: frozenset[Role] | None = None) -> SteppedCluster:
 # --- one node by itself ---
 
 
-def test_cluster_of_one_decides_and_reads_by_itself() -> None:
+def test_single_node_cluster_commits_writes_and_serves_reads() -> None:
     cluster = single_node_cluster()
     session = cluster.open_session(1, 7)
     cluster.submit(1, 7, put(session, 1, b"x"))
@@ -238,16 +238,16 @@ def test_catch_up_is_retried_only_after_a_timeout_or_disconnect() -> None:
     cluster.messages.clear()
     hear(other)
     assert asked() == [other]
-    for _ in range(CATCH_UP_SWITCH_AFTER):
+    for _ in range(PEER_SWITCH_THRESHOLD):
         hear(other)
     assert asked() == []
     hear(leader)  # the next peer that is ahead
     assert asked() == [leader]
-    for _ in range(CATCH_UP_SWITCH_AFTER):
+    for _ in range(PEER_SWITCH_THRESHOLD):
         hear(leader)
     hear(other)
     assert asked() == [other]
-    for _ in range(CATCH_UP_SWITCH_AFTER + CATCH_UP_REPEAT - 1):
+    for _ in range(PEER_SWITCH_THRESHOLD + PEER_RETRY_THRESHOLD - 1):
         hear(other)
     assert asked() == []
     hear(other)  # no other peer is ahead
@@ -440,8 +440,8 @@ def test_node_sends_no_nack_to_itself_for_a_preempted_request() -> None:
     cluster.messages.clear()
     late = Accept(ballot, 1, NOOP, 0)
     for message in (Prepare(ballot, 0), late):
-        assert cluster.react(leader, Received(cluster.identity[leader], message)) == []
-    refused = cluster.react(other.node, Received(cluster.identity[leader], late))
+        assert cluster.step_replica(leader, Received(cluster.identity[leader], message)) == []
+    refused = cluster.step_replica(other.node, Received(cluster.identity[leader], late))
     assert [type(each) for each in refused] == [Persist]  # the peer has made no higher promise
 
 
@@ -579,7 +579,7 @@ def test_node_without_the_acceptor_role_does_not_vote() -> None:
 # --- reads and watches ---
 
 
-def test_linearizable_read_is_answered_after_a_quorum_confirms_and_writes_nothing() -> None:
+def test_linearizable_read_is_served_after_a_quorum_confirms_and_writes_nothing() -> None:
     cluster, leader = started()
     session = cluster.open_session(leader, 7)
     cluster.submit(leader, 7, put(session, 1, b"x"))
@@ -711,7 +711,7 @@ def test_client_with_a_pending_read_counts_as_waiting() -> None:
     assert not replica.is_waiting(7)
 
 
-def test_partitioned_leader_never_answers_a_linearizable_read() -> None:
+def test_partitioned_leader_never_serves_a_linearizable_read() -> None:
     """What it holds may be old, and it cannot know."""
     cluster, leader = started()
     cluster.handle(leader, ReadsRequested([(7, read(1))]))
@@ -759,7 +759,7 @@ def test_read_after_an_election_waits_for_recovered_slots() -> None:
     assert answer.data == b"x"
 
 
-def test_local_read_is_answered_at_once_and_a_session_read_waits_for_its_slot() -> None:
+def test_local_read_is_served_at_once_and_a_session_read_waits_for_its_slot() -> None:
     cluster, leader = started()
     follower = others(cluster, leader)[0]
     cluster.handle(
@@ -808,7 +808,7 @@ def test_leader_without_state_machines_refuses_reads_and_watches() -> None:
     assert cluster.replicas[1].executor.applied_through == 0
 
 
-def test_every_replica_answers_watches_after_a_matching_write() -> None:
+def test_every_replica_serves_watches_after_a_matching_write() -> None:
     cluster, leader = started()
     session = cluster.open_session(leader, 7)
     cluster.run(0.2)
@@ -826,7 +826,7 @@ def test_every_replica_answers_watches_after_a_matching_write() -> None:
     ]
 
 
-def test_watches_are_polled_only_when_their_machine_reports_a_change() -> None:
+def test_watches_are_polled_only_when_their_state_machine_reports_a_change() -> None:
     class Knowing(Register):
         asked = 0
 
@@ -849,7 +849,7 @@ def test_watches_are_polled_only_when_their_machine_reports_a_change() -> None:
     assert answers(cluster, ReadAnswer) == [(1, 8, ReadAnswer(1, Status.DONE, 4, b"y"))]
 
 
-def test_change_in_one_machine_does_not_poll_the_watches_of_another() -> None:
+def test_change_in_one_state_machine_does_not_poll_the_watches_of_another() -> None:
     class Quiet(Register):
         asked = 0
 
@@ -989,7 +989,7 @@ def test_full_disk_stops_a_campaign_until_space_is_freed() -> None:
     assert len(cluster.leaders()) == 1
 
 
-def test_full_disk_of_a_follower_changes_nothing_for_the_leader() -> None:
+def test_full_disk_on_a_follower_does_not_affect_the_leader() -> None:
     cluster, leader = started()
     follower = others(cluster, leader)[0]
     cluster.handle(follower, DiskFull(True))

@@ -39,7 +39,9 @@ def test_leader_on_a_minority_python_version_steps_down() -> None:
 
 
 @pytest.mark.parametrize("pythons", [("3.11", "3.12", "3.13"), ("3.12", "3.12", "3.12")])
-def test_leader_stays_if_no_python_version_is_more_common(pythons: tuple[str, str, str]) -> None:
+def test_leader_keeps_leading_unless_another_python_version_is_more_common(
+    pythons: tuple[str, str, str],
+) -> None:
     cluster, leader = started()
     announce_versions(cluster, dict(zip((1, 2, 3), pythons, strict=True)))
     cluster.run(3.0)

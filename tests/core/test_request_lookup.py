@@ -56,7 +56,7 @@ def test_acknowledged_request_is_found_until_the_log_is_compacted() -> None:
     cluster.run(1.0)
     assert stage(cluster, leader, session, 1) == ("applied", 2, None)
     assert stage(cluster, leader, session, 3) == ("ended", None, None)
-    cluster.enqueue(leader, TakeSnapshot(1))
+    cluster.send_admin(leader, TakeSnapshot(1))
     cluster.run(1.0)
     assert stage(cluster, leader, session, 1) == ("ended", None, None)
 
@@ -104,7 +104,7 @@ def test_follower_reports_an_accepted_undecided_request_as_proposed() -> None:
     assert (told["stage"], told["slot"], told["waiting"]) == ("proposed", 2, None)
 
 
-def test_request_name_round_trips_and_rejects_invalid_text() -> None:
+def test_request_id_round_trips_and_rejects_invalid_text() -> None:
     name = RequestName(17, 42)
     assert RequestName.read(str(name)) == name
     for text in ("", "17", "17.", ".42", "17.x", "-1.2", "1.2.3", f"{2**63}.1", "9" * 50 + ".1"):

@@ -33,7 +33,7 @@ class RecordingNode(StepOrder):
         self.did.append("may apply" if early else "applies")
         return self._wants.get(Submitted, []) if early else self._wants.get(Received, [])
 
-    def _stage(self, persist: Persist) -> None:
+    def _stage_write(self, persist: Persist) -> None:
         self.did.append("stages")
         self.staged += persist.then
 
@@ -57,13 +57,13 @@ class RecordingNode(StepOrder):
     def _process_deadline(self) -> None:
         self._handle(DeadlinePassed())
 
-    def _post(self, send: Send) -> None:
+    def _buffer_message(self, send: Send) -> None:
         if send.to == ME.node:
             self._loopback.append(send.message)
         else:
             self.did.append(f"posts {type(send.message).__name__}")
 
-    def _answer(self, client: ClientId, message: ClientAnswer) -> None:
+    def _buffer_response(self, client: ClientId, message: ClientAnswer) -> None:
         self.did.append("answers")
 
     def _flush(self) -> None:

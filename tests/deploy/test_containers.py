@@ -127,7 +127,7 @@ def pod(number, tls=""):
     return container["command"], {k: v.replace("$(POD)", name) for k, v in values.items()}
 
 
-def test_pods_form_with_late_dns_grow_to_five_and_replace_a_lost_volume(containers, tmp_path):
+def test_pods_bootstrap_despite_late_dns_scale_up_and_replace_a_lost_volume(containers, tmp_path):
     assert paxos("cert", "init", "--shared", str(tmp_path / "ca")).exit_code == 0
     hosts = [f"paxos-{number}.paxos" for number in range(5)]
     urls = [f"tcp://{host}:7001" for host in hosts]

@@ -154,13 +154,13 @@ def web_certificate(directory: Path) -> tuple[Path, Path]:
     """Create a stand-in for a public CA, and a certificate for localhost signed by it."""
     from cryptography import x509
 
-    names = certificates._cryptography()
+    names = certificates._import_cryptography()
     authority = certificates.make_authority("web")
     signing = names.serialization.load_pem_private_key(authority.key, None)
     above = names.x509.load_pem_x509_certificate(authority.certificate)
     key = names.ec.generate_private_key(names.ec.SECP256R1())
     builder = certificates._builder(
-        names, certificates._name(names, "localhost"), above.subject, key.public_key(), 1
+        names, certificates._make_x509_name(names, "localhost"), above.subject, key.public_key(), 1
     ).add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), critical=False)
     made = certificates._sign(names, builder, key, signing)
     (directory / "web.pem").write_bytes(authority.certificate)

@@ -25,7 +25,7 @@ pytestmark = [
 ]
 
 
-def test_prometheus_answers_dashboard_queries_and_alerts_on_a_dead_replica(tmp_path):
+def test_prometheus_serves_dashboard_queries_and_alerts_on_a_dead_replica(tmp_path):
     port = free_base_port(3)
     pages, web = f"127.0.0.1:{port + 1}", f"127.0.0.1:{port + 2}"
     paxos = [sys.executable, "-m", "paxos.cli"]

@@ -50,7 +50,7 @@ def test_type_checkers_see_exactly_the_exported_names() -> None:
     assert "__getattr__" not in functions  # it would make every misspelled name valid
 
 
-def test_typed_is_one_module_under_both_import_paths() -> None:
+def test_both_import_paths_resolve_to_the_same_typed_module() -> None:
     from paxos.typed import Command
     from statemachines import typed
 

@@ -25,7 +25,7 @@ class Honest(ConfigCopy):
 
     def _told(self, query: bytes, true: bytes) -> bytes:
         fields, answer = unpackb(query, use_list=False), list(unpackb(true, use_list=False))
-        if fields[1] == form.SINCE:
+        if fields[1] == form.CHANGES_SINCE:
             answer[1:] = self.tell(*answer[1:])
         return packb(answer)
 

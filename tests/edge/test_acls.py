@@ -13,7 +13,7 @@ from paxos.core.state_machine import RequiredPermission, Stamp
 from paxos.edge import follower
 from paxos.edge.site import open_edge
 from paxos.fleet.validating_store import ValueRefused
-from statemachines.config_copy.requests import digest_query, names_query, since_query
+from statemachines.config_copy.requests import changes_since_query, digest_query, key_info_query
 from statemachines.edge_config import permissions
 from statemachines.edge_config.client import put_command, range_query
 from statemachines.edge_config.machine import EdgeConfig
@@ -54,7 +54,9 @@ async def test_edge_follows_a_cluster_that_cannot_serve_the_list_of_schemas(tmp_
 
 
 @trio_test
-async def test_denied_upload_is_reported_as_such_and_resumes_with_the_grant(tmp_path, monkeypatch):
+async def test_denied_upload_is_reported_and_resumes_once_permission_is_granted(
+    tmp_path, monkeypatch
+):
     monkeypatch.setattr(follower, "FORBIDDEN_RETRY_S", 0.05)
     secure = found(tmp_path / "c")
     async with node_of(secure) as node:
@@ -76,8 +78,8 @@ async def test_denied_upload_is_reported_as_such_and_resumes_with_the_grant(tmp_
 @pytest.mark.parametrize(
     "query",
     [
-        since_query([".schemas"], 0),
-        *(names_query(".schemas", start, 1, None) for start in ("", ".schemas!", ".schemas/b")),
+        changes_since_query([".schemas"], 0),
+        *(key_info_query(".schemas", start, 1, None) for start in ("", ".schemas!", ".schemas/b")),
         digest_query(".schemas", "", None, None),
     ],
     ids=["since", "names", "names from a sibling", "last names", "digest"],

@@ -12,12 +12,21 @@ from trio.testing import MockClock
 
 from paxos.core.config import FEATURE_KV
 from paxos.core.state_machine import CommandFailed, Stamp
-from paxos.edge.formats import format_of
+from paxos.edge.formats import detect_query_format
 from paxos.exception_groups import unwrap_groups
 from statemachines.common.fields import unpack_fields
 from statemachines.common.requests import request
-from statemachines.config_copy.machine import PATHS_ONLY, REPLACE, UPLOAD_BYTES_MAX, ConfigCopy
-from statemachines.config_copy.requests import CopyPosition, apply_changes_commands, switch_commands
+from statemachines.config_copy.machine import (
+    INCOMPLETE_COPY_ERROR,
+    MODE_REPLACE,
+    UPLOAD_BYTES_MAX,
+    ConfigCopy,
+)
+from statemachines.config_copy.requests import (
+    CopyPosition,
+    apply_changes_commands,
+    switch_state_commands,
+)
 from statemachines.edge_config import client
 from statemachines.edge_config import format as form
 from statemachines.edge_config.kv.client import KvClient
@@ -138,7 +147,7 @@ async def same_keys(edge, cluster):
 
 @pytest.mark.parametrize("is_relayed", [False, True])
 @with_virtual_time
-async def test_keys_leases_and_large_values_arrive_by_download_and_by_update(is_relayed):
+async def test_keys_leases_and_large_values_replicate_by_full_and_incremental_sync(is_relayed):
     cluster, rng = Cluster(), random.Random(1)
     relay = virtual_network.Edge(cluster, rng)
     edge = virtual_network.Edge(cluster, rng, relay) if is_relayed else relay
@@ -208,9 +217,9 @@ async def test_edge_behind_old_relay_gets_non_path_keys_only_after_relay_upgrade
         assert set(virtual_network.state_of(edge.machine)) >= {"a/path"}
         listing = client.range_query("a/p", any_key=True)
         assert client.decode_page(edge.machine.query(listing)).items
-        with pytest.raises(CommandFailed, match=PATHS_ONLY):
+        with pytest.raises(CommandFailed, match=INCOMPLETE_COPY_ERROR):
             edge.machine.query(client.get_query("a//hidden"))
-        with pytest.raises(CommandFailed, match=PATHS_ONLY):
+        with pytest.raises(CommandFailed, match=INCOMPLETE_COPY_ERROR):
             await kv_of(edge).range(ALL)
         seen.machine.is_old = False
         await settle()
@@ -219,7 +228,7 @@ async def test_edge_behind_old_relay_gets_non_path_keys_only_after_relay_upgrade
 
 
 @with_virtual_time
-async def test_cluster_upgrade_keeps_the_history_of_a_complete_copy():
+async def test_cluster_upgrade_keeps_the_history_of_a_fully_synced_edge():
     cluster = Cluster()
     cluster.machine.is_old = True
     edge = virtual_network.Edge(cluster, random.Random(4))
@@ -235,12 +244,15 @@ async def test_cluster_upgrade_keeps_the_history_of_a_complete_copy():
             await events_after(edge, 0)
         cluster.machine.is_old = True
         await settle()
-        assert await format_of(client_of(edge), "config", virtual_network.SCOPE) == form.FORMAT
+        assert (
+            await detect_query_format(client_of(edge), "config", virtual_network.SCOPE)
+            == form.FORMAT
+        )
 
 
 def copy_of(scope, number=form.FORMAT_WITH_LEASES):
     place = virtual_network.MachineHost(ConfigCopy())
-    for command in switch_commands(CopyPosition("id", scope, 5), [], REPLACE, number):
+    for command in switch_state_commands(CopyPosition("id", scope, 5), [], MODE_REPLACE, number):
         place.apply(command)
     return place
 
@@ -291,6 +303,6 @@ async def test_pending_writes_are_hidden_from_etcd_clients_and_from_old_clients(
 
 
 @with_virtual_time
-async def test_replay_rejects_a_write_that_an_earlier_release_rejected():
+async def test_replay_rejects_a_write_that_an_older_release_rejected():
     with pytest.raises(CommandFailed, match="unknown format"):
         copy_of(("",), form.FORMAT).apply(client.put_command("/a", b"1"))

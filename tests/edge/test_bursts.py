@@ -35,7 +35,7 @@ async def test_resynchronization_ends_only_the_watches_of_changed_keys(tmp_path)
 
 
 @trio_test
-async def test_connected_edge_follows_a_burst_above_its_rate_limit(tmp_path):
+async def test_edge_replicates_a_write_burst_that_exceeds_its_rate_limit(tmp_path):
     cluster = Cluster(tmp_path / "cluster")
     async with (
         cluster.up() as client,

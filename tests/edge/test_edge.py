@@ -29,7 +29,7 @@ RELAY = f"tcp://127.0.0.1:{free_base_port(1)}"
 @pytest.fixture(autouse=True)
 def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the refresh and retry intervals, so that changes missed by a watch arrive soon."""
-    monkeypatch.setattr(follower, "REFRESH_S", 0.2)
+    monkeypatch.setattr(follower, "POLL_INTERVAL_S", 0.2)
     monkeypatch.setattr(follower, "CONNECT_TIMEOUT_S", 1.0)
     monkeypatch.setattr(follower, "RETRY_MIN_S", 0.05)
     monkeypatch.setattr(follower, "RETRY_MAX_S", 0.1)
@@ -268,7 +268,7 @@ async def test_shorthand_scope_keeps_internal_keys_under_the_site_prefix(
 
 @pytest.mark.slow
 @trio_test
-async def test_new_edge_waits_for_its_first_copy_and_logs_the_outage_once(
+async def test_new_edge_waits_for_its_initial_sync_and_logs_the_outage_once(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO", "paxos")

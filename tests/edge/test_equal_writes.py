@@ -91,7 +91,7 @@ each_rule = pytest.mark.parametrize("rule", [None, "refuse", "site-wins", "appen
 
 @each_pattern
 @each_rule
-def test_equal_writes_over_a_lossy_link_take_effect_once_each(values, rule) -> None:
+def test_identical_writes_over_a_lossy_link_are_each_applied_once(values, rule) -> None:
     for seed in range(10):
         edge = site_with(values, rule, seed)
         edge.cluster.trouble = 0.2
@@ -123,7 +123,7 @@ def send_as_0_3_0(edge: Edge, *, crash: bool = False) -> None:
 @each_pattern
 @each_rule
 @pytest.mark.parametrize("in_flight", [False, True], ids=["idle", "in flight"])
-def test_upload_begun_by_0_3_0_is_finished_without_loss_or_repeat(values, rule, in_flight) -> None:
+def test_upload_started_by_release_0_3_completes_exactly_once(values, rule, in_flight) -> None:
     for uploaded in range(len(values)):
         edge = site_with(values, rule, uploaded)
         for _ in range(uploaded):
@@ -139,7 +139,7 @@ def test_upload_begun_by_0_3_0_is_finished_without_loss_or_repeat(values, rule, 
 
 @each_pattern
 @pytest.mark.parametrize("rule", [None, "site-wins", "append"])
-def test_transaction_of_0_3_0_that_arrives_after_the_upgrade_is_not_repeated(values, rule) -> None:
+def test_delayed_transaction_from_release_0_3_is_not_duplicated_after_upgrade(values, rule) -> None:
     for uploaded in range(len(values)):
         for seed in range(5):
             edge = site_with(values, rule, seed)
@@ -154,7 +154,7 @@ def test_transaction_of_0_3_0_that_arrives_after_the_upgrade_is_not_repeated(val
 
 
 @each_pattern
-def test_write_that_0_3_0_never_sent_is_not_mistaken_for_an_equal_earlier_one(values) -> None:
+def test_unsent_write_from_release_0_3_is_not_mistaken_for_a_duplicate(values) -> None:
     for uploaded in range(len(values)):
         edge = site_with(values, None)
         for _ in range(uploaded):

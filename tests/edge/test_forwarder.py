@@ -107,7 +107,7 @@ async def test_command_that_a_site_sends_twice_is_applied_once_in_the_cluster(
 
 
 @trio_test
-async def test_bug_in_a_state_machine_through_an_edge_raises_command_crashed(
+async def test_state_machine_exception_in_a_forwarded_command_raises_command_crashed(
     site: SiteSetup,
 ) -> None:
     async with site[0].up(), edge(site) as url, service.open_client([url]) as client:
@@ -157,7 +157,7 @@ async def test_session_read_of_the_local_copy_works_after_a_forwarded_command(
 
 
 @trio_test
-async def test_edge_survives_an_oversized_machine_name_and_a_huge_staleness_bound(
+async def test_edge_survives_an_oversized_state_machine_name_and_a_huge_staleness_bound(
     site: SiteSetup,
 ) -> None:
     async with (

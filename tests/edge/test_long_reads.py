@@ -105,7 +105,7 @@ def test_every_read_at_an_edge_shows_the_writes_acknowledged_before_it(
             assert found == {key: value for key, value in expected.items() if value}, seed
 
 
-def test_listing_at_a_past_revision_of_an_edge_shows_only_what_the_cluster_had():
+def test_historical_listing_at_an_edge_excludes_pending_writes():
     cluster, edge, catch_up = paged_edge(random.Random(0))
     cluster.apply(client.put_command("a/b/1", b"before"))
     catch_up()
@@ -121,7 +121,7 @@ def test_listing_at_a_past_revision_of_an_edge_shows_only_what_the_cluster_had()
 @pytest.mark.parametrize(
     "asked", [{}, {"start": "a/2", "stop": "g/3"}, {"limit": 17}], ids=["all", "range", "limit"]
 )
-def test_listing_that_outlasts_the_history_is_the_state_at_its_revision(asked, keys_only):
+def test_listing_stays_consistent_if_history_is_compacted_during_it(asked, keys_only):
     for seed in range(10):
         rng = random.Random(seed)
         cluster, whole = upload_fakes.Cluster(rng), upload_fakes.Cluster(rng)
@@ -159,7 +159,7 @@ def test_listing_at_a_given_revision_fails_once_that_revision_is_compacted():
 
 @pytest.mark.parametrize("share_in_scope", [0.0, 0.1])
 @pytest.mark.parametrize("is_relayed", [False, True], ids=["direct", "relayed"])
-def test_new_edge_gets_its_copy_although_the_download_outlasts_the_history(
+def test_initial_sync_completes_if_history_is_compacted_during_the_download(
     share_in_scope, is_relayed
 ):
     """At the edge's rate limit, the download takes 10 s. The history covers 2 s."""

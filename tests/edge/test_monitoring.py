@@ -117,7 +117,9 @@ async def test_fleet_shows_a_stopped_or_silent_edge_as_offline(tmp_path, monkeyp
                 await wait_for_value(edge.client, "site-7/.edge/wake", 1)
                 with monkeypatch.context() as later:
                     now = time.time()
-                    later.setattr("paxos.fleet.sites.time", Clock(now + 3 * reporting.HEARTBEAT_S))
+                    later.setattr(
+                        "paxos.fleet.sites.time", Clock(now + 3 * reporting.HEARTBEAT_INTERVAL_S)
+                    )
                     await state_becomes("offline")
             (site,) = await client.fleet.sites()
             assert (site.state, site.seen) == ("offline", site.told)

@@ -15,7 +15,7 @@ import trio
 from trio.testing import MockClock
 
 from paxos.edge import follower
-from paxos.edge.follower import elapsed
+from paxos.edge.follower import elapsed_us
 from statemachines.config_copy.machine import ConfigCopy
 from statemachines.edge_config import client
 from tests.edge import faulty_relays
@@ -110,7 +110,7 @@ class FaultSchedule:
             assert is_so, f"shows {shown} at {revision}, which never was"
             assert revision >= self.revisions[edge], "goes back"
             self.revisions[edge] = revision
-            known = self.cluster.revision_at((elapsed() - edge.ages.age(elapsed(), 0)) / 1e6)
+            known = self.cluster.revision_at((elapsed_us() - edge.ages.age(elapsed_us(), 0)) / 1e6)
             # A key created and deleted since then is not missing. A negative revision gives no
             # bound.
             is_fresh = shown in states[max(known, 0) :]
@@ -153,7 +153,7 @@ def run_seed(seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, 40, 10))
-def test_edges_under_random_faults_serve_real_states_and_lose_no_write(first: int) -> None:
+def test_edges_under_random_faults_serve_valid_states_and_lose_no_write(first: int) -> None:
     for seed in range(first, first + 10):
         try:
             run_seed(seed)
@@ -198,9 +198,9 @@ def test_staleness_stays_bounded_and_correct_under_continuous_writes() -> None:
             nursery.start_soon(edge.run)
             for _ in range(30):
                 await trio.sleep(1)
-                age = edge.ages.age(elapsed(), 0)
-                assert age < 2 * follower.REFRESH_S * 1e6
-                then = cluster.revision_at((elapsed() - age) / 1e6 - 0.001)
+                age = edge.ages.age(elapsed_us(), 0)
+                assert age < 2 * follower.POLL_INTERVAL_S * 1e6
+                then = cluster.revision_at((elapsed_us() - age) / 1e6 - 0.001)
                 assert edge.machine._store.revision >= then
             nursery.cancel_scope.cancel()
 

@@ -21,7 +21,7 @@ from tests.edge.loopback import ANY_PORT, SCOPE, Cluster, edge_client, has_value
 @pytest.fixture
 def passage(monkeypatch: pytest.MonkeyPatch) -> str:
     """Shorten the digest check interval, and return a URL for the relay proxy."""
-    monkeypatch.setattr(follower, "REFRESH_S", 0.2)
+    monkeypatch.setattr(follower, "POLL_INTERVAL_S", 0.2)
     monkeypatch.setattr(follower, "VERIFY_INTERVAL_S", 0.2)
     monkeypatch.setattr(digest_check, "CATCH_UP_TIMEOUT_S", 2.0)
     return f"tcp://127.0.0.1:{free_base_port(1)}"
@@ -40,13 +40,15 @@ async def test_faulty_relay_is_detected_and_bypassed(
     main = Cluster(tmp_path / "cluster")
     async with main.up() as client:
         await client.config.put("site-7/fps", 25)
-        monkeypatch.setattr(data_directory, "COPY_MACHINE", f"tests.edge.faulty_relays:{liar}")
+        monkeypatch.setattr(
+            data_directory, "COPY_MACHINE_CLASS", f"tests.edge.faulty_relays:{liar}"
+        )
         opening = open_edge(
             [main.url], tmp_path / "relay", scope=SCOPE, listen=ANY_PORT, pass_on=passage
         )
         async with opening:
             monkeypatch.setattr(
-                data_directory, "COPY_MACHINE", "statemachines.config_copy:ConfigCopy"
+                data_directory, "COPY_MACHINE_CLASS", "statemachines.config_copy:ConfigCopy"
             )
             async with edge_client(main.url, tmp_path / "edge", via=passage) as edge:
                 assert await has_value(edge, "site-7/fps", 25)
@@ -68,14 +70,14 @@ async def test_restarted_edge_with_a_fabricated_revision_resynchronizes_once(
     async with main.up() as client:
         await client.config.put("site-7/fps", 25)
         monkeypatch.setattr(
-            data_directory, "COPY_MACHINE", "tests.edge.faulty_relays:InventsWithNews"
+            data_directory, "COPY_MACHINE_CLASS", "tests.edge.faulty_relays:InventsWithNews"
         )
         opening = open_edge(
             [main.url], tmp_path / "relay", scope=SCOPE, listen=ANY_PORT, pass_on=passage
         )
         async with opening:
             monkeypatch.setattr(
-                data_directory, "COPY_MACHINE", "statemachines.config_copy:ConfigCopy"
+                data_directory, "COPY_MACHINE_CLASS", "statemachines.config_copy:ConfigCopy"
             )
             async with edge_client(main.url, tmp_path / "edge", via=passage) as edge:
                 assert await has_value(edge, "site-7/fps", 25)

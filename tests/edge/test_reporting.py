@@ -12,9 +12,9 @@ import trio
 from trio.testing import MockClock
 
 from paxos.edge import follower
-from paxos.edge.reporting import HEARTBEAT_S
+from paxos.edge.reporting import HEARTBEAT_INTERVAL_S
 from paxos.fleet.reports import EdgeReport
-from paxos.fleet.sync_status import SyncStatus, sync_status_of
+from paxos.fleet.sync_status import SyncStatus, compute_sync_status
 from statemachines.edge_config import client
 from statemachines.edge_config.mvcc import VALUE
 from tests.edge.virtual_network import SCOPE, Cluster, Edge, FakeClient, Route, state_of
@@ -30,9 +30,9 @@ class ReportRecordingCluster(Cluster):
         self.reports: list[tuple[float, EdgeReport]] = []
 
     def apply(self, command: bytes) -> bytes:
-        before = self.machine._store.live(KEY)
+        before = self.machine._store.live_version(KEY)
         answer = super().apply(command)
-        now = self.machine._store.live(KEY)
+        now = self.machine._store.live_version(KEY)
         if now is not None and now != before:
             report = EdgeReport.decode(now[VALUE] or b"")
             assert report is not None
@@ -44,7 +44,7 @@ class ReportRecordingCluster(Cluster):
 
     def holding(self) -> SyncStatus:
         there = state_of(self.machine)
-        return sync_status_of((key, revision) for key, (_, revision) in there.items())
+        return compute_sync_status((key, revision) for key, (_, revision) in there.items())
 
 
 async def deliver_without_loss(_link: Route, _seconds: float) -> bool:
@@ -66,7 +66,7 @@ def run_with_edge(scenario: Callable[[ReportRecordingCluster, Edge], Awaitable[o
             nursery.cancel_scope.cancel()
 
     with (
-        mock.patch.object(follower, "REFRESH_S", 30.0),
+        mock.patch.object(follower, "POLL_INTERVAL_S", 30.0),
         mock.patch.object(Route, "cross", deliver_without_loss),
     ):
         trio.run(main, clock=MockClock(autojump_threshold=0))
@@ -79,12 +79,14 @@ def test_edge_reports_sync_status_at_startup_and_then_as_a_heartbeat() -> None:
         assert 2 <= at <= 15
         assert report.sync_status == cluster.holding()
         assert report.scope == SCOPE
-        await trio.sleep(HEARTBEAT_S - 30)
+        await trio.sleep(HEARTBEAT_INTERVAL_S - 30)
         assert len(cluster.reports) == 1
         await trio.sleep(3600)
         times = [at for at, _ in cluster.reports]
         assert len(times) == 7
-        assert all(0 <= later - sooner - HEARTBEAT_S < 15 for sooner, later in pairwise(times))
+        assert all(
+            0 <= later - sooner - HEARTBEAT_INTERVAL_S < 15 for sooner, later in pairwise(times)
+        )
         edge.crash()
         await trio.sleep(80)
         assert len(cluster.reports) == 8
@@ -131,7 +133,7 @@ def test_edge_without_permission_to_report_keeps_replicating() -> None:
             cluster.put("a/3")
             await trio.sleep(100)
             assert cluster.reports == []
-            assert edge.machine._store.live("a/3") is not None
+            assert edge.machine._store.live_version("a/3") is not None
             assert edge.errors == []
 
     run_with_edge(scenario)

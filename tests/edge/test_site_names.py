@@ -36,7 +36,9 @@ def test_site_name_is_the_only_unshared_prefix_regardless_of_order(own):
         (("site-8/",), None, "site-7", "site-8", False),
     ],
 )
-def test_site_is_the_given_one_or_the_stored_one_or_derived(scope, given, stored, site, warns):
+def test_site_name_prefers_explicit_then_stored_then_derived_value(
+    scope, given, stored, site, warns
+):
     found, warning = choose_site(scope, given, stored)
     assert (found, "--site" in warning) == (site, warns)
 
@@ -51,7 +53,7 @@ def test_site_is_the_given_one_or_the_stored_one_or_derived(scope, given, stored
     ],
 )
 @trio_test
-async def test_unclear_or_impossible_site_is_refused(scope, site, why, tmp_path):
+async def test_ambiguous_or_invalid_site_name_is_rejected(scope, site, why, tmp_path):
     with pytest.raises(ConfigurationInvalid, match=why):
         async with open_edge([ANY_PORT], tmp_path / "edge", scope=scope, site=site):
             pass
@@ -60,7 +62,7 @@ async def test_unclear_or_impossible_site_is_refused(scope, site, why, tmp_path)
 
 @pytest.mark.slow
 @trio_test
-async def test_edge_of_an_earlier_release_keeps_its_name_until_it_is_given_another(tmp_path):
+async def test_upgraded_edge_keeps_its_site_name_until_overridden(tmp_path):
     data, scope = tmp_path / "edge", ["defaults/", "site-7/"]
     async with Cluster(tmp_path / "cluster").up() as client:
 

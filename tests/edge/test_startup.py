@@ -138,7 +138,7 @@ async def test_edge_on_a_full_disk_serves_every_acknowledged_write_and_resumes(
         await edge.config.put("site-7/door", "open")  # the log does not mark this slot as decided
     for has_space_later in (False, True):
         with monkeypatch.context() as full:
-            full.setattr(segment_file.SegmentFile, "_fill", no_space)
+            full.setattr(segment_file.SegmentFile, "_zero_fill", no_space)
             async with open_edge([main.url], data, scope=SCOPE, listen=ANY_PORT) as edge:
                 assert (await edge.client.config.get("site-7/door")).value == "open"
                 assert edge.status()["disk_full"]

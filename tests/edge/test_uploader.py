@@ -38,7 +38,7 @@ def cluster_and_edge() -> tuple[Cluster, Edge]:
     return cluster, Edge(cluster)
 
 
-def test_write_at_an_edge_is_seen_there_at_once_and_in_the_cluster_later() -> None:
+def test_edge_write_is_visible_locally_at_once_and_in_the_cluster_eventually() -> None:
     cluster, edge = cluster_and_edge()
     revision = client.decode_put(edge.apply(client.put_command("a/1", b"new"))).revision
     assert revision > 2**62  # no revision of the cluster's yet

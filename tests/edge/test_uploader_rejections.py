@@ -16,7 +16,7 @@ from paxos.core.client.protocol import ClientOptions
 from paxos.core.state_machine import CommandFailed, Stamp
 from paxos.edge.saved_conflicts import read_conflict
 from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused
-from statemachines.common.quota import QUOTA_EXCEEDED
+from statemachines.common.quota import QUOTA_EXCEEDED_PREFIX
 from statemachines.config_copy.machine import FEATURE_UPLOAD_LIMIT, UPLOAD_BYTES_MAX
 from statemachines.edge_config import client
 from statemachines.edge_config import format as form
@@ -114,7 +114,9 @@ def test_largest_write_that_an_edge_accepts_is_applied_as_written(count, key_byt
     seed=st.integers(0, 100),
 )
 @example(limits=(2 * MIB, MIB), writes=[(1.0, 2)], is_conflict=False, seed=0)
-def test_every_accepted_write_is_applied_or_saved_whole(limits, writes, is_conflict, seed):
+def test_every_accepted_write_is_applied_or_fully_saved_as_a_conflict(
+    limits, writes, is_conflict, seed
+):
     cluster = LimitedCluster(*limits, seed)
     edge = Edge(cluster)  # below the feature level that limits the size, like an older directory
     made = []
@@ -137,7 +139,7 @@ def test_every_accepted_write_is_applied_or_saved_whole(limits, writes, is_confl
     assert len(edge.judged) > len(made)
 
 
-def test_write_whose_key_names_alone_exceed_the_limit_of_the_cluster_is_saved():
+def test_write_whose_keys_exceed_the_command_limit_is_saved_as_a_conflict():
     cluster = LimitedCluster(command_bytes_max=16 * 1024)
     edge = Edge(cluster)
     values = spread(126, 126, 1024)
@@ -148,7 +150,7 @@ def test_write_whose_key_names_alone_exceed_the_limit_of_the_cluster_is_saved():
 
 @pytest.mark.slow
 @trio_test
-async def test_edge_follows_the_largest_transaction_that_the_cluster_accepts(tmp_path):
+async def test_edge_replicates_the_largest_transaction_that_the_cluster_accepts(tmp_path):
     size = 2 * MIB - len(transaction(spread(128 * 300, 128, 8))) + 128 * 300
     values = spread(size, 128, 8)
     async with (
@@ -172,7 +174,7 @@ def test_write_with_invalid_json_is_saved_as_a_conflict():
 
 
 @pytest.mark.parametrize("merged", [b"x" * (MIB + 1), float("nan")], ids=["long", "not JSON"])
-def test_write_whose_rule_returns_an_invalid_value_is_saved(merged):
+def test_write_is_saved_as_a_conflict_if_its_resolver_returns_an_invalid_value(merged):
     cluster = LimitedCluster()
     edge = Edge(cluster)
     edge.rules = type(edge.rules)({"": lambda conflict: conflict.put(merged)})
@@ -187,7 +189,7 @@ def test_write_whose_rule_returns_an_invalid_value_is_saved(merged):
     "error",
     [
         RequestRefused("it was not taken before the deadline: no leader"),
-        CommandFailed(f"{QUOTA_EXCEEDED}the state has reached its limit"),
+        CommandFailed(f"{QUOTA_EXCEEDED_PREFIX}the state has reached its limit"),
         RequestForbidden("not allowed: site-7 has no rights in this cluster", 1),
         OutcomeUnknown("no answer"),
     ],

@@ -12,7 +12,7 @@ from paxos.edge.uploader import PendingWrite, Uploader
 from paxos.errors import OutcomeUnknown
 from paxos.logging.setup import logger
 from statemachines.config_copy.machine import ConfigCopy
-from statemachines.config_copy.requests import decode_head, head_query
+from statemachines.config_copy.requests import decode_outbox_head, outbox_head_query
 from statemachines.edge_config import client
 from statemachines.edge_config.machine import EdgeConfig
 from tests.statemachines.config_copy.replication import follow
@@ -76,8 +76,8 @@ class Edge:
         return twin
 
     def head(self) -> PendingWrite | None:
-        answer = self.machine.watch(head_query())
-        return None if answer is None else PendingWrite(*decode_head(answer))
+        answer = self.machine.watch(outbox_head_query())
+        return None if answer is None else PendingWrite(*decode_outbox_head(answer))
 
     def send(self) -> None:
         """Try once to upload the oldest pending write."""

@@ -20,7 +20,7 @@ from paxos.core.client.events import Done
 from paxos.core.state_machine import CommandFailed, Stamp
 from paxos.edge.conflicts import Rules, UploadResult
 from paxos.edge.follower import Follower
-from paxos.edge.staleness import CopyStaleness
+from paxos.edge.staleness import EdgeStalenessTracker
 from paxos.edge.uplink import Uplink
 from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused
 from statemachines.config_copy.machine import ConfigCopy
@@ -87,7 +87,7 @@ class Cluster(MachineHost):
 
 def state_of(machine: EdgeConfig) -> State:
     """Return the replicated keys in scope, without pending writes."""
-    live = map(machine._store.newest, machine._store.latest)
+    live = map(machine._store.newest_version, machine._store.latest)
     return {
         each[KEY]: (each[VALUE], each[REVISION])
         for each in live
@@ -222,7 +222,7 @@ class Edge(MachineHost):
         """To the relay."""
         self.judged: list[UploadResult] = []
         self.errors: list[str] = []
-        self.ages = CopyStaleness("")
+        self.ages = EdgeStalenessTracker("")
         self.look: Callable[[Edge], None] = lambda edge: None
         """Called whenever the copy has changed."""
         self._cluster = cluster
@@ -244,7 +244,7 @@ class Edge(MachineHost):
     async def run(self) -> None:
         """Follow the cluster, through any number of crashes."""
         while True:
-            self.ages = CopyStaleness("")
+            self.ages = EdgeStalenessTracker("")
             with trio.CancelScope() as self._life:
                 await self._follower().run()
             self.process.set(False)

@@ -63,7 +63,7 @@ def dialed(monkeypatch):
 
 
 def is_direct(node):
-    return isinstance(node.client._connection.channel, client_module.HostChannel)
+    return isinstance(node.client._connection.channel, client_module.EmbeddedNodeChannel)
 
 
 @pytest.mark.parametrize(
@@ -117,7 +117,7 @@ async def test_embedded_client_is_subject_to_the_acl_of_its_node(found):
         assert is_direct(node)
 
 
-async def test_client_without_tls_is_anonymous_like_any_other(found):
+async def test_embedded_client_without_tls_is_anonymous(found):
     file, errors = found(), []
     async with paxos.open_node(file, 1) as node, paxos.open_client(file) as other:
         for client in (node.client, other):
@@ -134,7 +134,7 @@ async def test_revoked_node_certificate_ends_the_direct_connection(found, monkey
         await node.client.submit(NAME, b"before")
         channel = node.client._connection.channel
         Authority(file.path.parent, file.cluster).revoke(Role.NODE, "1")
-        credentials.listening[node.url].end_revoked()
+        credentials.listener_credentials[node.url].end_revoked()
         assert channel.closed
         await trio.testing.wait_all_tasks_blocked()
         with pytest.raises(paxos.RequestRefused):

@@ -191,7 +191,7 @@ def test_fatal_node_error_is_raised_to_the_application(run: Any, file: ClusterFi
 
 
 @each_flavor
-def test_calls_after_a_node_failed_name_and_chain_the_cause(run: Any, file: ClusterFile) -> None:
+def test_calls_after_a_node_failure_report_and_chain_the_cause(run: Any, file: ClusterFile) -> None:
     async def main(open_node: Any) -> None:
         with pytest.raises(MemoryError) as cause:
             async with open_node(file, 1) as node:
@@ -339,7 +339,7 @@ def test_node_failure_cancels_the_asyncio_with_block(
     asyncio.run(main())
 
 
-def test_asyncio_task_that_is_cancelled_closes_its_node(file: ClusterFile) -> None:
+def test_asyncio_task_that_is_canceled_closes_its_node(file: ClusterFile) -> None:
     async def main() -> None:
         opened = asyncio.Event()
 
@@ -407,7 +407,7 @@ def test_hung_node_raises_timeout_error_on_close(
     ended[0].result(timeout=30)
 
 
-def test_cancelling_open_node_closes_the_node(
+def test_canceling_open_node_closes_the_node(
     file: ClusterFile, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begun, go_on = threading.Event(), threading.Event()

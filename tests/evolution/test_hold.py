@@ -24,7 +24,7 @@ async def wait_on_every_node(rollout: Rollout, key: str, value: int) -> None:
         await rollout.wait_for(lambda status: status[key] == value, [node])
 
 
-def test_held_version_is_rehearsed_can_be_rolled_back_and_takes_effect_on_release(tmp_path):
+def test_version_hold_allows_dry_run_and_rollback_and_activates_on_release(tmp_path):
     async def main() -> None:
         async with under_load(tmp_path) as rollout:
             assert "on hold" in await run(rollout, "upgrade", "--hold")

@@ -66,7 +66,7 @@ def user_settings(there: Settings) -> Settings:
 
 
 @trio_test
-async def test_rollout_stopped_by_bad_health_at_10_percent_is_rolled_back_exactly(
+async def test_unhealthy_rollout_stops_at_10_percent_and_rolls_back_exactly(
     autojump_clock: MockClock,
 ) -> None:
     store = FakeStore()
@@ -326,7 +326,7 @@ async def test_rollout_waits_for_lagging_edges_unless_skipped_or_tolerated(
 
 
 @trio_test
-async def test_only_new_bad_health_stops_a_rollout_and_resume_overrides_it(
+async def test_only_a_new_health_failure_stops_a_rollout_and_resume_overrides_it(
     autojump_clock: MockClock,
 ) -> None:
     store = FakeStore()
@@ -456,9 +456,7 @@ def test_site_order_is_deterministic_and_differs_per_rollout() -> None:
     ("sites", "canaries", "counts"),
     [(1000, 2, [2, 10, 100, 1000]), (20, 2, [2, 20]), (700, 0, [7, 70, 700]), (1, 1, [1])],
 )
-def test_stages_that_would_add_no_site_are_left_out(
-    sites: int, canaries: int, counts: list[int]
-) -> None:
+def test_empty_rollout_stages_are_omitted(sites: int, canaries: int, counts: list[int]) -> None:
     assert [stage.sites for stage in build_stages([1, 10, 100], canaries, sites)] == counts
     assert build_stages([50], 0, 3) == (Stage("50%", 2),)
 

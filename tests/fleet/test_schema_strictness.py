@@ -48,7 +48,7 @@ def test_text_that_is_not_strict_json_is_refused(text, content_type):
         ({"patternProperties": {"^x": True}, "unevaluatedProperties": False}, '{"x":1}', '{"y":1}'),
     ],
 )
-def test_schema_separates_valid_from_invalid(schema, valid, invalid):
+def test_schema_accepts_valid_values_and_rejects_invalid_ones(schema, valid, invalid):
     assert not violations_of(schema, valid)
     assert violations_of(schema, invalid)
 
@@ -139,13 +139,13 @@ async def test_unusable_schema_is_refused_when_it_is_set(schema, said):
     ],
 )
 @trio_test
-async def test_usable_schema_is_set(schema):
+async def test_valid_schema_is_accepted(schema):
     schemas = Schemas(FakeConnection(FakeStore()))
     await schemas.set("a", schema)
     assert await schemas.get("a") == schema
 
 
-def test_schema_stored_by_an_earlier_release_still_validates():
+def test_schema_stored_by_an_older_release_still_validates():
     schema = {"$schema": "urn:mine", "type": "integer", "$defs": {"a": {"$ref": "gone"}}}
     assert not violations_of(schema, "1")
     assert violations_of(schema, "1.5")

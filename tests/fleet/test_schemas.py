@@ -16,7 +16,7 @@ from trio.testing import MockClock, trio_test
 from paxos.fleet.json_schema import SchemaInvalid, SchemasUnavailable, Validator
 from paxos.fleet.schemas import Schemas
 from paxos.fleet.validating_config import ValidatingConfig
-from paxos.fleet.validating_store import ValidatingStore, ValueRefused, covers
+from paxos.fleet.validating_store import ValidatingStore, ValueRefused, prefix_covers_key
 from statemachines.edge_config.client import (
     Condition,
     Delete,
@@ -51,7 +51,7 @@ def test_value_is_parsed_by_content_type_and_validated(
     assert [str(fault) for fault in Validator(FPS).validate(value, content_type)] == told
 
 
-def test_violation_names_the_path_within_the_value() -> None:
+def test_schema_violation_includes_the_path_within_the_value() -> None:
     schema = {"properties": {"area": {"items": {"minimum": 0}}}, "required": ["area", "name"]}
     told = [str(fault) for fault in Validator(schema).validate(b'{"area": [4, -1]}', JSON)]
     assert told == ["at area/1: -1 is less than the minimum of 0", "'name' is a required property"]
@@ -102,7 +102,7 @@ def test_missing_jsonschema_package_gives_an_install_hint(
     ],
 )
 def test_schema_prefix_matches_whole_key_segments(prefix: str, key: str, counts: bool) -> None:
-    assert covers(prefix, key) is counts
+    assert prefix_covers_key(prefix, key) is counts
 
 
 @trio_test
@@ -151,7 +151,7 @@ async def test_valid_write_gives_the_same_result_as_without_schemas(
 
 
 @trio_test
-async def test_change_is_checked_again_when_a_schema_changed_in_between() -> None:
+async def test_write_is_revalidated_after_a_concurrent_schema_change() -> None:
     store = FakeStore()
     link = FakeConnection(store)
     config = ValidatingConfig(link)

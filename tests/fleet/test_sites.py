@@ -17,7 +17,7 @@ from paxos.fleet import fleet, sites
 from paxos.fleet.fleet import Fleet
 from paxos.fleet.key_layout import is_setting, parse_report_key, report_key
 from paxos.fleet.reports import EdgeReport, ProgramReport, values_match
-from paxos.fleet.sync_status import SyncStatus, SyncStatuses, sync_status_of
+from paxos.fleet.sync_status import SyncStatus, SyncStatusIndex, compute_sync_status
 from statemachines.edge_config.client import EdgeConfigClient, Put, RequestInvalid
 from statemachines.edge_config.format import JSON, TEXT
 from tests.client.flavors import FLAVORS
@@ -48,7 +48,9 @@ class FakeFleet:
         """Report as an edge that is up to date."""
         scope = (f"{site}/", *more)
         items = [item async for item in self.store.items()]
-        holding = SyncStatuses((item.key, item.mod_revision) for item in items).for_scope(scope)
+        holding = SyncStatusIndex((item.key, item.mod_revision) for item in items).scope_status(
+            scope
+        )
         through = (await self.store.stats()).revision
         report = EdgeReport(holding, through, scope, 0.0, 0.5)
         await self.store.put(report_key(site, name, is_edge=True), report.encode(), JSON)
@@ -100,7 +102,7 @@ async def test_unhealthy_sites_sort_first_and_drift_shows_the_desired_value(
 
 
 @trio_test
-async def test_program_reports_are_deduplicated_and_throttled_except_new_bad_health(
+async def test_health_reports_are_deduplicated_and_throttled_except_new_failures(
     autojump_clock: MockClock,
 ) -> None:
     world = FakeFleet()
@@ -207,7 +209,9 @@ def test_fleet_works_with_every_client_api(run: Any, monkeypatch: pytest.MonkeyP
         (b"\xff", "x", False),
     ],
 )
-def test_setting_is_the_same_as_text_and_as_json(wanted: Any, runs: Any, same: bool) -> None:
+def test_setting_comparison_treats_equivalent_text_and_json_as_equal(
+    wanted: Any, runs: Any, same: bool
+) -> None:
     assert values_match(wanted, runs) is same
 
 
@@ -227,7 +231,7 @@ def test_reports_round_trip() -> None:
 
 
 @given(st.lists(st.tuples(st.sampled_from("abcd"), st.booleans()), max_size=12), st.data())
-def test_sync_statuses_are_equal_exactly_when_the_states_are(
+def test_sync_statuses_are_equal_only_for_equal_states(
     changes: list[tuple[str, bool]], data: st.DataObject
 ) -> None:
     states: list[dict[str, int]] = [{}]
@@ -239,14 +243,16 @@ def test_sync_statuses_are_equal_exactly_when_the_states_are(
             state.pop(key, None)
         states.append(state)
     one, other = data.draw(st.sampled_from(states)), data.draw(st.sampled_from(states))
-    assert (sync_status_of(one.items()) == sync_status_of(other.items())) is (one == other)
+    assert (compute_sync_status(one.items()) == compute_sync_status(other.items())) is (
+        one == other
+    )
 
 
 @given(st.sets(st.text("ab/.\U0010ffff", min_size=1, max_size=4)), st.text("ab/", max_size=3))
 def test_sync_status_of_a_prefix_covers_only_matching_keys(keys: set[str], prefix: str) -> None:
     names = [(key, number) for number, key in enumerate(sorted(keys), 1)]
-    expected = sync_status_of(name for name in names if name[0].startswith(prefix))
-    assert SyncStatuses(names).for_scope([prefix]) == expected
+    expected = compute_sync_status(name for name in names if name[0].startswith(prefix))
+    assert SyncStatusIndex(names).scope_status([prefix]) == expected
 
 
 @pytest.mark.slow

@@ -53,7 +53,7 @@ def _run(words: Sequence[str], environment: Mapping[str, str], log: Path, writes
         return call
 
     for name in ("write", "rename", "remove", "create_log"):
-        setattr(files._RealFiles, name, crashing(getattr(files._RealFiles, name)))
+        setattr(files._RealFileSystem, name, crashing(getattr(files._RealFileSystem, name)))
     sys.argv = ["paxos", *words]
     try:
         main()

@@ -137,7 +137,7 @@ def test_asyncio_nodes_form_a_cluster_over_websocket(tmp_path: Path, urls: list[
     assert asyncio.run(main()) == [1, 2, 3]
 
 
-def test_asyncio_wait_for_peers_can_be_cancelled(tmp_path: Path, urls: list[str]) -> None:
+def test_asyncio_wait_for_peers_can_be_canceled(tmp_path: Path, urls: list[str]) -> None:
     async def main() -> None:
         opening = paxos.open_node(data=tmp_path, url=urls[0], peers=urls)
         task = asyncio.ensure_future(AsyncExitStack().enter_async_context(opening))
@@ -188,7 +188,7 @@ def test_custom_state_machine_names_are_recorded_and_required_on_reopen(
         ({"machines": {}}, "no state machine"),
     ],
 )
-def test_bad_argument_is_named_and_nothing_is_created(
+def test_invalid_argument_is_reported_and_nothing_is_created(
     tmp_path: Path, urls: list[str], arguments: dict[str, Any], fact: str
 ) -> None:
     with pytest.raises(paxos.ConfigurationInvalid, match=fact):
@@ -242,7 +242,7 @@ async def _start_waiting(data: Path, urls: list[str]) -> None:
         nursery.cancel_scope.cancel()
 
 
-def test_restore_copied_over_a_waiting_node_is_not_overwritten(
+def test_waiting_node_does_not_overwrite_restored_data(
     alone: dict[str, Any], tmp_path: Path, urls: list[str]
 ) -> None:
     trio.run(_start_waiting, tmp_path / "waiting", urls)
@@ -275,7 +275,7 @@ def test_unreadable_log_does_not_trigger_node_replacement(
     assert not (alone["data"] / "candidate").exists()
 
 
-async def test_probe_over_tls_is_answered_only_to_a_node_certificate(tmp_path: Path) -> None:
+async def test_tls_probe_requires_a_node_certificate(tmp_path: Path) -> None:
     pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
     file = cluster_file.bootstrap_cluster(
         tmp_path, replicas=2, machines=DEFAULT_MACHINES, base_port=free_base_port(2), secure=True
@@ -289,6 +289,6 @@ async def test_probe_over_tls_is_answered_only_to_a_node_certificate(tmp_path: P
 
 @pytest.mark.parametrize("role", [role for role in Role if role is not Role.NODE])
 def test_oversized_probe_response_still_requires_a_node_certificate(role: Role) -> None:
-    frame = handshake.encode_probe_answer(bytes(2 * handshake.HANDSHAKE_BYTES_MAX))
+    frame = handshake.encode_probe_response(bytes(2 * handshake.HANDSHAKE_BYTES_MAX))
     assert "is not a node" in handshake.identity_mismatch(frame, Identity(role, "x", 0))
     assert not handshake.identity_mismatch(frame, Identity(Role.NODE, "1", 0))

@@ -79,7 +79,9 @@ def test_first_start_waits_for_a_missing_peer_and_reports_it(hosts: Deployment) 
 
 
 @pytest.mark.parametrize("wiped", ["a", "b"])
-def test_one_disk_wiped_during_formation_gives_one_cluster(hosts: Deployment, wiped: str) -> None:
+def test_wiping_one_disk_during_bootstrap_still_forms_a_single_cluster(
+    hosts: Deployment, wiped: str
+) -> None:
     with hosts.writing() as writer:
         hosts.start("abc".replace(wiped, ""))
         crash_after(hosts, wiped, 2)  # it has stored the record
@@ -89,7 +91,7 @@ def test_one_disk_wiped_during_formation_gives_one_cluster(hosts: Deployment, wi
         writer.progresses()
 
 
-def test_two_disks_wiped_during_formation_make_all_wait(hosts: Deployment) -> None:
+def test_wiping_two_disks_during_bootstrap_blocks_all_nodes(hosts: Deployment) -> None:
     with hosts.writing() as writer:
         hosts.start("a")
         hosts.start("b", crash_after=2)
@@ -101,7 +103,7 @@ def test_two_disks_wiped_during_formation_make_all_wait(hosts: Deployment) -> No
 
 
 @pytest.mark.parametrize("hosts", ["tcp", "ws"], indirect=True)
-def test_each_disk_lost_in_turn_rejoins_with_a_new_id(hosts: Deployment) -> None:
+def test_nodes_wiped_one_at_a_time_rejoin_with_new_ids(hosts: Deployment) -> None:
     with hosts.writing() as writer:
         hosts.start("abc")
         cluster, _ = hosts.healthy("abc")
@@ -207,7 +209,7 @@ def test_cluster_grows_from_three_nodes_to_five_and_shrinks_again(hosts: Deploym
         writer.progresses()
 
 
-def test_list_of_new_hosts_is_a_new_cluster_unless_old_hosts_are_listed(hosts: Deployment) -> None:
+def test_new_hosts_form_a_new_cluster_unless_the_peer_list_has_old_hosts(hosts: Deployment) -> None:
     with hosts.writing("abcdef") as writer:
         hosts.start("abc")
         old, _ = hosts.healthy("abc")

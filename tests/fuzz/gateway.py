@@ -14,7 +14,7 @@ from paxos.gateway.wire.exchange import ConnectionContext, Pacer
 from paxos.gateway.wire.http1 import Http1Connection
 from paxos.gateway.wire.http2 import Http2Connection
 from paxos.gateway.wire.http2_session import PREFACE
-from paxos.gateway.wire.limits import Account, Budget, Limits
+from paxos.gateway.wire.limits import Limits, MemoryAccount, MemoryBudget
 from paxos.gateway.wire.rpc import Connection
 from tests.gateway.wire import peers
 
@@ -67,7 +67,7 @@ class _Toys(peers.FakeHandlers):
 
 def connection(data: bytes) -> None:
     """Serve one connection. It must end, log no error, and release its memory."""
-    budget = Budget(50_000)
+    budget = MemoryBudget(50_000)
 
     async def serve() -> None:
         toys, stream = _Toys(), _Replay(data)
@@ -75,7 +75,7 @@ def connection(data: bytes) -> None:
         link = ConnectionContext(
             stream,
             Connection(),
-            Account(budget, list),
+            MemoryAccount(budget, list),
             LIMITS,
             trio.Event(),
             answer,

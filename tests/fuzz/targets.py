@@ -31,7 +31,7 @@ from paxos.core.errors import ConfigurationInvalid
 from paxos.core.snapshot import Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine
 from paxos.formation import messages as formation
-from paxos.formation.records import file_of, record_of
+from paxos.formation.records import file_from_record, record_from_file
 from paxos.gateway.wire.rpc import RpcError
 from paxos.input import quantities
 from paxos.input.text import InputInvalid, decode_text
@@ -44,7 +44,7 @@ from paxos.storage import segments
 from paxos.storage.base import Identity, StorageError
 from paxos.storage.batch_body import frame_record, read_records
 from paxos.storage.recovery import Segment, scan_log
-from paxos.tasks.schedule import Schedule, recurrence_of
+from paxos.tasks.schedule import Schedule, to_recurrence
 from paxos.testing.disk import ModelDisk
 from statemachines.edge_config.client import RequestInvalid, put_command
 from statemachines.edge_config.machine import EdgeConfig
@@ -109,10 +109,12 @@ def _frames(data: bytes) -> None:
 
 def _header(data: bytes) -> None:
     segment = layout.decode_segment_header(
-        layout.seal(b"MPXS", data[: layout.SECTOR - layout.PREFIX])
+        layout.encode_header_block(b"MPXS", data[: layout.SECTOR_BYTES - layout.FIELDS_OFFSET])
     )
     layout.decode_batch_header(
-        layout.seal(b"MPXB", data[: layout.SECTOR - layout.PREFIX])[: layout.SECTOR],
+        layout.encode_header_block(b"MPXB", data[: layout.SECTOR_BYTES - layout.FIELDS_OFFSET])[
+            : layout.SECTOR_BYTES
+        ],
         segment.id if segment else bytes(16),
     )
 
@@ -135,18 +137,20 @@ def _log(data: bytes) -> None:
     changed = [bytearray(segment) for segment in _LOG]
     for at in range(0, len(data) - 3, 4):
         segment = changed[data[at] % len(changed)]
-        place = data[at + 1] % 4 * layout.BLOCK + data[at + 2] * 4 + (data[at] >> 6)
+        place = data[at + 1] % 4 * layout.BLOCK_BYTES + data[at + 2] * 4 + (data[at] >> 6)
         if place < len(segment):
             segment[place] = data[at + 3]
     for segment in changed:
-        for start in range(0, len(segment), layout.BLOCK):
+        for start in range(0, len(segment), layout.BLOCK_BYTES):
             if segment[start : start + 4] in (b"MPXS", b"MPXB"):
-                fields = bytes(segment[start + layout.PREFIX : start + layout.SECTOR])
-                sealed = layout.seal(bytes(segment[start : start + 4]), fields)
-                segment[start : start + layout.SECTOR] = sealed[: layout.SECTOR]
+                fields = bytes(segment[start + layout.FIELDS_OFFSET : start + layout.SECTOR_BYTES])
+                sealed = layout.encode_header_block(bytes(segment[start : start + 4]), fields)
+                segment[start : start + layout.SECTOR_BYTES] = sealed[: layout.SECTOR_BYTES]
     scan_log(
         [
-            Segment(f"{number}.log", number, len(each), bytes(each[: layout.BLOCK]), each.copy)
+            Segment(
+                f"{number}.log", number, len(each), bytes(each[: layout.BLOCK_BYTES]), each.copy
+            )
             for number, each in enumerate(changed, 1)
         ],
         ME,
@@ -160,13 +164,18 @@ def _snapshot(data: bytes) -> None:
     pieces = [magic]
     while len(data) > 3:
         kind, length = struct.unpack_from(">BH", data)
-        pieces.append(writer.record(kind, data[3 : 3 + length]))
+        pieces.append(writer.encode_record(kind, data[3 : 3 + length]))
         data = data[3 + length :]
-    snapshot_format.verify([*pieces, writer.end()])
+    snapshot_format.verify([*pieces, writer.encode_trailer()])
 
 
 def _some_records() -> bytes:
-    bodies = [(1, snapshot_format._encode_head(_HEAD)), (2, b"config"), (4, b"chunk"), (4, b"more")]
+    bodies = [
+        (1, snapshot_format._encode_header(_HEAD)),
+        (2, b"config"),
+        (4, b"chunk"),
+        (4, b"more"),
+    ]
     return b"".join(struct.pack(">BH", kind, len(body)) + body for kind, body in bodies)
 
 
@@ -205,7 +214,7 @@ def _results_record(data: bytes) -> None:
 def _outbox_records(data: bytes) -> None:
     """Parse outbox records after a valid first batch, with valid checksums."""
     about = packb([(task_outbox.FORMAT, "o")])
-    _outbox(task_outbox._frame(0, about) + task_outbox._frame(1, data))
+    _outbox(task_outbox._encode_batch(0, about) + task_outbox._encode_batch(1, data))
 
 
 def _text_target(
@@ -267,7 +276,7 @@ def _scheduler_command(data: bytes) -> None:
 
 def _scheduler_commands() -> list[bytes]:
     task, node = task_requests.task_spec("s", "k"), task_requests.node_spec("n", "edge", lease=9)
-    monthly = recurrence_of(Schedule("s", cron="0 2 1 * *"))
+    monthly = to_recurrence(Schedule("s", cron="0 2 1 * *"))
     specs = [ScheduleSpec(task, when, "latest", "wait") for when in (10**6, monthly)]
     return [
         task_requests.declare_command(node, 0, ["k"], 1),
@@ -302,16 +311,18 @@ _ANSWER = formation.Answer(
     "tcp://a:1",
     7,
     ("tcp://a:1",),
-    record_of(_cluster),
+    record_from_file(_cluster),
     formation.View(1, CONFIGURATION, 1, True, (2,), 9),
 )
 
 
 def _probe_answer(frame: bytes) -> None:
     handshake.decode_probe(frame)
-    answer = formation.decode_answer(handshake.decode_probe_answer(frame))
+    answer = formation.decode_response(handshake.decode_probe_response(frame))
     if answer.record is not None:
-        file_of(answer.record, _cluster, answer.view.configuration.members if answer.view else ())
+        file_from_record(
+            answer.record, _cluster, answer.view.configuration.members if answer.view else ()
+        )
 
 
 TARGETS: dict[str, Target] = {
@@ -335,7 +346,7 @@ TARGETS: dict[str, Target] = {
     ),
     "records": Target(read_records, (codec.ProtocolError,), [b"".join(_records), *_records]),
     "log headers": Target(
-        _header, (layout.FormatUnknown,), [struct.pack(">H", 1) + bytes(range(250)) * 2]
+        _header, (layout.UnsupportedFormat,), [struct.pack(">H", 1) + bytes(range(250)) * 2]
     ),
     "logs": Target(_log, (StorageError,), [b"", bytes((1, 1, 30, 7, 2, 0, 40, 9))]),
     "snapshots": Target(_written_snapshot, (snapshot_format.SnapshotInvalid,), [_one_snapshot()]),
@@ -344,7 +355,7 @@ TARGETS: dict[str, Target] = {
     "outboxes": Target(
         _outbox,
         (task_outbox._ParseError,),
-        [task_outbox._frame(0, packb([(task_outbox.FORMAT, "o")]))],
+        [task_outbox._encode_batch(0, packb([(task_outbox.FORMAT, "o")]))],
     ),
     "outbox records": Target(
         _outbox_records, (task_outbox._ParseError,), [packb([(1, "t", 5, b"done"), (3, 5)])]
@@ -386,7 +397,7 @@ TARGETS: dict[str, Target] = {
             handshake.HandshakeInvalid,
             handshake.HandshakeRefused,
         ),
-        [handshake.encode_probe_answer(formation.encode_answer(_ANSWER))],
+        [handshake.encode_probe_response(formation.encode_response(_ANSWER))],
     ),
     "candidate files": _text_target(
         lambda text: formation.decode_candidate(f"{text}\ncrc32 {zlib.crc32(text.encode()):08x}"),

@@ -34,9 +34,9 @@ def test_run_with_killed_replicas_and_gateways_is_linearizable_and_loses_no_even
     assert any(e.f == "watch" and e.type == "ok" and e.value["events"] for e in history)
 
 
-def test_run_through_a_broken_gateway_finds_its_stale_reads_and_lost_events(tmp_path, monkeypatch):
+def test_fault_run_detects_stale_reads_and_lost_events_of_a_broken_gateway(tmp_path, monkeypatch):
     broken = Path(__file__).with_name("broken_gateway.py")
-    monkeypatch.setattr(gateways, "PROGRAM", (sys.executable, str(broken), "gateway"))
+    monkeypatch.setattr(gateways, "GATEWAY_COMMAND", (sys.executable, str(broken), "gateway"))
 
     result = run(tmp_path, "--gateways", "1", "--nemesis", "none", "--time", "3", "--nodes", "1")
 

@@ -55,7 +55,7 @@ def withdrawals(monkeypatch):
     return receive
 
 
-async def test_lock_skips_waiters_that_were_cancelled_or_lost_their_lease():
+async def test_lock_skips_waiters_that_were_canceled_or_lost_their_lease():
     async with running() as gateway:
         await grant(gateway, 4)
         held = await gateway.call("Lock", name=b"l", lease=1)
@@ -83,7 +83,7 @@ async def test_waiter_deleted_together_with_the_holder_does_not_get_the_lock():
                 await second.receive()
 
 
-async def test_request_that_is_cancelled_while_its_key_is_written_leaves_no_key(monkeypatch):
+async def test_request_that_is_canceled_while_its_key_is_written_leaves_no_key(monkeypatch):
     put, written, resume = KvClient.put, trio.Event(), trio.Event()
 
     async def slow_response(self, request):
@@ -103,7 +103,7 @@ async def test_request_that_is_cancelled_while_its_key_is_written_leaves_no_key(
         await removed(gateway, 2)
 
 
-async def test_cancelling_a_request_does_not_release_the_lock_that_its_retry_got(monkeypatch):
+async def test_canceling_a_request_does_not_release_the_lock_that_its_retry_got(monkeypatch):
     cluster, done = Cluster(), withdrawals(monkeypatch)
     changes = KvClient.changes
     async with cluster.up(), gateway_of(cluster.file) as one, gateway_of(cluster.file) as other:
@@ -125,7 +125,7 @@ async def test_cancelling_a_request_does_not_release_the_lock_that_its_retry_got
         assert await version(one, 2)
 
 
-async def test_cancelled_repeat_of_a_request_removes_the_key_unless_it_holds_the_lock(monkeypatch):
+async def test_canceled_duplicate_request_deletes_its_key_unless_it_holds_the_lock(monkeypatch):
     done = withdrawals(monkeypatch)
     async with running() as gateway:
         await grant(gateway, 2)
@@ -135,7 +135,7 @@ async def test_cancelled_repeat_of_a_request_removes_the_key_unless_it_holds_the
         async def never(*_):
             await trio.sleep_forever()
 
-        monkeypatch.setattr(locks.Queues, "wait", never)
+        monkeypatch.setattr(locks.LockQueueRegistry, "wait", never)
         for lease in (2, 1):
             async with waiting(gateway, lease):
                 pass
@@ -143,7 +143,7 @@ async def test_cancelled_repeat_of_a_request_removes_the_key_unless_it_holds_the
         assert (await version(gateway, 1), await version(gateway, 2)) == (2, 0)
 
 
-async def test_handovers_transfer_a_number_of_keys_that_is_linear_in_the_waiters(monkeypatch):
+async def test_lock_handover_traffic_is_linear_in_the_number_of_waiters(monkeypatch):
     count, transferred = 20, []
     read, changes = KvClient.range, KvClient.changes
 
@@ -189,15 +189,15 @@ async def test_waiter_reloads_its_queue_after_a_compaction(monkeypatch):
 
 
 @pytest.mark.slow
-async def test_request_that_is_cancelled_during_an_outage_does_not_block_the_queue(monkeypatch):
+async def test_request_that_is_canceled_during_an_outage_does_not_block_the_queue(monkeypatch):
     cluster, later = Cluster(), trio.Event()
-    withdraw_later = locks._Service._withdraw_later
+    withdraw_later = locks._LockService._retry_dequeue
 
     async def noted(*arguments):
         later.set()
         await withdraw_later(*arguments)
 
-    monkeypatch.setattr(locks._Service, "_withdraw_later", noted)
+    monkeypatch.setattr(locks._LockService, "_retry_dequeue", noted)
     async with gateway_of(cluster.file) as gateway, AsyncExitStack() as stack:
         async with AsyncExitStack() as cancelled, cluster.up():
             await grant(gateway, 3)
@@ -222,7 +222,7 @@ async def test_lock_without_a_lease_gets_one_and_an_unknown_lease_is_rejected():
         )
 
 
-async def test_observer_sees_each_leader_and_proclamation_but_no_candidate():
+async def test_election_observer_sees_leaders_and_proclaimed_values_but_no_candidates():
     async with running() as gateway, gateway.stream("Observe") as observer:
         await grant(gateway, 2)
         await observer.send(name=b"l")
@@ -241,7 +241,7 @@ async def test_observer_sees_each_leader_and_proclamation_but_no_candidate():
         assert await gateway.error("Resign") == (2, '"leader" field must be provided')
 
 
-async def test_observers_share_one_queue_and_further_names_are_refused_at_the_limit(monkeypatch):
+async def test_election_observers_share_one_queue_and_the_queue_limit_is_enforced(monkeypatch):
     monkeypatch.setattr(lock_queue, "QUEUES_MAX", 1)
     async with running() as gateway, AsyncExitStack() as stack:
         await grant(gateway, 1)

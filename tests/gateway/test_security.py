@@ -21,8 +21,8 @@ from paxos.gateway.server import open_gateway
 from paxos.gateway.wire.rpc import Call, Code, Connection, RpcError
 from paxos.net.peer_identity import Role
 from paxos.security import credentials
-from paxos.security.authority import Authority, settings_for
-from paxos.security.tokens import hash_of, new_token
+from paxos.security.authority import Authority, make_tls_settings
+from paxos.security.tokens import hash_token, new_token
 from paxos.testing.processes import free_base_port
 from tests.gateway.gateways import HANG_S, Gateway
 from transports.tls import stream as tls_stream
@@ -37,7 +37,7 @@ LOGIN_FAILED = (
 )
 TOKEN = new_token()
 BOB = {"token": TOKEN}
-BOBS_TOKEN = Grant("bob", "token", "", hash_of(TOKEN))
+BOBS_TOKEN = Grant("bob", "token", "", hash_token(TOKEN))
 TRUST = Grant("gw", "impersonate", "", "everyone")
 GRANTS = [
     Grant("admin", "administer"),
@@ -53,7 +53,7 @@ GRANTS = [
 def without_delays(monkeypatch):
     monkeypatch.setattr(credentials, "RELOAD_INTERVAL_S", 0)
     monkeypatch.setattr(tls_stream, "CHECK_INTERVAL_S", 0.02)
-    monkeypatch.setattr(callers, "FAILED_LOGIN_S", 0)
+    monkeypatch.setattr(callers, "FAILED_LOGIN_DELAY_S", 0)
 
 
 class Secure:
@@ -66,7 +66,7 @@ class Secure:
         )
         self.authority = Authority(directory, self.file.cluster)
         self.authority.issue(Role.GATEWAY, "gw")
-        self.gateway_file = replace(self.file, tls=settings_for(Role.GATEWAY, "gw"))
+        self.gateway_file = replace(self.file, tls=make_tls_settings(Role.GATEWAY, "gw"))
 
     def caller(self, name=None, role=Role.CLIENT, url=None):
         context = ssl.create_default_context(cafile=self.authority.directory / "authority.pem")
@@ -209,8 +209,8 @@ async def test_revoked_token_ends_watches_and_asks_for_a_new_login(secure):
 
 @pytest.mark.slow
 async def test_revoked_token_ends_an_idle_stream(secure, monkeypatch):
-    monkeypatch.setattr(callers, "RECHECK_S", 0.02)
-    monkeypatch.setattr(callers, "GRACE_S", 0)
+    monkeypatch.setattr(callers, "RECHECK_INTERVAL_S", 0.02)
+    monkeypatch.setattr(callers, "REVOCATION_GRACE_S", 0)
     async with secure.running([*GRANTS, Grant("bob", "lease")]):
         bob = secure.caller()
         async with bob.stream("LeaseKeepAlive", BOB) as stream:
@@ -277,13 +277,16 @@ async def test_gateway_presents_a_replaced_certificate_without_a_restart(secure)
 
 
 @pytest.mark.slow
-async def test_at_the_limit_an_idle_identity_is_evicted_and_a_busy_one_is_not(secure, monkeypatch):
+async def test_identity_limit_evicts_idle_identities_but_not_busy_ones(secure, monkeypatch):
     monkeypatch.setattr(callers, "IDENTITIES_MAX", 1)
     bob = Call(Connection(tls=True), metadata=BOB)
     secure.authority.issue(Role.CLIENT, "alice")
-    files = settings_for(Role.CLIENT, "alice").files(secure.file.path, "", None)
+    files = make_tls_settings(Role.CLIENT, "alice").files(secure.file.path, "", None)
     alice = Call(Connection(tls=True, peer=credentials.Credentials(files).own))
-    async with secure.running(), callers.open_callers(secure.gateway_file, timeout_s=10) as table:
+    async with (
+        secure.running(),
+        callers.open_caller_registry(secure.gateway_file, timeout_s=10) as table,
+    ):
         async with table.authenticate(bob) as first, table.authenticate(bob) as second:
             assert first is second
             with pytest.raises(RpcError, match="its limit"):
@@ -307,6 +310,6 @@ async def test_gateway_does_not_start_with_another_roles_certificate(secure, pla
 
 async def test_gateway_in_front_of_a_unix_socket_warns(tmp_path):
     with capture_logs() as logs:
-        async with callers.open_callers([f"unix://{tmp_path}/s"], timeout_s=1):
+        async with callers.open_caller_registry([f"unix://{tmp_path}/s"], timeout_s=1):
             pass
     assert "bypasses the file permissions" in logs[0]["event"]

@@ -112,7 +112,7 @@ async def test_health_key_outside_edge_scope_returns_permission_denied_for_etcdc
         assert await gateway.error("Range", key=b"other") == (9, "paxos: not in scope")
 
 
-def test_only_a_request_without_effect_is_reported_as_no_leader():
+def test_no_leader_error_is_returned_only_if_the_request_had_no_effect():
     def status(error):
         found = to_rpc_error(error)
         return found.code, found.message
@@ -161,7 +161,7 @@ async def test_keep_alives_of_one_stream_run_concurrently_and_are_answered_in_or
         assert await stream.receive() is None
 
 
-async def test_member_list_names_the_gateway_at_the_address_that_the_caller_used():
+async def test_member_list_advertises_the_gateway_address_that_the_caller_dialed():
     async with running() as gateway:
         listed = await gateway.call("MemberList", {":authority": "proxy.example:443"})
         (member,) = listed.members
@@ -202,8 +202,8 @@ async def test_outage_fails_health_checks_and_ends_only_streams_that_require_a_l
                 assert (await stream.receive()).TTL == 600
 
         with monkeypatch.context() as patch:
-            patch.setattr(leader_probe, "TIMEOUT_S", 0.05)
-            patch.setattr(leader_probe, "RECHECK_S", 0.05)
+            patch.setattr(leader_probe, "PROBE_TIMEOUT_S", 0.05)
+            patch.setattr(leader_probe, "RECHECK_TIMEOUT_S", 0.05)
             with pytest.raises(RpcError, match=f"^{NO_LEADER}$"):
                 await strict.receive()
             assert await gateway.error("Put", HAS_LEADER, key=b"a") == (14, NO_LEADER)
@@ -237,7 +237,7 @@ async def test_denial_after_an_outage_is_logged_once_with_advice():
     assert "restart the gateway" in advised[0]["advice"]
 
 
-async def test_leader_is_reported_as_soon_as_it_is_back_and_a_late_failure_is_ignored():
+async def test_leader_probe_detects_recovery_immediately_and_ignores_stale_failures():
     outcomes, answers = trio.open_memory_channel(2)
     slow_probe_may_fail = trio.Event()
 

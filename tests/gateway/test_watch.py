@@ -275,7 +275,7 @@ async def test_slow_reader_has_a_bounded_backlog_and_does_not_delay_others(monke
 
 @pytest.mark.parametrize("readable", [None, ("a/",)], ids=["all keys", "one path"])
 @with_virtual_time
-async def test_many_watches_share_few_polls(readable):
+async def test_watches_are_multiplexed_onto_few_long_polls(readable):
     store, count = Store(), 300
     store.readable = readable
     async with service_of(store) as open_stream:
@@ -350,7 +350,7 @@ async def test_events_arrive_once_in_order_and_progress_reports_skip_none(seed, 
     rng = random.Random(seed)
     monkeypatch.setattr(watch_backlog, "BACKLOG_BYTES_MAX", rng.choice([600, 5000, 10**6]))
     monkeypatch.setattr(watch_feeds, "NARROW_FEEDS_MAX", rng.choice([0, 2, 32]))
-    monkeypatch.setattr(watch, "PROGRESS_S", 0.3)
+    monkeypatch.setattr(watch, "PROGRESS_INTERVAL_S", 0.3)
     store = Store(rng, answer_bytes_max=rng.choice([100, 10**6]))
     history, asked, responses = [], [], []
 

@@ -21,7 +21,6 @@ from paxos.core.state_machine import Stamp
 from statemachines import edge_config_format as config
 from statemachines import task_log_format as tasks
 from statemachines import typed
-from statemachines.config_copy import machine as copy
 from tests.golden.replay import REQUESTS_MAX, Divide, Replica
 
 SECOND = 10**6
@@ -29,8 +28,9 @@ HOUR = 3600 * SECOND
 TEXT = "text/plain"
 # The names of these differ between releases.
 UPDATE, REPLACE = 0, 1  # the modes of SWITCH
-RELEASE = 16  # a command of the task log
-APPLY_CHANGES, STAGE_PART = 40, 41  # commands of an edge's copy
+REVOKE = 14  # a command of the configuration store
+RELEASE, HEARTBEAT = 16, 3  # commands of the task log
+APPLY_CHANGES, STAGE_PART, SWITCH_STATE = 40, 41, 42  # commands of an edge's copy
 encode_sender = getattr(codec, "encode_sender", None) or codec.name_mark
 INVALID = (None, -1, 0, 99, 2**63, "", "a//b", "\n", "é" * 30, "x" * 130, b"x" * 41, (), (0,) * 6)
 
@@ -129,7 +129,7 @@ def executor_errors(log: Recorder) -> None:
 
 def config_errors(log: Recorder) -> None:
     log.run("edge", config.PUT, "a/1", b"", TEXT)
-    log.run("edge", copy.SWITCH, "id", ("a/",), 5, 0, REPLACE)
+    log.run("edge", SWITCH_STATE, "id", ("a/",), 5, 0, REPLACE)
     log.run("config", config.GRANT, HOUR)
     log.run("config", config.PUT, "a/long", b"x" * 40, TEXT)
     put, get = (config.PUT, "a/1", b"1", TEXT), (config.GET, "a/long")
@@ -140,7 +140,7 @@ def config_errors(log: Recorder) -> None:
         log.search(machine, config.COMPARE_AND_SET, "a/1", config.REVISION, 0, b"1", TEXT)
         log.search(machine, config.TRANSACTION, conditions, (put,), (put,))
     log.search("config", config.TRANSACTION, (), ((*put, 1),), ())
-    for kind in (config.COMPACT, config.RETAIN, config.GRANT, config.RENEW, config.END):
+    for kind in (config.COMPACT, config.RETAIN, config.GRANT, config.RENEW, REVOKE):
         log.search("config", kind, 1)
     log.search("config", config.ADD, "a/1", b"1")
     log.run("config", config.ADD, "a/long", b"1")
@@ -155,7 +155,7 @@ def config_errors(log: Recorder) -> None:
     item = ("a/1", b"1", TEXT, 6, 6, 1, 0)
     log.search("edge", APPLY_CHANGES, "id", ("a/",), 5, 6, (item,))
     log.search("edge", STAGE_PART, 0, (item,))
-    log.search("edge", copy.SWITCH, "id", ("a/",), 5, 0, UPDATE)
+    log.search("edge", SWITCH_STATE, "id", ("a/",), 5, 0, UPDATE)
     log.run("edge", config.TRANSACTION, (), (put, get, get, get), ())
 
 
@@ -175,7 +175,7 @@ def task_errors(log: Recorder) -> None:
     token = claim("t")
     for command in (
         (tasks.REGISTER, node("n", labels=labels), registration),
-        (tasks.REPORT, "n", registration, 0),
+        (HEARTBEAT, "n", registration, 0),
         (tasks.DRAIN, "n", False),
         (tasks.DRAIN, "other", False),
         (tasks.LEAVE, "other", 1),
@@ -236,7 +236,7 @@ def task_errors(log: Recorder) -> None:
     for _ in range(2):  # before and after the task log has noticed
         for task_id, token in tokens.items():
             run(tasks.PROGRESS, task_id, token, b"")
-        run(tasks.REPORT, "n", registration, 0)
+        run(HEARTBEAT, "n", registration, 0)
         run(tasks.TICK)
     run(tasks.RETRY, "late")
     for name in "nopqrs":

@@ -28,7 +28,7 @@ EACH_FEATURE_LEVEL = pytest.mark.parametrize("feature", release.V0_2.features)
 
 @EACH_FEATURE_LEVEL
 @pytest.mark.parametrize("storage", release.STORAGES)
-def test_every_record_type_in_a_0_2_log_is_readable(
+def test_every_record_type_in_a_release_0_2_log_is_readable(
     storage: str, tmp_path: Path, feature: int
 ) -> None:
     path = release.unpack_cluster(storage, tmp_path, feature)
@@ -57,7 +57,7 @@ def test_every_record_type_in_a_0_2_log_is_readable(
 @pytest.mark.processes
 @EACH_FEATURE_LEVEL
 @pytest.mark.parametrize("storage", release.STORAGES)
-def test_cluster_written_by_0_2_retains_all_acknowledged_writes(
+def test_cluster_written_by_release_0_2_retains_all_acknowledged_writes(
     storage: str, tmp_path: Path, feature: int
 ) -> None:
     made = release.move_to_free_ports(release.unpack_cluster(storage, tmp_path, feature))

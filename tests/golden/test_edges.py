@@ -23,7 +23,7 @@ pytestmark = pytest.mark.costly
     [("0.3.0", "site-wins"), *((each.version, "refuse") for each in release.SINCE_0_3)],
 )
 @pytest.mark.parametrize("site", SITES, ids=lambda site: site.name)
-def test_pending_writes_arrive_once_and_in_order(
+def test_pending_edge_writes_of_an_old_release_are_uploaded_once_in_order(
     site: Site, version: str, rule: str, tmp_path: Path
 ) -> None:
     release.extract(release.GOLDEN / f"edges-{version}.tar.gz", tmp_path)

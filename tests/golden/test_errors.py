@@ -51,7 +51,7 @@ def test_recorded_log_gives_the_same_results_and_the_same_state(version: str) ->
 
 
 @pytest.mark.costly
-def test_error_texts_in_the_source_are_exactly_the_listed_ones() -> None:
+def test_error_texts_in_the_source_match_the_golden_list() -> None:
     found = error_texts.find(error_texts.replicated_sources())
     gone, new = (
         "\n".join(map(json.dumps, sorted(texts))) for texts in (listed() - found, found - listed())
@@ -60,7 +60,7 @@ def test_error_texts_in_the_source_are_exactly_the_listed_ones() -> None:
     assert not new, f"if only a new feature level returns these, add them to {LISTED.name}:\n{new}"
 
 
-def test_texts_listed_as_recorded_occur_in_the_log_of_0_3_0() -> None:
+def test_recorded_error_texts_occur_in_the_release_0_3_log() -> None:
     errors = "\n".join(text for line in recorded_log() for code, text in line["results"] if code)
     patterns = {text: ".*".join(map(re.escape, text.split("{}"))) for text in listed("recorded")}
     assert len(patterns) > 150
@@ -85,7 +85,7 @@ def apply():
     assert error_texts.find([source]) == expected
 
 
-def test_texts_that_peers_and_clients_match_on_are_unchanged() -> None:
+def test_error_texts_parsed_by_peers_and_clients_are_unchanged() -> None:
     assert ROLLBACK_PREFIX == "this data directory went back"
     assert MISMATCH_SUFFIX == "it must be the same on every node"
     assert NOT_ALLOWED == "not allowed: "
@@ -106,7 +106,9 @@ OLDEST = "the oldest revision to watch from is 9"
         ),
     ],
 )
-def test_configuration_error_of_0_3_0_is_parsed_into_its_class(text: str, error: str) -> None:
+def test_configuration_error_from_release_0_3_is_parsed_into_its_class(
+    text: str, error: str
+) -> None:
     parsed = edge_config_client.decode_failure(CommandFailed(text))
     assert type(parsed) is getattr(edge_config_client, error)
 
@@ -126,6 +128,6 @@ def test_configuration_error_of_0_3_0_is_parsed_into_its_class(text: str, error:
         ),
     ],
 )
-def test_task_error_of_0_3_0_is_parsed_into_its_class(text: str, error: str) -> None:
+def test_task_error_from_release_0_3_is_parsed_into_its_class(text: str, error: str) -> None:
     parsed = task_log_answers.decode_failure(CommandFailed(text))
     assert type(parsed) is getattr(task_log_answers, error)

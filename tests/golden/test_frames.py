@@ -111,7 +111,7 @@ def _message_before(message: Message) -> Message:
 
 @settings(deadline=None)
 @given(message=examples.messages.filter(lambda each: type(each) not in LATER).map(_message_before))
-def test_message_without_newer_features_round_trips_through_0_2(
+def test_message_without_newer_features_round_trips_through_release_0_2(
     echo: Echo, message: Message
 ) -> None:
     payload = codec.encode(message)
@@ -120,7 +120,9 @@ def test_message_without_newer_features_round_trips_through_0_2(
 
 @settings(deadline=None)
 @given(record=examples.records_2)
-def test_record_without_newer_features_round_trips_through_0_2(echo: Echo, record: Record) -> None:
+def test_record_without_newer_features_round_trips_through_release_0_2(
+    echo: Echo, record: Record
+) -> None:
     payload = codec.encode_record(record)
     assert ask(echo, "record", payload) == payload.hex()
 
@@ -128,11 +130,15 @@ def test_record_without_newer_features_round_trips_through_0_2(echo: Echo, recor
 @pytest.mark.parametrize(
     "message", [*examples.MESSAGES_3, Accept(Ballot(7, 2), 42, examples.DATED, 41)], ids=repr
 )
-def test_message_of_a_newer_feature_level_is_rejected_by_0_2(echo: Echo, message: Message) -> None:
+def test_message_of_a_newer_feature_level_is_rejected_by_release_0_2(
+    echo: Echo, message: Message
+) -> None:
     assert ask(echo, "message", codec.encode(message)).startswith("refused: not a message")
 
 
 @pytest.mark.parametrize("record", [*examples.RECORDS_3, *examples.RECORDS_DATED], ids=repr)
-def test_record_of_a_newer_feature_level_is_rejected_by_0_2(echo: Echo, record: Record) -> None:
+def test_record_of_a_newer_feature_level_is_rejected_by_release_0_2(
+    echo: Echo, record: Record
+) -> None:
     answer = ask(echo, "record", codec.encode_record(record))
     assert answer.startswith("refused: not a record: it begins with 3")

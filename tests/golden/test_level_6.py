@@ -30,7 +30,7 @@ for line in sys.stdin:
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_etcd_commands_at_feature_level_6_behave_as_in_0_5(tmp_path):
+def test_etcd_commands_at_feature_level_6_behave_as_in_release_0_5(tmp_path):
     requests = RequestGenerator(Random(0), KvModel())
     commands = [encode(requests.command()) for _ in range(200)]
     commands += [encode(kv.Put(b"k" * 5000, b"v" * 1_200_000)), commands[0][:-1], b"\x91\x02"]

@@ -52,7 +52,9 @@ def as_client(made: cluster.ClusterFile, name: str) -> cluster.ClusterFile:
 
 
 @each_cluster
-def test_each_log_holds_a_snapshot_and_a_tail(feature: int, storage: str, tmp_path: Path) -> None:
+def test_each_golden_log_has_a_snapshot_and_later_records(
+    feature: int, storage: str, tmp_path: Path
+) -> None:
     made = cluster.load(release.unpack_cluster(storage, tmp_path, feature))
     for entry in made.nodes:
         log = service.open_storage(made, entry.id)
@@ -68,7 +70,7 @@ def test_each_log_holds_a_snapshot_and_a_tail(feature: int, storage: str, tmp_pa
 
 @pytest.mark.slow
 @each_cluster
-def test_cluster_has_its_keys_leases_tasks_acl_and_typed_state(
+def test_golden_cluster_recovers_keys_leases_tasks_acl_and_typed_state(
     feature: int, storage: str, tmp_path: Path
 ) -> None:
     made = release.move_to_free_ports(release.unpack_cluster(storage, tmp_path, feature))

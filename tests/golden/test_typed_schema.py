@@ -86,7 +86,7 @@ class Put(typed.Command[State, dict[str, list[int]]], name="Store"):
         return {}
 
 
-def test_stored_schema_is_accepted_and_derived_again():
+def test_golden_schema_is_accepted_and_matches_the_derived_schema():
     machine, stored = typed.Machine(State, Put), STORED.read_bytes().strip()
     machine.adopt(1, stored)
     assert not machine.disabled()

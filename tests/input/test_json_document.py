@@ -9,7 +9,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.input.json_document import DEPTH_MAX, json_text, line_of, parse_json, parse_json_lines
+from paxos.input.json_document import (
+    DEPTH_MAX,
+    find_line_number,
+    json_text,
+    parse_json,
+    parse_json_lines,
+)
 from paxos.input.text import InputInvalid
 
 VALUES = st.recursive(
@@ -109,7 +115,7 @@ def test_line_of_a_value_is_found_by_its_path() -> None:
     text = '{"a": [1, {"b": 2}],\n "c": {"b":\n [3,\n "x, y",\n {}]}}'
     assert parse_json(text)["c"]["b"][2] == {}
     paths: list[tuple[str | int, ...]] = [(), ("a", 1, "b"), ("c",), ("c", "b"), ("c", "b", 2)]
-    assert [line_of(text, path) for path in paths] == [1, 1, 2, 3, 5]
+    assert [find_line_number(text, path) for path in paths] == [1, 1, 2, 3, 5]
 
 
 def test_formatting_a_circular_value_raises_value_error() -> None:

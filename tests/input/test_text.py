@@ -16,7 +16,7 @@ ENCODINGS = ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32",
 
 @pytest.mark.parametrize("encoding", [*ENCODINGS, "utf-32-be"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-def test_text_in_each_encoding_and_line_end_reads_the_same(
+def test_text_is_decoded_identically_for_each_encoding_and_line_ending(
     tmp_path: Path, encoding: str, end: str
 ) -> None:
     data = TEXT.replace("\n", end).encode(encoding)
@@ -33,7 +33,7 @@ def test_byte_order_marks_of_concatenated_files_are_stripped() -> None:
     assert [line for _, line in read_lines(io.BytesIO(joined))] == ["a", "b"]
 
 
-def test_open_file_is_left_open_for_its_owner() -> None:
+def test_reader_does_not_close_a_caller_supplied_file() -> None:
     file = io.BytesIO(b"a\n")
     assert (read_text(file), file.closed) == ("a\n", False)
 

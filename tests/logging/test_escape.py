@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.logging.escape import escape, escape_block, one_line
+from paxos.logging.escape import escape, escape_line_breaks, escape_multiline
 
 
 @pytest.mark.parametrize(
@@ -25,11 +25,11 @@ def test_escape_replaces_control_characters_and_keeps_ordinary_text(text, shown)
 
 
 def test_escape_block_keeps_newlines_and_tabs():
-    assert escape_block("a:\n\t- \x1b[2J\r\n") == "a:\n\t- \\x1b[2J\\r\n"
+    assert escape_multiline("a:\n\t- \x1b[2J\r\n") == "a:\n\t- \\x1b[2J\\r\n"
 
 
 @given(st.text())
-def test_one_line_changes_text_only_if_it_has_line_breaks(text):
-    line = one_line(text)
+def test_single_line_formatting_changes_only_text_with_line_breaks(text):
+    line = escape_line_breaks(text)
     assert len(line.splitlines()) <= 1
     assert (line == text) == (len(f"{text}x".splitlines()) == 1)

@@ -9,7 +9,12 @@ import trio
 
 import paxos
 from paxos.cluster import bootstrap_cluster
-from paxos.logging.flight_recorder import EVENTS_NAME, ROTATED_NAME, FlightRecorder, read_events
+from paxos.logging.flight_recorder import (
+    EVENTS_FILE_NAME,
+    ROTATED_FILE_NAME,
+    FlightRecorder,
+    read_events,
+)
 from paxos.testing.processes import free_base_port
 from tests.runtime.conftest import Ledger
 
@@ -42,7 +47,7 @@ def test_recorder_keeps_the_latest_events_in_two_files_of_bounded_size(tmp_path:
     for number in range(500):
         recorder.record("event", number=number, path=tmp_path)
     kept = list(tmp_path.iterdir())  # only one file just after a rotation
-    assert {path.name for path in kept} <= {EVENTS_NAME, ROTATED_NAME}
+    assert {path.name for path in kept} <= {EVENTS_FILE_NAME, ROTATED_FILE_NAME}
     assert max(path.stat().st_size for path in kept) < 1300
     numbers = [event["number"] for event in read_events(tmp_path)]
     assert numbers == list(range(numbers[0], 500))
@@ -66,5 +71,5 @@ def test_read_events_skips_truncated_lines_and_raises_without_a_file(
 ) -> None:
     with pytest.raises(FileNotFoundError, match="no events"):
         read_events(tmp_path)
-    (tmp_path / EVENTS_NAME).write_text('{"at": 1.0, "event": "began"}\n[1]\n{"at": 2.0, "ev')
+    (tmp_path / EVENTS_FILE_NAME).write_text('{"at": 1.0, "event": "began"}\n[1]\n{"at": 2.0, "ev')
     assert read_events(tmp_path) == [{"at": 1.0, "event": "began"}]

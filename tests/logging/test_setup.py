@@ -119,9 +119,11 @@ def test_console_logger_escapes_control_characters():
 
 
 def test_log_line_matches_the_logger_format():
-    told = json.loads(log_setup.log_line("json", "log lines were lost", lines=2))
+    told = json.loads(log_setup.format_log_line("json", "log lines were lost", lines=2))
     assert (told["event"], told["level"], told["lines"]) == ("log lines were lost", "warning", 2)
-    assert "log lines were lost" in log_setup.log_line("console", "log lines were lost", lines=2)
+    assert "log lines were lost" in log_setup.format_log_line(
+        "console", "log lines were lost", lines=2
+    )
 
 
 @pytest.mark.usefixtures("autojump_clock")

@@ -23,7 +23,7 @@ from paxos.monitoring.metrics import StatusMetrics
 from paxos.net.peer_identity import Identity, Role
 from paxos.runtime.options import NodeOptions
 from paxos.runtime.snapshots.store import Progress
-from paxos.security.credentials import listening
+from paxos.security.credentials import listener_credentials
 from paxos.transport import TransportError
 from statemachines.edge_config.machine import EdgeConfig
 from tests.docs.pages import ROOT
@@ -113,7 +113,7 @@ async def test_node_that_fetches_a_snapshot_or_was_removed_is_not_ready(
     async with node(f"127.0.0.1:{free_ports[0]}") as running:
         told = running.metrics()
     well = told._replace(replica=replace(told.replica, leader=2))
-    fetching = well._replace(runtime=replace(told.runtime, fetching=Progress(9, 100, 50)))
+    fetching = well._replace(runtime=replace(told.runtime, fetch_progress=Progress(9, 100, 50)))
     removed = well._replace(replica=replace(told.replica, removed=True))
     said = [not_ready_reason(each) for each in (well, fetching, removed)]
     assert said == ["", "fetching a snapshot", "removed from the cluster"]
@@ -125,7 +125,7 @@ async def names_of_metrics(directory: Path, monkeypatch: pytest.MonkeyPatch) -> 
         paxos.memory_cluster(1), 1, machines={"config": EdgeConfig()}
     ) as running:
         shown = SimpleNamespace(own=Identity(Role.NODE, "1", ends=2e9))
-        monkeypatch.setitem(listening, running.url, shown)
+        monkeypatch.setitem(listener_credentials, running.url, shown)
         backlog = {"kind": "k", "node_kind": "any", "labels": "", "ready": 1, "since": 0}
         text = StatusMetrics(directory).text(running.metrics(), {"tasks": [backlog]})
         told = samples(text.decode())

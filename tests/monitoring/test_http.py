@@ -78,7 +78,7 @@ async def test_server_listens_on_an_ipv6_address() -> None:
         assert (await client.get(f"{url}/hello")).text == "hello\n"
 
 
-async def test_page_that_fails_is_a_500_and_the_next_one_is_served() -> None:
+async def test_handler_exception_returns_500_and_the_server_keeps_serving() -> None:
     async with server() as url, httpx.AsyncClient() as client:
         assert (await client.get(f"{url}/broken")).status_code == 500
         assert (await client.get(f"{url}/hello")).status_code == 200

@@ -78,7 +78,7 @@ async def first_site(port: int) -> dict[str, Any]:
     return (await document(port, lambda told: bool(told["fleets"])))["fleets"]["config"]["sites"][0]
 
 
-async def test_secure_cluster_shows_that_a_site_drifts_but_no_values(tmp_path: Path) -> None:
+async def test_secure_cluster_reports_config_drift_with_values_redacted(tmp_path: Path) -> None:
     file, port = bootstrap(tmp_path)
     async with with_secrets(file):
         site = await first_site(port)
@@ -94,7 +94,7 @@ async def test_http_values_setting_disables_redaction(tmp_path: Path) -> None:
         assert (await first_site(port))["drifts"][0]["wanted"] == f"new {SECRET}"
 
 
-async def test_page_copes_with_binary_keys_and_reports_that_are_not_unicode(tmp_path: Path) -> None:
+async def test_dashboard_handles_binary_keys_and_non_unicode_reports(tmp_path: Path) -> None:
     file, port = bootstrap(tmp_path, setting='http_values = "show"\n')
     report = b'{"health": "bad", "detail": "\\ud800", "runs": {}}'
     async with with_secrets(file) as client:
@@ -106,7 +106,7 @@ async def test_page_copes_with_binary_keys_and_reports_that_are_not_unicode(tmp_
 
 
 @pytest.mark.parametrize("scope", ["", "site-1/"])
-async def test_edge_of_a_secure_cluster_shows_no_values(scope: str, tmp_path: Path) -> None:
+async def test_edge_of_a_secure_cluster_redacts_values(scope: str, tmp_path: Path) -> None:
     file, _ = bootstrap(tmp_path)
     edge = partial(open_edge, file, tmp_path / "e", scope=[scope], listen="tcp://127.0.0.1:0")
     async with with_secrets(file):
@@ -119,7 +119,7 @@ async def test_edge_of_a_secure_cluster_shows_no_values(scope: str, tmp_path: Pa
             assert SECRET not in await all_pages(port)
 
 
-async def test_diverged_commands_and_results_are_not_shown(tmp_path: Path) -> None:
+async def test_diverged_commands_and_results_are_redacted(tmp_path: Path) -> None:
     file, port = bootstrap(tmp_path, replicas=2)
     async with AsyncExitStack() as stack:
         for node in (1, 2):

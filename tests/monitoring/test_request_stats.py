@@ -12,9 +12,9 @@ from prometheus_client.parser import text_string_to_metric_families
 import paxos
 from paxos import codec
 from paxos.core.messages import OpenSession, Overloaded, Redirect, Result, Results, Status, Submit
-from paxos.monitoring.dashboard import _writes
+from paxos.monitoring.dashboard import _write_time_series
 from paxos.operations.status import NodeResponse
-from paxos.runtime.request_stats import INTERVAL_S, INTERVALS_KEPT, RequestStats
+from paxos.runtime.request_stats import HISTORY_INTERVALS, INTERVAL_S, RequestStats
 from tests.monitoring.clusters import cluster
 
 
@@ -27,7 +27,7 @@ def answer(stats, request, now, client=7, status=Status.DONE):
     stats.on_response(client, Results(1, (Result(request, status, 1, b""),)), now)
 
 
-def test_latency_of_a_pipelined_command_ends_with_its_own_result():
+def test_pipelined_command_latency_is_measured_per_command():
     stats = RequestStats(0.0)
     stats.on_submission(codec.read_submission(7, codec.encode(OpenSession(1))), 0.0)
     submit(stats, 1, 1.0)
@@ -40,7 +40,7 @@ def test_latency_of_a_pipelined_command_ends_with_its_own_result():
     assert stats.totals.commands == {Status.DONE: 2, Status.FAILED: 1}
     assert stats.history(4.9)["intervals"] == []
     assert stats.history(5.0)["intervals"] == [[1, 3, 2, 3.0, 2.0]]
-    assert stats.history(INTERVAL_S * (INTERVALS_KEPT + 1))["intervals"] == []
+    assert stats.history(INTERVAL_S * (HISTORY_INTERVALS + 1))["intervals"] == []
 
 
 @pytest.mark.parametrize("refusal", [Redirect(2), Overloaded(1, 1, 100, "full")], ids=str)
@@ -60,7 +60,7 @@ def test_write_series_merge_successive_leaders_and_skip_older_releases():
         {},
         None,
     ]
-    series = _writes(NodeResponse("", 1, each, "") for each in documents)
+    series = _write_time_series(NodeResponse("", 1, each, "") for each in documents)
     assert series["per_s"][-3:] == [None, 2, 4]  # the missing node may have been the leader
     assert series["mean_s"][-3:] == [None, 0.5, 0.25]
     assert series["max_s"][-3:] == [None, 0.5, 0.5]
@@ -68,7 +68,7 @@ def test_write_series_merge_successive_leaders_and_skip_older_releases():
 
 def test_write_rate_is_unknown_for_intervals_before_a_node_started():
     documents = [{"writes": RequestStats(started).history(100.0)} for started in (0.0, 91.0)]
-    series = _writes(NodeResponse("", 1, each, "") for each in documents)
+    series = _write_time_series(NodeResponse("", 1, each, "") for each in documents)
     assert series["per_s"][-3:] == [None, 0, 0]
 
 

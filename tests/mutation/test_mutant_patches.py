@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from jepsen_like.sim.invariants import NAMES
+from jepsen_like.sim.invariants import INVARIANT_NAMES
 from tests.mutation.patches import ROOT, Patch, PatchInvalid, apply, read_patches
 from tests.mutation.runner import SearchOptions, control, run_mutant
 
@@ -38,7 +38,7 @@ def test_mutant_uses_no_removed_attribute(bug: Patch) -> None:
 
 
 @EACH_MUTANT
-def test_mutant_documents_its_effect_and_names_existing_checks(bug: Patch) -> None:
+def test_mutant_documents_its_effect_and_references_existing_checks(bug: Patch) -> None:
     assert bug.breaks.endswith(".")
     assert bug.expected or bug.tests
     for test in bug.tests:
@@ -52,7 +52,10 @@ def test_every_invariant_has_a_mutant() -> None:
     formation_properties = {
         *("one cluster", "no lost write", "one ID per lost disk", "a removal lasts", "healing")
     }
-    assert found == {f"I{number}" for number in NAMES} | edge_properties | formation_properties
+    assert (
+        found
+        == {f"I{number}" for number in INVARIANT_NAMES} | edge_properties | formation_properties
+    )
 
 
 @pytest.mark.nightly

@@ -99,5 +99,5 @@ def test_missing_directory_or_mutant_gives_a_clear_error(words: list[str], compl
 def test_mutants_command_requires_a_source_checkout(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(mutants, "CHECKOUT", tmp_path)
+    monkeypatch.setattr(mutants, "CHECKOUT_DIR", tmp_path)
     assert "needs a source checkout" in str(run("--json").exception)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from paxos.net.connection_quota import ConnectionQuota, host_of
+from paxos.net.connection_quota import ConnectionQuota, parse_host
 from paxos.runtime.receive_budget import ReceiveBudget
 
 
@@ -24,8 +24,8 @@ def test_released_connection_frees_its_quota() -> None:
 
 
 def test_host_of_ignores_the_port() -> None:
-    assert host_of("10.0.0.1:99") == host_of("10.0.0.1:7001")
-    assert host_of("[::1]:99") == "[::1]"
+    assert parse_host("10.0.0.1:99") == parse_host("10.0.0.1:7001")
+    assert parse_host("[::1]:99") == "[::1]"
 
 
 def test_receive_budget_evicts_the_idlest_connection_of_the_largest_client() -> None:

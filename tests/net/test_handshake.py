@@ -76,7 +76,7 @@ def test_handshake_round_trips(sent: Handshake) -> None:
     assert handshake.decode(handshake.encode(sent)) == sent
 
 
-def test_handshake_of_version_1_has_its_golden_bytes() -> None:
+def test_version_1_handshake_matches_golden_bytes() -> None:
     small = Welcome("ab", 1, 2, 3, {2: "tcp://b", 1: "tcp://a"})
     assert handshake.encode(Hello("ab", Kind.CLIENT, 1, 2, 3, 4)).hex() == (
         "6d7061786f7300010196a261620101020304"
@@ -89,7 +89,7 @@ def test_handshake_of_version_1_has_its_golden_bytes() -> None:
     )
 
 
-def test_handshake_of_version_2_has_its_golden_bytes() -> None:
+def test_version_2_handshake_matches_golden_bytes() -> None:
     small = Welcome("ab", 1, 2, 3, {2: "tcp://b", 1: "tcp://a"}, feature=2)
     assert handshake.encode(Hello("ab", Kind.CLIENT, 1, 2, 3, 4, feature=2)).hex() == (
         "6d7061786f7300020197a26162010102030402"
@@ -183,7 +183,7 @@ def test_arbitrary_bytes_raise_only_handshake_errors(junk: bytes) -> None:
     heads = [frame(version, kind, 0)[:-1] for version in (1, 2) for kind in (1, 2)]
     for head in (b"", b"mpaxos", *heads):
         sent = head + junk
-        for read in (handshake.decode, handshake.decode_hello, handshake.decode_answer):
+        for read in (handshake.decode, handshake.decode_hello, handshake.decode_hello_response):
             try:
                 read(sent)
             except (HandshakeInvalid, HandshakeRefused) as error:
@@ -204,7 +204,7 @@ def test_corrupt_handshake_raises_only_handshake_invalid(
 
 
 @pytest.mark.parametrize("head", ["dd", "df", "db", "c6", "96dd", "96df", "96db", "91" * 2_000])
-def test_decode_of_huge_declared_sizes_holds_little_memory(head: str) -> None:
+def test_decoding_huge_declared_sizes_uses_bounded_memory(head: str) -> None:
     sent = b"mpaxos\x00\x01\x01" + bytes.fromhex(head) + b"\xff" * 60_000
     running = tracemalloc.is_tracing()
     tracemalloc.start()
@@ -233,15 +233,15 @@ def test_first_message_must_be_hello() -> None:
 
 
 def test_response_must_be_welcome_or_a_rejection_with_its_reason() -> None:
-    assert handshake.decode_answer(handshake.encode(WELCOME)) == WELCOME
+    assert handshake.decode_hello_response(handshake.encode(WELCOME)) == WELCOME
     with pytest.raises(HandshakeRefused, match=r"^go away$"):
-        handshake.decode_answer(handshake.encode(Rejected("go away")))
+        handshake.decode_hello_response(handshake.encode(Rejected("go away")))
     with pytest.raises(HandshakeInvalid, match="must be Welcome or Rejected"):
-        handshake.decode_answer(handshake.encode(HELLO))
+        handshake.decode_hello_response(handshake.encode(HELLO))
 
 
 @pytest.mark.parametrize("hello", [HELLO, CLIENT, replace(CLIENT, cluster="")])
-def test_hello_of_a_member_or_a_client_is_not_refused(hello: Hello) -> None:
+def test_hello_from_a_member_or_client_is_accepted(hello: Hello) -> None:
     assert handshake.hello_error(hello, WELCOME, VOTERS) is None
 
 
@@ -283,7 +283,7 @@ def test_reply_includes_the_feature_level_only_if_the_peer_can_read_it(
     understands: int, told: int
 ) -> None:
     me = replace(WELCOME, feature=3)
-    answer = handshake.reply(replace(HELLO, feature=understands), me)
+    answer = handshake.build_welcome(replace(HELLO, feature=understands), me)
     assert answer == replace(me, feature=told)
 
 
@@ -331,8 +331,8 @@ def test_member_with_different_state_machines_is_rejected(
 
 
 def test_state_machine_names_are_sorted_and_truncated() -> None:
-    assert handshake.machines_text(["tasks", "config"]) == "config, tasks"
-    assert len(handshake.machines_text(["x" * 600, "y"])) == handshake.MACHINES_CHARS_MAX
+    assert handshake.format_machine_names(["tasks", "config"]) == "config, tasks"
+    assert len(handshake.format_machine_names(["x" * 600, "y"])) == handshake.MACHINES_CHARS_MAX
 
 
 def test_welcome_from_the_expected_node_is_accepted() -> None:

@@ -122,7 +122,7 @@ def test_acl_name_comes_from_the_certificate_and_cannot_be_reserved() -> None:
         ("unused", "URI", uri(CLUSTER, Role.CLIENT, "a")),
     ],
 )
-def test_pattern_matches_only_alternative_names_of_its_own_type(pattern, kind, name) -> None:
+def test_san_pattern_matches_only_sans_of_the_same_type(pattern, kind, name) -> None:
     for shown in ("DNS", "email", "URI", "IP Address", "Registered ID"):
         who = identify(certificate((shown, name)), CLUSTER, {pattern: "client"})
         assert (who.role is Role.CLIENT) == (shown == kind)

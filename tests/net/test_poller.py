@@ -128,7 +128,7 @@ def test_wakeup_racing_with_wait_is_never_lost() -> None:
     in_trio(test)
 
 
-def test_wakeup_during_a_cancelled_wait_is_delivered_to_the_next() -> None:
+def test_wakeup_during_a_canceled_wait_is_delivered_to_the_next() -> None:
     one = StubChannel()
 
     async def test(bell: Poller) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos.client.admin.backup import POLL_S
+from paxos.client.admin.backup import POLL_INTERVAL_S
 from paxos.client.admin.requests import AdminRefused
 from paxos.codec.snapshot import encode
 from paxos.core.config import Part
@@ -121,7 +121,9 @@ async def test_backup_uses_the_read_barrier_when_leader_status_is_unavailable(
     assert (await backed_up(cluster, tmp_path / "b")).through == THROUGH + 2
 
 
-async def test_backup_without_a_leader_is_refused_unless_a_node_is_named(tmp_path: Path) -> None:
+async def test_backup_without_a_leader_is_refused_unless_a_node_is_specified(
+    tmp_path: Path,
+) -> None:
     cluster = SnapshotSourceCluster()
     cluster.leaderless = True
     with pytest.raises(RequestRefused, match=r"no replica led.*--node"):
@@ -133,7 +135,7 @@ async def test_backup_without_a_leader_is_refused_unless_a_node_is_named(tmp_pat
 @pytest.mark.slow
 async def test_backup_falls_back_to_another_node_if_one_keeps_lagging(tmp_path: Path) -> None:
     cluster = SnapshotSourceCluster()
-    polls = round(STALL_TIMEOUT_S / POLL_S)
+    polls = round(STALL_TIMEOUT_S / POLL_INTERVAL_S)
     cluster.behind = polls + 1
     assert (await backed_up(cluster, tmp_path / "b")).node == 2
     cluster.behind = 10 * polls
@@ -160,7 +162,7 @@ async def test_backup_rejected_by_every_node_raises_and_leaves_no_file(tmp_path:
     assert names(tmp_path) == []
 
 
-async def test_backup_is_never_written_over_another_file(tmp_path: Path) -> None:
+async def test_backup_never_overwrites_an_existing_file(tmp_path: Path) -> None:
     path = tmp_path / "b"
     path.write_text("mine")
     with pytest.raises(DirectoryTaken, match="never overwrites"):

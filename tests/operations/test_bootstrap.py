@@ -17,8 +17,8 @@ from paxos.core.acl import ACCESS, ADMINISTER, AccessControlList, Grant
 from paxos.core.config import Governing
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.serving.sessions import SessionTable
-from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotPart
-from paxos.operations.bootstrap import SESSION_IDS_SKIPPED, BootstrapPlan, bootstrap_from
+from paxos.core.snapshot import SESSIONS_SECTION, Snapshot, SnapshotPart
+from paxos.operations.bootstrap import SESSION_IDS_SKIPPED, BootstrapPlan, bootstrap_from_snapshot
 from paxos.operations.membership_plans import DirectoryTaken
 from paxos.security.authority import INITIAL_SETTINGS
 from paxos.storage.base import Loaded
@@ -56,7 +56,7 @@ def loaded(file: ClusterFile, node: int) -> tuple[Loaded, Snapshot]:
 def test_restored_nodes_start_from_the_snapshot_with_new_identities(
     old: ClusterFile, storage: StorageKind
 ) -> None:
-    made = bootstrap_from(state(THROUGH), make_plan(old, 3, storage))
+    made = bootstrap_from_snapshot(state(THROUGH), make_plan(old, 3, storage))
     assert cluster_file.load(made.path) == made
     assert made.cluster != old.cluster
     assert {each.incarnation for each in made.nodes}.isdisjoint(
@@ -76,9 +76,9 @@ def test_restored_nodes_start_from_the_snapshot_with_new_identities(
 def test_restore_drops_sessions_and_never_reuses_their_ids(
     old: ClusterFile,
 ) -> None:
-    _, snapshot = loaded(bootstrap_from(state(THROUGH), make_plan(old, 1)), 1)
+    _, snapshot = loaded(bootstrap_from_snapshot(state(THROUGH), make_plan(old, 1)), 1)
     table = SessionTable(10)
-    table.restore(part.chunk for part in snapshot.parts() if part.section == SESSIONS)
+    table.restore(part.chunk for part in snapshot.parts() if part.section == SESSIONS_SECTION)
     assert len(table) == 0
     assert table.open() == SESSION + SESSION_IDS_SKIPPED + 1
 
@@ -101,7 +101,7 @@ def test_restore_keeps_the_acl_and_adds_the_new_administrator_only_with_tls(
     ]
     wanted = make_plan(old, 1)
     wanted = replace(wanted, urls=["tls://127.0.0.1:7001"]) if secure else wanted
-    made = bootstrap_from(Snapshot(state(THROUGH).head, lambda: parts), wanted)
+    made = bootstrap_from_snapshot(Snapshot(state(THROUGH).head, lambda: parts), wanted)
     assert alices in wanted.acl.grants
     _, snapshot = loaded(made, 1)
     kept = AccessControlList()
@@ -122,7 +122,7 @@ async def _use(file: ClusterFile) -> None:
 
 
 def test_restored_cluster_keeps_the_state_and_continues_slot_numbering(old: ClusterFile) -> None:
-    trio.run(_use, bootstrap_from(state(THROUGH), make_plan(old, 3)))
+    trio.run(_use, bootstrap_from_snapshot(state(THROUGH), make_plan(old, 3)))
 
 
 async def _check_old_revisions(file: ClusterFile, seen: int) -> int:
@@ -145,11 +145,12 @@ def test_restored_cluster_never_reuses_revisions_issued_after_the_backup(
     old: ClusterFile,
 ) -> None:
     """Otherwise a condition or a watch on such a revision would silently see another value."""
-    first = bootstrap_from(state(THROUGH), make_plan(old, 1))
+    first = bootstrap_from_snapshot(state(THROUGH), make_plan(old, 1))
     revision = trio.run(_check_old_revisions, first, THROUGH + 2)
     again = replace(make_plan(old, 1), directory=old.path.parent.parent / "again")
     assert (
-        trio.run(_check_old_revisions, bootstrap_from(state(THROUGH), again), revision) > revision
+        trio.run(_check_old_revisions, bootstrap_from_snapshot(state(THROUGH), again), revision)
+        > revision
     )
 
 
@@ -173,7 +174,7 @@ def test_state_machines_added_at_restore_start_empty_on_every_node(
 ) -> None:
     task_log = "statemachines.task_log:TaskLog"
     like = replace(old, machines={"another": task_log, **MACHINES, "tasks": task_log})
-    made = bootstrap_from(state(THROUGH), replace(make_plan(old, 3), template=like))
+    made = bootstrap_from_snapshot(state(THROUGH), replace(make_plan(old, 3), template=like))
     assert [sections(made, node) for node in made.urls] == [
         ["", ".versions", "another", "config", "tasks"]
     ] * 3
@@ -186,12 +187,12 @@ def test_restore_rejects_an_added_state_machine_without_version_1(old, monkeypat
     like = replace(old, machines={**MACHINES, "tasks": "statemachines.task_log:TaskLog"})
     plan = replace(make_plan(old, 1), template=like)
     with pytest.raises(ConfigurationInvalid, match="'tasks' is not in the backup"):
-        bootstrap_from(state(THROUGH), plan)
+        bootstrap_from_snapshot(state(THROUGH), plan)
     assert not list(plan.directory.iterdir())
 
 
-def test_restored_cluster_adds_a_machine_that_is_deployed_later(old: ClusterFile) -> None:
-    made = bootstrap_from(state(THROUGH), make_plan(old, 1))
+def test_restored_cluster_adds_a_state_machine_that_is_deployed_later(old: ClusterFile) -> None:
+    made = bootstrap_from_snapshot(state(THROUGH), make_plan(old, 1))
     wider = replace(made, machines={**MACHINES, "tasks": "statemachines.task_log:TaskLog"})
 
     async def start() -> None:
@@ -213,7 +214,9 @@ async def _check_initial_configuration(file: ClusterFile) -> None:
 def test_restored_cluster_starts_at_configuration_version_1(
     old: ClusterFile,
 ) -> None:
-    trio.run(_check_initial_configuration, bootstrap_from(state(THROUGH), make_plan(old, 3)))
+    trio.run(
+        _check_initial_configuration, bootstrap_from_snapshot(state(THROUGH), make_plan(old, 3))
+    )
 
 
 def test_bootstrap_into_a_non_empty_directory_changes_nothing(old: ClusterFile) -> None:
@@ -221,7 +224,7 @@ def test_bootstrap_into_a_non_empty_directory_changes_nothing(old: ClusterFile) 
     wanted.directory.mkdir()
     (wanted.directory / "mine").touch()
     with pytest.raises(DirectoryTaken, match="not an empty directory"):
-        bootstrap_from(state(THROUGH), wanted)
+        bootstrap_from_snapshot(state(THROUGH), wanted)
     assert [path.name for path in wanted.directory.iterdir()] == ["mine"]
 
 
@@ -235,5 +238,5 @@ def test_bootstrap_from_an_unreadable_snapshot_leaves_no_files(
 
     wanted = make_plan(old, 3)
     with pytest.raises(OSError, match="Input/output"):
-        bootstrap_from(Snapshot(whole.head, parts), wanted)
+        bootstrap_from_snapshot(Snapshot(whole.head, parts), wanted)
     assert list(wanted.directory.iterdir()) == []

@@ -179,7 +179,7 @@ async def test_join_with_the_directory_of_a_node_that_was_removed_is_refused(
         await stage.changes.add(file, [joining])
 
 
-async def test_join_with_a_directory_that_was_made_for_another_url_is_refused(
+async def test_join_rejects_a_directory_created_for_another_url(
     file: ClusterFile, tmp_path: Path
 ) -> None:
     stage = ChangeHarness()
@@ -204,7 +204,7 @@ async def test_voters_are_demoted_before_they_are_removed() -> None:
 
 
 async def test_removal_interrupted_after_demotion_resumes_with_the_last_step() -> None:
-    stage = ChangeHarness(plans.with_demoted(THREE, [3]))
+    stage = ChangeHarness(plans.with_demoted_members(THREE, [3]))
     await stage.changes.remove([3])
     assert [each.node for each in stage.cluster.latest.members] == [1, 2]
     assert len(stage.cluster.history) == 2
@@ -212,7 +212,7 @@ async def test_removal_interrupted_after_demotion_resumes_with_the_last_step() -
 
 async def test_already_decided_removal_only_waits_for_completion() -> None:
     witnessed = configuration(*THREE.members, member(4, Part.WITNESS))
-    stage = ChangeHarness(plans.with_demoted(witnessed, [4]))
+    stage = ChangeHarness(plans.with_demoted_members(witnessed, [4]))
     made = await stage.changes.remove([4])
     assert made == stage.cluster.latest
     assert stage.cluster.settled == [2]
@@ -263,7 +263,7 @@ async def test_change_is_replanned_after_a_concurrent_change() -> None:
 
 async def test_no_op_change_creates_no_new_configuration() -> None:
     stage = ChangeHarness()
-    made = await stage.changes.apply(lambda now: plans.with_changed(now, THREE.members))
+    made = await stage.changes.apply(lambda now: plans.with_updated_members(now, THREE.members))
     assert made == THREE
     assert stage.cluster.settled == [1]
     assert stage.cluster.history == [THREE]

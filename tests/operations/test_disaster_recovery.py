@@ -20,7 +20,7 @@ from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, Record
 from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot
 from paxos.core.snapshot import Snapshot
-from paxos.operations.bootstrap import BootstrapPlan, bootstrap_from
+from paxos.operations.bootstrap import BootstrapPlan, bootstrap_from_snapshot
 from paxos.operations.disaster_recovery import (
     RecoveredState,
     build_snapshot,
@@ -78,8 +78,8 @@ def test_recovery_keeps_and_distinguishes_decided_and_accepted_slots(
     known = values(9)
     fill(file, 1, [*decided(slot_range(known, 1, 6)), *accepted(OLD, slot_range(known, 7, 9))])
     left = recover_from(file, 1)
-    assert (left.through, left.decided_through, left.accepted_only) == (9, 6, (7, 8, 9))
-    assert (left.missing, left.dropped) == ((2, 3), ())
+    assert (left.through, left.decided_through, left.undecided_slots) == (9, 6, (7, 8, 9))
+    assert (left.missing_nodes, left.dropped_slots) == ((2, 3), ())
     assert left.may_lose_writes
     assert not left.has_quorum
 
@@ -103,7 +103,7 @@ def test_recovery_stops_at_the_first_gap_and_reports_dropped_slots(
     known = values(9)
     fill(file, 1, [*decided(slot_range(known, 1, 4)), *accepted(OLD, slot_range(known, 6, 9))])
     left = recover_from(file, 1)
-    assert (left.through, left.dropped) == (4, (6, 7, 8, 9))
+    assert (left.through, left.dropped_slots) == (4, (6, 7, 8, 9))
     fill(file, 2, accepted(OLD, {5: known[5]}))
     assert recover_from(file, 1, 2).through == 9
 
@@ -113,7 +113,7 @@ def test_recovery_replays_all_logs_on_top_of_the_latest_snapshot(file: ClusterFi
     fill(file, 1, decided(slot_range(known, 8, 8)), state(7))
     fill(file, 2, decided(slot_range(known, 5, 12)), state(4))
     left = recover_from(file, 1, 2)
-    assert (left.base_through, left.through, left.decided_through) == (7, 12, 12)
+    assert (left.base_slot, left.through, left.decided_through) == (7, 12, 12)
     found = build_snapshot(file, left)
     expected = state(12)
     assert digest(found) == digest(expected)
@@ -131,7 +131,7 @@ def test_recovery_does_not_use_a_witness_snapshot_as_state(file: ClusterFile) ->
     fill(file, 1, decided(slot_range(known, 5, 6)), state(4))
     fill(file, 3, decided(slot_range(known, 8, 9)), witness_snapshot(7))
     left = recover_from(file, 1, 3)
-    assert (left.base_through, left.through, left.dropped) == (4, 6, (8, 9))
+    assert (left.base_slot, left.through, left.dropped_slots) == (4, 6, (8, 9))
     assert digest(build_snapshot(file, left)) == digest(state(6))
     with pytest.raises(PlanRefused, match="contain no state"):
         recover_from(file, 3)
@@ -189,7 +189,7 @@ def test_missing_nodes_follow_membership_changes_in_the_recovered_log(file: Clus
     fill(file, 1, decided(known))
     left = recover_from(file, 1)
     assert [each.version for each in left.active_configurations] == [2]
-    assert left.missing == (9,)
+    assert left.missing_nodes == (9,)
 
 
 def test_empty_duplicate_or_foreign_directories_are_rejected(
@@ -227,7 +227,7 @@ def test_recovered_cluster_serves_the_state_and_sources_are_unmodified(
     fill(file, 1, [*decided(slot_range(known, 8, 8)), *accepted(OLD, {9: known[9]})], state(7))
     before = contents(file.data_directory(1))
     wanted = BootstrapPlan(tmp_path / "new", memory_urls(3), file, "segments")
-    made = bootstrap_from(build_snapshot(file, recover_from(file, 1)), wanted)
+    made = bootstrap_from_snapshot(build_snapshot(file, recover_from(file, 1)), wanted)
     assert contents(file.data_directory(1)) == before
     assert made.cluster != file.cluster
     trio.run(_read, made)

@@ -11,7 +11,7 @@ import trio
 
 import paxos
 from paxos import cluster
-from paxos.client.event_loops import in_any_loop
+from paxos.client.event_loops import asyncio_compatible
 from paxos.operations.changes import CatchUpTimeout, Changes, JoinRequest, NullWatcher
 from paxos.operations.live import LiveCluster
 from paxos.testing.processes import free_base_port
@@ -53,10 +53,10 @@ def test_member_is_added_and_removed(tmp_path, run):
         run(change)
 
 
-def test_cancelling_the_asyncio_task_ends_the_trio_call():
+def test_canceling_the_asyncio_task_ends_the_trio_call():
     started, ended = threading.Event(), threading.Event()
 
-    @in_any_loop
+    @asyncio_compatible
     async def wait():
         try:
             started.set()

@@ -24,7 +24,7 @@ def _open_umask():
 
 @pytest.mark.usefixtures("_open_umask")
 @pytest.mark.parametrize("storage", ["segments", "sqlite"])
-def test_backup_and_data_directories_are_for_their_owner_only(tmp_path, storage):
+def test_backup_and_data_directories_have_owner_only_permissions(tmp_path, storage):
     machines = {"config": "statemachines.edge_config:EdgeConfig"}
     made = cluster.bootstrap_cluster(
         tmp_path / "old", replicas=1, machines=machines, base_port=free_base_port(1)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from paxos.operations.diagnostics import _check_versions
 from paxos.operations.machine_versions import machine_versions
-from paxos.runtime.redaction import HIDDEN, redacted_status
+from paxos.runtime.redaction import REDACTED, redacted_status
 
 
 def node(number, newest, version=1, **more):
@@ -43,7 +43,7 @@ def test_unreachable_member_is_reported_as_blocking_the_new_version():
     assert waiting.remedy.endswith("start or remove node 3")
 
 
-def test_failing_migration_is_urgent():
+def test_failing_migration_is_reported_as_an_urgent_problem():
     nodes = node(1, 2), node(2, 2, migration_error="KeyError"), node(3, 2)
     (failure,) = _check_versions(document(*nodes))
     assert "stays at version 1" in failure.text
@@ -62,7 +62,7 @@ def test_held_version_shows_migration_dry_runs_and_the_release_command():
 
 def test_migration_error_is_redacted():
     status = redacted_status(node(1, 2, migration_error="KeyError('secret')"))
-    assert status["machines"]["shop"]["migration_error"] == HIDDEN
+    assert status["machines"]["shop"]["migration_error"] == REDACTED
 
 
 def test_cluster_below_feature_level_6_gets_an_upgrade_warning():
@@ -70,7 +70,7 @@ def test_cluster_below_feature_level_6_gets_an_upgrade_warning():
     assert "paxos upgrade" in warning.remedy
 
 
-def test_finished_rollout_and_new_cluster_need_no_attention():
+def test_finished_rollout_and_new_cluster_produce_no_warnings():
     for version, state in ((2, "version 2 in force"), (None, "not used yet")):
         found = document(*(node(number, 2, version) for number in (1, 2, 3)))
         assert not list(_check_versions(found))

@@ -22,14 +22,14 @@ def test_joining_node_is_a_learner_and_consumes_an_id() -> None:
 
 
 @pytest.mark.parametrize("node", [2, 3, 5])
-def test_joining_with_an_id_that_is_not_the_next_is_refused(node: int) -> None:
+def test_join_with_an_out_of_sequence_id_is_rejected(node: int) -> None:
     with pytest.raises(PlanRefused, match="next node of this cluster is node 4"):
         plans.with_member(THREE, member(node))
 
 
 def test_promoted_learners_make_the_majority_larger() -> None:
     joined = plans.with_member(plans.with_member(THREE, member(4)), member(5))
-    made = plans.with_changed(joined, [member(4), member(5)])
+    made = plans.with_updated_members(joined, [member(4), member(5)])
     assert made.version == joined.version + 1
     assert made.quorums == Quorums.majority([each.voter for each in made.members])
     assert made.quorums.phase2 == 3
@@ -37,7 +37,7 @@ def test_promoted_learners_make_the_majority_larger() -> None:
 
 def test_removal_shrinks_the_majority_and_does_not_free_ids() -> None:
     five = configuration(*(member(node) for node in range(1, 6)))
-    demoted = plans.with_demoted(five, [2, 5])
+    demoted = plans.with_demoted_members(five, [2, 5])
     assert [each.part for each in demoted.members] == [1, 0, 1, 1, 0]
     left = plans.without_members(demoted, [2, 5])
     assert [each.node for each in left.members] == [1, 3, 4]
@@ -54,7 +54,7 @@ def test_replacement_inherits_role_priority_and_quorum_membership() -> None:
         ),
         quorums=QuorumSets(frozenset({one, two, three}), sets, sets),
     )
-    made = plans.with_replaced(before, {1: member(4, Part.LEARNER)})
+    made = plans.with_replacements(before, {1: member(4, Part.LEARNER)})
     assert made.member(4) == member(4, Part.VOTER, 7)
     assert made.member(1) == member(1, Part.LEARNER, 7)
     assert isinstance(made.quorums, QuorumSets)
@@ -64,19 +64,19 @@ def test_replacement_inherits_role_priority_and_quorum_membership() -> None:
 
 def test_witness_is_replaced_directly_by_a_new_node() -> None:
     before = configuration(member(1), member(2), member(3, Part.WITNESS))
-    made = plans.with_replaced(before, {3: member(4, Part.WITNESS)})
+    made = plans.with_replacements(before, {3: member(4, Part.WITNESS)})
     assert made.members == (member(1), member(2), member(4, Part.WITNESS))
     assert (made.next_node, made.quorums) == (5, Quorums.majority(made.quorums.voters))
     with pytest.raises(PlanRefused, match="next node of this cluster is node 4"):
-        plans.with_replaced(before, {3: member(5, Part.WITNESS)})
-    again = plans.with_replaced(made, {3: member(4, Part.WITNESS)})
-    assert plans.same_members(made, again)
+        plans.with_replacements(before, {3: member(5, Part.WITNESS)})
+    again = plans.with_replacements(made, {3: member(4, Part.WITNESS)})
+    assert plans.equal_except_version(made, again)
 
 
-def test_replacement_that_was_done_already_changes_nothing() -> None:
+def test_repeated_member_replacement_is_a_no_op() -> None:
     before = configuration(member(1, Part.LEARNER), member(2), member(3), member(4))
-    again = plans.with_replaced(before, {1: member(4, Part.LEARNER)})
-    assert plans.same_members(before, again)
+    again = plans.with_replacements(before, {1: member(4, Part.LEARNER)})
+    assert plans.equal_except_version(before, again)
 
 
 def test_witness_votes_on_joining_and_is_removed_on_demotion() -> None:
@@ -84,7 +84,7 @@ def test_witness_votes_on_joining_and_is_removed_on_demotion() -> None:
     made = plans.with_member(two, member(3, Part.WITNESS))
     assert made.member(3) == member(3, Part.WITNESS)
     assert made.quorums == Quorums.majority([member(node).voter for node in (1, 2, 3)])
-    assert plans.with_demoted(made, [3]).members == two.members
+    assert plans.with_demoted_members(made, [3]).members == two.members
     sizes = QuorumChoice(sizes=(3, 1))
     assert plans.with_member(two, member(3, Part.WITNESS), sizes).quorums.is_phase2(
         {member(2).voter}
@@ -94,18 +94,18 @@ def test_witness_votes_on_joining_and_is_removed_on_demotion() -> None:
 def test_changing_voters_with_custom_quorums_requires_new_quorums() -> None:
     own = replace(THREE, quorums=Quorums(THREE.quorums.voters, 3, 1))
     with pytest.raises(PlanRefused, match="custom quorums") as refused:
-        plans.with_demoted(own, [3])
+        plans.with_demoted_members(own, [3])
     assert "--phase1" in refused.value.hint
-    made = plans.with_demoted(own, [3], QuorumChoice(sizes=(2, 1)))
+    made = plans.with_demoted_members(own, [3], QuorumChoice(sizes=(2, 1)))
     assert made.quorums == Quorums(frozenset({member(1).voter, member(2).voter}), 2, 1)
-    assert plans.with_demoted(own, [3], QuorumChoice(majority=True)).quorums.is_phase2(
+    assert plans.with_demoted_members(own, [3], QuorumChoice(majority=True)).quorums.is_phase2(
         {member(1).voter, member(2).voter}
     )
 
 
 def test_explicit_quorum_sets_are_resolved_from_node_ids() -> None:
     choice = QuorumChoice(phase1_sets=((1, 2), (1, 3)), phase2_sets=((1,),))
-    made = plans.with_changed(THREE, (), choice)
+    made = plans.with_updated_members(THREE, (), choice)
     assert made.quorums.is_phase2({member(1).voter})
     assert not made.quorums.is_phase1({member(2).voter, member(3).voter})
     assert plans.quorums_text(made.quorums) == "phase 1: {1,2} or {1,3}; phase 2: {1}"
@@ -113,13 +113,15 @@ def test_explicit_quorum_sets_are_resolved_from_node_ids() -> None:
 
 def test_non_intersecting_quorums_and_unknown_nodes_are_rejected() -> None:
     with pytest.raises(ConfigurationInvalid, match="might not intersect"):
-        plans.with_changed(THREE, (), QuorumChoice(sizes=(1, 1)))
+        plans.with_updated_members(THREE, (), QuorumChoice(sizes=(1, 1)))
     with pytest.raises(PlanRefused, match="includes node 9"):
-        plans.with_changed(THREE, (), QuorumChoice(phase1_sets=((9,),), phase2_sets=((1,),)))
+        plans.with_updated_members(
+            THREE, (), QuorumChoice(phase1_sets=((9,),), phase2_sets=((1,),))
+        )
 
 
 def test_error_distinguishes_a_removed_member_from_an_unknown_node() -> None:
-    left = plans.without_members(plans.with_demoted(THREE, [3]), [3])
+    left = plans.without_members(plans.with_demoted_members(THREE, [3]), [3])
     with pytest.raises(PlanRefused, match="no longer a member"):
         plans.require_member(left, 3)
     with pytest.raises(PlanRefused, match="not a member"):
@@ -130,7 +132,7 @@ def test_last_voter_cannot_be_removed() -> None:
     with pytest.raises(PlanRefused, match="no voters left"):
         plans.without_members(THREE, [1, 2, 3])
     with pytest.raises(PlanRefused, match="no voters left"):
-        plans.with_demoted(THREE, [1, 2, 3])
+        plans.with_demoted_members(THREE, [1, 2, 3])
 
 
 def test_feature_level_can_be_raised_but_not_lowered() -> None:

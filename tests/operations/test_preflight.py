@@ -24,7 +24,7 @@ def cluster_at(*urls: str) -> ClusterFile:
     return replace(cluster, nodes=nodes)
 
 
-def finding_texts(check: preflight.Check) -> list[str]:
+def finding_texts(check: preflight.PreflightResult) -> list[str]:
     assert all(finding.remedy for finding in check.diagnostics)
     return [finding.text for finding in check.diagnostics]
 
@@ -80,7 +80,7 @@ def test_in_memory_and_network_file_systems_are_reported(
 ) -> None:
     mounts = tmp_path / "mounts"
     mounts.write_text(MOUNTED.format(tmp_path), "utf-8")
-    monkeypatch.setattr(preflight, "MOUNTS", mounts)
+    monkeypatch.setattr(preflight, "MOUNT_TABLE_PATH", mounts)
     usage = namedtuple("usage", "free")
     monkeypatch.setattr(preflight.shutil, "disk_usage", lambda _: usage(1 << 40))
     monkeypatch.setattr(preflight, "_fsync_latency_s", lambda _: 0.001)
@@ -96,9 +96,9 @@ def test_in_memory_and_network_file_systems_are_reported(
 def test_slow_or_nearly_full_disk_is_reported_without_leaving_files(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(preflight, "MOUNTS", tmp_path / "absent")
+    monkeypatch.setattr(preflight, "MOUNT_TABLE_PATH", tmp_path / "absent")
     monkeypatch.setattr(preflight, "FREE_BYTES_MIN", 1 << 80)
-    monkeypatch.setattr(preflight, "FSYNC_SLOW_S", 0.0)
+    monkeypatch.setattr(preflight, "SLOW_FSYNC_THRESHOLD_S", 0.0)
     few, slow = finding_texts(preflight.check_disk("disk", tmp_path))
     assert few.endswith("MiB are free")
     assert slow.startswith("an fsync takes")

@@ -183,7 +183,7 @@ def test_p2c_proposer_takes_the_value_of_the_highest_numbered_proposal_reported(
     assert proposer.propose(0, 0, NOW)[0].value == W
 
 
-def test_p2c_highest_report_wins_in_whatever_order_it_arrives() -> None:
+def test_p2c_highest_ballot_value_wins_regardless_of_arrival_order() -> None:
     """2.1, P2c (b): the maximum does not depend on who answers first."""
     for order in itertools.permutations(VOTERS):
         proposer = new_proposer(issued=Ballot(5, 1))
@@ -194,7 +194,7 @@ def test_p2c_highest_report_wins_in_whatever_order_it_arrives() -> None:
         assert proposer.propose(0, 0, NOW)[0].value.commands == b"4.2"
 
 
-def test_p2c_value_marked_decided_beats_every_ballot() -> None:
+def test_p2c_decided_value_takes_precedence_over_any_ballot() -> None:
     """2.1, P2: once v is chosen, every higher-numbered proposal that is chosen has value v."""
     proposer = new_proposer(issued=Ballot(9, 1))
     proposer.campaign(BALLOT_ZERO, 0, {}, NOW)
@@ -256,7 +256,7 @@ class OneDecision:
 
 
 @given(st.data())
-def test_p2_whatever_the_schedule_at_most_one_value_is_ever_chosen(data: st.DataObject) -> None:
+def test_p2_at_most_one_value_is_chosen_under_any_schedule(data: st.DataObject) -> None:
     """2.1, P2: random schedules with losses, copies and restarts choose one value or none."""
     world = OneDecision()
     for _ in range(data.draw(st.integers(1, 60))):
@@ -302,7 +302,7 @@ def test_p1a_acceptor_accepts_the_proposal_it_promised() -> None:
     assert isinstance(answer(accept(acceptor, Ballot(3, 3), V)), Accepted)
 
 
-def test_p1a_acceptance_is_a_promise_too() -> None:
+def test_p1a_acceptance_implies_a_promise() -> None:
     """2.2, P1a: after accepting n, no proposal below n is accepted."""
     acceptor = new_acceptor()
     accept(acceptor, Ballot(5, 1), V)
@@ -401,7 +401,7 @@ def test_chosen_but_unlearned_value_is_recovered_by_the_next_leader() -> None:
 # --- 2.4 progress ---------------------------------------------------------------------------------
 
 
-def test_dueling_proposers_choose_nothing() -> None:
+def test_dueling_proposers_livelock_without_choosing_a_value() -> None:
     """2.4: the paper's schedule: p prepares, q prepares higher, p's accepts are refused, ..."""
     acceptor = new_acceptor()
     ballot = BALLOT_ZERO

@@ -44,7 +44,7 @@ async def catch_up(made):
 
 @pytest.fixture
 def made(tmp_path, monkeypatch):
-    monkeypatch.setattr(store, "INLINE_BYTES_MAX", 0)
+    monkeypatch.setattr(store, "INLINE_RESTORE_BYTES_MAX", 0)
     return shop.create_cluster(tmp_path, 3, snapshot_entries=25, kept_entries=0)
 
 

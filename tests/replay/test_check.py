@@ -12,7 +12,7 @@ from click.testing import CliRunner
 import paxos
 from paxos import typed
 from paxos.cli.data.inspection import inspect
-from paxos.replay.record import RESULTS_NAME, read_record
+from paxos.replay.record import RESULTS_FILE_NAME, read_record
 from paxos.testing.replay import NothingToReplay, ReplayDiffers, check_replay
 from statemachines.edge_config.machine import EdgeConfig
 from tests.replay import shop
@@ -53,7 +53,7 @@ def test_equivalent_code_passes_and_every_command_is_counted(directory, edit):
 @pytest.mark.parametrize(
     ("edit", "replayed"), [("result", "5"), ("rejects", "CommandFailed('out of stock')")]
 )
-def test_first_changed_result_is_named_with_its_command(directory, edit, replayed):
+def test_first_changed_result_is_reported_with_its_command(directory, edit, replayed):
     error = difference(directory, machine(edit))
     found = error.result
     assert (found.command, found.recorded) == ("Reserve(sku='a', count=1)", "4")
@@ -61,12 +61,12 @@ def test_first_changed_result_is_named_with_its_command(directory, edit, replaye
     assert f"slot {found.slot}: the result of Reserve(sku='a', count=1) was 4" in str(error)
 
 
-def test_command_that_was_rejected_and_now_succeeds_is_named(directory):
+def test_command_that_was_rejected_and_now_succeeds_is_reported(directory):
     found = difference(directory, machine("accepts")).result
     assert (found.command, found.replayed) == ("Reserve(sku='b', count=1)", "-1")
 
 
-def test_command_that_now_crashes_is_named(directory):
+def test_command_that_now_crashes_is_reported(directory):
     assert "KeyError" in difference(directory, machine("crash")).result.replayed
 
 
@@ -85,18 +85,18 @@ def test_renamed_state_machine_fails_and_a_new_one_is_noted(directory):
     assert "the node did not run a state machine named 'more'" in report.notes
 
 
-def test_directory_without_a_record_does_not_pass(directory, tmp_path):
+def test_replay_check_fails_without_recorded_results(directory, tmp_path):
     copy = shutil.copytree(directory, tmp_path / "copy")
-    (copy / RESULTS_NAME).unlink()
+    (copy / RESULTS_FILE_NAME).unlink()
     with pytest.raises(NothingToReplay, match=r"no readable results\.log"):
         check_replay(copy, {"shop": machine})
 
 
-def test_torn_record_is_used_up_to_the_tear_and_never_passes_unchecked(directory, tmp_path):
+def test_torn_results_file_is_checked_up_to_the_last_intact_entry(directory, tmp_path):
     copy = shutil.copytree(directory, tmp_path / "copy")
-    whole, counts = (copy / RESULTS_NAME).read_bytes(), []
+    whole, counts = (copy / RESULTS_FILE_NAME).read_bytes(), []
     for length in range(0, len(whole), 13):
-        (copy / RESULTS_NAME).write_bytes(whole[:length])
+        (copy / RESULTS_FILE_NAME).write_bytes(whole[:length])
         try:
             counts.append(check_replay(copy, {"shop": machine}).commands)
         except NothingToReplay:
@@ -123,7 +123,7 @@ def test_inspect_prints_the_report_or_the_command_and_sets_the_exit_status(
     assert run(shop.create_cluster(tmp_path).data_directory(1), made.path).exit_code == 1
 
 
-def test_log_without_commands_does_not_pass(tmp_path):
+def test_replay_check_does_not_pass_on_a_log_without_commands(tmp_path):
     made = shop.create_cluster(tmp_path)
     shop.read_stock(made)
     with pytest.raises(NothingToReplay, match="no command"):
@@ -134,13 +134,13 @@ def test_long_results_are_compared_by_their_hash(tmp_path, monkeypatch):
     made = shop.create_cluster(tmp_path)
     shop.write(made, commands=[Label(50_000)])
     directory = made.data_directory(1)
-    assert (directory / RESULTS_NAME).stat().st_size < 1000
+    assert (directory / RESULTS_FILE_NAME).stat().st_size < 1000
     assert check_replay(directory, {"shop": machine}).commands == 1
     monkeypatch.setattr(Label, "apply", lambda self, *_: "x" * self.length + "END")
     assert "a long result" in difference(directory, machine).result.recorded
 
 
-def test_hand_written_machine_is_checked_in_batches_shared_with_a_built_in_one(tmp_path):
+def test_untyped_state_machine_is_checked_in_batches_with_built_in_commands(tmp_path):
     made = shop.create_cluster(tmp_path)
 
     async def write():
@@ -202,7 +202,7 @@ def test_replay_starts_before_the_snapshots_and_compares_the_state_with_them(tmp
     assert difference(directory, machine("state")).state.last < report.state_through["shop"]
 
 
-def test_compacted_log_is_replayed_from_the_oldest_snapshot_that_it_reaches(tmp_path):
+def test_compacted_log_is_replayed_from_the_oldest_snapshot_contiguous_with_it(tmp_path):
     made = shop.create_cluster(tmp_path, kept_entries=5)
     directory = with_snapshots(made, 8)
     assert check_replay(directory, {"shop": machine}).commands == 5

@@ -10,11 +10,11 @@ from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.records import Held
 from paxos.core.consensus.value import Value
 from paxos.replay.history import History
-from paxos.replay.record import RESULTS_GLOB, RecordWriter, Run, read_record, value_checksum
+from paxos.replay.record import RESULTS_GLOB, NodeRun, RecordWriter, read_record, value_checksum
 
 
 def writer_of(directory, number=1, **options):
-    run = Run(number, "c", 6, 8, 10, 10, ("shop",), ())
+    run = NodeRun(number, "c", 6, 8, 10, 10, ("shop",), ())
     return RecordWriter(directory, run, read_record(directory, "c"), **options)
 
 
@@ -38,7 +38,7 @@ def test_restart_discards_untrusted_entries(tmp_path):
     assert slots(record.entries) == slots(record.trusted) == ([1, 2, 4], [4])
 
 
-def test_trust_can_be_withdrawn_from_entries_in_a_rotated_file(tmp_path):
+def test_entries_in_a_rotated_results_file_can_be_marked_untrusted(tmp_path):
     writer = writer_of(tmp_path)
     write(writer, [1, 2])
     write(writer, [3], trusted=(1, 0), compacted_through=1)
@@ -46,14 +46,14 @@ def test_trust_can_be_withdrawn_from_entries_in_a_rotated_file(tmp_path):
     assert slots(read_record(tmp_path, "c").trusted) == ([1], [])
 
 
-def test_record_of_another_cluster_is_ignored(tmp_path):
+def test_results_file_of_another_cluster_is_ignored(tmp_path):
     write(writer_of(tmp_path), [1])
     record = read_record(tmp_path, "other")
     assert (record.run, record.valid_bytes, slots(record.entries)) == (None, 0, ([], []))
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_compaction_prunes_the_record_but_keeps_every_slot_of_the_log(tmp_path, restarts):
+def test_compaction_prunes_recorded_results_only_for_compacted_slots(tmp_path, restarts):
     writer = writer_of(tmp_path)
     for slot in range(1, 101):
         compacted_through = max(0, slot // 10 * 10 - 15)
@@ -65,7 +65,7 @@ def test_compaction_prunes_the_record_but_keeps_every_slot_of_the_log(tmp_path, 
             writer = writer_of(tmp_path, slot)
 
 
-def test_record_stays_within_its_size_limit_without_compaction(tmp_path):
+def test_results_file_stays_within_its_size_limit_without_compaction(tmp_path):
     writer = writer_of(tmp_path, bytes_max=1000)
     for slot in range(1, 101):
         write(writer, [slot])
@@ -84,7 +84,7 @@ def test_entries_after_an_incomplete_write_are_readable(tmp_path, monkeypatch):
     assert slots(read_record(tmp_path, "c").trusted) == ([1, 3], [1, 3])
 
 
-def test_file_that_is_deleted_while_the_node_runs_is_created_again(tmp_path):
+def test_results_file_deleted_at_runtime_is_recreated(tmp_path):
     writer = writer_of(tmp_path)
     write(writer, [1])
     writer.path.unlink()
@@ -92,7 +92,7 @@ def test_file_that_is_deleted_while_the_node_runs_is_created_again(tmp_path):
     assert slots(read_record(tmp_path, "c").trusted) == ([2], [2])
 
 
-def test_undecided_slot_is_replayed_only_if_the_node_applied_that_very_value(tmp_path):
+def test_undecided_slot_is_replayed_only_if_the_node_applied_the_same_value(tmp_path):
     applied, outvoted = Value(5, b"batch"), Value(6, b"batch")
     writer = writer_of(tmp_path)
     for slot in (1, 2):
@@ -100,10 +100,10 @@ def test_undecided_slot_is_replayed_only_if_the_node_applied_that_very_value(tmp
     writer.flush(2, (0, 0), 0)
     held = {1: Held(Ballot(1, 1), applied, False), 2: Held(Ballot(1, 1), outvoted, False)}
     history = History(tmp_path, held, (), None, read_record(tmp_path, "c"), False)
-    assert list(history.decided_after(0)) == [(1, applied)]
+    assert list(history.iter_decided_values(0)) == [(1, applied)]
 
 
-def test_record_names_the_last_slot_of_each_python_version(tmp_path, monkeypatch):
+def test_results_file_stores_the_last_slot_of_each_python_version(tmp_path, monkeypatch):
     for number, python in enumerate(["3.11", "3.11", "3.12"], 1):
         monkeypatch.setattr("paxos.replay.record.PYTHON", python)
         write(writer_of(tmp_path, number), [number])

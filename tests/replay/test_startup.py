@@ -16,7 +16,7 @@ from paxos import typed
 from paxos.core.errors import MachineIncompatible, StatesDiffer
 from paxos.logging.flight_recorder import read_events
 from paxos.replay import record, recorder
-from paxos.replay.record import RESULTS_GLOB, RESULTS_NAME, read_record
+from paxos.replay.record import RESULTS_FILE_NAME, RESULTS_GLOB, read_record
 from paxos.runtime import startup_progress
 from paxos.testing.replay import check_replay
 from statemachines.edge_config.machine import EdgeConfig
@@ -98,7 +98,7 @@ def test_deleting_the_results_record_lets_changed_code_start(tmp_path):
 
 
 @pytest.mark.parametrize("edit", ["", "result", "state"])
-def test_hand_written_machine_without_a_version_starts_with_a_warning(tmp_path, edit):
+def test_untyped_state_machine_without_a_version_starts_with_a_warning(tmp_path, edit):
     made = shop.create_cluster(tmp_path)
     shop.write(made, shop.HandWritten)
     with capture_logs() as events:
@@ -133,7 +133,7 @@ def test_all_nodes_restarted_together_refuse_changed_logic(tmp_path):
 
 
 @pytest.mark.slow
-def test_states_of_a_restarted_node_are_trusted_after_its_probation(tmp_path, monkeypatch):
+def test_restarted_node_trusts_its_state_digests_after_the_probation_period(tmp_path, monkeypatch):
     made = shop.create_cluster(tmp_path, replicas=3)
     shop.write(made, commands=[Restock("b", 0)])
     monkeypatch.setattr(recorder, "PROBATION_S", 0.0)
@@ -226,7 +226,7 @@ FAULTS = {
 def test_missing_or_corrupt_results_record_never_stops_a_node(tmp_path, fault):
     made = shop.create_cluster(tmp_path)
     shop.write(made)
-    path = made.data_directory(1) / RESULTS_NAME
+    path = made.data_directory(1) / RESULTS_FILE_NAME
     FAULTS[fault](path)
     with capture_logs() as events:
         shop.write(made, commands=[Reserve("a", 1)])
@@ -237,26 +237,26 @@ def test_missing_or_corrupt_results_record_never_stops_a_node(tmp_path, fault):
         assert warnings == 1
 
 
-def test_record_is_readable_by_its_owner_only(tmp_path):
+def test_results_file_has_owner_only_permissions(tmp_path):
     written = shop.create_cluster(tmp_path)
     shop.write(written)
-    assert stat.S_IMODE((written.data_directory(1) / RESULTS_NAME).stat().st_mode) == 0o600
+    assert stat.S_IMODE((written.data_directory(1) / RESULTS_FILE_NAME).stat().st_mode) == 0o600
 
 
-def test_node_with_only_built_in_machines_keeps_no_record(tmp_path):
+def test_node_with_only_built_in_state_machines_writes_no_results_file(tmp_path):
     made = shop.create_cluster(tmp_path)
     with paxos.blocking.open_node(made, 1, machines={"config": EdgeConfig()}) as node:
         node.client.config.put("key", 1)
     assert list(made.data_directory(1).glob(RESULTS_GLOB)) == []
 
 
-def test_single_node_that_lost_its_last_batches_keeps_accepting_its_code(tmp_path):
+def test_single_node_passes_the_replay_check_after_losing_its_last_batches(tmp_path):
     made = shop.create_cluster(tmp_path)
     directory = made.data_directory(1)
     shop.write(made)
     earlier = shutil.copytree(directory, tmp_path / "earlier")
     shop.write(made, commands=[Restock("a", 100)])
-    shutil.copy(directory / RESULTS_NAME, earlier)
+    shutil.copy(directory / RESULTS_FILE_NAME, earlier)
     shutil.rmtree(directory)
     earlier.rename(directory)
     with capture_logs() as logs:
@@ -283,7 +283,7 @@ def test_startup_error_for_unchanged_code_suggests_a_mutating_query(tmp_path, mo
     assert "Python" not in why
 
 
-def test_startup_error_after_a_python_upgrade_names_both_versions_and_the_fix(
+def test_startup_error_after_a_python_upgrade_reports_both_versions_and_the_fix(
     tmp_path, monkeypatch
 ):
     made = shop.create_cluster(tmp_path)
@@ -295,7 +295,7 @@ def test_startup_error_after_a_python_upgrade_names_both_versions_and_the_fix(
     assert "`paxos snapshot`" in why
 
 
-def test_hand_written_machine_whose_snapshot_never_worked_starts_again(tmp_path):
+def test_node_restarts_even_if_its_untyped_state_machine_cannot_snapshot(tmp_path):
     def make():
         made = shop.Versioned()
         made.snapshot = lambda: ["text"]

@@ -131,7 +131,7 @@ def test_command_and_field_with_wire_names_can_be_renamed(tmp_path, feature):
     assert shop.read_stock(made, renamed) == 2
 
 
-def test_command_that_the_active_schema_rejected_stays_rejected_when_it_is_added(tmp_path):
+def test_replay_still_rejects_a_command_logged_before_the_schema_added_it(tmp_path):
     made = shop.create_cluster(tmp_path)
     without_reserve = partial(typed.Machine, Shop, Restock, Left)
     shop.write(made, without_reserve)
@@ -140,7 +140,7 @@ def test_command_that_the_active_schema_rejected_stays_rejected_when_it_is_added
     assert shop.read_stock(made, machine) == 5
 
 
-def test_command_that_was_rejected_below_level_6_must_not_be_applied_by_a_replay(tmp_path):
+def test_replay_must_not_apply_a_command_rejected_below_feature_level_6(tmp_path):
     made = shop.create_cluster(tmp_path, feature=5)
     shop.write(made, partial(typed.Machine, Shop, Restock, Left))
     with pytest.raises(MachineIncompatible, match=r"Reserve.*do not know.*`paxos snapshot`"):
@@ -179,7 +179,7 @@ def check_second_version(directory):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("feature", "has_switched"), [(5, False), (6, False), (6, True)])
-def test_backup_and_restore_keep_the_version_in_force(tmp_path, feature, has_switched):
+def test_backup_and_restore_keep_the_active_version(tmp_path, feature, has_switched):
     made = with_code(shop.create_cluster(tmp_path, feature=feature), "second")
     shop.write(made)
     if has_switched:
@@ -194,7 +194,7 @@ def test_backup_and_restore_keep_the_version_in_force(tmp_path, feature, has_swi
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("has_switched", "snapshot"), [(0, False), (1, False), (1, True)])
-def test_disaster_recovery_keeps_the_version_in_force(tmp_path, has_switched, snapshot):
+def test_disaster_recovery_keeps_the_active_version(tmp_path, has_switched, snapshot):
     made = with_code(shop.create_cluster(tmp_path, replicas=3), "second")
     shop.write(made)
     if has_switched:

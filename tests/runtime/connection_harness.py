@@ -16,7 +16,7 @@ from paxos.net.handshake import Hello, Kind, Rejected, Welcome
 from paxos.net.poller import Poller
 from paxos.runtime.connections import (
     ConnectionEvent,
-    Connections,
+    ConnectionManager,
     Member,
     Origin,
     PeerConnection,
@@ -57,7 +57,7 @@ class Node:
         def transport_for(_: str) -> Transport:
             return transport
 
-        self.links = Connections(
+        self.links = ConnectionManager(
             identity=Identity(CLUSTER, node, 100 + node),
             boot=boot or node,
             members=world.members,
@@ -120,7 +120,7 @@ class RawConnection:
         return frames
 
     async def welcome(self) -> Welcome:
-        return handshake.decode_answer(await self.hear())
+        return handshake.decode_hello_response(await self.hear())
 
     async def refusal(self) -> str:
         answer = handshake.decode(await self.hear())

@@ -20,10 +20,13 @@ def is_missing_from_log(end: LogEnd) -> bool:
     return end == END
 
 
-def test_rolled_back_node_detects_it_on_an_inbound_handshake() -> None:
+def test_node_detects_its_data_rollback_on_an_inbound_handshake() -> None:
     async def test(world: Network) -> None:
         copy, other = Node(world, 1), Node(world, 2)
-        copy.links._handshakes._is_batch_missing, other.links._handshakes._peer_log_end = (
+        (
+            copy.links._handshake_handler._is_batch_missing,
+            other.links._handshake_handler._peer_log_end,
+        ) = (
             is_missing_from_log,
             lambda _: END,
         )
@@ -37,10 +40,13 @@ def test_rolled_back_node_detects_it_on_an_inbound_handshake() -> None:
     run_on_network(test)
 
 
-def test_rolled_back_node_detects_it_on_an_outbound_handshake() -> None:
+def test_node_detects_its_data_rollback_on_an_outbound_handshake() -> None:
     async def test(world: Network) -> None:
         other, copy = Node(world, 1), Node(world, 2)
-        copy.links._handshakes._is_batch_missing, other.links._handshakes._peer_log_end = (
+        (
+            copy.links._handshake_handler._is_batch_missing,
+            other.links._handshake_handler._peer_log_end,
+        ) = (
             is_missing_from_log,
             lambda _: END,
         )
@@ -79,7 +85,9 @@ def test_shared_setting_mismatch_is_reported_with_name_and_values(
 ) -> None:
     async def test(world: Network) -> None:
         one = await world.node(1)
-        one.links._handshakes._welcome = replace(one.links._handshakes._welcome, settings=OURS)
+        one.links._handshake_handler._welcome = replace(
+            one.links._handshake_handler._welcome, settings=OURS
+        )
         one.links.update_members(world.members, None, feature)
         stranger = await world.stranger()
         stranger.say(replace(HELLO, feature=FEATURE_ROLLBACK_DETECTION, settings=theirs))

@@ -48,7 +48,7 @@ async def node_at_limit(world: Network, busy: bool = False) -> tuple[Node, list[
         await elapse(0.01)
     if busy:
         one.links._limits._is_waiting = lambda _: True
-    await elapse(admission.IDLE_S)
+    await elapse(admission.IDLE_EVICTION_S)
     return one, clients
 
 
@@ -74,8 +74,8 @@ def test_client_with_a_pending_request_is_not_evicted_until_it_times_out() -> No
             client.say(b"a request")
         await one.until(lambda: len(one.frames) == CLIENTS_MAX)
         for wait_s, is_let_in in (
-            (2 * admission.IDLE_S, False),
-            (admission.UNANSWERED_S, True),
+            (2 * admission.IDLE_EVICTION_S, False),
+            (admission.NO_RESPONSE_EVICTION_S, True),
         ):
             await elapse(wait_s)
             newcomer = await world.stranger()
@@ -104,7 +104,10 @@ def test_operators_have_a_separate_connection_limit() -> None:
     async def test(world: Network) -> None:
         one = await world.node(1, options=NodeOptions(clients_max=CLIENTS_MAX))
         one.links._limits._is_waiting = lambda _: True
-        for hello, places in ((OPERATOR, admission.OPERATORS_MAX), (CLIENT, CLIENTS_MAX)):
+        for hello, places in (
+            (OPERATOR, admission.OPERATOR_CONNECTIONS_MAX),
+            (CLIENT, CLIENTS_MAX),
+        ):
             for _ in range(places):
                 each = await world.stranger()
                 each.say(hello)
@@ -181,10 +184,10 @@ def test_send_buffers_are_limited_per_client_address() -> None:
         for client in range(1, len(names) + 1):
             assert one.links.reply(client, [bytes(100_000)] * 12)
         held = [one.links.client_unsent_bytes(client) for client in range(1, 7)]
-        assert admission.GROUP_UNSENT_FACTOR * most < sum(held)
+        assert admission.GROUP_SEND_BUFFER_FACTOR * most < sum(held)
         await elapse(10 * connections.CHECK_INTERVAL_S)
         held = [one.links.client_unsent_bytes(client) for client in range(1, 7)]
-        assert most < sum(held) <= admission.GROUP_UNSENT_FACTOR * most
+        assert most < sum(held) <= admission.GROUP_SEND_BUFFER_FACTOR * most
         assert one.links.client_unsent_bytes(7)
 
     run_on_network(test)

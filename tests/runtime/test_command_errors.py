@@ -5,7 +5,7 @@ from __future__ import annotations
 from structlog.testing import capture_logs
 
 from paxos.logging.setup import logger
-from paxos.runtime.command_errors import CommandErrors
+from paxos.runtime.command_errors import CommandErrorLogger
 
 
 class ApiError(Exception):
@@ -15,13 +15,13 @@ class ApiError(Exception):
 
 def test_exception_that_cannot_be_formatted_is_logged_by_its_class():
     with capture_logs() as logs:
-        CommandErrors(logger()).log_exception("m", 1, ApiError("no such user"))
+        CommandErrorLogger(logger()).log_exception("m", 1, ApiError("no such user"))
     assert "ApiError: no such user" in logs[0]["exception"]
 
 
 def test_failing_timer_is_logged_once():
     with capture_logs() as logs:
-        errors = CommandErrors(logger())
+        errors = CommandErrorLogger(logger())
         for _ in range(3):
             errors.log_timer_errors({"m": "pass_time() left due() in the past"})
     assert [(each["event"], each["machine"]) for each in logs] == [("timer fails", "m")]

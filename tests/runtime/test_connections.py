@@ -88,7 +88,7 @@ def test_frames_to_a_peer_that_is_not_connected_are_dropped_and_counted() -> Non
     run_on_network(test)
 
 
-def test_full_send_buffer_drops_whole_sends() -> None:
+def test_full_send_buffer_drops_sends_atomically() -> None:
     async def test(world: Network) -> None:
         one = await world.node(1, options=NodeOptions(peer_unsent_bytes_max=1_000_000))
         deaf = await world.stranger()
@@ -119,7 +119,7 @@ def test_peers_reconnect_promptly_after_a_partition_heals() -> None:
         world.network.heal("n1", "n2")
         start = trio.current_time()
         await one.until(lambda: len(one.events) == 3)
-        assert trio.current_time() - start < connections.RETRY_MAX_S
+        assert trio.current_time() - start < connections.BACKOFF_MAX_S
         assert one.events[2] == PeerUp(V2)
         await two.until(lambda: two.link(1).error == "")
 
@@ -145,9 +145,9 @@ def test_reconnect_uses_capped_backoff_with_jitter(attempts: list[float]) -> Non
         await world.node(2)
         await elapse(30)
         pauses = [after - before for before, after in itertools.pairwise(attempts)]
-        assert pauses[0] <= connections.RETRY_FIRST_S
-        assert max(pauses) <= connections.RETRY_MAX_S
-        assert all(pause >= connections.RETRY_MAX_S / 2 for pause in pauses[6:])
+        assert pauses[0] <= connections.BACKOFF_INITIAL_S
+        assert max(pauses) <= connections.BACKOFF_MAX_S
+        assert all(pause >= connections.BACKOFF_MAX_S / 2 for pause in pauses[6:])
         assert len({round(pause, 6) for pause in pauses}) == len(pauses), "no jitter"
 
     run_on_network(test)
@@ -212,7 +212,7 @@ def test_successful_connection_resets_the_backoff() -> None:
         world.network.cut("n1", "n2")
         world.network.heal("n1", "n2")
         await one.until(lambda: one.events == [PeerUp(V2), PeerDown(V2), PeerUp(V2)])
-        assert trio.current_time() - start < 2 * connections.RETRY_FIRST_S
+        assert trio.current_time() - start < 2 * connections.BACKOFF_INITIAL_S
 
     run_on_network(test)
 
@@ -325,7 +325,7 @@ def test_invalid_hello_is_rejected_without_affecting_other_connections(
         assert says in await stranger.refusal()
         peer.say(b"unharmed")
         await one.until(lambda: one.frames == [(V3, b"unharmed")])
-        assert one.links.status().frames_bad == isinstance(hello, bytes)
+        assert one.links.status().bad_frames == isinstance(hello, bytes)
 
     run_on_network(test)
 
@@ -369,7 +369,7 @@ def test_frame_over_the_limit_closes_its_channel_and_is_counted() -> None:
         await one.until_event(ClientDown(1))
         good.say(b"unharmed")
         await one.until(lambda: one.frames == [(2, b"unharmed")])
-        assert one.links.status().frames_bad == 1
+        assert one.links.status().bad_frames == 1
 
     run_on_network(test)
 
@@ -385,7 +385,7 @@ def test_channel_rejected_by_the_codec_is_closed_and_counted() -> None:
         one.links.reject(channel, "no message")
         await client.end()
         await one.until_event(ClientDown(1))
-        assert one.links.status().frames_bad == 1
+        assert one.links.status().bad_frames == 1
         assert one.links.receive([channel]) == [ReceivedFrames(channel, None, [])]
 
     run_on_network(test)
@@ -421,7 +421,7 @@ def test_rejection_causes_a_longer_backoff_than_an_unreachable_peer(
             two.stop()
         bell.close()
         pauses = [after - before for before, after in itertools.pairwise(attempts)]
-        assert all(pause >= connections.RETRY_REFUSED_MAX_S / 2 for pause in pauses[6:])
+        assert all(pause >= connections.REFUSED_BACKOFF_MAX_S / 2 for pause in pauses[6:])
         assert len(pauses) > 20
 
     run_on_network(test)

@@ -199,7 +199,7 @@ async def test_edge_resynchronizes_past_a_revision_that_is_too_large_to_send(
                 await e.wait_applied(applied + 1)
 
 
-async def test_frame_over_the_limit_of_a_custom_transport_ends_only_that_connection() -> None:
+async def test_frame_over_the_limit_of_a_custom_transport_closes_only_that_connection() -> None:
     file, network = paxos.memory_cluster(1), MemoryNetwork()
 
     def small_frames(_: str) -> Transport:

@@ -17,12 +17,12 @@ from paxos.core.ids import Voter
 from paxos.core.limits import Limits
 from paxos.core.messages import CatchUp, SnapshotName
 from paxos.runtime.log_writer import (
-    CHANGE_BYTES_MAX,
-    WRITE_OVERHEAD,
-    Disk,
-    InlineDisk,
-    ThreadDisk,
-    Writer,
+    CONFIG_CHANGE_BYTES_MAX,
+    WRITE_OVERHEAD_BYTES,
+    InlineSyncer,
+    LogWriter,
+    Syncer,
+    ThreadSyncer,
     min_free_bytes,
     record_bytes,
 )
@@ -105,7 +105,7 @@ class ObservedThreadDisk:
 
     def __init__(self, storage: ScriptedStorage) -> None:
         self.rung = threading.Semaphore(0)
-        self.disk = ThreadDisk(storage, self.rung.release)
+        self.disk = ThreadSyncer(storage, self.rung.release)
 
     def wait(self) -> None:
         assert self.rung.acquire(timeout=10)
@@ -113,7 +113,7 @@ class ObservedThreadDisk:
 
 def test_inline_writer_syncs_and_releases_messages_in_one_call() -> None:
     storage = ScriptedStorage()
-    writer = Writer(storage, InlineDisk(storage))
+    writer = LogWriter(storage, InlineSyncer(storage))
     writer.stage(persist(1))
     writer.stage(persist(2))
     assert writer.can_write()
@@ -127,7 +127,7 @@ def test_inline_writer_syncs_and_releases_messages_in_one_call() -> None:
 def test_threaded_writer_group_commits_records_staged_during_a_write() -> None:
     storage = ScriptedStorage()
     thread = ObservedThreadDisk(storage)
-    writer = Writer(storage, thread.disk)
+    writer = LogWriter(storage, thread.disk)
     storage.gate.clear()
     writer.stage(persist(1))
     assert writer.write() == []
@@ -144,10 +144,10 @@ def test_threaded_writer_group_commits_records_staged_during_a_write() -> None:
     writer.close()
 
 
-def test_writer_barrier_waits_for_the_write_before_it() -> None:
+def test_write_barrier_waits_for_the_preceding_write() -> None:
     storage = ScriptedStorage()
     thread = ObservedThreadDisk(storage)
-    writer = Writer(storage, thread.disk)
+    writer = LogWriter(storage, thread.disk)
     storage.gate.clear()
     writer.stage(persist(1))
     assert writer.write() == []
@@ -160,10 +160,10 @@ def test_writer_barrier_waits_for_the_write_before_it() -> None:
     writer.close()
 
 
-def test_writer_barrier_with_nothing_before_it_is_released_without_a_sync() -> None:
+def test_write_barrier_without_pending_writes_needs_no_fsync() -> None:
     storage = ScriptedStorage()
     storage.fails = True
-    writer = Writer(storage, InlineDisk(storage))
+    writer = LogWriter(storage, InlineSyncer(storage))
     writer.stage(Persist((), (Send(2, CatchUp(1)),)))
     assert released(writer.write()) == [1]
 
@@ -173,8 +173,8 @@ def test_failed_fsync_releases_no_messages(threaded: bool) -> None:
     storage = ScriptedStorage()
     storage.fails = True
     thread = ObservedThreadDisk(storage)
-    disk: Disk = thread.disk if threaded else InlineDisk(storage)
-    writer = Writer(storage, disk)
+    disk: Syncer = thread.disk if threaded else InlineSyncer(storage)
+    writer = LogWriter(storage, disk)
     writer.stage(persist(1))
     if threaded:
         assert writer.write() == []
@@ -190,11 +190,11 @@ def test_full_disk_holds_back_the_write_and_all_later_messages(threaded: bool) -
     storage = ScriptedStorage()
     storage.full = True
     thread = ObservedThreadDisk(storage)
-    writer = Writer(storage, thread.disk if threaded else InlineDisk(storage))
+    writer = LogWriter(storage, thread.disk if threaded else InlineSyncer(storage))
 
     def write() -> list[int]:
         sends = writer.write()
-        if threaded and writer.outstanding:
+        if threaded and writer.is_syncing:
             thread.wait()
             sends += writer.write()
         return released(sends)
@@ -205,7 +205,7 @@ def test_full_disk_holds_back_the_write_and_all_later_messages(threaded: bool) -
     writer.stage(Persist((), (Send(2, CatchUp(2)),)))
     writer.stage(persist(3))
     for _ in range(2):
-        assert not writer.outstanding
+        assert not writer.is_syncing
         assert not writer.can_write()
         assert write() == []
     storage.room_bytes = FREE_BYTES  # space looks free, but the next fsync fails again
@@ -216,7 +216,7 @@ def test_full_disk_holds_back_the_write_and_all_later_messages(threaded: bool) -
     storage.full, storage.room_bytes = False, FREE_BYTES
     assert writer.can_write()
     sent = write()
-    while writer.can_write() or writer.outstanding:
+    while writer.can_write() or writer.is_syncing:
         sent += write()
     assert sent == [1, 2, 3]
     assert storage.batches == [[promised(1)], [promised(3)]]
@@ -227,12 +227,12 @@ def test_full_disk_holds_back_the_write_and_all_later_messages(threaded: bool) -
 def test_low_disk_space_writes_what_fits_and_queues_the_rest_in_order() -> None:
     storage = ScriptedStorage()
     large = AcceptedRecord(Ballot(1, 1), 1, Value(1, bytes(100_000)))
-    storage.room_bytes = record_bytes([large]) + WRITE_OVERHEAD
-    writer = Writer(storage, InlineDisk(storage))
+    storage.room_bytes = record_bytes([large]) + WRITE_OVERHEAD_BYTES
+    writer = LogWriter(storage, InlineSyncer(storage))
     for number in (1, 2, 3):
         writer.stage(persist(number, large))
     assert released(writer.write()) == [1]
-    storage.room_bytes = WRITE_OVERHEAD
+    storage.room_bytes = WRITE_OVERHEAD_BYTES
     assert not writer.can_write()
     assert writer.write() == []
     storage.room_bytes = FREE_BYTES
@@ -254,7 +254,7 @@ def test_compaction_is_synced_with_the_next_write_or_on_its_own(
     staged: bool,
 ) -> None:
     storage = ScriptedStorage()
-    writer = Writer(storage, InlineDisk(storage))
+    writer = LogWriter(storage, InlineSyncer(storage))
     if staged:
         writer.stage(persist(1))
     writer.compact(7)
@@ -267,10 +267,10 @@ def test_compaction_is_synced_with_the_next_write_or_on_its_own(
     assert not writer.can_write()
 
 
-def test_writer_compaction_during_a_write_waits_for_the_next() -> None:
+def test_compaction_requested_during_a_write_is_deferred_to_the_next_write() -> None:
     storage = ScriptedStorage()
     thread = ObservedThreadDisk(storage)
-    writer = Writer(storage, thread.disk)
+    writer = LogWriter(storage, thread.disk)
     storage.gate.clear()
     writer.stage(persist(1))
     assert writer.write() == []
@@ -287,14 +287,14 @@ def test_writer_compaction_during_a_write_waits_for_the_next() -> None:
     writer.close()
 
 
-def test_writer_barrier_behind_a_compaction_waits_for_it() -> None:
+def test_write_barrier_waits_for_a_preceding_compaction() -> None:
     storage = ScriptedStorage()
     thread = ObservedThreadDisk(storage)
-    writer = Writer(storage, thread.disk)
+    writer = LogWriter(storage, thread.disk)
     storage.gate.clear()
     writer.compact(7)
     assert writer.write() == []
-    assert writer.outstanding
+    assert writer.is_syncing
     writer.stage(Persist((), (Send(2, CatchUp(2)),)))
     assert writer.write() == []
     storage.gate.set()
@@ -306,13 +306,13 @@ def test_writer_barrier_behind_a_compaction_waits_for_it() -> None:
 def test_configuration_change_is_estimated_at_its_maximum_size() -> None:
     member = Configuration(1, Quorums.majority([Voter(1, 1)]))
     change = AcceptedRecord(Ballot(1, 1), 1, Value(None, b"", Change(member)))
-    assert record_bytes([change]) >= CHANGE_BYTES_MAX
+    assert record_bytes([change]) >= CONFIG_CHANGE_BYTES_MAX
 
 
 def test_minimum_free_space_fits_the_largest_record() -> None:
     small = Limits(batch_bytes_max=10, submission_bytes_max=20)
     member = Configuration(1, Quorums.majority([Voter(1, 1)]))
     change = AcceptedRecord(Ballot(1, 1), 1, Value(None, b"", Change(member)))
-    assert min_free_bytes(small) >= record_bytes([change]) + WRITE_OVERHEAD
+    assert min_free_bytes(small) >= record_bytes([change]) + WRITE_OVERHEAD_BYTES
     batch = AcceptedRecord(Ballot(1, 1), 1, Value(1, bytes(Limits().submission_bytes_max)))
-    assert min_free_bytes(Limits()) >= record_bytes([batch]) + WRITE_OVERHEAD
+    assert min_free_bytes(Limits()) >= record_bytes([batch]) + WRITE_OVERHEAD_BYTES

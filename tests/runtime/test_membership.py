@@ -136,7 +136,9 @@ async def test_invalid_reconfiguration_is_rejected_with_the_reason(
         assert (await years.client.submit(ledger_name, b"y")).data == b"2"
 
 
-async def test_configuration_is_the_latest_that_any_node_knows(memory_cluster: Any) -> None:
+async def test_configuration_query_returns_the_latest_version_across_nodes(
+    memory_cluster: Any,
+) -> None:
     async with ClusterContext(memory_cluster) as years:
         governing = await years.client.latest_configuration()
         assert governing.first == 1

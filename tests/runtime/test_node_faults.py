@@ -129,7 +129,7 @@ async def test_corrupt_log_blocks_startup_with_details(memory_cluster: Any) -> N
             assert part in str(caught.value)
 
 
-async def test_url_in_use_is_refused_with_the_url(memory_cluster: Any) -> None:
+async def test_address_in_use_error_includes_the_url(memory_cluster: Any) -> None:
     async with memory_cluster() as cluster:
         await cluster.start(1)
         url = cluster.file.urls[1]

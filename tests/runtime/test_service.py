@@ -116,7 +116,7 @@ async def test_injected_wall_clock_timestamps_commands() -> None:
 
 
 @pytest.mark.usefixtures("autojump_clock")
-async def test_serve_calls_the_ready_callback_and_runs_until_cancelled(ledger_name: str) -> None:
+async def test_serve_calls_the_ready_callback_and_runs_until_canceled(ledger_name: str) -> None:
     file = replace(
         paxos.memory_cluster(1), machines={"config": "statemachines.edge_config:EdgeConfig"}
     )

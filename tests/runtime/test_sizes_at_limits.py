@@ -101,7 +101,7 @@ async def call(client, kind, size, where, outcomes):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
-def test_every_call_gets_its_answer_or_a_final_error(seed, short_path):
+def test_calls_near_size_limits_return_a_response_or_a_permanent_error(seed, short_path):
     rng, outcomes, machines = random.Random(seed), Counter(), [Padded() for _ in range(3)]
     calls = [
         (kind, limit + rng.choice([-100, -1, 0, 1, 100]), where)

@@ -13,7 +13,7 @@ import paxos
 from paxos.core.acl import Grant, refusal
 from paxos.core.ids import Voter
 from paxos.logging import setup as log_setup
-from paxos.runtime.command_errors import KINDS_MAX, CommandErrors
+from paxos.runtime.command_errors import DISTINCT_ERRORS_MAX, CommandErrorLogger
 from tests.runtime.conftest import Ledger
 
 
@@ -128,14 +128,14 @@ async def test_every_node_logs_a_state_machine_exception_once(lines) -> None:
 
 
 def test_divergence_is_logged_again_only_when_it_changes(lines) -> None:
-    troubles = CommandErrors(log_setup.logger())
+    troubles = CommandErrorLogger(log_setup.logger())
     for differing in ({}, {Voter(2, 1): 9}, {Voter(2, 1): 9}, {Voter(2, 1): 5, Voter(3, 1): 5}):
         troubles.log_divergence(differing)
     assert [(line["other"], line["slot"]) for line in lines()] == [(2, 9), (2, 5), (3, 5)]
 
 
 def test_state_machine_exceptions_are_logged_once_per_kind_with_traceback(lines) -> None:
-    troubles = CommandErrors(log_setup.logger())
+    troubles = CommandErrorLogger(log_setup.logger())
 
     def fail(machine: str, slot: int, what: type[Exception]) -> None:
         try:
@@ -154,13 +154,13 @@ def test_state_machine_exceptions_are_logged_once_per_kind_with_traceback(lines)
     ]
     assert "in fail\n    raise what" in lines()[0]["exception"]
     assert lines()[0]["exception"].endswith("KeyError: 'the text'")
-    for number in range(KINDS_MAX + 1):
+    for number in range(DISTINCT_ERRORS_MAX + 1):
         fail(f"m{number}", 5, ValueError)
-    assert len(lines()) == KINDS_MAX
+    assert len(lines()) == DISTINCT_ERRORS_MAX
 
 
-def test_two_bugs_that_end_in_the_same_library_line_are_both_logged(lines) -> None:
-    troubles = CommandErrors(log_setup.logger())
+def test_distinct_exceptions_raised_at_the_same_library_line_are_both_logged(lines) -> None:
+    troubles = CommandErrorLogger(log_setup.logger())
     for bug in (
         lambda: json.loads("?"),
         lambda: json.loads("!"),
@@ -172,7 +172,7 @@ def test_two_bugs_that_end_in_the_same_library_line_are_both_logged(lines) -> No
 
 
 def test_repeated_permission_denial_is_logged_once(lines) -> None:
-    troubles = CommandErrors(log_setup.logger())
+    troubles = CommandErrorLogger(log_setup.logger())
     for _ in range(3):
         troubles.log_exception("config", 7, refusal("bob", Grant("bob", "write", "config", "a")))
     (line,) = lines()

@@ -26,7 +26,7 @@ async def test_command_submitted_is_applied_on_every_node(
         assert [ledger.commands for ledger in cluster.ledgers.values()] == [[b"one", b"two"]] * 3
 
 
-async def test_reads_of_every_level_see_what_this_client_wrote(
+async def test_read_your_writes_holds_at_every_consistency_level(
     any_cluster: Any, ledger_name: str
 ) -> None:
     async with any_cluster() as cluster:
@@ -118,7 +118,7 @@ async def test_barrier_without_a_quorum_is_refused(any_cluster: Any) -> None:
 
 
 @pytest.mark.slow
-async def test_leader_killed_under_load_loses_nothing_acknowledged(
+async def test_killing_the_leader_under_load_loses_no_acknowledged_write(
     any_cluster: Any, ledger_name: str, acknowledged: Any
 ) -> None:
     async with any_cluster() as cluster:
@@ -151,7 +151,7 @@ async def test_leader_killed_under_load_loses_nothing_acknowledged(
 
 
 @pytest.mark.slow
-async def test_all_nodes_killed_at_once_and_restarted_have_everything_acknowledged(
+async def test_acknowledged_writes_survive_killing_all_nodes_at_once(
     any_cluster: Any, ledger_name: str
 ) -> None:
     async with any_cluster() as cluster:

@@ -10,7 +10,7 @@ import pytest
 from paxos.security import credentials as module
 from paxos.security import revocation
 from paxos.security.credentials import Credentials, expiry_warning
-from paxos.security.revocation import read_revoked
+from paxos.security.revocation import read_revocation_list
 from paxos.security.settings import CredentialsInvalid, TlsSettings
 from paxos.security.token_credentials import TokenCredentials
 from paxos.transport import AuthenticationFailed, ChannelClosed
@@ -133,7 +133,7 @@ def test_client_stops_reading_from_a_node_that_was_revoked(site, token):
     )  # the node may have a new certificate by now
 
 
-def test_revoked_intermediate_invalidates_what_it_issued(site):
+def test_revoking_an_intermediate_ca_invalidates_its_certificates(site):
     branch = issue("branch", site.root, ca=True)
     _, far = connect(site.credentials("cam1", branch), site.credentials("db1"))
     site.revoked.write_text(f"{branch.certificate.serial_number:x}\n")
@@ -146,7 +146,7 @@ def test_short_serial_without_issuer_revokes_only_the_leaf(site, caplog):
     node = site.credentials("db1", branch)
     _, first = connect(site.credentials("cam1", branch, serial=0x1000), node)
     _, second = connect(site.credentials("cam2", branch, serial=0x1001), node)
-    revocation._warn_unrevoked.cache_clear()
+    revocation._warn_revocation_ignored.cache_clear()
     site.revoked.write_text("1000 issuer=anything is a comment here\n")
     assert first.who.fault == "its certificate was revoked"
     assert not second.who.fault
@@ -167,8 +167,8 @@ def test_short_serial_without_issuer_revokes_only_the_leaf(site, caplog):
         "O=Mu\u0308ller\\, Inc., CN=east",
     ],
 )
-def test_serial_with_issuer_spares_the_same_serial_of_another_ca(site, issuer, caplog):
-    revocation._warn_unrevoked.cache_clear()
+def test_issuer_scoped_revocation_ignores_the_same_serial_from_another_ca(site, issuer, caplog):
+    revocation._warn_revocation_ignored.cache_clear()
     node = site.credentials("db1")
     east, west = (
         connect(site.credentials("cam1", issue(name, site.root, ca=True), serial=7), node)[1]
@@ -182,19 +182,19 @@ def test_serial_with_issuer_spares_the_same_serial_of_another_ca(site, issuer, c
 @pytest.mark.parametrize(
     "text", ["serial=07\nissuer=CN=a\n", "\nissuer=CN=a\n07 alice\n", "\nissuer=a\nserial=07\n"]
 )
-def test_issuer_line_that_cannot_be_applied_is_refused(site, text):
+def test_unusable_issuer_line_in_the_revocation_list_is_rejected(site, text):
     site.revoked.write_text(text)
     with pytest.raises(CredentialsInvalid, match=r"line 2 .*-issuer -serial"):
-        read_revoked(site.revoked)
+        read_revocation_list(site.revoked)
 
 
 @pytest.mark.parametrize("line", ["4096 (0x1000)", "  Serial Number: 4096 (0x1000) alice"])
 def test_decimal_serial_from_openssl_text_is_read_as_decimal(site, line):
     site.revoked.write_text(line)
-    assert list(read_revoked(site.revoked)) == ["1000"]
+    assert list(read_revocation_list(site.revoked)) == ["1000"]
 
 
-def test_expiry_warning_names_the_intermediate_that_expires_first(site):
+def test_expiry_warning_identifies_the_intermediate_ca_that_expires_first(site):
     own = site.credentials("db1", issue("branch", site.root, ca=True, days=2)).own
     assert own.ends < time.time() + 3 * DAY_S
     assert "the certificate of CA 'branch', which node 1 depends on, expires" in expiry_warning(
@@ -217,7 +217,7 @@ def test_client_certificate_needs_only_client_auth(site):
     assert str(site.credentials("cam1", usage="CLIENT_AUTH").own) == "client cam1"
 
 
-def test_error_names_the_file_that_is_wrong(site):
+def test_credentials_error_identifies_the_invalid_file(site):
     files, other = site.files("cam1"), site.files("cam2").certificate
     good, absent, text = files.certificate, site.directory / "absent", site.directory / "text"
     text.write_text("not PEM")

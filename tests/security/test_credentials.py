@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 from paxos.net.peer_identity import Identity, Role
 from paxos.security import credentials as module
 from paxos.security.credentials import EXPIRY_WARNING_S, Credentials, expiry_warning
-from paxos.security.revocation import read_revoked
+from paxos.security.revocation import read_revocation_list
 from paxos.security.settings import CredentialsInvalid
 from paxos.security.token_credentials import TokenCredentials
 from tests.security.certificates import Certificates
@@ -47,7 +47,7 @@ def test_invalid_renewal_keeps_the_old_certificate(
 
 @pytest.mark.parametrize("error", [PermissionError(13, "denied"), ssl.SSLError(1, "torn")])
 @pytest.mark.parametrize("failing_load", [0, 1, 2])
-def test_failed_reload_is_retried_although_no_file_changes_again(
+def test_failed_reload_is_retried_without_another_file_change(
     certificates: Certificates, monkeypatch: pytest.MonkeyPatch, error: OSError, failing_load: int
 ) -> None:
     """As for a certificate that is not valid yet, or whose permissions are fixed later."""
@@ -132,7 +132,7 @@ def test_certificate_is_revoked_while_the_process_runs(certificates: Certificate
 )
 def test_revocation_list_accepts_common_serial_number_formats(line: bytes, tmp_path: Path) -> None:
     (tmp_path / "revoked").write_bytes(line)
-    assert list(read_revoked(tmp_path / "revoked")) == ["a1b2c3d"]
+    assert list(read_revocation_list(tmp_path / "revoked")) == ["a1b2c3d"]
 
 
 @pytest.mark.parametrize("line", ["client alice", "-----BEGIN X509 CRL-----", "0a1b,2c3d"])
@@ -141,7 +141,7 @@ def test_invalid_revocation_entry_is_rejected_with_its_line_number(
 ) -> None:
     (tmp_path / "revoked").write_text(f"# who left\n{line}\n")
     with pytest.raises(CredentialsInvalid, match="line 2 does not begin with a serial number"):
-        read_revoked(tmp_path / "revoked")
+        read_revocation_list(tmp_path / "revoked")
 
 
 def test_expired_untrusted_or_unreadable_credentials_fail_at_startup(

@@ -12,7 +12,7 @@ from paxos.net.peer_identity import Role
 from paxos.security import credentials as credentials_module
 from paxos.security.impersonation import NAMES_BYTES_MAX, caller_frame
 from paxos.security.token_credentials import TokenCredentials
-from paxos.security.tokens import hash_of
+from paxos.security.tokens import hash_token
 from paxos.transport import TransportError
 from tests.security.certificates import CLUSTER, Certificates
 from tests.transports.tls_harness import RecordedRejections, endpoint_pair, in_trio
@@ -79,9 +79,11 @@ def test_impersonation_by_a_non_gateway_or_of_a_non_client_is_rejected(
 
 
 @pytest.mark.parametrize("first", ["token", "caller"])
-def test_caller_after_a_token_or_another_caller_is_an_invalid_handshake(certificates, first):
+def test_handshake_rejects_impersonation_after_a_token_or_another_impersonation(
+    certificates, first
+):
     node = certificates.credentials()
-    node.tokens = {hash_of("secret"): "alice"}
+    node.tokens = {hash_token("secret"): "alice"}
     dialling = certificates.credentials(Role.GATEWAY, "gw").acting_for("alice")
     if first == "token":
         dialling = TokenCredentials(certificates.files(Path("unused")), "secret")

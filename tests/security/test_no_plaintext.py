@@ -18,7 +18,7 @@ from paxos import cluster as cluster_file
 from paxos.cluster import ClusterFile
 from paxos.cluster.credentials import credentials_of
 from paxos.core.errors import ConfigurationInvalid
-from paxos.edge.relay_proxy import COPY_TARGET
+from paxos.edge.relay_proxy import LOCAL_COPY_ADDRESS
 from paxos.edge.site import open_edge
 from paxos.operations.live import LiveCluster
 from paxos.testing.processes import free_base_port
@@ -106,7 +106,7 @@ async def test_relay_port_of_an_edge_does_not_write_with_the_edges_certificate(
         await node.client.config.put("s/key", 1)
         async with (
             open_edge(file, tmp_path / "e", scope=["s/"], listen="tcp://127.0.0.1:0", pass_on=url),
-            paxos.open_client([f"tcp://{COPY_TARGET}"], transport_for=through) as stranger,
+            paxos.open_client([f"tcp://{LOCAL_COPY_ADDRESS}"], transport_for=through) as stranger,
         ):
             assert (await stranger.config.get("s/key")).value == 1
             with pytest.raises(paxos.RequestRefused):

@@ -13,7 +13,7 @@ from paxos.cli.cert.command import cert
 from paxos.client.access import Access
 from paxos.core.acl import Grant
 from paxos.formation import probes
-from paxos.gateway.tls import tls_of
+from paxos.gateway.tls import load_gateway_tls
 from paxos.security.options import read_options
 from paxos.security.settings import CredentialsInvalid
 from paxos.testing.processes import free_base_port
@@ -90,14 +90,14 @@ def test_nodes_sharing_a_bundle_bootstrap_and_rejoin_with_acls_enabled(tmp_path,
             assert node.id == 4
             for _ in range(3):  # the later reads skip the connection, and need the same name
                 assert (await node.client.config.get("a", max_age=30)).value == 1
-            assert node._own_name() == "node any"
+            assert node._local_acl_name() == "node any"
 
     trio.run(main)
     assert not transports.has_default_credentials()
 
 
 @pytest.mark.slow
-def test_nodes_with_certificates_of_an_outside_ca_admit_only_mapped_names(tmp_path):
+def test_nodes_with_certificates_of_an_external_ca_admit_only_mapped_names(tmp_path):
     root, urls = issue("Company CA", ca=True), peer_urls("tls")
     (tmp_path / "ca.crt").write_bytes(root.pem)
     names = "*.shop.svc=node any, app.svc=client"
@@ -120,7 +120,9 @@ def test_nodes_with_certificates_of_an_outside_ca_admit_only_mapped_names(tmp_pa
     trio.run(main)
 
 
-def test_only_the_same_ca_connects_and_only_a_node_may_probe(tmp_path, ca, monkeypatch):
+def test_connections_require_the_same_ca_and_probes_require_a_node_certificate(
+    tmp_path, ca, monkeypatch
+):
     urls = peer_urls(count=1)
     paxos_cert("found", "--shared", tmp_path / "other")
 
@@ -175,7 +177,7 @@ def test_existing_ca_is_not_overwritten(ca):
 def test_gateway_uses_tls_from_the_environment_despite_plaintext_urls(ca, monkeypatch):
     paxos_cert("issue", "gateway", "gw", ca.parent, "--shared", ca.parent)
     monkeypatch.setenv("PAXOS_TLS_CERT", str(ca / "gateway-gw.pem"))
-    assert tls_of(["tcp://127.0.0.1:1"]).own.name == "gw"
+    assert load_gateway_tls(["tcp://127.0.0.1:1"]).own.name == "gw"
 
 
 @pytest.mark.parametrize(
@@ -188,7 +190,7 @@ def test_gateway_uses_tls_from_the_environment_despite_plaintext_urls(ca, monkey
         ({"tls_certificate": "a"}, TypeError, "tls_certificate"),
     ],
 )
-def test_invalid_options_name_the_fix(options, error, message):
+def test_invalid_tls_options_error_suggests_a_fix(options, error, message):
     with pytest.raises(error, match=message):
         read_options(options)
 
@@ -199,6 +201,6 @@ def test_certificate_without_a_bundled_ca_requires_tls_ca(tmp_path):
         paxos.blocking.open_client("tcp://127.0.0.1:1", tls_cert=path)
 
 
-def test_misspelled_argument_is_refused_although_it_is_none():
+def test_misspelled_keyword_argument_is_rejected_even_if_its_value_is_none():
     with pytest.raises(TypeError, match="timout"):
         paxos.blocking.open_client("tcp://127.0.0.1:1", timout=None)

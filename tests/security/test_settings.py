@@ -11,7 +11,7 @@ import paxos
 from paxos import cluster
 from paxos.cluster import ClusterFile, ClusterFileInvalid
 from paxos.security.authority import INITIAL_SETTINGS, joining_node_settings
-from paxos.security.settings import KEYS, CredentialsInvalid, TlsSettings
+from paxos.security.settings import KEY_DESCRIPTIONS, CredentialsInvalid, TlsSettings
 from tests.docs.pages import ROOT
 
 PATH = Path("somewhere/cluster.toml")
@@ -53,7 +53,7 @@ def test_tls_settings_round_trip(settings: TlsSettings | None) -> None:
         ('authority = "a"\n[tls.names]\n"*a*" = "client"', r"at most one \*, and needs other"),
     ],
 )
-def test_invalid_tls_setting_error_names_the_key(text: str, why: str) -> None:
+def test_invalid_tls_setting_error_identifies_the_key(text: str, why: str) -> None:
     with pytest.raises(ClusterFileInvalid, match=why):
         cluster.parse(cluster.dump(secured(None)) + f"[tls]\n{text}\n", PATH)
 
@@ -72,5 +72,5 @@ def test_certificate_paths_resolve_per_node_relative_to_the_cluster_file() -> No
 def test_manual_documents_every_tls_key() -> None:
     page = (ROOT / "docs" / "configuration.md").read_text(encoding="utf-8")
     section = page.split("\n## `[tls]`\n")[1].split("\n## ")[0]
-    assert set(KEYS) == {each.name for each in fields(TlsSettings)}
-    assert [key for key in KEYS if f"`{key}`" not in section] == []
+    assert set(KEY_DESCRIPTIONS) == {each.name for each in fields(TlsSettings)}
+    assert [key for key in KEY_DESCRIPTIONS if f"`{key}`" not in section] == []

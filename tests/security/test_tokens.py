@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from paxos.core.errors import InvariantBroken
-from paxos.net.handshake import HandshakeRefused, Hello, Kind, decode_answer, encode
+from paxos.net.handshake import HandshakeRefused, Hello, Kind, decode_hello_response, encode
 from paxos.net.peer_identity import Role
 from paxos.security.credentials import Credentials, expiry_warning, format_date
 from paxos.security.token_credentials import TokenCredentials
-from paxos.security.tokens import hash_of, new_token, parse_token_hash, token_frame
+from paxos.security.tokens import hash_token, new_token, parse_token_hash, token_frame
 from paxos.transport import Authenticated, TransportError
 from tests.security.certificates import CLUSTER, Certificates
 from tests.transports.tls_harness import (
@@ -48,7 +48,7 @@ def log(monkeypatch: pytest.MonkeyPatch) -> RecordedRejections:
 def node_with_token(certificates: Certificates) -> Credentials:
     """Return the credentials of a node that accepts a token for the client ci."""
     node = certificates.credentials()
-    node.tokens = {hash_of(TOKEN): "ci"}
+    node.tokens = {hash_token(TOKEN): "ci"}
     return node
 
 
@@ -58,8 +58,8 @@ def bearer(certificates: Certificates, token: str = TOKEN) -> TokenCredentials:
 
 def test_tokens_are_random_and_token_frames_resolve_to_their_hash() -> None:
     assert new_token() != TOKEN
-    assert parse_token_hash(token_frame(TOKEN)) == hash_of(TOKEN)
-    assert TOKEN not in hash_of(TOKEN)
+    assert parse_token_hash(token_frame(TOKEN)) == hash_token(TOKEN)
+    assert TOKEN not in hash_token(TOKEN)
     assert parse_token_hash(HELLO) == ""
 
 
@@ -76,7 +76,7 @@ def test_token_authenticates_its_client_until_revoked(
             assert await far.frames(there, 2) == [HELLO, b"a"], "the token is for nobody else"
             assert isinstance(there, Authenticated)
             assert there.who.role is Role.CLIENT
-            assert there.who.proved_name == f"ci\t{hash_of(TOKEN)}"
+            assert there.who.proved_name == f"ci\t{hash_token(TOKEN)}"
             node.tokens = {}
             node.end_revoked()
             assert "it was revoked or never issued" in str(await far.end(there))
@@ -97,7 +97,7 @@ def test_invalid_token_is_rejected_and_other_clients_still_connect(
             here.send_nowait([HELLO])
             (answer,) = await near.frames(here)
             with pytest.raises(HandshakeRefused, match="invalid token"):
-                decode_answer(answer)
+                decode_hello_response(answer)
             assert await log.heard("invalid token")
             await still_serves(far, near, scheme, certificates.credentials(Role.CLIENT, "a"))
 

@@ -67,7 +67,7 @@ class KvNode:
     def command(self, *fields):
         return unpackb(self.apply(packb(fields)))[1:]
 
-    def enqueue(self, *fields):
+    def ask(self, *fields):
         return unpackb(self.machine.query(packb(fields)))[1:]
 
     def wait(self, seconds, step=0.1):

@@ -113,7 +113,7 @@ class World:
         if (chance := rng.random()) < 0.1:
             command = config.delete_command(key)
         elif chance < 0.13:
-            command = leases.end_command(max(1, lease))
+            command = leases.revoke_command(max(1, lease))
         self.cluster.attempt(who, "config", command)
 
     def others_write_any_key(self, rng: Random) -> None:
@@ -158,11 +158,11 @@ class World:
             ),
             "retention": (self.log._store.keep_finished, self.log._store.keep_age),
         }
-        for key in filter(store.live, store.latest):
+        for key in filter(store.live_version, store.latest):
             lease = table.lease_by_key.get(key, 0)
             # An administrator who attaches a key to eve's lease lets her delete it.
             if not covers(self.profile, ("write",), key) and table.owner(lease) != "eve":
-                found["key", key] = store.live(key), lease
+                found["key", key] = store.live_version(key), lease
         for number, lease in table._leases.items():
             foreign = [k for k in table.keys(number) if not covers(self.profile, ("write",), k)]
             if lease.owner not in ("eve", "") or (foreign and not lease.owner):
@@ -196,7 +196,7 @@ def config_requests(rng: Random, revision: int) -> tuple[list[bytes], list[bytes
         request(1, config_form.ADD, key, b"1"),
         leases.grant_command(60),
         leases.renew_command(lease),
-        leases.end_command(lease),
+        leases.revoke_command(lease),
         quota_command(2**20, None),
     ]
     queries = [
@@ -208,9 +208,9 @@ def config_requests(rng: Random, revision: int) -> tuple[list[bytes], list[bytes
         config.watch_query(key, past, exact=True),
         leases.lease_query(lease),
         leases.position_query(key, rng.choice((None, prefix))),
-        request(1, config_form.SINCE, ("open/", prefix), past),
-        request(1, config_form.DELETED, ("open/", prefix), past),
-        request(1, config_form.NAMES, prefix, "", 1, None),
+        request(1, config_form.CHANGES_SINCE, ("open/", prefix), past),
+        request(1, config_form.DELETED_KEYS, ("open/", prefix), past),
+        request(1, config_form.LIST_KEYS, prefix, "", 1, None),
         request(1, config_form.DIGEST, prefix, "", None, None),
         request(1, QUOTA),
     ]
@@ -248,7 +248,7 @@ def kv_requests(rng: Random, revision: int) -> tuple[list[bytes], list[bytes]]:
         calls.encode(kv_form.REVOKE, lease),
         calls.encode(kv_form.KEEP_ALIVE, lease),
         calls.encode(kv_form.TIME_TO_LIVE, lease, flag),
-        calls.encode(kv_form.LEASES, flag),
+        calls.encode(kv_form.LIST_LEASES, flag),
     ]
     queries = [
         calls.read_query(kv.Txn(success=[read])),
@@ -376,11 +376,11 @@ def test_user_neither_sees_nor_changes_state_outside_their_grants(profile, featu
 def test_requests_cover_every_command_and_query() -> None:
     store, log, rng = EdgeConfig(), TaskLog(), Random(0)
     commands, queries = (set(map(kind_of, part)) for part in config_requests(rng, 0))
-    assert commands == {*store._commands, *store._gated_commands}
-    assert queries == {*store._queries, config_form.WATCH}
+    assert commands == {*store._command_handlers, *store._feature_gated_handlers}
+    assert queries == {*store._query_handlers, config_form.WATCH}
     every_command, every_query = (set(map(kind_of, part)) for part in kv_requests(rng, 0))
-    assert every_command == {*commands, *kv_form.COMMANDS}
-    assert every_query == {*queries, *kv_form.QUERIES}
+    assert every_command == {*commands, *kv_form.COMMAND_KINDS}
+    assert every_query == {*queries, *kv_form.QUERY_KINDS}
     drawn = task_requests(rng, World("site", 0))
     commands, queries = ({each[2] for each in part} for part in drawn)
     assert commands == {*log._commands, QUOTA}

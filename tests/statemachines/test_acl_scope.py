@@ -23,7 +23,7 @@ READ_IN_A_COMMAND = config.transaction_command([], [config.Get(SECRET)])
 
 @pytest.mark.parametrize("who", ["worker", "everyone"])
 @pytest.mark.parametrize("permission", ["claim", "submit"])
-def test_task_permission_reads_tasks_but_not_the_configuration(who, permission):
+def test_task_permission_allows_reading_tasks_but_not_config_keys(who, permission):
     cluster = AclCluster(Grant(who, permission))
     cluster.run("admin", "config", config.put_command(SECRET, b"hunter2"))
     for _ in range(2):
@@ -35,7 +35,7 @@ def test_task_permission_reads_tasks_but_not_the_configuration(who, permission):
     assert watched.startswith(b"not allowed")
 
 
-def test_permission_to_submit_a_kind_does_not_read_keys_of_that_name():
+def test_submit_permission_does_not_allow_reading_keys_of_the_same_name():
     cluster = AclCluster(Grant("alice", "submit", "", "secret"))
     assert not cluster.may_read("alice", "config", config.get_query(SECRET))
 
@@ -58,7 +58,7 @@ def test_workers_are_shown_only_with_claim_or_read_on_the_whole_log(right, path,
 
 
 @pytest.mark.parametrize(("feature", "is_named"), [(5, True), (6, False)])
-def test_rejected_submission_names_workers_only_below_feature_level_6(feature, is_named):
+def test_rejected_submission_reveals_workers_only_below_feature_level_6(feature, is_named):
     cluster = AclCluster(Grant("bob", "submit"), feature=feature)
     node = tasks.node_spec("payroll-1", "cloud", lease=60_000_000)
     cluster.run("admin", "jobs", tasks.register_command(node))
@@ -86,12 +86,12 @@ def attach(key):
     return config.transaction_command([], [config.Put(key, b"1", lease=1)])
 
 
-RENEW, END = leases.renew_command(1), leases.end_command(1)
+RENEW, END = leases.renew_command(1), leases.revoke_command(1)
 
 
 @pytest.mark.parametrize("has_keys", [False, True])
 @pytest.mark.parametrize(("who", "key"), [("alice", "site-7/x"), ("carol", "lock/x")])
-def test_other_users_cannot_attach_to_renew_or_end_a_lease(who, key, has_keys):
+def test_other_users_cannot_attach_to_renew_or_revoke_a_lease(who, key, has_keys):
     cluster = with_lease_of_bob()
     if has_keys:
         cluster.run("bob", "config", attach("lock/payroll"))
@@ -126,7 +126,7 @@ def test_barrier_can_release_the_waiter_of_another_user_from_feature_level_6():
     both = [config.Put(key, b"", lease=1) for key in ("lock/waiter", "lock/new")]
     assert "lease 1" in cluster.refusal("carol", "config", config.transaction_command([], both))
     cluster.run("carol", "config", attach("lock/waiter"))
-    assert leases.decode_revoked(cluster.run("bob", "config", END)).deleted == 1
+    assert leases.decode_revoke_response(cluster.run("bob", "config", END)).deleted == 1
 
 
 def test_log_below_feature_level_6_replays_with_the_old_refusals():
@@ -140,7 +140,7 @@ def test_log_below_feature_level_6_replays_with_the_old_refusals():
     assert "payroll" not in cluster.refusal("carol", "jobs", tasks.cancel_command("t"))
 
 
-def test_administrator_can_end_any_lease():
+def test_administrator_can_revoke_any_lease():
     cluster = with_lease_of_bob()
     cluster.run("admin", "config", END)
     assert cluster.refusal("bob", "config", RENEW) == "lease 1 has ended"
@@ -160,7 +160,7 @@ def test_lease_owner_is_the_user_regardless_of_the_token():
     cluster.run("bob\t" + "a" * 64, "config", RENEW)
 
 
-def test_lease_from_before_the_upgrade_is_protected_by_its_keys():
+def test_pre_upgrade_lease_is_protected_by_the_permissions_on_its_keys():
     cluster = with_lease_of_bob(feature=4)
     cluster.run("bob", "config", attach("lock/payroll"))
     cluster.feature = 5

@@ -8,7 +8,7 @@ import pytest
 from benchmarks.call_counter import CallCounter
 from paxos import Stamp, typed
 from statemachines.common.snapshot_records import read_records
-from statemachines.edge_config.format import EdgeConfigLimits, is_path, non_paths
+from statemachines.edge_config.format import EdgeConfigLimits, find_non_path_keys, is_path
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.edge_config.requests import delete_command, put_command
 
@@ -29,7 +29,7 @@ def random_writes(rng, count):
 
 
 @pytest.mark.parametrize("feature", [7, 8])
-def test_store_snapshot_read_between_writes_restores_and_replays_to_the_same_state(feature):
+def test_snapshot_streamed_during_writes_restores_and_replays_to_the_same_state(feature):
     rng, at = Random(feature), stamp(feature)
     store, restored = EdgeConfig(LIMITS), EdgeConfig(LIMITS)
     store.apply_all(list(random_writes(rng, 6000)), at)
@@ -47,9 +47,9 @@ def test_store_snapshot_read_between_writes_restores_and_replays_to_the_same_sta
 
 
 @pytest.mark.parametrize("odd", ["", "/a", "a/", "a//b", "a\n", "é" * 512, "é" * 513, "a/b"])
-def test_non_paths_agrees_with_is_path(odd):
+def test_bulk_path_validation_matches_single_key_validation(odd):
     for keys in ([odd], ["x", odd], [odd, "x"], ["x", odd, "y"]):
-        assert non_paths(keys) == [key for key in keys if not is_path(key)]
+        assert find_non_path_keys(keys) == [key for key in keys if not is_path(key)]
 
 
 @dataclass(frozen=True)
@@ -113,7 +113,7 @@ class NumbersOrRows(typed.State):
     blobs: list[bytes | Row] = field(default_factory=list)
 
 
-def test_values_are_kept_when_their_union_gains_a_record():
+def test_migration_preserves_values_when_a_union_type_gains_a_dataclass():
     machine = typed.Machine(NumbersOrRows, version=2, previous=typed.Machine(Numbers))
     machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True))
     values = {"a": 1}, [b"\xc4\x01x"]  # these bytes are also the encoding of b"x"

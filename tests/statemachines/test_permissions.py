@@ -7,13 +7,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos.core.state_machine import (
-    FROM_FEATURE_EXACT,
+    EXACT_REQUESTS_GATE,
     CommandFailed,
     Guarded,
     Ownership,
     RequiredPermission,
     Stamp,
-    WorkerNeed,
+    WorkerPermission,
 )
 from statemachines.common.requests import request
 from statemachines.edge_config import client as config
@@ -70,8 +70,8 @@ BRANCHES = config.transaction_command(
             leases.renew_command(1),
             [RequiredPermission("lease", None), RequiredPermission("lease", FPS)],
         ),
-        (leases.end_command(1), [RequiredPermission("lease", None), WRITE]),
-        (leases.end_command(2), [RequiredPermission("lease", None)]),
+        (leases.revoke_command(1), [RequiredPermission("lease", None), WRITE]),
+        (leases.revoke_command(2), [RequiredPermission("lease", None)]),
     ],
 )
 def test_config_command_requires_permissions_for_conditions_and_both_branches(
@@ -88,7 +88,7 @@ def test_config_command_requires_permissions_for_conditions_and_both_branches(
         (request(1, config_form.STATS), [RequiredPermission("read", None)]),
         (leases.lease_query(1), [RequiredPermission("lease", None), READ]),
         (
-            request(1, config_form.NAMES, "site-7/", "", 9, None),
+            request(1, config_form.LIST_KEYS, "site-7/", "", 9, None),
             [RequiredPermission("read", "site-7")],
         ),
         (
@@ -96,7 +96,7 @@ def test_config_command_requires_permissions_for_conditions_and_both_branches(
             [RequiredPermission("read", "site-7")],
         ),
         (
-            request(1, config_form.SINCE, ["site-7/", "b/"], 0),
+            request(1, config_form.CHANGES_SINCE, ["site-7/", "b/"], 0),
             [RequiredPermission("read", "site-7"), RequiredPermission("read", "b")],
         ),
         (
@@ -165,15 +165,15 @@ def test_task_log_command_requires_permissions_by_task_kind(
     ("query", "needs"),
     [
         (request(1, task_form.GET, "t1"), [RESIZE]),
-        (request(1, task_form.EXPLAIN, "none"), [WorkerNeed("read")]),
+        (request(1, task_form.EXPLAIN, "none"), [WorkerPermission("read")]),
         (request(1, task_form.LIST, 0, "resize", "", 0, 1), [RESIZE]),
         (request(1, task_form.LIST, 0, "", "", 0, 1), [RequiredPermission("read")]),
-        (request(1, task_form.NODES), [WorkerNeed("read")]),
+        (request(1, task_form.LIST_NODES), [WorkerPermission("read")]),
         (request(1, task_form.STATS), [ANYWHERE]),
-        (request(1, task_form.WATCH, task_form.ONE_TASK, "t1", 0), [RESIZE]),
-        (request(1, task_form.WATCH, task_form.WORK, "n", 1), [CLAIM]),
-        (request(1, task_form.WATCH, task_form.ONE_NODE, "n", 1), [RequiredPermission("read")]),
-        (request(1, task_form.WATCH, task_form.EVERYTHING, "", 1), [RequiredPermission("read")]),
+        (request(1, task_form.WATCH, task_form.SCOPE_TASK, "t1", 0), [RESIZE]),
+        (request(1, task_form.WATCH, task_form.SCOPE_WORK, "n", 1), [CLAIM]),
+        (request(1, task_form.WATCH, task_form.SCOPE_NODE, "n", 1), [RequiredPermission("read")]),
+        (request(1, task_form.WATCH, task_form.SCOPE_ALL, "", 1), [RequiredPermission("read")]),
     ],
 )
 def test_task_log_query_requires_permissions_by_task_kind(
@@ -200,5 +200,5 @@ def test_arbitrary_request_is_rejected_or_declares_its_permissions(
         except CommandFailed:
             continue
         assert needs or (kind, rest) == (config_form.TRANSACTION, [[], [], []])  # touches nothing
-        needs = [each for each in needs if each is not FROM_FEATURE_EXACT]  # a marker, not a need
+        needs = [each for each in needs if each is not EXACT_REQUESTS_GATE]  # a marker, not a need
         assert all(each.path is None or type(each.path) is str for each in needs)

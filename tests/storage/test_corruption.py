@@ -34,7 +34,12 @@ from paxos.storage.batch_body import read_records
 from paxos.storage.read_only import read_directory
 from paxos.storage.scrub import scrub
 from paxos.storage.segment_file import segment_name
-from paxos.storage.segment_format import BLOCK, SECTOR, decode_batch_header, decode_segment_header
+from paxos.storage.segment_format import (
+    BLOCK_BYTES,
+    SECTOR_BYTES,
+    decode_batch_header,
+    decode_segment_header,
+)
 from paxos.storage.segments import SegmentStorage, create, open_segments
 from paxos.storage.snapshots import snapshot_name
 from paxos.testing.disk import ModelDisk
@@ -42,7 +47,7 @@ from paxos.testing.snapshot_checks import compact, save
 
 IDENTITY = Identity("c0ffee", 3, 99)
 DIRECTORY = Path("/data")
-SEGMENT_BYTES = 6 * BLOCK
+SEGMENT_BYTES = 6 * BLOCK_BYTES
 
 
 class BatchLocation(NamedTuple):
@@ -123,13 +128,13 @@ def batch_locations(disk: ModelDisk) -> list[BatchLocation]:
         following = headers[index + 1] if index + 1 < len(names) else None
         end = len(data) if following is None else following.previous_end
         assert header is not None
-        offset = BLOCK
+        offset = BLOCK_BYTES
         while offset < end:
-            batch_ = decode_batch_header(data[offset : offset + SECTOR], header.id)
+            batch_ = decode_batch_header(data[offset : offset + SECTOR_BYTES], header.id)
             if batch_ is None:
                 break
-            stop = offset + SECTOR + batch_.length
-            records, rest = read_records(data[offset + SECTOR : stop])
+            stop = offset + SECTOR_BYTES + batch_.length
+            records, rest = read_records(data[offset + SECTOR_BYTES : stop])
             assert not rest
             found.append(BatchLocation(name, offset, stop, tuple(records)))
             offset += batch_.span
@@ -200,7 +205,7 @@ def test_any_bit_flip_is_reported_with_exactly_the_affected_slots(
     if report.damage is None:
         assert loaded.damage is None
     if (spoilt := snapshot_name(name)) is not None:
-        if offset < SECTOR or offset >= BLOCK:
+        if offset < SECTOR_BYTES or offset >= BLOCK_BYTES:
             assert spoilt in report.corrupt
         check_corrupt_snapshot(whole, loaded, spoilt, offset)
         return
@@ -215,7 +220,7 @@ def test_any_bit_flip_is_reported_with_exactly_the_affected_slots(
         assert loaded.damage is not None
         assert not loaded.damage.hides_promise
         assert loaded.damage.unknown == expected_corrupt_slots(before, hit[0], whole)
-    elif offset < SECTOR and name >= all_of_them[0].name:
+    elif offset < SECTOR_BYTES and name >= all_of_them[0].name:
         assert loaded.damage is not None
         assert (loaded.damage.unknown, loaded.damage.hides_promise) == ((), False)
         assert loaded.records == whole.records
@@ -224,10 +229,10 @@ def test_any_bit_flip_is_reported_with_exactly_the_affected_slots(
 
 
 def check_corrupt_snapshot(whole: Loaded, found: Loaded, spoilt: SnapshotName, offset: int) -> None:
-    if offset in range(SECTOR, BLOCK):
+    if offset in range(SECTOR_BYTES, BLOCK_BYTES):
         assert found == whole  # padding
         return
-    if spoilt != whole.snapshot and offset >= SECTOR:
+    if spoilt != whole.snapshot and offset >= SECTOR_BYTES:
         assert found == whole  # the older one; a start does not read all of it, a scrub does
         return
     assert found.damage is not None
@@ -292,7 +297,7 @@ def test_overwritten_bytes_leave_each_slot_intact_or_reported_as_corrupt(
         return
     if damage.hides_promise:
         assert name == last.name
-        assert start + len(noise) > last.start or start < SECTOR
+        assert start + len(noise) > last.start or start < SECTOR_BYTES
         return
     assert loaded.snapshot == whole.snapshot
     known, told = held_slots(whole), held_slots(loaded)
@@ -394,7 +399,7 @@ def test_truncated_snapshot_is_corrupt() -> None:
     before = used_disk(1, 900)
     latest = load_intact(before).snapshot
     (name,) = [each for each in before.names(DIRECTORY) if snapshot_name(each) == latest]
-    for size in (0, SECTOR, BLOCK, 66_000, before.size(DIRECTORY / name) - 1):
+    for size in (0, SECTOR_BYTES, BLOCK_BYTES, 66_000, before.size(DIRECTORY / name) - 1):
         disk = before.copy()
         disk.truncate(DIRECTORY / name, size)
         loaded = opened(disk)[1]

@@ -19,13 +19,13 @@ from paxos.core.consensus.records import AcceptedRecord, Record
 from paxos.core.consensus.value import Value
 from paxos.storage.base import Identity, StorageFailed, StorageFull
 from paxos.storage.disk import RealDisk
-from paxos.storage.segment_format import BLOCK
+from paxos.storage.segment_format import BLOCK_BYTES
 from paxos.storage.segments import SPARE_BYTES, SegmentStorage, create, open_segments
 from paxos.testing.disk import Crashed, ModelDisk
 from paxos.testing.storage_fixtures import subsets
 
 HERE = Path("/data/node")
-SEGMENT_BYTES = 6 * BLOCK
+SEGMENT_BYTES = 6 * BLOCK_BYTES
 
 
 def accepted(slot: int, size: int = 900) -> Record:
@@ -174,7 +174,7 @@ def write_with_full_disk_intervals(disk: ModelDisk, synced: list[int]) -> None:
 
 @pytest.mark.slow
 @pytest.mark.costly
-def test_crash_anywhere_around_a_full_disk_loses_nothing_that_was_synced(disk: ModelDisk) -> None:
+def test_crash_at_any_point_on_a_full_disk_preserves_synced_records(disk: ModelDisk) -> None:
     rng = Random(5)
     crashed, step = True, 0
     while crashed:

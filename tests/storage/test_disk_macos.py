@@ -16,7 +16,7 @@ from paxos.core.consensus.records import AcceptedRecord
 from paxos.core.consensus.value import Value
 from paxos.storage.base import Identity
 from paxos.storage.disk import RealDisk
-from paxos.storage.segment_format import BLOCK
+from paxos.storage.segment_format import BLOCK_BYTES
 from paxos.storage.segments import create, open_segments
 from paxos.testing.snapshot_checks import save
 
@@ -68,7 +68,7 @@ def test_new_segments_and_snapshots_use_fullfsync_on_their_directory(
     disk, directory = Recording(unsafe), tmp_path / "node"
     create(directory, Identity("c0ffee", 3, 99), disk=disk)
     assert unsafe == set()
-    log = open_segments(directory, disk=disk, segment_bytes=4 * BLOCK)
+    log = open_segments(directory, disk=disk, segment_bytes=4 * BLOCK_BYTES)
     log.load()
     assert unsafe == set()
     for slot in range(1, 9):

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from paxos.storage.base import DirectoryInUse, StorageError
-from paxos.storage.lock import LOCK_NAME, acquire_lock, holder
+from paxos.storage.lock import LOCK_NAME, acquire_lock, read_holder_pid
 
 real_fcntl, real_flock = fcntl.fcntl, fcntl.flock
 
@@ -48,7 +48,7 @@ def test_lock_file_excludes_others_if_directory_locks_are_not_shared(
     """On a network file system, a directory lock is local to each machine."""
     monkeypatch.setattr(fcntl, "flock", lambda *_: None)
     lock = acquire_lock(tmp_path)
-    assert holder(tmp_path) == os.getpid()
+    assert read_holder_pid(tmp_path) == os.getpid()
     with pytest.raises(DirectoryInUse, match=f"process {os.getpid()} is using"):
         acquire_lock(tmp_path)
     (tmp_path / LOCK_NAME).read_bytes()  # closing another descriptor does not release the lock

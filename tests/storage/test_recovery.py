@@ -31,8 +31,8 @@ from paxos.storage.base import (
 )
 from paxos.storage.batch_body import frame_record, read_records
 from paxos.storage.segment_format import (
-    BLOCK,
-    SECTOR,
+    BLOCK_BYTES,
+    SECTOR_BYTES,
     decode_batch_header,
     decode_segment_header,
     encode_batch_header,
@@ -54,7 +54,7 @@ def accepted(slot: int, size: int = 100, ballot: Ballot = BALLOT) -> AcceptedRec
     return AcceptedRecord(ballot, slot, Value(slot, bytes([slot % 255 + 1]) * size))
 
 
-def write(disk: ModelDisk, *batches: list[Record], segment_bytes: int = 16 * BLOCK) -> None:
+def write(disk: ModelDisk, *batches: list[Record], segment_bytes: int = 16 * BLOCK_BYTES) -> None:
     """Start, write the batches, one block each, and be killed."""
     storage = open_segments(DIRECTORY, IDENTITY, segment_bytes=segment_bytes, disk=disk)
     storage.load()
@@ -64,7 +64,7 @@ def write(disk: ModelDisk, *batches: list[Record], segment_bytes: int = 16 * BLO
     disk.kill()
 
 
-def log(*batches: list[Record], segment_bytes: int = 16 * BLOCK) -> ModelDisk:
+def log(*batches: list[Record], segment_bytes: int = 16 * BLOCK_BYTES) -> ModelDisk:
     """Return a disk with a log of two segments; ``at(i)`` is where ``batches[i]`` begins."""
     disk = ModelDisk()
     create(DIRECTORY, IDENTITY, disk=disk)
@@ -73,12 +73,12 @@ def log(*batches: list[Record], segment_bytes: int = 16 * BLOCK) -> ModelDisk:
 
 
 def at(index: int) -> int:
-    return BLOCK * (2 + index)  # behind the segment's header and batch 1
+    return BLOCK_BYTES * (2 + index)  # behind the segment's header and batch 1
 
 
 def load(disk: ModelDisk) -> Loaded:
     """Load the log in a new process, which is then killed."""
-    loaded = open_segments(DIRECTORY, segment_bytes=16 * BLOCK, disk=disk).load()
+    loaded = open_segments(DIRECTORY, segment_bytes=16 * BLOCK_BYTES, disk=disk).load()
     disk.kill()
     return loaded
 
@@ -90,7 +90,7 @@ def corruption_report(disk: ModelDisk) -> Damage:
     return found
 
 
-def zero(disk: ModelDisk, path: Path, offset: int, size: int = SECTOR) -> None:
+def zero(disk: ModelDisk, path: Path, offset: int, size: int = SECTOR_BYTES) -> None:
     disk.overwrite(path, offset, bytes(size))
 
 
@@ -111,7 +111,7 @@ def test_torn_last_batch_is_discarded_and_earlier_batches_are_kept(
 ) -> None:
     disk = log(*THREE, LAST_BATCH)
     for sector in lost:
-        zero(disk, LAST, at(3) + sector * SECTOR)
+        zero(disk, LAST, at(3) + sector * SECTOR_BYTES)
     loaded = load(disk)
     kept = list(chain(*THREE, [] if lost else LAST_BATCH))
     assert loaded == Loaded(kept, None)
@@ -122,14 +122,14 @@ def test_last_batch_with_all_zero_sectors_is_not_mistaken_for_torn() -> None:
     zeros: list[Record] = [AcceptedRecord(Ballot(2, 1), 9, Value(1, b"x" + bytes(2100) + b"y"))]
     disk = log(*THREE, zeros)
     for sector in (2, 3):  # all zero as written: nothing is lost with them
-        zero(disk, LAST, at(3) + sector * SECTOR)
+        zero(disk, LAST, at(3) + sector * SECTOR_BYTES)
     assert load(disk) == Loaded([*chain(*THREE), *zeros], None)
 
 
 def test_torn_last_batch_is_reported() -> None:
     disk = log(*THREE, LAST_BATCH)
-    zero(disk, LAST, at(3) + 2 * SECTOR)
-    storage = open_segments(DIRECTORY, disk=disk, segment_bytes=16 * BLOCK)
+    zero(disk, LAST, at(3) + 2 * SECTOR_BYTES)
+    storage = open_segments(DIRECTORY, disk=disk, segment_bytes=16 * BLOCK_BYTES)
     storage.load()
     (line,) = storage.torn
     assert line == (
@@ -137,7 +137,7 @@ def test_torn_last_batch_is_reported() -> None:
     )
 
 
-@pytest.mark.parametrize("offset", range(0, SECTOR, 3))
+@pytest.mark.parametrize("offset", range(0, SECTOR_BYTES, 3))
 def test_bit_flip_in_the_last_batch_header_means_a_possibly_lost_promise(offset: int) -> None:
     disk = log(*THREE, LAST_BATCH)
     disk.flip(LAST, at(3) + offset, offset % 8)
@@ -147,7 +147,7 @@ def test_bit_flip_in_the_last_batch_header_means_a_possibly_lost_promise(offset:
     assert f"{LAST.name}: offset {at(3)}" in found.findings[0]
 
 
-@pytest.mark.parametrize("offset", range(SECTOR, SECTOR + 1600, 61))
+@pytest.mark.parametrize("offset", range(SECTOR_BYTES, SECTOR_BYTES + 1600, 61))
 def test_bit_flip_in_the_last_batch_body_means_a_possibly_lost_promise(offset: int) -> None:
     disk = log(*THREE, LAST_BATCH)
     disk.flip(LAST, at(3) + offset, offset % 8)
@@ -159,14 +159,14 @@ def test_bit_flip_in_the_last_batch_body_means_a_possibly_lost_promise(offset: i
 def test_lost_sectors_in_an_earlier_batch_are_corruption_not_a_torn_write() -> None:
     for sector in (0, 1):
         disk = log(*THREE)
-        zero(disk, LAST, at(1) + sector * SECTOR)
+        zero(disk, LAST, at(1) + sector * SECTOR_BYTES)
         assert corruption_report(disk).unknown == ((2, 3),)
 
 
 def test_two_bad_batches_at_the_end_are_corruption_not_a_torn_write() -> None:
     disk = log(*THREE, LAST_BATCH)
     zero(disk, LAST, at(3))
-    disk.flip(LAST, at(2) + SECTOR)
+    disk.flip(LAST, at(2) + SECTOR_BYTES)
     found = corruption_report(disk)
     assert found.hides_promise
     assert len(found.findings) == 2
@@ -174,15 +174,15 @@ def test_two_bad_batches_at_the_end_are_corruption_not_a_torn_write() -> None:
 
 def test_bad_first_batch_of_a_segment_is_corruption_not_a_torn_write() -> None:
     disk = log()
-    zero(disk, LAST, BLOCK)
-    zero(disk, FIRST, BLOCK)
+    zero(disk, LAST, BLOCK_BYTES)
+    zero(disk, FIRST, BLOCK_BYTES)
     with pytest.raises(DataDamaged, match="no valid batch"):
         load(disk)
     disk = log(*THREE)
     write(disk)
     newest = DIRECTORY / "segment-0000000003.log"
-    for size in (SECTOR, BLOCK):
-        zero(disk, newest, BLOCK, size)
+    for size in (SECTOR_BYTES, BLOCK_BYTES):
+        zero(disk, newest, BLOCK_BYTES, size)
         assert corruption_report(disk).hides_promise
 
 
@@ -196,9 +196,9 @@ def test_truncated_segment_is_corruption() -> None:
 
 def test_log_with_a_corrupt_tail_rejects_writes_and_stays_corrupt() -> None:
     disk = log(*THREE, LAST_BATCH)
-    disk.flip(LAST, at(3) + SECTOR)
+    disk.flip(LAST, at(3) + SECTOR_BYTES)
     first = corruption_report(disk)
-    storage = open_segments(DIRECTORY, disk=disk, segment_bytes=16 * BLOCK)
+    storage = open_segments(DIRECTORY, disk=disk, segment_bytes=16 * BLOCK_BYTES)
     storage.load()
     with pytest.raises(DataDamaged, match="never vote again"):
         storage.append([accepted(12)])
@@ -212,7 +212,9 @@ def test_log_with_a_corrupt_tail_rejects_writes_and_stays_corrupt() -> None:
 # --- corruption in the middle ---------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("offset", [*range(0, SECTOR, 7), *range(SECTOR, SECTOR + 200, 13)])
+@pytest.mark.parametrize(
+    "offset", [*range(0, SECTOR_BYTES, 7), *range(SECTOR_BYTES, SECTOR_BYTES + 200, 13)]
+)
 def test_bit_flip_in_an_earlier_batch_affects_only_its_slots(offset: int) -> None:
     disk = log(*THREE)
     disk.flip(LAST, at(1) + offset, offset % 8)
@@ -229,7 +231,7 @@ def test_promise_in_a_corrupt_batch_is_recovered_from_the_next_header() -> None:
         [PromisedRecord(Ballot(8, 1)), IssuedRecord(Ballot(9, 3))],
         [WatermarkRecord(Ballot(2, 1), 0)],
     )
-    disk.flip(LAST, at(1) + SECTOR)
+    disk.flip(LAST, at(1) + SECTOR_BYTES)
     loaded = load(disk)
     recovered = replay(loaded.records)
     assert recovered.promised == Ballot(8, 1)
@@ -248,21 +250,21 @@ def test_consecutive_corrupt_headers_affect_all_slots_not_written_later() -> Non
 
 def test_consecutive_corrupt_bodies_affect_only_their_slots() -> None:
     disk = log([accepted(1)], [accepted(8)], [accepted(3)], [accepted(5)])
-    disk.flip(LAST, at(1) + SECTOR)
-    disk.flip(LAST, at(2) + SECTOR)
+    disk.flip(LAST, at(1) + SECTOR_BYTES)
+    disk.flip(LAST, at(2) + SECTOR_BYTES)
     assert corruption_report(disk).unknown == ((3, 3), (8, 8))
 
 
 def test_corrupt_header_followed_by_a_corrupt_body_affects_only_their_slots() -> None:
     disk = log([accepted(1)], [accepted(8)], [accepted(3)], [accepted(5)])
     disk.flip(LAST, at(1))
-    disk.flip(LAST, at(2) + SECTOR)
+    disk.flip(LAST, at(2) + SECTOR_BYTES)
     assert corruption_report(disk).unknown == ((3, 3), (8, 8))
 
 
 def test_corrupt_slot_is_repaired_by_a_later_record() -> None:
     disk = log([accepted(1)], [accepted(2), accepted(3), accepted(4)], [accepted(5)])
-    disk.flip(LAST, at(1) + SECTOR)
+    disk.flip(LAST, at(1) + SECTOR_BYTES)
     write(disk, [DecidedRecord(3, Value(1, b"decided"))])
     assert corruption_report(disk).unknown == ((2, 2), (4, 4))
     write(disk, [accepted(2, ballot=Ballot(3, 1)), accepted(4, ballot=Ballot(3, 1))])
@@ -273,7 +275,7 @@ def test_corrupt_slot_is_repaired_by_a_later_record() -> None:
 
 def test_corruption_is_reported_at_every_start() -> None:
     disk = log(*THREE)
-    disk.flip(LAST, at(1) + SECTOR)
+    disk.flip(LAST, at(1) + SECTOR_BYTES)
     for slot in range(10, 13):
         assert corruption_report(disk).unknown == ((2, 3),)
         write(disk, [accepted(slot)])
@@ -282,13 +284,13 @@ def test_corruption_is_reported_at_every_start() -> None:
 def test_slots_of_a_corrupt_batch_rewritten_at_startup_are_identified() -> None:
     disk = log(*THREE, [accepted(9), accepted(7)])
     write(disk, [accepted(12)])
-    disk.flip(DIRECTORY / "segment-0000000003.log", BLOCK + SECTOR)
+    disk.flip(DIRECTORY / "segment-0000000003.log", BLOCK_BYTES + SECTOR_BYTES)
     assert corruption_report(disk).unknown == ((7, 9),)
 
 
 def test_corrupt_rewritten_record_fragment_marks_its_slot_as_unknown() -> None:
-    disk = log([accepted(1)], segment_bytes=4 * BLOCK)
-    storage = open_segments(DIRECTORY, disk=disk, segment_bytes=4 * BLOCK)
+    disk = log([accepted(1)], segment_bytes=4 * BLOCK_BYTES)
+    storage = open_segments(DIRECTORY, disk=disk, segment_bytes=4 * BLOCK_BYTES)
     storage.load()
     storage.append([accepted(6, 15_000)])  # two batches
     storage.reserve()
@@ -296,9 +298,9 @@ def test_corrupt_rewritten_record_fragment_marks_its_slot_as_unknown() -> None:
     with pytest.raises(Crashed):
         storage.sync()
     disk.kill()
-    write(disk, [accepted(2)], segment_bytes=4 * BLOCK)
+    write(disk, [accepted(2)], segment_bytes=4 * BLOCK_BYTES)
     repeated = disk.names(DIRECTORY)[-2]  # too large for the next batch to follow it there
-    disk.flip(DIRECTORY / repeated, BLOCK + SECTOR)
+    disk.flip(DIRECTORY / repeated, BLOCK_BYTES + SECTOR_BYTES)
     assert corruption_report(disk).unknown == ((1, 1), (3, 6))
 
 
@@ -306,9 +308,9 @@ def test_corrupt_rewritten_record_fragment_marks_its_slot_as_unknown() -> None:
 @pytest.mark.parametrize("fill", [0, 0xC1, 0xC4])
 def test_record_with_a_corrupt_fragment_marks_its_slot_as_unknown(lost: int, fill: int) -> None:
     large = AcceptedRecord(Ballot(2, 1), 6, Value(1, bytes([fill]) * 40_000))  # four pieces
-    disk = log([accepted(1)], [large], [accepted(7)], segment_bytes=4 * BLOCK)
+    disk = log([accepted(1)], [large], [accepted(7)], segment_bytes=4 * BLOCK_BYTES)
     pieces = [DIRECTORY / f"segment-000000000{number}.log" for number in range(3, 7)]
-    disk.flip(pieces[lost], BLOCK + SECTOR)
+    disk.flip(pieces[lost], BLOCK_BYTES + SECTOR_BYTES)
     loaded = load(disk)
     assert loaded.records[0] == accepted(1)
     assert loaded.records[-1] == accepted(7)
@@ -330,7 +332,7 @@ def twice_repeated() -> tuple[ModelDisk, Path, Path]:
 def test_corrupt_copy_of_a_batch_loses_nothing_if_the_original_is_readable() -> None:
     disk, older, newest = twice_repeated()
     disk.flip(older, 0)  # the end of the previous segment is now unknown
-    disk.flip(newest, BLOCK + SECTOR)
+    disk.flip(newest, BLOCK_BYTES + SECTOR_BYTES)
     for slot in (5, 6):
         loaded = load(disk)
         assert loaded.damage is not None
@@ -346,7 +348,7 @@ def test_batches_after_a_corrupt_copy_are_recovered() -> None:
     write(disk, [accepted(5)])
     older, newest = (DIRECTORY / name for name in disk.names(DIRECTORY)[-2:])
     disk.flip(older, 0)
-    disk.flip(newest, BLOCK + SECTOR)
+    disk.flip(newest, BLOCK_BYTES + SECTOR_BYTES)
     loaded = load(disk)
     assert loaded.records == [*chain(*THREE), accepted(5)]
     assert loaded.damage is not None
@@ -368,8 +370,8 @@ def test_promise_from_before_a_restart_is_recovered_from_later_headers() -> None
     write(disk, [accepted(2)], [accepted(3)])
     disk.flip(LAST, at(0))
     newest = DIRECTORY / "segment-0000000003.log"
-    disk.flip(newest, BLOCK)  # the second batch, again
-    disk.flip(newest, 2 * BLOCK)
+    disk.flip(newest, BLOCK_BYTES)  # the second batch, again
+    disk.flip(newest, 2 * BLOCK_BYTES)
     loaded = load(disk)
     recovered = replay(loaded.records)
     assert recovered.promised == Ballot(7, 2)
@@ -381,7 +383,7 @@ def test_promise_from_before_a_restart_is_recovered_from_later_headers() -> None
 # --- segments -----------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("offset", range(0, SECTOR, 5))
+@pytest.mark.parametrize("offset", range(0, SECTOR_BYTES, 5))
 def test_bit_flip_in_a_segment_header_is_reported_but_loses_no_records(
     offset: int,
 ) -> None:
@@ -400,7 +402,7 @@ def test_bit_flip_in_a_segment_header_is_reported_but_loses_no_records(
     assert load(newest.copy()).records == loaded.records
     assert not corruption_report(newest.copy()).hides_promise
     # A segment shorter than its predecessor's original size may have lost its tail.
-    newest.truncate(path, 15 * BLOCK)
+    newest.truncate(path, 15 * BLOCK_BYTES)
     assert corruption_report(newest).hides_promise
 
 
@@ -444,7 +446,7 @@ def test_bytes_after_the_recorded_end_of_a_segment_are_ignored() -> None:
     disk = log(*THREE)
     write(disk, [accepted(5)])
     # The next segment has a copy of the third batch.
-    for offset in (at(2), at(2) + 1, at(2) + SECTOR, at(3)):
+    for offset in (at(2), at(2) + 1, at(2) + SECTOR_BYTES, at(3)):
         disk.overwrite(LAST, offset, b"\xff" * 9)
     assert load(disk) == Loaded([*chain(*THREE), accepted(5)], None)
 
@@ -455,7 +457,7 @@ def replace_batch(
     """Overwrite ``batches[index]`` with another well-formed batch."""
     header = decode_segment_header(disk.read(path))
     assert header is not None
-    old = decode_batch_header(disk.read(path)[at(index) : at(index) + SECTOR], header.id)
+    old = decode_batch_header(disk.read(path)[at(index) : at(index) + SECTOR_BYTES], header.id)
     assert old is not None
     body = b"".join(map(frame_record, records))
     sector, _ = encode_batch_header(
@@ -469,7 +471,7 @@ def replace_batch(
         promised=old.promised,
         issued_round=old.issued_round,
     )
-    disk.overwrite(path, at(index), (sector + body).ljust(BLOCK, b"\0"))
+    disk.overwrite(path, at(index), (sector + body).ljust(BLOCK_BYTES, b"\0"))
 
 
 def test_broken_checksum_chain_is_corruption() -> None:
@@ -501,7 +503,7 @@ def test_unsupported_record_version_is_not_reported_as_corruption() -> None:
     disk = log(*THREE)
     header = decode_segment_header(disk.read(LAST))
     assert header is not None
-    old = decode_batch_header(disk.read(LAST)[at(2) : at(2) + SECTOR], header.id)
+    old = decode_batch_header(disk.read(LAST)[at(2) : at(2) + SECTOR_BYTES], header.id)
     assert old is not None
     body = b"\xc4\x02\xf1\x90"
     sector, _ = encode_batch_header(
@@ -515,7 +517,7 @@ def test_unsupported_record_version_is_not_reported_as_corruption() -> None:
         promised=old.promised,
         issued_round=0,
     )
-    disk.overwrite(LAST, at(2), (sector + body).ljust(BLOCK, b"\0"))
+    disk.overwrite(LAST, at(2), (sector + body).ljust(BLOCK_BYTES, b"\0"))
     with pytest.raises(StorageError, match="run the version that wrote it") as caught:
         load(disk)
     assert not isinstance(caught.value, DataDamaged)
@@ -540,7 +542,7 @@ def test_truncated_body_returns_the_complete_records_and_the_remainder() -> None
 def test_unsupported_header_format_is_not_reported_as_corruption() -> None:
     for offset in (0, at(1)):
         disk = log(*THREE)
-        sector = disk.read(LAST)[offset : offset + SECTOR]
+        sector = disk.read(LAST)[offset : offset + SECTOR_BYTES]
         fields = b"\x00\x03" + sector[10:]
         disk.overwrite(LAST, offset, sector[:4] + zlib.crc32(fields).to_bytes(4, "big") + fields)
         with pytest.raises(StorageError, match=r"format 3.*run the version") as caught:
@@ -550,8 +552,8 @@ def test_unsupported_header_format_is_not_reported_as_corruption() -> None:
 
 def test_earlier_corruption_is_reported_together_with_a_corrupt_tail() -> None:
     disk = log(*THREE)
-    disk.flip(LAST, at(1) + SECTOR)
-    disk.flip(LAST, at(2) + SECTOR)
+    disk.flip(LAST, at(1) + SECTOR_BYTES)
+    disk.flip(LAST, at(2) + SECTOR_BYTES)
     loaded = load(disk)
     assert loaded.records == [accepted(1), PromisedRecord(BALLOT)]
     assert loaded.damage is not None
@@ -562,5 +564,5 @@ def test_earlier_corruption_is_reported_together_with_a_corrupt_tail() -> None:
 def test_corrupt_batch_with_a_duplicate_sequence_number_is_reported_as_duplicate() -> None:
     disk = log(*THREE)
     replace_batch(disk, 1, [accepted(2)], sequence=2)
-    disk.flip(LAST, at(1) + SECTOR)
+    disk.flip(LAST, at(1) + SECTOR_BYTES)
     assert any("is a duplicate" in finding for finding in corruption_report(disk).findings)

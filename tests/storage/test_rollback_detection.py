@@ -25,7 +25,7 @@ from paxos.storage import sqlite
 from paxos.storage.base import Identity
 from paxos.storage.memory import MemoryStorage
 from paxos.storage.rollback_detection import DetectsRollback, Location, LocationHistory
-from paxos.storage.segment_format import BLOCK
+from paxos.storage.segment_format import BLOCK_BYTES
 from paxos.storage.segments import SegmentStorage, create, open_segments
 from paxos.testing.disk import ModelDisk
 
@@ -35,7 +35,7 @@ PEER = Voter(1, 101)
 
 
 def opened(disk: ModelDisk) -> SegmentStorage:
-    log = open_segments(DIRECTORY, IDENTITY, segment_bytes=6 * BLOCK, disk=disk)
+    log = open_segments(DIRECTORY, IDENTITY, segment_bytes=6 * BLOCK_BYTES, disk=disk)
     assert log.load().damage is None
     log.reserve()
     return log
@@ -126,8 +126,8 @@ def test_corrupt_log_reports_a_rollback_only_for_positions_beyond_its_end() -> N
         log.sync()
     told, path = log.log_end, DIRECTORY / disk.names(DIRECTORY)[-2]
     log.close()
-    disk.flip(DIRECTORY / "segment-0000000002.log", 2 * BLOCK + 514, 3)
-    again = open_segments(DIRECTORY, IDENTITY, segment_bytes=6 * BLOCK, disk=disk)
+    disk.flip(DIRECTORY / "segment-0000000002.log", 2 * BLOCK_BYTES + 514, 3)
+    again = open_segments(DIRECTORY, IDENTITY, segment_bytes=6 * BLOCK_BYTES, disk=disk)
     damage = again.load().damage
     assert damage is not None, path
     assert not again.lacks(told)
@@ -152,7 +152,7 @@ def test_memory_log_detects_a_position_from_a_diverged_copy() -> None:
         ends.append(run.log_end)
     mine, newer, theirs, other = ends
     assert mine == theirs
-    last = log.reopen() if log._medium.user is None else log._medium.user
+    last = log.reopen() if log._disk.open_storage is None else log._disk.open_storage
     assert [last.lacks(end) for end in (mine, newer, theirs, other)] == [False, False, False, True]
 
 
@@ -207,7 +207,7 @@ def test_peer_log_positions_survive_segment_removal() -> None:
     log.reserve()
     assert len(disk.names(DIRECTORY)) <= kept
     log.close()
-    again = open_segments(DIRECTORY, IDENTITY, segment_bytes=6 * BLOCK, disk=disk)
+    again = open_segments(DIRECTORY, IDENTITY, segment_bytes=6 * BLOCK_BYTES, disk=disk)
     assert records_of_peers(list(again.load().records)) == {PEER: LogEnd(7, b"place")}
 
 

@@ -18,7 +18,7 @@ from paxos.storage.disk import RealDisk
 from paxos.storage.inspection import inspect
 from paxos.storage.read_only import read_directory, read_snapshot_file
 from paxos.storage.scrub import READ_ATTEMPTS, scrub
-from paxos.storage.segment_format import BLOCK, SECTOR
+from paxos.storage.segment_format import BLOCK_BYTES, SECTOR_BYTES
 from paxos.storage.snapshots import SnapshotCorrupt, snapshot_file_name
 from paxos.testing.disk import ModelDisk
 from paxos.testing.snapshot_checks import compact, save, snapshot_bytes
@@ -34,7 +34,7 @@ def decided(slot: int, size: int = 100) -> list[Record]:
 def opened(directory: Path, kind: str) -> Storage:
     if kind == "sqlite":
         return sqlite.open_sqlite(directory)
-    return segments.open_segments(directory, segment_bytes=8 * BLOCK)
+    return segments.open_segments(directory, segment_bytes=8 * BLOCK_BYTES)
 
 
 def filled(directory: Path, kind: str) -> Path:
@@ -122,7 +122,7 @@ def test_read_directory_matches_startup_and_modifies_nothing(tmp_path: Path, kin
 def test_scrub_during_writes_and_compaction_has_no_false_positives(tmp_path: Path) -> None:
     directory = tmp_path / "node"
     segments.create(directory, IDENTITY)
-    storage = segments.open_segments(directory, segment_bytes=8 * BLOCK)
+    storage = segments.open_segments(directory, segment_bytes=8 * BLOCK_BYTES)
     storage.load()
     done = threading.Event()
     failures: list[str] = []
@@ -177,7 +177,7 @@ def test_scrub_tolerates_a_file_that_disappears_after_the_listing(tmp_path: Path
 def test_scrub_memory_is_bounded_by_the_segment_size(tmp_path: Path) -> None:
     directory = tmp_path / "node"
     segments.create(directory, IDENTITY)
-    storage = segments.open_segments(directory, segment_bytes=256 * BLOCK)
+    storage = segments.open_segments(directory, segment_bytes=256 * BLOCK_BYTES)
     storage.load()
     for slot in range(1, 41):
         storage.append(decided(slot, 900_000))
@@ -205,7 +205,7 @@ class FlickeringDisk(ModelDisk):
         data = super().read(path, offset, length)
         if path.name == "segment-0000000002.log" and length is None and self.times:
             self.times -= 1
-            hole = slice(2 * BLOCK + SECTOR, 2 * BLOCK + SECTOR + 40)
+            hole = slice(2 * BLOCK_BYTES + SECTOR_BYTES, 2 * BLOCK_BYTES + SECTOR_BYTES + 40)
             data = data[: hole.start] + b"?" * 40 + data[hole.stop :]
         return data
 
@@ -214,7 +214,7 @@ def test_scrub_rereads_an_in_flight_write_before_reporting_corruption() -> None:
     directory = Path("/data")
     disk = FlickeringDisk()
     segments.create(directory, IDENTITY, disk=disk)
-    storage = segments.open_segments(directory, segment_bytes=8 * BLOCK, disk=disk)
+    storage = segments.open_segments(directory, segment_bytes=8 * BLOCK_BYTES, disk=disk)
     storage.load()
     storage.append([AcceptedRecord(Ballot(2, 1), 1, Value(1, b"x" * 900))])
     storage.sync()

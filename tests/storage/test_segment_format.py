@@ -13,12 +13,12 @@ from paxos.core.consensus.ballot import Ballot
 from paxos.storage.base import Identity
 from paxos.storage.segment_format import (
     BITMAP_BYTES,
-    BLOCK,
+    BLOCK_BYTES,
     BODY_BYTES_MAX,
-    CONTINUES,
-    SECTOR,
-    FormatUnknown,
+    FLAG_CONTINUATION,
+    SECTOR_BYTES,
     SegmentHeader,
+    UnsupportedFormat,
     batch_span,
     decode_batch_header,
     decode_segment_header,
@@ -58,7 +58,10 @@ BODY = b"\xc4\x04body" + bytes(600) + b"end"
 
 
 def batch_header(
-    body: bytes = BODY, flags: int = CONTINUES, compacted_through: int = 0, oldest_segment: int = 1
+    body: bytes = BODY,
+    flags: int = FLAG_CONTINUATION,
+    compacted_through: int = 0,
+    oldest_segment: int = 1,
 ) -> tuple[bytes, int]:
     return encode_batch_header(
         body,
@@ -99,22 +102,24 @@ GOLDEN_BATCH_HEADER = (
 
 def test_format_1_segment_header_bytes_are_unchanged() -> None:
     block = encode_segment_header(SEGMENT_HEADER)
-    assert len(block) == BLOCK
+    assert len(block) == BLOCK_BYTES
     assert block.rstrip(b"\0").hex() == GOLDEN_SEGMENT_HEADER
-    assert decode_segment_header(bytes.fromhex(GOLDEN_SEGMENT_HEADER).ljust(BLOCK, b"\0")) == (
-        SEGMENT_HEADER
-    )
+    assert decode_segment_header(
+        bytes.fromhex(GOLDEN_SEGMENT_HEADER).ljust(BLOCK_BYTES, b"\0")
+    ) == (SEGMENT_HEADER)
 
 
 def test_format_1_batch_header_bytes_are_unchanged() -> None:
     sector, checksum = batch_header()
-    assert len(sector) == SECTOR
+    assert len(sector) == SECTOR_BYTES
     assert sector.rstrip(b"\0").hex() == GOLDEN_BATCH_HEADER
-    read = decode_batch_header(bytes.fromhex(GOLDEN_BATCH_HEADER).ljust(SECTOR, b"\0"), SEGMENT_ID)
+    read = decode_batch_header(
+        bytes.fromhex(GOLDEN_BATCH_HEADER).ljust(SECTOR_BYTES, b"\0"), SEGMENT_ID
+    )
     assert read is not None
     assert read._asdict() == {
         "checksum": checksum,
-        "flags": CONTINUES,
+        "flags": FLAG_CONTINUATION,
         "length": len(BODY),
         "segment_id": SEGMENT_ID,
         "sequence": 41,
@@ -141,7 +146,7 @@ def test_batch_of_a_compacted_log_uses_format_2_and_round_trips(
     sector, checksum = batch_header(
         compacted_through=compacted_through, oldest_segment=oldest_segment
     )
-    golden = bytes.fromhex(GOLDEN_BATCH_HEADER).ljust(SECTOR, b"\0")
+    golden = bytes.fromhex(GOLDEN_BATCH_HEADER).ljust(SECTOR_BYTES, b"\0")
     numbers = struct.pack(">QQ", compacted_through, oldest_segment)
     fields = b"\0\2" + golden[10:96] + numbers + golden[112:]
     assert sector == golden[:4] + struct.pack(">I", zlib.crc32(fields)) + fields
@@ -155,7 +160,7 @@ def test_batch_of_a_compacted_log_uses_format_2_and_round_trips(
 def test_header_with_any_bit_flipped_is_rejected(bit: int) -> None:
     sector, _ = batch_header()
     segment = encode_segment_header(SEGMENT_HEADER)
-    for offset in range(SECTOR):
+    for offset in range(SECTOR_BYTES):
         for whole, read in (
             (sector, lambda data: decode_batch_header(data, SEGMENT_ID)),
             (segment, decode_segment_header),
@@ -176,38 +181,43 @@ def test_unsupported_header_format_is_rejected_with_a_version_hint(number: int) 
         (batch_header()[0], lambda data: decode_batch_header(data, SEGMENT_ID)),
         (encode_segment_header(SEGMENT_HEADER), decode_segment_header),
     ):
-        fields = struct.pack(">H", number) + whole[10:SECTOR]
+        fields = struct.pack(">H", number) + whole[10:SECTOR_BYTES]
         other = whole[:4] + struct.pack(">I", zlib.crc32(fields)) + fields
-        with pytest.raises(FormatUnknown, match=f"format {number}.*run the version"):
+        with pytest.raises(UnsupportedFormat, match=f"format {number}.*run the version"):
             read(other)
 
 
 def test_header_of_the_largest_batch_fits_its_sector() -> None:
     sector, _ = batch_header(b"x" * BODY_BYTES_MAX)
-    assert len(sector) == SECTOR
+    assert len(sector) == SECTOR_BYTES
     assert sector[-BITMAP_BYTES:] == b"\xff" * BITMAP_BYTES
 
 
 @pytest.mark.parametrize(
     ("length", "span"),
-    [(0, BLOCK), (BLOCK - SECTOR, BLOCK), (BLOCK - SECTOR + 1, 2 * BLOCK), (2 * BLOCK, 3 * BLOCK)],
+    [
+        (0, BLOCK_BYTES),
+        (BLOCK_BYTES - SECTOR_BYTES, BLOCK_BYTES),
+        (BLOCK_BYTES - SECTOR_BYTES + 1, 2 * BLOCK_BYTES),
+        (2 * BLOCK_BYTES, 3 * BLOCK_BYTES),
+    ],
 )
-def test_batch_takes_whole_blocks(length: int, span: int) -> None:
+def test_batch_is_padded_to_whole_blocks(length: int, span: int) -> None:
     assert batch_span(length) == span
 
 
 piece = st.one_of(
-    st.integers(0, 3 * SECTOR).map(bytes),
-    st.binary(max_size=SECTOR),
-    st.integers(1, 3 * SECTOR).map(lambda size: b"x" * size),
+    st.integers(0, 3 * SECTOR_BYTES).map(bytes),
+    st.binary(max_size=SECTOR_BYTES),
+    st.integers(1, 3 * SECTOR_BYTES).map(lambda size: b"x" * size),
 )
 
 
 def naive_bitmap(body: bytes) -> bytes:
     bits = bytearray(BITMAP_BYTES)
-    for index in range(0, len(body), SECTOR):
-        if any(body[index : index + SECTOR]):
-            sector = index // SECTOR
+    for index in range(0, len(body), SECTOR_BYTES):
+        if any(body[index : index + SECTOR_BYTES]):
+            sector = index // SECTOR_BYTES
             bits[sector // 8] |= 1 << sector % 8
     return bytes(bits)
 
@@ -218,17 +228,17 @@ def test_bitmap_marks_exactly_the_sectors_that_are_not_all_zero(body: bytes) -> 
 
 
 @given(st.lists(piece, min_size=1, max_size=4).map(b"".join), st.data())
-def test_lost_sectors_are_those_that_unexpectedly_read_as_zero(
-    body: bytes, data: st.DataObject
-) -> None:
-    sectors = range(-(-len(body) // SECTOR))
+def test_unexpectedly_zeroed_sectors_are_detected_as_lost(body: bytes, data: st.DataObject) -> None:
+    sectors = range(-(-len(body) // SECTOR_BYTES))
     lost = data.draw(st.sets(st.sampled_from(sectors)) if sectors else st.just(set()))
     stored = bytearray(body)
     for sector in lost:
-        end = min(len(body), (sector + 1) * SECTOR)
-        stored[sector * SECTOR : end] = bytes(end - sector * SECTOR)
+        end = min(len(body), (sector + 1) * SECTOR_BYTES)
+        stored[sector * SECTOR_BYTES : end] = bytes(end - sector * SECTOR_BYTES)
     sector_bytes, _ = batch_header(body)
     header = decode_batch_header(sector_bytes, SEGMENT_ID)
     assert header is not None
-    wanted = [each for each in sorted(lost) if any(body[each * SECTOR : (each + 1) * SECTOR])]
+    wanted = [
+        each for each in sorted(lost) if any(body[each * SECTOR_BYTES : (each + 1) * SECTOR_BYTES])
+    ]
     assert lost_sectors(header, bytes(stored)) == wanted

@@ -32,7 +32,7 @@ from paxos.storage.base import (
 from paxos.storage.batch_body import frame_record
 from paxos.storage.directory import decode_identity, encode_identity
 from paxos.storage.disk import RealDisk, check_platform
-from paxos.storage.segment_format import BLOCK, SECTOR
+from paxos.storage.segment_format import BLOCK_BYTES, SECTOR_BYTES
 from paxos.storage.segments import SegmentStorage, create, inspect, open_segments
 from paxos.testing.disk import Crashed, ModelDisk
 from paxos.testing.storage_suite import SegmentFixture, record_batches, subsets
@@ -56,7 +56,7 @@ def disk_with_log(disk: ModelDisk | None = None) -> ModelDisk:
     return disk
 
 
-def opened(disk: ModelDisk, segment_bytes: int = 4 * BLOCK) -> SegmentStorage:
+def opened(disk: ModelDisk, segment_bytes: int = 4 * BLOCK_BYTES) -> SegmentStorage:
     storage = open_segments(DIRECTORY, IDENTITY, segment_bytes=segment_bytes, disk=disk)
     storage.load()
     return storage
@@ -64,7 +64,7 @@ def opened(disk: ModelDisk, segment_bytes: int = 4 * BLOCK) -> SegmentStorage:
 
 def records(disk: ModelDisk) -> list[Record]:
     disk.kill()
-    storage = open_segments(DIRECTORY, IDENTITY, segment_bytes=4 * BLOCK, disk=disk)
+    storage = open_segments(DIRECTORY, IDENTITY, segment_bytes=4 * BLOCK_BYTES, disk=disk)
     loaded = storage.load()
     storage.close()
     assert loaded.damage is None
@@ -133,14 +133,14 @@ def test_missing_identity_error_warns_against_recreating_the_node(tmp_path: Path
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="nothing is forbidden to root")
-def test_unreadable_identity_file_is_named_in_the_error(tmp_path: Path) -> None:
+def test_unreadable_identity_file_is_identified_in_the_error(tmp_path: Path) -> None:
     create(tmp_path / "node", IDENTITY)
     (tmp_path / "node" / "identity").chmod(0)
     with pytest.raises(StorageError, match=r"identity: cannot be read: Permission denied"):
         open_segments(tmp_path / "node")
 
 
-def test_identity_path_that_is_a_directory_is_named_in_the_error(tmp_path: Path) -> None:
+def test_identity_path_that_is_a_directory_is_identified_in_the_error(tmp_path: Path) -> None:
     """Root may read whatever is forbidden to others, but not this."""
     create(tmp_path / "node", IDENTITY)
     (tmp_path / "node" / "identity").unlink()
@@ -149,7 +149,7 @@ def test_identity_path_that_is_a_directory_is_named_in_the_error(tmp_path: Path)
         open_segments(tmp_path / "node")
 
 
-def test_directory_that_cannot_be_locked_is_named_in_the_error(tmp_path: Path) -> None:
+def test_directory_that_cannot_be_locked_is_identified_in_the_error(tmp_path: Path) -> None:
     create(tmp_path / "node", IDENTITY)
     (tmp_path / "node" / "lock").mkdir()
     with pytest.raises(StorageError, match=r"node: cannot be used: Is a directory"):
@@ -164,7 +164,7 @@ def test_wrong_identity_error_shows_found_and_expected_values() -> None:
         open_segments(DIRECTORY, Identity("c0ffee", 4, 1), disk=disk)
 
 
-def test_identity_without_any_batch_is_corruption() -> None:
+def test_identity_file_without_log_batches_is_reported_as_corruption() -> None:
     disk = disk_with_log()
     disk.remove(DIRECTORY / "segment-0000000001.log")
     with pytest.raises(DataDamaged, match="no valid batch"):
@@ -192,7 +192,7 @@ def test_log_rejects_calls_before_load_and_after_close() -> None:
 
 def test_batch_is_one_durable_write() -> None:
     disk = disk_with_log()
-    storage = opened(disk, 16 * BLOCK)
+    storage = opened(disk, 16 * BLOCK_BYTES)
     storage.append(accepted(1))
     storage.append(accepted(2))
     before = disk.steps
@@ -219,22 +219,22 @@ def test_completed_segments_are_never_modified() -> None:
 
 def test_restart_truncates_the_previous_segment() -> None:
     disk = disk_with_log()
-    storage = opened(disk, 16 * BLOCK)
+    storage = opened(disk, 16 * BLOCK_BYTES)
     for slot in (1, 2):
         storage.append(accepted(slot))
         storage.sync()
     storage.close()
-    second = opened(disk, 16 * BLOCK)
+    second = opened(disk, 16 * BLOCK_BYTES)
     # The header, batch 1 and slot 1. Slot 2 was rewritten to the new segment.
-    assert len(disk.read(DIRECTORY / "segment-0000000002.log")) == 3 * BLOCK
+    assert len(disk.read(DIRECTORY / "segment-0000000002.log")) == 3 * BLOCK_BYTES
     sizes = [len(disk.read(DIRECTORY / name)) for name in disk.names(DIRECTORY) if "seg" in name]
-    assert second.disk_bytes == sum(sizes) == (1 + 3 + 16) * BLOCK
+    assert second.disk_bytes == sum(sizes) == (1 + 3 + 16) * BLOCK_BYTES
     assert records(disk) == [*accepted(1), *accepted(2)]
 
 
 def test_segment_size_must_hold_a_batch() -> None:
     disk = disk_with_log()
-    for size in (BLOCK, 5 * BLOCK + 1):
+    for size in (BLOCK_BYTES, 5 * BLOCK_BYTES + 1):
         with pytest.raises(ValueError, match="segment_bytes"):
             open_segments(DIRECTORY, segment_bytes=size, disk=disk)
 
@@ -245,7 +245,7 @@ def test_segment_size_must_hold_a_batch() -> None:
 def test_full_disk_keeps_staged_records_and_leaves_no_temporary_file() -> None:
     disk = disk_with_log()
     storage = opened(disk)
-    disk.capacity = storage.disk_bytes + BLOCK  # fails half-way
+    disk.capacity = storage.disk_bytes + BLOCK_BYTES  # fails half-way
     with pytest.raises(StorageFull, match="free up space on this disk"):
         storage.reserve()
     assert [name for name in disk.names(DIRECTORY) if name.endswith(".tmp")] == []
@@ -280,7 +280,7 @@ def test_write_within_the_reserved_space_succeeds_on_a_full_disk(
     groups: list[list[int]], blocks: int, reserves: bool
 ) -> None:
     disk = disk_with_log()
-    storage = opened(disk, blocks * BLOCK)
+    storage = opened(disk, blocks * BLOCK_BYTES)
     written: list[Record] = []
     for group in groups:
         disk.capacity = None
@@ -298,7 +298,7 @@ def test_write_within_the_reserved_space_succeeds_on_a_full_disk(
 
 def test_concurrent_reserve_and_sync_on_a_real_disk_lose_nothing(tmp_path: Path) -> None:
     create(tmp_path / "node", IDENTITY)
-    storage = open_segments(tmp_path / "node", segment_bytes=16 * BLOCK)
+    storage = open_segments(tmp_path / "node", segment_bytes=16 * BLOCK_BYTES)
     storage.load()
     written = []
     with reserving(storage):
@@ -389,7 +389,7 @@ def test_batch_recovered_after_a_failed_directory_sync_survives_a_power_cut() ->
 
 
 def test_short_write_is_completed_and_synced() -> None:
-    for taken in (1, SECTOR, SECTOR + 7, BLOCK - 1):
+    for taken in (1, SECTOR_BYTES, SECTOR_BYTES + 7, BLOCK_BYTES - 1):
         disk = disk_with_log()
         storage = opened(disk)
         disk.script_writes([taken, 13])
@@ -399,7 +399,9 @@ def test_short_write_is_completed_and_synced() -> None:
         assert records(disk) == accepted(1, 600)
 
 
-@pytest.mark.parametrize("taken", [1, 100, SECTOR, SECTOR + 7, 2 * SECTOR + 1, 3 * SECTOR])
+@pytest.mark.parametrize(
+    "taken", [1, 100, SECTOR_BYTES, SECTOR_BYTES + 7, 2 * SECTOR_BYTES + 1, 3 * SECTOR_BYTES]
+)
 @pytest.mark.parametrize("then", [-errno.EIO, 0])
 def test_failed_partial_write_leaves_a_recoverable_log(taken: int, then: int) -> None:
     disk = disk_with_log()
@@ -467,7 +469,7 @@ def test_kernel_without_rwf_dsync_falls_back_to_write_and_sync(
     monkeypatch.setattr(os, "pwritev", old_kernel)
     monkeypatch.setattr("paxos.storage.disk._data_sync", synced.append)
     create(tmp_path / "node", IDENTITY, disk=disk)
-    storage = open_segments(tmp_path / "node", segment_bytes=4 * BLOCK, disk=disk)
+    storage = open_segments(tmp_path / "node", segment_bytes=4 * BLOCK_BYTES, disk=disk)
     storage.load()
     before = len(synced)
     storage.append(accepted(1))
@@ -482,7 +484,7 @@ def test_io_error_is_not_mistaken_for_missing_rwf_dsync_support(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     create(tmp_path / "node", IDENTITY)
-    storage = open_segments(tmp_path / "node", segment_bytes=4 * BLOCK)
+    storage = open_segments(tmp_path / "node", segment_bytes=4 * BLOCK_BYTES)
     storage.load()
     method = storage.sync_method
 
@@ -498,7 +500,7 @@ def test_io_error_is_not_mistaken_for_missing_rwf_dsync_support(
 
 
 @pytest.mark.parametrize("platform", ["win32", "cygwin"])
-def test_windows_is_refused_clearly(platform: str) -> None:
+def test_windows_is_rejected_with_a_clear_error(platform: str) -> None:
     with pytest.raises(StorageError, match="cannot run on Windows"):
         check_platform(platform)
     check_platform("linux")
@@ -521,7 +523,7 @@ def test_second_open_is_rejected_with_the_pid_of_the_holder(tmp_path: Path) -> N
 
 
 @pytest.mark.processes
-def test_process_killed_while_writing_loses_nothing_it_had_acknowledged(tmp_path: Path) -> None:
+def test_kill_during_a_write_preserves_acknowledged_records(tmp_path: Path) -> None:
     directory = tmp_path / "node"
     create(directory, IDENTITY)
     program = textwrap.dedent("""
@@ -561,7 +563,7 @@ def test_process_killed_while_writing_loses_nothing_it_had_acknowledged(tmp_path
 def test_inspection_reports_the_contents_and_modifies_nothing(tmp_path: Path) -> None:
     directory = tmp_path / "node"
     create(directory, IDENTITY)
-    storage = open_segments(directory, segment_bytes=4 * BLOCK)
+    storage = open_segments(directory, segment_bytes=4 * BLOCK_BYTES)
     storage.load()
     batches: list[list[Record]] = [
         [*accepted(1), *accepted(2)],
@@ -588,12 +590,14 @@ def test_inspection_reports_the_contents_and_modifies_nothing(tmp_path: Path) ->
     ]
     assert [each.batches for each in found.segments] == [0, 3, 1]
     assert (found.segments[1].first_sequence, found.segments[1].last_sequence) == (1, 3)
-    assert found.disk_bytes == BLOCK + 8 * BLOCK + 1  # one extra byte marks a completed segment
+    assert (
+        found.disk_bytes == BLOCK_BYTES + 8 * BLOCK_BYTES + 1
+    )  # one extra byte marks a completed segment
     storage.close()
 
 
 def test_inspection_distinguishes_a_torn_write_from_corruption() -> None:
-    bench = SegmentFixture(segment_bytes=16 * BLOCK)
+    bench = SegmentFixture(segment_bytes=16 * BLOCK_BYTES)
     storage = bench.open()
     storage.load()
     for slot in (1, 2):
@@ -602,11 +606,11 @@ def test_inspection_distinguishes_a_torn_write_from_corruption() -> None:
     bench.kill()
     last = bench.directory / "segment-0000000002.log"
     torn = bench.disk.copy()
-    torn.overwrite(last, 3 * BLOCK + SECTOR, bytes(SECTOR))
+    torn.overwrite(last, 3 * BLOCK_BYTES + SECTOR_BYTES, bytes(SECTOR_BYTES))
     found = inspect(bench.directory, disk=torn)
     assert found.is_intact
     assert len(found.torn) == 1
-    bench.disk.flip(last, 3 * BLOCK + SECTOR)
+    bench.disk.flip(last, 3 * BLOCK_BYTES + SECTOR_BYTES)
     found = inspect(bench.directory, disk=bench.disk)
     assert not found.is_intact
     assert found.damage is not None

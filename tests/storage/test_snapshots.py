@@ -19,9 +19,9 @@ from paxos.core.messages import SnapshotName
 from paxos.storage.base import DataDamaged, Identity, StorageError, StorageFailed
 from paxos.storage.scrub import scrub
 from paxos.storage.segment_format import (
-    BLOCK,
-    PREFIX,
-    SECTOR,
+    BLOCK_BYTES,
+    FIELDS_OFFSET,
+    SECTOR_BYTES,
     decode_batch_header,
     decode_segment_header,
 )
@@ -29,10 +29,10 @@ from paxos.storage.segment_format import owner_digest as digest_of
 from paxos.storage.segments import SegmentStorage, create, open_segments
 from paxos.storage.snapshot_choice import choose_snapshot
 from paxos.storage.snapshots import (
+    FSYNC_INTERVAL_BYTES,
+    IO_CHUNK_BYTES,
     PAYLOAD_BYTES,
-    PIECE_BYTES,
-    SNAPSHOT_BLOCK,
-    SYNC_BYTES,
+    SNAPSHOT_BLOCK_BYTES,
     file_bytes,
     snapshot_file_name,
     snapshot_name,
@@ -52,14 +52,14 @@ def disk_with_log() -> ModelDisk:
 
 
 def opened(disk: ModelDisk) -> SegmentStorage:
-    storage = open_segments(DIRECTORY, IDENTITY, segment_bytes=4 * BLOCK, disk=disk)
+    storage = open_segments(DIRECTORY, IDENTITY, segment_bytes=4 * BLOCK_BYTES, disk=disk)
     storage.load()
     return storage
 
 
 def diagnostics(disk: ModelDisk) -> tuple[str, ...]:
     disk.kill()
-    damage = open_segments(DIRECTORY, segment_bytes=4 * BLOCK, disk=disk).load().damage
+    damage = open_segments(DIRECTORY, segment_bytes=4 * BLOCK_BYTES, disk=disk).load().damage
     disk.kill()
     assert damage is not None
     return damage.findings
@@ -96,26 +96,26 @@ def test_format_1_snapshot_file_bytes_are_unchanged() -> None:
         + (5).to_bytes(8, "big")
         + digest
         + digest_of(IDENTITY)
-    ).ljust(SECTOR - PREFIX, b"\0")
+    ).ljust(SECTOR_BYTES - FIELDS_OFFSET, b"\0")
     block = zlib.crc32(bytes(range(16)) + bytes(8) + b"state").to_bytes(4, "big") + b"state"
     wanted = b"MPXN" + zlib.crc32(fields).to_bytes(4, "big") + fields
-    assert disk.read(DIRECTORY / file_name) == wanted.ljust(BLOCK, b"\0") + block
+    assert disk.read(DIRECTORY / file_name) == wanted.ljust(BLOCK_BYTES, b"\0") + block
 
 
 def test_snapshot_file_has_the_computed_size() -> None:
     disk = disk_with_log()
     storage = opened(disk)
-    for through, size in enumerate((0, 1, PAYLOAD_BYTES, PAYLOAD_BYTES + 1, PIECE_BYTES), 1):
+    for through, size in enumerate((0, 1, PAYLOAD_BYTES, PAYLOAD_BYTES + 1, IO_CHUNK_BYTES), 1):
         name = save(storage, through, size)
         assert disk.size(DIRECTORY / snapshot_file_name(name)) == file_bytes(size)
-    assert file_bytes(PAYLOAD_BYTES) == BLOCK + SNAPSHOT_BLOCK
+    assert file_bytes(PAYLOAD_BYTES) == BLOCK_BYTES + SNAPSHOT_BLOCK_BYTES
 
 
 def test_unsupported_snapshot_format_is_not_reported_as_corruption() -> None:
     disk = disk_with_log()
     name = save(opened(disk), 3)
     path = DIRECTORY / snapshot_file_name(name)
-    fields = b"\x00\x02" + disk.read(path, PREFIX + 2, SECTOR - PREFIX - 2)
+    fields = b"\x00\x02" + disk.read(path, FIELDS_OFFSET + 2, SECTOR_BYTES - FIELDS_OFFSET - 2)
     disk.overwrite(path, 4, zlib.crc32(fields).to_bytes(4, "big") + fields)
     disk.kill()
     with pytest.raises(StorageError, match=r"format 2.*run the version") as caught:
@@ -149,8 +149,11 @@ def test_snapshot_with_swapped_blocks_is_corrupt() -> None:
     storage = opened(disk)
     name = save(storage, 3, 3 * PAYLOAD_BYTES)
     path = DIRECTORY / snapshot_file_name(name)
-    first, second = (disk.read(path, BLOCK + at * SNAPSHOT_BLOCK, SNAPSHOT_BLOCK) for at in (0, 1))
-    disk.overwrite(path, BLOCK, second + first)
+    first, second = (
+        disk.read(path, BLOCK_BYTES + at * SNAPSHOT_BLOCK_BYTES, SNAPSHOT_BLOCK_BYTES)
+        for at in (0, 1)
+    )
+    disk.overwrite(path, BLOCK_BYTES, second + first)
     with pytest.raises(DataDamaged, match="bytes 0 to 65532"):
         storage.read_snapshot(name, 5, 10)
 
@@ -159,7 +162,9 @@ def test_scrub_detects_a_wrong_overall_digest_despite_valid_blocks() -> None:
     disk = disk_with_log()
     name = save(opened(disk), 3)
     wrong = name._replace(digest=bytes(16))
-    fields = bytearray(disk.read(DIRECTORY / snapshot_file_name(name), PREFIX, SECTOR - PREFIX))
+    fields = bytearray(
+        disk.read(DIRECTORY / snapshot_file_name(name), FIELDS_OFFSET, SECTOR_BYTES - FIELDS_OFFSET)
+    )
     fields[34:50] = bytes(16)
     header = zlib.crc32(fields).to_bytes(4, "big") + fields
     disk.overwrite(DIRECTORY / snapshot_file_name(name), 4, header)
@@ -173,7 +178,7 @@ def test_snapshot_is_dropped_once_a_read_hits_a_corrupt_block() -> None:
     disk = disk_with_log()
     storage = opened(disk)
     name = save(storage, 3, 3 * PAYLOAD_BYTES)
-    disk.flip(DIRECTORY / snapshot_file_name(name), BLOCK + SNAPSHOT_BLOCK + 50)
+    disk.flip(DIRECTORY / snapshot_file_name(name), BLOCK_BYTES + SNAPSHOT_BLOCK_BYTES + 50)
     data = snapshot_bytes(3, 3 * PAYLOAD_BYTES)
     assert storage.read_snapshot(name, 0, PAYLOAD_BYTES) == data[:PAYLOAD_BYTES]
     with pytest.raises(DataDamaged, match="a new snapshot will replace it"):
@@ -189,11 +194,11 @@ def test_large_snapshot_is_synced_incrementally() -> None:
     disk = disk_with_log()
     writer = opened(disk).begin_snapshot(3)
     most = 0
-    for _ in range(3 * SYNC_BYTES // PIECE_BYTES):
-        writer.write(bytes([7]) * PIECE_BYTES)
+    for _ in range(3 * FSYNC_INTERVAL_BYTES // IO_CHUNK_BYTES):
+        writer.write(bytes([7]) * IO_CHUNK_BYTES)
         sectors = [each for each in disk.unsynced() if "snapshot" in each.where]
-        most = max(most, len(sectors) * SECTOR)
-    assert most <= SYNC_BYTES + 2 * PIECE_BYTES
+        most = max(most, len(sectors) * SECTOR_BYTES)
+    assert most <= FSYNC_INTERVAL_BYTES + 2 * IO_CHUNK_BYTES
     writer.abandon()
 
 
@@ -208,7 +213,7 @@ def test_any_failed_sync_while_saving_is_fatal_and_loses_nothing() -> None:
         kept = save(storage, 1)
         disk.fail_sync(nth)
         try:
-            save(storage, 2, SYNC_BYTES + 2 * PIECE_BYTES)
+            save(storage, 2, FSYNC_INTERVAL_BYTES + 2 * IO_CHUNK_BYTES)
         except StorageFailed:
             failed += 1
             with pytest.raises(StorageFailed):
@@ -216,7 +221,7 @@ def test_any_failed_sync_while_saving_is_fatal_and_loses_nothing() -> None:
             with pytest.raises(StorageFailed):
                 storage.begin_snapshot(3)
         disk.power_cut()
-        loaded = open_segments(DIRECTORY, segment_bytes=4 * BLOCK, disk=disk).load()
+        loaded = open_segments(DIRECTORY, segment_bytes=4 * BLOCK_BYTES, disk=disk).load()
         assert loaded.damage is None
         assert loaded.records == accepted(1)
         assert loaded.snapshot is not None
@@ -228,8 +233,8 @@ def test_short_writes_of_a_snapshot_are_completed() -> None:
     disk = disk_with_log()
     storage = opened(disk)
     disk.script_writes([10, 700, 65_536, 1])
-    name = save(storage, 3, 2 * PIECE_BYTES)
-    assert storage.read_snapshot(name, 0, name.size) == snapshot_bytes(3, 2 * PIECE_BYTES)
+    name = save(storage, 3, 2 * IO_CHUNK_BYTES)
+    assert storage.read_snapshot(name, 0, name.size) == snapshot_bytes(3, 2 * IO_CHUNK_BYTES)
 
 
 @pytest.mark.parametrize("taken", [[-errno.EIO], [100, 0]])
@@ -238,7 +243,7 @@ def test_failed_snapshot_write_is_fatal(taken: list[int]) -> None:
     storage = opened(disk)
     disk.script_writes(taken)
     with pytest.raises(StorageFailed, match="writing a snapshot"):
-        save(storage, 3, 2 * PIECE_BYTES)
+        save(storage, 3, 2 * IO_CHUNK_BYTES)
     with pytest.raises(StorageFailed):
         storage.sync()
 
@@ -248,9 +253,9 @@ def test_snapshot_of_slot_0_is_rejected() -> None:
         opened(disk_with_log()).begin_snapshot(0)
 
 
-def test_snapshot_is_read_by_threads_while_others_are_saved(tmp_path: Path) -> None:
+def test_snapshot_can_be_read_concurrently_with_new_saves(tmp_path: Path) -> None:
     create(tmp_path / "node", IDENTITY)
-    storage = open_segments(tmp_path / "node", segment_bytes=16 * BLOCK)
+    storage = open_segments(tmp_path / "node", segment_bytes=16 * BLOCK_BYTES)
     storage.load()
     save(storage, 1, 3 * PAYLOAD_BYTES)
     done = threading.Event()
@@ -302,13 +307,13 @@ def test_uncompacted_log_marks_no_segment_as_removable() -> None:
         data = disk.read(DIRECTORY / f"segment-{number:010d}.log")
         header = decode_segment_header(data)
         assert header is not None
-        for offset in range(BLOCK, len(data) - SECTOR, BLOCK):
-            batch = decode_batch_header(data[offset : offset + SECTOR], header.id)
+        for offset in range(BLOCK_BYTES, len(data) - SECTOR_BYTES, BLOCK_BYTES):
+            batch = decode_batch_header(data[offset : offset + SECTOR_BYTES], header.id)
             if batch is not None:
                 assert (batch.compacted_through, batch.oldest_segment) == (0, 1)
 
 
-def test_slots_that_the_log_lost_below_the_snapshot_count_as_compacted() -> None:
+def test_lost_slots_below_the_snapshot_count_as_compacted() -> None:
     """They are decided but their values are lost, so they must never appear empty."""
     disk = disk_with_log()
     storage = written(disk, 8)
@@ -325,7 +330,7 @@ def test_slots_that_the_log_lost_below_the_snapshot_count_as_compacted() -> None
         if place >= 0:
             disk.flip(path, place, 0)
     for run in range(2):  # the first run removes the corrupt segment
-        storage = open_segments(DIRECTORY, IDENTITY, segment_bytes=4 * BLOCK, disk=disk)
+        storage = open_segments(DIRECTORY, IDENTITY, segment_bytes=4 * BLOCK_BYTES, disk=disk)
         loaded = storage.load()
         assert (loaded.damage is None) == bool(run)
         assert loaded.damage is None or loaded.damage.unknown == ()
@@ -369,7 +374,7 @@ def test_segment_removal_is_oldest_first_and_crash_safe() -> None:
         left = segment_numbers(disk)
         assert left == before[-len(left) :]
         disk.kill()
-        loaded = open_segments(DIRECTORY, segment_bytes=4 * BLOCK, disk=disk).load()
+        loaded = open_segments(DIRECTORY, segment_bytes=4 * BLOCK_BYTES, disk=disk).load()
         assert loaded.damage is None
         assert loaded.records == [PromisedRecord(Ballot(2, 1)), *accepted(10), *accepted(11)] or (
             loaded.records[-2:] == [*accepted(10), *accepted(11)]
@@ -411,7 +416,7 @@ def test_missing_segment_above_the_compaction_point_is_corruption() -> None:
 @pytest.mark.costly
 def test_compaction_during_writes_on_a_real_disk_loses_nothing(tmp_path: Path) -> None:
     create(tmp_path / "node", IDENTITY)
-    storage = open_segments(tmp_path / "node", segment_bytes=8 * BLOCK)
+    storage = open_segments(tmp_path / "node", segment_bytes=8 * BLOCK_BYTES)
     storage.load()
     with reserving(storage):
         for slot in range(1, 200):

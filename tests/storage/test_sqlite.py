@@ -34,7 +34,7 @@ from paxos.storage.base import (
     StorageFull,
 )
 from paxos.storage.memory import MemoryStorage
-from paxos.storage.segment_format import BLOCK
+from paxos.storage.segment_format import BLOCK_BYTES
 from paxos.storage.sqlite import DATABASE_NAME, SPARE_BYTES, create, open_sqlite
 from paxos.testing.snapshot_checks import save
 from paxos.testing.storage_suite import MemoryFixture, SegmentFixture, SqliteFixture
@@ -157,10 +157,10 @@ def test_log_rejects_a_second_load_and_calls_before_load_or_after_close(director
 
 
 def test_free_space_below_the_headroom_counts_as_full(directory: Path) -> None:
-    free = SPARE_BYTES + 4 * BLOCK
+    free = SPARE_BYTES + 4 * BLOCK_BYTES
     storage = open_sqlite(directory, free_bytes=lambda _: free)
     storage.load()
-    assert storage.room_bytes == 2 * BLOCK
+    assert storage.room_bytes == 2 * BLOCK_BYTES
     assert storage.reserve_due
     free = SPARE_BYTES
     with pytest.raises(StorageFull, match="free up space"):
@@ -296,7 +296,7 @@ def test_memory_log_keeps_unsynced_writes_after_a_kill_but_not_a_power_cut() -> 
     assert list(again.reopen().load().records) == accepted(1)
 
 
-def test_memory_log_that_is_full_keeps_what_is_staged() -> None:
+def test_full_memory_log_keeps_its_staged_records() -> None:
     storage = MemoryStorage(IDENTITY, capacity=100)
     storage.load()
     assert storage.capacity == 100

@@ -18,7 +18,7 @@ from paxos.core.consensus.value import Value
 from paxos.core.ids import Voter
 from paxos.core.messages import LogEnd
 from paxos.storage.base import DataDamaged, Identity, StorageFailed, StorageFull
-from paxos.storage.directory import DATABASE_NAME, LOG_NAME
+from paxos.storage.directory import DATABASE_NAME, SQLITE_WAL_NAME
 from paxos.storage.scrub import scrub
 from paxos.storage.sqlite import SqliteStorage, create, open_sqlite
 from paxos.testing.snapshot_checks import save
@@ -68,7 +68,7 @@ def test_database_without_its_wal_is_permanently_rejected(
     left = killed(directory)
     log.close()
     assert scrub(left).is_intact
-    lose(left / LOG_NAME)
+    lose(left / SQLITE_WAL_NAME)
     for _ in range(2):
         with pytest.raises(DataDamaged, match=rf"{left}/.*sqlite3-wal, is missing.*replace the"):
             scrub(left)
@@ -95,10 +95,10 @@ def test_database_recovers_from_its_wal_after_repeated_kills(
 def test_cleanly_closed_database_needs_no_wal(directory: Path) -> None:
     for slot in (1, 2):
         log = opened(directory)
-        assert (directory / LOG_NAME).stat().st_size > 0
+        assert (directory / SQLITE_WAL_NAME).stat().st_size > 0
         write(log, *accepted(slot))
         log.close()
-        assert not (directory / LOG_NAME).exists()
+        assert not (directory / SQLITE_WAL_NAME).exists()
     assert scrub(directory).is_intact
     log = open_sqlite(directory)
     assert log.load().records == [*accepted(1), *accepted(2)]
@@ -121,7 +121,7 @@ def test_wal_is_kept_after_a_disk_failure(directory: Path, monkeypatch: pytest.M
     assert sorted(path.name for path in directory.iterdir()) == [
         "identity",
         DATABASE_NAME,
-        LOG_NAME,
+        SQLITE_WAL_NAME,
     ]
     log = open_sqlite(directory)
     assert log.load().records == accepted(1)
@@ -143,7 +143,7 @@ def test_older_database_detects_a_missing_wal_after_the_feature_level_is_raised(
     write(log, record)
     left = killed(directory)
     log.close()
-    (left / LOG_NAME).unlink()
+    (left / SQLITE_WAL_NAME).unlink()
     with pytest.raises(DataDamaged, match="is missing"):
         open_sqlite(left).load()
     log = open_sqlite(directory)

@@ -102,7 +102,7 @@ def test_task_that_cancels_itself_does_not_stop_the_worker(client: Client) -> No
         client.tasks.submit(give_up).result()
 
 
-def test_closing_the_client_ends_its_worker(client: Client) -> None:
+def test_closing_the_client_stops_its_worker(client: Client) -> None:
     with pytest.raises(paxos.PaxosError, match="closed"), client.tasks.worker(total):
         client.close()
 
@@ -116,7 +116,7 @@ def test_worker_without_a_task_log_fails_on_entry() -> None:
         pytest.fail("the block ran")
 
 
-def test_failure_reaches_the_caller_and_its_traceback_the_log(
+def test_task_failure_is_raised_to_the_caller_and_its_traceback_is_logged(
     client: Client, caplog: pytest.LogCaptureFixture
 ) -> None:
     @task(attempts=1)
@@ -137,7 +137,7 @@ def test_failure_reaches_the_caller_and_its_traceback_the_log(
     assert "return 1 / by" in caplog.text
 
 
-def test_schedule_runs_consecutive_occurrences(client: Client) -> None:
+def test_schedule_triggers_consecutive_runs(client: Client) -> None:
     seen: queue.Queue[datetime] = queue.Queue()
 
     @task

@@ -20,7 +20,7 @@ NARRATION_PROGRAM = """
 from paxos.cli.demo.reporter import DemoReporter
 reporter = DemoReporter()
 with reporter.section("It begins"):
-    reporter.info("|" + reporter.draw([0, 1, 8]) + "|")
+    reporter.info("|" + reporter.render_sparkline([0, 1, 8]) + "|")
     reporter.passed("what was said to the user stands, " * 3 + "[bold] is no markup, :cat: no cat")
 reporter.end("The end.", success=True)
 """
@@ -37,7 +37,7 @@ def test_demo_completes_on_a_terminal():
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_narration_fits_80_columns_on_every_terminal_type(kind):
+def test_demo_output_fits_80_columns_on_every_terminal_type(kind):
     with on_terminal(sys.executable, "-c", NARRATION_PROGRAM, env=KINDS[kind]) as terminal:
         assert terminal.end() == 0, terminal.text
     assert terminal.lines == [

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from paxos.storage.base import DirectoryInUse
-from paxos.testing.disk import SECTOR, Crashed, ModelDisk, Unsynced
+from paxos.testing.disk import SECTOR_BYTES, Crashed, ModelDisk, Unsynced
 
 HERE = Path("/here")
 FILE = HERE / "file"
@@ -39,31 +39,31 @@ def test_kill_keeps_unsynced_bytes_readable_and_unsynced(disk: ModelDisk) -> Non
 
 def test_power_cut_keeps_exactly_the_chosen_sectors(disk: ModelDisk) -> None:
     file = disk.create(FILE)
-    file.write((bytes(3 * SECTOR),), 0)
+    file.write((bytes(3 * SECTOR_BYTES),), 0)
     file.sync()
     disk.sync_directory(HERE)
-    file.write((b"x" * 3 * SECTOR,), 0)
+    file.write((b"x" * 3 * SECTOR_BYTES,), 0)
     first, second, third = disk.unsynced()
     assert [each.number for each in (first, second, third)] == [0, 1, 2]
     disk.power_cut([first, third])
-    wanted = b"x" * SECTOR + bytes(SECTOR) + b"x" * SECTOR
+    wanted = b"x" * SECTOR_BYTES + bytes(SECTOR_BYTES) + b"x" * SECTOR_BYTES
     assert disk.read(FILE) == wanted
     assert disk.unsynced() == []
 
 
 def test_durable_write_makes_only_its_own_sectors_durable(disk: ModelDisk) -> None:
-    synced_file(disk, bytes(4 * SECTOR))
+    synced_file(disk, bytes(4 * SECTOR_BYTES))
     disk.kill()
     file = disk.create(HERE / "two")
     disk.sync_directory(HERE)
-    file.write((b"a" * 4 * SECTOR,), 0)
-    file.write_durably((b"b" * SECTOR,), SECTOR)
+    file.write((b"a" * 4 * SECTOR_BYTES,), 0)
+    file.write_durably((b"b" * SECTOR_BYTES,), SECTOR_BYTES)
     disk.power_cut()
-    assert disk.read(HERE / "two") == bytes(SECTOR) + b"b" * SECTOR
+    assert disk.read(HERE / "two") == bytes(SECTOR_BYTES) + b"b" * SECTOR_BYTES
 
 
-def test_write_that_changes_nothing_leaves_nothing_unsynced(disk: ModelDisk) -> None:
-    synced_file(disk, bytes(SECTOR))
+def test_no_op_write_leaves_no_dirty_sectors(disk: ModelDisk) -> None:
+    synced_file(disk, bytes(SECTOR_BYTES))
     disk.create(HERE / "two").write((b"",), 0)
     disk.sync_directory(HERE)
     assert disk.unsynced() == []
@@ -82,18 +82,18 @@ def test_rename_without_a_directory_sync_may_be_lost_or_kept(disk: ModelDisk) ->
 
 
 def test_power_cut_may_undo_removal_and_truncation(disk: ModelDisk) -> None:
-    synced_file(disk, b"x" * 2 * SECTOR)
-    disk.truncate(FILE, SECTOR)
-    assert len(disk.read(FILE)) == SECTOR
+    synced_file(disk, b"x" * 2 * SECTOR_BYTES)
+    disk.truncate(FILE, SECTOR_BYTES)
+    assert len(disk.read(FILE)) == SECTOR_BYTES
     (sector,) = disk.unsynced()
     kept = disk.copy()
     kept.power_cut([sector])
-    assert len(kept.read(FILE)) == SECTOR
+    assert len(kept.read(FILE)) == SECTOR_BYTES
     disk.remove(FILE)
     with pytest.raises(FileNotFoundError):
         disk.read(FILE)
     disk.power_cut()
-    assert len(disk.read(FILE)) == 2 * SECTOR
+    assert len(disk.read(FILE)) == 2 * SECTOR_BYTES
 
 
 def test_failed_sync_drops_dirty_pages_although_the_retry_succeeds(disk: ModelDisk) -> None:
@@ -120,7 +120,7 @@ def test_failed_directory_sync_drops_the_new_entries(disk: ModelDisk) -> None:
     assert disk.names(HERE) == []
 
 
-def test_scripted_writes_are_short_or_fail(disk: ModelDisk) -> None:
+def test_injected_faults_cause_short_or_failed_writes(disk: ModelDisk) -> None:
     file = disk.create(FILE)
     disk.script_writes([2, -errno.ENXIO])
     assert file.write((b"abc",), 0) == 2
@@ -140,7 +140,7 @@ def test_full_disk_makes_a_short_write_and_then_raises_enospc(disk: ModelDisk) -
     assert disk.create(HERE / "two").write((b"abc",), 0) == 3
 
 
-def test_process_dies_at_the_chosen_step_and_does_nothing_more(disk: ModelDisk) -> None:
+def test_injected_crash_stops_all_disk_io_at_the_chosen_step(disk: ModelDisk) -> None:
     file = disk.create(FILE)
     disk.crash_at(disk.steps + 1)
     with pytest.raises(Crashed):
@@ -168,7 +168,7 @@ def test_lock_is_held_until_released_or_killed(disk: ModelDisk) -> None:
     assert disk.holder(HERE) == disk.process
 
 
-def test_file_is_not_created_twice(disk: ModelDisk) -> None:
+def test_creating_an_existing_file_fails(disk: ModelDisk) -> None:
     disk.create(FILE)
     with pytest.raises(FileExistsError):
         disk.create(FILE)

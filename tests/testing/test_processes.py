@@ -42,7 +42,7 @@ def test_replica_processes_are_stopped_on_context_exit(cluster: Replicas) -> Non
             processes.resume(1)
             assert _state(processes.pid(1)) != "T"
             assert processes.exit_status(1) is None
-            assert await processes.enqueue(1, {}) is None
+            assert await processes.send_request(1, {}) is None
             assert await processes.kill(1) == (-signal.SIGKILL,)
             assert await processes.pause(2)
             assert await processes.stop(2) == 0

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import pytest
 
-from paxos.core.state_machine import CommandFailed, Stamp, batched
+from paxos.core.state_machine import CommandFailed, Stamp, as_batch_machine
 from paxos.testing.state_machine_suite import (
     Exercise,
     StateMachineBroken,
@@ -318,8 +318,8 @@ def test_overriding_apply_disables_inherited_batching() -> None:
         def apply(self, command: bytes, at: Stamp) -> bytes:
             return super().apply(command, at).upper()
 
-    assert batched(Batching()) is not None
-    assert batched(Louder()) is None
+    assert as_batch_machine(Batching()) is not None
+    assert as_batch_machine(Louder()) is None
 
 
 def test_suite_detects_results_that_depend_on_the_hash_seed() -> None:
@@ -327,7 +327,7 @@ def test_suite_detects_results_that_depend_on_the_hash_seed() -> None:
         check_environment_ignored(f"{__name__}:ShowsHashes", COMMANDS)
 
 
-def test_suite_reports_a_machine_that_cannot_be_imported() -> None:
+def test_suite_reports_a_state_machine_that_cannot_be_imported() -> None:
     with pytest.raises(StateMachineBroken, match="ModuleNotFoundError"):
         check_environment_ignored("no_such_module:Machine", COMMANDS)
 

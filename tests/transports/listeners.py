@@ -30,13 +30,13 @@ from paxos.cluster import ClusterFile
 from paxos.cluster.credentials import credentials_of
 from paxos.core.acl import Grant
 from paxos.core.messages import Level, Read
-from paxos.edge.relay_proxy import COPY_TARGET
+from paxos.edge.relay_proxy import LOCAL_COPY_ADDRESS
 from paxos.edge.site import open_edge
 from paxos.gateway.server import open_gateway
 from paxos.gateway.wire import messages
 from paxos.net import handshake
 from paxos.net.peer_identity import Role
-from paxos.security.authority import Authority, settings_for
+from paxos.security.authority import Authority, make_tls_settings
 from paxos.testing.processes import free_base_port
 from tests.gateway.gateways import Gateway
 from tests.gateway.wire import peers
@@ -177,11 +177,13 @@ async def relay(directory: Path, to_copy: bool = False) -> AsyncIterator[Listene
 
     async def serves() -> None:
         await _serves_clients([upstream], transport_for=through)
-        async with paxos.open_client([f"tcp://{COPY_TARGET}"], transport_for=through) as client:
+        async with paxos.open_client(
+            [f"tcp://{LOCAL_COPY_ADDRESS}"], transport_for=through
+        ) as client:
             await client.config.list("s/")
 
     async with _edge(directory, url) as (upstream, _):
-        target = COPY_TARGET if to_copy else address.parse(upstream, "tcp")
+        target = LOCAL_COPY_ADDRESS if to_copy else address.parse(upstream, "tcp")
         preamble = f"CONNECT {target} HTTP/1.1\r\nHost: here\r\n\r\n".encode()
         request = partial(_frames, machine="config") if to_copy else _frames
         yield Listener(url, serves, request, preamble=preamble, has_sized_answers=not to_copy)
@@ -212,7 +214,7 @@ async def gateway(
             async with paxos.open_client(file) as admin:
                 trust = Grant("gw", "impersonate", "", "admin")
                 await Access(admin).grant(Grant("admin", "administer"), trust)
-            file = replace(file, tls=settings_for(Role.GATEWAY, "gw"))
+            file = replace(file, tls=make_tls_settings(Role.GATEWAY, "gw"))
         async with open_gateway(file) as url:
             client = Gateway(url, ssl_context=tls)
             await client.call("Put", key=b"large", value=bytes(500_000))

@@ -83,7 +83,9 @@ async def test_loopback_bypasses_the_proxy() -> None:
         (b"HTTP/1.1 200 OK\r\n\r\nmore", "unexpected data after the CONNECT response"),
     ],
 )
-async def test_proxy_error_names_the_proxy_without_its_password(answer: bytes, told: str) -> None:
+async def test_proxy_error_identifies_the_proxy_without_its_password(
+    answer: bytes, told: str
+) -> None:
     url = "tcp://node-1.invalid:7001"
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     places = {"node-1.invalid:7001": listener.socket.getsockname()[1]}
@@ -113,7 +115,7 @@ async def test_missing_or_wrong_proxy_credentials_are_reported() -> None:
 def test_proxy_repr_omits_the_password() -> None:
     proxy = parse_proxy("http://edge-7:correct%20horse@proxy.example")
     assert proxy.endpoint == Address("proxy.example", 3128)
-    assert proxy.login.encode() == LOGIN
+    assert proxy.basic_auth.encode() == LOGIN
     assert LOGIN.decode() not in repr(proxy)
 
 

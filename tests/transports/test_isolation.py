@@ -9,7 +9,7 @@ import trio
 from structlog.testing import capture_logs
 
 import transports
-from paxos.edge.relay_proxy import COPY_TARGET, RelayProxy
+from paxos.edge.relay_proxy import LOCAL_COPY_ADDRESS, RelayProxy
 from paxos.transport import TransportError
 from transports import address
 from transports.address import Address
@@ -27,7 +27,7 @@ async def test_relay_returns_502_if_its_target_is_unreachable() -> None:
             relay = Proxy(
                 address.parse(await nursery.start(passage.run, "tcp://127.0.0.1:0"), "tcp")
             )
-            for target in (COPY_TARGET, Address("other.invalid", 1)):
+            for target in (LOCAL_COPY_ADDRESS, Address("other.invalid", 1)):
                 with pytest.raises(TransportError, match="502"):
                     await dial_via_proxy(relay, "url", target, 30)
             nursery.cancel_scope.cancel()

@@ -54,7 +54,7 @@ def test_connect_fails_until_the_partition_heals() -> None:
     trio.run(run)
 
 
-def test_names_on_one_network_are_unknown_on_another() -> None:
+def test_in_memory_networks_have_separate_address_spaces() -> None:
     async def run() -> None:
         with Poller() as bell:
             async with (

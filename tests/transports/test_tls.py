@@ -20,7 +20,7 @@ from paxos.net.handshake import (
     Hello,
     Kind,
     Welcome,
-    decode_answer,
+    decode_hello_response,
     encode,
 )
 from paxos.net.peer_identity import Role
@@ -148,7 +148,7 @@ def test_plaintext_client_on_a_tls_port_fails_with_a_reason_on_both_sides(
                 here = await near.dial(plain, None, url)
                 here.send_nowait([b"hello"])
                 with pytest.raises(HandshakeRefused, match="this port requires TLS"):
-                    decode_answer((await near.frames(here))[0])
+                    decode_hello_response((await near.frames(here))[0])
                 here.close()
             else:
                 told = await refused(near, plain, None, url)
@@ -321,7 +321,7 @@ def test_only_a_nodes_own_certificate_can_claim_its_id(
             if refused:
                 why = f"the certificate of {role.value} {name} is not valid for node 2"
                 with pytest.raises(HandshakeRefused, match=why):
-                    decode_answer((await near.frames(here))[0])
+                    decode_hello_response((await near.frames(here))[0])
                 assert why in str(await far.end(there))
                 assert await log.heard(why)
             else:
@@ -371,7 +371,7 @@ def test_proxy_certificate_is_accepted_by_clients_but_not_by_nodes(
     in_trio(test)
 
 
-def test_open_connection_ends_once_its_certificate_is_revoked(
+def test_open_connection_is_closed_once_its_certificate_is_revoked(
     scheme: str, certificates: Certificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(credentials_module, "RELOAD_INTERVAL_S", 0)

@@ -121,7 +121,7 @@ def test_released_commands_keep_their_flags(unpacked, recorded):
 
 @pytest.mark.processes
 @pytest.mark.parametrize(("name", "arguments"), READ_THE_VARIABLE.items())
-def test_command_reads_the_cluster_file_that_the_environment_names(tmp_path, name, arguments):
+def test_command_reads_the_cluster_file_path_from_the_environment(tmp_path, name, arguments):
     environment = os.environ | {"PAXOS_CONFIG": str(tmp_path / "named.toml")}
     command = release.command(*name.split(), *arguments.split())
     done = subprocess.run(

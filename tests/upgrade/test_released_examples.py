@@ -80,7 +80,7 @@ def released_web_examples(tmp_path, monkeypatch):
 
 @pytest.mark.usefixtures("released_web_examples")
 @pytest.mark.parametrize("framework", ["fastapi", "flask"])
-def test_web_application_of_the_release_serves_unchanged(framework, tmp_path, monkeypatch):
+def test_released_web_example_runs_unchanged(framework, tmp_path, monkeypatch):
     machines = {"config": "statemachines.edge_config:EdgeConfig"}
     made = cluster.bootstrap_cluster(
         tmp_path / "cluster", replicas=1, machines=machines, base_port=free_base_port(1)
@@ -92,7 +92,7 @@ def test_web_application_of_the_release_serves_unchanged(framework, tmp_path, mo
 
 
 @pytest.mark.usefixtures("released_web_examples")
-def test_web_application_of_the_release_embeds_a_replica_unchanged(tmp_path, monkeypatch):
+def test_released_web_example_with_an_embedded_replica_runs_unchanged(tmp_path, monkeypatch):
     web.test_web_applications_with_embedded_replicas_share_state(
         tmp_path, monkeypatch, has_health=False
     )

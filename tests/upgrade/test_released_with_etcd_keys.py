@@ -82,18 +82,18 @@ class Released:
         self._urls[edge] = (await self.edges.start(edge))["listen"]
         return self._urls[edge]
 
-    async def enqueue(self, **question: object) -> dict[str, Any]:
-        answer = await self.clients.enqueue(1, question)
+    async def ask(self, **question: object) -> dict[str, Any]:
+        answer = await self.clients.send_request(1, question)
         logs = [self.clients.log_tail(1), *map(self.edges.log_tail, self.edges.running)]
         assert answer is not None, "\n".join(logs)
         return answer
 
     async def check(self, expected: dict[str, list[object]], last: str) -> int:
         """Compare every copy with ``expected``. Return how often the watcher had to list."""
-        seen = await self.enqueue(last=last)
+        seen = await self.ask(last=last)
         assert settings(seen["listed"]) == settings(seen["watched"]) == expected
         for url in self._urls.values():
-            copy = await self.enqueue(edge=url, last=last)
+            copy = await self.ask(edge=url, last=last)
             assert (settings(copy["keys"]), copy["fault"]) == (expected, "")
         return int(seen["listings"])
 
@@ -142,14 +142,14 @@ def test_released_clients_and_edges_keep_working_with_etcd_keys(
         for lease in chosen:
             await kv.grant(3600, lease)
             await put(kv, f"site/leased/{lease}", lease=lease)
-        assert (await released.enqueue(lock="it"))["lease"] not in chosen
+        assert (await released.ask(lock="it"))["lease"] not in chosen
         await kv.revoke(-5)
         del expected["site/leased/-5"]
         assert await released.check(expected, await put(kv, "site/chosen")) == 1
 
         for number in range(3):
             large = await put(kv, f"site/large/{number}", LARGE)
-        assert (await released.enqueue(get=large))[large] == expected[large]
+        assert (await released.ask(get=large))[large] == expected[large]
         await released.check(expected, await put(kv, "site/large-values"))
 
         # A small request can make one revision of 4.5 MiB.
@@ -183,7 +183,7 @@ def test_released_clients_and_edges_keep_working_with_etcd_keys(
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(client.meet, "together", 2)
-            await released.enqueue(barrier="together", size=2)
+            await released.ask(barrier="together", size=2)
 
     async def main() -> None:
         async with replica_processes(serve_command(config), tmp_path) as nodes:
@@ -196,7 +196,7 @@ def test_released_clients_and_edges_keep_working_with_etcd_keys(
     trio.run(main)
 
 
-def test_watch_started_on_0_5_reports_etcd_keys_after_the_upgrade(
+def test_watch_started_on_release_0_5_reports_etcd_keys_after_the_upgrade(
     tmp_path: Path, unpacked: Callable[[release.Release], Path]
 ) -> None:
     rolling = bootstrap_with_old_release(tmp_path, unpacked(release.V0_5), "segments", feature=6)

@@ -124,9 +124,9 @@ class Deployment:
         assert all(isinstance(outcome, paxos.Done) for outcome in outcomes), outcomes
         self.acknowledged[edge] += values
 
-    async def enqueue(self, client: int, **question: object) -> dict[str, object]:
+    async def ask(self, client: int, **question: object) -> dict[str, object]:
         with trio.fail_after(WAIT_S):
-            answer = await self.clients.enqueue(client, question)
+            answer = await self.clients.send_request(client, question)
         assert answer is not None, self.clients.log_tail(client)
         return answer
 
@@ -137,8 +137,8 @@ class Deployment:
         await self.write_at_edge(OLD_EDGE, [b"%d" % (count + each) for each in range(5)])
         await self.rolling.step()
         for worker in (OLD_WORKER, NEW_WORKER) * 2:
-            await self.enqueue(worker)
-        assert (await self.enqueue(HOLDER))["held"]
+            await self.ask(worker)
+        assert (await self.ask(HOLDER))["held"]
         for processes in (self.rolling.processes, self.edges):
             for each in processes.running:
                 assert processes.exit_status(each) is None, processes.log_tail(each)
@@ -158,7 +158,7 @@ class Deployment:
     [(release.V0_3, "segments"), (release.V0_3, "sqlite"), (release.RELEASES[-1], "segments")],
     ids=["0.3.0-segments", "0.3.0-sqlite", "latest"],
 )
-def test_rolling_upgrade_loses_nothing_repeats_nothing_and_keeps_a_lock(
+def test_rolling_upgrade_applies_writes_exactly_once_and_keeps_a_lock_held(
     tmp_path: Path,
     unpacked: Callable[[release.Release], Path],
     recorded: release.Release,
@@ -214,7 +214,7 @@ def test_rolling_upgrade_loses_nothing_repeats_nothing_and_keeps_a_lock(
         async with running(rolling, NODES):
             await rolling.leader()
             async with deployment.started():
-                token = (await deployment.enqueue(HOLDER))["token"]
+                token = (await deployment.ask(HOLDER))["token"]
                 await deployment.write_at_edge(UPGRADED_EDGE, EQUAL_WRITES)
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(contend)
@@ -225,7 +225,7 @@ def test_rolling_upgrade_loses_nothing_repeats_nothing_and_keeps_a_lock(
                     await deployment.wait_uploaded()
                     await deployment.step()
                     assert contender_tokens == []
-                    last = await deployment.enqueue(HOLDER, release=True)
+                    last = await deployment.ask(HOLDER, release=True)
                     assert (last["held"], last["token"]) == (True, token)
                     nursery.cancel_scope.deadline = trio.current_time() + WAIT_S
                 (next_token,) = contender_tokens

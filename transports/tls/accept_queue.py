@@ -20,14 +20,14 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from paxos.net.connection_quota import ConnectionQuota, host_of
+from paxos.net.connection_quota import ConnectionQuota, parse_host
 from paxos.transport import AuthenticationFailed
 from transports import address
-from transports.framing import UNEXPECTED_TLS
+from transports.framing import UNEXPECTED_TLS_ERROR
 from transports.isolation import isolate_errors
 from transports.rejection_log import log_rejection
 from transports.tcp import SocketAcceptor
-from transports.tls.session import FIRST_BYTE, HANDSHAKE_TIMEOUT_S, NOT_TLS, Session
+from transports.tls.session import HANDSHAKE_TIMEOUT_S, NOT_TLS_ERROR, TLS_HANDSHAKE_BYTE, Session
 
 if TYPE_CHECKING:
     from paxos.security.credentials import Credentials
@@ -46,7 +46,7 @@ limit is high enough that all clients of one address can fail at once without re
 """
 
 FAILURE_DECAY_PER_S = 20.0
-DECAY_SLOWDOWN = 10
+DECAY_SLOWDOWN_FACTOR = 10
 """The factor by which a failure count decays more slowly when within 10% of ``FAILURES_MAX``.
 
 An address that stays at the limit may start one handshake each time its count drops by one. At the
@@ -56,7 +56,7 @@ normal decay rate, those handshakes would increase the latency of other clients.
 THROTTLE_PAUSE_S = 0.02
 """Pause between accepts while an address is rate limited, so that rejections are batched."""
 
-READ_BYTES = 64 * 1024
+READ_BUFFER_BYTES = 64 * 1024
 """The size of one socket read."""
 
 
@@ -79,11 +79,11 @@ class AcceptQueue:
         ],
     ) -> None:
         self._credentials = credentials
-        self._rejection = rejection
+        self._rejection_response = rejection
         self._on_accept = on_accept
         self._quota = ConnectionQuota[trio.CancelScope](PENDING_MAX)
         self._handshake_lock = _RoundRobinLock()
-        self._failures = _FailureCounter()
+        self._failure_counter = _FailureCounter()
         self._is_throttling = False
 
     @asynccontextmanager
@@ -100,32 +100,34 @@ class AcceptQueue:
 
         with (
             listener,
-            SocketAcceptor(listener, lambda sock: self._admit(sock, nursery)) as acceptor,
+            SocketAcceptor(
+                listener, lambda sock: self._admit_connection(sock, nursery)
+            ) as acceptor,
         ):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(listen)
                 yield
                 nursery.cancel_scope.cancel()
 
-    def _admit(self, sock: socket.socket, nursery: trio.Nursery) -> None:
+    def _admit_connection(self, sock: socket.socket, nursery: trio.Nursery) -> None:
         sock.setblocking(False)
         remote = address.remote_address(sock)
-        host = host_of(remote)
+        host = parse_host(remote)
         reason = ""
-        if self._failures.is_over_limit(host, self._quota.group_size(host)):
+        if self._failure_counter.is_over_limit(host, self._quota.group_size(host)):
             self._is_throttling = True
             reason = "too many failed handshakes from this address"
         elif _is_unknown_protocol(sock):
-            self._failures.record(host)
+            self._failure_counter.record(host)
             reason = "unrecognized protocol"
         if reason:
             log_rejection(remote, reason)
             sock.close()
             return
         scope = trio.CancelScope()
-        evicted = self._quota.acquire(scope, host)
-        if evicted is not None:
-            evicted.cancel()
+        evicted_scope = self._quota.acquire(scope, host)
+        if evicted_scope is not None:
+            evicted_scope.cancel()
         stream = trio.SocketStream(trio.socket.from_stdlib_socket(sock))
         nursery.start_soon(self._handle_connection, stream, remote, scope)
 
@@ -137,11 +139,13 @@ class AcceptQueue:
             try:
                 await self._on_accept(stream, await self._negotiate(stream, remote), release)
             except AuthenticationFailed:
-                self._failures.record(host_of(remote))  # already logged and reported to the client
+                self._failure_counter.record(
+                    parse_host(remote)
+                )  # already logged and reported to the client
             finally:
                 release()
         if scope.cancelled_caught:
-            self._failures.record(host_of(remote))
+            self._failure_counter.record(parse_host(remote))
             log_rejection(remote, "evicted: too many pending handshakes")
 
     async def _negotiate(self, stream: trio.SocketStream, remote: str) -> Session | None:
@@ -154,17 +158,19 @@ class AcceptQueue:
         """
         try:
             with trio.fail_after(HANDSHAKE_TIMEOUT_S):
-                first = await stream.socket.recv(1, socket.MSG_PEEK)
-                if not first:
+                first_byte = await stream.socket.recv(1, socket.MSG_PEEK)
+                if not first_byte:
                     raise AuthenticationFailed("client disconnected")
-                is_tls = first == FIRST_BYTE
+                is_tls = first_byte == TLS_HANDSHAKE_BYTE
                 if self._credentials is None:
                     if is_tls:
-                        await _reject(stream, remote, UNEXPECTED_TLS, self._rejection)
+                        await _reject(
+                            stream, remote, UNEXPECTED_TLS_ERROR, self._rejection_response
+                        )
                     return None
                 if not is_tls:
                     if not self._credentials.lets_in_plain:
-                        await _reject(stream, remote, NOT_TLS, self._rejection)
+                        await _reject(stream, remote, NOT_TLS_ERROR, self._rejection_response)
                     return None
                 session = Session(self._credentials, server_side=True)
                 await self._handshake(stream, remote, session)
@@ -180,11 +186,11 @@ class AcceptQueue:
     async def _handshake(self, stream: trio.SocketStream, remote: str, session: Session) -> None:
         is_done = False
         while not is_done:
-            data = bytes(await stream.receive_some(READ_BYTES))
+            data = bytes(await stream.receive_some(READ_BUFFER_BYTES))
             if not data:
                 raise AuthenticationFailed("client disconnected")
             try:
-                async with self._handshake_lock.hold(host_of(remote)):
+                async with self._handshake_lock.hold(parse_host(remote)):
                     is_done = await trio.to_thread.run_sync(session.handshake, data)
             except AuthenticationFailed as error:
                 await _reject(stream, remote, str(error), session.outgoing.read())
@@ -194,13 +200,13 @@ class AcceptQueue:
 def _is_unknown_protocol(sock: socket.socket) -> bool:
     """Return whether the first received byte matches none of the supported protocols."""
     try:
-        first = sock.recv(1, socket.MSG_PEEK)
+        first_byte = sock.recv(1, socket.MSG_PEEK)
     except OSError:
         return False  # no data yet, or disconnected; the handshake handles both
-    return first not in _FIRST_BYTES
+    return first_byte not in _VALID_FIRST_BYTES
 
 
-_FIRST_BYTES = frozenset({b"", FIRST_BYTE, b"G", b"\xc4", b"\xc5", b"\xc6"})
+_VALID_FIRST_BYTES = frozenset({b"", TLS_HANDSHAKE_BYTE, b"G", b"\xc4", b"\xc5", b"\xc6"})
 """The possible first bytes of TLS, an HTTP GET request and a frame."""
 
 
@@ -211,7 +217,7 @@ async def _reject(stream: trio.SocketStream, remote: str, reason: str, rejection
         with trio.move_on_after(HANDSHAKE_TIMEOUT_S / 2):
             await stream.send_all(rejection)
             await stream.send_eof()
-            while await stream.receive_some(READ_BYTES):
+            while await stream.receive_some(READ_BUFFER_BYTES):
                 pass
     raise AuthenticationFailed(reason)
 
@@ -222,26 +228,28 @@ class _FailureCounter:
     def __init__(self) -> None:
         self._counts: dict[str, tuple[float, float]] = {}  # count, and when it was updated
 
-    def is_over_limit(self, host: str, pending: int) -> bool:
+    def is_over_limit(self, host: str, pending_count: int) -> bool:
         """Return whether new connections from ``host`` should be closed immediately.
 
-        ``pending`` is the number of the host's pending handshakes, which count as failures here. A
-        handshake can take seconds to fail. If pending ones were not counted, hundreds of
+        ``pending_count`` is the number of the host's pending handshakes, which count as failures
+        here. A handshake can take seconds to fail. If pending ones were not counted, hundreds of
         connections would get in each time the failure count dropped below the limit.
         """
-        return host in self._counts and self._count(host) + pending >= FAILURES_MAX
+        return host in self._counts and self._decayed_count(host) + pending_count >= FAILURES_MAX
 
     def record(self, host: str) -> None:
         """Count a failure."""
-        self._counts[host] = self._count(host) + 1, trio.current_time()
+        self._counts[host] = self._decayed_count(host) + 1, trio.current_time()
         if len(self._counts) > FAILURES_MAX:
-            self._counts = {each: self._counts[each] for each in self._counts if self._count(each)}
+            self._counts = {
+                each: self._counts[each] for each in self._counts if self._decayed_count(each)
+            }
 
-    def _count(self, host: str) -> float:
-        count, since = self._counts.get(host, (0.0, 0.0))
-        decay = FAILURE_DECAY_PER_S * (trio.current_time() - since)
-        slow_decay = min(max(0.0, count - 0.9 * FAILURES_MAX), decay / DECAY_SLOWDOWN)
-        return max(0.0, count - slow_decay - (decay - slow_decay * DECAY_SLOWDOWN))
+    def _decayed_count(self, host: str) -> float:
+        count, updated_at = self._counts.get(host, (0.0, 0.0))
+        decay = FAILURE_DECAY_PER_S * (trio.current_time() - updated_at)
+        slow_decay = min(max(0.0, count - 0.9 * FAILURES_MAX), decay / DECAY_SLOWDOWN_FACTOR)
+        return max(0.0, count - slow_decay - (decay - slow_decay * DECAY_SLOWDOWN_FACTOR))
 
 
 class _RoundRobinLock:
@@ -263,15 +271,15 @@ class _RoundRobinLock:
             self._release()
 
     async def _wait(self, host: str) -> None:
-        granted = trio.Event()
-        self._waiters.setdefault(host, deque()).append(granted)
+        grant_event = trio.Event()
+        self._waiters.setdefault(host, deque()).append(grant_event)
         try:
-            await granted.wait()
+            await grant_event.wait()
         except trio.Cancelled:
-            if granted.is_set():
+            if grant_event.is_set():
                 self._release()
             else:
-                self._waiters[host].remove(granted)
+                self._waiters[host].remove(grant_event)
                 if not self._waiters[host]:
                     del self._waiters[host]
             raise

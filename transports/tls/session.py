@@ -28,20 +28,20 @@ if TYPE_CHECKING:
 HANDSHAKE_TIMEOUT_S = 3.0
 """A connection whose TLS handshake takes longer than this is closed."""
 
-FIRST_BYTE = b"\x16"
+TLS_HANDSHAKE_BYTE = b"\x16"
 """The first byte of a TLS connection. No other supported protocol starts with it."""
 
-NOT_TLS = "plaintext connection to a TLS-only port"
-TLS_REQUIRED = "this port requires TLS: connect with tls:// or wss:// and a certificate"
+NOT_TLS_ERROR = "plaintext connection to a TLS-only port"
+TLS_REQUIRED_ERROR = "this port requires TLS: connect with tls:// or wss:// and a certificate"
 
 _CERTIFICATE_REQUIRED = "TLSV13_ALERT_CERTIFICATE_REQUIRED"
-_NO_TLS_1_3 = "peer does not support TLS 1.3"
-_REASONS = {
+_NO_TLS_1_3_ERROR = "peer does not support TLS 1.3"
+_SSL_ERROR_MESSAGES = {
     # Errors detected locally.
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "peer presented no certificate",
     "WRONG_VERSION_NUMBER": "peer does not use TLS; check if its URL should be tcp:// or ws://",
     "HTTP_REQUEST": "peer does not use TLS: it sent plain HTTP, as ws:// does",
-    "UNSUPPORTED_PROTOCOL": _NO_TLS_1_3,
+    "UNSUPPORTED_PROTOCOL": _NO_TLS_1_3_ERROR,
     # Alerts sent by the peer.
     _CERTIFICATE_REQUIRED: "peer requires a certificate, but none was presented",
     "TLSV1_ALERT_UNKNOWN_CA": "peer rejected our certificate: it is signed by a CA that the peer"
@@ -50,16 +50,16 @@ _REASONS = {
     "SSLV3_ALERT_CERTIFICATE_REVOKED": "peer rejected our certificate: it was revoked",
     "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "peer rejected our certificate: its key usage"
     " does not allow this purpose",
-    "TLSV1_ALERT_PROTOCOL_VERSION": _NO_TLS_1_3,
+    "TLSV1_ALERT_PROTOCOL_VERSION": _NO_TLS_1_3_ERROR,
 }
-_VERIFY_CODES = {
+_VERIFY_ERROR_MESSAGES = {
     9: "peer certificate is not valid yet; check the clocks of both machines",
     10: "peer certificate has expired",
     26: "peer certificate has a key usage that does not allow this purpose",
     62: "peer certificate does not match the host name",
     64: "peer certificate does not match the IP address",
 }
-_UNTRUSTED_CA = "peer certificate is signed by an untrusted CA; check `authority` in [tls]"
+_UNTRUSTED_CA_ERROR = "peer certificate is signed by an untrusted CA; check `authority` in [tls]"
 _UNTRUSTED_CA_CODES = frozenset({2, 18, 19, 20, 21, 24})
 
 
@@ -146,8 +146,8 @@ class Session:
             self._certificate = self._credentials.shown_token(frames[0])
             if self._certificate:
                 return self.authenticate(channel, frames[1:])
-        elif delegated := with_caller(self._certificate, frames[0]):
-            self._certificate = delegated
+        elif caller_certificate := with_caller(self._certificate, frames[0]):
+            self._certificate = caller_certificate
             return self.authenticate(channel, frames[1:])
         self._first_frame_checked = True
         problem = self._credentials.impostor(frames[0], self.who)
@@ -220,9 +220,9 @@ def describe_error(error: ssl.SSLError) -> str:
     """Return a readable explanation of a TLS error."""
     if isinstance(error, ssl.SSLCertVerificationError):
         if error.verify_code in _UNTRUSTED_CA_CODES:
-            return _UNTRUSTED_CA
-        return _VERIFY_CODES.get(
+            return _UNTRUSTED_CA_ERROR
+        return _VERIFY_ERROR_MESSAGES.get(
             error.verify_code, f"invalid peer certificate: {error.verify_message}"
         )
     code = error.reason or type(error).__name__
-    return _REASONS.get(code, f"TLS error: {code.lower().replace('_', ' ')}")
+    return _SSL_ERROR_MESSAGES.get(code, f"TLS error: {code.lower().replace('_', ' ')}")

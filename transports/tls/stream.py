@@ -12,14 +12,14 @@ import time
 
 import trio
 
-from paxos.security.credentials import Credentials, expiry_warning, listening
+from paxos.security.credentials import Credentials, expiry_warning, listener_credentials
 from paxos.transport import AuthenticationFailed, TransportError
 from transports.tls.session import (
     HANDSHAKE_TIMEOUT_S,
     Session,
 )
 
-READ_BYTES = 64 * 1024
+READ_BUFFER_BYTES = 64 * 1024
 """The size of one socket read."""
 
 CHECK_INTERVAL_S = 1.0
@@ -29,7 +29,7 @@ WARN_INTERVAL_S = 86_400.0
 """Interval between warnings that the local certificate expires soon."""
 
 _TIMEOUT_MESSAGE = f"no TLS handshake within {HANDSHAKE_TIMEOUT_S:g} s"
-_HINT = "check that the server uses TLS"
+_TLS_HINT = "check that the server uses TLS"
 
 
 async def client_handshake(url: str, stream: trio.SocketStream, session: Session) -> None:
@@ -43,18 +43,18 @@ async def client_handshake(url: str, stream: trio.SocketStream, session: Session
             received = b""
             while not session.handshake(received):
                 await stream.send_all(session.outgoing.read())
-                received = bytes(await stream.receive_some(READ_BYTES))
+                received = bytes(await stream.receive_some(READ_BUFFER_BYTES))
                 if not received:
                     raise AuthenticationFailed(
-                        f"connection closed during the TLS handshake: {_HINT}"
+                        f"connection closed during the TLS handshake: {_TLS_HINT}"
                     )
             await stream.send_all(session.outgoing.read())
         session.verify_server()
     except trio.TooSlowError:
-        raise TransportError(f"{url}: {_TIMEOUT_MESSAGE}: {_HINT}") from None
+        raise TransportError(f"{url}: {_TIMEOUT_MESSAGE}: {_TLS_HINT}") from None
     except trio.BrokenResourceError:
         reason = "connection reset during the TLS handshake"
-        raise TransportError(f"{url}: {reason}: {_HINT}") from None
+        raise TransportError(f"{url}: {reason}: {_TLS_HINT}") from None
     except AuthenticationFailed as error:
         with contextlib.suppress(trio.BrokenResourceError), trio.move_on_after(1):
             await stream.send_all(session.outgoing.read())  # the TLS alert
@@ -65,7 +65,7 @@ async def watch_certificates(credentials: Credentials, url: str) -> None:
     """Run ``monitor_certificates`` for as long as a node listens on ``url``."""
     from paxos.logging.setup import logger  # lazy, for faster client startup
 
-    listening[url] = credentials
+    listener_credentials[url] = credentials
     if credentials.lets_in_plain:
         logger().warning(
             "NOT ONLY ENCRYPTED: this port lets in plain connections, too",
@@ -75,7 +75,7 @@ async def watch_certificates(credentials: Credentials, url: str) -> None:
     try:
         await monitor_certificates(credentials)
     finally:
-        del listening[url]
+        del listener_credentials[url]
 
 
 async def monitor_certificates(credentials: Credentials) -> None:
@@ -122,11 +122,11 @@ class TlsStream(trio.abc.Stream):
         session = self._session
         while True:
             try:
-                data = session.tls.read(max_bytes or READ_BYTES)
+                data = session.tls.read(max_bytes or READ_BUFFER_BYTES)
                 self._has_received = True
                 return data
             except ssl.SSLWantReadError:
-                received = await self._stream.receive_some(READ_BYTES)
+                received = await self._stream.receive_some(READ_BUFFER_BYTES)
             except ssl.SSLError as error:
                 if self._has_received:
                     raise trio.BrokenResourceError(self._session.describe_error(error)) from error

@@ -21,7 +21,7 @@ from transports.framing import encode_frames
 from transports.tcp import BACKLOG, CONNECT_TIMEOUT_S, TcpChannel
 from transports.tls.accept_queue import AcceptQueue
 from transports.tls.session import (
-    TLS_REQUIRED,
+    TLS_REQUIRED_ERROR,
     Session,
 )
 from transports.tls.stream import client_handshake, watch_certificates
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from paxos.net.poller import Poller
     from paxos.security.credentials import Credentials
 
-READ_BYTES = 64 * 1024
+READ_BUFFER_BYTES = 64 * 1024
 """The size of one socket read. A connection's TLS buffer can reach this size and never shrinks."""
 
 
@@ -70,7 +70,7 @@ class TlsChannel(TcpChannel):
 
     def receive_nowait(self) -> list[bytes]:
         """See ``Channel.receive_nowait``. Reads once; remaining data wakes the poller again."""
-        if not self._open:
+        if not self._is_open:
             raise ChannelClosed(f"{self._remote}: {self._close_reason}")
         self._raise_if_invalid()
         if not self._eof_reason:
@@ -125,7 +125,7 @@ class TlsChannel(TcpChannel):
 
     def close(self) -> None:
         """See ``Channel.close``. Unsent data is lost."""
-        if self._open and not self._unsent:
+        if self._is_open and not self._unsent_bytes:
             with contextlib.suppress(OSError):
                 self._sock.send(self._session.close_notify())
         super().close()
@@ -159,7 +159,7 @@ class TlsTransport:
         self._dial = dial
         self._credentials = credentials
         self._frame_bytes_max = frame_bytes_max
-        self._buffer = bytearray(READ_BYTES)
+        self._buffer = bytearray(READ_BUFFER_BYTES)
 
     async def connect(self, url: str, doorbell: Poller, nursery: trio.Nursery) -> Channel:
         """See ``Transport.connect``."""
@@ -172,7 +172,7 @@ class TlsTransport:
             stream.socket.close()
             raise
         sock = socket.socket(fileno=stream.socket.detach())
-        return self._channel(sock, session, doorbell)
+        return self._create_channel(sock, session, doorbell)
 
     def listen(
         self, url: str, doorbell: Poller, accept: Callable[[Channel], None]
@@ -194,14 +194,14 @@ class TlsTransport:
             if session is None:
                 accept(TcpChannel(sock, poller, self._buffer, self._frame_bytes_max))
             else:
-                accept(self._channel(sock, session, poller))
+                accept(self._create_channel(sock, session, poller))
 
-        rejection = encode_frames([self._credentials.refusal(TLS_REQUIRED)])
+        rejection = encode_frames([self._credentials.refusal(TLS_REQUIRED_ERROR)])
         accept_queue = AcceptQueue(self._credentials, rejection, on_accept)
         async with accept_queue.open(listener), trio.open_nursery() as nursery:
             nursery.start_soon(watch_certificates, self._credentials, bound_url)
             yield bound_url
             nursery.cancel_scope.cancel()
 
-    def _channel(self, sock: socket.socket, session: Session, poller: Poller) -> TlsChannel:
+    def _create_channel(self, sock: socket.socket, session: Session, poller: Poller) -> TlsChannel:
         return TlsChannel(sock, session, poller, self._buffer, self._frame_bytes_max)

@@ -8,7 +8,7 @@ from jepsen_like.sim.admin_steps import TASKS
 from jepsen_like.sim.faults.targets import ActiveFault, Injector, Undo
 
 
-def _begin(kind: str, fault: ActiveFault) -> Undo | None:
+def _enqueue_admin_task(kind: str, fault: ActiveFault) -> Undo | None:
     task, effect = TASKS[kind]
     admin = fault.context.administrator
     if admin is None:
@@ -18,4 +18,4 @@ def _begin(kind: str, fault: ActiveFault) -> Undo | None:
     return None
 
 
-KINDS: dict[str, Injector] = {kind: partial(_begin, kind) for kind in TASKS}
+KINDS: dict[str, Injector] = {kind: partial(_enqueue_admin_task, kind) for kind in TASKS}

@@ -9,11 +9,11 @@ from jepsen_like.sim.faults.targets import ActiveFault, FaultContext, Injector, 
 MINUTE_US = 60 * 1_000_000
 YEAR_US = 365 * 24 * 60 * MINUTE_US
 
-AHEAD_US = (MINUTE_US, 60 * MINUTE_US, YEAR_US)
+CLOCK_SKEW_CHOICES_US = (MINUTE_US, 60 * MINUTE_US, YEAR_US)
 """Choices for an offset shared by all wall clocks, as at a site without time synchronization."""
 
 
-def clock_jump(fault: ActiveFault) -> Undo | None:
+def skew_wall_clock(fault: ActiveFault) -> Undo | None:
     """Skew one node's wall clock, or set all wall clocks ahead by the same amount.
 
     A single clock is skewed by between a millisecond and a few hours. All clocks are set ahead by a
@@ -24,35 +24,39 @@ def clock_jump(fault: ActiveFault) -> Undo | None:
     jump = fault.rng.choice((-1, 1)) * int(10 ** fault.rng.uniform(3, 10))
     victims = [node]
     if fault.rng.random() < 0.5:
-        victims, jump = list(fault.context.nodes), fault.rng.choice(AHEAD_US)
+        victims, jump = list(fault.context.nodes), fault.rng.choice(CLOCK_SKEW_CHOICES_US)
     fault.set_targets(*victims)
     world = fault.context.world
     for each in victims:
-        each.clock.set_wall(each.clock.wall_error_us + jump, world.now)
+        each.clock.set_wall_clock_error(each.clock.wall_error_us + jump, world.now)
         fault.count_effect("clock jump")
 
     def restore() -> None:
         for each in victims:
-            each.clock.set_wall(each.clock.wall_error_us - jump, world.now)
+            each.clock.set_wall_clock_error(each.clock.wall_error_us - jump, world.now)
 
     world.after(fault.episode.interval.length_s, restore)
     return None
 
 
-def scramble_wall_clocks(context: FaultContext, rng: random.Random, share: float = 1.0) -> None:
+def randomize_wall_clocks(
+    context: FaultContext, rng: random.Random, probability: float = 1.0
+) -> None:
     """Set every wall clock up to ten years ahead or behind, and again at random until healed."""
     world = context.world
     if not context.active:
         return
     for node in context.nodes:
-        if rng.random() < share:
-            node.clock.set_wall(rng.choice((-1, 1)) * int(10 ** rng.uniform(3, 14.5)), world.now)
+        if rng.random() < probability:
+            node.clock.set_wall_clock_error(
+                rng.choice((-1, 1)) * int(10 ** rng.uniform(3, 14.5)), world.now
+            )
             world.effects["clock jump"] += 1
     pause_s = rng.expovariate(1 / context.plan.timing.election_timeout_s)
-    world.after(pause_s, scramble_wall_clocks, context, rng, rng.random())
+    world.after(pause_s, randomize_wall_clocks, context, rng, rng.random())
 
 
-def time_jump(fault: ActiveFault) -> Undo | None:
+def jump_monotonic_clock(fault: ActiveFault) -> Undo | None:
     """Make one node's monotonic clock jump forward, as after a suspend."""
     node = fault.pick_target()
     if not node.up or node.paused:
@@ -62,4 +66,4 @@ def time_jump(fault: ActiveFault) -> Undo | None:
     return None
 
 
-KINDS: dict[str, Injector] = {"clock jump": clock_jump, "time jump": time_jump}
+KINDS: dict[str, Injector] = {"clock jump": skew_wall_clock, "time jump": jump_monotonic_clock}

@@ -9,20 +9,20 @@ from jepsen_like.sim.log_disk import LogDisk
 from jepsen_like.sim.node import SimNode
 from paxos.core.messages import NO_LOG_END
 
-POWER_CUT_SHARE = 0.5
+POWER_LOSS_PROBABILITY = 0.5
 """Probability that bit rot coincides with a cluster-wide power failure."""
 
-COPY_TIMEOUTS = 12
+ROLLBACK_DELAY_FACTOR = 12
 """Maximum time between copying a data directory and restoring the copy, in election timeouts."""
 
-VOTE_DROP_TIMEOUTS = 0.5
+VOTE_DROP_DURATION_FACTOR = 0.5
 """Maximum time, in election timeouts, for which votes to the leader are dropped.
 
 Votes are dropped just before bit rot that is combined with a cluster-wide power failure.
 """
 
 
-def failed_sync(fault: ActiveFault) -> Undo | None:
+def inject_fsync_failure(fault: ActiveFault) -> Undo | None:
     """Make an upcoming fsync fail on one node."""
     node = fault.pick_target()
 
@@ -39,7 +39,7 @@ def failed_sync(fault: ActiveFault) -> Undo | None:
     return undo
 
 
-def slow_sync(fault: ActiveFault) -> Undo | None:
+def inject_slow_fsync(fault: ActiveFault) -> Undo | None:
     """Slow down one node's fsyncs."""
     node = fault.pick_target()
     slowdown = fault.rng.choice((10.0, 100.0))
@@ -54,28 +54,28 @@ def slow_sync(fault: ActiveFault) -> Undo | None:
     return undo
 
 
-def disk_full(fault: ActiveFault) -> Undo | None:
+def inject_disk_full(fault: ActiveFault) -> Undo | None:
     """Fill one node's disk."""
     node = fault.pick_target()
     if node.on_disk_full is not None:
         return None
     node.fill_disk(lambda: fault.count_effect("disk full"))
-    return node.clear_disk
+    return node.free_disk_space
 
 
 def corrupt_disk(fault: ActiveFault) -> Undo | None:
     """Flip bits on one node's disk, within the fault budget, and restart the node."""
-    if fault.rng.random() < POWER_CUT_SHARE:
+    if fault.rng.random() < POWER_LOSS_PROBABILITY:
         return _corrupt_during_power_cut(fault)
     node = fault.rng.choice(fault.context.nodes)
     disk = node.disk
-    if not isinstance(disk, LogDisk) or not fault.context.fault_budget.spend(node):
+    if not isinstance(disk, LogDisk) or not fault.context.fault_budget.try_reserve_data_loss(node):
         return None
     fault.set_targets(node)
     if node.up:
         fault.stop([node], power_cut=fault.rng.random() < 0.5)
     _flip_bits(fault, node, disk)
-    return lambda: fault.restart_soon([node])
+    return lambda: fault.schedule_restart([node])
 
 
 def _flip_bits(fault: ActiveFault, node: SimNode, disk: LogDisk) -> None:
@@ -98,40 +98,41 @@ def _corrupt_during_power_cut(fault: ActiveFault) -> Undo | None:
     node = rng.choice(context.nodes)
     fault.set_targets(node)
 
-    def fire() -> None:
+    def crash_and_corrupt() -> None:
         if not context.active:
             return
         restore_links()
         disk = node.disk
-        if not isinstance(disk, LogDisk) or not context.fault_budget.spend(node):
+        if not isinstance(disk, LogDisk) or not context.fault_budget.try_reserve_data_loss(node):
             return
         victims = [other for other in context.nodes if other.up]
         fault.stop(victims, power_cut=True)
         _flip_bits(fault, node, disk)
-        fault.restart_soon(victims)
+        fault.schedule_restart(victims)
 
     context.world.after(
-        rng.random() * VOTE_DROP_TIMEOUTS * context.plan.timing.election_timeout_s, fire
+        rng.random() * VOTE_DROP_DURATION_FACTOR * context.plan.timing.election_timeout_s,
+        crash_and_corrupt,
     )
 
     def undo() -> None:
         restore_links()
-        fault.restart_soon([node])
+        fault.schedule_restart([node])
 
     return undo
 
 
-def wiped_disk(fault: ActiveFault) -> Undo | None:
+def wipe_disk(fault: ActiveFault) -> Undo | None:
     """Recreate one node's data directory under the same node ID, within the fault budget."""
     node = fault.rng.choice(fault.context.nodes)
-    if not fault.context.fault_budget.spend(node):
+    if not fault.context.fault_budget.try_reserve_data_loss(node):
         return None
     fault.set_targets(node)
     if node.up:
         fault.stop([node], power_cut=fault.rng.random() < 0.5)
     node.wipe(fault.rng.getrandbits(60))
     fault.count_effect("wiped disk")
-    return lambda: fault.restart_soon([node])
+    return lambda: fault.schedule_restart([node])
 
 
 def roll_back_disk(fault: ActiveFault) -> Undo | None:
@@ -153,25 +154,27 @@ def roll_back_disk(fault: ActiveFault) -> Undo | None:
         if not context.active or node.voter != voter or node.retired or node.lost:
             return
         peers = [peer for peer in context.nodes if peer.up and peer is not node]
-        reported = max(
+        reported_position = max(
             (peer.replica.peer_logs.position(voter) for peer in peers), default=NO_LOG_END
         )
-        if reported.batch <= last_batch or not context.fault_budget.spend(node):
+        if reported_position.batch <= last_batch or not context.fault_budget.try_reserve_data_loss(
+            node
+        ):
             return
         fault.stop([node], power_cut=False)
-        copy.record_peer_position(reported)
+        copy.record_peer_position(reported_position)
         node.disk = copy
         fault.count_effect("older copy")
         node.start()
         text = "{} runs on a rolled-back data directory, although a peer reported log position {}"
-        require(not node.up, 2, text, voter, reported)
+        require(not node.up, 2, text, voter, reported_position)
 
-    timeouts = COPY_TIMEOUTS * fault.rng.random()
+    timeouts = ROLLBACK_DELAY_FACTOR * fault.rng.random()
     context.world.after(timeouts * context.plan.timing.election_timeout_s, restore_copy)
     return None
 
 
-def second_process(fault: ActiveFault) -> Undo | None:
+def start_duplicate_process(fault: ActiveFault) -> Undo | None:
     """Check that a second process cannot open a running node's data directory."""
     node = fault.rng.choice(fault.context.nodes)
     fault.set_targets(node)
@@ -185,11 +188,11 @@ def second_process(fault: ActiveFault) -> Undo | None:
 
 
 KINDS: dict[str, Injector] = {
-    "failed sync": failed_sync,
-    "slow sync": slow_sync,
-    "disk full": disk_full,
+    "failed sync": inject_fsync_failure,
+    "slow sync": inject_slow_fsync,
+    "disk full": inject_disk_full,
     "bit rot": corrupt_disk,
-    "wiped disk": wiped_disk,
-    "second process": second_process,
+    "wiped disk": wipe_disk,
+    "second process": start_duplicate_process,
     "older copy": roll_back_disk,
 }

@@ -15,11 +15,11 @@ from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.partitions import links_between
 from paxos.core.consensus.records import IssuedRecord, Record
 
-LOSS = 0.9
+PACKET_LOSS_RATE = 0.9
 """Loss rate for the messages of a node that is about to crash."""
 
 
-def sleeping_leader(fault: ActiveFault) -> Undo | None:
+def pause_leader(fault: ActiveFault) -> Undo | None:
     """Pause a leader long enough for a failover. Clients reach it again before its peers do."""
     context, rng = fault.context, fault.rng
     leaders = [node for node in context.leaders() if not node.paused]
@@ -44,7 +44,7 @@ def sleeping_leader(fault: ActiveFault) -> Undo | None:
     return None
 
 
-def stale_leader(fault: ActiveFault) -> Undo | None:
+def isolate_leader(fault: ActiveFault) -> Undo | None:
     """Hold all messages between a leader and its peers, and tell the peers it disconnected.
 
     The peers elect a new leader while clients still read from the old one. When the messages are
@@ -71,7 +71,7 @@ def stale_leader(fault: ActiveFault) -> Undo | None:
     return None
 
 
-def dying_leader(fault: ActiveFault) -> Undo | None:
+def crash_one_leader(fault: ActiveFault) -> Undo | None:
     """Briefly drop most of a leader's messages, deliver its next messages, then crash it.
 
     The next leader finds empty slots (holes) below the slots whose proposals were delivered.
@@ -83,8 +83,8 @@ def dying_leader(fault: ActiveFault) -> Undo | None:
     return None
 
 
-def dying_leaders(fault: ActiveFault) -> Undo | None:
-    """Apply ``dying_leader`` to two successive leaders.
+def crash_successive_leaders(fault: ActiveFault) -> Undo | None:
+    """Apply ``crash_one_leader`` to two successive leaders.
 
     A slot that the first leader left incomplete can then get proposals at two ballots.
     """
@@ -114,22 +114,22 @@ def _crash_leader(fault: ActiveFault, node: SimNode) -> None:
     context, rng, plan = fault.context, fault.rng, fault.context.plan
     fault.set_targets(node)
     number, start_count = node.voter.node, node.start_count
-    context.network.set_loss_rate(number, LOSS)
-    shortest, mean = plan.latency_s
+    context.network.set_loss_rate(number, PACKET_LOSS_RATE)
+    latency_min_s, mean = plan.latency_s
     resend = plan.timing.resend_interval_s  # both periods end before a retransmission
-    lossy_s = resend * rng.uniform(0.1, 0.4)
-    clear_s = resend * rng.uniform(0.1, 0.5) + shortest + mean
+    loss_period_s = resend * rng.uniform(0.1, 0.4)
+    lossless_period_s = resend * rng.uniform(0.1, 0.5) + latency_min_s + mean
 
-    def fire() -> None:
+    def crash_node() -> None:
         if context.active and node.start_count == start_count:
             undo = fault.stop([node], rng.random() < 0.5)
             context.world.after(plan.spell_s * (0.5 + rng.random()), undo)
 
-    context.world.after(lossy_s, context.network.set_loss_rate, number, 0.0)
-    context.world.after(lossy_s + clear_s, fire)
+    context.world.after(loss_period_s, context.network.set_loss_rate, number, 0.0)
+    context.world.after(loss_period_s + lossless_period_s, crash_node)
 
 
-def dying_candidate(fault: ActiveFault) -> Undo | None:
+def crash_candidate(fault: ActiveFault) -> Undo | None:
     """Target the next node that persists a new ballot, and crash it at its next write.
 
     Until the crash, most of the node's messages are dropped. The node must never issue that ballot
@@ -140,36 +140,36 @@ def dying_candidate(fault: ActiveFault) -> Undo | None:
     def on_durable(node: SimNode, records: Sequence[Record]) -> None:
         if not context.active or not any(isinstance(record, IssuedRecord) for record in records):
             return
-        disarm()
+        remove_hooks()
         fault.set_targets(node)
         number, start_count = node.voter.node, node.start_count
-        context.network.set_loss_rate(number, LOSS)
+        context.network.set_loss_rate(number, PACKET_LOSS_RATE)
 
-        def fire() -> None:
+        def crash_node() -> None:
             context.network.set_loss_rate(number, 0.0)
             if context.active and node.start_count == start_count:
                 undo = fault.stop([node], rng.random() < 0.5)
                 context.world.after(rng.random() * context.plan.spell_s, undo)
 
-        node.on_write = fire
+        node.on_write = crash_node
         context.world.after(
             context.plan.timing.resend_interval_s, context.network.set_loss_rate, number, 0.0
         )
 
-    def disarm() -> None:
+    def remove_hooks() -> None:
         for node in context.nodes:
             if node.on_durable is on_durable:
                 node.on_durable = None
 
     for node in context.nodes:
         node.on_durable = on_durable
-    return disarm
+    return remove_hooks
 
 
 KINDS: dict[str, Injector] = {
-    "sleeping leader": sleeping_leader,
-    "stale leader": stale_leader,
-    "dying leader": dying_leader,
-    "dying leaders": dying_leaders,
-    "dying candidate": dying_candidate,
+    "sleeping leader": pause_leader,
+    "stale leader": isolate_leader,
+    "dying leader": crash_one_leader,
+    "dying leaders": crash_successive_leaders,
+    "dying candidate": crash_candidate,
 }

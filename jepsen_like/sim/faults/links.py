@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from jepsen_like.sim.faults.targets import ActiveFault, Injector, Undo
-from jepsen_like.sim.network import Cut, Link
+from jepsen_like.sim.network import Link, LinkCut
 from jepsen_like.sim.partitions import SHAPES, all_links, links
 from jepsen_like.sim.plan import CUT_MODES
 
@@ -13,12 +13,12 @@ def partition(fault: ActiveFault) -> Undo | None:
     if len(fault.context.nodes) < 2:
         return None
     shape, mode = fault.rng.choice(SHAPES), fault.rng.choice(CUT_MODES)
-    chosen = _links_of(fault, shape)
+    chosen = _partition_links(fault, shape)
     fault.episode.target = f"{shape}, {mode}"
     return cut(fault, chosen, mode)
 
 
-def one_way(fault: ActiveFault) -> Undo | None:
+def inject_asymmetric_partition(fault: ActiveFault) -> Undo | None:
     """Cut some of one node's incoming or outgoing links (an asymmetric partition)."""
     if len(fault.context.nodes) < 2:
         return None
@@ -31,12 +31,12 @@ def one_way(fault: ActiveFault) -> Undo | None:
 
 def cut(fault: ActiveFault, links: list[Link], mode: str) -> Undo:
     """Cut links, and return a function that restores them."""
-    network, link_cut = fault.context.network, Cut(mode, fault.episode)
+    network, link_cut = fault.context.network, LinkCut(mode, fault.episode)
     network.cut(links, link_cut)
     return lambda: network.repair(links, link_cut)
 
 
-def _links_of(fault: ActiveFault, shape: str) -> list[Link]:
+def _partition_links(fault: ActiveFault, shape: str) -> list[Link]:
     ids, minority = fault.context.ids, 1
     fault.rng.shuffle(ids)
     if shape == "minority":
@@ -49,15 +49,15 @@ def _links_of(fault: ActiveFault, shape: str) -> list[Link]:
 
 def disconnect(fault: ActiveFault) -> Undo | None:
     """Close about half of all connections. The nodes reconnect."""
-    broken = 0
+    closed_count = 0
     for a, b in all_links(fault.context.ids):
         if a < b and fault.rng.random() < 0.5:
-            broken += fault.context.network.break_connection(a, b)
-    fault.count_effect("disconnect", broken)
+            closed_count += fault.context.network.break_connection(a, b)
+    fault.count_effect("disconnect", closed_count)
     return None
 
 
-def client_cut(fault: ActiveFault) -> Undo | None:
+def partition_client(fault: ActiveFault) -> Undo | None:
     """Make one node unreachable for one client, and possibly freeze or break its connection."""
     context, rng = fault.context, fault.rng
     if not context.drivers:
@@ -68,9 +68,9 @@ def client_cut(fault: ActiveFault) -> Undo | None:
     fault.episode.target = f"c{client.number} {endpoint}"
     client.unreachable.add(endpoint)
     link = client.link
-    any_node, freezes = rng.random() < 0.5, rng.random() < 0.5
-    if link is not None and (link.node is node or any_node):
-        if freezes:
+    affects_any_node, should_freeze = rng.random() < 0.5, rng.random() < 0.5
+    if link is not None and (link.node is node or affects_any_node):
+        if should_freeze:
             link.freeze(fault.episode)
         elif link.open:
             fault.count_effect("client cut")
@@ -84,7 +84,7 @@ def client_cut(fault: ActiveFault) -> Undo | None:
     return undo
 
 
-def slow_link(fault: ActiveFault) -> Undo | None:
+def throttle_links(fault: ActiveFault) -> Undo | None:
     """Limit the bandwidth of one node's links, or of about half of all links."""
     links = _random_links(fault)
     if not links:
@@ -94,7 +94,7 @@ def slow_link(fault: ActiveFault) -> Undo | None:
     return lambda: network.throttle(links, 0.0, None)
 
 
-def clogged_link(fault: ActiveFault) -> Undo | None:
+def block_links(fault: ActiveFault) -> Undo | None:
     """Block one node's links, or about half of all links, so that send buffers fill."""
     links = _random_links(fault)
     return cut(fault, links, "clog") if links else None
@@ -110,9 +110,9 @@ def _random_links(fault: ActiveFault) -> list[Link]:
 
 KINDS: dict[str, Injector] = {
     "partition": partition,
-    "one way": one_way,
+    "one way": inject_asymmetric_partition,
     "disconnect": disconnect,
-    "client cut": client_cut,
-    "slow link": slow_link,
-    "clogged link": clogged_link,
+    "client cut": partition_client,
+    "slow link": throttle_links,
+    "clogged link": block_links,
 }

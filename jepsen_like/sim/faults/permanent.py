@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 from jepsen_like.sim.faults.targets import FaultContext
-from jepsen_like.sim.network import Cut, Link
+from jepsen_like.sim.network import Link, LinkCut
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.partitions import links_between
 from jepsen_like.sim.schedule import FaultRecord
@@ -23,14 +23,14 @@ PERMANENT_FAULTS = (
 )
 """The permanent faults. A "deaf" node cannot receive, and a "mute" node cannot send."""
 
-SYNC_SLOWDOWN = 100.0
+SYNC_SLOWDOWN_FACTOR = 100.0
 """Multiplier for a slow node's fsync latency."""
 
 SLOW_BYTES_PER_S = 3_000.0
-FLAKY_LOSS = 0.5
+FLAKY_LOSS_RATE = 0.5
 
 
-def inject_permanent(
+def inject_permanent_fault(
     context: FaultContext, rng: random.Random, node: SimNode, episode: FaultRecord
 ) -> None:
     """Inject a random permanent fault into a node. ``episode`` counts the blocked frames."""
@@ -44,18 +44,18 @@ def inject_permanent(
     if kind == "down" and node.up:
         node.crash(power_cut=rng.random() < 0.5)
     elif kind == "cut off":
-        context.network.cut(links_between([number], others), Cut("drop", episode))
+        context.network.cut(links_between([number], others), LinkCut("drop", episode))
     elif kind == "deaf":
-        context.network.cut([(other, number) for other in others], Cut("drop", episode))
+        context.network.cut([(other, number) for other in others], LinkCut("drop", episode))
     elif kind == "mute":
-        context.network.cut([(number, other) for other in others], Cut("drop", episode))
+        context.network.cut([(number, other) for other in others], LinkCut("drop", episode))
     elif kind == "paused" and node.up:
         node.pause()
     elif kind == "slow":
-        node.sync_slowdown = SYNC_SLOWDOWN
+        node.sync_slowdown = SYNC_SLOWDOWN_FACTOR
         links: list[Link] = links_between([number], others)
         context.network.throttle(links, SLOW_BYTES_PER_S, episode)
     elif kind == "full":
         node.fill_disk(lambda: None)
     elif kind == "flaky":
-        context.network.set_loss_rate(number, FLAKY_LOSS)
+        context.network.set_loss_rate(number, FLAKY_LOSS_RATE)

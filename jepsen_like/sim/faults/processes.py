@@ -29,23 +29,23 @@ def _crash(fault: ActiveFault, nodes: Sequence[SimNode], power_cut: bool) -> Und
     """Crash nodes immediately, or during the next write of one of them."""
     victims = [node for node in nodes if node.up]
     fault.set_targets(*victims)
-    immediately = fault.rng.random() < 0.4
+    is_immediate = fault.rng.random() < 0.4
     if not victims:
         return None
-    if immediately:
+    if is_immediate:
         return fault.stop(victims, power_cut)
     trigger = fault.rng.choice(victims)
 
-    def fire() -> None:
+    def crash_nodes() -> None:
         if fault.context.active:
             fault.stop(victims, power_cut)
 
     def undo() -> None:
-        if trigger.on_write is fire:
+        if trigger.on_write is crash_nodes:
             trigger.on_write = None
-        fault.restart_soon(victims)
+        fault.schedule_restart(victims)
 
-    trigger.on_write = fire
+    trigger.on_write = crash_nodes
     return undo
 
 

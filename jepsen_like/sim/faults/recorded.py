@@ -7,12 +7,12 @@ from jepsen_like.sim.faults.targets import ActiveFault, Injector, Undo
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.partitions import all_links
 
-DOWN = "recorded end"
-PAUSE = "recorded pause"
-CUT = "recorded cut"
+CRASH_KIND = "recorded end"
+PAUSE_KIND = "recorded pause"
+PARTITION_KIND = "recorded cut"
 
 
-def _targets(fault: ActiveFault) -> list[SimNode]:
+def _resolve_targets(fault: ActiveFault) -> list[SimNode]:
     ids = fault.episode.interval.nodes
     found = [node for node in fault.context.nodes if node.voter.node in ids]
     fault.set_targets(*found)
@@ -21,7 +21,7 @@ def _targets(fault: ActiveFault) -> list[SimNode]:
 
 def crash(fault: ActiveFault) -> Undo | None:
     """Crash the target nodes, and restart them when the fault ends."""
-    victims = [node for node in _targets(fault) if node.up]
+    victims = [node for node in _resolve_targets(fault) if node.up]
     for node in victims:
         node.crash(False)
         fault.count_effect("kill")
@@ -35,7 +35,9 @@ def crash(fault: ActiveFault) -> Undo | None:
 
 def pause(fault: ActiveFault) -> Undo | None:
     """Pause the target nodes."""
-    victims = [(node, node.start_count) for node in _targets(fault) if node.up and not node.paused]
+    victims = [
+        (node, node.start_count) for node in _resolve_targets(fault) if node.up and not node.paused
+    ]
     for node, _ in victims:
         node.pause()
         fault.count_effect("pause")
@@ -50,7 +52,7 @@ def pause(fault: ActiveFault) -> Undo | None:
 
 def partition(fault: ActiveFault) -> Undo | None:
     """Drop all messages between the two target nodes."""
-    return cut(fault, all_links([node.voter.node for node in _targets(fault)]), "drop")
+    return cut(fault, all_links([node.voter.node for node in _resolve_targets(fault)]), "drop")
 
 
-KINDS: dict[str, Injector] = {DOWN: crash, PAUSE: pause, CUT: partition}
+KINDS: dict[str, Injector] = {CRASH_KIND: crash, PAUSE_KIND: pause, PARTITION_KIND: partition}

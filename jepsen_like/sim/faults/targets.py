@@ -109,10 +109,10 @@ class ActiveFault:
             self.count_effect("kill")
             world.effects["lost writes"] += node.crash(power_cut)
         if self.rng.random() < 0.3:  # as if restarted by a supervisor
-            self.restart_soon(victims)
-        return lambda: self.restart_soon(victims)
+            self.schedule_restart(victims)
+        return lambda: self.schedule_restart(victims)
 
-    def restart_soon(self, nodes: Sequence[SimNode]) -> None:
+    def schedule_restart(self, nodes: Sequence[SimNode]) -> None:
         """Restart nodes, each after a short random delay."""
         world = self.context.world
         for node in nodes:

@@ -6,7 +6,7 @@ watches are counted independently, from observed requests and responses.
 
 from __future__ import annotations
 
-from jepsen_like.sim.invariants.facts import NodeFacts
+from jepsen_like.sim.invariants.facts import ObservedNodeState
 from jepsen_like.sim.invariants.ledger import Ledger
 from jepsen_like.sim.invariants.requests import find_evicted_session_use
 from jepsen_like.sim.invariants.violation import require
@@ -28,13 +28,13 @@ class LimitChecker:
         self._ledger = ledger
         self._alpha = alpha
 
-    def check_all(self, facts: NodeFacts, replica: Replica) -> None:
+    def check_all(self, facts: ObservedNodeState, replica: Replica) -> None:
         """Check all limits."""
         self.check_submissions(facts, replica)
         self.check_slots(facts, replica)
         self.check_pending_reads(facts, replica)
 
-    def check_submissions(self, facts: NodeFacts, replica: Replica) -> None:
+    def check_submissions(self, facts: ObservedNodeState, replica: Replica) -> None:
         """Check the size of pending submissions and the number of sessions."""
         # A single oversized submission is accepted if the queue is empty.
         pending = replica.proposer.pending_bytes
@@ -46,12 +46,12 @@ class LimitChecker:
             text = "{} holds {} sessions, and at most {} are allowed: {}"
             require(False, 16, text, facts.voter, sessions, limit, reason)
 
-    def check_slots(self, facts: NodeFacts, replica: Replica) -> None:
+    def check_slots(self, facts: ObservedNodeState, replica: Replica) -> None:
         """Check the number of proposed but undecided slots."""
         check_limit(facts, "slots in flight", len(replica.proposer.in_flight), self._alpha)
         check_limit(facts, "slots with vote tallies", len(replica.learner.votes), self._alpha)
 
-    def check_pending_reads(self, facts: NodeFacts, _: Replica) -> None:
+    def check_pending_reads(self, facts: ObservedNodeState, _: Replica) -> None:
         """Check the pending reads and watches of each client connection."""
         for reads in facts.reads.values():
             check_limit(facts, "pending reads of one client", len(reads), self._limits.reads_max)
@@ -61,7 +61,7 @@ class LimitChecker:
             )
 
 
-def check_limit(facts: NodeFacts, what: str, count: int, bound: int) -> None:
+def check_limit(facts: ObservedNodeState, what: str, count: int, bound: int) -> None:
     """Raise a violation of invariant 16 if ``count`` exceeds ``bound``."""
     if count > bound:
         text = "{} holds {} {}, and at most {} are allowed"

@@ -1,7 +1,7 @@
 """The dispatcher that routes observations to the invariant checkers.
 
-The simulated nodes call the hooks of ``Invariants``. Each hook must be called exactly at the point
-that its docstring states.
+The simulated nodes call the hooks of ``InvariantMonitor``. Each hook must be called exactly at the
+point that its docstring states.
 """
 
 from __future__ import annotations
@@ -15,17 +15,17 @@ from jepsen_like.sim.invariants.bounds import LimitChecker
 from jepsen_like.sim.invariants.confirmations import ReadIndexChecker
 from jepsen_like.sim.invariants.coverage import MessageCoverage
 from jepsen_like.sim.invariants.elections import ElectionChecker
-from jepsen_like.sim.invariants.facts import NodeFacts
+from jepsen_like.sim.invariants.facts import ObservedNodeState
 from jepsen_like.sim.invariants.histories import HistoryChecker
 from jepsen_like.sim.invariants.leadership import LeadershipChecker
 from jepsen_like.sim.invariants.ledger import Ledger
-from jepsen_like.sim.invariants.machines import StateMachines
+from jepsen_like.sim.invariants.machines import ReferenceLog
 from jepsen_like.sim.invariants.memberships import MembershipChecker
 from jepsen_like.sim.invariants.quorums import PhaseOneChecker
 from jepsen_like.sim.invariants.recovery import RecoveryChecker
 from jepsen_like.sim.invariants.snapshots import SnapshotChecker
 from jepsen_like.sim.invariants.staleness import StalenessChecker
-from jepsen_like.sim.invariants.timeline import Timeline
+from jepsen_like.sim.invariants.timeline import ConfigurationTimeline
 from jepsen_like.sim.invariants.violation import require
 from jepsen_like.sim.invariants.watermarks import WatermarkChecker
 from paxos.core.config import Configuration, Configurations
@@ -84,10 +84,10 @@ from paxos.core.messages import (
 from paxos.core.replica import Replica
 from paxos.core.state_machine import StateMachine
 
-_VOTE_REQUESTS = (Prepare, Accept)
+_VOTE_REQUEST_TYPES = (Prepare, Accept)
 
 
-class Invariants:
+class InvariantMonitor:
     """All checkers of one run.
 
     Args:
@@ -110,76 +110,80 @@ class Invariants:
         limits: Limits = DEFAULT_LIMITS,
         timing: Timing = DEFAULT_TIMING,
     ) -> None:
-        self.facts: dict[int, NodeFacts] = {}
+        self.facts: dict[int, ObservedNodeState] = {}
         self.coverage = CoverageCounters()
         initial = configurations.at(1)
-        self.timeline = Timeline(initial, configurations.alpha, self.coverage)
+        self.timeline = ConfigurationTimeline(initial, configurations.alpha, self.coverage)
         self.ledger = Ledger(self.timeline, self.coverage)
-        self.machines = StateMachines(self.ledger, models)
+        self.machines = ReferenceLog(self.ledger, models)
         self.histories = HistoryChecker(self.machines, self.coverage)
         self._initial_members = frozenset(member.node for member in initial.members)
-        self._phase_one = PhaseOneChecker(self.timeline, self.coverage)
-        self._watermarks = WatermarkChecker(
+        self._phase_one_checker = PhaseOneChecker(self.timeline, self.coverage)
+        self._watermark_checker = WatermarkChecker(
             self.timeline, self.ledger, self.machines, self.coverage
         )
-        self._bounds = LimitChecker(limits, configurations.alpha, self.ledger)
+        self._limit_checker = LimitChecker(limits, configurations.alpha, self.ledger)
         self._message_coverage = MessageCoverage(self.coverage)
-        self._confirmations = ReadIndexChecker(self.timeline, self.facts)
+        self._read_index_checker = ReadIndexChecker(self.timeline, self.facts)
         self.staleness = StalenessChecker(self.ledger.clocks)
-        self._elections = ElectionChecker(self.timeline, timing)
-        self._recovery = RecoveryChecker(self.timeline, self.ledger, self.facts)
+        self._election_checker = ElectionChecker(self.timeline, timing)
+        self._recovery_checker = RecoveryChecker(self.timeline, self.ledger, self.facts)
         self.snapshots = SnapshotChecker(self.timeline, self.facts, self.coverage)
-        self._memberships = MembershipChecker(self.timeline, self.ledger, self.facts, self.coverage)
-        self.leadership = LeadershipChecker(self.ledger, self._phase_one, self.coverage)
-        self._route_events()
-        self._route_effects()
+        self._membership_checker = MembershipChecker(
+            self.timeline, self.ledger, self.facts, self.coverage
+        )
+        self.leadership = LeadershipChecker(self.ledger, self._phase_one_checker, self.coverage)
+        self._register_event_handlers()
+        self._register_effect_handlers()
 
-    def _route_events(self) -> None:
+    def _register_event_handlers(self) -> None:
         """Register the handlers for incoming events, by type."""
-        self._receive_handlers: dict[type, Callable[[NodeFacts, Voter, Any, Replica], None]] = {
+        self._receive_handlers: dict[
+            type, Callable[[ObservedNodeState, Voter, Any, Replica], None]
+        ] = {
             Promise: self._on_promise,
             Accepted: self._message_coverage.on_accepted,
             Decided: self._message_coverage.on_decided,
-            HeartbeatAnswer: self._on_heartbeat_answer,
+            HeartbeatAnswer: self._on_heartbeat_response,
             SnapshotOffer: self.snapshots.on_offer,
             SnapshotRequest: self.snapshots.on_request,
             SnapshotChunk: self.snapshots.on_chunk,
-            TakeOver: self._on_take_over,
+            TakeOver: self._on_leadership_transfer,
             Compacted: self._on_compacted,
         }
-        self._event_handlers: dict[type, Callable[[NodeFacts, Any, Replica], None]] = {
+        self._event_handlers: dict[type, Callable[[ObservedNodeState, Any, Replica], None]] = {
             Submitted: self._on_submissions,
             ReadsRequested: self._on_reads,
             WatchRequested: self._on_watch,
             WatchCancelled: self._on_watch_canceled,
-            ClientGone: self._on_client_gone,
+            ClientGone: self._on_client_disconnected,
             DeadlinePassed: self._record_leadership,
             DiskFull: self._record_leadership,
-            AdminRequested: self._memberships.on_request,
+            AdminRequested: self._membership_checker.on_request,
             PeerDisconnected: self.snapshots.on_disconnect,
             SnapshotFetched: self.snapshots.on_fetched,
         }
-        self._limit_checks: dict[type, Callable[[NodeFacts, Replica], None]] = {
-            Submitted: self._bounds.check_submissions,
-            ReadsRequested: self._bounds.check_pending_reads,
-            WatchRequested: self._bounds.check_pending_reads,
-            DeadlinePassed: self._after_deadline,
-            DiskFull: self._after_deadline,
+        self._limit_checks: dict[type, Callable[[ObservedNodeState, Replica], None]] = {
+            Submitted: self._limit_checker.check_submissions,
+            ReadsRequested: self._limit_checker.check_pending_reads,
+            WatchRequested: self._limit_checker.check_pending_reads,
+            DeadlinePassed: self._check_after_deadline,
+            DiskFull: self._check_after_deadline,
         }
 
-    def _route_effects(self) -> None:
+    def _register_effect_handlers(self) -> None:
         """Register the handlers for effects, by type."""
-        self._send_handlers: dict[type, Callable[[NodeFacts, Any, Replica], None]] = {
+        self._send_handlers: dict[type, Callable[[ObservedNodeState, Any, Replica], None]] = {
             Accepted: votes.on_accepted_sent,
             Promise: votes.on_promise_sent,
             Prepare: self._on_prepare_sent,
             Accept: self._on_accept_sent,
             Nack: self._on_nack_sent,
-            Heartbeat: self._elections.on_heartbeat_sent,
-            HeartbeatAnswer: self._confirmations.on_heartbeat_answer_sent,
-            Settled: self._memberships.on_settled_sent,
+            Heartbeat: self._election_checker.on_heartbeat_sent,
+            HeartbeatAnswer: self._read_index_checker.on_heartbeat_response_sent,
+            Settled: self._membership_checker.on_settled_sent,
         }
-        self._reply_handlers: dict[type, Callable[[NodeFacts, Event, Reply, Any], None]] = {
+        self._reply_handlers: dict[type, Callable[[ObservedNodeState, Event, Reply, Any], None]] = {
             Results: self._message_coverage.on_results_sent,
             Overloaded: self._message_coverage.on_overload_sent,
             Redirect: self._message_coverage.on_redirect_sent,
@@ -187,65 +191,70 @@ class Invariants:
             FreshAnswer: self._on_read_reply,
             AdminAnswer: self._on_admin_reply,
         }
-        self._stage_handlers: dict[type, Callable[[NodeFacts, Any, Replica], None]] = {
-            AcceptedRecord: self._acceptance_staged,
+        self._stage_handlers: dict[type, Callable[[ObservedNodeState, Any, Replica], None]] = {
+            AcceptedRecord: self._on_accept_staged,
             PromisedRecord: votes.check_promise,
-            IssuedRecord: self._issue_staged,
-            DecidedRecord: self._decision_staged,
+            IssuedRecord: self._on_ballot_staged,
+            DecidedRecord: self._on_decision_staged,
         }
-        self._durable_handlers: dict[type, Callable[[NodeFacts, Any], None]] = {
-            AcceptedRecord: self._accepted_durable,
-            PromisedRecord: self._promised_durable,
-            IssuedRecord: self._issued_durable,
-            DecidedRecord: self._decided_durable,
-            WatermarkRecord: self._watermarks.on_durable,
-            PeerLogRecord: votes.peer_log_durable,
+        self._durable_handlers: dict[type, Callable[[ObservedNodeState, Any], None]] = {
+            AcceptedRecord: self._on_accept_durable,
+            PromisedRecord: self._on_promise_durable,
+            IssuedRecord: self._on_ballot_durable,
+            DecidedRecord: self._on_decision_durable,
+            WatermarkRecord: self._watermark_checker.on_durable,
+            PeerLogRecord: votes.on_peer_log_durable,
         }
 
     # --- node lifecycle ---
 
-    def add(self, voter: Voter, executes: bool = True) -> NodeFacts:
+    def add(self, voter: Voter, executes: bool = True) -> ObservedNodeState:
         """Start tracking a node. ``executes`` is whether it runs state machines."""
-        facts = self.facts[voter.node] = NodeFacts(voter, executes=executes)
+        facts = self.facts[voter.node] = ObservedNodeState(voter, executes=executes)
         return facts
 
-    def on_restart(self, facts: NodeFacts) -> None:
+    def on_restart(self, facts: ObservedNodeState) -> None:
         """Called before a node recreates its state machines and recovers."""
         facts.start_count += 1
-        facts.applied = facts.learned_through = 0
+        facts.applied_count = facts.learned_through = 0
 
-    def on_start(self, facts: NodeFacts, replica: Replica) -> None:
+    def on_start(self, facts: ObservedNodeState, replica: Replica) -> None:
         """Called after a replica has recovered from disk."""
         facts.up = True
         self.ledger.clocks.on_learn(facts.voter.node)
         facts.disk_full = facts.sync_failed = False
-        facts.unwritten.clear()
+        facts.staged_records.clear()
         facts.reads.clear()
         facts.watches.clear()
         facts.submission_bytes = 0
-        self._confirmations.on_start(facts)
-        self._elections.on_start(facts)
+        self._read_index_checker.on_start(facts)
+        self._election_checker.on_start(facts)
         votes.check_recovered(facts, replica)
         votes.check_peer_logs(facts, replica)
-        self._watermarks.on_start(facts, replica)
+        self._watermark_checker.on_start(facts, replica)
 
-    def on_crash(self, facts: NodeFacts, survived: Sequence[Record]) -> None:
-        """Called after a crash. ``survived`` are the in-flight records that became durable."""
-        self.on_durable(facts, survived)
+    def on_crash(self, facts: ObservedNodeState, surviving_records: Sequence[Record]) -> None:
+        """Called after a crash, with the in-flight records that became durable."""
+        self.on_durable(facts, surviving_records)
         facts.up = False
-        if survived:
+        if surviving_records:
             self.coverage.hit("died between write and reply")
         if not any(each.up for each in self.facts.values()):
             self.coverage.hit("everyone was down")
 
     def on_disk_loaded(
-        self, facts: NodeFacts, survived: Sequence[Record], torn: bool, recovered: Recovered
+        self,
+        facts: ObservedNodeState,
+        surviving_records: Sequence[Record],
+        has_torn_write: bool,
+        recovered: Recovered,
     ) -> None:
         """Called after a node reads its disk.
 
-        ``survived`` lists the records that were not yet fsynced at the crash but are still on disk.
+        ``surviving_records`` lists the records that were not yet fsynced at the crash but are still
+        on disk.
         """
-        self.on_durable(facts, survived)
+        self.on_durable(facts, surviving_records)
         name = None if recovered.snapshot is None else recovered.snapshot[0]
         facts.restoring_through = facts.snapshot_through = 0 if name is None else name.through
         facts.compacted_through = recovered.compacted_through
@@ -257,9 +266,9 @@ class Invariants:
         if recovered.unknown:
             facts.on_corruption(recovered)
             self.coverage.hit("damaged node started with unknown slots")
-        if survived:
+        if surviving_records:
             self.coverage.hit("died between write and reply")
-        if torn:
+        if has_torn_write:
             self.coverage.hit("torn tail was cut")
 
     def on_heal(self) -> None:
@@ -269,7 +278,7 @@ class Invariants:
 
     # --- events ---
 
-    def before_event(self, facts: NodeFacts, event: Event, replica: Replica) -> None:
+    def before_event(self, facts: ObservedNodeState, event: Event, replica: Replica) -> None:
         """Called before a replica handles an event."""
         if type(event) is Received:
             on_message = self._receive_handlers.get(type(event.message))
@@ -280,107 +289,113 @@ class Invariants:
             if on_event is not None:
                 on_event(facts, event, replica)
 
-    def after_event(self, facts: NodeFacts, event: Event, replica: Replica) -> None:
+    def after_event(self, facts: ObservedNodeState, event: Event, replica: Replica) -> None:
         """Called after a replica has handled an event and all its effects have been reported."""
         promised = replica.acceptor.promised
         if promised is not facts.promised:
-            votes.check_memory_promise(facts, promised)
+            votes.check_in_memory_promise(facts, promised)
         decided = replica.learner.decided_through
         if decided != facts.decided_through:
-            self._watermarks.check_decided(facts, replica, decided)
+            self._watermark_checker.check_decided(facts, replica, decided)
         applied = replica.executor.applied_through
         if applied != facts.applied_through:
-            self._watermarks.check_applied(facts, applied)
+            self._watermark_checker.check_applied(facts, applied)
             self.staleness.on_applied(facts, applied)
             self.ledger.clocks.on_learn(facts.voter.node)
         check = self._limit_checks.get(type(event))
         if check is not None:
             check(facts, replica)
-        elif facts.disk_full and type(event) is Received and type(event.message) in _VOTE_REQUESTS:
+        elif (
+            facts.disk_full
+            and type(event) is Received
+            and type(event.message) in _VOTE_REQUEST_TYPES
+        ):
             self.coverage.hit("full disk refused a vote")
 
     def _on_promise(
-        self, facts: NodeFacts, sender: Voter, promise: Promise, replica: Replica
+        self, facts: ObservedNodeState, sender: Voter, promise: Promise, replica: Replica
     ) -> None:
         decided = replica.learner.decided_through
-        self._phase_one.on_promise(sender, facts.start_count, promise, decided)
+        self._phase_one_checker.on_promise(sender, facts.start_count, promise, decided)
 
-    def _on_take_over(
-        self, facts: NodeFacts, sender: Voter, message: TakeOver, replica: Replica
+    def _on_leadership_transfer(
+        self, facts: ObservedNodeState, sender: Voter, message: TakeOver, replica: Replica
     ) -> None:
-        self._elections.on_take_over(facts)
-        self._memberships.on_take_over(facts, sender, message, replica)
+        self._election_checker.on_take_over(facts)
+        self._membership_checker.on_take_over(facts, sender, message, replica)
 
     def _on_compacted(
-        self, facts: NodeFacts, sender: Voter, message: Compacted, _: Replica
+        self, facts: ObservedNodeState, sender: Voter, message: Compacted, _: Replica
     ) -> None:
         self.coverage.hit("accept of a compacted slot")
 
     def _on_admin_reply(
-        self, facts: NodeFacts, event: Event, reply: Reply, answer: AdminAnswer
+        self, facts: ObservedNodeState, event: Event, reply: Reply, response: AdminAnswer
     ) -> None:
-        self._memberships.on_reply(facts, reply.client, answer)
+        self._membership_checker.on_reply(facts, reply.client, response)
 
-    def _on_heartbeat_answer(
-        self, facts: NodeFacts, sender: Voter, answer: HeartbeatAnswer, replica: Replica
+    def _on_heartbeat_response(
+        self, facts: ObservedNodeState, sender: Voter, response: HeartbeatAnswer, replica: Replica
     ) -> None:
-        self._message_coverage.on_heartbeat_answer(facts, sender, answer, replica)
-        self._confirmations.on_heartbeat_answer(facts, sender, answer, replica)
-        self._elections.on_heartbeat_answer(facts, sender, answer)
+        self._message_coverage.on_heartbeat_response(facts, sender, response, replica)
+        self._read_index_checker.on_heartbeat_response(facts, sender, response, replica)
+        self._election_checker.on_heartbeat_response(facts, sender, response)
 
     @staticmethod
-    def _on_submissions(facts: NodeFacts, event: Submitted, _: Replica) -> None:
+    def _on_submissions(facts: ObservedNodeState, event: Submitted, _: Replica) -> None:
         largest = max(len(submission.payload) for submission in event.submissions)
         facts.submission_bytes = max(facts.submission_bytes, largest)
 
-    def _on_reads(self, facts: NodeFacts, event: ReadsRequested, _: Replica) -> None:
+    def _on_reads(self, facts: ObservedNodeState, event: ReadsRequested, _: Replica) -> None:
         for client, read in event.reads:
             facts.reads.setdefault(client, {})[read.number] = read
             if isinstance(read, FreshRead):
                 self.staleness.on_read(facts, client, read)
             elif read.level is Level.LINEARIZABLE:
-                self._confirmations.on_read(facts, client, read)
+                self._read_index_checker.on_read(facts, client, read)
 
     @staticmethod
-    def _on_watch(facts: NodeFacts, event: WatchRequested, _: Replica) -> None:
+    def _on_watch(facts: ObservedNodeState, event: WatchRequested, _: Replica) -> None:
         facts.watches.setdefault(event.client, {})[event.watch.number] = None
 
     @staticmethod
-    def _on_watch_canceled(facts: NodeFacts, event: WatchCancelled, _: Replica) -> None:
+    def _on_watch_canceled(facts: ObservedNodeState, event: WatchCancelled, _: Replica) -> None:
         facts.watches.get(event.client, {}).pop(event.number, None)
 
     @staticmethod
-    def _on_client_gone(facts: NodeFacts, event: ClientGone, _: Replica) -> None:
+    def _on_client_disconnected(facts: ObservedNodeState, event: ClientGone, _: Replica) -> None:
         facts.reads.pop(event.client, None)
         facts.watches.pop(event.client, None)
 
     @staticmethod
-    def _record_leadership(facts: NodeFacts, event: Event, replica: Replica) -> None:
+    def _record_leadership(facts: ObservedNodeState, event: Event, replica: Replica) -> None:
         facts.was_leader = replica.proposer.leading
-        facts.in_deadline = isinstance(event, DeadlinePassed)
+        facts.is_handling_deadline = isinstance(event, DeadlinePassed)
         if isinstance(event, DiskFull):
             facts.disk_full = event.full
 
-    def _after_deadline(self, facts: NodeFacts, replica: Replica) -> None:
-        self._bounds.check_all(facts, replica)
-        facts.in_deadline = False
+    def _check_after_deadline(self, facts: ObservedNodeState, replica: Replica) -> None:
+        self._limit_checker.check_all(facts, replica)
+        facts.is_handling_deadline = False
         if facts.was_leader and not replica.proposer.leading:
             self.coverage.hit("leader gave way by itself")
 
     # --- effects ---
 
-    def on_staged(self, facts: NodeFacts, records: Sequence[Record], replica: Replica) -> None:
+    def on_staged(
+        self, facts: ObservedNodeState, records: Sequence[Record], replica: Replica
+    ) -> None:
         """Called when a node stages records for writing."""
         if facts.disk_full and records:
             require(False, 14, "{} writes to a full disk", facts.voter)
         for record in records:
-            facts.unwritten.append(record)
+            facts.staged_records.append(record)
             handler = self._stage_handlers.get(type(record))
             if handler is not None:
                 handler(facts, record, replica)
 
-    def _acceptance_staged(
-        self, facts: NodeFacts, record: AcceptedRecord, replica: Replica
+    def _on_accept_staged(
+        self, facts: ObservedNodeState, record: AcceptedRecord, replica: Replica
     ) -> None:
         votes.check_accept(facts, record)
         if record.ballot.node == facts.voter.node:
@@ -388,53 +403,57 @@ class Invariants:
             accept = Accept(record.ballot, record.slot, record.value, 0)
             self._on_accept_sent(facts, accept, replica)
 
-    def _issue_staged(self, facts: NodeFacts, record: IssuedRecord, replica: Replica) -> None:
-        votes.check_issue(facts, record, replica)
-        self._elections.on_campaign(facts, record)
+    def _on_ballot_staged(
+        self, facts: ObservedNodeState, record: IssuedRecord, replica: Replica
+    ) -> None:
+        votes.check_issued_ballot(facts, record, replica)
+        self._election_checker.on_campaign(facts, record)
 
-    def _decision_staged(self, facts: NodeFacts, record: DecidedRecord, replica: Replica) -> None:
+    def _on_decision_staged(
+        self, facts: ObservedNodeState, record: DecidedRecord, replica: Replica
+    ) -> None:
         self.ledger.check_decided(facts.voter.node, record.slot, record.value)
         if record.slot > replica.learner.decided_through:
             self.coverage.hit("decided above a hole")
 
-    def on_reply(self, facts: NodeFacts, event: Event, reply: Reply) -> None:
+    def on_reply(self, facts: ObservedNodeState, event: Event, reply: Reply) -> None:
         """Called when a replica responds to a client while handling ``event``."""
         handler = self._reply_handlers.get(type(reply.message))
         if handler is not None:
             handler(facts, event, reply, reply.message)
 
     def _on_read_reply(
-        self, facts: NodeFacts, event: Event, reply: Reply, answer: ReadAnswer
+        self, facts: ObservedNodeState, event: Event, reply: Reply, response: ReadAnswer
     ) -> None:
-        read = facts.reads.get(reply.client, {}).get(answer.number)
+        read = facts.reads.get(reply.client, {}).get(response.number)
         if isinstance(read, FreshRead):
-            if isinstance(answer, FreshAnswer):
-                self.staleness.on_read_reply(facts, reply.client, read, answer)
+            if isinstance(response, FreshAnswer):
+                self.staleness.on_read_reply(facts, reply.client, read, response)
         elif read is not None and read.level is Level.LINEARIZABLE:
-            self._confirmations.on_read_reply(facts, reply.client, read, answer)
-        self._message_coverage.on_read_reply(facts, event, reply, answer)
+            self._read_index_checker.on_read_reply(facts, reply.client, read, response)
+        self._message_coverage.on_read_reply(facts, event, reply, response)
 
-    def on_send(self, facts: NodeFacts, message: PeerMessage, replica: Replica) -> None:
+    def on_send(self, facts: ObservedNodeState, message: PeerMessage, replica: Replica) -> None:
         """Called when a node sends a message, including to itself."""
-        self._watermarks.check_advertised(facts, message, replica)
+        self._watermark_checker.check_sent_watermark(facts, message, replica)
         check = self._send_handlers.get(type(message))
         if check is not None:
             check(facts, message, replica)
 
-    def _on_prepare_sent(self, facts: NodeFacts, prepare: Prepare, _: Replica) -> None:
+    def _on_prepare_sent(self, facts: ObservedNodeState, prepare: Prepare, _: Replica) -> None:
         votes.on_prepare_sent(facts, prepare)
-        self._phase_one.on_prepare_sent(facts.voter.node, facts.start_count, prepare)
+        self._phase_one_checker.on_prepare_sent(facts.voter.node, facts.start_count, prepare)
         node, latest = facts.voter.node, self.timeline.latest
         if node < latest.next_node and not latest.member(node):
             self.coverage.hit("removed node asked for votes")
 
-    def _on_nack_sent(self, facts: NodeFacts, nack: Nack, _: Replica) -> None:
+    def _on_nack_sent(self, facts: ObservedNodeState, nack: Nack, _: Replica) -> None:
         ballots = self.leadership.ballots
         self._message_coverage.on_nack_sent(
             nack, nack.ballot in ballots or nack.promised in ballots
         )
 
-    def _on_accept_sent(self, facts: NodeFacts, accept: Accept, replica: Replica) -> None:
+    def _on_accept_sent(self, facts: ObservedNodeState, accept: Accept, replica: Replica) -> None:
         if accept is facts.last_accept:
             return  # the same object is sent to all voters
         facts.last_accept = accept
@@ -442,23 +461,23 @@ class Invariants:
             votes.raise_forbidden_vote(facts, accept)
         if accept.ballot not in self.leadership.ballots:
             self.leadership.on_new_leader(accept.ballot)
-            self._memberships.on_new_leader(accept.ballot, self._initial_members)
+            self._membership_checker.on_new_leader(accept.ballot, self._initial_members)
         change = accept.value.change
         if change is not None and not self.ledger.was_proposed(accept.slot, accept.value):
-            self._elections.check_new_voters(facts, change.configuration)
-        self._phase_one.on_accept_sent(accept, replica.learner)
-        self._bounds.check_slots(facts, replica)
+            self._election_checker.check_new_voters(facts, change.configuration)
+        self._phase_one_checker.on_accept_sent(accept, replica.learner)
+        self._limit_checker.check_slots(facts, replica)
         self.ledger.on_proposal(facts.voter.node, accept)
 
     # --- disks ---
 
-    def on_durable(self, facts: NodeFacts, records: Sequence[Record]) -> None:
+    def on_durable(self, facts: ObservedNodeState, records: Sequence[Record]) -> None:
         """Called when records become durable, or are found to have survived a crash."""
         for record in records:
             votes.check_durable_order(facts, record)
             self._durable_handlers[type(record)](facts, record)
 
-    def _accepted_durable(self, facts: NodeFacts, record: AcceptedRecord) -> None:
+    def _on_accept_durable(self, facts: ObservedNodeState, record: AcceptedRecord) -> None:
         ballot, slot, value = record.ballot, record.slot, record.value
         facts.durable_votes.add((ballot, slot))
         if ballot is not facts.durable_promised:
@@ -470,27 +489,27 @@ class Invariants:
         if slot not in facts.decided:
             facts.undecided[slot] = None
         facts.mark_repaired((slot,), "accepting anew", self.coverage)
-        facts.highest = max(facts.highest, slot)
+        facts.highest_slot = max(facts.highest_slot, slot)
         self.ledger.on_accepted(facts.voter, record)
 
     @staticmethod
-    def _promised_durable(facts: NodeFacts, record: PromisedRecord) -> None:
+    def _on_promise_durable(facts: ObservedNodeState, record: PromisedRecord) -> None:
         facts.durable_promised = max(facts.durable_promised, record.ballot)
 
     @staticmethod
-    def _issued_durable(facts: NodeFacts, record: IssuedRecord) -> None:
-        facts.durable_issued.add(record.ballot)
+    def _on_ballot_durable(facts: ObservedNodeState, record: IssuedRecord) -> None:
+        facts.durable_ballots.add(record.ballot)
         facts.issued = max(facts.issued, record.ballot)
 
-    def _decided_durable(self, facts: NodeFacts, record: DecidedRecord) -> None:
+    def _on_decision_durable(self, facts: ObservedNodeState, record: DecidedRecord) -> None:
         facts.undecided.pop(record.slot, None)
         facts.decided[record.slot] = record.value
         facts.mark_repaired((record.slot,), "its decided value", self.coverage)
 
     def check_recoverable(self) -> None:
         """Check invariant 10: the disks of any phase 1 quorum can recover every chosen value."""
-        self._recovery.check_recoverable()
+        self._recovery_checker.check_recoverable()
 
     def needed_configurations(self) -> list[Configuration]:
         """Return every configuration whose voters may still be needed to recover a slot."""
-        return self._recovery.needed_configurations()
+        return self._recovery_checker.needed_configurations()

@@ -10,17 +10,17 @@ from jepsen_like.sim.clock import EPOCH_US, Clock
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.config import FEATURE_CHAINED_TIME, Configuration
 from paxos.core.consensus.ballot import Ballot
-from paxos.core.consensus.replicated_clock import CORRECTION_MIN, FIRST_STEP_MAX, Moment
+from paxos.core.consensus.replicated_clock import CORRECTION_THRESHOLD_US, FIRST_STEP_MAX_US, Moment
 from paxos.core.consensus.value import Value
 from paxos.core.ids import NodeId, Slot
 
-ROUNDING_US = 100
+ROUNDING_TOLERANCE_US = 100
 """Tolerance for rounding in conversions between node clocks and simulation time."""
 
-SETTLED_TIMEOUTS = 6
+SETTLE_TIMEOUT_FACTOR = 6
 """Election timeouts allowed for a leader to reread a majority of the clocks or step down."""
 
-READING_TIMEOUTS = 2
+CLOCK_SAMPLE_AGE_FACTOR = 2
 """Maximum age of a peer's clock reading on arrival, in election timeouts."""
 
 
@@ -33,18 +33,18 @@ class ClockChecker:
 
     def __init__(self) -> None:
         self.times: dict[Slot, int] = {}
-        self._moment = Moment(0, 0)  # of the last chosen batch
+        self._last_batch_time = Moment(0, 0)  # of the last chosen batch
         # When each timestamp was created, and the latest such time in the chosen log, both in
         # microseconds on the fastest clock.
-        self._created: dict[tuple[int | None, int | None], int] = {}
-        self._log_created = 0
+        self._created_at_us: dict[tuple[int | None, int | None], int] = {}
+        self._latest_created_at_us = 0
         self._learned_at: dict[NodeId, float] = {}  # in simulation time
         self._rate_max = 1.0
         self._clocks: dict[NodeId, Clock] = {}
         self._timeout_s = 0.0
-        self._highest = 0  # highest timestamp so far
+        self._highest_timestamp = 0  # highest timestamp so far
         # last timestamp, and the leader's elapsed time
-        self._last: dict[Ballot, tuple[int, int]] = {}
+        self._last_stamp_by_ballot: dict[Ballot, tuple[int, int]] = {}
         # These describe the current period in which the clocks are correct: when it started, how
         # far the replicated clock was ahead of real time at its start, and the ballots that have
         # led during it.
@@ -61,14 +61,14 @@ class ClockChecker:
         self._rate_max = max(self._rate_max, clock.rate)
         self._timeout_s = timeout_s
 
-    def clock_of(self, node: NodeId) -> Clock:
+    def get_clock(self, node: NodeId) -> Clock:
         """Return a node's clock."""
         return self._clocks[node]
 
-    def fastest_s(self, now: float) -> float:
+    def fastest_clock_s(self, now: float) -> float:
         """Read an imaginary clock that no node's monotonic clock ever outruns."""
         clocks = self._clocks.values()
-        return now * self._rate_max + sum(clock.jumped_s for clock in clocks)
+        return now * self._rate_max + sum(clock.total_jump_s for clock in clocks)
 
     def on_learn(self, node: NodeId) -> None:
         """Record that a node started or saw a batch. As leader, it counts time only from here."""
@@ -77,16 +77,22 @@ class ClockChecker:
 
     def on_chosen(self, slot: Slot, value: Value, configuration: Configuration) -> None:
         """Check that the next batch in the log adds no more time than has really passed."""
-        before, self._moment = self._moment.time, self._moment.after(value)
-        self.times[slot] = self._moment.time
-        created = self._created.get((value.stamp, value.calendar))
+        before, self._last_batch_time = (
+            self._last_batch_time.time,
+            self._last_batch_time.after(value),
+        )
+        self.times[slot] = self._last_batch_time.time
+        created = self._created_at_us.get((value.stamp, value.calendar))
         if created is None:
             return
-        advance, real_us = self._moment.time - before, max(0, created - self._log_created)
-        self._log_created = max(self._log_created, created)
+        advance, real_us = (
+            self._last_batch_time.time - before,
+            max(0, created - self._latest_created_at_us),
+        )
+        self._latest_created_at_us = max(self._latest_created_at_us, created)
         if before and configuration.feature >= FEATURE_CHAINED_TIME:
             text = "slot {}: replicated time advanced by {} us, but at most {} us have passed"
-            require(advance <= real_us + FIRST_STEP_MAX, 17, text, slot, advance, real_us)
+            require(advance <= real_us + FIRST_STEP_MAX_US, 17, text, slot, advance, real_us)
 
     def on_proposal(
         self, ballot: Ballot, value: Value, configuration: Configuration, is_new: bool
@@ -98,8 +104,8 @@ class ClockChecker:
             return
         clock = self._clocks.get(ballot.node)
         if is_new and clock is not None:
-            self._created[value.stamp, value.calendar] = int(
-                self.fastest_s(clock.last_read_at) * 1e6
+            self._created_at_us[value.stamp, value.calendar] = int(
+                self.fastest_clock_s(clock.last_read_at) * 1e6
             )
             offset = value.stamp - int(clock.last_read_at * 1e6)
             self._offset_max = offset if self._offset_max is None else max(self._offset_max, offset)
@@ -109,24 +115,27 @@ class ClockChecker:
             )
         else:
             self.on_recovered(ballot)
-        self._highest = max(self._highest, value.stamp)
+        self._highest_timestamp = max(self._highest_timestamp, value.stamp)
 
     def on_recovered(self, ballot: Ballot) -> None:
         """Record that a promise reported a batch, from which the leader then measures again."""
-        self._last.pop(ballot, None)
+        self._last_stamp_by_ballot.pop(ballot, None)
         self._leader_ballots.discard(ballot)
 
     def _check_rate(self, ballot: Ballot, stamp: int, elapsed: int) -> None:
         """Check that timestamps within a ballot follow elapsed time despite wall clock changes."""
-        before, self._last[ballot] = self._last.get(ballot), (stamp, elapsed)
+        before, self._last_stamp_by_ballot[ballot] = (
+            self._last_stamp_by_ballot.get(ballot),
+            (stamp, elapsed),
+        )
         if before is None:
             return
         advance, local = stamp - before[0], elapsed - before[1]
         text = "ballot {}: replicated time advanced by {} us, the leader's clock by {} us"
-        require(advance >= local - ROUNDING_US, 17, text, ballot, advance, local)
+        require(advance >= local - ROUNDING_TOLERANCE_US, 17, text, ballot, advance, local)
         # A leader may have to catch up with an earlier leader's timestamp. It can do so when it
         # checks its timers between two proposals, and its clock then advances from there.
-        is_valid = stamp <= max(before[0], self._highest) + local + ROUNDING_US
+        is_valid = stamp <= max(before[0], self._highest_timestamp) + local + ROUNDING_TOLERANCE_US
         require(is_valid, 17, text, ballot, advance, local)
 
     def _check_accuracy(
@@ -139,28 +148,28 @@ class ClockChecker:
         correct clock. This tolerates one wrong clock among five voters, but none among three.
         """
         adjusted_at = max(clock.adjusted_at for clock in self._clocks.values())
-        accurate_since = adjusted_at + SETTLED_TIMEOUTS * self._timeout_s
+        accurate_since = adjusted_at + SETTLE_TIMEOUT_FACTOR * self._timeout_s
         if accurate_since != self._accurate_since:
             self._accurate_since, self._baseline_offset = accurate_since, None
             self._leader_ballots.clear()
         voters = configuration.voters
-        accurate = [
+        accurate_voters = [
             v for v in voters if v.node in self._clocks and self._clocks[v.node].is_accurate
         ]
-        steady = all(clock.is_steady for clock in self._clocks.values())
-        minority_suffices = configuration.quorums.is_phase2(frozenset(voters[: len(voters) // 2]))
-        inaccurate_max = len(voters) // 4  # too few to be the lower median of any majority
+        is_drift_free = all(clock.is_drift_free for clock in self._clocks.values())
+        is_minority_quorum = configuration.quorums.is_phase2(frozenset(voters[: len(voters) // 2]))
+        skewed_clocks_max = len(voters) // 4  # too few to be the lower median of any majority
         if (
             now < accurate_since
-            or not steady
-            or minority_suffices
-            or len(voters) - len(accurate) > inaccurate_max
+            or not is_drift_free
+            or is_minority_quorum
+            or len(voters) - len(accurate_voters) > skewed_clocks_max
         ):
             return
-        tolerance = int(READING_TIMEOUTS * self._timeout_s * 1e6)
+        tolerance = int(CLOCK_SAMPLE_AGE_FACTOR * self._timeout_s * 1e6)
         error_us = calendar - EPOCH_US - int(now * 1e6)
         text = "ballot {}: the calendar is wrong by {} us although enough clocks are correct"
-        require(abs(error_us) <= CORRECTION_MIN + tolerance, 17, text, ballot, error_us)
+        require(abs(error_us) <= CORRECTION_THRESHOLD_US + tolerance, 17, text, ballot, error_us)
         offset = stamp - int(now * 1e6)
         if self._baseline_offset is None:
             assert self._offset_max is not None
@@ -168,7 +177,8 @@ class ClockChecker:
         if ballot not in self._leader_ballots and ballot.node in self._learned_at:
             # A new leader cannot count the time before it saw the last batch.
             self._baseline_offset = min(
-                self._baseline_offset, self._moment.time - int(self._learned_at[ballot.node] * 1e6)
+                self._baseline_offset,
+                self._last_batch_time.time - int(self._learned_at[ballot.node] * 1e6),
             )
         self._leader_ballots.add(ballot)
         text = "ballot {}: replicated time has drifted by {} us since {} s, across {} leaders"

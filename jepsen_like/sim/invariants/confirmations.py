@@ -12,15 +12,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from jepsen_like.sim.invariants.facts import NodeFacts
-from jepsen_like.sim.invariants.timeline import Timeline
+from jepsen_like.sim.invariants.facts import ObservedNodeState
+from jepsen_like.sim.invariants.timeline import ConfigurationTimeline
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.ids import ClientId, NodeId, Slot, Voter
 from paxos.core.messages import HeartbeatAnswer, Read, ReadAnswer, Status
 from paxos.core.replica import Replica
 
-_DONE = Status.DONE.value
+_STATUS_DONE = Status.DONE.value
 
 
 class ReadIndexChecker:
@@ -31,61 +31,63 @@ class ReadIndexChecker:
         facts: The observed state of each node.
     """
 
-    def __init__(self, timeline: Timeline, facts: Mapping[int, NodeFacts]) -> None:
+    def __init__(
+        self, timeline: ConfigurationTimeline, facts: Mapping[int, ObservedNodeState]
+    ) -> None:
         self._timeline = timeline
         self._facts = facts
         self._step = 0  # counts sent responses; a response's step is its place in that order
         self._sent_at: dict[tuple[NodeId, int], int] = {}  # step of the first response per number
         self._acks: dict[NodeId, dict[Voter, int]] = {}  # send step of each response received
-        self._arrivals: dict[tuple[NodeId, ClientId, int], tuple[int, Slot, Ballot]] = {}
+        self._read_arrivals: dict[tuple[NodeId, ClientId, int], tuple[int, Slot, Ballot]] = {}
 
-    def on_start(self, facts: NodeFacts) -> None:
+    def on_start(self, facts: ObservedNodeState) -> None:
         """Forget the responses that a node received before it restarted."""
         self._acks[facts.voter.node] = {}
 
-    def on_read(self, facts: NodeFacts, client: ClientId, read: Read) -> None:
+    def on_read(self, facts: ObservedNodeState, client: ClientId, read: Read) -> None:
         """Record the arrival of a linearizable read."""
         applied = max(each.applied_through for each in self._facts.values())
         key = (facts.voter.node, client, read.number)
-        self._arrivals.setdefault(key, (self._step, applied, facts.promised))
+        self._read_arrivals.setdefault(key, (self._step, applied, facts.promised))
 
-    def on_heartbeat_answer_sent(
-        self, facts: NodeFacts, answer: HeartbeatAnswer, _: Replica
+    def on_heartbeat_response_sent(
+        self, facts: ObservedNodeState, response: HeartbeatAnswer, _: Replica
     ) -> None:
         """Record a sent heartbeat response, unless the node already answered that heartbeat."""
         self._step += 1
-        self._sent_at.setdefault((facts.voter.node, answer.number), self._step)
+        self._sent_at.setdefault((facts.voter.node, response.number), self._step)
 
-    def on_heartbeat_answer(
-        self, facts: NodeFacts, sender: Voter, answer: HeartbeatAnswer, replica: Replica
+    def on_heartbeat_response(
+        self, facts: ObservedNodeState, sender: Voter, response: HeartbeatAnswer, replica: Replica
     ) -> None:
         """Record a response's arrival, unless its sender has promised a higher ballot."""
-        if answer.promised > replica.proposer.ballot:
+        if response.promised > replica.proposer.ballot:
             return
-        sent_at = self._sent_at.get((sender.node, answer.number), 0)
+        sent_at = self._sent_at.get((sender.node, response.number), 0)
         acks = self._acks.setdefault(facts.voter.node, {})
         acks[sender] = max(sent_at, acks.get(sender, 0))
 
     def on_read_reply(
-        self, facts: NodeFacts, client: ClientId, read: Read, answer: ReadAnswer
+        self, facts: ObservedNodeState, client: ClientId, read: Read, response: ReadAnswer
     ) -> None:
         """Check the response to a linearizable read."""
         me = facts.voter
-        arrived_at, applied, promised = self._arrivals.pop((me.node, client, read.number))
-        if answer.status != _DONE:
+        arrived_at, applied, promised = self._read_arrivals.pop((me.node, client, read.number))
+        if response.status != _STATUS_DONE:
             return
         acks = self._acks.get(me.node, {})
-        confirmed = [voter for voter, sent_at in acks.items() if sent_at > arrived_at]
+        acked_voters = [voter for voter, sent_at in acks.items() if sent_at > arrived_at]
         if promised <= facts.issued:  # a leader's ballot is the last one it issued
-            confirmed.append(me)
-        voters = frozenset(confirmed)
+            acked_voters.append(me)
+        voters = frozenset(acked_voters)
         text = (
             "{} serves {} as leader at ballot {} (promised {} when the read arrived); only {}"
             " confirmed its leadership after that"
         )
-        for configuration in self._timeline.live(facts.known_through):
+        for configuration in self._timeline.live_configurations(facts.decided_watermark):
             has_quorum = configuration.quorums.is_phase2(voters)
-            names = sorted(map(str, confirmed))
+            names = sorted(map(str, acked_voters))
             require(has_quorum, 11, text, me, read, facts.issued, promised, names)
         text = "{} serves {} at slot {}, but slot {} was already applied when the read arrived"
-        require(answer.slot >= applied, 11, text, me, read, answer.slot, applied)
+        require(response.slot >= applied, 11, text, me, read, response.slot, applied)

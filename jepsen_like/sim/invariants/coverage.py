@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from jepsen_like.sim.coverage import CoverageCounters
-from jepsen_like.sim.invariants.facts import NodeFacts
+from jepsen_like.sim.invariants.facts import ObservedNodeState
 from paxos.core.effects import Reply
 from paxos.core.events import Event, ReadsRequested, Received, Submitted
 from paxos.core.ids import Voter
@@ -22,7 +22,7 @@ from paxos.core.messages import (
 )
 from paxos.core.replica import Replica
 
-_EXPIRED, _REFUSED = Status.EXPIRED.value, Status.REFUSED.value
+_STATUS_EXPIRED, _STATUS_REFUSED = Status.EXPIRED.value, Status.REFUSED.value
 
 
 class MessageCoverage:
@@ -33,62 +33,62 @@ class MessageCoverage:
     """
 
     def __init__(self, coverage: CoverageCounters) -> None:
-        self._hit = coverage.hit
+        self._record_hit = coverage.hit
 
     # --- from peers, before they are handled ---
 
     def on_accepted(
-        self, facts: NodeFacts, sender: Voter, message: Accepted, replica: Replica
+        self, facts: ObservedNodeState, sender: Voter, message: Accepted, replica: Replica
     ) -> None:
         """Detect a duplicate vote."""
         votes = replica.learner.votes.get(message.slot)
         if votes is not None and sender in votes and message.ballot == replica.proposer.ballot:
-            self._hit("vote counted twice")
+            self._record_hit("vote counted twice")
 
     def on_decided(
-        self, facts: NodeFacts, sender: Voter, message: Decided, replica: Replica
+        self, facts: ObservedNodeState, sender: Voter, message: Decided, replica: Replica
     ) -> None:
         """Detect catch-up through decided values."""
         last = message.first + len(message.values) - 1
         if message.first <= replica.learner.decided_through + 1 <= last:
-            self._hit("caught up by decided values")
+            self._record_hit("caught up by decided values")
 
-    def on_heartbeat_answer(
-        self, facts: NodeFacts, sender: Voter, message: HeartbeatAnswer, replica: Replica
+    def on_heartbeat_response(
+        self, facts: ObservedNodeState, sender: Voter, message: HeartbeatAnswer, replica: Replica
     ) -> None:
         """Detect a refused pre-vote. Heartbeat responses act as pre-votes before a campaign."""
         if replica.elector.is_campaign_due and message.leader.node not in (0, facts.voter.node):
-            self._hit("pre-vote refused")
+            self._record_hit("pre-vote refused")
 
     # --- to peers ---
 
     def on_nack_sent(self, message: Nack, has_proposed: bool) -> None:
         """Detect dueling campaigns. ``has_proposed`` refers to either ballot."""
         if not has_proposed:
-            self._hit("campaigns duelled")
+            self._record_hit("campaigns duelled")
 
     # --- to clients ---
 
     def on_results_sent(
-        self, facts: NodeFacts, event: Event, reply: Reply, message: Results
+        self, facts: ObservedNodeState, event: Event, reply: Reply, message: Results
     ) -> None:
         """Detect evicted sessions, refused commands and deduplicated retries."""
         for _, status, slot, _ in message.results:
-            if status == _EXPIRED:
-                self._hit("session was evicted")
-            elif status == _REFUSED:
-                self._hit("too many requests open")
+            if status == _STATUS_EXPIRED:
+                self._record_hit("session was evicted")
+            elif status == _STATUS_REFUSED:
+                self._record_hit("too many requests open")
             elif slot <= facts.applied_through:
-                self._hit("retry answered from the session table")
+                self._record_hit("retry answered from the session table")
 
     def on_overload_sent(
-        self, facts: NodeFacts, event: Event, reply: Reply, message: Overloaded
+        self, facts: ObservedNodeState, event: Event, reply: Reply, message: Overloaded
     ) -> None:
         """Count a submission refused because of overload."""
-        self._hit("submission was overloaded")
+        self._record_hit("submission was overloaded")
 
     def on_redirect_sent(
-        self, facts: NodeFacts, event: Event, reply: Reply, message: Redirect
+        self, facts: ObservedNodeState, event: Event, reply: Reply, message: Redirect
     ) -> None:
         """Forget a redirected client's pending linearizable reads."""
         reads = facts.reads.get(reply.client)
@@ -98,10 +98,10 @@ class MessageCoverage:
         for number in lost:
             del reads[number]
         if lost and type(event) is not ReadsRequested:
-            self._hit("barrier round was lost")
+            self._record_hit("barrier round was lost")
 
     def on_read_reply(
-        self, facts: NodeFacts, event: Event, reply: Reply, message: ReadAnswer
+        self, facts: ObservedNodeState, event: Event, reply: Reply, message: ReadAnswer
     ) -> None:
         """Remove a completed read or watch, and detect how it was served."""
         facts.watches.get(reply.client, {}).pop(message.number, None)
@@ -110,12 +110,12 @@ class MessageCoverage:
             return
         if type(event) is ReadsRequested:
             if isinstance(message, FreshAnswer):
-                self._hit("read was answered by a state of a known age")
+                self._record_hit("read was answered by a state of a known age")
             return
         if isinstance(message, FreshAnswer):
             if type(event) is Received and event.sender != facts.voter:
-                self._hit("follower confirmed a read with the leader")
+                self._record_hit("follower confirmed a read with the leader")
             return
-        confirmed = type(event) is Received and type(event.message) is HeartbeatAnswer
-        if read.level is not Level.LINEARIZABLE or not confirmed:
-            self._hit("read waited for its slot")
+        is_confirmed = type(event) is Received and type(event.message) is HeartbeatAnswer
+        if read.level is not Level.LINEARIZABLE or not is_confirmed:
+            self._record_hit("read waited for its slot")

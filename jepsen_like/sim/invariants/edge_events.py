@@ -31,18 +31,18 @@ class CommandEffect(NamedTuple):
 
     Attributes:
         key: The key that the condition tests, or "" if there is no condition.
-        present: Whether the key must exist or must be absent.
+        must_exist: Whether the key must exist or must be absent.
         then: The writes if the condition holds, by key. None deletes the key.
         otherwise: The writes if the condition does not hold.
     """
 
     key: str
-    present: bool
+    must_exist: bool
     then: dict[str, bytes | None]
     otherwise: dict[str, bytes | None]
 
 
-class EdgeEvents:
+class ChangeEventModel:
     """The expected change events so far.
 
     Attributes:
@@ -52,7 +52,7 @@ class EdgeEvents:
     def __init__(self) -> None:
         self.revision = 0
         self._effects: dict[bytes, CommandEffect] = {}
-        self._present: set[str] = set()
+        self._existing_keys: set[str] = set()
         self._events: list[KeyChange] = []
         self._revisions: list[int] = []  # the revision of each entry in ``_events``
 
@@ -64,19 +64,19 @@ class EdgeEvents:
         """Append the events of an applied command."""
         if applied.machine != EDGE_CONFIG:
             return
-        key, present, then, otherwise = self._effects[applied.command]
-        condition_met = not key or (key in self._present) == present
-        written = then if condition_met else otherwise
-        self.revision += bool(written)
-        for name, value in written.items():
+        key, must_exist, then, otherwise = self._effects[applied.command]
+        condition_met = not key or (key in self._existing_keys) == must_exist
+        writes = then if condition_met else otherwise
+        self.revision += bool(writes)
+        for name, value in writes.items():
             if value is None:
-                self._present.discard(name)
+                self._existing_keys.discard(name)
             else:
-                self._present.add(name)
+                self._existing_keys.add(name)
             self._events.append(KeyChange(self.revision, name, value))
             self._revisions.append(self.revision)
 
-    def between(self, pattern: str, after: int, through: int) -> list[KeyChange]:
+    def events_in_range(self, pattern: str, after: int, through: int) -> list[KeyChange]:
         """Return the events in revisions (after, through] for keys with prefix ``pattern``."""
         start, stop = (bisect_right(self._revisions, each) for each in (after, through))
         return [each for each in self._events[start:stop] if each.key.startswith(pattern)]

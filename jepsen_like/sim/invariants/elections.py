@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections import defaultdict
 from dataclasses import dataclass, field
 
-from jepsen_like.sim.invariants.facts import NodeFacts
-from jepsen_like.sim.invariants.timeline import Timeline
+from jepsen_like.sim.invariants.facts import ObservedNodeState
+from jepsen_like.sim.invariants.timeline import ConfigurationTimeline
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.config import Configuration
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
@@ -23,7 +23,7 @@ from paxos.core.limits import Timing
 from paxos.core.messages import Heartbeat, HeartbeatAnswer
 from paxos.core.replica import Replica
 
-SENT_MAX = 256
+HEARTBEAT_HISTORY_MAX = 256
 """Number of heartbeat send times kept per node, far more than one election timeout needs."""
 
 
@@ -32,23 +32,23 @@ class HeartbeatLog:
     """A node's heartbeats since it started. Times are on its monotonic clock.
 
     Attributes:
-        sent: The send time of each heartbeat.
+        sent_at: The send time of each heartbeat.
         watermarks: The node's decided watermark in each heartbeat.
-        answers: For each voter, its response to the latest heartbeat that it answered.
-        reached: The send time of the latest heartbeat that each voter responded to.
+        responses: For each voter, its response to the latest heartbeat that it answered.
+        last_acked_at: The send time of the latest heartbeat that each voter responded to.
         leader_ballot: The ballot at which the node claims leadership.
-        since: The time at which the node first claimed leadership at that ballot.
+        leader_since: The time at which the node first claimed leadership at that ballot.
         was_leader: Whether the node has been leader.
         is_transfer_target: Whether the node received a leadership transfer and has not campaigned
             since.
     """
 
-    sent: dict[int, float] = field(default_factory=dict)
+    sent_at: dict[int, float] = field(default_factory=dict)
     watermarks: dict[int, Slot] = field(default_factory=dict)
-    answers: dict[Voter, HeartbeatAnswer] = field(default_factory=dict)
-    reached: dict[Voter, float] = field(default_factory=dict)
+    responses: dict[Voter, HeartbeatAnswer] = field(default_factory=dict)
+    last_acked_at: dict[Voter, float] = field(default_factory=dict)
     leader_ballot: Ballot = BALLOT_ZERO
-    since: float = 0.0
+    leader_since: float = 0.0
     was_leader: bool = False
     is_transfer_target: bool = False
 
@@ -61,50 +61,52 @@ class ElectionChecker:
         timing: The nodes' timing settings.
     """
 
-    def __init__(self, timeline: Timeline, timing: Timing) -> None:
+    def __init__(self, timeline: ConfigurationTimeline, timing: Timing) -> None:
         self._timeline = timeline
         # A leader checks its quorum once per heartbeat interval, and may have just done so.
         self._timeout_s = timing.election_timeout_s + 2 * timing.heartbeat_interval_s
         self._interval_s = timing.heartbeat_interval_s
         self._heartbeats: defaultdict[int, HeartbeatLog] = defaultdict(HeartbeatLog)
 
-    def on_start(self, facts: NodeFacts) -> None:
+    def on_start(self, facts: ObservedNodeState) -> None:
         """Reset a node's heartbeat state when it starts."""
         self._heartbeats[facts.voter.node] = HeartbeatLog()
 
-    def on_heartbeat_sent(self, facts: NodeFacts, heartbeat: Heartbeat, _: Replica) -> None:
+    def on_heartbeat_sent(self, facts: ObservedNodeState, heartbeat: Heartbeat, _: Replica) -> None:
         """Record a sent heartbeat, and check any claim to leadership."""
         heartbeats, now = self._heartbeats[facts.voter.node], facts.now
-        if heartbeat.number in heartbeats.sent:
+        if heartbeat.number in heartbeats.sent_at:
             return  # the same heartbeat is sent to all voters
-        heartbeats.sent[heartbeat.number] = now
+        heartbeats.sent_at[heartbeat.number] = now
         heartbeats.watermarks[heartbeat.number] = heartbeat.decided_through
-        if len(heartbeats.sent) > SENT_MAX:
-            oldest = next(iter(heartbeats.sent))
-            del heartbeats.sent[oldest], heartbeats.watermarks[oldest]
+        if len(heartbeats.sent_at) > HEARTBEAT_HISTORY_MAX:
+            oldest = next(iter(heartbeats.sent_at))
+            del heartbeats.sent_at[oldest], heartbeats.watermarks[oldest]
         if not heartbeat.connected:
             heartbeats.leader_ballot = BALLOT_ZERO
         elif heartbeat.ballot != heartbeats.leader_ballot:
-            heartbeats.leader_ballot, heartbeats.since, heartbeats.was_leader = (
+            heartbeats.leader_ballot, heartbeats.leader_since, heartbeats.was_leader = (
                 heartbeat.ballot,
                 now,
                 True,
             )
-        elif facts.in_deadline:
+        elif facts.is_handling_deadline:
             self._check_leader_quorum(facts, heartbeats, now)
 
-    def on_heartbeat_answer(self, facts: NodeFacts, sender: Voter, answer: HeartbeatAnswer) -> None:
+    def on_heartbeat_response(
+        self, facts: ObservedNodeState, sender: Voter, response: HeartbeatAnswer
+    ) -> None:
         """Record the arrival of a heartbeat response."""
         heartbeats = self._heartbeats[facts.voter.node]
-        sent = heartbeats.sent.get(answer.number)
+        sent = heartbeats.sent_at.get(response.number)
         if sent is None:
             return  # the heartbeat was sent before a restart
-        heartbeats.reached[sender] = max(sent, heartbeats.reached.get(sender, sent))
-        known = heartbeats.answers.get(sender)
-        if known is None or known.number <= answer.number:
-            heartbeats.answers[sender] = answer
+        heartbeats.last_acked_at[sender] = max(sent, heartbeats.last_acked_at.get(sender, sent))
+        known = heartbeats.responses.get(sender)
+        if known is None or known.number <= response.number:
+            heartbeats.responses[sender] = response
 
-    def on_campaign(self, facts: NodeFacts, record: IssuedRecord) -> None:
+    def on_campaign(self, facts: ObservedNodeState, record: IssuedRecord) -> None:
         """Check the pre-votes for a new ballot. Former leaders and transfer targets are exempt."""
         me = facts.voter
         heartbeats = self._heartbeats[me.node]
@@ -112,48 +114,53 @@ class ElectionChecker:
         is_transfer_target, heartbeats.is_transfer_target = heartbeats.is_transfer_target, False
         if heartbeats.was_leader or is_transfer_target:
             return
-        supporters = [me]
-        for voter, answer in heartbeats.answers.items():
-            if answer.leader.node in (0, me.node):
-                supporters.append(voter)
+        pre_voters = [me]
+        for voter, response in heartbeats.responses.items():
+            if response.leader.node in (0, me.node):
+                pre_voters.append(voter)
         text = "{} campaigns at ballot {} without a pre-vote quorum: only {} report no other leader"
-        voters, names = frozenset(supporters), [str(voter) for voter in supporters]
+        voters, names = frozenset(pre_voters), [str(voter) for voter in pre_voters]
         for quorums in self._active_quorums(facts):
             has_quorum = quorums.is_phase1(voters) and quorums.is_phase2(voters)
             require(has_quorum, 13, text, me, record.ballot, names)
 
-    def _check_candidate(self, facts: NodeFacts, record: IssuedRecord) -> None:
+    def _check_candidate(self, facts: ObservedNodeState, record: IssuedRecord) -> None:
         """Check that the candidate is a full voter, unless it was never a member.
 
         A node that was never a member is a standalone proposer, which may campaign.
         """
-        live = self._timeline.live(facts.known_through)
+        live = self._timeline.live_configurations(facts.decided_watermark)
         member = [each for each in live if facts.voter in each.full_voters]
         text = "{} campaigns at ballot {}, but is not a full voter in any active configuration"
         require(member or self._was_never_member(facts), 13, text, facts.voter, record.ballot)
 
-    def _was_never_member(self, facts: NodeFacts) -> bool:
+    def _was_never_member(self, facts: ObservedNodeState) -> bool:
         """Return whether the node was never a member of any configuration."""
-        configurations = self._timeline.since(1)
+        configurations = self._timeline.configurations_since(1)
         return not any(each.member(facts.voter.node) for each in configurations)
 
-    def on_take_over(self, facts: NodeFacts) -> None:
+    def on_take_over(self, facts: ObservedNodeState) -> None:
         """Record that a leadership transfer asked a node to campaign."""
         self._heartbeats[facts.voter.node].is_transfer_target = True
 
-    def _check_leader_quorum(self, facts: NodeFacts, heartbeats: HeartbeatLog, now: float) -> None:
+    def _check_leader_quorum(
+        self, facts: ObservedNodeState, heartbeats: HeartbeatLog, now: float
+    ) -> None:
         """Check that a node that still claims leadership has recently reached a quorum."""
         me, since = facts.voter, now - self._timeout_s
-        if heartbeats.since > since:
+        if heartbeats.leader_since > since:
             return
-        reached = [me, *(voter for voter, sent in heartbeats.reached.items() if sent >= since)]
+        reachable_voters = [
+            me,
+            *(voter for voter, sent in heartbeats.last_acked_at.items() if sent >= since),
+        ]
         text = "{} remains leader at ballot {}, but only {} responded within {:.2f} s"
-        voters, names = frozenset(reached), [str(voter) for voter in reached]
+        voters, names = frozenset(reachable_voters), [str(voter) for voter in reachable_voters]
         for quorums in self._active_quorums(facts):
             has_quorum = quorums.is_phase2(voters)
             require(has_quorum, 13, text, me, heartbeats.leader_ballot, names, self._timeout_s)
 
-    def check_new_voters(self, facts: NodeFacts, configuration: Configuration) -> None:
+    def check_new_voters(self, facts: ObservedNodeState, configuration: Configuration) -> None:
         """Check that the new voters in a newly proposed change have caught up.
 
         Take the last heartbeat that the voter responded to. The voter's decided watermark is
@@ -163,25 +170,27 @@ class ElectionChecker:
         """
         latest = self._timeline.latest
         heartbeats = self._heartbeats[facts.voter.node]
-        if configuration.version != latest.version + 1 or not heartbeats.sent:
+        if configuration.version != latest.version + 1 or not heartbeats.sent_at:
             return  # the change will have no effect, or no heartbeat was sent yet
         text = "{} proposes configuration version {} with the new voter {}, which {}"
         for voter in configuration.voters:
             if voter in latest.voters or voter == facts.voter:
                 continue
-            answer = heartbeats.answers.get(voter)
+            response = heartbeats.responses.get(voter)
             args = (facts.voter, configuration.version, voter)
-            require(answer is not None, 13, text, *args, "never responded to a heartbeat")
-            if answer is None or answer.number not in heartbeats.sent:
+            require(response is not None, 13, text, *args, "never responded to a heartbeat")
+            if response is None or response.number not in heartbeats.sent_at:
                 continue
-            before = heartbeats.sent[answer.number] - 3 * self._interval_s
+            before = heartbeats.sent_at[response.number] - 3 * self._interval_s
             known = [
-                heartbeats.watermarks[n] for n, sent in heartbeats.sent.items() if sent <= before
+                heartbeats.watermarks[n] for n, sent in heartbeats.sent_at.items() if sent <= before
             ]
-            lag = max(known, default=0) - answer.decided_through
+            lag = max(known, default=0) - response.decided_through
             alpha = self._timeline.alpha
             detail = f"was {lag} slots behind at its last response (limit {alpha})"
             require(lag <= alpha, 13, text, *args, detail)
 
-    def _active_quorums(self, facts: NodeFacts) -> list[QuorumSystem]:
-        return [each.quorums for each in self._timeline.live(facts.known_through)]
+    def _active_quorums(self, facts: ObservedNodeState) -> list[QuorumSystem]:
+        return [
+            each.quorums for each in self._timeline.live_configurations(facts.decided_watermark)
+        ]

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from jepsen_like.sim.invariants.violation import require
 
-TRUSTED_FRACTION = 0.98
+TRUSTED_TTL_FRACTION = 0.98
 """The part of a TTL that simulated clients rely on. Real ones keep a wider margin for drift."""
 
 
@@ -21,7 +21,7 @@ class _Lease:
 
 
 class ExclusionChecker:
-    """The beliefs of all clients about one lock. Times are ``ClockChecker.fastest_s`` readings."""
+    """The beliefs of all clients about one lock, timed by ``ClockChecker.fastest_clock_s``."""
 
     def __init__(self) -> None:
         self._leases: dict[int, _Lease] = {}
@@ -33,14 +33,14 @@ class ExclusionChecker:
 
     def on_renew(self, lease: int, sent_at: float, now: float) -> None:
         """Record an acknowledged renewal."""
-        if (known := self._leases.get(lease)) is not None:
-            known.renewed_at = max(known.renewed_at, sent_at)
-            self._check(now)
+        if (lease_state := self._leases.get(lease)) is not None:
+            lease_state.renewed_at = max(lease_state.renewed_at, sent_at)
+            self._check_single_holder(now)
 
     def on_acquire(self, token: int, lease: int, now: float) -> None:
         """Record an acknowledged acquisition."""
         self._holders[token] = lease
-        self._check(now)
+        self._check_single_holder(now)
 
     def on_revoke(self, lease: int) -> None:
         """Record that a client is about to revoke its lease."""
@@ -50,11 +50,11 @@ class ExclusionChecker:
         """Record that a client is about to release the lock."""
         self._holders.pop(token, None)
 
-    def _check(self, now: float) -> None:
+    def _check_single_holder(self, now: float) -> None:
         tokens = [
             token
             for token, number in self._holders.items()
             if (lease := self._leases.get(number)) is not None
-            and now < lease.renewed_at + TRUSTED_FRACTION * lease.ttl_s
+            and now < lease.renewed_at + TRUSTED_TTL_FRACTION * lease.ttl_s
         ]
         require(len(tokens) < 2, 22, "the holders of the tokens {} all trust their leases", tokens)

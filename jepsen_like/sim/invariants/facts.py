@@ -19,7 +19,7 @@ from paxos.core.messages import Accept, LogEnd, Read
 
 
 @dataclass(slots=True)
-class NodeFacts:
+class ObservedNodeState:
     """The observed state of one node, across restarts.
 
     Attributes:
@@ -27,10 +27,10 @@ class NodeFacts:
         start_count: Number of starts.
         up: Whether it is running.
         promised: The highest ballot in any record staged since it started.
-        unwritten: The staged records that are not yet durable, in order.
+        staged_records: The staged records that are not yet durable, in order.
         durable_promised: The highest ballot in any durable record.
-        durable_issued: Every ballot durably recorded as issued.
-        issued: The highest ballot in ``durable_issued``.
+        durable_ballots: Every ballot durably recorded as issued.
+        issued: The highest ballot in ``durable_ballots``.
         durable_votes: Every (ballot, slot) durably accepted.
         accepted: The latest durable acceptance of each slot.
         undecided: The slots in ``accepted`` that no durable record marks as decided.
@@ -43,10 +43,10 @@ class NodeFacts:
             restored.
         configurations: The running replica's configuration history.
         last_configuration: The latest configuration in that history, as last observed.
-        highest: The highest slot in ``accepted``.
+        highest_slot: The highest slot in ``accepted``.
         decided_through, applied_through: The watermarks, as last observed.
         learned_through: The decided watermark while the current effects are being checked.
-        applied: Number of commands that its state machines reflect.
+        applied_count: Number of commands that its state machines reflect.
         disk_full: Whether it was notified that its disk is full.
         sync_failed: Whether an fsync failed in the current process.
         must_not_vote: Whether its disk was lost or may have lost a promise, so it must never vote.
@@ -57,7 +57,8 @@ class NodeFacts:
         peer_logs: The peer log positions that it has durably recorded.
         submission_bytes: The size of the largest submission received since it started.
         now: Its last monotonic clock reading.
-        in_deadline: Whether it is handling a deadline, which is when a leader checks its quorum.
+        is_handling_deadline: Whether it is handling a deadline, which is when a leader checks its
+            quorum.
     """
 
     voter: Voter
@@ -65,9 +66,9 @@ class NodeFacts:
     start_count: int = 0
     up: bool = False
     promised: Ballot = BALLOT_ZERO
-    unwritten: deque[Record] = field(default_factory=deque)
+    staged_records: deque[Record] = field(default_factory=deque)
     durable_promised: Ballot = BALLOT_ZERO
-    durable_issued: set[Ballot] = field(default_factory=set)
+    durable_ballots: set[Ballot] = field(default_factory=set)
     issued: Ballot = BALLOT_ZERO
     durable_votes: set[tuple[Ballot, Slot]] = field(default_factory=set)
     accepted: dict[Slot, tuple[Ballot, Value]] = field(default_factory=dict)
@@ -80,11 +81,11 @@ class NodeFacts:
     restoring_through: Slot = 0
     configurations: Configurations | None = None
     last_configuration: Configuration | None = None
-    highest: Slot = 0
+    highest_slot: Slot = 0
     decided_through: Slot = 0
     applied_through: Slot = 0
     learned_through: Slot = 0
-    applied: int = 0
+    applied_count: int = 0
     disk_full: bool = False
     sync_failed: bool = False
     must_not_vote: bool = False
@@ -95,14 +96,14 @@ class NodeFacts:
     submission_bytes: int = 0
     peer_logs: dict[Voter, LogEnd] = field(default_factory=dict)
     now: float = 0.0
-    in_deadline: bool = False
+    is_handling_deadline: bool = False
 
     @property
-    def known_through(self) -> Slot:
+    def decided_watermark(self) -> Slot:
         """The node's current decided watermark."""
         return max(self.decided_through, self.learned_through)
 
-    def decided_durably(self, through: Slot) -> bool:
+    def is_durably_decided(self, through: Slot) -> bool:
         """Return whether recovery would treat all slots up to ``through`` as decided."""
         if self.must_not_vote:
             return False

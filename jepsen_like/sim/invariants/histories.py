@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from jepsen_like.sim.coverage import CoverageCounters
-from jepsen_like.sim.invariants.edge_events import CommandEffect, EdgeEvents, KeyChange
-from jepsen_like.sim.invariants.machines import StateMachines
+from jepsen_like.sim.invariants.edge_events import ChangeEventModel, CommandEffect, KeyChange
+from jepsen_like.sim.invariants.machines import ReferenceLog
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.ids import Slot
 from statemachines.edge_config.client import WatchBatch
@@ -25,13 +25,13 @@ class HistoryChecker:
         coverage: The coverage counters.
     """
 
-    def __init__(self, machines: StateMachines, coverage: CoverageCounters) -> None:
+    def __init__(self, machines: ReferenceLog, coverage: CoverageCounters) -> None:
         self.completed_through: Slot = 0
         self._machines = machines
         self._coverage = coverage
-        self._seen: dict[int, Slot] = {}  # highest slot that each client has observed
-        self._refused: list[bytes] = []
-        self._edge = EdgeEvents()
+        self._session_slots: dict[int, Slot] = {}  # highest slot that each client has observed
+        self._rejected_commands: list[bytes] = []
+        self._config_model = ChangeEventModel()
         self._modeled_count = 0  # number of applied commands passed to the model
 
     def min_slot(self) -> Slot:
@@ -40,11 +40,11 @@ class HistoryChecker:
 
     def session_slot(self, client: int) -> Slot:
         """Return the minimum slot that a client's session read must reflect."""
-        return self._seen.get(client, 0)
+        return self._session_slots.get(client, 0)
 
-    def _observe(self, client: int, slot: Slot) -> None:
-        if slot > self._seen.get(client, 0):
-            self._seen[client] = slot
+    def _advance_session_slot(self, client: int, slot: Slot) -> None:
+        if slot > self._session_slots.get(client, 0):
+            self._session_slots[client] = slot
 
     def check_command(
         self, command: bytes, floor: Slot, slot: Slot, data: bytes, failed: bool, client: int = 0
@@ -65,13 +65,13 @@ class HistoryChecker:
         text = "{!r} took effect in slot {}, but slot {} was acknowledged before it was submitted"
         require(slot > floor, 11, text, command, slot, floor)
         self.completed_through = max(self.completed_through, slot)
-        self._observe(client, slot)
+        self._advance_session_slot(client, slot)
 
     def record_refusal(self, command: bytes) -> None:
         """Record that a command was refused, so it must never be applied."""
-        self._refused.append(command)
+        self._rejected_commands.append(command)
 
-    def record_unknown(self) -> None:
+    def record_unknown_outcome(self) -> None:
         """Count a command with an unknown outcome."""
         self._coverage.hit("outcome was unknown")
 
@@ -100,9 +100,9 @@ class HistoryChecker:
         require(slot >= floor, 11, text, query, slot, floor)
         if linearizable:
             self.completed_through = max(self.completed_through, slot)
-        self._observe(client, slot)
+        self._advance_session_slot(client, slot)
 
-    def record_resume(self) -> None:
+    def record_watch_resume(self) -> None:
         """Count a watch that completed after a reconnect."""
         self._coverage.hit("watch resumed over a reconnect")
 
@@ -114,7 +114,7 @@ class HistoryChecker:
 
     def declare(self, command: bytes, effect: CommandEffect) -> None:
         """Register a configuration store command's effect before the client sends it."""
-        self._edge.declare(command, effect)
+        self._config_model.declare(command, effect)
 
     def check_config_watch(self, pattern: str, after: int, batch: WatchBatch) -> None:
         """Check the result of a configuration store watch for revisions above ``after``."""
@@ -124,7 +124,7 @@ class HistoryChecker:
             after < batch.revision <= revision, 12, text, pattern, after, batch.revision, revision
         )
         delivered = [KeyChange(each.revision, each.key, each.value) for each in batch.events]
-        expected = self._edge.between(pattern, after, batch.revision)
+        expected = self._config_model.events_in_range(pattern, after, batch.revision)
         if delivered != expected:
             missing = (
                 "; ".join(str(each) for each in expected if each not in delivered) or "nothing"
@@ -138,16 +138,16 @@ class HistoryChecker:
     def revision(self) -> int:
         """Return the configuration store's current revision."""
         for applied in self._machines.executed[self._modeled_count :]:
-            self._edge.executed(applied)
+            self._config_model.executed(applied)
         self._modeled_count = len(self._machines.executed)
-        return self._edge.revision
+        return self._config_model.revision
 
-    def length(self, key: bytes) -> int:
+    def list_length(self, key: bytes) -> int:
         """Return the current length of a list."""
         return len(self._machines.lists.get(key, ()))
 
-    def check_final(self) -> None:
+    def check_rejected_commands(self) -> None:
         """Check at the end of a run that no refused command was applied."""
-        for command in self._refused:
+        for command in self._rejected_commands:
             text = "{!r} was definitively rejected, but was applied"
             require(command not in self._machines.index_by_command, 11, text, command)

@@ -13,10 +13,10 @@ from contextlib import contextmanager
 from jepsen_like.checkers.kv_commands import Command, encode
 from jepsen_like.checkers.kv_model import KvModel
 from jepsen_like.checkers.kv_oracle import KvOracle, Mismatch, Response, check_read, is_native
-from jepsen_like.sim.invariants.checkers import Invariants
+from jepsen_like.sim.invariants.checkers import InvariantMonitor
 from jepsen_like.sim.invariants.machines import AppliedCommand
 from jepsen_like.sim.invariants.violation import Violation, require
-from jepsen_like.workload.registers import NUMBER_BYTES, numbered
+from jepsen_like.workload.registers import COMMAND_ID_BYTES, numbered
 from paxos.core.config import FEATURE_KV
 from paxos.core.ids import Slot
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine
@@ -25,10 +25,10 @@ from statemachines.edge_config.kv import calls
 from statemachines.edge_config.kv import types as kv
 from statemachines.edge_config.machine import EdgeConfig
 
-KV = "kv"
+KV_MACHINE = "kv"
 """The name of the store that the etcd workload uses."""
 
-EVERY_KEY = (b"\0", b"\0")
+ALL_KEYS_RANGE = (b"\0", b"\0")
 
 _LIMITS = EdgeConfigLimits(scan_max=5)
 """A watch that is a few revisions behind gets its events in several responses."""
@@ -44,7 +44,7 @@ class NumberedStore:
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Apply the command that follows the prefix."""
-        return self.store.apply(command[NUMBER_BYTES:], at)
+        return self.store.apply(command[COMMAND_ID_BYTES:], at)
 
     def snapshot(self) -> Iterable[bytes]:
         """Delegate to the store."""
@@ -55,9 +55,11 @@ class NumberedStore:
         self.store.restore(chunks)
 
 
-def with_kv_store(others: Callable[[], Mapping[str, StateMachine]]) -> Mapping[str, StateMachine]:
+def with_kv_store(
+    make_machines: Callable[[], Mapping[str, StateMachine]],
+) -> Mapping[str, StateMachine]:
     """Return new state machines, with the store of the etcd workload among them."""
-    return {**others(), KV: NumberedStore()}
+    return {**make_machines(), KV_MACHINE: NumberedStore()}
 
 
 @contextmanager
@@ -75,18 +77,18 @@ class KvChecker:
         oracle: The expected state after the last applied slot.
     """
 
-    def __init__(self, invariants: Invariants) -> None:
+    def __init__(self, invariants: InvariantMonitor) -> None:
         self.oracle = KvOracle()
-        self._times = invariants.ledger.clocks.times
+        self._slot_timestamps = invariants.ledger.clocks.times
         self._coverage = invariants.coverage
-        reference = invariants.machines.models[KV]
+        reference = invariants.machines.models[KV_MACHINE]
         assert isinstance(reference, NumberedStore)
         self._store = reference.store
         self._commands: dict[bytes, Command] = {}
-        self._through: Slot = 0  # the last slot whose timestamp the oracle has seen
+        self._last_slot: Slot = 0  # the last slot whose timestamp the oracle has seen
         self._models: list[tuple[Slot, KvModel]] = [(0, KvModel())]
         self._was_refused = False
-        invariants.machines.observers[KV] = self
+        invariants.machines.observers[KV_MACHINE] = self
 
     def declare(self, command: Command) -> bytes:
         """Register a command, and return the unique bytes to send."""
@@ -99,7 +101,7 @@ class KvChecker:
     def on_timers(self, at: Stamp) -> None:
         """Check the leases that expired, and those that did not."""
         self._advance_to(at.slot - 1)
-        self._through = at.slot
+        self._last_slot = at.slot
         with _as_violation():
             expired = self.oracle.advance_time(at.time, self._store)
         if any(term.survives_outages for term in expired):
@@ -130,10 +132,10 @@ class KvChecker:
     def _advance_to(self, through: Slot) -> None:
         """Show the oracle the timestamps of slots in which no timer fired."""
         with _as_violation():
-            for slot in range(self._through + 1, through + 1):
-                if (time := self._times.get(slot)) is not None:
+            for slot in range(self._last_slot + 1, through + 1):
+                if (time := self._slot_timestamps.get(slot)) is not None:
                     self.oracle.advance_time(time)
-        self._through = max(self._through, through)
+        self._last_slot = max(self._last_slot, through)
 
     # --- responses ---
 
@@ -156,7 +158,7 @@ class KvChecker:
             self._coverage.hit("watch fell behind a compaction")
             return model.oldest
         page, _ = calls.decode_changes(response)
-        expected = model.events(*EVERY_KEY, after, page.through)
+        expected = model.events(*ALL_KEYS_RANGE, after, page.through)
         is_valid = after < page.through <= model.revision and list(page.events) == expected
         text = "a watch after revision {} delivered {}, but the model has {}"
         require(is_valid, 12, text, after, page, expected)

@@ -12,7 +12,7 @@ from jepsen_like.sim.invariants.quorums import PhaseOneChecker
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.consensus.ballot import Ballot
 
-HEALED_LEADERS_MAX = 6
+LEADERS_AFTER_HEAL_MAX = 6
 """Maximum number of new leaders after healing, allowing for campaigns already in progress."""
 
 
@@ -32,7 +32,7 @@ class LeadershipChecker:
         self._ledger = ledger
         self._phase_one = phase_one
         self._coverage = coverage
-        self._last: Ballot | None = None
+        self._last_ballot: Ballot | None = None
         self._leaders_before_heal: int | None = None  # number of leaders before healing
 
     def on_heal(self) -> None:
@@ -42,16 +42,16 @@ class LeadershipChecker:
     def on_new_leader(self, ballot: Ballot) -> None:
         """Record the first Accept of a ballot."""
         self.ballots[ballot] = None
-        last, self._last = self._last, ballot
+        last, self._last_ballot = self._last_ballot, ballot
         if last is not None:
             self._record_coverage(last, ballot)
         if self._leaders_before_heal is not None:
             count = len(self.ballots) - self._leaders_before_heal
             text = "too many leader changes: ballot {} is leader number {} since all faults ended"
-            require(count <= HEALED_LEADERS_MAX, 13, text, ballot, count)
+            require(count <= LEADERS_AFTER_HEAL_MAX, 13, text, ballot, count)
 
     def _record_coverage(self, last: Ballot, ballot: Ballot) -> None:
-        if self._ledger.in_flight(last):
+        if self._ledger.has_slots_in_flight(last):
             self._coverage.hit("leader replaced with accepts in flight")
         issuers = self._phase_one.issuers
         same_process = issuers.get(last) == issuers.get(ballot)

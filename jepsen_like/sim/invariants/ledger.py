@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants.clocks import ClockChecker
-from jepsen_like.sim.invariants.timeline import Timeline
+from jepsen_like.sim.invariants.timeline import ConfigurationTimeline
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.config import Configuration
 from paxos.core.consensus.ballot import Ballot
@@ -25,20 +25,22 @@ class Ledger:
         coverage: The coverage counters.
     """
 
-    def __init__(self, timeline: Timeline, coverage: CoverageCounters) -> None:
+    def __init__(self, timeline: ConfigurationTimeline, coverage: CoverageCounters) -> None:
         self.chosen: dict[Slot, Value] = {}
         self.chosen_through: Slot = 0
         self.clocks = ClockChecker()
         self._timeline = timeline
         self._coverage = coverage
-        self._chosen_at: dict[Slot, Ballot] = {}  # the ballot at which each slot was first chosen
-        self._learned: set[Slot] = set()  # chosen slots that some node has learned
+        self._chosen_ballots: dict[
+            Slot, Ballot
+        ] = {}  # the ballot at which each slot was first chosen
+        self._learned_slots: set[Slot] = set()  # chosen slots that some node has learned
         self._proposals: dict[Slot, dict[Ballot, Value]] = {}
         self._votes: dict[tuple[Ballot, Slot], set[Voter]] = {}
         self._last_hole_ballot: Ballot | None = (
             None  # the last ballot that filled a hole with a no-op
         )
-        self._stamp = 0  # the highest timestamp chosen through ``chosen_through``
+        self._max_timestamp = 0  # the highest timestamp chosen through ``chosen_through``
 
     # --- proposals ---
 
@@ -60,29 +62,29 @@ class Ledger:
             ballot, value, self._timeline.at(slot), value not in proposals.values()
         )
         if proposals or value.is_noop:
-            self._cover_proposal(accept, proposals)
+            self._record_proposal_coverage(accept, proposals)
         proposals[ballot] = value
-        if slot in self.chosen and self._chosen_at[slot] < ballot:
-            self._compare_chosen(slot, ballot, value)
+        if slot in self.chosen and self._chosen_ballots[slot] < ballot:
+            self._check_matches_chosen(slot, ballot, value)
 
-    def _cover_proposal(self, accept: Accept, earlier: dict[Ballot, Value]) -> None:
+    def _record_proposal_coverage(self, accept: Accept, previous: dict[Ballot, Value]) -> None:
         ballot, slot, value = accept.ballot, accept.slot, accept.value
-        filled = any(v.is_noop for v in earlier.values())
-        if value.is_noop and not filled and ballot != self._last_hole_ballot:
+        has_noop = any(v.is_noop for v in previous.values())
+        if value.is_noop and not has_noop and ballot != self._last_hole_ballot:
             self._last_hole_ballot = ballot
             self._coverage.hit("took over with a hole")
-        if any(b.node != ballot.node and v == value for b, v in earlier.items() if b < ballot):
+        if any(b.node != ballot.node and v == value for b, v in previous.items() if b < ballot):
             self._coverage.hit("another's value proposed again")
-        if slot in self.chosen and slot not in self._learned:
+        if slot in self.chosen and slot not in self._learned_slots:
             self._coverage.hit("chosen value proposed again")
-        if value.change is not None and any(b.node != ballot.node for b in earlier):
+        if value.change is not None and any(b.node != ballot.node for b in previous):
             self._coverage.hit("change was proposed again by another leader")
 
     def was_proposed(self, slot: Slot, value: Value) -> bool:
         """Return whether ``value`` was ever proposed in ``slot``."""
         return value in self._proposals.get(slot, {}).values()
 
-    def in_flight(self, ballot: Ballot) -> bool:
+    def has_slots_in_flight(self, ballot: Ballot) -> bool:
         """Return whether ``ballot`` has a proposal in a slot that is not yet chosen."""
         return any(
             ballot in proposals
@@ -90,7 +92,7 @@ class Ledger:
             if slot > self.chosen_through and slot not in self.chosen
         )
 
-    def pending(self) -> list[Configuration]:
+    def pending_configurations(self) -> list[Configuration]:
         """Return every configuration that was proposed and may yet be chosen."""
         return [
             value.change.configuration
@@ -119,29 +121,29 @@ class Ledger:
             return
         chosen = self.chosen.get(slot)
         if chosen is None:
-            self._cover_choice(slot, votes)
-            self._choose(slot, ballot, value)
+            self._record_quorum_coverage(slot, votes)
+            self._mark_chosen(slot, ballot, value)
         elif chosen is not value:
-            self._compare_chosen(slot, ballot, value, 1)
+            self._check_matches_chosen(slot, ballot, value, 1)
 
-    def _cover_choice(self, slot: Slot, votes: set[Voter]) -> None:
+    def _record_quorum_coverage(self, slot: Slot, votes: set[Voter]) -> None:
         configuration = self._timeline.at(slot)
         full = configuration.full_voters
         if len(full) < len(configuration.members) and not configuration.quorums.is_phase2(
             votes & full
         ):
             self._coverage.hit("witness made the quorum")
-        if slot < self._timeline.latest_first:
+        if slot < self._timeline.latest_start_slot:
             self._coverage.hit("configuration changed under load")
 
-    def _choose(self, slot: Slot, ballot: Ballot, value: Value) -> None:
+    def _mark_chosen(self, slot: Slot, ballot: Ballot, value: Value) -> None:
         self.chosen[slot] = value
-        self._chosen_at[slot] = ballot
+        self._chosen_ballots[slot] = ballot
         if value.is_noop:
             self._coverage.hit("no-op was chosen")
-        for higher, proposal in self._proposals[slot].items():
-            if higher > ballot:
-                self._compare_chosen(slot, higher, proposal)
+        for other_ballot, proposal in self._proposals[slot].items():
+            if other_ballot > ballot:
+                self._check_matches_chosen(slot, other_ballot, proposal)
         while self.chosen_through + 1 in self.chosen:
             self.chosen_through += 1
             next_value = self.chosen[self.chosen_through]
@@ -151,16 +153,26 @@ class Ledger:
                 self.clocks.on_chosen(
                     self.chosen_through, next_value, self._timeline.at(self.chosen_through)
                 )
-                if stamp < self._stamp:
+                if stamp < self._max_timestamp:
                     self._coverage.hit("stamp went back")
-                self._stamp = max(self._stamp, stamp)
+                self._max_timestamp = max(self._max_timestamp, stamp)
 
-    def _compare_chosen(self, slot: Slot, ballot: Ballot, value: Value, number: int = 4) -> None:
+    def _check_matches_chosen(
+        self, slot: Slot, ballot: Ballot, value: Value, number: int = 4
+    ) -> None:
         text = "slot {} was chosen at ballot {} with value {}, but {} at ballot {} has value {}"
         verb = "a quorum" if number == 1 else "a proposal"
         chosen = self.chosen[slot]
         require(
-            chosen == value, number, text, slot, self._chosen_at[slot], chosen, verb, ballot, value
+            chosen == value,
+            number,
+            text,
+            slot,
+            self._chosen_ballots[slot],
+            chosen,
+            verb,
+            ballot,
+            value,
         )
 
     # --- decisions ---
@@ -173,4 +185,4 @@ class Ledger:
             require(chosen is not None, 8, text, node, slot)
             text = "n{} marks slot {} as decided with value {}, but {} was chosen"
             require(chosen == value, 1, text, node, slot, value, chosen)
-        self._learned.add(slot)
+        self._learned_slots.add(slot)

@@ -11,14 +11,14 @@ from bisect import bisect_right
 from collections.abc import Callable, Mapping
 from typing import NamedTuple, Protocol
 
-from jepsen_like.sim.invariants.facts import NodeFacts
+from jepsen_like.sim.invariants.facts import ObservedNodeState
 from jepsen_like.sim.invariants.ledger import Ledger
 from jepsen_like.sim.invariants.requests import describe_request
 from jepsen_like.sim.invariants.violation import require
-from jepsen_like.workload.registers import REGISTERS, SEPARATOR, operation
+from jepsen_like.workload.registers import REGISTERS_MACHINE, SEPARATOR, operation
 from paxos.core.config import FEATURE_VERSIONS
 from paxos.core.ids import Slot
-from paxos.core.state_machine import CRASHED, CommandFailed, Stamp, StateMachine, pass_time
+from paxos.core.state_machine import CRASH_PREFIX, CommandFailed, Stamp, StateMachine, pass_time
 from statemachines.task_log import TaskLog
 
 
@@ -37,11 +37,11 @@ class AppliedCommand(NamedTuple):
         return f"{self.machine} {self.command!r} at {position} {outcome} {self.result!r}"
 
 
-def describe(error: Exception, at: Stamp) -> bytes:
+def error_result(error: Exception, at: Stamp) -> bytes:
     """Return the result that every replica must derive from a state machine's exception."""
     if isinstance(error, CommandFailed):
         return str(error).encode()
-    prefix = CRASHED if at.feature >= FEATURE_VERSIONS else ""
+    prefix = CRASH_PREFIX if at.feature >= FEATURE_VERSIONS else ""
     return f"{prefix}{type(error).__qualname__}".encode()
 
 
@@ -55,7 +55,7 @@ class Observer(Protocol):
         """Check an applied command."""
 
 
-class StateMachines:
+class ReferenceLog:
     """The reference log of applied commands.
 
     Args:
@@ -63,7 +63,7 @@ class StateMachines:
         models: Reference state machines, by name, to compare with the cluster's.
 
     Attributes:
-        canonical: If set, maps the wordings of an error text in different releases to one.
+        normalize_error: If set, maps the wordings of an error text in different releases to one.
         observers: Further checkers, by the name of their state machine.
     """
 
@@ -72,7 +72,7 @@ class StateMachines:
         self.index_by_command: dict[bytes, int] = {}  # index in ``executed``; commands are unique
         self.lists: dict[bytes, list[bytes]] = {}  # appended elements, by key
         self.models = models
-        self.canonical: Callable[[bytes], bytes] | None = None
+        self.normalize_error: Callable[[bytes], bytes] | None = None
         self.observers: dict[str, Observer] = {}
         self._last_timer_slot: dict[
             str, Slot
@@ -83,7 +83,7 @@ class StateMachines:
 
     def on_apply(
         self,
-        facts: NodeFacts,
+        facts: ObservedNodeState,
         machine: str,
         at: Stamp,
         command: bytes,
@@ -91,10 +91,10 @@ class StateMachines:
         failed: bool,
     ) -> None:
         """Check a command that a node applied."""
-        if failed and self.canonical is not None:
-            result = self.canonical(result)
-        index = facts.applied
-        facts.applied += 1
+        if failed and self.normalize_error is not None:
+            result = self.normalize_error(result)
+        index = facts.applied_count
+        facts.applied_count += 1
         if index == len(self.executed):
             self._append(facts, AppliedCommand(machine, at, command, result, failed))
         elif self.executed[index] != (machine, at, command, result, failed):
@@ -115,11 +115,11 @@ class StateMachines:
         if observer is not None:
             observer.on_timers(at)
 
-    def on_restore(self, facts: NodeFacts) -> None:
+    def on_restore(self, facts: ObservedNodeState) -> None:
         """Skip the commands covered by the snapshot that a node restored."""
-        facts.applied = bisect_right(self._slots, facts.restoring_through)
+        facts.applied_count = bisect_right(self._slots, facts.restoring_through)
 
-    def _append(self, facts: NodeFacts, entry: AppliedCommand) -> None:
+    def _append(self, facts: ObservedNodeState, entry: AppliedCommand) -> None:
         at, command = entry.at, entry.command
         text = "{} applies slot {}, where no phase-2 quorum has accepted a value"
         require(at.slot in self._ledger.chosen, 8, text, facts.voter, at.slot)
@@ -144,19 +144,19 @@ class StateMachines:
         self.index_by_command[command] = len(self.executed)
         self.executed.append(entry)
         self._slots.append(at.slot)
-        self._compare_model(entry)
+        self._check_against_model(entry)
         if entry.machine in self.observers:
             self.observers[entry.machine].executed(entry)
-        if entry.machine == REGISTERS and not entry.failed:
+        if entry.machine == REGISTERS_MACHINE and not entry.failed:
             self._record_version(at.slot, command)
 
-    def _compare_model(self, entry: AppliedCommand) -> None:
+    def _check_against_model(self, entry: AppliedCommand) -> None:
         model = self.models[entry.machine]
         pass_time(model, entry.at)
         try:
             result, failed = model.apply(entry.command, entry.at), False
         except Exception as error:  # noqa: BLE001 - a careless state machine may raise anything
-            result, failed = describe(error, entry.at), True
+            result, failed = error_result(error, entry.at), True
         text = "{}, but the model returns {!r}"
         require((result, failed) == (entry.result, entry.failed), 6, text, entry, result)
 
@@ -166,25 +166,25 @@ class StateMachines:
         if name == b"a":
             self.lists.setdefault(key, []).append(arguments[-1])
         query = operation(b"p" if name == b"c" else name, key)
-        slots, values = self._versions.setdefault(query, ([0], [self._empty(query)]))
+        slots, values = self._versions.setdefault(query, ([0], [self._initial_value(query)]))
         slots.append(slot)
-        values.append(self.models[REGISTERS].query(query))
+        values.append(self.models[REGISTERS_MACHINE].query(query))
 
     @staticmethod
-    def _empty(query: bytes) -> bytes:
+    def _initial_value(query: bytes) -> bytes:
         return b"0" if query[:1] == b"i" else b""
 
     def value_at(self, query: bytes, slot: Slot) -> bytes:
         """Return the expected result of ``query`` at ``slot``."""
         known = self._versions.get(query)
         if known is None:
-            return self._empty(query)
+            return self._initial_value(query)
         slots, values = known
         return values[bisect_right(slots, slot) - 1]
 
-    def check_applied(self, facts: NodeFacts, applied_through: Slot) -> None:
+    def check_applied(self, facts: ObservedNodeState, applied_through: Slot) -> None:
         """Check that a node applied every command up to its applied watermark."""
         expected = bisect_right(self._slots, applied_through)
         text = "{} applied through slot {}, but executed {} commands instead of {}"
-        same = facts.applied == expected
-        require(same, 6, text, facts.voter, applied_through, facts.applied, expected)
+        same = facts.applied_count == expected
+        require(same, 6, text, facts.voter, applied_through, facts.applied_count, expected)

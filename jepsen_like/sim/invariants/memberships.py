@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from jepsen_like.sim.coverage import CoverageCounters
-from jepsen_like.sim.invariants.facts import NodeFacts
+from jepsen_like.sim.invariants.facts import ObservedNodeState
 from jepsen_like.sim.invariants.ledger import Ledger
-from jepsen_like.sim.invariants.timeline import Timeline
+from jepsen_like.sim.invariants.timeline import ConfigurationTimeline
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.config import Configuration
 from paxos.core.consensus.ballot import Ballot
@@ -35,9 +35,9 @@ class MembershipChecker:
 
     def __init__(
         self,
-        timeline: Timeline,
+        timeline: ConfigurationTimeline,
         ledger: Ledger,
-        facts: Mapping[int, NodeFacts],
+        facts: Mapping[int, ObservedNodeState],
         coverage: CoverageCounters,
     ) -> None:
         self._timeline = timeline
@@ -45,37 +45,39 @@ class MembershipChecker:
         self._facts = facts
         self._coverage = coverage
         self._requests: dict[tuple[Voter, int, ClientId, int], Configuration] = {}
-        self._settled: dict[Voter, Slot] = {}  # highest slot each voter confirmed as durable
+        self._durable_through: dict[
+            Voter, Slot
+        ] = {}  # highest slot each voter confirmed as durable
 
-    def on_request(self, facts: NodeFacts, event: AdminRequested, _: Replica) -> None:
+    def on_request(self, facts: ObservedNodeState, event: AdminRequested, _: Replica) -> None:
         """Record an administrative request that a node received."""
         request = event.request
         if isinstance(request, Reconfigure):
             key = (facts.voter, facts.start_count, event.client, request.number)
             self._requests[key] = request.configuration
 
-    def on_settled_sent(self, facts: NodeFacts, message: Settled, _: Replica) -> None:
+    def on_settled_sent(self, facts: ObservedNodeState, message: Settled, _: Replica) -> None:
         """Check a voter's claim that all slots up to ``message.through`` are durably decided."""
         text = "{} is sent by n{} before all of those slots are durably decided on it"
-        is_durable = facts.decided_durably(message.through)
+        is_durable = facts.is_durably_decided(message.through)
         require(is_durable, 7, text, message, facts.voter.node)
-        before = self._settled.get(facts.voter, 0)
-        self._settled[facts.voter] = max(before, message.through)
+        before = self._durable_through.get(facts.voter, 0)
+        self._durable_through[facts.voter] = max(before, message.through)
 
-    def on_reply(self, facts: NodeFacts, client: ClientId, answer: AdminAnswer) -> None:
+    def on_reply(self, facts: ObservedNodeState, client: ClientId, response: AdminAnswer) -> None:
         """Check the response to an administrative request."""
-        key = (facts.voter, facts.start_count, client, answer.number)
+        key = (facts.voter, facts.start_count, client, response.number)
         configuration = self._requests.pop(key, None)
         if configuration is None:
             return
-        if answer.status != Status.DONE:
+        if response.status != Status.DONE:
             self._coverage.hit("change was refused")
             return
-        self._require_settled(facts, configuration)
+        self._check_change_durable(facts, configuration)
         if facts.voter not in configuration.full_voters:
             self._coverage.hit("removed leader finished its own removal")
 
-    def _require_settled(self, facts: NodeFacts, configuration: Configuration) -> None:
+    def _check_change_durable(self, facts: ObservedNodeState, configuration: Configuration) -> None:
         first = self._timeline.first_slot_of(configuration)
         text = "{} acknowledges configuration version {}, which was never chosen"
         require(first is not None, 10, text, facts.voter, configuration.version)
@@ -85,10 +87,10 @@ class MembershipChecker:
         require(through >= before, 10, text, facts.voter, configuration.version, through)
         # A quorum of a later configuration also suffices, because its voters must hold the slots of
         # all earlier configurations.
-        since = self._timeline.since(first or 1)
-        settled = [
+        configurations = self._timeline.configurations_since(first or 1)
+        durable_voters = [
             sorted(voter for voter in each.full_voters if self._was_durable(voter, before))
-            for each in since
+            for each in configurations
         ]
         text = (
             "{} acknowledges configuration version {}, but slots through {} are durably"
@@ -96,22 +98,22 @@ class MembershipChecker:
         )
         has_quorum = any(
             each.quorums.is_phase2(frozenset(voters))
-            for each, voters in zip(since, settled, strict=True)
+            for each, voters in zip(configurations, durable_voters, strict=True)
         )
-        names = [str(voter) for voter in settled[0]]
+        names = [str(voter) for voter in durable_voters[0]]
         require(has_quorum, 10, text, facts.voter, configuration.version, before, names)
 
     def _was_durable(self, voter: Voter, through: Slot) -> bool:
         """Return whether a voter has, or had, all slots up to ``through`` durably decided."""
-        if self._settled.get(voter, 0) >= through:
+        if self._durable_through.get(voter, 0) >= through:
             return True
         known = self._facts.get(voter.node)
-        return known is not None and known.voter == voter and known.decided_durably(through)
+        return known is not None and known.voter == voter and known.is_durably_decided(through)
 
     # --- leaders ---
 
     def on_take_over(
-        self, facts: NodeFacts, sender: Voter, message: TakeOver, replica: Replica
+        self, facts: ObservedNodeState, sender: Voter, message: TakeOver, replica: Replica
     ) -> None:
         """Count a leadership transfer."""
         configuration = self._timeline.at(replica.learner.decided_through + 1)

@@ -17,7 +17,7 @@ from paxos.core.ids import NodeId, Slot, Voter
 from paxos.core.messages import Accept, Prepare, Promise, Report
 
 if TYPE_CHECKING:
-    from jepsen_like.sim.invariants.timeline import Timeline
+    from jepsen_like.sim.invariants.timeline import ConfigurationTimeline
 
 
 @dataclass(slots=True)
@@ -60,17 +60,21 @@ class PhaseOneChecker:
         coverage: The coverage counters.
     """
 
-    def __init__(self, timeline: Timeline, coverage: CoverageCounters) -> None:
+    def __init__(self, timeline: ConfigurationTimeline, coverage: CoverageCounters) -> None:
         self.issuers: dict[Ballot, tuple[NodeId, int]] = {}  # node and start count
         self._timeline = timeline
         self._coverage = coverage
         self._promises: dict[Ballot, dict[Voter, _PromiseParts]] = {}
         self._reports: dict[tuple[Ballot, Slot], Report] = {}  # first report per slot
-        self._verified: set[tuple[Ballot, int]] = set()  # verified (ballot, configuration version)
-        self._with_unknown_slots: set[Ballot] = (
+        self._verified_quorums: set[tuple[Ballot, int]] = (
+            set()
+        )  # verified (ballot, configuration version)
+        self._ballots_with_corruption: set[Ballot] = (
             set()
         )  # ballots with a promise that had unknown slots
-        self._lagging: set[Ballot] = set()  # a promiser had compacted slots the proposer lacked
+        self._lagging_ballots: set[Ballot] = (
+            set()
+        )  # a promiser had compacted slots the proposer lacked
         self._proposed_through: dict[Ballot, Slot] = {}
 
     def on_prepare_sent(self, node: NodeId, start_count: int, prepare: Prepare) -> None:
@@ -86,21 +90,21 @@ class PhaseOneChecker:
     ) -> None:
         """Record a Promise that reaches its proposer, whose start count is ``start_count``."""
         ballot = promise.ballot
-        self._cover_promise(sender, start_count, promise, decided_through)
-        answer = self._promises.setdefault(ballot, {}).setdefault(sender, _PromiseParts())
-        answer.add_part(promise.above, promise.through)
-        answer.compacted_through = max(answer.compacted_through, promise.compacted_through)
+        self._record_promise_coverage(sender, start_count, promise, decided_through)
+        parts = self._promises.setdefault(ballot, {}).setdefault(sender, _PromiseParts())
+        parts.add_part(promise.above, promise.through)
+        parts.compacted_through = max(parts.compacted_through, promise.compacted_through)
         if promise.unknown:
-            self._with_unknown_slots.add(ballot)
-            answer.unknown = (*answer.unknown, *promise.unknown)
+            self._ballots_with_corruption.add(ballot)
+            parts.unknown = (*parts.unknown, *promise.unknown)
         if promise.compacted_through > decided_through:
-            self._lagging.add(ballot)
+            self._lagging_ballots.add(ballot)
 
-    def _cover_promise(
+    def _record_promise_coverage(
         self, sender: Voter, start_count: int, promise: Promise, decided_through: Slot
     ) -> None:
         ballot, hit = promise.ballot, self._coverage.hit
-        live = self._timeline.live(decided_through)
+        live = self._timeline.live_configurations(decided_through)
         if not any(sender in each.quorums.voters for each in live):
             hit("stranger's vote was ignored")
         if self.issuers.get(ballot, (0, start_count))[1] != start_count:
@@ -128,25 +132,25 @@ class PhaseOneChecker:
             self._coverage.hit("window was full")
         configuration = self._timeline.at(slot)
         key = (ballot, configuration.version)
-        if key not in self._verified:
-            self._require_promised(accept, configuration, decided_through)
-            if ballot not in self._with_unknown_slots:
-                self._verified.add(key)
+        if key not in self._verified_quorums:
+            self._require_phase1_quorum(accept, configuration, decided_through)
+            if ballot not in self._ballots_with_corruption:
+                self._verified_quorums.add(key)
         through = self._proposed_through.get(ballot, 0)
         if slot > through:
             text = "{} is sent, but nothing was proposed at this ballot for the earlier slot {}"
             for hole in range(max(through, decided_through) + 1, slot):
                 require(learner.is_decided(hole), 5, text, accept, hole)
-            if not through and ballot in self._lagging:
+            if not through and ballot in self._lagging_ballots:
                 self._coverage.hit("leader caught up before it led")
             self._proposed_through[ballot] = slot
 
-    def _require_promised(
+    def _require_phase1_quorum(
         self, accept: Accept, configuration: Configuration, decided_through: Slot
     ) -> None:
-        answers = self._promises.get(accept.ballot, {})
-        complete = {v for v, answer in answers.items() if answer.covers(decided_through)}
-        promised = {voter for voter in complete if not answers[voter].is_unknown(accept.slot)}
+        promises = self._promises.get(accept.ballot, {})
+        complete = {v for v, parts in promises.items() if parts.covers(decided_through)}
+        promised = {voter for voter in complete if not promises[voter].is_unknown(accept.slot)}
         if len(promised) < len(complete):
             self._coverage.hit("promise did not count for an unknown slot")
         text = "{} is sent without a phase-1 quorum: only {} promised (configuration version {})"

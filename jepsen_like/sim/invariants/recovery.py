@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from jepsen_like.sim.invariants.facts import NodeFacts
+from jepsen_like.sim.invariants.facts import ObservedNodeState
 from jepsen_like.sim.invariants.ledger import Ledger
-from jepsen_like.sim.invariants.timeline import Timeline
+from jepsen_like.sim.invariants.timeline import ConfigurationTimeline
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.config import Configuration
 from paxos.core.consensus.value import Value
@@ -27,7 +27,12 @@ class RecoveryChecker:
         facts: The observed state of each node.
     """
 
-    def __init__(self, timeline: Timeline, ledger: Ledger, facts: Mapping[int, NodeFacts]) -> None:
+    def __init__(
+        self,
+        timeline: ConfigurationTimeline,
+        ledger: Ledger,
+        facts: Mapping[int, ObservedNodeState],
+    ) -> None:
         self._timeline = timeline
         self._ledger = ledger
         self._facts = facts
@@ -39,11 +44,11 @@ class RecoveryChecker:
             each.configuration
             for index, each in enumerate(history[:-1])
             if not any(
-                self._is_decided_in(later.configuration, history[index + 1].first - 1)
+                self._is_decided_by_quorum(later.configuration, history[index + 1].first - 1)
                 for later in history[index + 1 :]
             )
         ]
-        return [*needed, history[-1].configuration, *self._ledger.pending()]
+        return [*needed, history[-1].configuration, *self._ledger.pending_configurations()]
 
     def check_recoverable(self) -> None:
         """Check invariant 10: the disks of any phase 1 quorum can recover every chosen value.
@@ -55,15 +60,18 @@ class RecoveryChecker:
         needed.
         """
         for slot, value in self._ledger.chosen.items():
-            since = self._timeline.since(slot)
-            if self._can_recover(since[0], slot, value):
+            configurations = self._timeline.configurations_since(slot)
+            if self._can_recover(configurations[0], slot, value):
                 continue
-            settled = any(self._is_still_decided_in(each, slot) for each in since[1:])
+            is_decided = any(
+                self._is_decided_by_live_quorum(each, slot) for each in configurations[1:]
+            )
             missing = [
-                str(voter) for voter in sorted(self._voters_without_value(since[0], slot, value))
+                str(voter)
+                for voter in sorted(self._voters_without_value(configurations[0], slot, value))
             ]
             text = "slot {} was chosen, but the phase-1 quorum {} cannot recover its value"
-            require(settled, 10, text, slot, missing)
+            require(is_decided, 10, text, slot, missing)
 
     def _can_recover(self, configuration: Configuration, slot: Slot, value: Value) -> bool:
         return not configuration.quorums.is_phase1(
@@ -85,21 +93,22 @@ class RecoveryChecker:
                 missing.add(voter)
         return missing
 
-    def _is_decided_in(self, configuration: Configuration, slot: Slot) -> bool:
+    def _is_decided_by_quorum(self, configuration: Configuration, slot: Slot) -> bool:
         """Return whether every phase 1 quorum has a voter with ``slot`` durably decided."""
         undecided = {
             voter
             for voter in configuration.quorums.voters
-            if self._is_disk_lost(voter) or not self._facts[voter.node].decided_durably(slot)
+            if self._is_disk_lost(voter) or not self._facts[voter.node].is_durably_decided(slot)
         }
         return not configuration.quorums.is_phase1(undecided)
 
-    def _is_still_decided_in(self, configuration: Configuration, slot: Slot) -> bool:
-        """Like ``_is_decided_in``, but only for quorums that can still form."""
+    def _is_decided_by_live_quorum(self, configuration: Configuration, slot: Slot) -> bool:
+        """Like ``_is_decided_by_quorum``, but only for quorums that can still form."""
         undecided = {
             voter
             for voter in configuration.quorums.voters
-            if not self._is_disk_lost(voter) and not self._facts[voter.node].decided_durably(slot)
+            if not self._is_disk_lost(voter)
+            and not self._facts[voter.node].is_durably_decided(slot)
         }
         return not configuration.quorums.is_phase1(undecided)
 

@@ -31,18 +31,18 @@ def find_evicted_session_use(chosen: Mapping[Slot, Value], limit: int) -> str:
     """
     active: dict[int, None] = {}  # the least recently used first
     evicted: dict[int, str] = {}
-    opened, text = 0, ""
+    session_count, text = 0, ""
     for slot in sorted(chosen):
         for submission in unpack_batch(chosen[slot].commands):
             if isinstance(submission, OpenSession):
-                opened += 1
+                session_count += 1
                 if len(active) >= limit:
                     oldest = next(iter(active))
                     del active[oldest]
                     evicted[oldest] = (
-                        f"was evicted in slot {slot}, when session {opened} was opened"
+                        f"was evicted in slot {slot}, when session {session_count} was opened"
                     )
-                active[opened] = None
+                active[session_count] = None
             elif isinstance(submission, Proved | VersionEntry):
                 continue
             elif submission.session in active:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from jepsen_like.sim.invariants.machines import AppliedCommand
 from jepsen_like.sim.invariants.violation import require
-from jepsen_like.workload.registers import NUMBER_BYTES, SCHEDULER_LIMITS
+from jepsen_like.workload.registers import COMMAND_ID_BYTES, SCHEDULER_LIMITS
 from paxos.core.config import FEATURE_SCHEDULER
 from paxos.core.state_machine import Stamp
 from statemachines.common.fields import Fields, unpack_fields
@@ -20,7 +20,7 @@ from statemachines.task_log import TaskLog, requests, responses
 from statemachines.task_log import format as form
 from statemachines.task_log.format import CLAIMED, DONE, LIVE, MICRO, READY, Node, Task
 
-IDLE_MAX = MICRO
+IDLE_MAX_US = MICRO
 """How long one node may hold a task without good reason while another is idle."""
 
 
@@ -45,13 +45,13 @@ class SchedulerChecker:
         self.nodes: dict[str, Node] = {}
         self._log = log
         self._kinds: dict[int, tuple[str, ...]] = {}  # by registration
-        self._started: dict[int, int] = {}  # by token
+        self._claim_times: dict[int, int] = {}  # by token
         self._waiting_since: dict[tuple[str, str], int] = {}
         self.schedules: dict[str, _Schedule] = {}
 
     def on_timers(self, at: Stamp) -> None:
         """Check the state after timers have fired."""
-        before = self._read()
+        before = self._refresh_state()
         self._check_idle(at)
         self._check_occurrences(before, at)
 
@@ -59,9 +59,9 @@ class SchedulerChecker:
         """Check a command, and the state after it."""
         if applied.failed:
             return
-        fields = unpack_fields(applied.command[NUMBER_BYTES:], form.FORMAT)
-        nodes, before = self.nodes, self._read()
-        self._track(fields, applied)
+        fields = unpack_fields(applied.command[COMMAND_ID_BYTES:], form.FORMAT)
+        nodes, before = self.nodes, self._refresh_state()
+        self._track_command(fields, applied)
         if applied.at.feature < FEATURE_SCHEDULER:
             return
         if fields[1] == form.CLAIM:
@@ -69,7 +69,7 @@ class SchedulerChecker:
         self._check_idle(applied.at)
         self._check_occurrences(before, applied.at)
 
-    def _read(self) -> dict[str, Task]:
+    def _refresh_state(self) -> dict[str, Task]:
         """Read the current state, and return the previous tasks."""
         before, query = self.tasks, self._log.query
         tasks = responses.decode_list(query(requests.list_query())).tasks
@@ -78,12 +78,12 @@ class SchedulerChecker:
         self.nodes = {node.spec.name: node for node in nodes if node.state == LIVE}
         return before
 
-    def _track(self, fields: Fields, applied: AppliedCommand) -> None:
-        if fields[1] == form.DECLARE:
+    def _track_command(self, fields: Fields, applied: AppliedCommand) -> None:
+        if fields[1] == form.DECLARE_WORKER:
             self._kinds[responses.decode_register(applied.result).registration] = fields[4]
         elif fields[1] == form.CLAIM:
             for claim in responses.decode_claim(applied.result).claims:
-                self._started[claim.token] = applied.at.time
+                self._claim_times[claim.token] = applied.at.time
         elif fields[1] == form.SCHEDULE:
             task, interval, missed, overlap = fields[2]
             last = applied.at.calendar - applied.at.calendar % interval
@@ -114,14 +114,16 @@ class SchedulerChecker:
                 if not self._waits_for_faster_node(task, node, at):
                     waiting[key] = since = self._waiting_since.get(key, at.time)
                     text = "{} has waited for {} for {} microseconds while {} is idle"
-                    require(at.time - since <= IDLE_MAX, 25, text, *key, at.time - since, name)
+                    require(at.time - since <= IDLE_MAX_US, 25, text, *key, at.time - since, name)
         self._waiting_since = waiting
 
     def _waits_for_faster_node(self, task: Task, idle: Node, at: Stamp) -> bool:
         """Return whether a task waits for a faster node whose tasks are within their estimates."""
         speed = self.nodes[task.node].spec.speed
         running = [t for t in self.tasks.values() if t.state == CLAIMED and t.node == task.node]
-        on_time = (at.time - self._started[t.token] < t.spec.size * MICRO / speed for t in running)
+        on_time = (
+            at.time - self._claim_times[t.token] < t.spec.size * MICRO / speed for t in running
+        )
         return speed > idle.spec.speed and bool(running) and all(on_time)
 
     def _check_claim(
@@ -170,8 +172,15 @@ class SchedulerChecker:
             self.schedules[name] = schedule._replace(last=time)
         for name, (interval, _, overlap, last) in self.schedules.items():
             if overlap != "allow":
-                own = (t for t in self.tasks.values() if t.spec.id.startswith(f"{name}@"))
-                require(sum(t.state < DONE for t in own) <= 1, 24, "tasks of {} overlap", name)
+                schedule_tasks = (
+                    t for t in self.tasks.values() if t.spec.id.startswith(f"{name}@")
+                )
+                require(
+                    sum(t.state < DONE for t in schedule_tasks) <= 1,
+                    24,
+                    "tasks of {} overlap",
+                    name,
+                )
             elif last + interval <= at.calendar and len(self.tasks) < SCHEDULER_LIMITS.tasks_max:
                 require(self._log.due() is not None, 24, "{} is overdue without a timer", name)
 

@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from jepsen_like.sim.coverage import CoverageCounters
-from jepsen_like.sim.invariants.differences import difference
-from jepsen_like.sim.invariants.facts import NodeFacts
-from jepsen_like.sim.invariants.timeline import Timeline
+from jepsen_like.sim.invariants.differences import describe_difference
+from jepsen_like.sim.invariants.facts import ObservedNodeState
+from jepsen_like.sim.invariants.timeline import ConfigurationTimeline
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.effects import StoreChunk
 from paxos.core.events import PeerDisconnected, SnapshotFetched
@@ -36,30 +36,33 @@ class SnapshotChecker:
         coverage: The coverage counters.
 
     Attributes:
-        canonical: If set, maps the wordings of an error text in different releases to one.
+        normalize_error: If set, maps the wordings of an error text in different releases to one.
             Snapshots are then compared by their mapped contents.
     """
 
     def __init__(
-        self, timeline: Timeline, facts: Mapping[int, NodeFacts], coverage: CoverageCounters
+        self,
+        timeline: ConfigurationTimeline,
+        facts: Mapping[int, ObservedNodeState],
+        coverage: CoverageCounters,
     ) -> None:
         self._timeline = timeline
         self._facts = facts
         self._coverage = coverage
-        self.canonical: Callable[[bytes], bytes] | None = None
-        self._contents: dict[SnapshotName, object] = {}  # only with ``canonical``
+        self.normalize_error: Callable[[bytes], bytes] | None = None
+        self._contents: dict[SnapshotName, object] = {}  # only with ``normalize_error``
         self._names: dict[tuple[Slot, bool], SnapshotName] = {}  # first per (slot, has state)
         self._loaders: dict[SnapshotName, list[SnapshotLoader]] = {}  # readers for each snapshot
         # The slot through which each witness may compact. The permission never lapses, because the
         # full voters of any later configuration must hold those slots too (I10).
-        self._compactable: dict[NodeId, Slot] = {}
+        self._compaction_limits: dict[NodeId, Slot] = {}
         # By fetching node: the last source, the snapshot, and whether the connection broke.
-        self._fetching: dict[NodeId, tuple[NodeId, SnapshotName, bool]] = {}
+        self._transfers: dict[NodeId, tuple[NodeId, SnapshotName, bool]] = {}
         self._last_chunk: dict[NodeId, SnapshotChunk] = {}  # last chunk that each node received
 
     # --- saving ---
 
-    def on_save(self, facts: NodeFacts, head: SnapshotHead, replica: Replica) -> None:
+    def on_save(self, facts: ObservedNodeState, head: SnapshotHead, replica: Replica) -> None:
         """Check a snapshot that a node starts to save."""
         applied = replica.executor.applied_through
         if not facts.executes:
@@ -75,11 +78,11 @@ class SnapshotChecker:
         )
         require(same, 8, text, facts.voter, head.through, actual_text, expected_text)
         if not facts.executes and not self._missing_quorums(head.through, applied):
-            self._compactable[facts.voter.node] = head.through
+            self._compaction_limits[facts.voter.node] = head.through
 
     def on_durable(
         self,
-        facts: NodeFacts,
+        facts: ObservedNodeState,
         name: SnapshotName,
         has_state: bool,
         load: SnapshotLoader | None = None,
@@ -96,23 +99,23 @@ class SnapshotChecker:
             self._coverage.hit("snapshots differed only in an error text")
         elif first != name:
             text = "{} has the snapshot {}, but another node had {}: {}"
-            reason = self._difference(name, first)
+            reason = self._describe_difference(name, first)
             require(False, 6, text, facts.voter, name, first, reason)
         facts.snapshot_through = max(facts.snapshot_through, name.through)
 
     def record_contents(self, name: SnapshotName, load: SnapshotLoader) -> None:
         """Record the contents of a snapshot on a node's disk, if they are needed to compare it."""
-        if self.canonical is not None and name not in self._contents:
+        if self.normalize_error is not None and name not in self._contents:
             snapshot = load()
-            parts = [(section, self.canonical(chunk)) for section, chunk in snapshot.parts()]
+            parts = [(section, self.normalize_error(chunk)) for section, chunk in snapshot.parts()]
             self._contents[name] = (snapshot.head, parts)
 
-    def _difference(self, name: SnapshotName, first: SnapshotName) -> str:
+    def _describe_difference(self, name: SnapshotName, first: SnapshotName) -> str:
         """Describe how two snapshots differ, if both are still readable."""
         loaded = [self._read(each) for each in (name, first)]
         if loaded[0] is None or loaded[1] is None:
             return "one of them is no longer readable"
-        return difference(loaded[0], loaded[1])
+        return describe_difference(loaded[0], loaded[1])
 
     def _read(self, name: SnapshotName) -> Snapshot | None:
         for load in self._loaders.get(name, ()):
@@ -122,7 +125,7 @@ class SnapshotChecker:
                 continue  # replaced by a later one, or corrupt
         return None
 
-    def on_compact(self, facts: NodeFacts, through: Slot, replica: Replica) -> None:
+    def on_compact(self, facts: ObservedNodeState, through: Slot, replica: Replica) -> None:
         """Check that a node may compact the slots at or below ``through``."""
         me, decided = facts.voter, replica.learner.decided_through
         text = "{} compacts through slot {}, but has decided only through slot {}"
@@ -135,10 +138,12 @@ class SnapshotChecker:
         covered = through <= facts.snapshot_through
         require(covered, 5, text, me, through, facts.snapshot_through)
 
-    def _check_witness_compaction(self, facts: NodeFacts, through: Slot, decided: Slot) -> None:
+    def _check_witness_compaction(
+        self, facts: ObservedNodeState, through: Slot, decided: Slot
+    ) -> None:
         """Check that full voters have snapshots of the slots that a witness compacts."""
         text = "witness {} compacts through slot {}, but only {} have a snapshot that covers it"
-        if through > self._compactable.get(facts.voter.node, 0):
+        if through > self._compaction_limits.get(facts.voter.node, 0):
             for names in self._missing_quorums(through, decided):
                 require(False, 5, text, facts.voter, through, names)
         self._coverage.hit("witness compacted")
@@ -158,7 +163,8 @@ class SnapshotChecker:
             if each.executes and max(each.snapshot_through, each.wiped_snapshot_through) >= through
         )
         holders = [
-            (each.quorums, each.full_voters & covered) for each in self._timeline.live(decided)
+            (each.quorums, each.full_voters & covered)
+            for each in self._timeline.live_configurations(decided)
         ]
         return [
             [str(voter) for voter in sorted(voters)]
@@ -169,19 +175,19 @@ class SnapshotChecker:
     # --- fetching ---
 
     def on_offer(
-        self, facts: NodeFacts, sender: Voter, offer: SnapshotOffer, replica: Replica
+        self, facts: ObservedNodeState, sender: Voter, offer: SnapshotOffer, replica: Replica
     ) -> None:
         """Detect a node that needs a snapshot because a peer compacted its log."""
         if offer.name.through > replica.learner.decided_through:
             self._coverage.hit("snapshot outran the log")
 
     def on_request(
-        self, facts: NodeFacts, sender: Voter, request: SnapshotRequest, replica: Replica
+        self, facts: ObservedNodeState, sender: Voter, request: SnapshotRequest, replica: Replica
     ) -> None:
         """Record a request for a snapshot chunk, and detect resumed transfers."""
         source, name = facts.voter.node, request.name
-        before = self._fetching.get(sender.node)
-        self._fetching[sender.node] = (source, name, False)
+        before = self._transfers.get(sender.node)
+        self._transfers[sender.node] = (source, name, False)
         if before is None or before[1] != name or not 0 < request.offset < name.size:
             return
         if before[0] != source:
@@ -189,14 +195,16 @@ class SnapshotChecker:
         elif before[2]:
             self._coverage.hit("fetch was resumed after a broken connection")
 
-    def on_chunk(self, facts: NodeFacts, sender: Voter, chunk: SnapshotChunk, _: Replica) -> None:
+    def on_chunk(
+        self, facts: ObservedNodeState, sender: Voter, chunk: SnapshotChunk, _: Replica
+    ) -> None:
         """Record a received chunk, which may belong to an abandoned transfer."""
         self._last_chunk[facts.voter.node] = chunk
-        fetching = self._fetching.get(facts.voter.node)
-        if fetching is not None and chunk.data and chunk.name != fetching[1]:
+        transfer = self._transfers.get(facts.voter.node)
+        if transfer is not None and chunk.data and chunk.name != transfer[1]:
             self._coverage.hit("piece of another snapshot came")
 
-    def on_store(self, facts: NodeFacts, chunk: StoreChunk) -> None:
+    def on_store(self, facts: ObservedNodeState, chunk: StoreChunk) -> None:
         """Check that a chunk is stored in the right snapshot at the right offset."""
         received = self._last_chunk[facts.voter.node]
         text = "{} writes to snapshot {} at offset {} a chunk from snapshot {} at offset {}"
@@ -204,13 +212,15 @@ class SnapshotChecker:
         args = (chunk.name, chunk.offset, received.name, received.offset)
         require(same, 6, text, facts.voter, *args)
 
-    def on_disconnect(self, facts: NodeFacts, event: PeerDisconnected, _: Replica) -> None:
+    def on_disconnect(self, facts: ObservedNodeState, event: PeerDisconnected, _: Replica) -> None:
         """Record that the connection used for a transfer broke."""
-        fetching = self._fetching.get(facts.voter.node)
-        if fetching is not None and fetching[0] == event.peer.node:
-            self._fetching[facts.voter.node] = (*fetching[:2], True)
+        transfer = self._transfers.get(facts.voter.node)
+        if transfer is not None and transfer[0] == event.peer.node:
+            self._transfers[facts.voter.node] = (*transfer[:2], True)
 
-    def on_fetched(self, facts: NodeFacts, event: SnapshotFetched, replica: Replica) -> None:
+    def on_fetched(
+        self, facts: ObservedNodeState, event: SnapshotFetched, replica: Replica
+    ) -> None:
         """Check a fetched snapshot before the node installs it."""
         self.on_durable(facts, event.name, True)
         facts.restoring_through = event.name.through

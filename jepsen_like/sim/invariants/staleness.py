@@ -12,12 +12,12 @@ from __future__ import annotations
 from bisect import bisect_right
 
 from jepsen_like.sim.invariants.clocks import ClockChecker
-from jepsen_like.sim.invariants.facts import NodeFacts
+from jepsen_like.sim.invariants.facts import ObservedNodeState
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.ids import ClientId, NodeId, Slot
 from paxos.core.messages import FreshAnswer, FreshRead
 
-ROUNDING_S = 1e-5
+CLOCK_TOLERANCE_S = 1e-5
 """Tolerance for rounding in clock conversions."""
 
 
@@ -32,38 +32,42 @@ class StalenessChecker:
         self._clocks = clocks
         self._times = [0.0]  # when any node first applied each slot
         self._slots = [0]
-        self._arrivals: dict[tuple[NodeId, ClientId, int], float] = {}
+        self._read_arrival_times: dict[tuple[NodeId, ClientId, int], float] = {}
 
-    def on_applied(self, facts: NodeFacts, slot: Slot) -> None:
+    def on_applied(self, facts: ObservedNodeState, slot: Slot) -> None:
         """Record that a node has applied the log through ``slot``."""
         if slot > self._slots[-1]:
-            self._times.append(self._clocks.clock_of(facts.voter.node).last_read_at)
+            self._times.append(self._clocks.get_clock(facts.voter.node).last_read_at)
             self._slots.append(slot)
 
-    def applied_by(self, time: float) -> Slot:
+    def applied_slot_at(self, time: float) -> Slot:
         """Return the highest slot that any node had applied by ``time``."""
-        return self._slots[max(0, bisect_right(self._times, time - ROUNDING_S) - 1)]
+        return self._slots[max(0, bisect_right(self._times, time - CLOCK_TOLERANCE_S) - 1)]
 
-    def on_read(self, facts: NodeFacts, client: ClientId, read: FreshRead) -> None:
+    def on_read(self, facts: ObservedNodeState, client: ClientId, read: FreshRead) -> None:
         """Record the arrival of a read that the replica may serve locally."""
         node = facts.voter.node
-        self._arrivals[node, client, read.number] = self._clocks.clock_of(node).last_read_at
+        self._read_arrival_times[node, client, read.number] = self._clocks.get_clock(
+            node
+        ).last_read_at
 
     def on_read_reply(
-        self, facts: NodeFacts, client: ClientId, read: FreshRead, answer: FreshAnswer
+        self, facts: ObservedNodeState, client: ClientId, read: FreshRead, response: FreshAnswer
     ) -> None:
-        """Check that a response's data was at most ``answer.age`` old when the read arrived."""
+        """Check that a response's data was at most ``response.age`` old when the read arrived."""
         node = facts.voter.node
-        arrived_at = self._arrivals.pop((node, client, read.number))
+        arrived_at = self._read_arrival_times.pop((node, client, read.number))
         text = "{} serves {} from state that is {} us old, which exceeds the maximum age"
-        require(answer.age <= read.max_age, 18, text, facts.voter, read, answer.age)
-        min_slot = self.applied_by(arrived_at - self._clocks.clock_of(node).seconds(answer.age))
+        require(response.age <= read.max_age, 18, text, facts.voter, read, response.age)
+        min_slot = self.applied_slot_at(
+            arrived_at - self._clocks.get_clock(node).seconds(response.age)
+        )
         text = "{} serves {} at slot {} with age {} us, but slot {} was applied longer ago"
-        fresh = answer.slot >= min_slot
-        require(fresh, 18, text, facts.voter, read, answer.slot, answer.age, min_slot)
+        is_fresh = response.slot >= min_slot
+        require(is_fresh, 18, text, facts.voter, read, response.slot, response.age, min_slot)
 
     def check_reported_age(self, slot: Slot, age_s: float, now: float, drift: float) -> None:
         """Check the age reported to a client, allowing for a relative clock ``drift``."""
-        min_slot = self.applied_by(now - age_s / (1.0 - drift))
+        min_slot = self.applied_slot_at(now - age_s / (1.0 - drift))
         text = "a client receives slot {} with age {} s, but slot {} was applied longer ago"
         require(slot >= min_slot, 18, text, slot, age_s, min_slot)

@@ -17,7 +17,7 @@ from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot, Voter
 
 
-class Timeline:
+class ConfigurationTimeline:
     """All chosen membership configurations, including those not yet active.
 
     Args:
@@ -28,53 +28,53 @@ class Timeline:
     Attributes:
         alpha: Number of slots after which a chosen change takes effect.
         latest: The latest chosen configuration, which may not be active yet.
-        latest_first: The first slot of ``latest``.
+        latest_start_slot: The first slot of ``latest``.
     """
 
     def __init__(self, initial: Configuration, alpha: int, coverage: CoverageCounters) -> None:
         require_intersection(initial)
         self.alpha = alpha
         self.latest = initial
-        self.latest_first: Slot = 1
+        self.latest_start_slot: Slot = 1
         self._coverage = coverage
-        self._all = [Governing(1, initial)]
+        self._history = [Governing(1, initial)]
         self._first_slots = [1]
 
     def at(self, slot: Slot) -> Configuration:
         """Return the configuration that is active at ``slot``."""
-        if slot >= self.latest_first:
+        if slot >= self.latest_start_slot:
             return self.latest
-        return self._all[bisect_right(self._first_slots, slot) - 1].configuration
+        return self._history[bisect_right(self._first_slots, slot) - 1].configuration
 
     def active_configurations(self, through: Slot) -> tuple[Governing, ...]:
         """Return the configurations that are active in the ``alpha`` slots after ``through``.
 
         Each is paired with the first slot in which it is active.
         """
-        if through + 1 >= self.latest_first:
-            return (self._all[-1],)
+        if through + 1 >= self.latest_start_slot:
+            return (self._history[-1],)
         start = bisect_right(self._first_slots, through + 1) - 1
-        return tuple(self._all[start : bisect_right(self._first_slots, through + self.alpha)])
+        return tuple(self._history[start : bisect_right(self._first_slots, through + self.alpha)])
 
-    def live(self, decided_through: Slot) -> tuple[Configuration, ...]:
+    def live_configurations(self, decided_through: Slot) -> tuple[Configuration, ...]:
         """Return the configurations of the ``alpha`` slots after ``decided_through``."""
-        if decided_through + 1 >= self.latest_first:
+        if decided_through + 1 >= self.latest_start_slot:
             return (self.latest,)
         return tuple(each.configuration for each in self.active_configurations(decided_through))
 
-    def since(self, slot: Slot) -> list[Configuration]:
+    def configurations_since(self, slot: Slot) -> list[Configuration]:
         """Return the configurations that are active at or after ``slot``."""
         start = bisect_right(self._first_slots, slot) - 1
-        return [each.configuration for each in self._all[start:]]
+        return [each.configuration for each in self._history[start:]]
 
     @property
     def history(self) -> list[Governing]:
         """Every configuration that was chosen, with its first slot."""
-        return self._all
+        return self._history
 
     def first_slot_of(self, configuration: Configuration) -> Slot | None:
         """Return a configuration's first slot, or None if it was never chosen."""
-        first_slots = (each.first for each in self._all if each.configuration == configuration)
+        first_slots = (each.first for each in self._history if each.configuration == configuration)
         return next(first_slots, None)
 
     def on_chosen(self, slot: Slot, value: Value) -> None:
@@ -89,26 +89,28 @@ class Timeline:
         known = {member.node: member.incarnation for member in before.members}
         for member in configuration.members:
             same = known.get(member.node, member.incarnation) == member.incarnation
-            fresh = member.node in known or member.node >= before.next_node
+            is_id_valid = member.node in known or member.node >= before.next_node
             text = "configuration version {} reuses the ID of n{} or changes its incarnation"
-            require(same and fresh, 8, text, configuration.version, member.node)
+            require(same and is_id_valid, 8, text, configuration.version, member.node)
         text = "configuration version {} lowers next_node, but IDs through n{} were assigned"
-        min_next = before.next_node
-        require(configuration.next_node >= min_next, 8, text, configuration.version, min_next - 1)
+        min_node_id = before.next_node
+        require(
+            configuration.next_node >= min_node_id, 8, text, configuration.version, min_node_id - 1
+        )
         self._record_coverage(configuration, before)
-        if slot < self.latest_first:
+        if slot < self.latest_start_slot:
             self._coverage.hit("two changes stood in one window")
-        self.latest, self.latest_first = configuration, slot + self.alpha
-        self._all.append(Governing(self.latest_first, configuration))
-        self._first_slots.append(self.latest_first)
+        self.latest, self.latest_start_slot = configuration, slot + self.alpha
+        self._history.append(Governing(self.latest_start_slot, configuration))
+        self._first_slots.append(self.latest_start_slot)
 
     def _record_coverage(self, configuration: Configuration, before: Configuration) -> None:
         hit = self._coverage.hit
         hit("configuration was changed")
-        voters, earlier = configuration.quorums.voters, before.quorums.voters
-        if voters and not voters & earlier:
+        voters, old_voters = configuration.quorums.voters, before.quorums.voters
+        if voters and not voters & old_voters:
             hit("all voters were changed at once")
-        if voters == earlier and configuration.quorums != before.quorums:
+        if voters == old_voters and configuration.quorums != before.quorums:
             hit("quorums were changed")
         if any(member.part is Part.WITNESS for member in configuration.members):
             hit("witness was a voter")
@@ -126,10 +128,10 @@ class Timeline:
             text,
             voter,
             decided_through,
-            _names(actual),
-            _names(expected),
+            _format_configurations(actual),
+            _format_configurations(expected),
         )
 
 
-def _names(entries: Iterable[Governing]) -> str:
+def _format_configurations(entries: Iterable[Governing]) -> str:
     return ", ".join(f"v{each.configuration.version} from {each.first} on" for each in entries)

@@ -16,19 +16,19 @@ from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants.ledger import Ledger
 from jepsen_like.sim.invariants.violation import require
 from jepsen_like.workload.releases import (
-    AUDIT,
+    AUDIT_MACHINE,
     ERROR_TEXTS,
-    EXTENDED,
-    FIRST,
-    FLAWED,
     MODULUS,
-    RETIRED,
-    STOCK,
+    RELEASE_ADDS_COMMAND,
+    RELEASE_BAD_MIGRATION,
+    RELEASE_DROPS_COMMAND,
+    RELEASE_INITIAL,
+    STOCK_MACHINE,
 )
 from paxos.codec import unpack_batch
 from paxos.core.ids import Slot
 from paxos.core.messages import Activate, Submit
-from paxos.core.serving.roster import ROSTER
+from paxos.core.serving.roster import ROSTER_NAME
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.typed import NOT_KNOWN
 
@@ -41,53 +41,56 @@ class StockModel:
         coverage: The coverage counters.
 
     Attributes:
-        switched_at: The slot of the migration to version 2, or 0.
-        added_at: The slot that added the second state machine, or 0.
-        unreadable: By release, the slots that accepted a command which it cannot decode.
+        migration_slot: The slot of the migration to version 2, or 0.
+        machine_added_slot: The slot that added the second state machine, or 0.
+        undecodable_slots: By release, the slots that accepted a command which it cannot decode.
     """
 
     def __init__(self, ledger: Ledger, coverage: CoverageCounters) -> None:
-        self.switched_at: Slot = 0
-        self.added_at: Slot = 0
-        self.unreadable: dict[int, set[Slot]] = {FIRST: set(), RETIRED: set()}
-        self._rosters = 0
+        self.migration_slot: Slot = 0
+        self.machine_added_slot: Slot = 0
+        self.undecodable_slots: dict[int, set[Slot]] = {
+            RELEASE_INITIAL: set(),
+            RELEASE_DROPS_COMMAND: set(),
+        }
+        self._roster_epoch = 0
         self._ledger = ledger
         self._coverage = coverage
-        self._through: Slot = 0
-        self._active: Activate | None = None
-        self._changed_at: list[Slot] = []
+        self._last_slot: Slot = 0
+        self._activation: Activate | None = None
+        self._activation_slots: list[Slot] = []
         self._entries: list[Activate] = []
-        self._accepted: list[tuple[int, dict[str, set[str]]]] = []  # version, fields by command
+        self._schemas: list[tuple[int, dict[str, set[str]]]] = []  # version, fields by command
         self._history: dict[str, tuple[list[Slot], list[int]]] = {}
 
     def catch_up(self) -> int:
         """Read the newly chosen slots, and return the latest version."""
-        while self._through < self._ledger.chosen_through:
-            slot = self._through = self._through + 1
+        while self._last_slot < self._ledger.chosen_through:
+            slot = self._last_slot = self._last_slot + 1
             value = self._ledger.chosen[slot]
             if value.stamp is None:
                 continue
             for entry in unpack_batch(value.commands):
-                if isinstance(entry, Activate) and entry.machine == ROSTER:
+                if isinstance(entry, Activate) and entry.machine == ROSTER_NAME:
                     self._set_roster(entry, slot)
                     continue
-                if isinstance(entry, Activate) and entry.machine == STOCK:
+                if isinstance(entry, Activate) and entry.machine == STOCK_MACHINE:
                     self._activate(entry, slot)
                 text = "the first batch, in slot {}, does not set the version"
-                require(self._active is not None, 20, text, slot)
+                require(self._activation is not None, 20, text, slot)
                 for command in entry.commands if isinstance(entry, Submit) else ():
-                    for number in self._releases_without(command):
-                        self.unreadable[number].add(slot)
-        return 1 if self._active is None else self._active.version
+                    for number in self._incompatible_releases(command):
+                        self.undecodable_slots[number].add(slot)
+        return 1 if self._activation is None else self._activation.version
 
     def _set_roster(self, entry: Activate, slot: Slot) -> None:
-        if entry.epoch == self._rosters:
-            self._rosters += 1
-            if AUDIT.encode() in entry.schema:
-                self.added_at = slot
+        if entry.epoch == self._roster_epoch:
+            self._roster_epoch += 1
+            if AUDIT_MACHINE.encode() in entry.schema:
+                self.machine_added_slot = slot
 
     def _activate(self, entry: Activate, slot: Slot) -> None:
-        before = self._active
+        before = self._activation
         if entry.epoch != (0 if before is None else before.epoch + 1):
             if before is not None and entry[2:] != before[2:]:
                 self._coverage.hit("outdated activation was ignored")
@@ -95,36 +98,48 @@ class StockModel:
         if before is not None and entry.version != before.version:
             text = "slot {} lowers the version from {} to {}"
             require(entry.version > before.version, 20, text, slot, before.version, entry.version)
-            self.switched_at = slot
-        entry = self._active = entry._replace(digest=b"")
+            self.migration_slot = slot
+        entry = self._activation = entry._replace(digest=b"")
         commands = json.loads(entry.schema)["commands"]
         fields = {name: set(each["fields"]["fields"]) for name, each in commands.items()}
-        self._changed_at.append(slot)
+        self._activation_slots.append(slot)
         self._entries.append(entry)
-        self._accepted.append((entry.version, fields))
+        self._schemas.append((entry.version, fields))
 
     def entry_at(self, slot: Slot) -> Activate | None:
         """Return the activation that is in force after a chosen slot."""
         self.catch_up()
-        count = bisect_right(self._changed_at, slot)
+        count = bisect_right(self._activation_slots, slot)
         return self._entries[count - 1] if count else None
 
     def first_batch(self) -> tuple[Slot, int]:
         """Return the slot of the cluster's first batch, and the oldest release that can run it."""
-        version, accepted = self._accepted[0]
-        oldest = FLAWED if version == 2 else EXTENDED if "bonus" in accepted["Add"] else FIRST
-        return self._changed_at[0], oldest
+        version, accepted = self._schemas[0]
+        oldest = (
+            RELEASE_BAD_MIGRATION
+            if version == 2
+            else RELEASE_ADDS_COMMAND
+            if "bonus" in accepted["Add"]
+            else RELEASE_INITIAL
+        )
+        return self._activation_slots[0], oldest
 
-    def _releases_without(self, command: bytes) -> tuple[int, ...]:
+    def _incompatible_releases(self, command: bytes) -> tuple[int, ...]:
         name, fields = msgpack.unpackb(command)
-        if not fields.keys() <= self._accepted[-1][1].get(name, set()):
+        if not fields.keys() <= self._schemas[-1][1].get(name, set()):
             return ()
-        return (FIRST, RETIRED) if name == "Double" else (FIRST,) if "bonus" in fields else ()
+        return (
+            (RELEASE_INITIAL, RELEASE_DROPS_COMMAND)
+            if name == "Double"
+            else (RELEASE_INITIAL,)
+            if "bonus" in fields
+            else ()
+        )
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Return the result that a command must have at its slot."""
         self.catch_up()
-        version, accepted = self._accepted[bisect_right(self._changed_at, at.slot) - 1]
+        version, accepted = self._schemas[bisect_right(self._activation_slots, at.slot) - 1]
         text = "slot {} is applied at version {}, but the log has activated version {}"
         require(at.version == version, 20, text, at.slot, at.version, version)
         name, fields = msgpack.unpackb(command)

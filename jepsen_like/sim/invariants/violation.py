@@ -5,7 +5,7 @@ from __future__ import annotations
 from jepsen_like.sim.exception_site import exception_site
 from paxos.core.errors import Abort
 
-NAMES = {
+INVARIANT_NAMES = {
     0: "a replica never raises",
     1: "at most one value is chosen for a slot",
     2: "a promise never decreases",
@@ -47,7 +47,7 @@ class Violation(Abort):
     """
 
     def __init__(self, number: int, text: str, rule: str = "") -> None:
-        super().__init__(f"I{number} ({NAMES[number]}): {text}")
+        super().__init__(f"I{number} ({INVARIANT_NAMES[number]}): {text}")
         self.number = number
         self.text = text
         self._rule = rule

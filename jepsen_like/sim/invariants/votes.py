@@ -7,7 +7,7 @@ rollback detection depends on them.
 
 from __future__ import annotations
 
-from jepsen_like.sim.invariants.facts import NodeFacts
+from jepsen_like.sim.invariants.facts import ObservedNodeState
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.consensus.agreement import Agreement
 from paxos.core.consensus.ballot import Ballot
@@ -24,7 +24,7 @@ from paxos.core.replica import Replica
 # --- staged records and in-memory state ---
 
 
-def check_accept(facts: NodeFacts, record: AcceptedRecord) -> None:
+def check_accept(facts: ObservedNodeState, record: AcceptedRecord) -> None:
     """Check that a staged acceptance is not below the node's promise."""
     ballot = record.ballot
     if ballot is not facts.promised:
@@ -33,7 +33,7 @@ def check_accept(facts: NodeFacts, record: AcceptedRecord) -> None:
         facts.promised = ballot
 
 
-def check_promise(facts: NodeFacts, record: PromisedRecord, _: Replica | Agreement) -> None:
+def check_promise(facts: ObservedNodeState, record: PromisedRecord, _: Replica | Agreement) -> None:
     """Check that a staged promise is not below the previous one."""
     ballot = record.ballot
     text = "{} promises ballot {}, below its promised ballot {}"
@@ -41,14 +41,16 @@ def check_promise(facts: NodeFacts, record: PromisedRecord, _: Replica | Agreeme
     facts.promised = ballot
 
 
-def check_issue(facts: NodeFacts, record: IssuedRecord, _: Replica | Agreement) -> None:
+def check_issued_ballot(
+    facts: ObservedNodeState, record: IssuedRecord, _: Replica | Agreement
+) -> None:
     """Check that a new ballot is above all that the node has issued or durably promised."""
     floor = max(facts.issued, facts.durable_promised)
     text = "{} issues ballot {}, at or below ballot {}, which it already issued or promised"
     require(record.ballot > floor, 2, text, facts.voter, record.ballot, floor)
 
 
-def check_recovered(facts: NodeFacts, replica: Replica | Agreement) -> None:
+def check_recovered(facts: ObservedNodeState, replica: Replica | Agreement) -> None:
     """Check that a node recovered its highest promised and issued ballots."""
     text = "{} recovered promised ballot {}, but had durably promised ballot {}"
     found, promised = replica.acceptor.promised, facts.durable_promised
@@ -59,7 +61,7 @@ def check_recovered(facts: NodeFacts, replica: Replica | Agreement) -> None:
     facts.promised = promised
 
 
-def check_memory_promise(facts: NodeFacts, found: Ballot) -> None:
+def check_in_memory_promise(facts: ObservedNodeState, found: Ballot) -> None:
     """Check that the acceptor's promise equals the highest staged ballot."""
     text = "{} has promised ballot {} in memory, but wrote ballot {} to its log"
     require(found == facts.promised, 2, text, facts.voter, found, facts.promised)
@@ -68,17 +70,17 @@ def check_memory_promise(facts: NodeFacts, found: Ballot) -> None:
 # --- durability of sent votes ---
 
 
-def check_durable_order(facts: NodeFacts, record: Record) -> None:
+def check_durable_order(facts: ObservedNodeState, record: Record) -> None:
     """Check that records become durable in the order in which they were staged."""
-    if not facts.unwritten:
+    if not facts.staged_records:
         require(False, 7, "{} has a durable record that it never staged: {}", facts.voter, record)
-    first = facts.unwritten.popleft()
+    first = facts.staged_records.popleft()
     if first is not record:
         text = "on {}, record {} became durable before record {}, which was staged earlier"
         require(first == record, 7, text, facts.voter, record, first)
 
 
-def on_accepted_sent(facts: NodeFacts, message: Accepted, _: Replica | Agreement) -> None:
+def on_accepted_sent(facts: ObservedNodeState, message: Accepted, _: Replica | Agreement) -> None:
     """Check that a sent Accepted is backed by a durable record."""
     if facts.sync_failed or facts.must_not_vote:
         raise_forbidden_vote(facts, message)
@@ -86,21 +88,21 @@ def on_accepted_sent(facts: NodeFacts, message: Accepted, _: Replica | Agreement
         raise_not_durable(facts, message)
 
 
-def on_prepare_sent(facts: NodeFacts, message: Prepare) -> None:
+def on_prepare_sent(facts: ObservedNodeState, message: Prepare) -> None:
     """Check that a sent Prepare's ballot is durably recorded as issued."""
     if facts.sync_failed or facts.must_not_vote:
         raise_forbidden_vote(facts, message)
-    if message.ballot not in facts.durable_issued:
+    if message.ballot not in facts.durable_ballots:
         raise_not_durable(facts, message)
 
 
-def on_promise_sent(facts: NodeFacts, promise: Promise, _: Replica | Agreement) -> None:
+def on_promise_sent(facts: ObservedNodeState, promise: Promise, _: Replica | Agreement) -> None:
     """Check that a sent Promise is durable and omits no accepted value."""
     if facts.sync_failed or facts.must_not_vote:
         raise_forbidden_vote(facts, promise)
     if promise.ballot > facts.durable_promised:
         raise_not_durable(facts, promise)
-    through = facts.highest if promise.through is None else promise.through
+    through = facts.highest_slot if promise.through is None else promise.through
     above = max(promise.above, promise.compacted_through)
     if above >= through:
         return
@@ -125,12 +127,12 @@ def on_promise_sent(facts: NodeFacts, promise: Promise, _: Replica | Agreement) 
             require(same, 10, text, facts.voter, promise.ballot, slot, report, value, ballot)
 
 
-def raise_not_durable(facts: NodeFacts, message: object) -> None:
+def raise_not_durable(facts: ObservedNodeState, message: object) -> None:
     """Raise a violation for a vote sent before it was durable."""
     require(False, 7, "{} sends {} before its record is durable", facts.voter, message)
 
 
-def raise_forbidden_vote(facts: NodeFacts, message: object) -> None:
+def raise_forbidden_vote(facts: ObservedNodeState, message: object) -> None:
     """Raise a violation for a vote sent after a failed fsync or a possibly lost promise."""
     reason = "a failed fsync" if facts.sync_failed else "corruption that may hide a promise"
     require(False, 14, "{} sends {} after {}", facts.voter, message, reason)
@@ -139,12 +141,12 @@ def raise_forbidden_vote(facts: NodeFacts, message: object) -> None:
 # --- peer log positions ---
 
 
-def peer_log_durable(facts: NodeFacts, record: PeerLogRecord) -> None:
+def on_peer_log_durable(facts: ObservedNodeState, record: PeerLogRecord) -> None:
     """Record that a node has durably stored a peer's log position."""
     facts.peer_logs[record.peer] = record.end
 
 
-def check_peer_logs(facts: NodeFacts, replica: Replica) -> None:
+def check_peer_logs(facts: ObservedNodeState, replica: Replica) -> None:
     """Check that a node recovered the log positions of all current members."""
     members = () if facts.last_configuration is None else facts.last_configuration.everyone
     text = "{} had durably recorded that the log of {} reached {}, but did not recover that record"

@@ -13,10 +13,10 @@ from operator import attrgetter
 from typing import Any
 
 from jepsen_like.sim.coverage import CoverageCounters
-from jepsen_like.sim.invariants.facts import NodeFacts
+from jepsen_like.sim.invariants.facts import ObservedNodeState
 from jepsen_like.sim.invariants.ledger import Ledger
-from jepsen_like.sim.invariants.machines import StateMachines
-from jepsen_like.sim.invariants.timeline import Timeline
+from jepsen_like.sim.invariants.machines import ReferenceLog
+from jepsen_like.sim.invariants.timeline import ConfigurationTimeline
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.config import Configurations
 from paxos.core.consensus.records import WatermarkRecord
@@ -38,7 +38,7 @@ from paxos.core.messages import (
 )
 from paxos.core.replica import Replica
 
-ADVERTISED_WATERMARK: Mapping[type, Callable[[Any], Slot]] = {
+WATERMARK_GETTERS: Mapping[type, Callable[[Any], Slot]] = {
     **dict.fromkeys((Prepare, CatchUp), attrgetter("after")),
     **dict.fromkeys(
         (Promise, Accept, Accepted, Nack, Compacted, Heartbeat, HeartbeatAnswer, Decided),
@@ -62,9 +62,9 @@ class WatermarkChecker:
 
     def __init__(
         self,
-        timeline: Timeline,
+        timeline: ConfigurationTimeline,
         ledger: Ledger,
-        machines: StateMachines,
+        machines: ReferenceLog,
         coverage: CoverageCounters,
     ) -> None:
         self._timeline = timeline
@@ -72,7 +72,7 @@ class WatermarkChecker:
         self._machines = machines
         self._coverage = coverage
 
-    def on_start(self, facts: NodeFacts, replica: Replica) -> None:
+    def on_start(self, facts: ObservedNodeState, replica: Replica) -> None:
         """Check that a node recovered every durable vote."""
         facts.decided_through = facts.applied_through = 0
         decided, applied_through = replica.learner.decided_through, replica.executor.applied_through
@@ -97,15 +97,17 @@ class WatermarkChecker:
             self._coverage.hit("recovered above a hole")
 
     @staticmethod
-    def check_advertised(facts: NodeFacts, message: PeerMessage, replica: Replica) -> None:
+    def check_sent_watermark(
+        facts: ObservedNodeState, message: PeerMessage, replica: Replica
+    ) -> None:
         """Check that a sent message does not overstate the sender's decided watermark."""
-        advertised = ADVERTISED_WATERMARK.get(type(message))
-        if advertised is not None and advertised(message) > replica.learner.decided_through:
+        get_watermark = WATERMARK_GETTERS.get(type(message))
+        if get_watermark is not None and get_watermark(message) > replica.learner.decided_through:
             text = "{} sends {} with decided watermark {}, but has decided only through slot {}"
             known = replica.learner.decided_through
-            require(False, 5, text, facts.voter, message, advertised(message), known)
+            require(False, 5, text, facts.voter, message, get_watermark(message), known)
 
-    def check_applied(self, facts: NodeFacts, applied_through: Slot) -> None:
+    def check_applied(self, facts: ObservedNodeState, applied_through: Slot) -> None:
         """Check a change of the applied watermark."""
         before, decided = facts.applied_through, facts.decided_through
         if not before < applied_through <= decided:
@@ -114,13 +116,13 @@ class WatermarkChecker:
         self._machines.check_applied(facts, applied_through)
         facts.applied_through = applied_through
 
-    def check_decided(self, facts: NodeFacts, replica: Replica, decided: Slot) -> None:
+    def check_decided(self, facts: ObservedNodeState, replica: Replica, decided: Slot) -> None:
         """Check a change of the decided watermark."""
         text = "{} moved its decided watermark back from slot {} to {}"
         before = facts.decided_through
         require(decided > before, 5, text, facts.voter, before, decided)
-        covered = max(facts.snapshot_through, facts.compacted_through)
-        for slot in range(max(before, covered) + 1, decided + 1):
+        snapshot_slot = max(facts.snapshot_through, facts.compacted_through)
+        for slot in range(max(before, snapshot_slot) + 1, decided + 1):
             entry = replica.acceptor.held(slot)
             if entry is None:
                 require(False, 5, "{} has no value in decided slot {}", facts.voter, slot)
@@ -128,9 +130,11 @@ class WatermarkChecker:
                 self._ledger.check_decided(facts.voter.node, slot, entry.value)
         facts.decided_through = decided
         if facts.configurations is not None:
-            self._compare(facts, facts.configurations, decided)
+            self._check_configurations(facts, facts.configurations, decided)
 
-    def _compare(self, facts: NodeFacts, configurations: Configurations, decided: Slot) -> None:
+    def _check_configurations(
+        self, facts: ObservedNodeState, configurations: Configurations, decided: Slot
+    ) -> None:
         """Check the node's active configurations, if they may have changed."""
         latest = configurations.latest
         if (
@@ -140,7 +144,7 @@ class WatermarkChecker:
             facts.last_configuration = latest
             self._timeline.check_node(facts.voter, decided, configurations)
 
-    def on_durable(self, facts: NodeFacts, record: WatermarkRecord) -> None:
+    def on_durable(self, facts: ObservedNodeState, record: WatermarkRecord) -> None:
         """Check the slots that a durable watermark record marks as decided.
 
         The record decides only the slots that the node accepted at the record's ballot.

@@ -14,7 +14,7 @@ from typing import TypeVar
 
 import click
 
-from paxos.cli.access.scope import key_machine, task_logs
+from paxos.cli.access.scope import default_grant_machine, task_log_names
 from paxos.cli.connect import open_client, run
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
@@ -37,7 +37,7 @@ from paxos.core.acl import (
 from paxos.core.config import FEATURE_KV
 from paxos.core.state_machine import CommandFailed, RequiredPermission
 from paxos.net.peer_identity import is_client_name
-from paxos.security.tokens import hash_of, new_token
+from paxos.security.tokens import hash_token, new_token
 
 T = TypeVar("T")
 
@@ -63,7 +63,7 @@ def access() -> None:
     """
 
 
-who_argument = click.argument("who", metavar="WHO")
+principal_argument = click.argument("who", metavar="WHO")
 path_argument = click.argument("path", metavar="[PATH]", default="")
 machine_option = click.option(
     "--machine",
@@ -86,8 +86,8 @@ def _parse_grants(who: str, permissions: str, path: str, machine: str | None) ->
         for permission in map(str.strip, permissions.split(","))
     ]
     for grant in grants:
-        if fault := grant_fault(grant):
-            raise click.UsageError(fault)
+        if problem := grant_fault(grant):
+            raise click.UsageError(problem)
     return grants
 
 
@@ -97,7 +97,7 @@ def _scope_grants(
     """Limit the permissions for a key prefix to one state machine, unless --machine was given."""
     if machine is not None or not path or not any(each.right in KEY_PERMISSIONS for each in grants):
         return grants
-    store = run(key_machine, target)
+    store = run(default_grant_machine, target)
     return [
         each._replace(machine=store) if each.right in KEY_PERMISSIONS else each for each in grants
     ]
@@ -142,7 +142,7 @@ def _check_grant(target: Target, grant: Grant) -> None:
         ("let a gateway act for a group", "paxos access grant gw-1 impersonate group:apps"),
     ],
 )
-@who_argument
+@principal_argument
 @click.argument("rights", metavar="RIGHT[,RIGHT...]")
 @path_argument
 @machine_option
@@ -183,7 +183,7 @@ def grant(target: Target, *, who: str, rights: str, path: str, machine: str | No
         return default_grants
 
     default_grants = _run_with_access(target, change)
-    _report(target, "granted", [*grants, *default_grants])
+    _print_grants(target, "granted", [*grants, *default_grants])
     if default_grants:
         warn(
             "everyone still has every permission except administer; remove them with `paxos "
@@ -199,7 +199,7 @@ def grant(target: Target, *, who: str, rights: str, path: str, machine: str | No
         ("remove alice from a group", "paxos access revoke alice member cameras"),
     ],
 )
-@who_argument
+@principal_argument
 @click.argument("rights", metavar="[RIGHT,...]", default="")
 @path_argument
 @machine_option
@@ -217,9 +217,9 @@ def revoke(target: Target, *, who: str, rights: str, path: str, machine: str | N
     async def change(acl: Access) -> list[Grant]:
         existing = (await acl.get_acl()).rights.grants
         revoked = [] if requested else sorted(each for each in existing if each.who == who)
-        for wide, narrow in zip(requested, scoped, strict=True):
+        for unscoped_grant, scoped_grant in zip(requested, scoped, strict=True):
             # Either one would keep the permission in effect.
-            revoked += sorted(existing.keys() & {wide, narrow}) or [narrow]
+            revoked += sorted(existing.keys() & {unscoped_grant, scoped_grant}) or [scoped_grant]
         if not revoked:
             raise CommandError(
                 Exit.REFUSED, f"{who} has no grants", "`paxos access list` shows all grants."
@@ -227,7 +227,7 @@ def revoke(target: Target, *, who: str, rights: str, path: str, machine: str | N
         await acl.revoke(*revoked)
         return revoked
 
-    _report(target, "revoked", _run_with_access(target, change))
+    _print_grants(target, "revoked", _run_with_access(target, change))
 
 
 @access.command(
@@ -249,9 +249,9 @@ def token(target: Target, *, name: str) -> None:
     revoke NAME`.
     """
     secret = new_token()
-    token_grant = Grant(name, BEARER, "", hash_of(secret))
-    if fault := grant_fault(token_grant):
-        raise click.UsageError(fault)
+    token_grant = Grant(name, BEARER, "", hash_token(secret))
+    if problem := grant_fault(token_grant):
+        raise click.UsageError(problem)
 
     async def grant_token(acl: Access) -> None:
         await acl.grant(token_grant)
@@ -286,7 +286,7 @@ def list_(target: Target, *, mine: bool) -> None:
     grants = sorted(listing.rights.grants)
     if target.json:
         for each in grants:
-            print_json(_fields(each))
+            print_json(_grant_fields(each))
         return
     if not grants:
         warn(
@@ -309,7 +309,7 @@ def list_(target: Target, *, mine: bool) -> None:
         ),
     ],
 )
-@who_argument
+@principal_argument
 @click.argument("right", metavar="RIGHT")
 @path_argument
 @machine_option
@@ -337,17 +337,17 @@ def explain(target: Target, *, who: str, right: str, path: str, machine: str | N
                 if listing.me != who or not listing.rights.grants or requested.right == IMPERSONATE:
                     listing = await Access(client).get_acl()
             listing.rights.feature = (await client.latest_configuration()).configuration.feature
-        listing.rights.task_logs = task_logs(target)
+        listing.rights.task_logs = task_log_names(target)
         if requested.right == IMPERSONATE:
             return bool(listing.rights.grants), listing.rights.impersonation(who, requested.path)
-        need = RequiredPermission(requested.right, requested.path)
-        return bool(listing.rights.grants), listing.rights.why(who, scoped.machine, need)
+        permission = RequiredPermission(requested.right, requested.path)
+        return bool(listing.rights.grants), listing.rights.why(who, scoped.machine, permission)
 
     has_grants, matching_grant = run(find)
     allowed = matching_grant is not None or not has_grants
     if target.json:
         print_json(
-            _fields(requested)
+            _grant_fields(requested)
             | {"allowed": allowed, "by": None if matching_grant is None else str(matching_grant)}
         )
     elif matching_grant is not None:
@@ -423,13 +423,13 @@ def _translate_feature_error(grants: Iterable[Grant]) -> Iterator[None]:
         raise
 
 
-def _fields(grant: Grant) -> dict[str, str]:
+def _grant_fields(grant: Grant) -> dict[str, str]:
     return grant._asdict()
 
 
-def _report(target: Target, outcome: str, grants: Iterable[Grant]) -> None:
+def _print_grants(target: Target, outcome: str, grants: Iterable[Grant]) -> None:
     for each in grants:
         if target.json:
-            print_json(_fields(each) | {"outcome": outcome})
+            print_json(_grant_fields(each) | {"outcome": outcome})
         else:
             print_line(f"{outcome}: {each}")

@@ -13,7 +13,7 @@ import click
 from paxos.cli.connect import open_client
 from paxos.cli.options import Target
 from paxos.client.client import Client
-from paxos.client.grant_advice import KEY_PERMISSIONS, STORE
+from paxos.client.grant_advice import CONFIG_MACHINE, KEY_PERMISSIONS
 from paxos.core.acl import ACCESS, read_answer
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestRefused
@@ -22,11 +22,11 @@ from paxos.operations.live import STATUS_TIMEOUT_S
 
 _TASK_LOG = "statemachines.task_log:TaskLog"
 
-LISTED_MAX = 10
+LISTED_GRANTS_MAX = 10
 """The most grants that one diagnostic names."""
 
 
-def task_logs(target: Target) -> list[str]:
+def task_log_names(target: Target) -> list[str]:
     """Return the names of the cluster's task logs."""
     if target.file is None:
         return ["tasks"]
@@ -43,13 +43,13 @@ async def machine_names(client: Client) -> list[str]:
     return names.split(", ")
 
 
-async def key_machine(target: Target) -> str:
+async def default_grant_machine(target: Target) -> str:
     """Return the configuration store, or else the only state machine that a path can refer to."""
     async with open_client(target) as client:
         names = await machine_names(client)
-    if STORE in names:
-        return STORE
-    candidates = [name for name in names if name not in task_logs(target)] or names
+    if CONFIG_MACHINE in names:
+        return CONFIG_MACHINE
+    candidates = [name for name in names if name not in task_log_names(target)] or names
     if len(candidates) > 1:
         raise click.UsageError(f"give --machine with one of {', '.join(names)}")
     return candidates[0]
@@ -67,8 +67,8 @@ async def check_unscoped_grants(target: Target, urls: tuple[str, ...]) -> list[D
     except RequestRefused as error:
         return [Diagnostic(f"the grants could not be checked: {error.reason}")]
     # Of the permissions for keys, a task log uses only read.
-    stores = [name for name in names if name not in task_logs(target)]
-    unscoped = [
+    stores = [name for name in names if name not in task_log_names(target)]
+    unscoped_grants = [
         str(grant)
         for grant in sorted(acl.grants)
         if grant.path
@@ -76,12 +76,16 @@ async def check_unscoped_grants(target: Target, urls: tuple[str, ...]) -> list[D
         and grant.right in KEY_PERMISSIONS
         and len(names if grant.right == "read" else stores) > 1
     ]
-    if not unscoped:
+    if not unscoped_grants:
         return []
-    more = f"; and {len(unscoped) - LISTED_MAX} more" if len(unscoped) > LISTED_MAX else ""
+    more = (
+        f"; and {len(unscoped_grants) - LISTED_GRANTS_MAX} more"
+        if len(unscoped_grants) > LISTED_GRANTS_MAX
+        else ""
+    )
     text = (
         f"these grants apply to their path in every state machine ({', '.join(names)}):"
-        f" {'; '.join(unscoped[:LISTED_MAX])}{more}"
+        f" {'; '.join(unscoped_grants[:LISTED_GRANTS_MAX])}{more}"
     )
     remedy = (
         "for each, run `paxos access grant WHO RIGHT PATH --machine NAME`, then"

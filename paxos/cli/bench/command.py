@@ -7,8 +7,8 @@ from typing import Any
 
 import click
 
-from paxos.cli.bench.load import PREBUILT_COMMANDS, Workload, run_load
-from paxos.cli.bench.measure import Load, report
+from paxos.cli.bench.load import PREBUILT_COMMAND_COUNT, Workload, run_load
+from paxos.cli.bench.measure import LoadParameters, report
 from paxos.cli.connect import run
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Seconds, Target, client_options
@@ -16,7 +16,7 @@ from paxos.cli.output import print_json, print_line
 from paxos.cli.screen import progress_bar
 from statemachines.edge_config.client import get_query, put_command
 
-KEYS = 1000
+KEY_COUNT = 1000
 """Number of keys written round-robin, so that the state stays small in a long run."""
 
 EXAMPLES = [
@@ -110,7 +110,7 @@ def bench(
     """
     if outstanding < connections:
         raise click.UsageError("--outstanding is a total and must be at least --connections")
-    load = Load(connections, outstanding, value_size, duration, warmup, read_ratio)
+    load = LoadParameters(connections, outstanding, value_size, duration, warmup, read_ratio)
     workload = _edge_config_workload(machine, value_size)
     total = warmup + duration
 
@@ -130,7 +130,7 @@ def bench(
 
 def _edge_config_workload(machine: str, value_size: int) -> Workload:
     value = Random(value_size).randbytes(value_size)
-    keys = [f"bench/{number % KEYS:010d}" for number in range(PREBUILT_COMMANDS)]
+    keys = [f"bench/{number % KEY_COUNT:010d}" for number in range(PREBUILT_COMMAND_COUNT)]
     commands = [put_command(key, value) for key in keys]
     return Workload(machine, commands, [get_query(key) for key in keys])
 

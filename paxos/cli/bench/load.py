@@ -16,20 +16,20 @@ from random import Random
 
 import trio
 
-from paxos.cli.bench.measure import Load, Tally, Window, server_cpu
+from paxos.cli.bench.measure import LoadParameters, MeasurementWindow, OutcomeStats, server_cpu
 from paxos.cli.connect import fetch_statuses, open_client
 from paxos.cli.options import Target
 from paxos.client.client import Client
 from paxos.core.client.events import Done, Failed, Outcome, Refused, Unknown
 from paxos.errors import OutcomeUnknown, RequestFailed, RequestRefused
 
-RETRY_S = 0.1
+RETRY_DELAY_S = 0.1
 """Delay between a failed operation and the next one."""
 
-UNBATCHED_MAX = 4
+UNBATCHED_IN_FLIGHT_MAX = 4
 """With up to this many operations in flight on a connection, each is a separate client call."""
 
-PREBUILT_COMMANDS = 1024
+PREBUILT_COMMAND_COUNT = 1024
 """Number of commands built before the run and reused, so that encoding is not measured."""
 
 
@@ -56,11 +56,11 @@ class Workload:
         return list(islice(self._queries, count))
 
 
-class _Run:
+class _RunState:
     """State shared by all operations of a run."""
 
     def __init__(self) -> None:
-        self.tally: Tally | None = None  # None outside the measurement window
+        self.tally: OutcomeStats | None = None  # None outside the measurement window
 
     def record(self, outcome: Outcome, seconds: float) -> None:
         if self.tally is None:
@@ -76,32 +76,34 @@ class _Run:
 class _ClosedLoop:
     """A callback-driven closed loop on one connection.
 
-    With up to ``UNBATCHED_MAX`` operations in flight, each is a separate call. Otherwise they form
-    one batch, and the next batch starts when the whole previous one has completed.
+    With up to ``UNBATCHED_IN_FLIGHT_MAX`` operations in flight, each is a separate call. Otherwise
+    they form one batch, and the next batch starts when the whole previous one has completed.
     """
 
     def __init__(
-        self, run: _Run, client: Client, workload: Workload, outstanding: int, *, is_read: bool
+        self, run: _RunState, client: Client, workload: Workload, outstanding: int, *, is_read: bool
     ) -> None:
         self._run = run
         self._client = client
         self._workload = workload
         self._outstanding = outstanding
         self._is_read = is_read
-        self._failed: list[int] = []  # sizes of failed calls, restarted after RETRY_S
+        self._failed_batch_sizes: list[
+            int
+        ] = []  # sizes of failed calls, restarted after RETRY_DELAY_S
 
     async def run(self) -> None:
         """Keep operations in flight until cancelled, and periodically restart failed calls."""
-        size = 1 if self._outstanding <= UNBATCHED_MAX else self._outstanding
+        size = 1 if self._outstanding <= UNBATCHED_IN_FLIGHT_MAX else self._outstanding
         for _ in range(self._outstanding // size):
-            self._call(size)
+            self._send_batch(size)
         while True:
-            await trio.sleep(RETRY_S)
-            failed, self._failed = self._failed, []
+            await trio.sleep(RETRY_DELAY_S)
+            failed, self._failed_batch_sizes = self._failed_batch_sizes, []
             for size in failed:
-                self._call(size)
+                self._send_batch(size)
 
-    def _call(self, size: int) -> None:
+    def _send_batch(self, size: int) -> None:
         started = time.perf_counter()
         remaining, has_failed = size, False
 
@@ -114,9 +116,9 @@ class _ClosedLoop:
             if remaining:
                 return
             if has_failed:
-                self._failed.append(size)
+                self._failed_batch_sizes.append(size)
             else:
-                self._call(size)
+                self._send_batch(size)
 
         client, workload = self._client, self._workload
         if self._is_read:
@@ -127,12 +129,12 @@ class _ClosedLoop:
 
 async def run_load(
     target: Target,
-    load: Load,
+    load: LoadParameters,
     workload: Workload,
     *,
     task_per_operation: bool = False,
     progress: Callable[[float], None] = lambda _: None,
-) -> tuple[Tally, Window]:
+) -> tuple[OutcomeStats, MeasurementWindow]:
     """Run the load against the target's replicas.
 
     Args:
@@ -148,7 +150,7 @@ async def run_load(
     Raises:
         RequestRefused: No replica was reachable or responded before the load started.
     """
-    run = _Run()
+    run = _RunState()
     gc.collect()
     gc.freeze()
     async with AsyncExitStack() as stack:
@@ -169,9 +171,9 @@ async def run_load(
 
 
 def _start(
-    run: _Run,
+    run: _RunState,
     clients: Sequence[Client],
-    load: Load,
+    load: LoadParameters,
     workload: Workload,
     nursery: trio.Nursery,
     task_per_operation: bool,
@@ -192,14 +194,14 @@ def _start(
 
 
 async def _await_operations(
-    run: _Run, client: Client, load: Load, workload: Workload, rng: Random
+    run: _RunState, client: Client, load: LoadParameters, workload: Workload, rng: Random
 ) -> None:
     while True:
         started = time.perf_counter()
         outcome = await _run_operation(client, workload, is_read=rng.random() < load.read_ratio)
         run.record(outcome, time.perf_counter() - started)
         if type(outcome) is not Done:
-            await trio.sleep(RETRY_S)
+            await trio.sleep(RETRY_DELAY_S)
 
 
 async def _run_operation(client: Client, workload: Workload, *, is_read: bool) -> Outcome:
@@ -216,10 +218,10 @@ async def _run_operation(client: Client, workload: Workload, *, is_read: bool) -
 
 
 async def _measure(
-    target: Target, load: Load, run: _Run, progress: Callable[[float], None]
-) -> tuple[Tally, Window]:
+    target: Target, load: LoadParameters, run: _RunState, progress: Callable[[float], None]
+) -> tuple[OutcomeStats, MeasurementWindow]:
     before, leader_before = await _replica_cpu_times(target)
-    run.tally = tally = Tally()
+    run.tally = tally = OutcomeStats()
     started, cpu_before = time.perf_counter(), time.process_time()
     await _run_for(load.duration_s, load.warmup_s, progress)
     run.tally = None
@@ -227,19 +229,19 @@ async def _measure(
     after, leader = await _replica_cpu_times(target)
     if leader != leader_before:
         leader = None
-    return tally, Window(seconds, cpu, server_cpu(before, after), leader)
+    return tally, MeasurementWindow(seconds, cpu, server_cpu(before, after), leader)
 
 
 async def _run_for(seconds: float, elapsed: float, progress: Callable[[float], None]) -> None:
     deadline = trio.current_time() + seconds
     while (remaining := deadline - trio.current_time()) > 0:
         progress(elapsed + seconds - remaining)
-        await trio.sleep(min(remaining, RETRY_S))
+        await trio.sleep(min(remaining, RETRY_DELAY_S))
 
 
 async def _replica_cpu_times(target: Target) -> tuple[dict[str, float | None], str | None]:
     """Return each replica's CPU seconds by URL, and the leader's URL."""
-    documents = {answer.url: answer.document for answer in await fetch_statuses(target)}
+    documents = {response.url: response.document for response in await fetch_statuses(target)}
     used = {
         url: None if document is None else float(document["cpu_s"])
         for url, document in documents.items()

@@ -15,7 +15,7 @@ from typing import Any
 
 
 @dataclass(frozen=True, slots=True)
-class Load:
+class LoadParameters:
     """The parameters of a benchmark run.
 
     Attributes:
@@ -36,7 +36,7 @@ class Load:
 
 
 @dataclass(slots=True)
-class Tally:
+class OutcomeStats:
     """Outcomes in the measurement window. ``latencies`` are in seconds, for successes only."""
 
     errors: int = 0
@@ -45,7 +45,7 @@ class Tally:
 
 
 @dataclass(frozen=True, slots=True)
-class Window:
+class MeasurementWindow:
     """Time and CPU used during the measurement window.
 
     Attributes:
@@ -61,7 +61,7 @@ class Window:
     leader: str | None
 
 
-def report(load: Load, tally: Tally, window: Window) -> dict[str, Any]:
+def report(load: LoadParameters, tally: OutcomeStats, window: MeasurementWindow) -> dict[str, Any]:
     """Return the result as the stable ``--json`` fields."""
     latencies = sorted(tally.latencies)
     ops = len(latencies)
@@ -71,10 +71,10 @@ def report(load: Load, tally: Tally, window: Window) -> dict[str, Any]:
         "unknown": tally.unknown,
         "seconds": round(window.seconds, 3),
         "ops_s": round(ops / window.seconds, 1),
-        "p50_ms": _milliseconds(percentile(latencies, 0.50)),
-        "p90_ms": _milliseconds(percentile(latencies, 0.90)),
-        "p99_ms": _milliseconds(percentile(latencies, 0.99)),
-        "p999_ms": _milliseconds(percentile(latencies, 0.999)),
+        "p50_ms": _to_milliseconds(percentile(latencies, 0.50)),
+        "p90_ms": _to_milliseconds(percentile(latencies, 0.90)),
+        "p99_ms": _to_milliseconds(percentile(latencies, 0.99)),
+        "p999_ms": _to_milliseconds(percentile(latencies, 0.999)),
         "connections": load.connections,
         "outstanding": load.outstanding,
         "value_size": load.value_size,
@@ -107,22 +107,24 @@ def server_cpu(
     return used
 
 
-def _server_cpu_fields(window: Window, ops: int) -> dict[str, float | None]:
-    used_s = window.server_cpu_s or {}
-    leader_s = used_s.get(window.leader or "")
-    followers_s = [seconds for url, seconds in used_s.items() if url != window.leader]
+def _server_cpu_fields(window: MeasurementWindow, ops: int) -> dict[str, float | None]:
+    cpu_s_by_url = window.server_cpu_s or {}
+    leader_cpu_s = cpu_s_by_url.get(window.leader or "")
+    follower_cpu_s = [seconds for url, seconds in cpu_s_by_url.items() if url != window.leader]
     return {
-        "srv_cpu_s_per_1000": _per_1000(sum(used_s.values()) if used_s else None, ops),
-        "leader_cpu_s_per_1000": _per_1000(leader_s, ops),
-        "follower_cpu_s_per_1000": _per_1000(
-            fmean(followers_s) if followers_s and leader_s is not None else None, ops
+        "srv_cpu_s_per_1000": _per_1000_ops(
+            sum(cpu_s_by_url.values()) if cpu_s_by_url else None, ops
+        ),
+        "leader_cpu_s_per_1000": _per_1000_ops(leader_cpu_s, ops),
+        "follower_cpu_s_per_1000": _per_1000_ops(
+            fmean(follower_cpu_s) if follower_cpu_s and leader_cpu_s is not None else None, ops
         ),
     }
 
 
-def _per_1000(seconds: float | None, ops: int) -> float | None:
+def _per_1000_ops(seconds: float | None, ops: int) -> float | None:
     return round(seconds * 1000 / ops, 6) if seconds is not None and ops else None
 
 
-def _milliseconds(seconds: float | None) -> float | None:
+def _to_milliseconds(seconds: float | None) -> float | None:
     return None if seconds is None else round(seconds * 1000, 3)

@@ -25,16 +25,16 @@ from paxos.cli.styled_cell import StyledCell
 from paxos.cluster import FILE_NAME, ClusterFile, dump, with_tls, write_durably
 from paxos.core.errors import ConfigurationInvalid
 from paxos.input.text import read_text
-from paxos.net.peer_identity import ANY, Role, check_name
+from paxos.net.peer_identity import WILDCARD_ID, Role, check_name
 from paxos.security.authority import (
-    ADMINISTRATOR,
+    INITIAL_ADMIN_NAME,
     UPGRADE_SETTINGS,
     Authority,
     AuthorityRefused,
     IssuedCertificate,
-    settings_for,
+    make_tls_settings,
 )
-from paxos.security.certificates import DAYS, check_host
+from paxos.security.certificates import DEFAULT_VALIDITY_DAYS, check_host
 from paxos.security.credentials import EXPIRY_WARNING_S, format_date
 
 EXAMPLES = [
@@ -59,7 +59,7 @@ def cert() -> None:
     """
 
 
-class _Ca(NamedTuple):
+class _CaContext(NamedTuple):
     """The CA that a command uses, and its cluster file unless it is shared."""
 
     authority: Authority
@@ -67,7 +67,7 @@ class _Ca(NamedTuple):
 
 
 def authority_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add ``--config`` and ``--shared``, which the command receives as one ``_Ca``."""
+    """Add ``--config`` and ``--shared``, which the command receives as one ``_CaContext``."""
 
     @click.option(
         "--shared",
@@ -81,12 +81,12 @@ def authority_options(command: Callable[..., Any]) -> Callable[..., Any]:
         if shared is not None and config_file is not None:
             raise click.UsageError("give --config or --shared, not both")
         if shared is not None:
-            return command(ca=_Ca(Authority(shared, ANY), None), **options)
+            return command(ca=_CaContext(Authority(shared, WILDCARD_ID), None), **options)
         if not (config_path := config_file or os.environ.get(CONFIG_ENV_VAR)):
             raise click.UsageError(f"give --config FILE or --shared DIR, or set {CONFIG_ENV_VAR}")
         cluster = read_cluster(Path(config_path))
         return command(
-            ca=_Ca(Authority(Path(config_path).parent, cluster.cluster), cluster), **options
+            ca=_CaContext(Authority(Path(config_path).parent, cluster.cluster), cluster), **options
         )
 
     return with_ca
@@ -100,7 +100,7 @@ def authority_options(command: Callable[..., Any]) -> Callable[..., Any]:
     ],
 )
 @authority_options
-def init(*, ca: _Ca) -> None:
+def init(*, ca: _CaContext) -> None:
     """Create a certificate authority (CA).
 
     With --shared DIR, it creates a CA for nodes that start from a peer list, and two bundles:
@@ -114,7 +114,7 @@ def init(*, ca: _Ca) -> None:
     """
     authority, cluster = ca
     if cluster is None:
-        _create_shared(authority)
+        _create_shared_ca(authority)
         return
     config_file = cluster.path
     if cluster.tls is not None:
@@ -123,7 +123,7 @@ def init(*, ca: _Ca) -> None:
             f"{config_file} already has a [tls] table",
             "Use `paxos cert issue` to issue more certificates.",
         )
-    with _exit_statuses():
+    with _translate_errors():
         authority.create(cluster.urls)
         text = with_tls(read_text(config_file), UPGRADE_SETTINGS)
         write_durably(config_file, text)
@@ -135,17 +135,17 @@ def init(*, ca: _Ca) -> None:
     )
 
 
-def _create_shared(authority: Authority) -> None:
+def _create_shared_ca(authority: Authority) -> None:
     if authority.directory.exists():
         raise CommandError(
             Exit.USAGE,
             f"{authority.directory} already exists",
             "Use `paxos cert issue` to issue more certificates, or choose another directory.",
         )
-    with _exit_statuses():
-        authority.create([ANY])
-    print_line(f"for every node:  PAXOS_TLS_CERT={authority.path(Role.NODE, ANY)}")
-    admin = authority.path(Role.ADMINISTRATOR, ADMINISTRATOR)
+    with _translate_errors():
+        authority.create([WILDCARD_ID])
+    print_line(f"for every node:  PAXOS_TLS_CERT={authority.path(Role.NODE, WILDCARD_ID)}")
+    admin = authority.path(Role.ADMINISTRATOR, INITIAL_ADMIN_NAME)
     print_line(f"for your commands:  PAXOS_TLS_CERT={admin}")
     print_line(
         f"anyone with {authority.directory}/authority.key can join, so keep it off the nodes"
@@ -160,7 +160,7 @@ def _subject_arguments(command: Callable[..., Any]) -> Callable[..., Any]:
 days_option = click.option(
     "--days",
     type=click.IntRange(1, 3650),
-    default=DAYS,
+    default=DEFAULT_VALIDITY_DAYS,
     show_default=True,
     metavar="N",
     help="Validity in days. Expiry warnings start 30 days before the end.",
@@ -208,7 +208,7 @@ def issue(
     directory: Path,
     hosts: tuple[str, ...],
     days: int,
-    ca: _Ca,
+    ca: _CaContext,
     as_json: bool,
 ) -> None:
     """Issue a certificate for NAME into DIR.
@@ -220,30 +220,30 @@ def issue(
     if hosts and Role(role) is not Role.GATEWAY:
         raise click.UsageError("--host is only for a gateway: other roles are identified by name")
     authority = ca.authority
-    with _exit_statuses():
+    with _translate_errors():
         for host in hosts:
             check_host(host)
         if ca.cluster is None:
             authority.require_valid()
             authority.path(Role(role), name, directory).parent.mkdir(parents=True, exist_ok=True)
         elif not (directory / FILE_NAME).exists():
-            _create_holder_directory(ca.cluster, authority, directory, Role(role), name)
+            _create_cert_directory(ca.cluster, authority, directory, Role(role), name)
         certificate = authority.issue(Role(role), name, days, directory, hosts)
         if certificate.expires_at == authority.expiry():
             warn(
                 f"this certificate expires with its CA, on {format_date(certificate.expires_at)}",
                 remedy="`paxos cert renew` also renews the CA.",
             )
-    _report(certificate, authority.path(certificate.role, name, directory), as_json)
+    _print_certificate(certificate, authority.path(certificate.role, name, directory), as_json)
 
 
-def _create_holder_directory(
+def _create_cert_directory(
     cluster: ClusterFile, authority: Authority, directory: Path, role: Role, name: str
 ) -> None:
     """Create a directory with a cluster file and the trust files for a certificate holder."""
     check_name(role, name)
     authority.require_valid()
-    settings = settings_for(role, name)
+    settings = make_tls_settings(role, name)
     directory.mkdir(parents=True, exist_ok=True)
     authority.copy_trust_files(settings, directory)
     # The outbound proxy is specific to this machine, and its URL may contain a secret.
@@ -268,7 +268,7 @@ def _create_holder_directory(
 @days_option
 @authority_options
 @json_option
-def renew(*, directory: Path | None, days: int, ca: _Ca, as_json: bool) -> None:
+def renew(*, directory: Path | None, days: int, ca: _CaContext, as_json: bool) -> None:
     """Replace existing certificates and keys with new ones.
 
     Running processes need no restart: they present the new certificate on their next connection.
@@ -279,10 +279,12 @@ def renew(*, directory: Path | None, days: int, ca: _Ca, as_json: bool) -> None:
     with the same key. This also works after it has expired.
     """
     authority = ca.authority
-    with _exit_statuses():
+    with _translate_errors():
         subjects = dict.fromkeys((each.role, each.name) for each in authority.list_issued())
-        present = [subject for subject in subjects if authority.path(*subject, directory).exists()]
-        if not present:
+        local_subjects = [
+            subject for subject in subjects if authority.path(*subject, directory).exists()
+        ]
+        if not local_subjects:
             raise CommandError(
                 Exit.USAGE,
                 f"{directory or authority.directory} contains no certificate of this cluster",
@@ -296,9 +298,9 @@ def renew(*, directory: Path | None, days: int, ca: _Ca, as_json: bool) -> None:
                 remedy="Every node and client needs it: copy that file or a renewed bundle, or run "
                 "`paxos cert renew --in DIR`.",
             )
-        for role, name in present:
+        for role, name in local_subjects:
             certificate = authority.issue(role, name, days, directory)
-            _report(certificate, authority.path(role, name, directory), as_json)
+            _print_certificate(certificate, authority.path(role, name, directory), as_json)
 
 
 @cert.command(
@@ -308,7 +310,7 @@ def renew(*, directory: Path | None, days: int, ca: _Ca, as_json: bool) -> None:
 @_subject_arguments
 @authority_options
 @json_option
-def revoke(*, role: str, name: str, ca: _Ca, as_json: bool) -> None:
+def revoke(*, role: str, name: str, ca: _CaContext, as_json: bool) -> None:
     """Revoke all certificates of NAME.
 
     Adds the certificates to tls/revoked.txt. Copy that file to every node and gateway: each
@@ -316,7 +318,7 @@ def revoke(*, role: str, name: str, ca: _Ca, as_json: bool) -> None:
     later are valid.
     """
     authority = ca.authority
-    with _exit_statuses():
+    with _translate_errors():
         revoked = authority.revoke(Role(role), name)
     if not revoked:
         raise CommandError(
@@ -326,7 +328,7 @@ def revoke(*, role: str, name: str, ca: _Ca, as_json: bool) -> None:
         )
     for each in revoked:
         if as_json:
-            print_json(_fields(each) | {"state": "revoked"})
+            print_json(_certificate_fields(each) | {"state": "revoked"})
         else:
             print_line(f"revoked: {each} (was valid until {format_date(each.expires_at)})")
     if not as_json:
@@ -343,23 +345,23 @@ def revoke(*, role: str, name: str, ca: _Ca, as_json: bool) -> None:
 )
 @authority_options
 @json_option
-def list_(*, ca: _Ca, as_json: bool) -> None:
+def list_(*, ca: _CaContext, as_json: bool) -> None:
     """List all issued certificates and their expiry dates.
 
     The state "counts" means valid, "ends soon" means close to expiry, and "ended" means expired.
     """
-    with _exit_statuses():
+    with _translate_errors():
         certificates = ca.authority.list_issued()
     if as_json:
         for each in certificates:
-            print_json(_fields(each))
+            print_json(_certificate_fields(each))
         return
     rows = [
         [
             each.role.value,
             each.name,
             format_date(each.expires_at),
-            _styled_state(_state(each)),
+            _styled_state(_certificate_state(each)),
             each.serial,
         ]
         for each in certificates
@@ -367,7 +369,7 @@ def list_(*, ca: _Ca, as_json: bool) -> None:
     print_table(("role", "name", "ends", "state", "serial"), rows, optional=("serial",))
 
 
-def _state(certificate: IssuedCertificate) -> str:
+def _certificate_state(certificate: IssuedCertificate) -> str:
     remaining_s = certificate.expires_at - time.time()
     if certificate.revoked:
         return "revoked"
@@ -380,25 +382,25 @@ def _styled_state(state: str) -> str:
     return StyledCell(state, ERROR_STYLE) if state == "ends soon" else state
 
 
-def _fields(certificate: IssuedCertificate) -> dict[str, Any]:
+def _certificate_fields(certificate: IssuedCertificate) -> dict[str, Any]:
     expiry = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(certificate.expires_at))
     fields = {
         "role": certificate.role.value,
         "name": certificate.name,
         "serial": certificate.serial,
     }
-    return fields | {"ends": expiry, "state": _state(certificate)}
+    return fields | {"ends": expiry, "state": _certificate_state(certificate)}
 
 
-def _report(certificate: IssuedCertificate, path: Path, as_json: bool) -> None:
+def _print_certificate(certificate: IssuedCertificate, path: Path, as_json: bool) -> None:
     if as_json:
-        print_json(_fields(certificate) | {"file": str(path)})
+        print_json(_certificate_fields(certificate) | {"file": str(path)})
     else:
         print_line(f"{path}: {certificate}, until {format_date(certificate.expires_at)}")
 
 
 @contextmanager
-def _exit_statuses() -> Iterator[None]:
+def _translate_errors() -> Iterator[None]:
     try:
         yield
     except AuthorityRefused as error:

@@ -25,7 +25,7 @@ from paxos.cluster.credentials import credentials_of
 from paxos.core.ids import NodeId
 from paxos.operations import preflight
 from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose
-from paxos.operations.preflight import Check
+from paxos.operations.preflight import PreflightResult
 from paxos.operations.status import NodeResponse, cluster_document
 from paxos.security.settings import CredentialsInvalid
 
@@ -45,39 +45,39 @@ def doctor(target: Target) -> None:
 
     Problems are printed first, each with a suggested fix. Exits with status 1 if there are any.
     """
-    answers = run(partial(fetch_statuses, target, full_timeout=True))
-    checks = [] if target.file is None else _check_host(target.file, answers)
-    checks += run(_check_cluster, target, answers)
-    diagnostics = [finding for check in checks for finding in check.diagnostics]
+    responses = run(partial(fetch_statuses, target, full_timeout=True))
+    checks = [] if target.file is None else _check_host(target.file, responses)
+    checks += run(_check_cluster, target, responses)
+    diagnostics = [diagnostic for check in checks for diagnostic in check.diagnostics]
     if target.json:
-        print_json({"checks": [_fields(check) for check in checks]})
+        print_json({"checks": [_json_fields(check) for check in checks]})
     else:
         for check in checks:
-            for finding in check.diagnostics:
-                warn(f"{check.subject}: {finding.text}", ERROR_STYLE, finding.remedy)
-        rows = [(each.subject, _verdict(each), each.summary) for each in checks]
+            for diagnostic in check.diagnostics:
+                warn(f"{check.subject}: {diagnostic.text}", ERROR_STYLE, diagnostic.remedy)
+        rows = [(each.subject, _format_verdict(each), each.summary) for each in checks]
         print_table(("check", "", "result"), rows, wrap="result")
     if diagnostics:
         count = f"{len(diagnostics)} problem{'s' * (len(diagnostics) > 1)}"
         raise CommandError(Exit.REFUSED, f"{count} found")
 
 
-def _verdict(check: Check) -> str:
+def _format_verdict(check: PreflightResult) -> str:
     return StyledCell("warn", ERROR_STYLE) if check.diagnostics else "ok"
 
 
-def _fields(check: Check) -> dict[str, Any]:
+def _json_fields(check: PreflightResult) -> dict[str, Any]:
     diagnostics = [{"text": each.text, "remedy": each.remedy} for each in check.diagnostics]
     return {"what": check.subject, "found": check.summary, "findings": diagnostics}
 
 
-def _check_host(cluster: ClusterFile, answers: Sequence[NodeResponse]) -> list[Check]:
+def _check_host(cluster: ClusterFile, responses: Sequence[NodeResponse]) -> list[PreflightResult]:
     checks = [
         preflight.check_addresses(cluster),
         preflight.check_open_files(cluster.serving.clients_max),
     ]
     nodes = [entry.id for entry in cluster.entries]
-    latest = latest_configuration(each.document for each in answers if each.document)
+    latest = latest_configuration(each.document for each in responses if each.document)
     if latest is not None:
         # The cluster file still lists nodes that have left. A node that has yet to join counts.
         configuration = latest.configuration
@@ -88,10 +88,10 @@ def _check_host(cluster: ClusterFile, answers: Sequence[NodeResponse]) -> list[C
         directory = cluster.data_directory(node)
         if directory.is_dir():
             checks.append(preflight.check_disk(f"disk of node {node}", directory))
-    return [*checks, *_certificates(cluster, nodes)]
+    return [*checks, *_check_certificates(cluster, nodes)]
 
 
-def _certificates(cluster: ClusterFile, nodes: Sequence[NodeId]) -> Iterator[Check]:
+def _check_certificates(cluster: ClusterFile, nodes: Sequence[NodeId]) -> Iterator[PreflightResult]:
     """Check the certificates stored on this machine."""
     if cluster.tls is None:
         return
@@ -104,37 +104,37 @@ def _certificates(cluster: ClusterFile, nodes: Sequence[NodeId]) -> Iterator[Che
         try:
             yield preflight.check_certificate(credentials_of(cluster, node)().own, time.time())
         except CredentialsInvalid as error:
-            finding = Diagnostic(str(error), preflight.RENEW_HINT)
-            yield Check(f"certificate of node {node}", "unusable", (finding,))
+            diagnostic = Diagnostic(str(error), preflight.RENEW_HINT)
+            yield PreflightResult(f"certificate of node {node}", "unusable", (diagnostic,))
 
 
-async def _check_cluster(target: Target, answers: list[NodeResponse]) -> list[Check]:
-    documents = [answer.document for answer in answers if answer.document is not None]
+async def _check_cluster(target: Target, responses: list[NodeResponse]) -> list[PreflightResult]:
+    documents = [response.document for response in responses if response.document is not None]
     if not documents:
         warn("no replica responded, so only this machine was checked")
         return []
-    document = cluster_document(target.cluster, answers)
-    diagnostics = [each for each in diagnose(document, answers) if each.is_urgent or each.remedy]
+    document = cluster_document(target.cluster, responses)
+    diagnostics = [each for each in diagnose(document, responses) if each.is_urgent or each.remedy]
     divergence = check_divergence(document)
     if divergence:
         diagnostics.insert(0, divergence)
-    summary = f"{len(documents)} of {len(answers)} responded"
+    summary = f"{len(documents)} of {len(responses)} responded"
     return [
-        Check("replicas", summary, tuple(diagnostics)),
+        PreflightResult("replicas", summary, tuple(diagnostics)),
         preflight.check_python_versions(documents),
-        preflight.check_clocks(await _clock_offsets(target, answers)),
+        preflight.check_clocks(await _clock_offsets(target, responses)),
     ]
 
 
-async def _clock_offsets(target: Target, answers: Sequence[NodeResponse]) -> dict[int, float]:
+async def _clock_offsets(target: Target, responses: Sequence[NodeResponse]) -> dict[int, float]:
     """Return a lower bound on each node's clock offset from this machine, in seconds."""
     live = status_client(target, full_timeout=True)
     offsets = {}
-    for answer in answers:
-        if answer.document is None:
+    for response in responses:
+        if response.document is None:
             continue  # avoid waiting for a second timeout
         before = time.time()
-        status = await live.status(answer.url)
+        status = await live.status(response.url)
         after = time.time()
         if isinstance(status, str) or "clock" not in status:
             continue  # unreachable, or its release does not report the clock

@@ -12,13 +12,13 @@ from pathlib import Path
 import click
 import trio
 
-from paxos.cli.cluster.serve import exit_statuses, is_exposed, log_options, stop_on_signal
+from paxos.cli.cluster.serve import is_exposed, log_options, stop_on_signal, translate_node_errors
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
-from paxos.cli.options import read_cluster, use_certificate, use_certificate_for
+from paxos.cli.options import configure_endpoint_tls, read_cluster, use_certificate
 from paxos.cli.output import print_json
 from paxos.cli.service_streams import use_nonblocking_streams
-from paxos.cli.task.options import SIZE
+from paxos.cli.task.options import size_callback
 from paxos.edge import site
 from paxos.logging import setup as log_setup
 from paxos.runtime.node import Node
@@ -113,7 +113,7 @@ EXAMPLES = [
 )
 @click.option(
     "--rate",
-    callback=SIZE,
+    callback=size_callback,
     default="256KiB",
     show_default=True,
     metavar="SIZE",
@@ -157,7 +157,7 @@ def edge(
     """
     use_nonblocking_streams(
         lambda lines, reason: json.dumps({"event": "lost", "lines": lines, "detail": reason}),
-        lambda lines, reason: log_setup.log_line(
+        lambda lines, reason: log_setup.format_log_line(
             log_format, "log lines were lost", lines=lines, why=reason
         ),
     )
@@ -166,9 +166,9 @@ def edge(
         f"Move {data} aside and restart the edge to download a new copy. The new copy will "
         "not contain pending writes that were never uploaded."
     )
-    with exit_statuses(remedy, remedy):
+    with translate_node_errors(remedy, remedy):
         if "://" in upstream:
-            use_certificate_for(url.strip() for url in upstream.split(","))
+            configure_endpoint_tls(url.strip() for url in upstream.split(","))
         else:
             use_certificate(read_cluster(Path(upstream)))
         edge_factory = partial(

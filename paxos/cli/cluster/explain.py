@@ -12,7 +12,7 @@ from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import print_json, print_line
-from paxos.client.admin.explain import Explanation, waiting_lines
+from paxos.client.admin.explain import Explanation, describe_pending_slot
 from paxos.core.ids import RequestName
 from paxos.operations.diagnostics import diagnose
 from paxos.operations.status import cluster_document
@@ -39,19 +39,19 @@ def explain(target: Target, request: str | None) -> None:
     if request is not None:
         _explain_request(target, request)
         return
-    answers = run(fetch_statuses, target)
-    if all(answer.document is None for answer in answers):
+    responses = run(fetch_statuses, target)
+    if all(response.document is None for response in responses):
         raise CommandError(
             Exit.UNREACHABLE, "no replica responded", "Run `paxos status` for details."
         )
-    document = cluster_document(target.cluster, answers)
+    document = cluster_document(target.cluster, responses)
     leader = next((node for node in document["nodes"] if node["role"] == "leader"), None)
     if target.json:
         node, waiting = (None, None) if leader is None else (leader["node"], leader["waiting"])
         print_json({"leader": node, "waiting": waiting})
     elif leader is None:
-        for finding in diagnose(document, answers):
-            print_line(finding.text)
+        for diagnostic in diagnose(document, responses):
+            print_line(diagnostic.text)
     elif leader["waiting"] is None:
         print_line(
             f"nothing is pending: node {leader['node']} is the leader, and all its proposals are "
@@ -59,7 +59,7 @@ def explain(target: Target, request: str | None) -> None:
         )
     else:
         quorum = document["configuration"]["quorums"]["phase2"]
-        for line in waiting_lines(leader["waiting"], quorum):
+        for line in describe_pending_slot(leader["waiting"], quorum):
             print_line(line)
 
 

@@ -13,7 +13,7 @@ import click
 import trio
 
 from paxos.cli.cluster.serve import is_exposed, log_options, stop_on_signal
-from paxos.cli.connect import exit_statuses
+from paxos.cli.connect import translate_request_errors
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import (
@@ -119,20 +119,20 @@ def gateway(
     "event" ("ready") and "listen" (its URL). Logs go to standard error. On SIGTERM or SIGINT, it
     exits with status 0 within 5 seconds.
     """
-    _require_extra()
+    _require_etcd_extra()
     target = resolve_target(config_file, endpoints, timeout_s, as_json=False)
     use_nonblocking_streams(
         lambda lines, reason: json.dumps({"event": "lost", "lines": lines, "detail": reason}),
-        lambda lines, reason: log_setup.log_line(
+        lambda lines, reason: log_setup.format_log_line(
             log_format, "log lines were lost", lines=lines, why=reason
         ),
     )
     log_setup.configure(log_format, log_level)
-    with exit_statuses(), unwrap_groups():
+    with translate_request_errors(), unwrap_groups():
         trio.run(_run_until_stopped, target, listen, advertise)
 
 
-def _require_extra() -> None:
+def _require_etcd_extra() -> None:
     for module, package in (("h2", "h2"), ("google", "protobuf"), ("google.protobuf", "protobuf")):
         if importlib.util.find_spec(module) is None:
             raise CommandError(

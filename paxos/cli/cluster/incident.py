@@ -30,7 +30,7 @@ EXAMPLES = [
 ]
 
 
-def _utc(timestamp: float) -> str:
+def _format_utc(timestamp: float) -> str:
     return (
         datetime.fromtimestamp(timestamp, UTC)
         .isoformat(timespec="milliseconds")
@@ -81,7 +81,7 @@ def incident_command(
         ) from error
     if not as_json:
         for fault in timeline.faults:
-            print_line(f"{_utc(fault.start)} {fault}")
+            print_line(f"{_format_utc(fault.start)} {fault}")
         print_line(f"leaders: node {', then '.join(map(str, timeline.leaders))}")
     with show_progress("simulating", as_json) as progress:
         reproduction = incident.reproduce(timeline, progress)
@@ -91,7 +91,7 @@ def incident_command(
         print_json(
             {
                 "faults": [str(fault) for fault in timeline.faults],
-                "fault_times": [_utc(fault.start) for fault in timeline.faults],
+                "fault_times": [_format_utc(fault.start) for fault in timeline.faults],
                 "leaders": list(timeline.leaders),
                 "found": reproduction is not None,
                 "seed": None if reproduction is None else reproduction.case.seed,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 import trio
 
-from paxos.cli.admin_common import operate
+from paxos.cli.admin_common import run_admin_operation
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, client_options
@@ -66,7 +66,7 @@ def transfer_leader(target: Target, to: int | None) -> None:
             "`paxos status` shows the current leader. It is safe to retry.",
         )
 
-    leader = operate(target, work)
+    leader = run_admin_operation(target, work)
     if target.json:
         print_json({"leader": leader})
     else:

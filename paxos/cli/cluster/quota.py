@@ -9,8 +9,8 @@ from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.outcomes import report_write_errors
-from paxos.cli.output import bytes_text, print_json, print_table
-from paxos.cli.task.options import SIZE
+from paxos.cli.output import format_bytes, print_json, print_table
+from paxos.cli.task.options import size_callback
 from paxos.core.config import FEATURE_QUOTAS
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.quota import Usage, decode_usage, quota_command, quota_query
@@ -30,8 +30,12 @@ EXAMPLES = [
     metavar="NAME",
     help="A configuration store or a task log.",
 )
-@click.option("--state", callback=SIZE, metavar="SIZE", help="Set the limit for current data.")
-@click.option("--history", callback=SIZE, metavar="SIZE", help="Set the limit for history.")
+@click.option(
+    "--state", callback=size_callback, metavar="SIZE", help="Set the limit for current data."
+)
+@click.option(
+    "--history", callback=size_callback, metavar="SIZE", help="Set the limit for history."
+)
 @client_options
 def quota(target: Target, *, machine: str, state: int | None, history: int | None) -> None:
     """Show or set the storage quota of a state machine.
@@ -50,9 +54,9 @@ def quota(target: Target, *, machine: str, state: int | None, history: int | Non
         async with open_client(target) as client:
             try:
                 if state is None and history is None:
-                    _, answer = await client.query(machine, quota_query())
+                    _, response = await client.query(machine, quota_query())
                 else:
-                    _, answer = await client.execute(machine, quota_command(state, history))
+                    _, response = await client.execute(machine, quota_command(state, history))
             except CommandFailed as error:
                 if not str(error).startswith("malformed: unknown"):
                     raise
@@ -62,7 +66,7 @@ def quota(target: Target, *, machine: str, state: int | None, history: int | Non
                     "Upgrade every node, then run `paxos upgrade`. Connect to the cluster, "
                     "not an edge.",
                 ) from error
-            return decode_usage(answer)
+            return decode_usage(response)
 
     with report_write_errors(target):
         usage = run(request)
@@ -70,7 +74,7 @@ def quota(target: Target, *, machine: str, state: int | None, history: int | Non
         print_json({"machine": machine, **usage._asdict()})
         return
     rows = [
-        ["state", bytes_text(usage.state_bytes), bytes_text(usage.state_bytes_max)],
-        ["history", bytes_text(usage.history_bytes), bytes_text(usage.history_bytes_max)],
+        ["state", format_bytes(usage.state_bytes), format_bytes(usage.state_bytes_max)],
+        ["history", format_bytes(usage.history_bytes), format_bytes(usage.history_bytes_max)],
     ]
     print_table((machine, "used", "limit"), rows)

@@ -187,32 +187,32 @@ def serve(
     with status 5. With any other corruption, it starts and repairs its log from its peers.
     """
     if node is None:
-        run = _from_peers(config_file, url, machines, peer_options)
-        corrupt_hint = lost_hint = ""
+        run = _runner_from_peers(config_file, url, machines, peer_options)
+        corrupt_hint = data_loss_hint = ""
     else:
         if machines or any(peer_options.values()):
             option = next((name for name, value in peer_options.items() if value), "machine")
             raise click.UsageError(f"give --node or --{option.replace('_', '-')}, not both")
-        run = _from_file(config_file, node, url)
+        run = _runner_from_file(config_file, node, url)
         replace = f"paxos member replace {node} --url URL NEW_DIR"
         corrupt_hint = (
             f"`paxos inspect DATA_DIR` shows the remaining data. Replace the node: {replace}"
         )
-        lost_hint = (
+        data_loss_hint = (
             f"If this node's data is lost, replace the node, on this machine or another: {replace}"
         )
     use_nonblocking_streams(
         lambda lines, reason: json.dumps({"event": "lost", "lines": lines, "detail": reason}),
-        lambda lines, reason: log_setup.log_line(
+        lambda lines, reason: log_setup.format_log_line(
             log_format, "log lines were lost", lines=lines, why=reason
         ),
     )
     log_setup.configure(log_format, log_level)
-    with exit_statuses(corrupt_hint, lost_hint):
+    with translate_node_errors(corrupt_hint, data_loss_hint):
         trio.run(_serve_until_stopped, run)
 
 
-def _from_peers(
+def _runner_from_peers(
     config_file: Path | None,
     url: str | None,
     machines: dict[str, str],
@@ -228,7 +228,7 @@ def _from_peers(
     return partial(peer_node.serve, dataclasses.replace(settings, classes=machines), _print_ready)
 
 
-def _from_file(config_file: Path | None, node: int, url: str | None) -> NodeRunner:
+def _runner_from_file(config_file: Path | None, node: int, url: str | None) -> NodeRunner:
     config_path = config_file or os.environ.get(CONFIG_ENV_VAR)
     if not config_path:
         raise click.UsageError(
@@ -309,12 +309,12 @@ def _print_ready(node: Node) -> None:
 
 
 @contextmanager
-def exit_statuses(corrupt_hint: str, lost_hint: str) -> Iterator[None]:
+def translate_node_errors(corrupt_hint: str, data_loss_hint: str) -> Iterator[None]:
     """Translate a fatal node error into a message, a hint and an exit status.
 
     Args:
         corrupt_hint: The hint for corrupt data.
-        lost_hint: The hint for a data directory with the wrong identity.
+        data_loss_hint: The hint for a data directory with the wrong identity.
     """
     try:
         with unwrap_groups():
@@ -322,7 +322,7 @@ def exit_statuses(corrupt_hint: str, lost_hint: str) -> Iterator[None]:
     except DataDamaged as error:
         raise CommandError(Exit.CORRUPT, str(error), corrupt_hint) from error
     except WrongIdentity as error:
-        raise CommandError(Exit.USAGE, str(error), lost_hint) from error
+        raise CommandError(Exit.USAGE, str(error), data_loss_hint) from error
     except StorageFailed as error:
         raise CommandError(
             Exit.REFUSED,

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import click
 
-from paxos.cli.admin_common import operate
+from paxos.cli.admin_common import run_admin_operation
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, operator_options
-from paxos.cli.output import bytes_text, print_json, print_line, warn
+from paxos.cli.output import format_bytes, print_json, print_line, warn
 from paxos.client.admin.requests import AdminRefused
 from paxos.core.config import Member, Part
 from paxos.core.messages import SnapshotName
@@ -53,16 +53,16 @@ def snapshot(target: Target, node: int | None) -> None:
                 results.append((member, error.reason))
         return results
 
-    results = operate(target, work)
+    results = run_admin_operation(target, work)
     for member, name in results:
-        _report(target, member, name)
+        _print_snapshot(target, member, name)
     if not any(isinstance(name, SnapshotName) for _, name in results):
         raise CommandError(
             Exit.REFUSED, "no node took a snapshot", "Check the nodes with `paxos status`."
         )
 
 
-def _report(target: Target, member: Member, name: SnapshotName | str) -> None:
+def _print_snapshot(target: Target, member: Member, name: SnapshotName | str) -> None:
     if isinstance(name, str):
         if target.json:
             print_json({"node": member.node, "snapshot": None, "reason": name})
@@ -71,5 +71,5 @@ def _report(target: Target, member: Member, name: SnapshotName | str) -> None:
         fields = {"through": name.through, "size": name.size, "digest": name.digest.hex()}
         print_json({"node": member.node, "snapshot": fields})
     else:
-        size = bytes_text(name.size)
+        size = format_bytes(name.size)
         print_line(f"node {member.node}: a snapshot through slot {name.through}, {size}")

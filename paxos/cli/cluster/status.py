@@ -24,7 +24,7 @@ from paxos.cli.options import Target, client_options
 from paxos.cli.output import (
     ERROR_STYLE,
     LEADER_STYLE,
-    bytes_text,
+    format_bytes,
     print_json,
     print_line,
     print_table,
@@ -32,7 +32,7 @@ from paxos.cli.output import (
 )
 from paxos.cli.styled_cell import StyledCell
 from paxos.input.quantities import duration_text
-from paxos.net.handshake import WAITING
+from paxos.net.handshake import WAITING_PREFIX
 from paxos.net.urls import format_url_errors
 from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose
 from paxos.operations.machine_versions import ON_HOLD_MESSAGE, machine_versions
@@ -79,41 +79,43 @@ def status(target: Target, check: bool) -> None:
     Problems and operations in progress are printed first, to standard error, with suggested fixes.
     Exits with status 7 if replica states have diverged.
     """
-    answers = run(fetch_statuses, target)
-    document = cluster_document(target.cluster, answers)
+    responses = run(fetch_statuses, target)
+    document = cluster_document(target.cluster, responses)
     if not any(node["reachable"] for node in document["nodes"]):
         if target.json:
             print_json(document)
-        reasons = format_url_errors({answer.url: answer.reason for answer in answers})
+        reasons = format_url_errors({response.url: response.reason for response in responses})
         raise CommandError(
             Exit.UNREACHABLE,
             f"no replica responded ({reasons})",
             "A node that is waiting gives the reason above. Start the others with `paxos serve`."
-            if any(WAITING in answer.reason for answer in answers)
+            if any(WAITING_PREFIX in response.reason for response in responses)
             else "Are they running? Start each with `paxos serve`.",
         )
-    diagnostics = diagnose(document, answers)
+    diagnostics = diagnose(document, responses)
     divergence = check_divergence(document)
     if target.json:
         print_json(document)
         if divergence:
             raise CommandError(Exit.DIVERGED, divergence.text, divergence.remedy)
     else:
-        secure = tuple(each.url for each in answers if (each.document or {}).get("certificate"))
+        secure = tuple(each.url for each in responses if (each.document or {}).get("certificate"))
         if secure:
             diagnostics += run(check_unscoped_grants, target, secure)
         _print_text(document, [divergence, *diagnostics] if divergence else diagnostics)
         if divergence:
             sys.exit(Exit.DIVERGED)
-    urgent = [finding.text for finding in diagnostics if finding.is_urgent]
-    if check and urgent:
-        raise CommandError(Exit.REFUSED, f"the cluster needs attention: {'; '.join(urgent)}")
+    urgent_problems = [diagnostic.text for diagnostic in diagnostics if diagnostic.is_urgent]
+    if check and urgent_problems:
+        raise CommandError(
+            Exit.REFUSED, f"the cluster needs attention: {'; '.join(urgent_problems)}"
+        )
 
 
 def _print_text(document: dict[str, Any], diagnostics: Sequence[Diagnostic]) -> None:
-    for finding in diagnostics:
-        style = ERROR_STYLE if finding.is_urgent or finding.remedy else ""
-        warn(finding.text, style, finding.remedy)
+    for diagnostic in diagnostics:
+        style = ERROR_STYLE if diagnostic.is_urgent or diagnostic.remedy else ""
+        warn(diagnostic.text, style, diagnostic.remedy)
     credentials = transports.default_credentials()
     cert_warning = expiry_warning(credentials.own, time.time()) if credentials else ""
     if cert_warning:
@@ -121,7 +123,7 @@ def _print_text(document: dict[str, Any], diagnostics: Sequence[Diagnostic]) -> 
     if all(node["edge"] for node in document["nodes"]):
         print_table(EDGE_COLUMNS, [_edge_row(node) for node in document["nodes"]])
         return
-    rows = [_row(node) for node in document["nodes"]]
+    rows = [_node_row(node) for node in document["nodes"]]
     print_table(COLUMNS, rows, f"cluster {document['cluster_id']}", OPTIONAL_COLUMNS)
     for machine in machine_versions(document):
         print_line(str(machine))
@@ -144,11 +146,11 @@ def _edge_row(node: dict[str, Any]) -> list[str]:
 
 
 def _disk_text(node: dict[str, Any]) -> str:
-    disk = bytes_text(node["disk_bytes"])
+    disk = format_bytes(node["disk_bytes"])
     return StyledCell(f"{disk} FULL", ERROR_STYLE) if node["disk_full"] else disk
 
 
-def _row(node: dict[str, Any]) -> list[str]:
+def _node_row(node: dict[str, Any]) -> list[str]:
     if not node["reachable"]:
         name = "?" if node["node"] is None else str(node["node"])
         unreachable = StyledCell("unreachable", ERROR_STYLE)

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from paxos.cli.admin_common import operate
+from paxos.cli.admin_common import run_admin_operation
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, operator_options
@@ -64,7 +64,7 @@ def upgrade(target: Target, *, show: bool, to: int | None, hold: bool | None) ->
             target_level = _common_feature_level(discovery)
         if hold is not None:
             await cluster.reconfigure(
-                plans.with_hold(plans.with_feature(latest, target_level), hold)
+                plans.with_version_hold(plans.with_feature(latest, target_level), hold)
             )
             discovery = await cluster.survey()
         elif target_level != latest.feature:
@@ -72,36 +72,38 @@ def upgrade(target: Target, *, show: bool, to: int | None, hold: bool | None) ->
             discovery = await cluster.survey()
         return discovery, latest
 
-    discovery, before = operate(target, work)
+    discovery, before = run_admin_operation(target, work)
     level = max(discovery.governing.configuration.feature, before.feature)
-    rows = [_row(discovery, node.node) for node in discovery.governing.configuration.members]
-    is_held = before.holds_versions if hold is None else hold
+    rows = [
+        _member_fields(discovery, node.node) for node in discovery.governing.configuration.members
+    ]
+    is_on_hold = before.holds_versions if hold is None else hold
     if target.json:
         levels = {"feature": level, "feature_before": before.feature}
-        print_json({**levels, "holds_versions": is_held, "members": rows})
+        print_json({**levels, "holds_versions": is_on_hold, "members": rows})
         return
-    print_table(("node", "release", "understands"), [_text(row) for row in rows])
+    print_table(("node", "release", "understands"), [_format_row(row) for row in rows])
     if level != before.feature:
         print_line(f"raised from feature level {before.feature} to {level}")
     elif hold is None:
         print_line(f"the cluster is at feature level {level}; nothing was changed")
-    if is_held:
+    if is_on_hold:
         print_line(ON_HOLD_MESSAGE)
     elif hold is not None:
         print_line("new state machine versions take effect once every member has rehearsed them")
     supported = {
         row["node"]: row["feature_known"] for row in rows if row["feature_known"] is not None
     }
-    outdated = [
+    outdated_nodes = [
         str(node) for node, feature in supported.items() if feature < max(supported.values())
     ]
-    if outdated:
-        print_line(f"to raise it further, upgrade node {', '.join(outdated)} first")
+    if outdated_nodes:
+        print_line(f"to raise it further, upgrade node {', '.join(outdated_nodes)} first")
 
 
 def _common_feature_level(discovery: DiscoveryResult) -> int:
     configuration = discovery.governing.configuration
-    rows = [_row(discovery, member.node) for member in configuration.members]
+    rows = [_member_fields(discovery, member.node) for member in configuration.members]
     unreachable = [str(row["node"]) for row in rows if row["feature_known"] is None]
     if unreachable:
         raise CommandError(
@@ -113,7 +115,7 @@ def _common_feature_level(discovery: DiscoveryResult) -> int:
     return max(configuration.feature, min(int(row["feature_known"]) for row in rows))
 
 
-def _row(discovery: DiscoveryResult, node: int) -> dict[str, Any]:
+def _member_fields(discovery: DiscoveryResult, node: int) -> dict[str, Any]:
     document: Mapping[str, Any] | None = discovery.of(
         plans.require_member(discovery.governing.configuration, node)
     )
@@ -123,7 +125,7 @@ def _row(discovery: DiscoveryResult, node: int) -> dict[str, Any]:
     return {"node": node, "version": document.get("version"), "feature_known": supported}
 
 
-def _text(row: Mapping[str, Any]) -> list[str]:
+def _format_row(row: Mapping[str, Any]) -> list[str]:
     if row["feature_known"] is None:
         return [str(row["node"]), "unreachable", "-"]
     return [str(row["node"]), str(row["version"]), f"up to {row['feature_known']}"]

@@ -106,8 +106,8 @@ async def open_validating_store(target: Target, machine: str) -> AsyncIterator[E
         try:
             yield ValidatingStore(client, machine)
         except ValueRefused as error:
-            *earlier, last = error.misfits
-            for violation in earlier:
+            *others, last = error.misfits
+            for violation in others:
                 warn(str(violation))
             hint = f"`paxos config schema show {shlex.quote(last.prefix)}` prints the schema."
             raise CommandError(Exit.USAGE, f"{last}; nothing was changed", hint) from error

@@ -55,19 +55,21 @@ def conflicts(target: Target, *, machine: str, prefix: str, follow: bool, forget
             listing = await read_listing(store, [prefix], keys_only=True)
             for each in listing.items:
                 if _is_conflict(each.key):
-                    await _show(target, store, each.key, delete=forget)
+                    await _print_conflict(target, store, each.key, delete=forget)
             if not follow:
                 return
             async for event in store.watch(prefix, after=listing.revision):
                 if event.type == "put" and _is_conflict(event.key):
-                    await _show(target, store, event.key, delete=False)
+                    await _print_conflict(target, store, event.key, delete=False)
                 if not stdout_ok():
                     return
 
     run(execute)
 
 
-async def _show(target: Target, store: EdgeConfigClient, record_key: str, *, delete: bool) -> None:
+async def _print_conflict(
+    target: Target, store: EdgeConfigClient, record_key: str, *, delete: bool
+) -> None:
     """Print a conflict, unless its record has been deleted since it was listed."""
     for key, site in (await read_conflict(store, record_key)).items():
         item = (await store.get(key)).item

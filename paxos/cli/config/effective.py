@@ -18,7 +18,7 @@ from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line, print_table, value_text
 from statemachines.common.client import Level
 from statemachines.edge_config.client import KeyValue
-from statemachines.edge_config.inheritance import read_effective
+from statemachines.edge_config.inheritance import read_effective_settings
 from statemachines.edge_config.keys import printable_key
 
 
@@ -55,7 +55,7 @@ def effective(
 
     async def execute() -> tuple[int, dict[str, KeyValue]]:
         async with open_store(target, machine) as store:
-            return await read_effective(store, device, level, max_age)
+            return await read_effective_settings(store, device, level, max_age)
 
     revision, settings = run(execute)
     by_name = {printable_key(name): item for name, item in settings.items()}

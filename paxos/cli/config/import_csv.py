@@ -24,9 +24,9 @@ _DELIMITERS = ",;\t|"
 TITLE_ROWS_MAX = 20
 """The header must be within this many rows."""
 
-_SEP_LINE = re.compile(r'\s*"?sep=([^\n])"?[,;\t ]*(?=\n|$)', re.IGNORECASE)
-_COMMENT = re.compile(r' *#(?:[\s#]|[^,;\t|]*$)|"# [^"]*"[,;\t|\s]*$')
-_DECIMAL_COMMA = re.compile(r"[-+]?\d[\d.]*,\d+")
+_SEP_LINE_PATTERN = re.compile(r'\s*"?sep=([^\n])"?[,;\t ]*(?=\n|$)', re.IGNORECASE)
+_COMMENT_PATTERN = re.compile(r' *#(?:[\s#]|[^,;\t|]*$)|"# [^"]*"[,;\t|\s]*$')
+_DECIMAL_COMMA_PATTERN = re.compile(r"[-+]?\d[\d.]*,\d+")
 
 
 class Row(NamedTuple):
@@ -41,7 +41,7 @@ class Row(NamedTuple):
         """The start of the row's text, for an error message."""
         return repr(self.text.strip()[:60])
 
-    def has_unquoted(self, start: str) -> bool:
+    def starts_with_unquoted(self, start: str) -> bool:
         """Whether the row begins with the unquoted string ``start``."""
         return self.text.lstrip().startswith(start)
 
@@ -54,9 +54,9 @@ def read_csv(text: str) -> ParsedImport:
     """
     csv.field_size_limit(max(csv.field_size_limit(), len(text)))  # values have their own limit
     delimiters = _DELIMITERS
-    if hint := _SEP_LINE.match(text):  # Excel's way to declare the delimiter
+    if hint := _SEP_LINE_PATTERN.match(text):  # Excel's way to declare the delimiter
         delimiters, text = hint[1], "\n" * hint[0].count("\n") + text[hint.end() :]
-    matches = [(row, each) for each in delimiters if (row := _header(text, each)) is not None]
+    matches = [(row, each) for each in delimiters if (row := _find_header(text, each)) is not None]
     if matches:
         header, delimiter = min(matches, key=lambda pair: pair[0].line)
         return _read_with_header(_Table(text, delimiter, header.text), header.line)
@@ -79,7 +79,9 @@ class _Table:
         self.delimiter = delimiter
         self.comments: list[int] = []
         self._text = text
-        lines = (line for line in io.StringIO(text) if line.strip() and not _COMMENT.match(line))
+        lines = (
+            line for line in io.StringIO(text) if line.strip() and not _COMMENT_PATTERN.match(line)
+        )
         self._has_space = (sample_row or next(lines, "")).partition(delimiter)[2].startswith(" ")
 
     def __iter__(self) -> Iterator[Row]:
@@ -89,7 +91,7 @@ class _Table:
             is_first = True
             for number, line in enumerate(io.StringIO(self._text), 1):
                 # Comments occur only between rows: a line in a quoted value may start with "#".
-                is_comment = not source and _COMMENT.match(line)
+                is_comment = not source and _COMMENT_PATTERN.match(line)
                 if is_comment and not (is_first and self._is_header(line)):
                     self.comments.append(number)
                     line = "\n"
@@ -114,7 +116,7 @@ class _Table:
             ) from None
 
     def _is_header(self, line: str) -> bool:
-        return headers.named_columns(line.strip().split(self.delimiter)) is not None
+        return headers.find_key_value_columns(line.strip().split(self.delimiter)) is not None
 
     def warnings(self) -> list[str]:
         """Return a note about the skipped comments, if there were any."""
@@ -124,13 +126,13 @@ class _Table:
         return [f"skipped {count} comment{'s' * (count > 1)}, from line {self.comments[0]} on"]
 
 
-def _header(text: str, delimiter: str) -> Row | None:
+def _find_header(text: str, delimiter: str) -> Row | None:
     # With the wrong delimiter, valid quoting can fail to parse, so errors are ignored here. Real
     # errors are reported later, when the table is parsed with the chosen delimiter.
     for sample_row in ("", f"{delimiter} "):
         with suppress(InputInvalid):
             for row in islice(_Table(text, delimiter, sample_row), TITLE_ROWS_MAX):
-                if headers.named_columns(row.cells) is not None:
+                if headers.find_key_value_columns(row.cells) is not None:
                     return row
     return None
 
@@ -142,9 +144,13 @@ def _read_with_header(table: _Table, header_line: int) -> ParsedImport:
     rows = list(table)
     titles = [row for row in rows if row.line < header_line]
     header, *body = rows[len(titles) :]
-    if header.has_unquoted("# ") and body and headers.named_columns(body[0].cells) is not None:
+    if (
+        header.starts_with_unquoted("# ")
+        and body
+        and headers.find_key_value_columns(body[0].cells) is not None
+    ):
         header, *body = body  # the first row was a comment that describes the columns
-    columns = headers.named_columns(header.cells)
+    columns = headers.find_key_value_columns(header.cells)
     assert columns is not None
     for row in titles:
         if sum(bool(cell.strip()) for cell in row.cells) > 1:
@@ -164,7 +170,7 @@ def _read_with_header(table: _Table, header_line: int) -> ParsedImport:
         warnings.append(f"ignored columns: {', '.join(filter(None, others))}")
     description = f"a table in CSV from line {header.line} on" if titles else "a table in CSV"
     return ParsedImport(
-        description, _entries(body, columns, len(header.cells)), "; ".join(warnings)
+        description, _rows_to_entries(body, columns, len(header.cells)), "; ".join(warnings)
     )
 
 
@@ -182,7 +188,11 @@ def _check_decimal_comma(row: Row, names: Sequence[str], columns: tuple[int, int
             row.line,
         )
     number = ",".join(row.cells[value_index : value_index + 2])
-    if value_index + 1 < len(names) and _DECIMAL_COMMA.fullmatch(number) and number in row.text:
+    if (
+        value_index + 1 < len(names)
+        and _DECIMAL_COMMA_PATTERN.fullmatch(number)
+        and number in row.text
+    ):
         is_split = len(row.cells) > len(names) or headers.is_text_column(names[value_index + 1])
         if is_split and "," not in value:
             raise InputInvalid(
@@ -195,7 +205,7 @@ def _check_decimal_comma(row: Row, names: Sequence[str], columns: tuple[int, int
 
 
 def _read_without_header(text: str, delimiters: str) -> ParsedImport:
-    table = _Table(text, _delimiter(text, delimiters))
+    table = _Table(text, _detect_delimiter(text, delimiters))
     rows = list(table)
     if not rows:
         raise InputInvalid("the document is empty")
@@ -215,7 +225,7 @@ def _read_without_header(text: str, delimiters: str) -> ParsedImport:
         )
     if len(delimiters) > 1:
         _check_keys(rows, table.delimiter)
-    entries = _entries(rows, (0, 1), 2)
+    entries = _rows_to_entries(rows, (0, 1), 2)
     key, value = first.cells[0].strip(), first.cells[1].strip()
     warnings = table.warnings()
     if headers.could_be_heading(key, value):
@@ -230,7 +240,7 @@ def _read_without_header(text: str, delimiters: str) -> ParsedImport:
     return ParsedImport("a table in CSV", entries, "; ".join(warnings))
 
 
-def _delimiter(text: str, delimiters: str) -> str:
+def _detect_delimiter(text: str, delimiters: str) -> str:
     """Return the delimiter that gives two columns in every row.
 
     Raises:
@@ -245,7 +255,7 @@ def _delimiter(text: str, delimiters: str) -> str:
     if (
         not candidates
     ):  # any delimiter will fail; the first one in the text gives the clearest error
-        lines = (line for line in io.StringIO(text) if not _COMMENT.match(line))
+        lines = (line for line in io.StringIO(text) if not _COMMENT_PATTERN.match(line))
         used = (each for line in lines for each in line if each in delimiters)
         return next(used, delimiters[0])
     # Prefer the delimiter that comes first in the row, so that the other candidates become part of
@@ -254,22 +264,24 @@ def _delimiter(text: str, delimiters: str) -> str:
     rows = candidates[first]
     if first == "\t" or not others:
         return first  # a key cannot contain a tab
-    if first == ";" and all(_DECIMAL_COMMA.fullmatch(row.cells[1].strip()) for row in rows):
+    if first == ";" and all(_DECIMAL_COMMA_PATTERN.fullmatch(row.cells[1].strip()) for row in rows):
         return first
     if "\t" not in others and "," not in others and first != "|":
         return first
-    raise _ambiguous_delimiter(rows[0], first, others[0])
+    raise _ambiguous_delimiter_error(rows[0], first, others[0])
 
 
 def _check_keys(rows: Sequence[Row], delimiter: str) -> None:
     """Refuse keys that suggest a wrong delimiter, such as ``gain;1`` in ``gain;1,5;dB``."""
     for other in ";|".replace(delimiter, ""):
-        matches = [row for row in rows if other in row.cells[0] and not row.has_unquoted('"')]
+        matches = [
+            row for row in rows if other in row.cells[0] and not row.starts_with_unquoted('"')
+        ]
         if matches and (other == ";" or len(matches) == len(rows)):
-            raise _ambiguous_delimiter(matches[0], other, delimiter)
+            raise _ambiguous_delimiter_error(matches[0], other, delimiter)
 
 
-def _ambiguous_delimiter(row: Row, delimiter: str, other: str) -> InputInvalid:
+def _ambiguous_delimiter_error(row: Row, delimiter: str, other: str) -> InputInvalid:
     return InputInvalid(
         f"is the delimiter in {row.excerpt} {delimiter!r} or {other!r}? Add a header as the"
         " first line:"
@@ -285,11 +297,11 @@ def _is_pair(row: Row) -> bool:
 # --- rows to keys ---------------------------------------------------------------------------------
 
 
-def _entries(rows: Sequence[Row], columns: tuple[int, int], width: int) -> list[Put]:
+def _rows_to_entries(rows: Sequence[Row], columns: tuple[int, int], width: int) -> list[Put]:
     entries: dict[str, Put] = {}
     for row in rows:
         line, cells, _ = row
-        if columns[0] == 0 and row.has_unquoted("#"):
+        if columns[0] == 0 and row.starts_with_unquoted("#"):
             raise InputInvalid(
                 f"is {row.excerpt} a comment or a key? Put a space after the '#' of a comment, or"
                 " put the key in quotes",

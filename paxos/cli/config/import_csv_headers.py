@@ -7,18 +7,18 @@ import unicodedata
 from collections.abc import Sequence
 
 
-def _normalized(text: str) -> str:
+def _normalize_name(text: str) -> str:
     """Return ``text`` without case, accents and surrounding punctuation."""
     letters = unicodedata.normalize("NFKD", text.casefold())
     return "".join(each for each in letters if not unicodedata.combining(each)).strip(" \t\xa0#:*.")
 
 
-def _words(text: str) -> set[str]:
-    return set(re.split(r"[\W_]+", _normalized(text)))
+def _split_words(text: str) -> set[str]:
+    return set(re.split(r"[\W_]+", _normalize_name(text)))
 
 
 _KEY_NAMES = frozenset(
-    _normalized(
+    _normalize_name(
         "key keys name names path paths setting settings parameter parameters param property"
         " properties option options variable variables attribute field item"
         " schlüssel schluessel einstellung eigenschaft pfad bezeichnung clé clef nom paramètre"
@@ -29,20 +29,20 @@ _KEY_NAMES = frozenset(
     ).split()
 )
 _VALUE_NAMES = frozenset(
-    _normalized(
+    _normalize_name(
         "value values val wert werte valeur valeurs valor valores valore valori waarde värde værdi"
         " verdi arvo wartość hodnota vrednost vrijednost érték valoare değer nilai τιμή значение"
         " значення стойност 值 値 数值 參數值 参数值 設定値 값 قيمة القيمة ערך मान ค่า"
     ).split()
 )
-_NOTE_NAMES = frozenset(
+_TEXT_COLUMN_NAMES = frozenset(
     {"", "unit", "units", "comment", "comments", "note", "notes", "description", "type"}
 )
 
 
-def named_columns(cells: Sequence[str]) -> tuple[int, int] | None:
+def find_key_value_columns(cells: Sequence[str]) -> tuple[int, int] | None:
     """Return the positions of the key column and the value column, if ``cells`` names both."""
-    names = [_normalized(cell) for cell in cells]
+    names = [_normalize_name(cell) for cell in cells]
     key, value = _find_column(names, "key", _KEY_NAMES), _find_column(names, "value", _VALUE_NAMES)
     return None if key is None or value is None else (key, value)
 
@@ -55,12 +55,12 @@ def _find_column(names: Sequence[str], preferred: str, known: frozenset[str]) ->
 
 def is_text_column(column: str) -> bool:
     """Whether a column with this name normally holds text, such as a unit or a comment."""
-    return _normalized(column) in _NOTE_NAMES
+    return _normalize_name(column) in _TEXT_COLUMN_NAMES
 
 
 def could_be_heading(key: str, value: str) -> bool:
     """Return False if the first row is clearly data: it has a path, a number or a boolean."""
-    if _normalized(value) in _VALUE_NAMES and _words(key) & _KEY_NAMES:
+    if _normalize_name(value) in _VALUE_NAMES and _split_words(key) & _KEY_NAMES:
         return True  # as in ``Key/Path,Value``
     if "/" in key.replace(" / ", " ") or not key[:1].isalpha():
         return False
@@ -73,8 +73,8 @@ def looks_like_heading(key: str, value: str, other_keys: Sequence[str]) -> bool:
 
     For example, a capitalized row above lower-case keys is a header, but ``owner,alice`` is data.
     """
-    key_words, value_words = _words(key), _words(value)
-    if _normalized(value) in _VALUE_NAMES or (
+    key_words, value_words = _split_words(key), _split_words(value)
+    if _normalize_name(value) in _VALUE_NAMES or (
         key_words & _KEY_NAMES and value_words & _VALUE_NAMES
     ):
         return True
@@ -85,5 +85,5 @@ def looks_like_heading(key: str, value: str, other_keys: Sequence[str]) -> bool:
     if len(other_keys) > 1 and all("/" in other for other in other_keys):
         return True
     # "Not lower case" includes scripts that have no case.
-    capitalized = not key[:1].islower() and not value[:1].islower()
-    return capitalized and all(other[:1].islower() for other in other_keys)
+    is_capitalized = not key[:1].islower() and not value[:1].islower()
+    return is_capitalized and all(other[:1].islower() for other in other_keys)

@@ -19,16 +19,16 @@ from statemachines.edge_config.client import Put
 from statemachines.edge_config.format import BYTES, TEXT
 from statemachines.edge_config.keys import (
     VerbatimKey,
-    is_native,
+    is_natively_writable,
     parse_key,
     printable_key,
-    stored_key,
+    to_stored_key,
 )
 from statemachines.edge_config.kv.keys import key_to_text, text_to_key
 
 _NATIVE_FIELDS = {"key", "content_type", "revision"}
-_ETCD_HEADER = {"cluster_id", "member_id", "revision", "raft_term"}
-_LISTED_MAX = 5
+_ETCD_HEADER_FIELDS = {"cluster_id", "member_id", "revision", "raft_term"}
+_LISTED_ITEMS_MAX = 5
 _TYPE_NAMES = {str: "a string", int: "a whole number", list: "a list", dict: "an object"}
 
 T = TypeVar("T")
@@ -59,8 +59,10 @@ def text_entry(key: str, value: str) -> Put:
 
 def format_list(items: Sequence[object]) -> str:
     """Join the first few items for a remark."""
-    more = len(items) - _LISTED_MAX
-    return ", ".join(map(str, items[:_LISTED_MAX])) + (f" and {more} more" if more > 0 else "")
+    more = len(items) - _LISTED_ITEMS_MAX
+    return ", ".join(map(str, items[:_LISTED_ITEMS_MAX])) + (
+        f" and {more} more" if more > 0 else ""
+    )
 
 
 def parse_export(documents: Sequence[Any]) -> ParsedImport | None:
@@ -91,7 +93,7 @@ def parse_export(documents: Sequence[Any]) -> ParsedImport | None:
 def _parse_native(rows: Sequence[dict[str, Any]]) -> ParsedImport:
     entries = []
     for row in rows:
-        key, content_type = _field(row, "key", str), _field(row, "content_type", str)
+        key, content_type = _get_field(row, "key", str), _get_field(row, "content_type", str)
         if "type" in row:
             raise InputInvalid(
                 "this is the output of `paxos config watch` or `history`; import the output "
@@ -105,13 +107,13 @@ def _parse_native(rows: Sequence[dict[str, Any]]) -> ParsedImport:
             raise InputInvalid("it lists keys without their values; leave out --keys-only")
         else:
             raise InputInvalid(f"{key}: it has no value")
-        entries.append(_mark_verbatim(Put(stored_key(parse_key(key)), value, content_type)))
+        entries.append(_mark_verbatim(Put(to_stored_key(parse_key(key)), value, content_type)))
     return ParsedImport("keys as `paxos config get --json` and `list --json` print them", entries)
 
 
 def _is_etcd(document: dict[str, Any]) -> bool:
     header = document.get("header")
-    if not isinstance(header, dict) or not header.keys() <= _ETCD_HEADER:
+    if not isinstance(header, dict) or not header.keys() <= _ETCD_HEADER_FIELDS:
         return False
     # etcd omits "kvs" if no key matches. A header with only a revision could be anyone's.
     return "kvs" in document or (
@@ -121,11 +123,11 @@ def _is_etcd(document: dict[str, Any]) -> bool:
 
 def _parse_etcd(document: dict[str, Any]) -> ParsedImport:
     entries = []
-    for row in _field(document, "kvs", list, []):
-        key = key_to_text(_decode_base64(_field(row, "key", str), "a key"))
+    for row in _get_field(document, "kvs", list, []):
+        key = key_to_text(_decode_base64(_get_field(row, "key", str), "a key"))
         value = _decode_base64(row.get("value") or "", printable_key(key))
         entries.append(_mark_verbatim(_entry_from_bytes(key, value)))
-    missing = _field(document, "count", int, 0) - len(entries)
+    missing = _get_field(document, "count", int, 0) - len(entries)
     options = "--limit" if entries else "--count-only"
     warning = (
         f"{missing} more keys are not in it: it was taken with {options}" if missing > 0 else ""
@@ -142,7 +144,7 @@ def _is_consul(row: object) -> bool:
 def _parse_consul(rows: Sequence[dict[str, Any]]) -> ParsedImport:
     entries = []
     for row in rows:
-        key = _field(row, "key", str)
+        key = _get_field(row, "key", str)
         value = _decode_base64(row["value"] or "", key)
         if value or not key.endswith("/"):
             entries.append(_entry_from_bytes(key, value))
@@ -155,13 +157,13 @@ def _parse_consul(rows: Sequence[dict[str, Any]]) -> ParsedImport:
 
 def strip_leading_slashes(parsed: ParsedImport) -> ParsedImport:
     """Strip the conventional leading slash of etcd and Consul keys."""
-    with_slash = [
+    absolute_entries = [
         entry for entry in parsed.entries if entry.key.startswith("/") and entry.key != "/"
     ]
     # If only some keys have a leading slash, stripping it could make two keys collide.
-    if not with_slash or len(with_slash) < len(parsed.entries):
+    if not absolute_entries or len(absolute_entries) < len(parsed.entries):
         return parsed
-    entries = [replace(entry, key=_strip_slash(entry.key)) for entry in with_slash]
+    entries = [replace(entry, key=_strip_slash(entry.key)) for entry in absolute_entries]
     warning = "removed the leading slash from each key (to keep it, add --keep-slash)"
     return ParsedImport(
         parsed.description, entries, "; ".join(filter(None, (parsed.warning, warning)))
@@ -177,19 +179,19 @@ def _strip_slash(key: str) -> str:
 def _parse_kubernetes(documents: Sequence[dict[str, Any]]) -> ParsedImport:
     config_maps: list[dict[str, Any]] = []
     for document in documents:
-        is_list = _field(document, "kind", str).endswith("List")
-        config_maps += _field(document, "items", list, []) if is_list else [document]
+        is_list = _get_field(document, "kind", str).endswith("List")
+        config_maps += _get_field(document, "items", list, []) if is_list else [document]
     entries = []
     for each in config_maps:
-        if _field(each, "kind", str, "ConfigMap") != "ConfigMap":
+        if _get_field(each, "kind", str, "ConfigMap") != "ConfigMap":
             raise InputInvalid(f"it holds a {each['kind']} of Kubernetes; only ConfigMaps are read")
         # Prefix each ConfigMap's keys with its name, so that they cannot collide.
         prefix = ""
         if len(config_maps) > 1:
-            prefix = f"{_scalar_text('name', _field(each, 'metadata', dict).get('name'))}/"
-        for key, value in _field(each, "data", dict, {}).items():
+            prefix = f"{_scalar_text('name', _get_field(each, 'metadata', dict).get('name'))}/"
+        for key, value in _get_field(each, "data", dict, {}).items():
             entries.append(text_entry(f"{prefix}{key}", _scalar_text(key, value)))
-        for key, value in _field(each, "binaryData", dict, {}).items():
+        for key, value in _get_field(each, "binaryData", dict, {}).items():
             entries.append(Put(f"{prefix}{key}", _decode_base64(value, key), BYTES))
     if len(config_maps) == 1:
         return ParsedImport("a ConfigMap of Kubernetes", entries)
@@ -207,7 +209,7 @@ def _scalar_text(key: str, value: object) -> str:
     return value if isinstance(value, str) else json_text(value)
 
 
-def _field(row: object, name: str, kind: type[T], default: T | None = None) -> T:
+def _get_field(row: object, name: str, kind: type[T], default: T | None = None) -> T:
     """Return a member of an export's object, or ``default`` if it is missing or null."""
     value = row.get(name) if isinstance(row, dict) else None
     if value is None and isinstance(row, dict):
@@ -222,7 +224,7 @@ def _field(row: object, name: str, kind: type[T], default: T | None = None) -> T
 
 def _mark_verbatim(entry: Put) -> Put:
     """Exempt an entry that a store has exported from the checks for typed input."""
-    if is_native(entry.key, entry.value) or not entry.key:
+    if is_natively_writable(entry.key, entry.value) or not entry.key:
         return entry
     return replace(entry, key=VerbatimKey(entry.key))
 

@@ -23,13 +23,13 @@ from paxos.cli.config.import_exports import (
     text_entry,
 )
 from paxos.cli.config.import_ini import read_ini
-from paxos.input.json_document import exact_number, parse_json_lines
+from paxos.input.json_document import parse_exact_number, parse_json_lines
 from paxos.input.text import InputInvalid
-from paxos.input.toml_document import parse_toml, quote_times
+from paxos.input.toml_document import parse_toml, quote_datetimes
 from statemachines.edge_config.client import Put
 from statemachines.edge_config.import_export import flatten
 
-_SUFFIXES: Final = {
+_FORMAT_BY_SUFFIX: Final = {
     ".json": "json",
     ".jsonl": "json",
     ".yaml": "yaml",
@@ -41,7 +41,7 @@ _SUFFIXES: Final = {
     ".csv": "csv",
     ".tsv": "csv",
 }
-_ESCAPE_IN_WINDOWS_PATH = re.compile(r'"[A-Za-z]:(?=\\)[^"]*(?<!\\)\\[abfnrtv]').match
+_match_windows_path_escape = re.compile(r'"[A-Za-z]:(?=\\)[^"]*(?<!\\)\\[abfnrtv]').match
 
 
 def read_entries(
@@ -65,7 +65,9 @@ def read_entries(
 def _detect_format(text: str, name: str) -> str:
     path = PurePath(name.removesuffix(".gz"))
     # ".env" and ".env.local" cannot be recognized by their extension.
-    format_name = "env" if path.name.startswith(".env") else _SUFFIXES.get(path.suffix.lower())
+    format_name = (
+        "env" if path.name.startswith(".env") else _FORMAT_BY_SUFFIX.get(path.suffix.lower())
+    )
     if format_name is None and text.lstrip()[:1] not in ("{", "[", ""):
         formats = ", ".join(FORMATS)
         raise InputInvalid(
@@ -74,7 +76,7 @@ def _detect_format(text: str, name: str) -> str:
     return format_name or "json"
 
 
-def _json(text: str) -> ParsedImport:
+def _parse_json(text: str) -> ParsedImport:
     documents = list(parse_json_lines(text))
     if not documents:
         raise InputInvalid("the document is empty")
@@ -83,21 +85,21 @@ def _json(text: str) -> ParsedImport:
         return parsed
     if len(documents) > 1:
         raise InputInvalid("a second JSON document begins here", documents[1][0])
-    return _document(text)
+    return _parse_json_document(text)
 
 
-def _document(text: str) -> ParsedImport:
+def _parse_json_document(text: str) -> ParsedImport:
     documents = list(parse_json_lines(text))
     if len(documents) != 1:
         raise InputInvalid(f"it holds {len(documents)} JSON documents instead of one")
     return ParsedImport("a JSON document", flatten(documents[0][1]))
 
 
-def _yaml(text: str) -> ParsedImport:
+def _parse_yaml(text: str) -> ParsedImport:
     try:
         from paxos.cli.config.import_yaml import parse_yaml
     except ModuleNotFoundError:
-        raise _missing_package("YAML", "PyYAML") from None
+        raise _missing_package_error("YAML", "PyYAML") from None
     documents = parse_yaml(text)
     if not documents:
         raise InputInvalid("the document is empty")
@@ -109,24 +111,24 @@ def _yaml(text: str) -> ParsedImport:
     return ParsedImport("a YAML document", flatten(documents[0]))
 
 
-def _toml(text: str) -> ParsedImport:
-    document = parse_toml(text, _toml_number)
-    if (quoted := quote_times(text)) != text:  # JSON has no dates or times
-        document = parse_toml(quoted, _toml_number)
+def _parse_toml(text: str) -> ParsedImport:
+    document = parse_toml(text, _parse_toml_number)
+    if (quoted := quote_datetimes(text)) != text:  # JSON has no dates or times
+        document = parse_toml(quoted, _parse_toml_number)
     return ParsedImport("a TOML document", flatten(document))
 
 
-def _toml_number(text: str) -> float:
+def _parse_toml_number(text: str) -> float:
     if text.endswith(("inf", "nan")):
         raise InputInvalid(f"JSON has no number {text}; put it in quotes")
-    return exact_number(text.replace("_", "").removeprefix("+"))
+    return parse_exact_number(text.replace("_", "").removeprefix("+"))
 
 
-def _env(text: str) -> ParsedImport:
+def _parse_env(text: str) -> ParsedImport:
     try:
         from dotenv.parser import parse_stream
     except ModuleNotFoundError:
-        raise _missing_package("an .env file", "python-dotenv") from None
+        raise _missing_package_error("an .env file", "python-dotenv") from None
     entries: dict[str, Put] = {}
     raw_values: dict[str, str] = {}
     for binding in parse_stream(io.StringIO(text)):
@@ -157,7 +159,7 @@ def _env_warning(entries: dict[str, Put], raw_values: dict[str, str]) -> str:
     variables = [
         name for name, text in raw_values.items() if text[:1] != "'" and has_variable(name)
     ]
-    paths = [name for name, text in raw_values.items() if _ESCAPE_IN_WINDOWS_PATH(text)]
+    paths = [name for name, text in raw_values.items() if _match_windows_path_escape(text)]
     warnings = []
     if variables:
         warnings.append(
@@ -170,17 +172,17 @@ def _env_warning(entries: dict[str, Put], raw_values: dict[str, str]) -> str:
     return "; ".join(warnings)
 
 
-def _missing_package(description: str, package: str) -> InputInvalid:
+def _missing_package_error(description: str, package: str) -> InputInvalid:
     return InputInvalid(f"{description} needs the package {package}: pip install {package}")
 
 
 FORMATS: Final[dict[str, Callable[[str], ParsedImport]]] = {
-    "json": _json,
-    "document": _document,
-    "yaml": _yaml,
-    "toml": _toml,
+    "json": _parse_json,
+    "document": _parse_json_document,
+    "yaml": _parse_yaml,
+    "toml": _parse_toml,
     "ini": read_ini,
-    "env": _env,
+    "env": _parse_env,
     "csv": read_csv,
 }
 """Parsers by ``--format`` name. ``document`` is JSON without export detection."""

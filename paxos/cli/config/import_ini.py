@@ -13,12 +13,12 @@ from dataclasses import dataclass, field
 from paxos.cli.config.import_exports import ParsedImport, format_list, text_entry
 from paxos.input.text import InputInvalid
 
-_SECTION = re.compile(r"\[(.+?)\]\s*(?:[;#].*)?").fullmatch
-_SUBSECTION = re.compile(r'([^\s"]+)\s+"([^"]+)"').fullmatch  # [remote "origin"], as in git
-_ASSIGNMENT = re.compile(r"([^=:]+)[=:](.*)").fullmatch
-_LOOKS_LIKE_ENTRY = re.compile(r"""[\w./ \t"'-]+(=(?!=)|:(?![/\\\d]))|\[[^\]]+\]$""").match
-_QUOTED = re.compile(r"""("[^"]*"|'[^']*')\s*([;#].*)?""").fullmatch
-_QUOTES_OR_COMMENT = re.compile(r""""[^"]*"|(?<!\S)'[^']*'|(?<!\S)(?P<comment>[;#]+)""")
+_match_section = re.compile(r"\[(.+?)\]\s*(?:[;#].*)?").fullmatch
+_match_subsection = re.compile(r'([^\s"]+)\s+"([^"]+)"').fullmatch  # [remote "origin"], as in git
+_match_assignment = re.compile(r"([^=:]+)[=:](.*)").fullmatch
+_looks_like_entry = re.compile(r"""[\w./ \t"'-]+(=(?!=)|:(?![/\\\d]))|\[[^\]]+\]$""").match
+_match_quoted_value = re.compile(r"""("[^"]*"|'[^']*')\s*([;#].*)?""").fullmatch
+_QUOTE_OR_COMMENT_PATTERN = re.compile(r""""[^"]*"|(?<!\S)'[^']*'|(?<!\S)(?P<comment>[;#]+)""")
 
 
 def read_ini(text: str) -> ParsedImport:
@@ -27,7 +27,7 @@ def read_ini(text: str) -> ParsedImport:
     Raises:
         InputInvalid: A line is invalid or ambiguous, or a name is a duplicate.
     """
-    reader = _Reader()
+    reader = _IniParser()
     for number, line in enumerate(text.split("\n"), 1):
         reader.read(line, number)
     entries = [
@@ -50,7 +50,7 @@ def read_ini(text: str) -> ParsedImport:
 
 
 @dataclass
-class _Reader:
+class _IniParser:
     values: dict[str, list[str]] = field(default_factory=dict)
     comment_lines: list[int] = field(default_factory=list)
     continuation_lines: list[int] = field(default_factory=list)
@@ -65,15 +65,15 @@ class _Reader:
         if line.startswith((";", "#")):
             return
         if self._lines and (not line or indent > self._indent):
-            self._continue(line, number)
-        elif header := _SECTION(line):
-            self._open(header[1].strip(), number)
+            self._append_continuation(line, number)
+        elif header := _match_section(line):
+            self._start_section(header[1].strip(), number)
         elif line:
-            self._assign(line, number)
+            self._parse_assignment(line, number)
             self._indent = indent
 
-    def _continue(self, line: str, number: int) -> None:
-        if _LOOKS_LIKE_ENTRY(line):
+    def _append_continuation(self, line: str, number: int) -> None:
+        if _looks_like_entry(line):
             if self._lines[0]:
                 raise InputInvalid(
                     "this indented line could be a new entry or part of the value above; remove"
@@ -83,16 +83,16 @@ class _Reader:
             self.continuation_lines.append(number)
         self._lines.append(line)
 
-    def _open(self, name: str, number: int) -> None:
-        parts = _SUBSECTION(name)
-        section = "/".join(parts.groups()) if parts else _unquoted(name)
+    def _start_section(self, name: str, number: int) -> None:
+        parts = _match_subsection(name)
+        section = "/".join(parts.groups()) if parts else _unquote(name)
         if section in self._sections:
             raise InputInvalid(f"duplicate name [{name}]; remove one", number)
         self._sections.add(section)
         self._section, self._lines = section, []
 
-    def _assign(self, line: str, number: int) -> None:
-        match = _ASSIGNMENT(line)
+    def _parse_assignment(self, line: str, number: int) -> None:
+        match = _match_assignment(line)
         if match is None or line.startswith("["):
             raise InputInvalid(f"neither [section] nor NAME = VALUE: {line!r}", number)
         if self._section is None:
@@ -100,16 +100,16 @@ class _Reader:
                 "a line before the first [section]; are these NAME=VALUE lines? Add --format env",
                 number,
             )
-        name = _unquoted(match[1].strip())
+        name = _unquote(match[1].strip())
         key = f"{self._section}/{name}"
         if key in self.values:
             raise InputInvalid(f"duplicate name {name}; remove one", number)
-        self._lines = self.values[key] = [self._value(match[2].strip(), number)]
+        self._lines = self.values[key] = [self._parse_value(match[2].strip(), number)]
 
-    def _value(self, text: str, number: int) -> str:
-        if quoted := _QUOTED(text):
+    def _parse_value(self, text: str, number: int) -> str:
+        if quoted := _match_quoted_value(text):
             return quoted[1][1:-1]
-        for match in _QUOTES_OR_COMMENT.finditer(text):
+        for match in _QUOTE_OR_COMMENT_PATTERN.finditer(text):
             if not match["comment"]:
                 continue
             before, after = text[: match.start()], text[match.end() :]
@@ -125,5 +125,5 @@ class _Reader:
         return text
 
 
-def _unquoted(name: str) -> str:
+def _unquote(name: str) -> str:
     return name[1:-1] if len(name) > 1 and name[0] == name[-1] and name[0] in "\"'" else name

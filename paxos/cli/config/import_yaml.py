@@ -17,21 +17,21 @@ from typing import Any, Final
 
 import yaml
 
-from paxos.input.json_document import DEPTH_MAX, depth_error, exact_number
+from paxos.input.json_document import DEPTH_MAX, depth_error, parse_exact_number
 from paxos.input.text import MEBIBYTE, TEXT_BYTES_MAX, InputInvalid
 
 VALUES_MAX: Final = 5_000_000
 """Maximum number of values in a file after aliases are expanded."""
 
-_INTEGER = re.compile(r"-?(0|[1-9][0-9]{0,999})").fullmatch
-_FLOAT = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?").fullmatch
-_TAGGED_INT = re.compile(r"([-+]?[0-9]{1,999})|0o[0-7]{1,999}|0x[0-9a-fA-F]{1,999}").fullmatch
-_TAGGED_FLOAT = re.compile(
+_match_integer = re.compile(r"-?(0|[1-9][0-9]{0,999})").fullmatch
+_match_float = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?").fullmatch
+_match_tagged_int = re.compile(r"([-+]?[0-9]{1,999})|0o[0-7]{1,999}|0x[0-9a-fA-F]{1,999}").fullmatch
+_match_tagged_float = re.compile(
     r"(?:\+|(-))?(?=\.?[0-9])([0-9]*)\.?([0-9]*)([eE][-+]?[0-9]+)?"
 ).fullmatch
 _LITERALS = {"true": True, "false": False, "null": None, "~": None, "": None}
 _CORE_TAG_PREFIX = "tag:yaml.org,2002:"
-_MERGE = "<<"
+_MERGE_KEY = "<<"
 
 
 def parse_yaml(text: str) -> list[Any]:
@@ -41,20 +41,23 @@ def parse_yaml(text: str) -> list[Any]:
         InputInvalid: The text is not YAML, cannot be represented in JSON, or is too large.
     """
     loader = yaml.CSafeLoader if yaml.__with_libyaml__ else yaml.SafeLoader
-    reader = _Reader(len(text))
+    reader = _DocumentBuilder(len(text))
     try:
         for event in yaml.parse(text, loader):
             reader.read(event)
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
-        reason = f"not YAML: {(mark and _cause(text, mark.line)) or error.problem or error.context}"
+        reason = (
+            "not YAML:"
+            f" {(mark and _syntax_error_hint(text, mark.line)) or error.problem or error.context}"
+        )
         raise InputInvalid(reason, mark and mark.line + 1, mark and mark.column + 1) from None
     except yaml.YAMLError as error:
         raise InputInvalid(f"not YAML: {error}") from None
     return reader.documents
 
 
-def _cause(text: str, index: int) -> str:
+def _syntax_error_hint(text: str, index: int) -> str:
     """Explain a syntax error on the line with this index, if it comes from an editor or a paste."""
     lines = text.split("\n", index + 1)[: index + 1]
     if lines[-1].lstrip(" ").startswith("\t"):
@@ -80,17 +83,17 @@ class _Node:
     """The nodes read so far, while a collection is open."""
 
 
-class _Reader:
+class _DocumentBuilder:
     """Converts the events of a YAML stream to Python values."""
 
     def __init__(self, length: int) -> None:
         self.documents: list[Any] = []
-        self._open: list[_Node] = []
+        self._open_collections: list[_Node] = []
         self._anchors: dict[str, _Node] = {}
         # The limits grow with the file, so that thousands of entries can share their defaults.
         self._values_max = min(VALUES_MAX, 100_000 + 20 * length)
         self._characters_max = min(TEXT_BYTES_MAX, 16 * MEBIBYTE + 1000 * length)
-        self._count = self._characters = 0
+        self._count = self._character_count = 0
 
     def read(self, event: Any) -> None:
         if isinstance(event, yaml.DocumentStartEvent):
@@ -98,16 +101,18 @@ class _Reader:
         elif isinstance(event, yaml.AliasEvent):
             self._add(self._check_limits(self._resolve_alias(event)))
         elif isinstance(event, yaml.ScalarEvent):
-            self._add(self._new(_Node(event, _scalar(event), characters=len(event.value))))
+            self._add(
+                self._register_node(_Node(event, _parse_scalar(event), characters=len(event.value)))
+            )
         elif isinstance(event, yaml.CollectionStartEvent):
-            own_tag = "map" if isinstance(event, yaml.MappingStartEvent) else "seq"
-            if event.tag not in (None, "!", _CORE_TAG_PREFIX + own_tag):
-                raise _unsupported(event)
-            self._open.append(self._new(_Node(event, None, children=[])))
+            expected_tag = "map" if isinstance(event, yaml.MappingStartEvent) else "seq"
+            if event.tag not in (None, "!", _CORE_TAG_PREFIX + expected_tag):
+                raise _unsupported_tag_error(event)
+            self._open_collections.append(self._register_node(_Node(event, None, children=[])))
         elif isinstance(event, yaml.CollectionEndEvent):
-            self._add(_close_collection(self._open.pop()))
+            self._add(_close_collection(self._open_collections.pop()))
 
-    def _new(self, node: _Node) -> _Node:
+    def _register_node(self, node: _Node) -> _Node:
         if node.event.anchor:
             self._anchors[node.event.anchor] = node
         return self._check_limits(node)
@@ -124,17 +129,17 @@ class _Reader:
 
     def _check_limits(self, node: _Node) -> _Node:
         self._count += node.count
-        self._characters += node.characters
+        self._character_count += node.characters
         if self._count > self._values_max:
             raise InputInvalid(f"its aliases expand to more than {self._values_max} values")
-        if self._characters > self._characters_max:
+        if self._character_count > self._characters_max:
             raise InputInvalid(f"its aliases expand to more than {self._characters_max} characters")
-        if len(self._open) + node.depth > DEPTH_MAX:
+        if len(self._open_collections) + node.depth > DEPTH_MAX:
             raise depth_error()
         return node
 
     def _add(self, node: _Node) -> None:
-        siblings = self._open[-1].children if self._open else None
+        siblings = self._open_collections[-1].children if self._open_collections else None
         if siblings is not None:
             siblings.append(node)
         elif node.value is not None:
@@ -148,11 +153,11 @@ def _close_collection(node: _Node) -> _Node:
         node.characters += child.characters
         node.depth = max(node.depth, child.depth + 1)
     is_mapping = isinstance(node.event, yaml.MappingStartEvent)
-    node.value = _members(children) if is_mapping else [child.value for child in children]
+    node.value = _build_mapping(children) if is_mapping else [child.value for child in children]
     return node
 
 
-def _members(children: list[_Node]) -> dict[str, Any]:
+def _build_mapping(children: list[_Node]) -> dict[str, Any]:
     members: dict[str, Any] = {}
     merged: dict[str, Any] = {}
     for key, inner in zip(children[::2], children[1::2], strict=True):
@@ -160,7 +165,7 @@ def _members(children: list[_Node]) -> dict[str, Any]:
         if not isinstance(name, yaml.ScalarEvent):
             raise _error_at(name, "a mapping key must be a scalar")
         if (
-            name.value == _MERGE
+            name.value == _MERGE_KEY
             and not name.style
             and name.tag in (None, f"{_CORE_TAG_PREFIX}merge")
         ):
@@ -176,24 +181,24 @@ def _members(children: list[_Node]) -> dict[str, Any]:
     return merged | members
 
 
-def _scalar(event: Any) -> Any:
+def _parse_scalar(event: Any) -> Any:
     text: str = event.value
     if event.tag is None:
-        return text if event.style else _plain_scalar(text)
+        return text if event.style else _parse_plain_scalar(text)
     tag = _short_tag(event.tag)
     if tag in ("!", "!!str", "!!timestamp", "!!merge"):
         return text
     if tag == "!!binary":
         return {"$base64": "".join(text.split())}
     if tag not in ("!!int", "!!float", "!!bool", "!!null"):
-        raise _unsupported(event)
-    if tag == "!!int" and (match := _TAGGED_INT(text)):
+        raise _unsupported_tag_error(event)
+    if tag == "!!int" and (match := _match_tagged_int(text)):
         return int(text, 10 if match[1] else 0)
-    if tag == "!!float" and (match := _TAGGED_FLOAT(text)):
+    if tag == "!!float" and (match := _match_tagged_float(text)):
         sign, integer, fraction, exponent = match.groups("")
         fraction = f".{fraction or 0}" if fraction or not exponent else ""
-        return exact_number(f"{sign}{integer.lstrip('0') or 0}{fraction}{exponent}")
-    value = _plain_scalar(text)
+        return parse_exact_number(f"{sign}{integer.lstrip('0') or 0}{fraction}{exponent}")
+    value = _parse_plain_scalar(text)
     if (tag == "!!bool" and isinstance(value, bool)) or (tag == "!!null" and value is None):
         return value
     raise _error_at(
@@ -201,11 +206,11 @@ def _scalar(event: Any) -> Any:
     )
 
 
-def _plain_scalar(text: str) -> Any:
-    if _INTEGER(text):
+def _parse_plain_scalar(text: str) -> Any:
+    if _match_integer(text):
         return int(text)
-    if _FLOAT(text):
-        return exact_number(text)
+    if _match_float(text):
+        return parse_exact_number(text)
     word = text.lower() if text in (text.lower(), text.upper(), text.capitalize()) else text
     return _LITERALS.get(word, text)
 
@@ -214,7 +219,7 @@ def _short_tag(tag: str) -> str:
     return f"!!{tag.removeprefix(_CORE_TAG_PREFIX)}" if tag.startswith(_CORE_TAG_PREFIX) else tag
 
 
-def _unsupported(event: Any) -> InputInvalid:
+def _unsupported_tag_error(event: Any) -> InputInvalid:
     return _error_at(
         event,
         f"the tag {_short_tag(event.tag)} is not supported here; write the value that it"

@@ -31,7 +31,7 @@ from statemachines.edge_config.client import (
     import_commands,
 )
 from statemachines.edge_config.format import DEFAULT_LIMITS
-from statemachines.edge_config.keys import VerbatimKey, prefix_problem, printable_key
+from statemachines.edge_config.keys import VerbatimKey, find_prefix_error, printable_key
 from statemachines.edge_config.kv.keys import key_to_text, text_to_key
 
 
@@ -138,7 +138,7 @@ def _prefix_and_validate(parsed: ParsedImport, prefix: str) -> ParsedImport:
     prefix = f"{prefix.rstrip('/')}/" if prefix.strip("/") else ""
     entries = parsed.entries
     if prefix:
-        if fault := prefix_problem(prefix, DEFAULT_LIMITS):
+        if fault := find_prefix_error(prefix, DEFAULT_LIMITS):
             raise RequestInvalid(f"--below: {fault}")
         entries = [replace(entry, key=_add_prefix(prefix, entry.key)) for entry in entries]
     for _ in import_commands(entries):

@@ -13,7 +13,7 @@ from statemachines.edge_config.keys import (
     parse_key,
     printable_key,
     similar_keys,
-    stored_key,
+    to_stored_key,
 )
 
 
@@ -27,7 +27,7 @@ def key_argument(_ctx: click.Context, _param: click.Parameter, text: str) -> str
 
 def prefix_argument(ctx: click.Context, param: click.Parameter, text: str | None) -> str | None:
     """Like ``key_argument``, for an optional prefix or range bound."""
-    return None if text is None else stored_key(key_argument(ctx, param, text))
+    return None if text is None else to_stored_key(key_argument(ctx, param, text))
 
 
 async def key_hint(store: EdgeConfigClient, missing: str) -> str:
@@ -43,8 +43,8 @@ async def key_hint(store: EdgeConfigClient, missing: str) -> str:
 async def prefix_hint(store: EdgeConfigClient, prefix: str) -> str:
     """Return a hint if no key starts with ``prefix``, but keys start with a similar one."""
     end = "/" * prefix.endswith("/")
-    similar = [key + end for key in similar_keys(prefix) if key + end != prefix]
-    for other in similar:
+    similar_prefixes = [key + end for key in similar_keys(prefix) if key + end != prefix]
+    for other in similar_prefixes:
         with suppress(PaxosError, RequestInvalid):  # optional, as in ``key_hint``
             if await _has_keys(store, other) and not await _has_keys(store, prefix):
                 original, suggestion = (

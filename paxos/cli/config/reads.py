@@ -102,9 +102,9 @@ def get(
         raise CommandError(Exit.REFUSED, f"there is no key {printable_key(key)}", hint)
 
 
-def _position_fields(answer: GetResult | ListingResult) -> dict[str, int | float]:
-    position: dict[str, int | float] = {"slot": answer.slot, "store_revision": answer.revision}
-    return position if answer.age is None else {**position, "age": round(answer.age, 6)}
+def _position_fields(result: GetResult | ListingResult) -> dict[str, int | float]:
+    position: dict[str, int | float] = {"slot": result.slot, "store_revision": result.revision}
+    return position if result.age is None else {**position, "age": round(result.age, 6)}
 
 
 def _get_fields(key: str, item: KeyValue | None) -> dict[str, Any]:
@@ -226,14 +226,14 @@ def history(target: Target, *, machine: str, key: str, level: Level, after: int)
     """
 
     async def execute() -> tuple[list[Event], str]:
-        collected: list[Event] = []
+        changes: list[Event] = []
         start: int | None = after
         async with open_store(target, machine) as store:
             while start is not None:
                 page = await store.history(key, start, level=level)
-                collected += page.events
+                changes += page.events
                 start = page.next_after
-            return collected, "" if collected else await key_hint(store, key)
+            return changes, "" if changes else await key_hint(store, key)
 
     events, hint = run(execute)
     if target.json:

@@ -41,7 +41,7 @@ def schema() -> None:
 
 
 @asynccontextmanager
-async def _schemas(target: Target, machine: str) -> AsyncIterator[Schemas]:
+async def _open_schemas(target: Target, machine: str) -> AsyncIterator[Schemas]:
     async with open_client(target) as client:
         yield Schemas(client, machine)
 
@@ -75,7 +75,7 @@ def set_(target: Target, *, machine: str, prefix: str, file: BinaryIO, dry_run: 
     document = read_document(file, parse_json)
 
     async def execute() -> tuple[int | None, Sequence[SchemaViolation]]:
-        async with _schemas(target, machine) as schemas:
+        async with _open_schemas(target, machine) as schemas:
             if dry_run:
                 return None, await schemas.dry_run(prefix, document)
             result = await schemas.set(prefix, document)
@@ -114,11 +114,11 @@ def show(target: Target, *, machine: str, prefix: str | None, misfits: bool) -> 
     if prefix is None:
         if misfits:
             raise click.UsageError("--misfits needs a PREFIX")
-        _list(target, machine)
+        _list_schemas(target, machine)
         return
 
     async def execute() -> tuple[object, Sequence[SchemaViolation]]:
-        async with _schemas(target, machine) as schemas:
+        async with _open_schemas(target, machine) as schemas:
             return await schemas.get(prefix), await schemas.violations(prefix) if misfits else ()
 
     document, violations = run(execute)
@@ -140,9 +140,9 @@ def show(target: Target, *, machine: str, prefix: str | None, misfits: bool) -> 
         print_value(json.dumps(document, ensure_ascii=False, indent=2).encode())
 
 
-def _list(target: Target, machine: str) -> None:
+def _list_schemas(target: Target, machine: str) -> None:
     async def execute() -> Sequence[str]:
-        async with _schemas(target, machine) as schemas:
+        async with _open_schemas(target, machine) as schemas:
             return await schemas.list()
 
     for each in run(execute):
@@ -165,7 +165,7 @@ def remove(target: Target, *, machine: str, prefix: str) -> None:
     """
 
     async def execute() -> bool:
-        async with _schemas(target, machine) as schemas:
+        async with _open_schemas(target, machine) as schemas:
             return await schemas.remove(prefix)
 
     removed = run(execute)

@@ -11,7 +11,7 @@ import binascii
 from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar
 
-from paxos.input.json_document import line_of, parse_json
+from paxos.input.json_document import find_line_number, parse_json
 from paxos.input.quantities import QuantityInvalid, parse_count
 from paxos.input.text import InputInvalid, decode_text
 from statemachines.edge_config.client import (
@@ -56,9 +56,9 @@ def parse_transaction(text: str | bytes) -> Transaction:
         if section not in SECTIONS:
             raise RequestInvalid(f'unknown member {section!r}: expected "if", "then" or "else"')
     return Transaction(
-        _parse_section(text, document, "if", _condition),
-        _parse_section(text, document, "then", _operation),
-        _parse_section(text, document, "else", _operation),
+        _parse_section(text, document, "if", _parse_condition),
+        _parse_section(text, document, "then", _parse_operation),
+        _parse_section(text, document, "else", _parse_operation),
     )
 
 
@@ -75,13 +75,13 @@ def _parse_section(
                 raise RequestInvalid("not an object")
             items.append(read(dict(entry)))
         except RequestInvalid as error:
-            line = line_of(text, (section, number - 1))
+            line = find_line_number(text, (section, number - 1))
             raise RequestInvalid(f'line {line}: "{section}" entry {number}: {error}') from None
     return items
 
 
-def _condition(entry: dict[str, Any]) -> Condition:
-    key = parse_key(_text(entry, "key"))
+def _parse_condition(entry: dict[str, Any]) -> Condition:
+    key = parse_key(_pop_text(entry, "key"))
     comparison = entry.pop("comparison", "==")
     if len(entry) != 1:
         raise RequestInvalid(
@@ -94,7 +94,7 @@ def _condition(entry: dict[str, Any]) -> Condition:
             raise RequestInvalid('"absent" is true or false')
         return Condition(key, "version", "==" if operand else ">", 0)
     if field in ("value", "value_base64"):
-        return Condition(key, "value", comparison, _value({field: operand}))
+        return Condition(key, "value", comparison, _parse_value({field: operand}))
     if field == "json":
         return Condition(key, "value", comparison, json_value(operand))
     if field not in NUMERIC_FIELDS:
@@ -105,38 +105,38 @@ def _condition(entry: dict[str, Any]) -> Condition:
         raise RequestInvalid(f'"{field}": {error}') from None
 
 
-def _operation(entry: dict[str, Any]) -> Operation:
+def _parse_operation(entry: dict[str, Any]) -> Operation:
     kinds = [kind for kind in ("put", "delete", "get") if kind in entry]
     if len(kinds) != 1:
         raise RequestInvalid('an operation has exactly one of "put", "delete" and "get", a key')
-    key = parse_key(_text(entry, kinds[0]))
+    key = parse_key(_pop_text(entry, kinds[0]))
     if kinds == ["put"]:
-        return _put(key, entry)
+        return _parse_put(key, entry)
     if entry:
         raise RequestInvalid(f'"{kinds[0]}" takes nothing beside its key')
     return Delete(key) if kinds == ["delete"] else Get(key)
 
 
-def _put(key: str, entry: dict[str, Any]) -> Put:
+def _parse_put(key: str, entry: dict[str, Any]) -> Put:
     if entry.keys() == {"json"}:
         return Put(key, json_value(entry["json"]), JSON)
     default_type = BYTES if "value_base64" in entry else TEXT
-    content_type = _text(entry, "content_type") if "content_type" in entry else default_type
-    return Put(key, _value(entry), content_type)
+    content_type = _pop_text(entry, "content_type") if "content_type" in entry else default_type
+    return Put(key, _parse_value(entry), content_type)
 
 
-def _value(entry: dict[str, Any]) -> bytes:
+def _parse_value(entry: dict[str, Any]) -> bytes:
     if entry.keys() == {"value"}:
-        return _text(entry, "value").encode()
+        return _pop_text(entry, "value").encode()
     if entry.keys() == {"value_base64"}:
         try:
-            return base64.b64decode(_text(entry, "value_base64"), validate=True)
+            return base64.b64decode(_pop_text(entry, "value_base64"), validate=True)
         except (binascii.Error, ValueError):
             raise RequestInvalid('"value_base64" is not base64') from None
     raise RequestInvalid('a value is "value" (text), "value_base64" or, for a put, "json"')
 
 
-def _text(entry: dict[str, Any], name: str) -> str:
+def _pop_text(entry: dict[str, Any], name: str) -> str:
     text = entry.pop(name, None)
     if not isinstance(text, str):
         raise RequestInvalid(f'"{name}" is missing or not text')

@@ -21,7 +21,7 @@ from statemachines.edge_config.client import (
 from statemachines.edge_config.format import JSON
 from statemachines.edge_config.keys import printable_key
 
-EXCERPT_MAX = 80
+EXCERPT_CHARS_MAX = 80
 """Maximum number of characters of a value to quote in a message."""
 
 
@@ -44,9 +44,13 @@ def matches_input(item: KeyValue, expected: bytes) -> bool:
 
 
 def excerpt(value: bytes) -> str:
-    """Format a value for a message, truncated to ``EXCERPT_MAX`` characters."""
+    """Format a value for a message, truncated to ``EXCERPT_CHARS_MAX`` characters."""
     text = value_text(value)
-    return text if len(text) <= EXCERPT_MAX else f"{text[:EXCERPT_MAX]}... ({len(value)} bytes)"
+    return (
+        text
+        if len(text) <= EXCERPT_CHARS_MAX
+        else f"{text[:EXCERPT_CHARS_MAX]}... ({len(value)} bytes)"
+    )
 
 
 def describe_mismatch(key: str, item: KeyValue | None, expected: bytes | None) -> str:

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from paxos.cli.admin_common import operate, operator_errors
+from paxos.cli.admin_common import run_admin_operation, translate_admin_errors
 from paxos.cli.data.bootstrap_options import ClusterSpec, new_cluster_options, print_new_cluster
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
@@ -21,13 +21,13 @@ from paxos.cli.options import (
     read_cluster,
     unresolved_options,
 )
-from paxos.cli.output import bytes_text, print_json, print_line
+from paxos.cli.output import format_bytes, print_json, print_line
 from paxos.cluster import ClusterFile, NodeEntry
 from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.codec.snapshot import SnapshotInvalid
 from paxos.core.acl import ACCESS
-from paxos.core.serving.versions import VERSIONS
-from paxos.core.snapshot import SESSIONS, Snapshot
+from paxos.core.serving.versions import VERSIONS_SECTION
+from paxos.core.snapshot import SESSIONS_SECTION, Snapshot
 from paxos.input.text import read_text
 from paxos.operations.backups import (
     BackupHeader,
@@ -77,36 +77,39 @@ def backup(options: UnresolvedOptions, *, file: Path, verify: bool, node: int | 
     text = None if target.file is None else read_text(target.file.path)
 
     async def work(cluster: LiveCluster) -> BackupHeader:
-        with show_progress("backing up", options.json) as progress, corruption_errors(file):
+        with (
+            show_progress("backing up", options.json) as progress,
+            translate_corruption_errors(file),
+        ):
             return await take_backup(
                 cluster, file, node=node, cluster_file=text, version=version(), progress=progress
             )
 
-    _report(file, operate(target, work), options.json, "backed up")
+    _print_backup(file, run_admin_operation(target, work), options.json, "backed up")
 
 
 def _verify(file: Path, as_json: bool) -> None:
     with (
         show_progress("verifying", as_json) as progress,
-        corruption_errors(file),
-        operator_errors(),
+        translate_corruption_errors(file),
+        translate_admin_errors(),
     ):
-        verified, _ = verify_backup(file, progress)
-    _report(file, verified.head, as_json, "sound")
+        verified_backup, _ = verify_backup(file, progress)
+    _print_backup(file, verified_backup.head, as_json, "sound")
 
 
-def _report(file: Path, head: BackupHeader, as_json: bool, outcome: str) -> None:
+def _print_backup(file: Path, head: BackupHeader, as_json: bool, outcome: str) -> None:
     if as_json:
         print_json({"file": str(file), **backup_fields(head)})
         return
     print_line(
         f"{file}: {outcome}: cluster {head.cluster_id} through slot {head.through},"
-        f" {bytes_text(head.size)}, from node {head.node}"
+        f" {format_bytes(head.size)}, from node {head.node}"
     )
 
 
 @contextmanager
-def corruption_errors(file: Path) -> Iterator[None]:
+def translate_corruption_errors(file: Path) -> Iterator[None]:
     """Translate the errors for a corrupt backup.
 
     Raises:
@@ -170,23 +173,25 @@ def restore(spec: ClusterSpec, *, file: Path, like: Path | None, as_json: bool) 
     """
     from paxos import cluster as cluster_file
 
-    with corruption_errors(file), operator_errors():
-        verified, _ = verify_backup(file)
+    with translate_corruption_errors(file), translate_admin_errors():
+        verified_backup, _ = verify_backup(file)
         text = open_backup(file).head.cluster_file
         if like is not None:
             template = read_cluster(like)
         elif text is not None:
             template = cluster_file.parse(text, file)
         else:
-            template = _default_template(file, verified.snapshot, spec)
+            template = _default_template(file, verified_backup.snapshot, spec)
         with show_progress("restoring", as_json) as progress:
-            new_cluster = spec.create(verified.snapshot, spec.with_machines(template), progress)
-    print_new_cluster(new_cluster, verified.head.through, as_json)
+            new_cluster = spec.create(
+                verified_backup.snapshot, spec.with_machines(template), progress
+            )
+    print_new_cluster(new_cluster, verified_backup.head.through, as_json)
 
 
 def _default_template(file: Path, state: Snapshot, spec: ClusterSpec) -> ClusterFile:
     """Return default settings for a backup without a cluster file, if its classes are given."""
-    names = {part.section for part in state.parts()} - {SESSIONS, ACCESS, VERSIONS}
+    names = {part.section for part in state.parts()} - {SESSIONS_SECTION, ACCESS, VERSIONS_SECTION}
     if not spec.machines or not names <= spec.machines.keys():
         options = (
             f"--machine {n}={DEFAULT_MACHINES.get(n, 'MODULE:CLASS')}" for n in sorted(names)

@@ -63,18 +63,18 @@ class ClusterSpec:
         )
         return BootstrapPlan(self.directory, urls, template, storage, http=self.http)
 
-    def create(self, state: Snapshot, template: ClusterFile, progress: Progress) -> NewCluster:
-        """Bootstrap the cluster. It raises the errors of ``bootstrap_from``."""
-        from paxos.operations.bootstrap import bootstrap_from
+    def create(self, state: Snapshot, template: ClusterFile, progress: Progress) -> BootstrapResult:
+        """Bootstrap the cluster. It raises the errors of ``bootstrap_from_snapshot``."""
+        from paxos.operations.bootstrap import bootstrap_from_snapshot
         from paxos.operations.host_bundles import split_by_host
 
         plan = self.bootstrap_plan(template)
-        file = bootstrap_from(state, plan, progress)
-        return NewCluster(file, plan.acl, split_by_host(file) if self.by_host else {})
+        file = bootstrap_from_snapshot(state, plan, progress)
+        return BootstrapResult(file, plan.acl, split_by_host(file) if self.by_host else {})
 
 
 @dataclass(frozen=True, slots=True)
-class NewCluster:
+class BootstrapResult:
     """A cluster that was just created, its restored ACL, and each node's directory for its host."""
 
     file: ClusterFile
@@ -148,7 +148,7 @@ def new_cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return with_spec
 
 
-def print_new_cluster(cluster: NewCluster, through: int, as_json: bool) -> None:
+def print_new_cluster(cluster: BootstrapResult, through: int, as_json: bool) -> None:
     """Print the new cluster, the commands that start its nodes, and the restored grants."""
     file, acl = cluster.file, cluster.acl
     if as_json:

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from paxos.storage.directory import IDENTITY_NAME
+from paxos.storage.directory import IDENTITY_FILE_NAME
 
 
 class DataDirectory(click.Path):
@@ -17,9 +17,11 @@ class DataDirectory(click.Path):
         """Return the directory that contains the log."""
         path = Path(str(super().convert(value, param, ctx)))
         logs = sorted(
-            each.parent for each in path.glob(f"node-*/{IDENTITY_NAME}") if not each.parent.suffix
+            each.parent
+            for each in path.glob(f"node-*/{IDENTITY_FILE_NAME}")
+            if not each.parent.suffix
         )
-        if not logs or (path / IDENTITY_NAME).exists():
+        if not logs or (path / IDENTITY_FILE_NAME).exists():
             return path
         if len(logs) > 1:
             self.fail(f"{path} holds several nodes; name one, such as {logs[0]}", param, ctx)

@@ -15,13 +15,13 @@ from paxos.cli.data.data_directory import DataDirectory
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import json_option, machines_option
-from paxos.cli.output import bytes_text, print_json, print_line, print_table
+from paxos.cli.output import format_bytes, print_json, print_line, print_table
 from paxos.core.messages import SnapshotName
 from paxos.storage.base import SLOT_UNBOUNDED, Damage, DataDamaged, StorageError
 from paxos.storage.inspection import Inspection
 from paxos.storage.inspection import inspect as inspect_directory
 
-KEEP_HINT = "Keep the directory: the other replicas hold the data."
+KEEP_DIRECTORY_HINT = "Keep the directory: the other replicas hold the data."
 REPAIR_HINT = (
     "Start the node: it repairs the affected slots from its peers, and resumes voting on them "
     "when that is safe. If the corruption recurs, replace the disk."
@@ -80,7 +80,7 @@ def inspect(
     try:
         report = inspect_directory(directory)
     except DataDamaged as error:
-        raise CommandError(Exit.CORRUPT, str(error), KEEP_HINT) from error
+        raise CommandError(Exit.CORRUPT, str(error), KEEP_DIRECTORY_HINT) from error
     except (StorageError, OSError) as error:
         raise CommandError(Exit.USAGE, str(error)) from error
     if as_json:
@@ -117,8 +117,8 @@ def inspection_document(directory: Path, report: Inspection) -> dict[str, Any]:
         "issued": str(report.issued),
         "disk_bytes": report.disk_bytes,
         "in_use_by": report.in_use_by,
-        "snapshot": None if report.snapshot is None else name_fields(report.snapshot),
-        "snapshots": [name_fields(name) for name in report.snapshots],
+        "snapshot": None if report.snapshot is None else snapshot_name_fields(report.snapshot),
+        "snapshots": [snapshot_name_fields(name) for name in report.snapshots],
         "compacted_through": report.compacted_through,
         "oldest_segment": report.oldest_segment,
         "segments": [
@@ -136,7 +136,7 @@ def inspection_document(directory: Path, report: Inspection) -> dict[str, Any]:
     }
 
 
-def name_fields(name: SnapshotName) -> dict[str, Any]:
+def snapshot_name_fields(name: SnapshotName) -> dict[str, Any]:
     """Return the fields that identify a snapshot, as in status documents."""
     return {"through": name.through, "size": name.size, "digest": name.digest.hex()}
 
@@ -157,21 +157,21 @@ def _print_text(directory: Path, report: Inspection) -> None:
     slots = "none" if report.slots is None else f"{report.slots[0]} to {report.slots[1]}"
     print_line(f"  slots      {slots}; decided without a gap through {report.decided_through}")
     if report.snapshot is not None:
-        size = bytes_text(report.snapshot.size)
+        size = format_bytes(report.snapshot.size)
         print_line(f"  snapshot   through slot {report.snapshot.through}, {size}")
     if report.compacted_through:
         print_line(f"  compacted  through slot {report.compacted_through}")
     print_line(f"  ballots    promised {report.promised}, issued {report.issued}")
     records = ", ".join(f"{count} {kind}" for kind, count in report.records.items()) or "none"
     print_line(f"  records    {records}, in {report.batches} batches")
-    print_line(f"  on disk    {bytes_text(report.disk_bytes)} ({report.storage})")
+    print_line(f"  on disk    {format_bytes(report.disk_bytes)} ({report.storage})")
     if report.in_use_by is not None:
         print_line(f"  in use     by process {report.in_use_by}")
     if report.segments:
         rows = [
             (
                 f"  {segment.name}",
-                bytes_text(segment.bytes),
+                format_bytes(segment.bytes),
                 f"{segment.first_sequence}-{segment.last_sequence}",
             )
             for segment in report.segments

@@ -15,7 +15,7 @@ from typing import Any
 
 import click
 
-from paxos.cli.admin_common import operator_errors
+from paxos.cli.admin_common import translate_admin_errors
 from paxos.cli.data.backup import show_progress
 from paxos.cli.data.bootstrap_options import ClusterSpec, new_cluster_options, print_new_cluster
 from paxos.cli.exits import CommandError, Exit
@@ -82,7 +82,7 @@ def recover(
     directories. The new cluster has a new ID, so an old node that comes back cannot join it.
     """
     file = spec.with_machines(read_cluster(config_file or _find_cluster_file(directories)))
-    with operator_errors(), _corruption_errors():
+    with translate_admin_errors(), _translate_corruption_errors():
         load_machines(file.machines)  # fail before the prompt
         logs = [log for directory in directories for log in _find_logs(directory)]
         recovered = merge_sources(file, read_sources(file, logs))
@@ -94,7 +94,11 @@ def recover(
             "Start these nodes, then replace the lost ones with `paxos member replace`.",
         )
     _confirm(file, confirmed)
-    with operator_errors(), _corruption_errors(), show_progress("recovering", as_json) as progress:
+    with (
+        translate_admin_errors(),
+        _translate_corruption_errors(),
+        show_progress("recovering", as_json) as progress,
+    ):
         state = build_snapshot(file, recovered)
         new_cluster = spec.create(state, file, progress)
     print_new_cluster(new_cluster, recovered.through, as_json)
@@ -153,32 +157,35 @@ def print_recovered_state(file: ClusterFile, recovered: RecoveredState, as_json:
         if source.damage is not None:
             for line in source.damage.findings:
                 print_line(f"            damage: {line}")
-    if recovered.missing:
-        print_line(f"  missing   {_nodes(recovered.missing)}")
+    if recovered.missing_nodes:
+        print_line(f"  missing   {_format_nodes(recovered.missing_nodes)}")
     print_line(
         f"  recovered slots 1 to {recovered.through}; known decided: 1 to"
         f" {recovered.decided_through}"
     )
-    if recovered.accepted_only:
+    if recovered.undecided_slots:
         print_line(
-            f"            only accepted: slot {_ranges(recovered.accepted_only)}: perhaps never"
+            f"            only accepted: slot {_format_ranges(recovered.undecided_slots)}:"
+            " perhaps never"
             " acknowledged, and kept"
         )
-    if recovered.dropped:
+    if recovered.dropped_slots:
         print_line(
-            f"  LOST      slots {_ranges(recovered.dropped)} are present but will be dropped, "
+            f"  LOST      slots {_format_ranges(recovered.dropped_slots)} are present but"
+            " will be dropped, "
             f"because the earlier slot {recovered.through + 1} is missing"
         )
-    print_line(f"  {_verdict(recovered)}")
+    print_line(f"  {_data_loss_summary(recovered)}")
 
 
-def _verdict(recovered: RecoveredState) -> str:
+def _data_loss_summary(recovered: RecoveredState) -> str:
     if not recovered.may_lose_writes:
         return (
             "SAFE      no acknowledged write is lost: the survivors intersect every phase-2 quorum"
         )
     return (
-        f"MAY LOSE  anything that {_nodes(recovered.missing) or 'the corrupt logs'} decided "
+        "MAY LOSE  anything that"
+        f" {_format_nodes(recovered.missing_nodes) or 'the corrupt logs'} decided "
         "without the nodes above: any number of acknowledged writes after slot "
         f"{recovered.decided_through}"
     )
@@ -198,23 +205,23 @@ def recovered_state_fields(file: ClusterFile, recovered: RecoveredState) -> dict
             }
             for source in recovered.sources
         ],
-        "missing": list(recovered.missing),
+        "missing": list(recovered.missing_nodes),
         "through": recovered.through,
         "decided_through": recovered.decided_through,
-        "accepted_only": list(recovered.accepted_only),
-        "dropped": list(recovered.dropped),
+        "accepted_only": list(recovered.undecided_slots),
+        "dropped": list(recovered.dropped_slots),
         "has_quorum": recovered.has_quorum,
         "may_lose": recovered.may_lose_writes,
     }
 
 
-def _nodes(nodes: Sequence[int]) -> str:
+def _format_nodes(nodes: Sequence[int]) -> str:
     if not nodes:
         return ""
     return f"node{'s' if len(nodes) > 1 else ''} {', '.join(map(str, nodes))}"
 
 
-def _ranges(slots: Sequence[int]) -> str:
+def _format_ranges(slots: Sequence[int]) -> str:
     """Format slots as ranges, such as ``3-7, 9``."""
     ranges: list[list[int]] = []
     for slot in slots:
@@ -226,7 +233,7 @@ def _ranges(slots: Sequence[int]) -> str:
 
 
 @contextmanager
-def _corruption_errors() -> Iterator[None]:
+def _translate_corruption_errors() -> Iterator[None]:
     try:
         yield
     except (DataDamaged, SnapshotInvalid, SnapshotCorrupt) as error:

@@ -14,11 +14,11 @@ import click
 
 from paxos.cli.data.backup import show_progress
 from paxos.cli.data.data_directory import DataDirectory
-from paxos.cli.data.inspection import name_fields, replace_hint
+from paxos.cli.data.inspection import replace_hint, snapshot_name_fields
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import CONFIG_ENV_VAR, config_option, json_option, read_cluster
-from paxos.cli.output import bytes_text, print_json, print_line
+from paxos.cli.output import format_bytes, print_json, print_line
 from paxos.storage.base import SLOT_UNBOUNDED, Damage, DataDamaged, StorageError
 from paxos.storage.scrub import ScrubReport
 from paxos.storage.scrub import scrub as scrub_directory
@@ -55,7 +55,7 @@ def scrub(
     If it finds corruption, the command lists the affected files, bytes and slots, and exits with
     status 5.
     """
-    directory = _directory(directory, node, config_file)
+    directory = _resolve_directory(directory, node, config_file)
     try:
         with show_progress("reading", as_json) as progress:
             report = scrub_directory(directory, progress=progress)
@@ -71,11 +71,13 @@ def scrub(
         _print_text(directory, report)
     if not report.is_intact:
         raise CommandError(
-            Exit.CORRUPT, f"{directory}: corrupt in {_count_text(report)}", _hint(report)
+            Exit.CORRUPT,
+            f"{directory}: corrupt in {_format_finding_count(report)}",
+            _repair_hint(report),
         )
 
 
-def _directory(directory: Path | None, node: int | None, config_file: Path | None) -> Path:
+def _resolve_directory(directory: Path | None, node: int | None, config_file: Path | None) -> Path:
     if (directory is None) == (node is None):
         raise click.UsageError("give either DATA_DIR or --node N")
     if directory is not None:
@@ -89,12 +91,12 @@ def _directory(directory: Path | None, node: int | None, config_file: Path | Non
     return read_cluster(Path(config_path)).data_directory(node)
 
 
-def _count_text(report: ScrubReport) -> str:
+def _format_finding_count(report: ScrubReport) -> str:
     count = len(report.findings)
     return "1 place" if count == 1 else f"{count} places"
 
 
-def _hint(report: ScrubReport) -> str:
+def _repair_hint(report: ScrubReport) -> str:
     if report.damage is not None and report.damage.hides_promise:
         return replace_hint(report.identity.node)
     return REPAIR_HINT
@@ -113,8 +115,8 @@ def report_fields(directory: Path, report: ScrubReport) -> dict[str, Any]:
         "in_use_by": report.in_use_by,
         "storage": report.storage,
         "batches": report.batches,
-        "snapshots": [name_fields(name) for name in report.snapshots],
-        "spoilt_snapshots": [name_fields(name) for name in report.corrupt],
+        "snapshots": [snapshot_name_fields(name) for name in report.snapshots],
+        "spoilt_snapshots": [snapshot_name_fields(name) for name in report.corrupt],
         "compacted_through": report.compacted_through,
         "unknown": [[a, None if b == SLOT_UNBOUNDED else b] for a, b in unknown],
         "hides_promise": damage is not None and damage.hides_promise,
@@ -123,7 +125,7 @@ def report_fields(directory: Path, report: ScrubReport) -> dict[str, Any]:
 
 
 def _print_text(directory: Path, report: ScrubReport) -> None:
-    print_line(f"{directory}: read {bytes_text(report.bytes_read)} in {report.files} files")
+    print_line(f"{directory}: read {format_bytes(report.bytes_read)} in {report.files} files")
     for line in report.findings:
         print_line(f"  damage     {line}")
     if report.damage is not None:

@@ -17,12 +17,12 @@ import click
 import trio
 
 from paxos import cluster, service
-from paxos.cli.connect import exit_statuses, fetch_statuses
+from paxos.cli.connect import fetch_statuses, translate_request_errors
 from paxos.cli.demo.reporter import DemoReporter
 from paxos.cli.demo.scenario import STEPS, DemoState, ScenarioFailed, Step, run_scenario
 from paxos.cli.exits import Exit
 from paxos.cli.help_examples import CommandWithExamples
-from paxos.cli.options import Target, target_of
+from paxos.cli.options import Target, target_from_cluster
 from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.exception_groups import unwrap_groups
 from paxos.testing.processes import (
@@ -34,7 +34,7 @@ from paxos.testing.processes import (
 from statemachines.edge_config.client import EdgeConfigClient, Put
 from statemachines.edge_config.import_export import parse_document
 
-REPLICAS = 3
+REPLICA_COUNT = 3
 SCENARIO_TIMEOUT_S = 90.0
 """Overall timeout, far above the normal duration, so that the demo always terminates."""
 
@@ -95,7 +95,7 @@ def run_demo(transport: str, steps: Sequence[Step] = STEPS) -> bool:
     try:
         with (
             tempfile.TemporaryDirectory(prefix="paxos-demo-") as directory,
-            exit_statuses(),
+            translate_request_errors(),
             unwrap_groups(),
         ):
             passed = trio.run(_run_demo, reporter, Path(directory), transport, steps)
@@ -118,13 +118,13 @@ async def _run_demo(
 ) -> bool:
     cluster_file = cluster.bootstrap_cluster(
         directory / "cluster",
-        replicas=REPLICAS,
+        replicas=REPLICA_COUNT,
         machines=DEFAULT_MACHINES,
         transport=transport,
-        base_port=free_base_port(REPLICAS),
+        base_port=free_base_port(REPLICA_COUNT),
     )
-    reporter.info(f"temporary cluster of {REPLICAS} replicas in {cluster_file.path.parent}")
-    target = target_of(cluster_file, REQUEST_TIMEOUT_S)
+    reporter.info(f"temporary cluster of {REPLICA_COUNT} replicas in {cluster_file.path.parent}")
+    target = target_from_cluster(cluster_file, REQUEST_TIMEOUT_S)
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_stop_on_signal, signals)

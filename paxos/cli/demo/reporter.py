@@ -18,9 +18,9 @@ from paxos.logging.escape import escape
 if TYPE_CHECKING:
     from rich.console import Console
 
-BARS = " ▁▂▃▄▅▆▇█"
-PLAIN_BARS = " .:-=+*%#"
-"""ASCII fallback for an output encoding that cannot represent ``BARS``."""
+SPARKLINE_CHARS = " ▁▂▃▄▅▆▇█"
+ASCII_SPARKLINE_CHARS = " .:-=+*%#"
+"""ASCII fallback for an output encoding that cannot represent ``SPARKLINE_CHARS``."""
 
 
 class DemoReporter:
@@ -59,12 +59,12 @@ class DemoReporter:
         self._report("")
         self._report(text, style="bold green" if success else "bold red")
 
-    def draw(self, counts: Sequence[int]) -> str:
+    def render_sparkline(self, counts: Sequence[int]) -> str:
         """Return a sparkline of ``counts`` that standard output can encode."""
         try:
-            BARS.encode(sys.stdout.encoding)
+            SPARKLINE_CHARS.encode(sys.stdout.encoding)
         except UnicodeEncodeError:
-            return sparkline(counts, PLAIN_BARS)
+            return sparkline(counts, ASCII_SPARKLINE_CHARS)
         return sparkline(counts)
 
     def _report(self, text: str, prefix: str = "", style: str = "") -> None:
@@ -82,7 +82,7 @@ class DemoReporter:
         self._console.print("\n".join(lines), style=style, soft_wrap=True)
 
 
-def sparkline(counts: Sequence[int], bars: str = BARS) -> str:
+def sparkline(counts: Sequence[int], bars: str = SPARKLINE_CHARS) -> str:
     """Return one bar per count, scaled to the highest. Only a count of 0 is blank."""
     highest = max(counts, default=0)
     if highest == 0:

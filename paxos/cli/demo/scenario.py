@@ -26,16 +26,16 @@ if TYPE_CHECKING:
     from paxos.testing.processes import ReplicaProcesses
     from statemachines.edge_config.client import EdgeConfigClient, Put
 
-WRITERS = 8
+WRITER_COUNT = 8
 LOAD_PREFIX = "readings/"
 PAUSE_BETWEEN_WRITES_S = 0.002
-LOAD_BEFORE_S = 2.0
-LOAD_AFTER_S = 2.0
+LOAD_BEFORE_KILL_S = 2.0
+LOAD_AFTER_FAILOVER_S = 2.0
 RECOVERY_TIMEOUT_S = 15.0
-POLL_S = 0.05
-SLICE_S = 0.1
-SLICES_BEFORE = 10
-SLICES = 30
+POLL_INTERVAL_S = 0.05
+BUCKET_WIDTH_S = 0.1
+BUCKETS_BEFORE_KILL = 10
+BUCKET_COUNT = 30
 
 
 class ScenarioFailed(PaxosError):
@@ -95,7 +95,7 @@ Step = tuple[str, Callable[[DemoState], Awaitable[None]]]
 """A section title and the function that runs the step."""
 
 
-async def elect(state: DemoState) -> None:
+async def start_cluster(state: DemoState) -> None:
     """Start all replicas and wait for a leader."""
     start = time.monotonic()
     await state.processes.start_all(state.nodes)
@@ -125,10 +125,10 @@ async def import_fleet(state: DemoState) -> None:
 
 async def kill_leader(state: DemoState) -> None:
     """Watch a prefix, write under it from several clients at once, and kill the leader."""
-    state.reporter.info(f"started {WRITERS} writers and a watch on {LOAD_PREFIX}")
+    state.reporter.info(f"started {WRITER_COUNT} writers and a watch on {LOAD_PREFIX}")
     state.is_writing = True
     await _start_load(state)
-    await trio.sleep(LOAD_BEFORE_S)
+    await trio.sleep(LOAD_BEFORE_KILL_S)
     state.killed_node = await wait_for_leader(state)
     before = len(state.acknowledged)
     await state.processes.kill(state.killed_node)
@@ -137,8 +137,8 @@ async def kill_leader(state: DemoState) -> None:
         f"sent SIGKILL to node {state.killed_node} after {before} acknowledged writes"
     )
     recovered = await _wait_until(_as_async(lambda: _has_resumed(state)), RECOVERY_TIMEOUT_S)
-    await trio.sleep(LOAD_AFTER_S)
-    report_pause(state, recovered)
+    await trio.sleep(LOAD_AFTER_FAILOVER_S)
+    report_failover_time(state, recovered)
 
 
 async def restart_replica(state: DemoState) -> None:
@@ -150,16 +150,16 @@ async def restart_replica(state: DemoState) -> None:
         f"node {state.killed_node} replayed its log through slot {ready['applied_through']}"
         " and is ready"
     )
-    target = max(decided for decided, _ in (await _progress(state)).values())
+    target = max(decided for decided, _ in (await _fetch_watermarks(state)).values())
 
     async def caught_up() -> bool:
-        _, applied = (await _progress(state)).get(state.killed_node, (0, -1))
+        _, applied = (await _fetch_watermarks(state)).get(state.killed_node, (0, -1))
         return applied >= target
 
-    reached = await _wait_until(caught_up, RECOVERY_TIMEOUT_S)
+    has_caught_up = await _wait_until(caught_up, RECOVERY_TIMEOUT_S)
     elapsed = time.monotonic() - start
     state.check(
-        reached,
+        has_caught_up,
         f"it caught up to slot {target} in {elapsed:.1f} s; acknowledged writes rose from "
         f"{writes_before} to {len(state.acknowledged)}",
         f"it did not reach slot {target} within {RECOVERY_TIMEOUT_S:.0f} s",
@@ -189,10 +189,12 @@ async def _check_convergence(state: DemoState) -> None:
 
     async def states_match() -> bool:
         documents = [
-            answer.document for answer in await state.statuses() if answer.document is not None
+            response.document
+            for response in await state.statuses()
+            if response.document is not None
         ]
         digests.clear()
-        digests.update((answer["applied_through"], answer["digest"]) for answer in documents)
+        digests.update((response["applied_through"], response["digest"]) for response in documents)
         # A node computes the digest of a large state only after it has been idle for a while.
         has_digests = all(digest for _, digest in digests)
         return has_digests and len(documents) == len(state.nodes) and len(digests) == 1
@@ -213,18 +215,20 @@ def _check_durability(state: DemoState, values: Mapping[str, bytes]) -> None:
         f"all {len(state.acknowledged)} acknowledged writes are present",
         f"{len(lost)} of {len(state.acknowledged)} acknowledged writes are missing: {lost[:3]}",
     )
-    unexpected = sorted(values.keys() - state.acknowledged.keys() - state.unknown_writes.keys())
+    unexpected_keys = sorted(
+        values.keys() - state.acknowledged.keys() - state.unknown_writes.keys()
+    )
     state.check(
-        not unexpected,
+        not unexpected_keys,
         f"no unexpected keys ({len(state.unknown_writes)} writes had an unknown outcome)",
-        f"found {len(unexpected)} keys that no client wrote: {unexpected[:3]}",
+        f"found {len(unexpected_keys)} keys that no client wrote: {unexpected_keys[:3]}",
     )
 
 
 async def _check_watch(state: DemoState, values: Mapping[str, bytes]) -> None:
     await _wait_until(_as_async(lambda: len(state.watch_events) >= len(values)), RECOVERY_TIMEOUT_S)
     revisions = [revision for revision, _, _ in state.watch_events]
-    in_order = all(earlier < later for earlier, later in pairwise(revisions))
+    in_order = all(previous < current for previous, current in pairwise(revisions))
     complete = {key: value for _, key, value in state.watch_events} == dict(values)
     order_note = "" if in_order else ", not in order"
     content_note = "" if complete else ", with other keys or values"
@@ -236,7 +240,7 @@ async def _check_watch(state: DemoState, values: Mapping[str, bytes]) -> None:
 
 
 STEPS: tuple[Step, ...] = (
-    ("Start three replicas and elect a leader", elect),
+    ("Start three replicas and elect a leader", start_cluster),
     ("Import a fleet's configuration and read it back", import_fleet),
     ("Kill the leader while clients are writing", kill_leader),
     ("Restart the killed replica", restart_replica),
@@ -248,7 +252,7 @@ async def run_scenario(state: DemoState, steps: Sequence[Step] = STEPS) -> bool:
     """Run the scenario.
 
     Args:
-        state: A new stage, with no replica running yet.
+        state: A new state, with no replica running yet.
         steps: The steps to run. Tests insert a step that makes a check fail.
 
     Returns:
@@ -270,7 +274,7 @@ async def _start_load(state: DemoState) -> None:
     assert state.background is not None
     revision = (await state.store.stats()).revision
     state.background.start_soon(_watch, state, revision)
-    for writer in range(1, WRITERS + 1):
+    for writer in range(1, WRITER_COUNT + 1):
         state.writers += 1
         state.background.start_soon(write_until_stopped, state, writer)
 
@@ -282,7 +286,7 @@ async def _watch(state: DemoState, after: int) -> None:
 
 
 async def write_until_stopped(state: DemoState, writer: int) -> None:
-    """Write new keys until ``state.writing`` is cleared, and record each outcome."""
+    """Write new keys until ``state.is_writing`` is cleared, and record each outcome."""
     number = 0
     while state.is_writing:
         number += 1
@@ -313,7 +317,7 @@ async def _wait_until(condition: Callable[[], Awaitable[bool]], timeout_s: float
     with trio.move_on_after(timeout_s):
         # The condition depends on other processes, so there is no event to wait for.
         while not await condition():  # noqa: ASYNC110
-            await trio.sleep(POLL_S)
+            await trio.sleep(POLL_INTERVAL_S)
         return True
     return False
 
@@ -332,11 +336,11 @@ async def wait_for_leader(state: DemoState) -> int:
     async def has_leader() -> bool:
         nonlocal leader
         leaders = [
-            answer.document
-            for answer in await state.statuses()
-            if answer.document is not None and answer.document["role"] == "leader"
+            response.document
+            for response in await state.statuses()
+            if response.document is not None and response.document["role"] == "leader"
         ]
-        leader = max(leaders, key=_ballot)["node"] if leaders else 0
+        leader = max(leaders, key=_parse_ballot)["node"] if leaders else 0
         return leader > 0
 
     if not await _wait_until(has_leader, RECOVERY_TIMEOUT_S):
@@ -344,40 +348,46 @@ async def wait_for_leader(state: DemoState) -> int:
     return leader
 
 
-def _ballot(document: dict[str, Any]) -> tuple[int, int]:
+def _parse_ballot(document: dict[str, Any]) -> tuple[int, int]:
     ballot_round, _, node = document["ballot"].partition(".")
     return int(ballot_round), int(node)
 
 
-async def _progress(state: DemoState) -> dict[int, tuple[int, int]]:
+async def _fetch_watermarks(state: DemoState) -> dict[int, tuple[int, int]]:
     """Return (decided through, applied through) for each reachable node."""
     return {
-        answer.document["node"]: (
-            answer.document["decided_through"],
-            answer.document["applied_through"],
+        response.document["node"]: (
+            response.document["decided_through"],
+            response.document["applied_through"],
         )
-        for answer in await state.statuses()
-        if answer.document is not None
+        for response in await state.statuses()
+        if response.document is not None
     }
 
 
 def _has_resumed(state: DemoState) -> bool:
     """Whether writes have resumed. Ignores responses that may have been in flight at the kill."""
-    return bool(state.acknowledged_at) and state.acknowledged_at[-1] > state.killed_at + SLICE_S
+    return (
+        bool(state.acknowledged_at) and state.acknowledged_at[-1] > state.killed_at + BUCKET_WIDTH_S
+    )
 
 
-def report_pause(state: DemoState, recovered: bool) -> None:
+def report_failover_time(state: DemoState, recovered: bool) -> None:
     """Report the longest pause in acknowledged writes, and plot the write rate."""
     times = [state.killed_at, *(at for at in state.acknowledged_at if at > state.killed_at)]
-    pause = max((later - earlier for earlier, later in pairwise(times)), default=RECOVERY_TIMEOUT_S)
+    pause = max(
+        (current - previous for previous, current in pairwise(times)), default=RECOVERY_TIMEOUT_S
+    )
     state.check(
         recovered,
         f"failover succeeded: writes paused for {pause * 1000:.0f} ms",
         f"nothing was written for {RECOVERY_TIMEOUT_S:.0f} s",
     )
-    first = state.killed_at - SLICES_BEFORE * SLICE_S
-    slices = Counter(int((at - first) / SLICE_S) for at in state.acknowledged_at if at >= first)
-    sparkline = state.reporter.draw([slices[number] for number in range(SLICES)])
+    first = state.killed_at - BUCKETS_BEFORE_KILL * BUCKET_WIDTH_S
+    buckets = Counter(
+        int((at - first) / BUCKET_WIDTH_S) for at in state.acknowledged_at if at >= first
+    )
+    sparkline = state.reporter.render_sparkline([buckets[number] for number in range(BUCKET_COUNT)])
     label = "writes per 100 ms: |"
     state.reporter.info(f"{label}{sparkline}|")
-    state.reporter.info(f"{'':{len(label) + SLICES_BEFORE}}^ SIGKILL")
+    state.reporter.info(f"{'':{len(label) + BUCKETS_BEFORE_KILL}}^ SIGKILL")

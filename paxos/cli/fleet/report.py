@@ -16,7 +16,7 @@ from paxos.cli.output import print_json, print_line
 from paxos.fleet.fleet import Fleet
 from paxos.fleet.reports import Health
 
-RETRY_S = 5.0
+RETRY_DELAY_S = 5.0
 """Delay before retrying a report that was rate-limited."""
 
 
@@ -82,7 +82,7 @@ def report(
                     site, health=health, detail=detail, runs=settings, program=program
                 ):
                     return
-                await trio.sleep(RETRY_S)
+                await trio.sleep(RETRY_DELAY_S)
 
     with report_write_errors(target):
         run(execute)

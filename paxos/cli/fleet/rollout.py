@@ -29,7 +29,7 @@ from paxos.input.text import InputInvalid
 
 T = TypeVar("T")
 
-LISTED_MAX: Final = 10
+LISTED_ITEMS_MAX: Final = 10
 """Maximum number of sites or keys to list in human-readable output."""
 
 START_EXAMPLE: Final = "paxos rollout start faster cam-3/fps=30 --canary site-7"
@@ -77,7 +77,7 @@ def _parse_percentage(_ctx: click.Context, _param: click.Parameter, text: str) -
         raise click.BadParameter(f"{text!r} is not a percentage; write it like 5%") from None
 
 
-def _names(_ctx: click.Context, _param: click.Parameter, text: str) -> list[str]:
+def _parse_names(_ctx: click.Context, _param: click.Parameter, text: str) -> list[str]:
     return [each.strip() for each in text.split(",") if each.strip()]
 
 
@@ -96,11 +96,15 @@ def _names(_ctx: click.Context, _param: click.Parameter, text: str) -> list[str]
 @click.option("--delete", multiple=True, metavar="SETTING", help="Delete this setting. Repeatable.")
 @click.option("--as-json", "is_json", is_flag=True, help="Parse and store the values as JSON.")
 @click.option(
-    "--sites", callback=_names, default="", metavar="SITE,...", help="Roll out only to these sites."
+    "--sites",
+    callback=_parse_names,
+    default="",
+    metavar="SITE,...",
+    help="Roll out only to these sites.",
 )
 @click.option(
     "--canary",
-    callback=_names,
+    callback=_parse_names,
     default="",
     metavar="SITE,...",
     help="Sites that get the change first.",
@@ -152,7 +156,7 @@ def start(
     cam-3/fps changes site-7/cam-3/fps, and the same key at every other site that has reported (see
     `paxos fleet`).
     """
-    put = _settings(settings, is_json=is_json)
+    put = _parse_settings(settings, is_json=is_json)
 
     async def execute(rollouts: Rollouts) -> Rollout:
         await rollouts.start(
@@ -171,7 +175,7 @@ def start(
     _fail_if_stopped(target, _run(target, machine, execute))
 
 
-def _settings(texts: Sequence[str], *, is_json: bool) -> dict[str, Any]:
+def _parse_settings(texts: Sequence[str], *, is_json: bool) -> dict[str, Any]:
     settings: dict[str, Any] = {}
     for text in texts:
         name, separator, value = text.partition("=")
@@ -201,7 +205,7 @@ def status(target: Target, *, machine: str, name: str | None) -> None:
         all_rollouts = _run(target, machine, lambda rollouts: rollouts.list())
         if target.json:
             for each in all_rollouts:
-                print_json(_fields(each))
+                print_json(_rollout_fields(each))
         elif all_rollouts:
             _print_rollouts(all_rollouts)
         else:
@@ -221,7 +225,7 @@ def status(target: Target, *, machine: str, name: str | None) -> None:
             "lacking": list(health.lacking),
             "kept": [_skipped_fields(each) for each in skipped],
         }
-        print_json(_fields(current) | extra)
+        print_json(_rollout_fields(current) | extra)
         return
     _print_rollouts([current])
     if current.phase != "rolled back":
@@ -240,7 +244,7 @@ def status(target: Target, *, machine: str, name: str | None) -> None:
 @store_options
 def pause(target: Target, *, machine: str, name: str) -> None:
     """Pause the rollout NAME until `paxos rollout resume`."""
-    _report(target, _run(target, machine, lambda rollouts: rollouts.pause(name)))
+    _print_progress(target, _run(target, machine, lambda rollouts: rollouts.pause(name)))
 
 
 @rollout.command(
@@ -329,16 +333,16 @@ class _ProgressReporter:
         self._last_reported: tuple[Phase, str, bool] | None = None
 
     def __call__(self, rollout: Rollout) -> None:
-        is_written = rollout.reached >= rollout.stage.sites
-        progress = rollout.phase, rollout.stage.name, is_written
+        is_stage_applied = rollout.reached >= rollout.stage.sites
+        progress = rollout.phase, rollout.stage.name, is_stage_applied
         if progress != self._last_reported:
             self._last_reported = progress
-            _report(self._target, rollout)
+            _print_progress(self._target, rollout)
 
 
-def _report(target: Target, rollout: Rollout) -> None:
+def _print_progress(target: Target, rollout: Rollout) -> None:
     if target.json:
-        print_json(_fields(rollout))
+        print_json(_rollout_fields(rollout))
     elif rollout.phase == "running":
         if rollout.reached >= rollout.stage.sites:
             print_line(f"{rollout.stage.name}: {rollout.reached} of {len(rollout.sites)} sites")
@@ -358,7 +362,7 @@ def _fail_if_stopped(target: Target, rollout: Rollout) -> None:
         )
 
 
-def _fields(rollout: Rollout) -> dict[str, Any]:
+def _rollout_fields(rollout: Rollout) -> dict[str, Any]:
     return {
         "rollout": rollout.name,
         "phase": rollout.phase,
@@ -389,31 +393,38 @@ def _print_rollouts(rollouts: Sequence[Rollout]) -> None:
 
 def _print_sites(label: str, sites: Sequence[str]) -> None:
     if sites:
-        more = f" and {len(sites) - LISTED_MAX} more" if len(sites) > LISTED_MAX else ""
-        print_line(f"{label}: {', '.join(sites[:LISTED_MAX])}{more}")
+        more = f" and {len(sites) - LISTED_ITEMS_MAX} more" if len(sites) > LISTED_ITEMS_MAX else ""
+        print_line(f"{label}: {', '.join(sites[:LISTED_ITEMS_MAX])}{more}")
 
 
 def _skipped_fields(skipped: Kept) -> dict[str, Any]:
-    return {"key": skipped.key, "was": _json(skipped.was), "now": _json(skipped.now)}
+    return {
+        "key": skipped.key,
+        "was": _to_json_value(skipped.was),
+        "now": _to_json_value(skipped.now),
+    }
 
 
 def _warn_skipped(skipped: Sequence[Kept]) -> None:
-    for each in skipped[:LISTED_MAX]:
-        current = "absent" if each.now is None else _text(each.now)
-        previous = "absent" if each.was is None else _text(each.was)
+    for each in skipped[:LISTED_ITEMS_MAX]:
+        current = "absent" if each.now is None else _format_value(each.now)
+        previous = "absent" if each.was is None else _format_value(each.was)
         warn(
             f"{each.key} was changed since: it stays {current}, and was {previous} before the"
             " rollout"
         )
-    if len(skipped) > LISTED_MAX:
-        warn(f"{len(skipped) - LISTED_MAX} more were changed since; status --json lists them all")
+    if len(skipped) > LISTED_ITEMS_MAX:
+        warn(
+            f"{len(skipped) - LISTED_ITEMS_MAX} more were changed since; status --json lists"
+            " them all"
+        )
 
 
-def _json(value: Any) -> Any:
+def _to_json_value(value: Any) -> Any:
     return f"({len(value)} bytes)" if isinstance(value, bytes) else value
 
 
-def _text(value: Any) -> str:
-    value = _json(value)
+def _format_value(value: Any) -> str:
+    value = _to_json_value(value)
     text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
     return text if len(text) <= 40 else f"{text[:40]}..."

@@ -26,7 +26,7 @@ from paxos.cli.standard_streams import stdout_ok
 from paxos.cli.styled_cell import StyledCell
 from paxos.cli.task.options import live_options
 from paxos.fleet.fleet import Fleet
-from paxos.fleet.sites import STATES, Site, site_fields
+from paxos.fleet.sites import STATES_BY_SEVERITY, Site, site_fields
 from paxos.input.quantities import duration_text
 
 COLUMNS: Final = ("site", "state", "revision", "for", "last seen", "what")
@@ -35,7 +35,7 @@ OPTIONAL_COLUMNS: Final = ("for",)
 HEALTHY_ROWS_MAX: Final = 20
 """Maximum number of healthy sites to list on a terminal, so that problems stay on screen."""
 
-REFRESH_S: Final = 2.0
+REFRESH_INTERVAL_S: Final = 2.0
 """Refresh interval of the live table."""
 
 EXAMPLES = [
@@ -119,7 +119,7 @@ async def _show_live(sites: Fleet, prefix: str, refreshes: int | None, *, show_a
             refresh_count += 1
             if refresh_count == refreshes:
                 return
-            await trio.sleep(REFRESH_S)
+            await trio.sleep(REFRESH_INTERVAL_S)
 
 
 def _delete_site(target: Target, machine: str, site: str) -> None:
@@ -139,19 +139,21 @@ def _delete_site(target: Target, machine: str, site: str) -> None:
 def _rows_and_caption(sites: Sequence[Site], *, show_all: bool) -> tuple[list[list[str]], str]:
     """Return the table rows, and a caption with the number of sites in each state."""
     counts = Counter(site.state for site in sites)
-    text = ", ".join(f"{counts[state]} {state}" for state in STATES if counts[state])
+    text = ", ".join(f"{counts[state]} {state}" for state in STATES_BY_SEVERITY if counts[state])
     caption = f"{len(sites)} site{'s' * (len(sites) != 1)}: {text}" if sites else "no site"
-    visible = list(sites)
+    visible_sites = list(sites)
     if not show_all:
         healthy = [site for site in sites if site.state == "fine"]
-        visible = [site for site in sites if site.state != "fine"] + healthy[:HEALTHY_ROWS_MAX]
+        visible_sites = [site for site in sites if site.state != "fine"] + healthy[
+            :HEALTHY_ROWS_MAX
+        ]
         if len(healthy) > HEALTHY_ROWS_MAX:
             caption += f"; --all lists {len(healthy) - HEALTHY_ROWS_MAX} more that are fine"
     now = time.time()
-    return [_row(site, now) for site in visible], caption
+    return [_site_row(site, now) for site in visible_sites], caption
 
 
-def _row(site: Site, now: float) -> list[str]:
+def _site_row(site: Site, now: float) -> list[str]:
     has_problem = site.state not in ("fine", "changing")
     revision = "-" if site.revision is None else str(site.revision)
     if site.wanted != site.revision:
@@ -160,23 +162,24 @@ def _row(site: Site, now: float) -> list[str]:
         site.name or "(all)",
         StyledCell(site.state, ERROR_STYLE) if has_problem else site.state,
         revision,
-        _ago(site.since, now),
-        _ago(site.seen, now),
-        "; ".join(_notes(site)),
+        _format_age(site.since, now),
+        _format_age(site.seen, now),
+        "; ".join(_site_notes(site)),
     ]
 
 
-def _ago(timestamp: float | None, now: float) -> str:
+def _format_age(timestamp: float | None, now: float) -> str:
     return "-" if timestamp is None else duration_text(int(max(0.0, now - timestamp)) * 1_000_000)
 
 
-def _notes(site: Site) -> list[str]:
+def _site_notes(site: Site) -> list[str]:
     drifts = [
-        f"{each.name} is {_text(each.runs)}, not {_text(each.wanted)}" for each in site.drifts
+        f"{each.name} is {_format_value(each.runs)}, not {_format_value(each.wanted)}"
+        for each in site.drifts
     ]
     return [site.detail, *drifts] if site.detail else drifts
 
 
-def _text(value: Any) -> str:
+def _format_value(value: Any) -> str:
     text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, default=repr)
     return text if len(text) <= 40 else f"{text[:40]}..."

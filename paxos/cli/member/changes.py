@@ -11,15 +11,15 @@ from pathlib import Path
 
 import click
 
-from paxos.cli.admin_common import operate
+from paxos.cli.admin_common import run_admin_operation
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.member.options import (
-    NODES,
-    PRIORITY,
     ROLES,
     member_urls,
-    node_ids,
+    nodes_argument,
     pair_urls_with_dirs,
+    parse_node_ids,
+    priority_option,
     quorum_options,
     require_cluster_file,
     role_option,
@@ -35,10 +35,10 @@ from paxos.operations.changes import Changes, JoinRequest
 from paxos.operations.live import LiveCluster
 from paxos.operations.membership_plans import QuorumChoice, quorums_text
 
-TWO_URLS = "--url tcp://127.0.0.1:7004 --url tcp://127.0.0.1:7005"
-NO_LIMIT_S = float("inf")
+EXAMPLE_URL_OPTIONS = "--url tcp://127.0.0.1:7004 --url tcp://127.0.0.1:7005"
+NO_TIMEOUT_S = float("inf")
 
-URLS = click.option(
+urls_option = click.option(
     "--url",
     "urls",
     multiple=True,
@@ -46,12 +46,12 @@ URLS = click.option(
     metavar="URL",
     help="Listen address of the new node, such as tcp://10.0.0.4:7001. Repeat for each DIR.",
 )
-DIRECTORIES = click.argument(
+directories_argument = click.argument(
     "directories", metavar="DIR...", nargs=-1, required=True, type=click.Path(path_type=Path)
 )
 
 
-def change(
+def run_membership_change(
     target: Target,
     wait_s: float,
     done_message: str,
@@ -64,7 +64,7 @@ def change(
         return await task(Changes(cluster, reporter, wait_s))
 
     with reporter.display():
-        configuration = operate(target, work)
+        configuration = run_admin_operation(target, work)
     if target.json:
         fields = configuration_fields(Governing(0, configuration))
         del fields["first"]
@@ -84,7 +84,7 @@ def configuration_text(configuration: Configuration) -> str:
     return f"configuration {configuration.version}: {'; '.join(groups)}; {quorums}"
 
 
-def _names(nodes: tuple[int, ...]) -> str:
+def _format_nodes(nodes: tuple[int, ...]) -> str:
     return f"node {nodes[0]}" if len(nodes) == 1 else f"nodes {', '.join(map(str, nodes))}"
 
 
@@ -94,7 +94,7 @@ def _names(nodes: tuple[int, ...]) -> str:
         ("add a voter", "paxos member add --url tcp://127.0.0.1:7004 ./node-4"),
         (
             "grow from 3 to 5 nodes in one command",
-            f"paxos member add ./node-4 ./node-5 {TWO_URLS}",
+            f"paxos member add ./node-4 ./node-5 {EXAMPLE_URL_OPTIONS}",
         ),
         (
             "add a learner, to promote later with `paxos member promote`",
@@ -102,10 +102,10 @@ def _names(nodes: tuple[int, ...]) -> str:
         ),
     ],
 )
-@DIRECTORIES
-@URLS
+@directories_argument
+@urls_option
 @role_option(*ROLES, default="voter")
-@PRIORITY
+@priority_option
 @quorum_options
 @wait_option
 @operator_options
@@ -137,7 +137,7 @@ def add(
         for url, directory in pair_urls_with_dirs(member_urls(target, urls), directories)
     ]
     role_text = "is a learner" if part == "learner" else f"is a {part} now"
-    change(
+    run_membership_change(
         target,
         wait_s,
         f"done: the new node {role_text}"
@@ -154,8 +154,8 @@ def add(
         ("promote two learners at once", "paxos member promote 4 5"),
     ],
 )
-@NODES
-@PRIORITY
+@nodes_argument
+@priority_option
 @quorum_options
 @wait_option
 @operator_options
@@ -173,12 +173,12 @@ def promote(
     and have caught up.
     """
     roles = dict.fromkeys(nodes, (Part.VOTER, priority))
-    change(
+    run_membership_change(
         target,
         wait_s,
-        f"done: {_names(nodes)} now a voter"
+        f"done: {_format_nodes(nodes)} now a voter"
         if len(nodes) == 1
-        else f"done: {_names(nodes)} now voters",
+        else f"done: {_format_nodes(nodes)} now voters",
         lambda changes: changes.promote(roles, quorums),
     )
 
@@ -190,7 +190,7 @@ def promote(
         ("shrink from 5 to 3 nodes at once", "paxos member remove 4 5"),
     ],
 )
-@NODES
+@nodes_argument
 @quorum_options
 @operator_options
 def remove(target: Target, *, nodes: tuple[int, ...], quorums: QuorumChoice) -> None:
@@ -200,10 +200,10 @@ def remove(target: Target, *, nodes: tuple[int, ...], quorums: QuorumChoice) -> 
     leadership. The nodes to remove can be down, as long as the rest of the cluster is running.
     Their data can be deleted when the command returns.
     """
-    change(
+    run_membership_change(
         target,
-        NO_LIMIT_S,
-        f"done: {_names(nodes)} removed; the old data can be deleted",
+        NO_TIMEOUT_S,
+        f"done: {_format_nodes(nodes)} removed; the old data can be deleted",
         lambda changes: changes.remove(nodes, quorums),
     )
 
@@ -217,13 +217,13 @@ def remove(target: Target, *, nodes: tuple[int, ...], quorums: QuorumChoice) -> 
         ),
         (
             "replace two nodes at once",
-            f"paxos member replace 2,3 ./node-4 ./node-5 {TWO_URLS}",
+            f"paxos member replace 2,3 ./node-4 ./node-5 {EXAMPLE_URL_OPTIONS}",
         ),
     ],
 )
-@click.argument("olds", metavar="OLD[,OLD...]", callback=lambda _c, _p, text: node_ids(text))
-@DIRECTORIES
-@URLS
+@click.argument("olds", metavar="OLD[,OLD...]", callback=lambda _c, _p, text: parse_node_ids(text))
+@directories_argument
+@urls_option
 @wait_option
 @operator_options
 def replace(
@@ -250,10 +250,10 @@ def replace(
             f"cannot replace {len(olds)} nodes with {len(new)}: give one DIR and --url for each"
         )
     new_nodes = {old: JoinRequest(*each) for old, each in zip(olds, new, strict=True)}
-    change(
+    run_membership_change(
         target,
         wait_s,
-        f"done: {_names(olds)} replaced; the old data can be deleted",
+        f"done: {_format_nodes(olds)} replaced; the old data can be deleted",
         lambda changes: changes.replace(file, new_nodes),
     )
 
@@ -272,9 +272,9 @@ def replace(
         ("demote a voter to a learner", "paxos member update 4 --as learner"),
     ],
 )
-@NODES
+@nodes_argument
 @click.option("--url", metavar="URL", callback=validate_endpoint, help="The node's new address.")
-@PRIORITY
+@priority_option
 @role_option("learner", default=None)
 @quorum_options
 @operator_options
@@ -308,9 +308,11 @@ def update(
 
     def plan(latest: Configuration) -> Configuration:
         members = [apply_update(plans.require_member(latest, node)) for node in nodes]
-        return plans.with_changed(latest, members, quorums)
+        return plans.with_updated_members(latest, members, quorums)
 
-    change(target, NO_LIMIT_S, f"done: {_names(nodes)}", lambda changes: changes.apply(plan))
+    run_membership_change(
+        target, NO_TIMEOUT_S, f"done: {_format_nodes(nodes)}", lambda changes: changes.apply(plan)
+    )
 
 
 @click.command(
@@ -338,9 +340,11 @@ def quorums(target: Target, *, quorums: QuorumChoice) -> None:
     """
     if quorums == plans.KEEP_QUORUMS:
         raise click.UsageError("specify the quorums: --majority, sizes or sets")
-    change(
+    run_membership_change(
         target,
-        NO_LIMIT_S,
+        NO_TIMEOUT_S,
         "done",
-        lambda changes: changes.apply(lambda latest: plans.with_changed(latest, (), quorums)),
+        lambda changes: changes.apply(
+            lambda latest: plans.with_updated_members(latest, (), quorums)
+        ),
     )

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from paxos.cli.admin_common import operate
+from paxos.cli.admin_common import run_admin_operation
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target, client_options
 from paxos.cli.output import ERROR_STYLE, LEADER_STYLE, print_json, print_line, print_table, warn
@@ -18,7 +18,7 @@ from paxos.core.config import Member
 from paxos.operations.live import LiveCluster
 from paxos.operations.membership_plans import quorums_text
 
-FIELDS = ("role", "decided_through", "applied_through", "version", "feature_known")
+STATUS_FIELDS = ("role", "decided_through", "applied_through", "version", "feature_known")
 """Status fields shown for a reachable member."""
 
 EXAMPLES = [
@@ -40,7 +40,7 @@ def list_(target: Target) -> None:
     async def work(cluster: LiveCluster) -> DiscoveryResult:
         return await cluster.survey()
 
-    discovery = operate(target, work)
+    discovery = run_admin_operation(target, work)
     configuration = discovery.governing.configuration
     rows = [member_fields(discovery, member) for member in configuration.members]
     if target.json:
@@ -48,7 +48,7 @@ def list_(target: Target) -> None:
         return
     columns = ("node", "part", "url", "priority", "role", "decided", "lag", "release")
     optional = ("priority", "release", "decided")
-    print_table(columns, [_row(row) for row in rows], optional=optional)
+    print_table(columns, [_member_row(row) for row in rows], optional=optional)
     quorums = quorums_text(configuration.quorums)
     print_line(
         f"configuration {configuration.version}, feature {configuration.feature}; {quorums};"
@@ -56,10 +56,13 @@ def list_(target: Target) -> None:
     )
     for member in configuration.members:
         if discovery.of(member) is None:
-            warn(f"node {member.node} did not respond: {_reason(discovery, member)}", ERROR_STYLE)
+            warn(
+                f"node {member.node} did not respond: {_unreachable_reason(discovery, member)}",
+                ERROR_STYLE,
+            )
 
 
-def _reason(discovery: DiscoveryResult, member: Member) -> str:
+def _unreachable_reason(discovery: DiscoveryResult, member: Member) -> str:
     if member.url in discovery.documents:
         return f"node {discovery.documents[member.url]['node']} answers at {member.url}"
     reason = discovery.reasons.get(member.url, "its URL is unknown")
@@ -69,7 +72,7 @@ def _reason(discovery: DiscoveryResult, member: Member) -> str:
 def member_fields(discovery: DiscoveryResult, member: Member) -> dict[str, Any]:
     """Return a member's stable ``--json`` fields. Status fields are None if it is unreachable."""
     document: Mapping[str, Any] | None = discovery.of(member)
-    status = {name: None if document is None else document.get(name) for name in FIELDS}
+    status = {name: None if document is None else document.get(name) for name in STATUS_FIELDS}
     lag = None if document is None else discovery.decided_through - document["decided_through"]
     return {
         "node": member.node,
@@ -81,7 +84,7 @@ def member_fields(discovery: DiscoveryResult, member: Member) -> dict[str, Any]:
     } | status
 
 
-def _row(fields: Mapping[str, Any]) -> list[str]:
+def _member_row(fields: Mapping[str, Any]) -> list[str]:
     names = ("node", "part", "url", "priority", "role", "decided_through", "lag", "version")
     row = ["-" if fields[name] is None else str(fields[name]) for name in names]
     if not fields["reachable"]:

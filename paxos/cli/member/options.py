@@ -28,7 +28,7 @@ def _reject_duplicates(
     return nodes
 
 
-NODES = click.argument(
+nodes_argument = click.argument(
     "nodes",
     metavar="NODE...",
     nargs=-1,
@@ -36,7 +36,7 @@ NODES = click.argument(
     type=click.IntRange(min=1),
     callback=_reject_duplicates,
 )
-PRIORITY = click.option(
+priority_option = click.option(
     "--priority",
     type=click.IntRange(min=0),
     metavar="P",
@@ -120,15 +120,15 @@ def quorum_options(command: Callable[..., Any]) -> Callable[..., Any]:
         choice = QuorumChoice(
             majority=majority,
             sizes=None if phase1 is None or phase2 is None else (phase1, phase2),
-            phase1_sets=tuple(map(node_ids, phase1_sets)),
-            phase2_sets=tuple(map(node_ids, phase2_sets)),
+            phase1_sets=tuple(map(parse_node_ids, phase1_sets)),
+            phase2_sets=tuple(map(parse_node_ids, phase2_sets)),
         )
         return command(*args, quorums=choice, **kwargs)
 
     return with_quorums
 
 
-def node_ids(text: str) -> tuple[int, ...]:
+def parse_node_ids(text: str) -> tuple[int, ...]:
     """Parse a list of node IDs such as 1,2,3.
 
     Raises:

@@ -28,8 +28,8 @@ class ProgressReporter:
 
     def __init__(self, as_json: bool) -> None:
         self._as_json = as_json
-        self._reported: set[str] = set()
-        self._fractions: dict[int, float] = {}  # catch-up progress by node, from 0 to 1
+        self._printed_messages: set[str] = set()
+        self._progress_by_node: dict[int, float] = {}  # catch-up progress by node, from 0 to 1
         self._bar_stack = ExitStack()
         self._update_bar: Callable[[float], None] | None = None  # updates the current bar
 
@@ -66,19 +66,19 @@ class ProgressReporter:
         """Report that a node is not reachable yet, once per distinct reason."""
         detail = reason.removeprefix(f"{member.url}: ")
         text = f"waiting for node {member.node} at {member.url}: {detail}"
-        if text not in self._reported:
-            self._reported.add(text)
+        if text not in self._printed_messages:
+            self._printed_messages.add(text)
             self._clear()
             warn(text)
 
     def catching_up(self, member: Member, done: int, total: int) -> None:
         """Update the progress bar."""
-        self._fractions[member.node] = 1.0 if total == 0 else done / total
+        self._progress_by_node[member.node] = 1.0 if total == 0 else done / total
         if self._as_json:
             return
         if self._update_bar is None:
             self._update_bar = self._bar_stack.enter_context(progress_bar("catching up", 1.0))
-        self._update_bar(sum(self._fractions.values()) / len(self._fractions))
+        self._update_bar(sum(self._progress_by_node.values()) / len(self._progress_by_node))
 
     def changed(self, configuration: Configuration, text: str) -> None:
         """Report that a configuration change is complete."""

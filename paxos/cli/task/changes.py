@@ -11,24 +11,31 @@ from typing import Any, BinaryIO
 
 import click
 
-from paxos.cli.connect import exit_statuses, run
+from paxos.cli.connect import run, translate_request_errors
 from paxos.cli.document_file import read_document, read_value
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.outcomes import report_change, report_write_errors
 from paxos.cli.output import print_json, print_line, print_value, value_text, warn
-from paxos.cli.task.common import open_log, wait_finished
-from paxos.cli.task.document import parse_tasks, with_durations
+from paxos.cli.task.common import open_task_log, wait_finished
+from paxos.cli.task.document import convert_relative_times, parse_tasks
 from paxos.cli.task.fields import task_fields
-from paxos.cli.task.options import AMOUNT, DURATION, SIZE, TIMESTAMP, labels, task_log_options
+from paxos.cli.task.options import (
+    amount_callback,
+    duration_callback,
+    parse_labels,
+    size_callback,
+    task_log_options,
+    timestamp_callback,
+)
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import (
     DEFAULT_LIMITS,
     DONE,
     NODE_KINDS,
     POLICIES,
-    STATES,
+    STATE_NAMES,
     Task,
     TaskSpec,
 )
@@ -87,13 +94,13 @@ BATCH_EXAMPLE = (
 )
 @click.option(
     "--not-before",
-    callback=TIMESTAMP,
+    callback=timestamp_callback,
     metavar="TIME",
     help="Earliest start time, such as +5m or 2026-11-21T18:00:00Z.",
 )
 @click.option(
     "--deadline",
-    callback=TIMESTAMP,
+    callback=timestamp_callback,
     metavar="TIME",
     help="Mark the task dead if it is not done by this time.",
 )
@@ -107,7 +114,7 @@ BATCH_EXAMPLE = (
 )
 @click.option(
     "--backoff",
-    callback=DURATION,
+    callback=duration_callback,
     default="1s",
     show_default=True,
     metavar="DURATION",
@@ -128,13 +135,13 @@ BATCH_EXAMPLE = (
     "--label",
     "labels",
     multiple=True,
-    callback=labels,
+    callback=parse_labels,
     metavar="NAME=VALUE",
     help="A label that the node must have. Repeatable.",
 )
 @click.option(
     "--demand",
-    callback=AMOUNT,
+    callback=amount_callback,
     default="1",
     show_default=True,
     metavar="AMOUNT",
@@ -142,7 +149,7 @@ BATCH_EXAMPLE = (
 )
 @click.option(
     "--size",
-    callback=AMOUNT,
+    callback=amount_callback,
     default="1",
     show_default=True,
     metavar="AMOUNT",
@@ -158,7 +165,7 @@ BATCH_EXAMPLE = (
 @click.option(
     "--data-size",
     "data_bytes",
-    callback=SIZE,
+    callback=size_callback,
     default="0",
     metavar="SIZE",
     help="Size of the input to transfer if another node runs the task, such as 10MB or 64KiB.",
@@ -211,11 +218,11 @@ def submit(
         specs = read_document(batch, parse_tasks)
     else:
         specs = [_build_spec(task_id, payload, kind, file, fields)]
-    with exit_statuses():
+    with translate_request_errors():
         chunks = _split_and_validate(specs)
 
     async def execute() -> Submitted:
-        async with open_log(target, machine) as log:
+        async with open_task_log(target, machine) as log:
             for chunk in chunks:
                 submitted = await log.submit(chunk, wait_for_node=wait_for_node)
         return submitted
@@ -244,9 +251,9 @@ def _build_spec(
         data = read_value(file, DEFAULT_LIMITS.payload_bytes_max, "the payload is")
     options = {name: value for name, value in fields.items() if value is not None}
     options["labels"] = dict(options["labels"])
-    with exit_statuses():
+    with translate_request_errors():
         return task_spec(
-            task_id, kind, data, depends_on=options.pop("after"), **with_durations(options)
+            task_id, kind, data, depends_on=options.pop("after"), **convert_relative_times(options)
         )
 
 
@@ -282,7 +289,7 @@ def _report_submitted(target: Target, result: Submitted, specs: Sequence[TaskSpe
 async def _wait(target: Target, machine: str, names: Sequence[str]) -> None:
     """Wait for each task in order and print its result. Exit with 1 unless all succeed."""
     all_done = True
-    async with open_log(target, machine) as log:
+    async with open_task_log(target, machine) as log:
         for name in names:
             task = await wait_finished(log, name)
             all_done = all_done and task.state == DONE
@@ -296,7 +303,7 @@ def _report_finished(target: Target, task: Task, is_only_task: bool) -> None:
     if target.json:
         print_json(task_fields(task))
     elif task.state != DONE:
-        warn(f"{name} is {STATES[task.state]}{': ' if task.reason else ''}{task.reason}")
+        warn(f"{name} is {STATE_NAMES[task.state]}{': ' if task.reason else ''}{task.reason}")
     elif task.result is not None and is_only_task:
         print_value(task.result)
     elif task.result is not None:
@@ -327,7 +334,7 @@ def cancel(target: Target, *, machine: str, task_ids: tuple[str, ...]) -> None:
     async def change(log: TaskLogClient, name: str) -> Changed:
         return await log.cancel(name)
 
-    _change_each(target, machine, task_ids, change, "cancelled")
+    _update_tasks(target, machine, task_ids, change, "cancelled")
 
 
 @click.command(
@@ -352,10 +359,10 @@ def retry(target: Target, *, machine: str, task_ids: tuple[str, ...]) -> None:
     async def change(log: TaskLogClient, name: str) -> Changed:
         return await log.retry(name)
 
-    _change_each(target, machine, task_ids, change, "retrying")
+    _update_tasks(target, machine, task_ids, change, "retrying")
 
 
-def _change_each(
+def _update_tasks(
     target: Target,
     machine: str,
     task_ids: Sequence[str],
@@ -369,10 +376,10 @@ def _change_each(
 
     async def execute() -> bool:
         refused = False
-        async with open_log(target, machine) as log:
+        async with open_task_log(target, machine) as log:
             for name in task_ids:
                 try:
-                    with report_write_errors(target, id=name), exit_statuses():
+                    with report_write_errors(target, id=name), translate_request_errors():
                         result = await change(log, name)
                 except CommandError as error:
                     if error.exit_code != Exit.REFUSED:

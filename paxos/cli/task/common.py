@@ -15,7 +15,7 @@ from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import DONE, Task
 from statemachines.task_log.responses import ChangesCompacted, TaskUnknown
 
-REDRAW_S: Final = 1.0
+REDRAW_INTERVAL_S: Final = 1.0
 """Maximum interval between refreshes of a live table, so that its times stay current."""
 
 DEBOUNCE_S: Final = 0.2
@@ -23,7 +23,7 @@ DEBOUNCE_S: Final = 0.2
 
 
 @asynccontextmanager
-async def open_log(
+async def open_task_log(
     target: Target, machine: str, idle_timeout_s: float | None = None
 ) -> AsyncIterator[TaskLogClient]:
     """Open a task log client for the duration of the context."""
@@ -54,9 +54,9 @@ async def wait_finished(log: TaskLogClient, task_id: str) -> Task:
             pass  # only the current state matters, so read it again
 
 
-async def wait_changed(log: TaskLogClient, revision: int) -> None:
+async def wait_for_change(log: TaskLogClient, revision: int) -> None:
     """Wait for a change after ``revision``, or until a live table is due for a refresh."""
-    with trio.move_on_after(REDRAW_S):
+    with trio.move_on_after(REDRAW_INTERVAL_S):
         try:
             await log.watch_once("everything", "", revision)
         except ChangesCompacted:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from decimal import Decimal
 from typing import Any
 
-from paxos.input.json_document import json_text, line_of, parse_json_lines
+from paxos.input.json_document import find_line_number, json_text, parse_json_lines
 from paxos.input.quantities import (
     QuantityInvalid,
     parse_amount,
@@ -39,21 +39,21 @@ def parse_tasks(text: str | bytes) -> list[TaskSpec]:
         RequestInvalid: The document is invalid. The message gives the location.
     """
     tasks: list[TaskSpec] = []
-    text, entries = _entries(text)
+    text, entries = _parse_entries(text)
     for number, (line, entry) in enumerate(entries, 1):
         try:
             if not isinstance(entry, dict):
                 raise RequestInvalid("not an object")
             tasks.append(read_task(entry))
         except (RequestInvalid, QuantityInvalid) as error:
-            line_number = line or line_of(text, (number - 1,))
+            line_number = line or find_line_number(text, (number - 1,))
             raise RequestInvalid(f"line {line_number}: task {number}: {error}") from None
     if not tasks:
         raise RequestInvalid("there is no task in it")
     return tasks
 
 
-def _entries(text: str | bytes) -> tuple[str, list[tuple[int | None, Any]]]:
+def _parse_entries(text: str | bytes) -> tuple[str, list[tuple[int | None, Any]]]:
     """Return the decoded text and its (line, entry) pairs. The line is None for list items."""
     try:
         text = decode_text(text) if isinstance(text, bytes) else text
@@ -73,19 +73,21 @@ def read_task(entry: Mapping[str, Any]) -> TaskSpec:
     """
     fields: dict[str, Any] = {}
     for name, value in entry.items():
-        if name not in _READERS:
-            raise RequestInvalid(f'unknown member "{name}": expected one of {", ".join(_READERS)}')
-        field, read = _READERS[name]
+        if name not in _FIELD_PARSERS:
+            raise RequestInvalid(
+                f'unknown member "{name}": expected one of {", ".join(_FIELD_PARSERS)}'
+            )
+        field, read = _FIELD_PARSERS[name]
         if field in fields:
             raise RequestInvalid('give "payload" or "payload_base64", not both')
         fields[field] = read(name, value)
     for name, field in (("id", "task_id"), ("kind", "kind")):
         if field not in fields:
             raise RequestInvalid(f'"{name}" is missing')
-    return task_spec(**with_durations(fields))
+    return task_spec(**convert_relative_times(fields))
 
 
-def with_durations(fields: dict[str, Any]) -> dict[str, Any]:
+def convert_relative_times(fields: dict[str, Any]) -> dict[str, Any]:
     """Move relative times to the ``not_before_in`` and ``deadline_in`` arguments.
 
     ``parse_timestamp`` returns a relative time such as +5m as a negative number.
@@ -99,20 +101,20 @@ def with_durations(fields: dict[str, Any]) -> dict[str, Any]:
 # --- members -------------------------------------------------------------------------------------
 
 
-def _text(name: str, value: object) -> str:
+def _parse_text(name: str, value: object) -> str:
     if not isinstance(value, str):
         raise RequestInvalid(f'"{name}" is not text')
     return value
 
 
-def _integer(name: str, value: object) -> int:
+def _parse_integer(name: str, value: object) -> int:
     try:
         return parse_count(value)
     except QuantityInvalid as error:
         raise RequestInvalid(f'"{name}": {error}') from None
 
 
-def _payload(name: str, value: object) -> bytes:
+def _encode_payload(name: str, value: object) -> bytes:
     """Encode a string as UTF-8, and any other value as canonical JSON."""
     try:
         return (value if isinstance(value, str) else json_text(value)).encode()
@@ -122,9 +124,9 @@ def _payload(name: str, value: object) -> bytes:
         raise RequestInvalid(f'"{name}" is not JSON: {error}') from None
 
 
-def _base64(name: str, value: object) -> bytes:
+def _decode_base64(name: str, value: object) -> bytes:
     try:
-        return base64.b64decode(_text(name, value), validate=True)
+        return base64.b64decode(_parse_text(name, value), validate=True)
     except (binascii.Error, ValueError):
         raise RequestInvalid(f'"{name}" is not base64') from None
 
@@ -140,51 +142,51 @@ def _quantity_text(name: str, value: object) -> str:
     raise RequestInvalid(f'"{name}" is neither a number nor text')
 
 
-def _amount(name: str, value: object) -> int:
+def _parse_amount(name: str, value: object) -> int:
     return parse_amount(_quantity_text(name, value))
 
 
-def _size(name: str, value: object) -> int:
+def _parse_size(name: str, value: object) -> int:
     return parse_size(_quantity_text(name, value))
 
 
-def _duration(name: str, value: object) -> int:
+def _parse_duration(name: str, value: object) -> int:
     return parse_duration(_quantity_text(name, value))
 
 
-def _timestamp(name: str, value: object) -> int:
-    return parse_timestamp(_text(name, value))
+def _parse_timestamp(name: str, value: object) -> int:
+    return parse_timestamp(_parse_text(name, value))
 
 
-def _names(name: str, value: object) -> tuple[str, ...]:
+def _parse_names(name: str, value: object) -> tuple[str, ...]:
     if not isinstance(value, list) or not all(isinstance(each, str) for each in value):
         raise RequestInvalid(f'"{name}" is not a list of strings')
     return tuple(value)
 
 
-def _labels(name: str, value: object) -> dict[str, str]:
+def _parse_labels(name: str, value: object) -> dict[str, str]:
     if not isinstance(value, dict) or not all(isinstance(each, str) for each in value.values()):
         raise RequestInvalid(f'"{name}" is not an object with string values')
     return value
 
 
-_READERS: Mapping[str, tuple[str, Callable[[str, object], Any]]] = {
-    "id": ("task_id", _text),
-    "kind": ("kind", _text),
-    "payload": ("payload", _payload),
-    "payload_base64": ("payload", _base64),
-    "priority": ("priority", _integer),
-    "not_before": ("not_before", _timestamp),
-    "deadline": ("deadline", _timestamp),
-    "attempts": ("attempts", _integer),
-    "backoff": ("backoff", _duration),
-    "after": ("depends_on", _names),
-    "on": ("node_kind", _text),
-    "labels": ("labels", _labels),
-    "demand": ("demand", _amount),
-    "size": ("size", _amount),
-    "data_on": ("data_node", _text),
-    "data_size": ("data_bytes", _size),
-    "policy": ("policy", _text),
+_FIELD_PARSERS: Mapping[str, tuple[str, Callable[[str, object], Any]]] = {
+    "id": ("task_id", _parse_text),
+    "kind": ("kind", _parse_text),
+    "payload": ("payload", _encode_payload),
+    "payload_base64": ("payload", _decode_base64),
+    "priority": ("priority", _parse_integer),
+    "not_before": ("not_before", _parse_timestamp),
+    "deadline": ("deadline", _parse_timestamp),
+    "attempts": ("attempts", _parse_integer),
+    "backoff": ("backoff", _parse_duration),
+    "after": ("depends_on", _parse_names),
+    "on": ("node_kind", _parse_text),
+    "labels": ("labels", _parse_labels),
+    "demand": ("demand", _parse_amount),
+    "size": ("size", _parse_amount),
+    "data_on": ("data_node", _parse_text),
+    "data_size": ("data_bytes", _parse_size),
+    "policy": ("policy", _parse_text),
 }
 """Maps each JSON field to its ``task_spec`` argument and its parser."""

@@ -15,12 +15,12 @@ from paxos.cli.connect import run
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line, print_table
-from paxos.cli.task.common import open_log
-from paxos.cli.task.fields import amount_number
+from paxos.cli.task.common import open_task_log
+from paxos.cli.task.fields import micros_to_number
 from paxos.cli.task.options import task_log_options
 from paxos.input.quantities import amount_text, duration_text, timestamp_text
 from statemachines.common.client import Level
-from statemachines.task_log.format import DONE, POLICIES, READY, STATES, Task
+from statemachines.task_log.format import DONE, POLICIES, READY, STATE_NAMES, Task
 from statemachines.task_log.responses import Candidate, TaskExplanation
 
 COST_COLUMNS = (
@@ -49,7 +49,7 @@ def explain(target: Target, *, machine: str, level: Level, task_id: str) -> None
     """
 
     async def execute() -> TaskExplanation:
-        async with open_log(target, machine) as log:
+        async with open_task_log(target, machine) as log:
             return await log.explain(task_id, level)
 
     explanation = run(execute)
@@ -57,7 +57,7 @@ def explain(target: Target, *, machine: str, level: Level, task_id: str) -> None
         print_json(_explanation_fields(explanation))
         return
     print_line(_placement_text(explanation))
-    placement = _placement(explanation.task)
+    placement = _recorded_placement(explanation.task)
     if placement is not None:
         print_line(placement.text())
     if explanation.candidates:
@@ -71,7 +71,8 @@ def _placement_text(explanation: TaskExplanation) -> str:
     task = explanation.task
     location = f"on {task.node}" if task.node else "on no node"
     text = (
-        f"{task.spec.id} is {STATES[task.state]} {location}, by policy {POLICIES[task.spec.policy]}"
+        f"{task.spec.id} is {STATE_NAMES[task.state]} {location}, by policy"
+        f" {POLICIES[task.spec.policy]}"
     )
     if task.state >= DONE:
         return text
@@ -79,12 +80,12 @@ def _placement_text(explanation: TaskExplanation) -> str:
         return f"{text}; it waits for a node with free capacity"
     if explanation.chosen is None:
         return f"{text}; no node can run it now"
-    waits = {each.node: each.wait for each in explanation.candidates}
+    wait_by_node = {each.node: each.wait for each in explanation.candidates}
     if (
         task.state == READY
         and explanation.chosen == task.node
-        and waits.get(task.node)
-        and 0 in waits.values()
+        and wait_by_node.get(task.node)
+        and 0 in wait_by_node.values()
     ):
         return f"{text}; waiting for {task.node} is predicted to be better than using a free node"
     qualifier = "again" if explanation.chosen == task.node else "now"
@@ -114,12 +115,13 @@ class _Placement(NamedTuple):
 
     def fields(self) -> dict[str, Any]:
         """Return the decision as ``--json`` fields."""
-        return {"time": timestamp_text(self.time), "cost": amount_number(self.cost)} | _term_fields(
-            self
-        )
+        return {
+            "time": timestamp_text(self.time),
+            "cost": micros_to_number(self.cost),
+        } | _cost_fields(self)
 
 
-def _placement(task: Task) -> _Placement | None:
+def _recorded_placement(task: Task) -> _Placement | None:
     return _Placement(*task.why) if task.why else None
 
 
@@ -144,10 +146,10 @@ def _cost_row(candidate: Candidate, chosen: str | None) -> tuple[str, ...]:
 
 def _explanation_fields(explanation: TaskExplanation) -> dict[str, Any]:
     task = explanation.task
-    placement = _placement(task)
+    placement = _recorded_placement(task)
     return {
         "id": task.spec.id,
-        "state": STATES[task.state],
+        "state": STATE_NAMES[task.state],
         "node": task.node or None,
         "policy": POLICIES[task.spec.policy],
         "placed": None if placement is None else placement.fields(),
@@ -161,19 +163,19 @@ def _explanation_fields(explanation: TaskExplanation) -> dict[str, Any]:
 def _candidate_fields(candidate: Candidate) -> dict[str, Any]:
     return {
         "node": candidate.node,
-        "cost": amount_number(candidate.cost),
-        **_term_fields(candidate),
+        "cost": micros_to_number(candidate.cost),
+        **_cost_fields(candidate),
         "finish": timestamp_text(candidate.finish),
         "late": candidate.late,
         "preferred": candidate.preferred,
     }
 
 
-def _term_fields(terms: Candidate | _Placement) -> dict[str, Any]:
+def _cost_fields(terms: Candidate | _Placement) -> dict[str, Any]:
     return {
-        "wait_s": amount_number(terms.wait),
-        "transfer_s": amount_number(terms.delay),
-        "compute_s": amount_number(terms.compute),
-        "price": amount_number(terms.price),
-        "energy": amount_number(terms.energy),
+        "wait_s": micros_to_number(terms.wait),
+        "transfer_s": micros_to_number(terms.delay),
+        "compute_s": micros_to_number(terms.compute),
+        "price": micros_to_number(terms.price),
+        "energy": micros_to_number(terms.energy),
     }

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from paxos.cli.output import bytes_text, value_fields, value_text
+from paxos.cli.output import format_bytes, value_fields, value_text
 from paxos.input.quantities import MICRO, amount_text, duration_text, timestamp_text
 from statemachines.task_log.format import (
     CLAIMED,
@@ -18,7 +18,7 @@ from statemachines.task_log.format import (
     NODE_STATES,
     POLICIES,
     READY,
-    STATES,
+    STATE_NAMES,
     Node,
     NodeChange,
     Stats,
@@ -33,14 +33,14 @@ NODE_COLUMNS = (
 )
 
 
-def amount_number(micro: int) -> int | float:
+def micros_to_number(micro: int) -> int | float:
     """Convert millionths to a JSON number. Amounts below 10**9 keep all their digits."""
     whole, rest = divmod(micro, MICRO)
     # Division gives the nearest float, and JSON prints its shortest round-trip form.
     return micro / MICRO if rest else whole
 
 
-def _timestamp(micros: int) -> str | None:
+def _format_timestamp(micros: int) -> str | None:
     return timestamp_text(micros) if micros else None
 
 
@@ -61,7 +61,7 @@ def summary_fields(task: Task) -> dict[str, Any]:
     return {
         "id": spec.id,
         "kind": spec.kind,
-        "state": STATES[task.state],
+        "state": STATE_NAMES[task.state],
         "node": task.node or None,
         "attempt": task.attempt,
         "attempts": spec.attempts,
@@ -69,29 +69,29 @@ def summary_fields(task: Task) -> dict[str, Any]:
         "priority": spec.priority,
         "revision": task.revision,
         "created": task.created,
-        "submitted": _timestamp(task.submitted),
-        "changed": _timestamp(task.changed),
-        "until": _timestamp(task.until),
-        "not_before": _timestamp(spec.not_before),
-        "deadline": _timestamp(spec.deadline),
-        "backoff_s": amount_number(spec.backoff),
+        "submitted": _format_timestamp(task.submitted),
+        "changed": _format_timestamp(task.changed),
+        "until": _format_timestamp(task.until),
+        "not_before": _format_timestamp(spec.not_before),
+        "deadline": _format_timestamp(spec.deadline),
+        "backoff_s": micros_to_number(spec.backoff),
         "after": list(spec.depends_on),
         "missing": list(task.missing),
         "on": NODE_KINDS[spec.node_kind],
         "labels": dict(spec.labels),
-        "demand": amount_number(spec.demand),
-        "size": amount_number(spec.size),
+        "demand": micros_to_number(spec.demand),
+        "size": micros_to_number(spec.size),
         "data_on": spec.data_node or None,
         "data_size": spec.data_bytes,
         "policy": POLICIES[spec.policy],
         "reason": task.reason or None,
         **_bytes_fields("progress", task.progress or None),
-        "payload_bytes": length(spec.payload),
-        "result_bytes": None if task.result is None else length(task.result),
+        "payload_bytes": payload_length(spec.payload),
+        "result_bytes": None if task.result is None else payload_length(task.result),
     }
 
 
-def length(data: bytes | int) -> int:
+def payload_length(data: bytes | int) -> int:
     """Return the length of a payload or result. In a task listing, ``data`` may be the length."""
     return data if isinstance(data, int) else len(data)
 
@@ -106,7 +106,7 @@ def task_row(task: Task, now: int) -> tuple[str, ...]:
     return (
         spec.id,
         spec.kind,
-        STATES[task.state],
+        STATE_NAMES[task.state],
         task.node or "-",
         f"{task.attempt}/{spec.attempts}",
         str(spec.priority),
@@ -118,8 +118,8 @@ def task_row(task: Task, now: int) -> tuple[str, ...]:
 def task_note(task: Task, now: int) -> str:
     """Return a short note about a task's current state."""
     if task.state == DONE:
-        size = None if task.result is None else length(task.result)
-        return f"{bytes_text(size)} in {duration_text(max(0, task.changed - task.submitted))}"
+        size = None if task.result is None else payload_length(task.result)
+        return f"{format_bytes(size)} in {duration_text(max(0, task.changed - task.submitted))}"
     if task.missing:
         others = f" and {len(task.missing) - 1} more" if len(task.missing) > 1 else ""
         return f"after {task.missing[0]}{others}"
@@ -141,20 +141,20 @@ def task_lines(task: Task, now: int) -> list[tuple[str, str]]:
     lines = [
         ("task", spec.id),
         ("kind", spec.kind),
-        ("state", f"{STATES[task.state]} since {timestamp_text(task.changed)}"),
+        ("state", f"{STATE_NAMES[task.state]} since {timestamp_text(task.changed)}"),
         ("note", task_note(task, now)),
         ("node", task.node),
         ("attempt", f"{task.attempt} of {spec.attempts}"),
         ("token", str(task.token or "")),
         ("priority", str(spec.priority)),
         ("submitted", f"{timestamp_text(task.submitted)} (revision {task.created})"),
-        ("not before", _timestamp(spec.not_before) or ""),
-        ("deadline", _timestamp(spec.deadline) or ""),
+        ("not before", _format_timestamp(spec.not_before) or ""),
+        ("deadline", _format_timestamp(spec.deadline) or ""),
         ("after", " ".join(spec.depends_on)),
         ("on", " ".join(constraints)),
         ("size", amount_text(spec.size)),
         ("demand", amount_text(spec.demand)),
-        ("data", f"{bytes_text(spec.data_bytes)} on {spec.data_node}" if spec.data_node else ""),
+        ("data", f"{format_bytes(spec.data_bytes)} on {spec.data_node}" if spec.data_node else ""),
         ("policy", POLICIES[spec.policy]),
         ("reason", task.reason),
         ("payload", value_text(spec.payload)),
@@ -164,7 +164,7 @@ def task_lines(task: Task, now: int) -> list[tuple[str, str]]:
 
 def stats_text(stats: Stats) -> str:
     """Format the task log's statistics as one line."""
-    counts = zip(STATES.values(), stats.states, strict=True)
+    counts = zip(STATE_NAMES.values(), stats.states, strict=True)
     parts = [f"{count} {state}" for state, count in counts if count] or ["no task"]
     nodes = f"{stats.live_nodes} live nodes" if stats.live_nodes != 1 else "1 live node"
     unplaced = f", {stats.unplaced} unplaced" if stats.unplaced else ""
@@ -189,7 +189,7 @@ def change_fields(change: TaskChange | NodeChange) -> dict[str, Any]:
         "type": "task",
         "id": change.id,
         "kind": change.kind,
-        "state": STATES[change.state],
+        "state": STATE_NAMES[change.state],
         "node": change.node or None,
         "attempt": change.attempt,
         "token": change.token or None,
@@ -203,7 +203,7 @@ def change_text(change: TaskChange | NodeChange) -> str:
     if isinstance(change, NodeChange):
         draining = ", draining" if change.drained else ""
         return f"{change.revision}  node {change.name}  {NODE_STATES[change.state]}{draining}"
-    parts = [str(change.revision), change.id, STATES[change.state]]
+    parts = [str(change.revision), change.id, STATE_NAMES[change.state]]
     if change.node:
         parts.append(f"on {change.node}")
     if change.attempt:
@@ -227,18 +227,18 @@ def node_fields(node: Node) -> dict[str, Any]:
         "state": NODE_STATES[node.state],
         "draining": node.drained,
         "registration": node.registration,
-        "until": _timestamp(node.until),
-        "capacity": amount_number(spec.capacity),
-        "used": amount_number(node.committed),
+        "until": _format_timestamp(node.until),
+        "capacity": micros_to_number(spec.capacity),
+        "used": micros_to_number(node.committed),
         "queued": node.queued,
         "claimed": node.claimed,
-        "load": amount_number(node.load),
-        "backlog": amount_number(node.backlog),
+        "load": micros_to_number(node.load),
+        "backlog": micros_to_number(node.backlog),
         "labels": dict(spec.labels),
-        "speed": amount_number(spec.speed),
-        "price": amount_number(spec.price),
-        "energy": [amount_number(coefficient) for coefficient in spec.energy],
-        "delay_s": amount_number(spec.delay),
+        "speed": micros_to_number(spec.speed),
+        "price": micros_to_number(spec.price),
+        "energy": [micros_to_number(coefficient) for coefficient in spec.energy],
+        "delay_s": micros_to_number(spec.delay),
         "bandwidth": spec.bandwidth,
     }
 

@@ -14,9 +14,9 @@ from paxos.cli.options import Target
 from paxos.cli.outcomes import report_change, report_write_errors
 from paxos.cli.output import print_json, print_table
 from paxos.cli.standard_streams import stdout_ok
-from paxos.cli.task.common import open_log, wait_changed
+from paxos.cli.task.common import open_task_log, wait_for_change
 from paxos.cli.task.fields import NODE_COLUMNS, node_fields, node_row, stats_text
-from paxos.cli.task.options import check_live, live_options, now_us, task_log_options
+from paxos.cli.task.options import live_options, now_us, task_log_options, validate_live_options
 from statemachines.common.client import Level
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.responses import Changed, NodeList
@@ -60,10 +60,10 @@ def list_(target: Target, *, machine: str, level: Level, live: bool, refreshes: 
     "used" is the capacity taken by the node's claimed tasks. "queued" is the number of tasks
     waiting for the node. "lease" is the time until its registration expires, unless renewed.
     """
-    check_live(target, live, refreshes)
+    validate_live_options(target, live, refreshes)
 
     async def execute() -> NodeList | None:
-        async with open_log(target, machine) as log:
+        async with open_task_log(target, machine) as log:
             if live:
                 await _show_live(log, level, refreshes)
                 return None
@@ -88,7 +88,7 @@ async def _show_live(log: TaskLogClient, level: Level, refreshes: int | None) ->
             table.show([node_row(each, now_us()) for each in listing.nodes], stats_text(stats))
             if refresh_count == refreshes or not stdout_ok():
                 return
-            await wait_changed(log, stats.revision)
+            await wait_for_change(log, stats.revision)
 
 
 @node.command(
@@ -109,7 +109,7 @@ def drain(target: Target, *, machine: str, name: str, undo: bool) -> None:
     """
 
     async def execute() -> Changed:
-        async with open_log(target, machine) as log:
+        async with open_task_log(target, machine) as log:
             return await log.drain(name, not undo)
 
     with report_write_errors(target, node=name):

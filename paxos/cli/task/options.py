@@ -21,14 +21,14 @@ from paxos.input.quantities import (
     parse_timestamp,
 )
 
-MACHINE = "tasks"
+DEFAULT_MACHINE_NAME = "tasks"
 """The default state machine name of the task log."""
 
 
 OptionCallback = Callable[[click.Context, click.Parameter, Any], Any]
 
 
-def quantity(parse: Callable[[str], int]) -> OptionCallback:
+def quantity_callback(parse: Callable[[str], int]) -> OptionCallback:
     """Return an option callback that applies ``parse``. An omitted option stays None."""
 
     def callback(_ctx: click.Context, _param: click.Parameter, text: str | None) -> int | None:
@@ -42,7 +42,7 @@ def quantity(parse: Callable[[str], int]) -> OptionCallback:
     return callback
 
 
-def labels(
+def parse_labels(
     _ctx: click.Context, _param: click.Parameter, texts: tuple[str, ...]
 ) -> tuple[tuple[str, str], ...]:
     """Return NAME=VALUE pairs in ascending order of their names."""
@@ -57,10 +57,10 @@ def labels(
     return tuple(sorted(parsed.items()))
 
 
-AMOUNT = quantity(parse_amount)
-DURATION = quantity(parse_duration)
-SIZE = quantity(parse_size)
-TIMESTAMP = quantity(parse_timestamp)
+amount_callback = quantity_callback(parse_amount)
+duration_callback = quantity_callback(parse_duration)
+size_callback = quantity_callback(parse_size)
+timestamp_callback = quantity_callback(parse_timestamp)
 
 
 def now_us() -> int:
@@ -72,7 +72,7 @@ def task_log_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the client options and ``--machine`` to a command."""
     machine = click.option(
         "--machine",
-        default=MACHINE,
+        default=DEFAULT_MACHINE_NAME,
         show_default=True,
         metavar="NAME",
         help="Name of the state machine that holds the task queue.",
@@ -94,7 +94,7 @@ def live_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return live(refreshes(command))
 
 
-def check_live(target: Target, live: bool, refreshes: int | None) -> None:
+def validate_live_options(target: Target, live: bool, refreshes: int | None) -> None:
     """Validate the use of ``--live``.
 
     Raises:

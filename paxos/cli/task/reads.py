@@ -24,7 +24,7 @@ from paxos.cli.output import (
 )
 from paxos.cli.standard_streams import stdout_ok
 from paxos.cli.styled_cell import StyledCell
-from paxos.cli.task.common import open_log, wait_changed
+from paxos.cli.task.common import open_task_log, wait_for_change
 from paxos.cli.task.fields import (
     TASK_COLUMNS,
     stats_text,
@@ -33,16 +33,16 @@ from paxos.cli.task.fields import (
     task_lines,
     task_row,
 )
-from paxos.cli.task.options import check_live, live_options, now_us, task_log_options
+from paxos.cli.task.options import live_options, now_us, task_log_options, validate_live_options
 from statemachines.common.client import Level
 from statemachines.task_log.client import TaskLogClient
-from statemachines.task_log.format import DEAD, DONE, STATES, Task
+from statemachines.task_log.format import DEAD, DONE, STATE_NAMES, Task
 from statemachines.task_log.responses import TaskRead
 
 OPTIONAL_COLUMNS = ("priority", "age", "attempt")
 """Columns to drop on a narrow terminal, in this order."""
 
-LIVE_ROWS = 40
+LIVE_TABLE_ROWS = 40
 """Default number of rows in a live table, about one screen."""
 
 
@@ -61,7 +61,7 @@ LIVE_ROWS = 40
 )
 @level_option
 @click.option(
-    "--state", type=click.Choice(list(STATES.values())), help="List only tasks in this state."
+    "--state", type=click.Choice(list(STATE_NAMES.values())), help="List only tasks in this state."
 )
 @click.option("--kind", default="", metavar="KIND", help="List only tasks of this kind.")
 @click.option("--node", default="", metavar="NODE", help="List only tasks on this node.")
@@ -69,7 +69,7 @@ LIVE_ROWS = 40
     "--limit",
     type=click.IntRange(min=1),
     metavar="N",
-    help=f"List at most N tasks. Default: all, or {LIVE_ROWS} with --live.",
+    help=f"List at most N tasks. Default: all, or {LIVE_TABLE_ROWS} with --live.",
 )
 @click.option("--ids", is_flag=True, help="Print only the IDs, one per line.")
 @live_options
@@ -92,17 +92,17 @@ def list_(
     "attempt" shows the attempts used and the maximum. The summary below the table counts all tasks,
     including those that are not listed.
     """
-    check_live(target, live, refreshes)
+    validate_live_options(target, live, refreshes)
     if ids and (live or target.json):
         raise click.UsageError("--ids cannot be used with --live or --json")
     filters: dict[str, Any] = {"state": state or "", "kind": kind, "node": node, "level": level}
 
     async def execute() -> None:
-        async with open_log(target, machine) as log:
+        async with open_task_log(target, machine) as log:
             if live:
-                await _show_live(log, filters, limit or LIVE_ROWS, refreshes)
+                await _show_live(log, filters, limit or LIVE_TABLE_ROWS, refreshes)
             elif ids or target.json:
-                async for task, slot in _tasks(log, filters, limit):
+                async for task, slot in _iter_tasks(log, filters, limit):
                     if ids:
                         print_line(task.spec.id)
                     else:
@@ -110,14 +110,14 @@ def list_(
                     if not stdout_ok():
                         return
             else:
-                rows = [_row(task) async for task, _ in _tasks(log, filters, limit)]
+                rows = [_styled_row(task) async for task, _ in _iter_tasks(log, filters, limit)]
                 print_table(TASK_COLUMNS, rows, optional=OPTIONAL_COLUMNS, wrap="note")
                 print_line(stats_text(await log.stats(level)))
 
     run(execute)
 
 
-def _row(task: Task) -> list[str]:
+def _styled_row(task: Task) -> list[str]:
     row = list(task_row(task, now_us()))
     if task.state == DEAD:
         state = TASK_COLUMNS.index("state")
@@ -125,7 +125,7 @@ def _row(task: Task) -> list[str]:
     return row
 
 
-async def _tasks(
+async def _iter_tasks(
     log: TaskLogClient, filters: dict[str, Any], limit: int | None
 ) -> AsyncIterator[tuple[Task, int]]:
     """Yield (task, slot) over all pages. Tasks may change between two pages."""
@@ -145,11 +145,11 @@ async def _show_live(
     with live_table(TASK_COLUMNS, OPTIONAL_COLUMNS, wrap="note") as table:
         for refresh_count in count(1):
             stats = await log.stats(filters["level"])
-            rows = [_row(task) async for task, _ in _tasks(log, filters, limit)]
+            rows = [_styled_row(task) async for task, _ in _iter_tasks(log, filters, limit)]
             table.show(rows, stats_text(stats))
             if refresh_count == refreshes or not stdout_ok():
                 return
-            await wait_changed(log, stats.revision)
+            await wait_for_change(log, stats.revision)
 
 
 @click.command(
@@ -173,7 +173,7 @@ def show(target: Target, *, machine: str, level: Level, task_id: str, raw: bool)
         raise click.UsageError("give --raw or --json, not both")
 
     async def execute() -> TaskRead:
-        async with open_log(target, machine) as log:
+        async with open_task_log(target, machine) as log:
             return await log.get(task_id, level)
 
     result = run(execute)
@@ -182,7 +182,9 @@ def show(target: Target, *, machine: str, level: Level, task_id: str, raw: bool)
         raise CommandError(Exit.REFUSED, f"there is no task {task_id}")
     if raw:
         if task.result is None:
-            raise CommandError(Exit.REFUSED, f"{task_id} is {STATES[task.state]}: it has no result")
+            raise CommandError(
+                Exit.REFUSED, f"{task_id} is {STATE_NAMES[task.state]}: it has no result"
+            )
         print_value(task.result, exact=True)
     elif target.json:
         print_json(task_fields(task) | {"slot": result.slot})

@@ -8,7 +8,7 @@ from paxos.cli.connect import run
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line, print_table
-from paxos.cli.task.common import open_log
+from paxos.cli.task.common import open_task_log
 from paxos.cli.task.options import task_log_options
 from paxos.input.quantities import timestamp_text
 from statemachines.task_log.format import ScheduleSummary
@@ -23,7 +23,7 @@ def schedules(target: Target, *, machine: str) -> None:
     """
 
     async def execute() -> list[ScheduleSummary]:
-        async with open_log(target, machine) as log:
+        async with open_task_log(target, machine) as log:
             return await log.schedules()
 
     rows = [each._asdict() | {"next": timestamp_text(each.next)} for each in run(execute)]
@@ -48,7 +48,7 @@ def unschedule(target: Target, *, machine: str, name: str) -> None:
     """
 
     async def execute() -> bool:
-        async with open_log(target, machine) as log:
+        async with open_task_log(target, machine) as log:
             return await log.unschedule(name)
 
     deleted = run(execute)

@@ -10,11 +10,11 @@ from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line
 from paxos.cli.standard_streams import stdout_ok
-from paxos.cli.task.common import is_finished, open_log
+from paxos.cli.task.common import is_finished, open_task_log
 from paxos.cli.task.fields import change_fields, change_text
 from paxos.cli.task.options import task_log_options
 from statemachines.task_log.client import TaskLogClient
-from statemachines.task_log.format import DONE, STATES, NodeChange, Task, TaskChange
+from statemachines.task_log.format import DONE, STATE_NAMES, NodeChange, Task, TaskChange
 from statemachines.task_log.requests import Scope
 
 
@@ -65,7 +65,7 @@ def watch(
     watcher = _Watcher(target, events)
 
     async def execute() -> None:
-        async with open_log(target, machine, silence_s) as log:
+        async with open_task_log(target, machine, silence_s) as log:
             if task_id is not None:
                 await watcher.task(log, task_id, from_revision)
             elif node is not None:
@@ -83,7 +83,7 @@ class _Watcher:
     def __init__(self, target: Target, events: int | None) -> None:
         self._target = target
         self._remaining = events
-        self._finished: TaskChange | Task | None = None
+        self._finished_task: TaskChange | Task | None = None
 
     async def task(self, log: TaskLogClient, task_id: str, from_revision: int | None) -> None:
         """Show the changes of one task until it is finished."""
@@ -91,16 +91,16 @@ class _Watcher:
         if result.task is None:
             raise CommandError(Exit.REFUSED, f"there is no task {task_id}")
         if from_revision is None and is_finished(result.task):
-            self._finished = result.task
+            self._finished_task = result.task
             return
         after = result.revision if from_revision is None else from_revision - 1
         async for change in log.watch("task", task_id, after=after):
-            if not self._show(change):
+            if not self._print_change(change):
                 return
             # A retried task's history includes earlier final states, which must not end the watch.
             is_current = change.revision >= result.task.revision
             if is_current and isinstance(change, TaskChange) and change.state >= DONE:
-                self._finished = change
+                self._finished_task = change
                 return
 
     async def scope(
@@ -112,10 +112,10 @@ class _Watcher:
         if from_revision is not None:
             after = from_revision - 1
         async for change in log.watch(scope, name, after=after):
-            if not self._show(change):
+            if not self._print_change(change):
                 return
 
-    def _show(self, change: TaskChange | NodeChange) -> bool:
+    def _print_change(self, change: TaskChange | NodeChange) -> bool:
         if self._target.json:
             print_json(change_fields(change))
         else:
@@ -130,9 +130,9 @@ class _Watcher:
         Raises:
             CommandError: The task is dead or cancelled.
         """
-        task = self._finished
+        task = self._finished_task
         if task is None or task.state == DONE:
             return
         name = task.id if isinstance(task, TaskChange) else task.spec.id
         reason = f": {task.reason}" if task.reason else ""
-        raise CommandError(Exit.REFUSED, f"{name} is {STATES[task.state]}{reason}")
+        raise CommandError(Exit.REFUSED, f"{name} is {STATE_NAMES[task.state]}{reason}")

@@ -23,13 +23,19 @@ import click
 import trio
 from click.core import ParameterSource
 
-from paxos.cli.connect import exit_statuses, open_client
-from paxos.cli.exits import INTERRUPTED, CommandError, Exit
+from paxos.cli.connect import open_client, translate_request_errors
+from paxos.cli.exits import EXIT_INTERRUPTED, CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line
 from paxos.cli.service_streams import DropNoticeFormatter, use_nonblocking_streams
-from paxos.cli.task.options import AMOUNT, DURATION, SIZE, labels, task_log_options
+from paxos.cli.task.options import (
+    amount_callback,
+    duration_callback,
+    parse_labels,
+    size_callback,
+    task_log_options,
+)
 from paxos.cli.worker.modules import module_handlers
 from paxos.cli.worker.program import (
     ProgramFailed,
@@ -47,12 +53,12 @@ from paxos.tasks.worker import unique_node_name
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import DEFAULT_LIMITS, NodeSpec
 from statemachines.task_log.requests import node_spec
-from statemachines.worker.events import RETRY_S, WorkerEvent
+from statemachines.worker.events import RETRY_DELAY_S, WorkerEvent
 from statemachines.worker.handlers import Handler, Job, NodeUnable, TaskFailed, Work
 from statemachines.worker.outbox import FileOutbox, OutboxDamaged, OutboxFailed
 from statemachines.worker.worker import ANY_KIND, SLOTS, TaskWorker, WorkerBroken, WorkerReplaced
 
-SUSPEND_FRACTION = 0.6
+SUSPEND_LEASE_FRACTION = 0.6
 """How long programs may keep running while the worker is suspended, as a fraction of the lease.
 
 The worker renews its claims every third of the lease duration, so at least two thirds of the lease
@@ -79,15 +85,15 @@ def _parse_energy_model(
     _ctx: click.Context, _param: click.Parameter, text: str
 ) -> tuple[int, int, int]:
     try:
-        square, slope, idle = map(parse_amount, text.split(","))
+        quadratic, slope, idle = map(parse_amount, text.split(","))
     except QuantityInvalid as error:
         raise click.BadParameter(str(error)) from error
     except ValueError:
         raise click.BadParameter(f"{text!r} is not A,B,C; write it like 0.01,0.1,0.01") from None
-    return square, slope, idle
+    return quadratic, slope, idle
 
 
-def _program(_ctx: click.Context, _param: click.Parameter, text: str | None) -> list[str]:
+def _parse_command(_ctx: click.Context, _param: click.Parameter, text: str | None) -> list[str]:
     if text is None:
         return []
     try:
@@ -110,7 +116,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str | None) -> 
 @click.option(
     "--exec",
     "command",
-    callback=_program,
+    callback=_parse_command,
     metavar="COMMAND",
     help="The program and its arguments, with shell-style quoting. It is not run in a shell.",
 )
@@ -122,7 +128,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str | None) -> 
 )
 @click.option(
     "--time-limit",
-    callback=DURATION,
+    callback=duration_callback,
     default="1h",
     show_default=True,
     metavar="DURATION",
@@ -130,7 +136,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str | None) -> 
 )
 @click.option(
     "--output-limit",
-    callback=SIZE,
+    callback=size_callback,
     default="64KiB",
     show_default=True,
     metavar="SIZE",
@@ -151,7 +157,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str | None) -> 
 )
 @click.option(
     "--capacity",
-    callback=AMOUNT,
+    callback=amount_callback,
     default="1",
     show_default=True,
     metavar="AMOUNT",
@@ -161,13 +167,13 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str | None) -> 
     "--label",
     "labels",
     multiple=True,
-    callback=labels,
+    callback=parse_labels,
     metavar="NAME=VALUE",
     help="A label that tasks can require. Repeatable.",
 )
 @click.option(
     "--speed",
-    callback=AMOUNT,
+    callback=amount_callback,
     default="1",
     show_default=True,
     metavar="AMOUNT",
@@ -175,7 +181,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str | None) -> 
 )
 @click.option(
     "--price",
-    callback=AMOUNT,
+    callback=amount_callback,
     default="0",
     show_default=True,
     metavar="AMOUNT",
@@ -191,7 +197,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str | None) -> 
 )
 @click.option(
     "--delay",
-    callback=DURATION,
+    callback=duration_callback,
     default="0",
     show_default=True,
     metavar="DURATION",
@@ -199,7 +205,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str | None) -> 
 )
 @click.option(
     "--bandwidth",
-    callback=SIZE,
+    callback=size_callback,
     default="125MB",
     show_default=True,
     metavar="SIZE",
@@ -207,7 +213,7 @@ def _program(_ctx: click.Context, _param: click.Parameter, text: str | None) -> 
 )
 @click.option(
     "--lease",
-    callback=DURATION,
+    callback=duration_callback,
     default="15s",
     show_default=True,
     metavar="DURATION",
@@ -262,17 +268,17 @@ def worker(
             f"--output-limit is above {DEFAULT_LIMITS.payload_bytes_max} bytes, the largest result"
         )
     fields["labels"] = dict(fields["labels"])
-    with exit_statuses():
+    with translate_request_errors():
         spec = node_spec(unique_node_name() if node is None else node, **fields)
     with ExitStack() as stack:
         if modules:
             slots = math.ceil(spec.capacity / MICRO)
             handlers = stack.enter_context(module_handlers(modules, slots))
         else:
-            handler = program_handler(command, limits, SUSPEND_FRACTION * spec.lease / MICRO)
+            handler = program_handler(command, limits, SUSPEND_LEASE_FRACTION * spec.lease / MICRO)
             slots, handlers = SLOTS, dict.fromkeys(handles or (ANY_KIND,), handler)
         use_nonblocking_streams(_drop_notice_formatter(target.json), _drop_notice_formatter(False))
-        with _worker_statuses():
+        with _translate_worker_errors():
             trio.run(_work_until_stopped, target, machine, spec, handlers, slots, outbox)
 
 
@@ -372,7 +378,7 @@ async def _work_until_stopped(
     directory: Path | None,
 ) -> None:
     def on_event(event: WorkerEvent) -> None:
-        _report(target, spec.name, event)
+        _print_event(target, spec.name, event)
 
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals, ExitStack() as stack:
         async with open_client(target) as client, trio.open_nursery() as nursery:
@@ -404,7 +410,7 @@ async def _fetch_cluster_id(client: Client, signals: AsyncIterator[int]) -> str 
             try:
                 cluster_id = await upstream_cluster_id(client) or client.cluster
             except RequestRefused:
-                await trio.sleep(RETRY_S)
+                await trio.sleep(RETRY_DELAY_S)
         nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
@@ -421,10 +427,10 @@ async def _stop_on_signal(signals: Any, task_worker: TaskWorker) -> None:
         task_worker.stop()
         if signal_count == 2:
             # Exiting terminates the programs. Their tasks are reassigned when the leases expire.
-            raise SystemExit(INTERRUPTED)
+            raise SystemExit(EXIT_INTERRUPTED)
 
 
-def _report(target: Target, node: str, event: WorkerEvent) -> None:
+def _print_event(target: Target, node: str, event: WorkerEvent) -> None:
     if target.json:
         fields: dict[str, Any] = {"event": event.what, "node": node}
         if event.what == "registered":
@@ -441,10 +447,10 @@ def _report(target: Target, node: str, event: WorkerEvent) -> None:
 
 
 @contextmanager
-def _worker_statuses() -> Iterator[None]:
+def _translate_worker_errors() -> Iterator[None]:
     """Translate a fatal worker error into a message and an exit status."""
     try:
-        with exit_statuses(), unwrap_groups():
+        with translate_request_errors(), unwrap_groups():
             yield
     except (WorkerReplaced, WorkerBroken) as error:
         raise CommandError(Exit.REFUSED, str(error)) from error

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from types import ModuleType
 
 from paxos.cli.exits import CommandError, Exit
-from paxos.tasks.handlers import background_loop, collect, make_handler
+from paxos.tasks.handlers import background_loop, collect_task_functions, make_handler
 from statemachines.worker.handlers import Handler
 
 
@@ -21,7 +21,7 @@ def module_handlers(names: Sequence[str], slots: int) -> Iterator[dict[str, Hand
     sys.path.insert(0, os.getcwd())
     modules = [_load(name) for name in names]
     try:
-        functions = collect(modules)
+        functions = collect_task_functions(modules)
     except ValueError as error:
         raise CommandError(Exit.USAGE, str(error)) from error
     with background_loop() as loop:

@@ -19,10 +19,10 @@ from paxos.cli.supervised import StartFailed, SupervisedProcess, open_supervised
 FATAL_STATUS = os.EX_DATAERR
 """Exit status 65 (EX_DATAERR in <sysexits.h>): the payload is invalid, so a retry is useless."""
 
-GRACE_S = 2.0
+KILL_GRACE_S = 2.0
 """Time from SIGTERM to SIGKILL. It is short because a terminated program's result is discarded."""
 
-DRAIN_S = 1.0
+DRAIN_TIMEOUT_S = 1.0
 """How long to keep reading after the program exits, since a child may hold its pipes open."""
 
 ERROR_TAIL_BYTES = 4096
@@ -85,7 +85,7 @@ async def run_program(
     """
     try:
         async with open_supervised(
-            command, environment, seconds_left=lambda: suspend_limit_s, piped=True
+            command, environment, seconds_left=lambda: suspend_limit_s, use_pipes=True
         ) as program:
             execution = _Execution(program, limits.output_bytes_max)
             try:
@@ -112,13 +112,13 @@ class _Execution:
     async def communicate(self, payload: bytes) -> None:
         """Write the payload and read the output until the program exits or exceeds the limit."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._feed, payload)
+            nursery.start_soon(self._write_stdin, payload)
             nursery.start_soon(self._read_output, nursery.cancel_scope)
-            nursery.start_soon(self._read_errors)
+            nursery.start_soon(self._read_stderr)
             self._status = await self._program.wait()
-            nursery.cancel_scope.deadline = trio.current_time() + DRAIN_S
+            nursery.cancel_scope.deadline = trio.current_time() + DRAIN_TIMEOUT_S
 
-    async def _feed(self, payload: bytes) -> None:
+    async def _write_stdin(self, payload: bytes) -> None:
         assert self._process.stdin is not None
         async with self._process.stdin as pipe:
             try:
@@ -133,16 +133,16 @@ class _Execution:
             if len(self._output) > self._output_bytes_max:
                 cancel_scope.cancel()
 
-    async def _read_errors(self) -> None:
+    async def _read_stderr(self) -> None:
         assert self._process.stderr is not None
         while chunk := await self._process.stderr.receive_some(_CHUNK_BYTES):
             self._errors += chunk
             del self._errors[:-ERROR_TAIL_BYTES]
 
     async def terminate(self) -> None:
-        """Send SIGTERM and wait up to GRACE_S. The watchdog then kills any remaining process."""
+        """Send SIGTERM and wait up to KILL_GRACE_S. The watchdog then kills what remains."""
         if self._status is None:
-            with trio.move_on_after(GRACE_S, shield=True):
+            with trio.move_on_after(KILL_GRACE_S, shield=True):
                 await self._program.send_signal(signal.SIGTERM)
                 await self._program.wait()
 

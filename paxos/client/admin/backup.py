@@ -15,12 +15,12 @@ from paxos.core.ids import Slot
 from paxos.core.messages import SnapshotName
 from paxos.errors import NoReplicaReachable, RequestRefused
 
-POLL_S = 0.25
+POLL_INTERVAL_S = 0.25
 """The delay before a lagging node is asked for another snapshot."""
 
 
-async def acknowledged_through(
-    known_decided: Slot, barrier: Callable[[], Awaitable[Slot]], *, has_explicit_node: bool
+async def required_backup_slot(
+    decided_through: Slot, barrier: Callable[[], Awaitable[Slot]], *, has_explicit_node: bool
 ) -> Slot:
     """Return the highest slot that a backup must include.
 
@@ -28,7 +28,7 @@ async def acknowledged_through(
     the source node. The backup then includes every slot that a reachable node knows to be decided.
 
     Args:
-        known_decided: The highest slot through which a reachable node knows all slots to be
+        decided_through: The highest slot through which a reachable node knows all slots to be
             decided.
         barrier: Performs a read barrier, which needs a leader with a quorum.
         has_explicit_node: Whether the caller selected the source node.
@@ -37,10 +37,10 @@ async def acknowledged_through(
         RequestRefused: The read barrier failed, and the caller did not select a source node.
     """
     try:
-        return max(known_decided, await barrier())
+        return max(decided_through, await barrier())
     except RequestRefused:
         if has_explicit_node:
-            return known_decided
+            return decided_through
         raise
 
 
@@ -70,5 +70,5 @@ async def wait_for_snapshot(
             raise NoReplicaReachable(
                 f"{node} is at slot {last_slot}, behind slot {slot}, and is not catching up"
             )
-        await trio.sleep(POLL_S)
+        await trio.sleep(POLL_INTERVAL_S)
     return name

@@ -17,13 +17,13 @@ import trio
 
 from paxos.client.admin.node_connection import NodeConnection, NodeConnectionFailed, connect_to_node
 from paxos.codec.configuration_json import configuration_from_fields
-from paxos.core.config import FEATURE_REQUESTS, Governing, Member
+from paxos.core.config import FEATURE_REQUEST_LOOKUP, Governing, Member
 from paxos.core.errors import ConfigurationInvalid, PaxosError
 from paxos.core.ids import NodeId, RequestName, Slot
 from paxos.core.messages import FindRequest, StatusAnswer, StatusRequest
 from paxos.errors import NoReplicaReachable
 from paxos.exception_groups import unwrap_groups
-from paxos.net.urls import distinct, format_url_errors, normalize_url
+from paxos.net.urls import deduplicate_urls, format_url_errors, normalize_url
 from paxos.transport import Transport
 
 StatusFetcher = Callable[[str], Awaitable[Mapping[str, Any]]]
@@ -53,13 +53,13 @@ class DiscoveryResult:
 
     def of(self, member: Member) -> Mapping[str, Any] | None:
         """Return the status of this incarnation of ``member``, or None if it did not respond."""
-        return next((self.documents[url] for url in self._urls_of(member)), None)
+        return next((self.documents[url] for url in self._member_urls(member)), None)
 
     def url_of(self, member: Member) -> str:
         """Return the URL at which ``member`` responded (maybe a tunnel), or its advertised URL."""
-        return next(self._urls_of(member), member.url)
+        return next(self._member_urls(member), member.url)
 
-    def _urls_of(self, member: Member) -> Iterator[str]:
+    def _member_urls(self, member: Member) -> Iterator[str]:
         for url, document in self.documents.items():
             if (document["node"], document["incarnation"]) == member.voter:
                 yield url
@@ -120,7 +120,7 @@ async def node_status(
             async with connect_to_node(url, transport_for, cluster=cluster) as connection:
                 document = await _request(connection, StatusRequest(1))
                 if request is not None:
-                    is_supported = document.get("feature_known", 0) >= FEATURE_REQUESTS
+                    is_supported = document.get("feature_known", 0) >= FEATURE_REQUEST_LOOKUP
                     query = FindRequest(2, *request)
                     document["request"] = (
                         await _request(connection, query) if is_supported else None
@@ -135,10 +135,10 @@ async def _request(
     connection: NodeConnection, query: StatusRequest | FindRequest
 ) -> dict[str, Any]:
     connection.send(query)
-    answer = await connection.receive()
-    if not isinstance(answer, StatusAnswer):
-        raise NodeConnectionFailed(f"expected a status response, got {answer}")
-    document: dict[str, Any] = json.loads(answer.document)
+    response = await connection.receive()
+    if not isinstance(response, StatusAnswer):
+        raise NodeConnectionFailed(f"expected a status response, got {response}")
+    document: dict[str, Any] = json.loads(response.document)
     return document
 
 
@@ -168,7 +168,7 @@ async def query_members(fetch: StatusFetcher, endpoints: Iterable[str]) -> dict[
     A member's advertised URL may reach a different cluster from here, for example when the client
     uses a tunnel. Such a member is treated as unreachable.
     """
-    statuses = await query_nodes(fetch, distinct(endpoints))
+    statuses = await query_nodes(fetch, deduplicate_urls(endpoints))
     clusters = {each.get("cluster_id") for each in statuses.values() if not isinstance(each, str)}
 
     async def query_member(url: str) -> Mapping[str, Any]:
@@ -180,9 +180,9 @@ async def query_members(fetch: StatusFetcher, endpoints: Iterable[str]) -> dict[
     while True:
         latest = latest_configuration(statuses.values())
         members = () if latest is None else latest.configuration.members
-        queried = {normalize_url(url) for url in statuses}
-        urls = distinct(
-            each.url for each in members if each.url and normalize_url(each.url) not in queried
+        queried_urls = {normalize_url(url) for url in statuses}
+        urls = deduplicate_urls(
+            each.url for each in members if each.url and normalize_url(each.url) not in queried_urls
         )
         if not urls:
             return statuses

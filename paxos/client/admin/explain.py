@@ -52,60 +52,60 @@ def explain_request(request: str, statuses: Mapping[str, StatusResult]) -> Expla
     documents = [each for each in statuses.values() if not isinstance(each, str)]
     lookups = {each["node"]: each["request"] for each in documents if each.get("request")}
     by_stage: dict[str, dict[int, Mapping[str, Any]]] = {}
-    for node, answer in lookups.items():
-        by_stage.setdefault(answer["stage"], {})[node] = answer
+    for node, lookup in lookups.items():
+        by_stage.setdefault(lookup["stage"], {})[node] = lookup
     explanation = Explanation(request, "unknown", None, None, ())
     if applied := by_stage.get("applied"):
         best = max(applied.values(), key=lambda each: each["failed"] is not None)
         return _explain_applied(explanation, best)
     leader = next((each for each in documents if each["role"] == "leader"), None)
-    if leader is not None and (answer := lookups.get(leader["node"])) and answer["waiting"]:
-        waiting = answer["waiting"]
-        explanation = replace(explanation, state="waiting", slot=answer["slot"], waiting=waiting)
+    if leader is not None and (lookup := lookups.get(leader["node"])) and lookup["waiting"]:
+        waiting = lookup["waiting"]
+        explanation = replace(explanation, state="waiting", slot=lookup["slot"], waiting=waiting)
         quorum = leader["configuration"]["quorums"]["phase2"]
-        if answer["stage"] == "proposed":
-            return replace(explanation, lines=tuple(waiting_lines(waiting, quorum)))
-        if answer["stage"] == "queued":
+        if lookup["stage"] == "proposed":
+            return replace(explanation, lines=tuple(describe_pending_slot(waiting, quorum)))
+        if lookup["stage"] == "queued":
             first = (
                 f"no slot yet: the leader, node {leader['node']}, is at its limit of slots in"
                 " flight; the oldest is:"
             )
-            return replace(explanation, lines=(first, *waiting_lines(waiting, quorum)))
+            return replace(explanation, lines=(first, *describe_pending_slot(waiting, quorum)))
     explanation = replace(explanation, lines=tuple(_explain_unknown(by_stage, statuses)))
     if proposed := by_stage.get("proposed"):
-        slot = max(answer["slot"] for answer in proposed.values())
-        first = f"proposed in slot {slot} on {_nodes(proposed)}, but not known to be decided"
+        slot = max(lookup["slot"] for lookup in proposed.values())
+        first = f"proposed in slot {slot} on {_format_nodes(proposed)}, but not known to be decided"
         lines = (first, *_describe_missing_nodes(documents, statuses))
         return replace(explanation, state="waiting", slot=slot, lines=lines)
     if queued := by_stage.get("queued"):
-        first = f"no slot yet: queued on {_nodes(queued)} for the next slot"
+        first = f"no slot yet: queued on {_format_nodes(queued)} for the next slot"
         return replace(explanation, state="waiting", lines=(first,))
     return explanation
 
 
-def _explain_applied(explanation: Explanation, answer: Mapping[str, Any]) -> Explanation:
-    slot = answer["slot"]
-    if answer["failed"]:
+def _explain_applied(explanation: Explanation, lookup: Mapping[str, Any]) -> Explanation:
+    slot = lookup["slot"]
+    if lookup["failed"]:
         lines = (f"done in slot {slot}: rejected by the state machine on every replica",)
         return replace(explanation, state="failed", slot=slot, lines=lines)
     lines = (f"done in slot {slot}",)
-    if answer["failed"] is None:
+    if lookup["failed"] is None:
         lines = (f"{lines[0]}; its result is no longer stored",)
     return replace(explanation, state="done", slot=slot, lines=lines)
 
 
-def waiting_lines(waiting: Mapping[str, Any], quorum: int) -> Iterator[str]:
+def describe_pending_slot(waiting: Mapping[str, Any], quorum: int) -> Iterator[str]:
     """Yield lines that describe which votes an undecided slot is waiting for.
 
     Args:
         waiting: The slot's voting state, from the leader's status.
         quorum: The quorum size.
     """
-    voted = ", ".join(map(str, waiting["voted"])) or "none"
+    voters = ", ".join(map(str, waiting["voted"])) or "none"
     yield f"slot {waiting['slot']}, pending for {waiting['for_s']:.1f} s"
-    yield f"needs {quorum} votes; nodes that voted: {voted}"
-    for node, silent_s in waiting["silent"].items():
-        silent = "never responded" if silent_s is None else f"not responded for {silent_s:.1f} s"
+    yield f"needs {quorum} votes; nodes that voted: {voters}"
+    for node, idle_s in waiting["silent"].items():
+        silent = "never responded" if idle_s is None else f"not responded for {idle_s:.1f} s"
         yield f"node {node} has not voted, and has {silent}"
 
 
@@ -132,13 +132,15 @@ def _describe_missing_nodes(
 ) -> Iterator[str]:
     if documents and not any(each["role"] == "leader" for each in documents):
         yield "there is no leader, so writes are blocked: run `paxos status` for the reason"
-    unsupported = {each["node"]: each for each in documents if not each.get("request")}
-    if unsupported:
-        yield f"{_nodes(unsupported)} cannot look up requests: the release there is too old"
+    outdated_nodes = {each["node"]: each for each in documents if not each.get("request")}
+    if outdated_nodes:
+        yield (
+            f"{_format_nodes(outdated_nodes)} cannot look up requests: the release there is too old"
+        )
     for url, reason in statuses.items():
         if isinstance(reason, str):
             yield f"{url} is unreachable: {reason.removeprefix(f'{url}: ')}"
 
 
-def _nodes(nodes: Mapping[int, object]) -> str:
+def _format_nodes(nodes: Mapping[int, object]) -> str:
     return f"node{'s' * (len(nodes) > 1)} {', '.join(map(str, sorted(nodes)))}"

@@ -49,7 +49,7 @@ class AdminMixin(ABC):
 
     endpoints: tuple[str, ...]
     _core: pure.Client
-    _transport_for: Callable[[str], Transport]
+    _get_transport: Callable[[str], Transport]
     _cluster: str
     _timeout_s: float
 
@@ -77,7 +77,7 @@ class AdminMixin(ABC):
     ) -> StatusFetcher:
         return partial(
             node_status,
-            transport_for=self._transport_for,
+            transport_for=self._get_transport,
             cluster=self._cluster,
             timeout_s=self._timeout_s if timeout is None else timeout,
             request=request,
@@ -96,7 +96,7 @@ class AdminMixin(ABC):
         Raises:
             ValueError: ``request`` is not a valid request ID.
         """
-        name, blocker = self._core.oldest
+        name, blocker = self._core.oldest_request
         if request is not None:
             name = RequestName.read(request)
         elif name is None:
@@ -114,16 +114,16 @@ class AdminMixin(ABC):
         """
         statuses = await query_members(self._status_fetcher(timeout), self.urls)
         latest = latest_configuration(statuses.values())
-        answers = {url: _status_fields(each) for url, each in statuses.items()}
+        entries = {url: _status_fields(each) for url, each in statuses.items()}
         if latest is None:
-            return answers
+            return entries
         members = {
             normalize_url(each.url): each.node for each in latest.configuration.members if each.url
         }
         return {
-            url: answer if answer["reachable"] else {**answer, "node": members[normalize_url(url)]}
-            for url, answer in answers.items()
-            if answer["reachable"] or normalize_url(url) in members
+            url: entry if entry["reachable"] else {**entry, "node": members[normalize_url(url)]}
+            for url, entry in entries.items()
+            if entry["reachable"] or normalize_url(url) in members
         }
 
     async def latest_configuration(self, *, timeout: float | None = None) -> Governing:
@@ -179,7 +179,7 @@ class AdminMixin(ABC):
         self, request: Reconfigure | TransferLeader, timeout: float
     ) -> AdminDone:
         return await admin.ask_leader(
-            self.urls, self._transport_for, request, cluster=self._cluster, timeout=timeout
+            self.urls, self._get_transport, request, cluster=self._cluster, timeout=timeout
         )
 
     async def take_snapshot(
@@ -199,7 +199,7 @@ class AdminMixin(ABC):
             NoReplicaReachable: The node did not respond in time.
         """
         return await admin.take_snapshot(
-            url or self.endpoints[0], self._transport_for, cluster=self._cluster, timeout=timeout
+            url or self.endpoints[0], self._get_transport, cluster=self._cluster, timeout=timeout
         )
 
     async def backup(
@@ -230,13 +230,13 @@ class AdminMixin(ABC):
         """
         source = url or self.endpoints[0]
         statuses = await query_members(self._status_fetcher(None), self.urls)
-        required_slot = await backup.acknowledged_through(
+        required_slot = await backup.required_backup_slot(
             decided_through(statuses.values()), self.read_barrier, has_explicit_node=url is not None
         )
         take_snapshot = partial(self.take_snapshot, source, timeout=timeout)
         name = await backup.wait_for_snapshot(required_slot, take_snapshot, source, timeout)
         await admin.fetch_snapshot(
-            source, name, sink, self._transport_for, cluster=self._cluster, timeout=timeout
+            source, name, sink, self._get_transport, cluster=self._cluster, timeout=timeout
         )
         return name
 

@@ -21,7 +21,7 @@ from paxos.exception_groups import unwrap_groups
 from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind, Welcome
 from paxos.net.poller import Poller
-from paxos.net.status import MEMBERSHIP_UPDATE
+from paxos.net.status import MEMBERSHIP_UPDATE_ID
 from paxos.transport import Channel, ChannelClosed, Transport, TransportError
 
 
@@ -82,7 +82,7 @@ class NodeConnection:
         self._send(handshake.encode(Hello(cluster, Kind.CLIENT, feature=FEATURE_MEMBERSHIP)))
         self._poller.wake(self._channel)
         try:
-            welcome: Welcome = handshake.decode_answer(await self._receive_frame())
+            welcome: Welcome = handshake.decode_hello_response(await self._receive_frame())
         except (handshake.HandshakeRefused, handshake.HandshakeInvalid) as error:
             raise NodeConnectionFailed(str(error)) from error
         if cluster and welcome.cluster != cluster:
@@ -108,11 +108,11 @@ class NodeConnection:
         while True:
             frame = await self._receive_frame()
             try:
-                answer = codec.decode_answer(frame)
+                response = codec.decode_answer(frame)
             except codec.ProtocolError as error:
                 raise NodeConnectionFailed(str(error)) from error
-            if not isinstance(answer, StatusAnswer) or answer.number != MEMBERSHIP_UPDATE:
-                return answer
+            if not isinstance(response, StatusAnswer) or response.number != MEMBERSHIP_UPDATE_ID:
+                return response
 
     def _send(self, frame: bytes) -> None:
         try:

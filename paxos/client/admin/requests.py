@@ -31,7 +31,7 @@ from paxos.core.messages import (
     TransferLeader,
 )
 from paxos.errors import NoReplicaReachable, OutcomeUnknown
-from paxos.net.urls import distinct, format_url_errors
+from paxos.net.urls import deduplicate_urls, format_url_errors
 from paxos.transport import Transport
 
 TransportFor = Callable[[str], Transport]
@@ -118,13 +118,13 @@ async def _try_node(
         connection.send(request)
         search.was_sent = True
         while True:
-            answer = await connection.receive()
-            if isinstance(answer, AdminAnswer):
-                if answer.status == Status.DONE:
-                    return AdminDone(answer.slot, answer.text)
-                raise AdminRefused(answer.text)
-            if isinstance(answer, Redirect):
-                search.on_redirect(url, connection.members.get(answer.leader))
+            response = await connection.receive()
+            if isinstance(response, AdminAnswer):
+                if response.status == Status.DONE:
+                    return AdminDone(response.slot, response.text)
+                raise AdminRefused(response.text)
+            if isinstance(response, Redirect):
+                search.on_redirect(url, connection.members.get(response.leader))
                 return None
 
 
@@ -132,7 +132,7 @@ class _LeaderSearch:
     """The state of the search for the leader, which selects the next node to try."""
 
     def __init__(self, endpoints: Sequence[str]) -> None:
-        self._urls = distinct(endpoints)
+        self._urls = deduplicate_urls(endpoints)
         self._position = -1
         self._visited: set[str] = set()  # redirects since the last pause, to avoid loops
         self._errors: dict[str, str] = {}
@@ -151,7 +151,7 @@ class _LeaderSearch:
         return self._urls[self._position]
 
     def add_urls(self, urls: Iterable[str]) -> None:
-        self._urls = distinct((*self._urls, *filter(None, urls)))
+        self._urls = deduplicate_urls((*self._urls, *filter(None, urls)))
 
     def on_redirect(self, url: str, leader_url: str | None) -> None:
         self._errors[url] = "not the leader"
@@ -183,11 +183,11 @@ async def take_snapshot(
             async with context as connection:
                 connection.send(TakeSnapshot(1))
                 while True:
-                    answer = await connection.receive()
-                    if isinstance(answer, SnapshotOffer):
-                        return answer.name
-                    if isinstance(answer, AdminAnswer):
-                        raise AdminRefused(answer.text)
+                    response = await connection.receive()
+                    if isinstance(response, SnapshotOffer):
+                        return response.name
+                    if isinstance(response, AdminAnswer):
+                        raise AdminRefused(response.text)
     except NodeConnectionFailed as error:
         raise NoReplicaReachable(format_url_errors({url: error.reason})) from error
     raise NoReplicaReachable(f"{url}: no snapshot within {timeout:g} s")
@@ -250,12 +250,12 @@ class _Download:
     def is_complete(self) -> bool:
         return self.size >= self.name.size
 
-    async def receive(self, answer: object) -> None:
-        if not isinstance(answer, SnapshotChunk) or answer.offset != self.size:
+    async def receive(self, response: object) -> None:
+        if not isinstance(response, SnapshotChunk) or response.offset != self.size:
             return  # a response to a request on an earlier connection
-        if not answer.data:
+        if not response.data:
             raise LookupError(f"snapshot {self.name} does not exist on the node")
-        await trio.to_thread.run_sync(self._write_chunk, answer.data)
+        await trio.to_thread.run_sync(self._write_chunk, response.data)
 
     def _write_chunk(self, data: bytes) -> None:
         self._write(data)

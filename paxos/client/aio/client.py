@@ -35,11 +35,11 @@ from paxos.client.bridge.requests import (
 )
 from paxos.client.bridge.thread import ClientFactory, ClientThread
 from paxos.client.client import Answer, Callback, Client, LevelName
-from paxos.client.freshness import freshness
+from paxos.client.freshness import resolve_consistency
 from paxos.client.recipes import RecipesMixin
 from paxos.client.undoable import execute_or_undo
 from paxos.core.client.events import Done, Failed, Outcome, Refused, Unknown
-from paxos.core.client.protocol import check_name
+from paxos.core.client.protocol import check_machine_name
 from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
 
@@ -56,7 +56,7 @@ _DoneCallback = Callable[[Any, BaseException | None], None]
 """A callback that receives a request's result or error, in the asyncio loop."""
 
 
-def _in_thread(
+def _wrap_trio_method(
     method: Callable[Concatenate[Client, P], Coroutine[Any, Any, R]],
 ) -> Callable[Concatenate[AsyncioClient, P], Coroutine[Any, Any, R]]:
     """Wrap a trio client method so that it runs in the client thread and asyncio can await it."""
@@ -73,9 +73,9 @@ def _in_thread(
 class AsyncioClient(ClientFacade, RecipesMixin):
     """The methods of ``paxos.Client``, for tasks of the asyncio loop that opened the client."""
 
-    def __init__(self, thread: ClientThread, *, has_node: bool = False) -> None:
+    def __init__(self, thread: ClientThread, *, has_embedded_node: bool = False) -> None:
         self._thread = thread
-        self._has_node = has_node
+        self._has_embedded_node = has_embedded_node
         self._loop = asyncio.get_running_loop()
         self._wake_scheduled = False
         self._results: deque[tuple[_DoneCallback, Any, BaseException | None]] = deque()
@@ -103,13 +103,13 @@ class AsyncioClient(ClientFacade, RecipesMixin):
     ) -> Answer:
         """Query a state machine; see ``Client.read``."""
         query = validate_item(machine, query, "query")
-        consistency = freshness(level, max_age)
-        if max_age and self._has_node:
+        consistency = resolve_consistency(level, max_age)
+        if max_age and self._has_embedded_node:
             await asyncio.sleep(0)  # a task that reads in a loop must not starve other tasks
-            if (local_answer := self._thread.read_local(machine, query, max_age)) is not None:
-                return local_answer
-        answer: Answer = await self._request(query_target(machine, timeout, consistency), query)
-        return answer
+            if (local_result := self._thread.read_local(machine, query, max_age)) is not None:
+                return local_result
+        result: Answer = await self._request(query_target(machine, timeout, consistency), query)
+        return result
 
     async def submit_many(
         self, machine: str, commands: Sequence[bytes], *, timeout: float | None = None
@@ -143,20 +143,20 @@ class AsyncioClient(ClientFacade, RecipesMixin):
         query = validate_item(machine, query, "query")
         return await self._watch_once(machine, query, timeout=timeout)
 
-    _read_many = _in_thread(Client.read_many)
-    _watch_once = _in_thread(Client.watch_once)
-    read_barrier = _in_thread(Client.read_barrier)
-    status = _in_thread(Client.status)
-    members_status = _in_thread(Client.members_status)
-    explain = _in_thread(Client.explain)
-    latest_configuration = _in_thread(Client.latest_configuration)
+    _read_many = _wrap_trio_method(Client.read_many)
+    _watch_once = _wrap_trio_method(Client.watch_once)
+    read_barrier = _wrap_trio_method(Client.read_barrier)
+    status = _wrap_trio_method(Client.status)
+    members_status = _wrap_trio_method(Client.members_status)
+    explain = _wrap_trio_method(Client.explain)
+    latest_configuration = _wrap_trio_method(Client.latest_configuration)
     governing = latest_configuration  # the name in earlier releases
-    reconfigure = _in_thread(Client.reconfigure)
-    transfer_leader = _in_thread(Client.transfer_leader)
-    take_snapshot = _in_thread(Client.take_snapshot)
-    backup = _in_thread(Client.backup)
-    end_leases = _in_thread(Client.end_leases)
-    wait_for_cleanup = _in_thread(Client.wait_for_cleanup)
+    reconfigure = _wrap_trio_method(Client.reconfigure)
+    transfer_leader = _wrap_trio_method(Client.transfer_leader)
+    take_snapshot = _wrap_trio_method(Client.take_snapshot)
+    backup = _wrap_trio_method(Client.backup)
+    end_leases = _wrap_trio_method(Client.end_leases)
+    wait_for_cleanup = _wrap_trio_method(Client.wait_for_cleanup)
 
     async def execute(self, machine: str, command: bytes) -> tuple[Slot, bytes]:
         """Like ``submit``, but return ``(slot, result)``. State machine clients call this."""
@@ -187,7 +187,7 @@ class AsyncioClient(ClientFacade, RecipesMixin):
     def start_query(self, machine: str, query: bytes) -> Callable[[], Awaitable[Answer]]:
         """Send a linearizable query now; see ``Client.start_query``."""
         query = validate_item(machine, query, "query")
-        check_name(machine)  # an error in the client thread would stop the client
+        check_machine_name(machine)  # an error in the client thread would stop the client
         result_getters: list[Callable[[], Awaitable[Answer]]] = []
         self._enqueue(
             ImmediateRequest(

@@ -15,14 +15,14 @@ class LeaseCancelScope:
     def __init__(self, lease: KeptLease) -> None:
         self._lease = lease
         self._task: asyncio.Task[object] | None = None  # set while inside the block
-        self._cancelling = 0  # the task's pending cancellation requests on entry
+        self._initial_cancel_count = 0  # the task's pending cancellation requests on entry
         self._cancelled = False
 
     def __enter__(self) -> None:
         task = asyncio.current_task()
         assert task is not None  # the asyncio client is only awaited from tasks
         loop = task.get_loop()
-        self._task, self._cancelling = task, task.cancelling()
+        self._task, self._initial_cancel_count = task, task.cancelling()
 
         def on_lost() -> None:  # runs in the client thread
             with suppress(RuntimeError):  # the loop is closed, so its tasks have ended
@@ -44,5 +44,5 @@ class LeaseCancelScope:
         task, self._task = self._task, None
         if task is None or not self._cancelled:
             return False
-        is_external = task.uncancel() > self._cancelling
+        is_external = task.uncancel() > self._initial_cancel_count
         return isinstance(error, asyncio.CancelledError) and not is_external

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from paxos.client.argument_checks import validate_items
 from paxos.client.bridge.requests import CommandTarget, QueryTarget
 from paxos.client.client import Callback, LevelName
-from paxos.client.freshness import freshness
+from paxos.client.freshness import resolve_consistency
 from paxos.core.client.events import Refused
 
 if TYPE_CHECKING:
@@ -81,7 +81,7 @@ class ClientFacade(ABC):
     ) -> None:
         """Send queries without waiting. ``callback`` is called as in ``submit_nowait``."""
         queries = validate_items(machine, queries, "query")
-        consistency = freshness(level, max_age)
+        consistency = resolve_consistency(level, max_age)
         self._enqueue_many(
             QueryTarget(machine, timeout, consistency, raw_outcomes=True), queries, callback
         )

@@ -14,7 +14,7 @@ import trio
 
 from paxos.client.client import Answer, Callback, Client
 from paxos.client.freshness import Freshness
-from paxos.client.pending_call import collector
+from paxos.client.pending_call import make_outcome_collector
 from paxos.core.client.events import Done, Failed, Outcome, Refused, Unknown
 
 ResultCallback = Callable[[Any, BaseException | None], None]
@@ -117,7 +117,9 @@ class BatchRequest:
 
     def begin(self, client: Client) -> None:
         """Submit the commands."""
-        collect = collector(len(self._commands), lambda outcomes: self.complete(outcomes, None))
+        collect = make_outcome_collector(
+            len(self._commands), lambda outcomes: self.complete(outcomes, None)
+        )
         try:
             self._tokens = self._target.begin(client, self._commands, collect)
         except Exception as error:  # noqa: BLE001 - re-raised in the caller
@@ -145,7 +147,7 @@ class CallRequest:
         """Run the call, and report its result or error."""
         with self._scope:
             try:
-                answer = await self._function(client)
+                result = await self._function(client)
             except Exception as error:  # noqa: BLE001 - re-raised in the caller
                 self.complete(None, error)
             except (trio.Cancelled, BaseExceptionGroup):  # a nursery wraps its cancellations
@@ -154,7 +156,7 @@ class CallRequest:
                 self.complete(None, client._closed_error(in_flight=True))
                 raise
             else:
-                self.complete(answer, None)
+                self.complete(result, None)
 
     def cancel(self, _: Client) -> None:
         """Cancel the call."""
@@ -224,7 +226,7 @@ def begin(
 def _try_local_read(
     client: Client, target: QueryTarget, max_age: float, request: SingleRequest
 ) -> bool:
-    answer = client._read_local(target.machine, request.item, max_age)
-    if answer is not None:
-        request.complete(answer, None)
-    return answer is not None
+    result = client._read_local(target.machine, request.item, max_age)
+    if result is not None:
+        request.complete(result, None)
+    return result is not None

@@ -74,7 +74,9 @@ class ClientThread:
         check_platform()
         self._standalone = standalone
         self._calls: set[CallRequest] = set()  # those that are running
-        self._deferred: list[Callable[[], object]] = []  # to run at the end of this iteration
+        self._deferred_callbacks: list[
+            Callable[[], object]
+        ] = []  # to run at the end of this iteration
         self.pid = os.getpid()
         """The ID of the process that has the thread. A forked child inherits only this object."""
         self.started: Future[Client] = Future()
@@ -87,7 +89,7 @@ class ClientThread:
         # No limit is needed: each caller waits for its request, and the client limits requests in
         # flight.
         self._queue: deque[Request] = deque()
-        self._canceled: deque[Request] = deque()
+        self._canceled_requests: deque[Request] = deque()
         self._wait_queue = WaitQueue()
         self._idle_lock = IdleLock()
         self._client: Client | None = None
@@ -206,7 +208,7 @@ class ClientThread:
 
     def cancel(self, request: Request) -> None:
         """Cancel ``request``, whose caller has stopped waiting."""
-        self._canceled.append(request)
+        self._canceled_requests.append(request)
         self.wake()
 
     def wake(self) -> None:
@@ -215,7 +217,7 @@ class ClientThread:
         # ``_wake_pending``. The client thread writes those flags and then reads the queue. At least
         # one side therefore sees each request.
         if self._has_exited:
-            self._refuse_all()
+            self._reject_queued()
         elif not self._wake_pending:
             try:
                 self._wake_pending = True
@@ -236,7 +238,7 @@ class ClientThread:
             except trio.RunFinishedError:
                 pass  # the thread is exiting, and will refuse the remaining requests
 
-    def _refuse_all(self) -> None:
+    def _reject_queued(self) -> None:
         while True:
             try:
                 request = self._queue.popleft()
@@ -271,7 +273,7 @@ class ClientThread:
         """
         assert self._token is not None
         if self._is_polled and not self.client._is_waiting:
-            self._deferred.append(function)
+            self._deferred_callbacks.append(function)
             return
         try:
             self._token.run_sync_soon(function)
@@ -286,7 +288,7 @@ class ClientThread:
         except BaseException as error:  # noqa: BLE001 - re-raised by open or close
             failure = error
         self._has_exited, self._ident = True, 0
-        self._refuse_all()
+        self._reject_queued()
         _threads.discard(self)
         if not self.started.done():
             self.started.set_exception(failure or RequestRefused("the client was closed"))
@@ -325,7 +327,7 @@ class ClientThread:
 
     def attach(self, client: Client) -> None:
         """Make the client collect queued requests itself, which saves two task switches."""
-        client._attach_threads(self)
+        client._attach_bridge(self)
         self._is_polled = True
 
     def begin_iteration(self) -> None:
@@ -335,7 +337,7 @@ class ClientThread:
     def end_iteration(self) -> float:
         """End an iteration: run the deferred functions, and return the next wake-up time."""
         self._wait_queue.close(trio.current_time())
-        deferred, self._deferred = self._deferred, []
+        deferred, self._deferred_callbacks = self._deferred_callbacks, []
         for function in deferred:
             function()
         return self._wait_queue.deadline
@@ -344,7 +346,7 @@ class ClientThread:
         """Start all queued requests, and process cancellations."""
         self._wake_pending = False
         if self._nursery is None:
-            self._refuse_all()
+            self._reject_queued()
             return
         client, queue, wait_queue = self.client, self._queue, self._wait_queue
         if wait_queue.pending and trio.current_time() < wait_queue.deadline:
@@ -360,7 +362,7 @@ class ClientThread:
         # Read the cancellations before the requests. A request is queued before it is cancelled, so
         # every cancelled request has been started by the time it is cancelled below. A request that
         # is started and cancelled in one iteration is never sent.
-        canceled = [self._canceled.popleft() for _ in range(len(self._canceled))]
+        canceled = [self._canceled_requests.popleft() for _ in range(len(self._canceled_requests))]
         # Take only the current requests: a caller served by the embedded node may queue more.
         batch = [queue.popleft() for _ in range(len(queue))]
         for target, group in groupby(batch, _get_target):
@@ -396,7 +398,7 @@ def _stop_all() -> None:
         thread.join(EXIT_TIMEOUT_S)
 
 
-class _AfterExitHandlers:
+class _ExitFinalizer:
     """Closes the clients after the program's exit handlers, which may still use them.
 
     Exit handlers run in reverse order of registration, so a plain handler would run before those
@@ -409,4 +411,4 @@ class _AfterExitHandlers:
             _stop_all()
 
 
-atexit.register(lambda _: None, _AfterExitHandlers())
+atexit.register(lambda _: None, _ExitFinalizer())

@@ -22,10 +22,10 @@ class WaitQueue:
     """The threads that have a result but have not been woken yet. Each one wakes the next.
 
     Attributes:
-        sleepers: The locks that those threads are blocked on, in order.
-        pending: The locks in ``sleepers``, plus those of woken threads that have not resumed yet.
-            Each thread removes its lock. New requests are held back until this set is empty, so
-            that they form one batch.
+        waiter_locks: The locks that those threads are blocked on, in order.
+        pending: The locks in ``waiter_locks``, plus those of woken threads that have not resumed
+            yet. Each thread removes its lock. New requests are held back until this set is empty,
+            so that they form one batch.
         is_open: True while the client is in an event loop iteration and will call ``close``. While
             it is False, threads are woken directly instead of being queued.
         result_count: The number of results delivered in this iteration. The thread that gets the
@@ -36,7 +36,7 @@ class WaitQueue:
     """
 
     def __init__(self) -> None:
-        self.sleepers: deque[threading.Lock] = deque()
+        self.waiter_locks: deque[threading.Lock] = deque()
         self.pending: set[threading.Lock] = set()
         self.is_open = False
         self.deadline = math.inf
@@ -57,7 +57,7 @@ class WaitQueue:
     def wake_next(self) -> bool:
         """Wake the first queued thread, and return whether there was one. This is thread-safe."""
         try:
-            self.sleepers.popleft().release()
+            self.waiter_locks.popleft().release()
         except IndexError:
             return False
         return True
@@ -97,6 +97,6 @@ class Waiter(SingleRequest):
             wait_queue.result_count += 1
             if wait_queue.result_count > 1:
                 wait_queue.pending.add(self.lock)
-                wait_queue.sleepers.append(self.lock)
+                wait_queue.waiter_locks.append(self.lock)
                 return
         self.lock.release()

@@ -24,8 +24,8 @@ from paxos.client.bridge.requests import (
 from paxos.client.bridge.thread import ClientFactory, ClientThread
 from paxos.client.client import Answer, Callback, LevelName
 from paxos.client.client import Client as TrioClient
-from paxos.client.entry_points import refuse_async_with
-from paxos.client.freshness import freshness
+from paxos.client.entry_points import reject_async_with
+from paxos.client.freshness import resolve_consistency
 from paxos.client.recipes import RecipesMixin, call_barrier
 from paxos.client.sync import recipes
 from paxos.client.sync.wrappers import (
@@ -40,7 +40,7 @@ from paxos.core.client.events import Done, Outcome
 from paxos.core.ids import Slot
 from paxos.errors import RequestRefused
 from statemachines.edge_config.json_client import Change, ConfigStore
-from statemachines.recipes import SECONDS
+from statemachines.recipes import DEFAULT_TTL_S
 
 if TYPE_CHECKING:
     from paxos.client.sync.fleet import Fleet, Rollouts, Schemas
@@ -52,7 +52,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-def _in_thread(
+def _wrap_trio_method(
     method: Callable[Concatenate[TrioClient, P], Coroutine[Any, Any, R]],
 ) -> Callable[Concatenate[Client, P], R]:
     """Wrap a trio client method so that it runs in the client thread and blocks the caller."""
@@ -114,7 +114,7 @@ class Client(ClientFacade):
         self.close()
 
     if not TYPE_CHECKING:
-        __aenter__ = __aexit__ = refuse_async_with
+        __aenter__ = __aexit__ = reject_async_with
 
     @property
     def config(self) -> Config:
@@ -170,7 +170,7 @@ class Client(ClientFacade):
 
     @overload
     def barrier(
-        self, name: str, count: int, *, seconds: float = SECONDS, wait: float | None = None
+        self, name: str, count: int, *, seconds: float = DEFAULT_TTL_S, wait: float | None = None
     ) -> None: ...
 
     @overload
@@ -181,7 +181,7 @@ class Client(ClientFacade):
         name: str | None = None,
         count: int | None = None,
         *,
-        seconds: float = SECONDS,
+        seconds: float = DEFAULT_TTL_S,
         wait: float | None = None,
         timeout: float | None = None,
     ) -> Slot | None:
@@ -220,12 +220,12 @@ class Client(ClientFacade):
     ) -> Answer:
         """Query a state machine; see ``paxos.Client.read``."""
         query = validate_item(machine, query, "query")
-        consistency = freshness(level, max_age)
+        consistency = resolve_consistency(level, max_age)
         thread = self._client_thread()
-        if max_age and (local_answer := thread.read_local(machine, query, max_age)) is not None:
-            return local_answer
-        answer: Answer = thread.run_request(query_target(machine, timeout, consistency), query)
-        return answer
+        if max_age and (local_result := thread.read_local(machine, query, max_age)) is not None:
+            return local_result
+        result: Answer = thread.run_request(query_target(machine, timeout, consistency), query)
+        return result
 
     def submit_many(
         self, machine: str, commands: Sequence[bytes], *, timeout: float | None = None
@@ -237,19 +237,19 @@ class Client(ClientFacade):
         factory = partial(BatchRequest, command_target(machine, timeout), commands)
         return cast("list[Outcome]", self._client_thread().run_request(NO_TARGET, b"", factory))
 
-    read_many = _in_thread(TrioClient.read_many)
-    watch_once = _in_thread(TrioClient.watch_once)
-    read_barrier = _in_thread(TrioClient.read_barrier)
-    status = _in_thread(TrioClient.status)
-    members_status = _in_thread(TrioClient.members_status)
-    explain = _in_thread(TrioClient.explain)
-    latest_configuration = _in_thread(TrioClient.latest_configuration)
+    read_many = _wrap_trio_method(TrioClient.read_many)
+    watch_once = _wrap_trio_method(TrioClient.watch_once)
+    read_barrier = _wrap_trio_method(TrioClient.read_barrier)
+    status = _wrap_trio_method(TrioClient.status)
+    members_status = _wrap_trio_method(TrioClient.members_status)
+    explain = _wrap_trio_method(TrioClient.explain)
+    latest_configuration = _wrap_trio_method(TrioClient.latest_configuration)
     governing = latest_configuration  # the name in earlier releases
-    reconfigure = _in_thread(TrioClient.reconfigure)
-    transfer_leader = _in_thread(TrioClient.transfer_leader)
-    take_snapshot = _in_thread(TrioClient.take_snapshot)
-    backup = _in_thread(TrioClient.backup)
-    wait_for_cleanup = _in_thread(TrioClient.wait_for_cleanup)
+    reconfigure = _wrap_trio_method(TrioClient.reconfigure)
+    transfer_leader = _wrap_trio_method(TrioClient.transfer_leader)
+    take_snapshot = _wrap_trio_method(TrioClient.take_snapshot)
+    backup = _wrap_trio_method(TrioClient.backup)
+    wait_for_cleanup = _wrap_trio_method(TrioClient.wait_for_cleanup)
 
     def execute(self, machine: str, command: bytes) -> tuple[Slot, bytes]:
         """Like ``submit``, but return ``(slot, result)``. State machine clients call this."""

@@ -12,7 +12,7 @@ from typing import Any, Self, TypeVar
 
 from paxos.client.sync.wrappers import SyncIterator, SyncWrapper, run_sync, sync_method
 from statemachines.recipes import (
-    SECONDS,
+    DEFAULT_TTL_S,
     counter,
     fenced,
     lease,
@@ -153,7 +153,7 @@ class Queue(SyncWrapper[queue.Queue]):
             run_sync(claim._undo_pop(error))  # Ctrl-C can arrive just after ``_pop`` returned
             raise
 
-    def take(self, *, seconds: float = SECONDS, wait: float | None = None) -> Taken:
+    def take(self, *, seconds: float = DEFAULT_TTL_S, wait: float | None = None) -> Taken:
         """Return a context manager that claims the next item; see ``Taken``."""
         return Taken(self._wrapped.take(seconds=seconds, wait=wait))
 
@@ -167,7 +167,7 @@ class Registry(SyncWrapper[registry.Registry]):
 
     list = sync_method(registry.Registry.list)
 
-    def entry(self, value: object, *, seconds: float = SECONDS) -> Entry:
+    def entry(self, value: object, *, seconds: float = DEFAULT_TTL_S) -> Entry:
         """Return a context manager that registers ``value`` for the duration of its block."""
         return Entry(self._wrapped.entry(value, seconds=seconds))
 

@@ -97,7 +97,7 @@ class TaskQueue(SyncWrapper[tasks.TaskQueue]):
 
         Leaving the block waits for the running tasks. An exception abandons them, as a crash would.
         """
-        return EmbeddedWorker(self._machine, functions, options).running_in_thread(
+        return EmbeddedWorker(self._machine, functions, options).run_in_thread(
             lambda run: self._client._client_thread().run_request(
                 NO_TARGET, b"", partial(CallRequest, run)
             )

@@ -191,8 +191,8 @@ class SyncIterator(Generic[T_co]):
         return self
 
     def __next__(self) -> T_co:
-        return run_sync(_next(self._wrapped))
+        return run_sync(_await_next_item(self._wrapped))
 
 
-async def _next(items: AsyncIterator[T]) -> T:
+async def _await_next_item(items: AsyncIterator[T]) -> T:
     return await anext(items)

@@ -42,8 +42,8 @@ from paxos.core.client.events import (
     Transmit,
     Unknown,
 )
-from paxos.core.client.urgency import Handover, Urgent
-from paxos.core.config import FEATURE, FEATURE_FOLLOWER_READS, FEATURE_URGENT
+from paxos.core.client.urgency import LockHandoverCommand, UrgentCommand
+from paxos.core.config import FEATURE, FEATURE_FOLLOWER_READS, FEATURE_URGENT_SUBMIT
 from paxos.core.ids import RequestName, RequestNumber, SessionId, Slot
 from paxos.core.messages import (
     AdminAnswer,
@@ -84,27 +84,27 @@ _URGENT_RESERVE_DIVISOR = 8
 """Urgent commands may exceed ``requests_max`` and ``window_max`` by one part in this many."""
 
 
-_KEEPALIVE = 0
+_KEEPALIVE_TOKEN = 0
 """The read number of a keepalive probe. It is lower than every token."""
 
 
 _LINEARIZABLE = Level.LINEARIZABLE
 
 
-_sent = attrgetter("sent")
+_get_sent_requests = attrgetter("sent")
 
-_token_of = attrgetter("token")
+_get_token = attrgetter("token")
 
 
-def _failed(slot: Slot, data: bytes) -> Failed:
-    return Failed(slot, _text(data))
+def _decode_failure(slot: Slot, data: bytes) -> Failed:
+    return Failed(slot, _decode_text(data))
 
 
 # The outcome for each status that means "applied". This is a table because it is used for every
 # command, and a lookup is cheaper than a function call.
-_APPLIED: dict[int, Callable[[Slot, bytes], Done | Failed]] = {
+_OUTCOMES_BY_STATUS: dict[int, Callable[[Slot, bytes], Done | Failed]] = {
     Status.DONE.value: Done,
-    Status.FAILED.value: _failed,
+    Status.FAILED.value: _decode_failure,
 }
 
 
@@ -264,34 +264,40 @@ class Client:
         self._rng = rng
         self._options = options
         self._seen_through: Slot = 0
-        # Tokens below _flushed may be sent. The rest wait for flush().
+        # Tokens below _first_unflushed_token may be sent. The rest wait for flush().
         self._next_token = 1
-        self._flushed = 1
-        self._holds: list[int] = []  # ascending; commands from the first token on are not sent
-        self._open: dict[int, _Request | _Query] = {}  # every token that has not ended
+        self._first_unflushed_token = 1
+        self._hold_tokens: list[
+            int
+        ] = []  # ascending; commands from the first token on are not sent
+        self._open_requests: dict[int, _Request | _Query] = {}  # every token that has not ended
         self._deadlines: list[tuple[float, int, list[int]]] = []  # (time, start, [start, stop])
         self._pending_effects: list[ClientEffect] = []  # effects for the next flush() or handle()
-        # Each request is either in _unsent, by token, or in its session's `sent`.
-        self._unsent: dict[int, _Request] = {}
-        self._urgent: dict[int, bool] = {}  # unsent urgent tokens, and whether holds apply to them
+        # Each request is either in _unsent_requests, by token, or in its session's `sent`.
+        self._unsent_requests: dict[int, _Request] = {}
+        self._urgent_tokens: dict[
+            int, bool
+        ] = {}  # unsent urgent tokens, and whether holds apply to them
         self._last_nowait_token = 0  # the last command whose caller did not wait for it
         self._session: _Session | None = None  # the session for new requests
         self._sessions: dict[SessionId, _Session] = {}  # also expired ones with open requests
         self._nonce = 0  # of the session being opened, or 0
-        self._opening = False  # whether OpenSession was sent on this connection
-        self._resend = False  # whether a numbered request may need to be sent on this connection
-        self._submit_after = -math.inf  # after Overloaded, submit nothing before this time
+        self._is_opening_session = False  # whether OpenSession was sent on this connection
+        self._needs_resend = (
+            False  # whether a numbered request may need to be sent on this connection
+        )
+        self._submit_paused_until = -math.inf  # after Overloaded, submit nothing before this time
         # Unfinished reads and watches, by token. Each is in exactly one of these three.
         self._unsent_queries: dict[int, _Query] = {}
         self._reads: dict[int, _Query] = {}  # sent on this connection
         self._watches: dict[int, _Query] = {}  # sent on this connection
         self._canceled_watches: list[int] = []  # canceled watches whose CancelWatch is not yet sent
-        self._query_after = -math.inf  # after a refused read, send no read before this time
-        self._at_limit_since = math.inf  # since when excess reads were retried without success
+        self._query_paused_until = -math.inf  # after a refused read, send no read before this time
+        self._throttled_since = math.inf  # since when excess reads were retried without success
         # The connection.
         self._state = _ConnectionState.DISCONNECTED
         self._endpoint = self._endpoints[0]  # the current endpoint, or the next to connect to
-        self._position = 0  # the index in _endpoints of the last one tried
+        self._endpoint_index = 0  # the index in _endpoints of the last one tried
         self._dial_at = -math.inf
         self._idle_since = -math.inf  # when the last message arrived, or the wait began
         self._probed_at = math.inf  # when a keepalive probe was sent since then
@@ -303,9 +309,11 @@ class Client:
         self._consecutive_failures = 0  # failed connections since the last response
         self._response_timeout_s = options.silence_timeout_s  # the current response timeout
         self._consecutive_redirects = 0  # consecutive redirects without progress
-        self._last_failed = ""  # the last failed endpoint; redirects to it are ignored for a while
+        self._last_failed_endpoint = (
+            ""  # the last failed endpoint; redirects to it are ignored for a while
+        )
         self._last_failure = ""
-        self._avoid_until = -math.inf
+        self._avoid_failed_until = -math.inf
         self._delay_reason = "no replica answered"  # why requests are delayed, for error messages
         self._response_handlers: dict[
             type[ClientAnswer], Callable[[Any, float, list[ClientEffect]], None]
@@ -314,8 +322,8 @@ class Client:
             SessionOpened: self._handle_session_opened,
             Results: self._handle_results,
             Overloaded: self._handle_overloaded,
-            ReadAnswer: self._handle_read_answer,
-            FreshAnswer: self._handle_read_answer,
+            ReadAnswer: self._handle_read_response,
+            FreshAnswer: self._handle_read_response,
             StatusAnswer: self._handle_unsolicited,
             AdminAnswer: self._handle_unsolicited,
             SnapshotOffer: self._handle_unsolicited,
@@ -332,17 +340,17 @@ class Client:
     @property
     def free_capacity(self) -> int:
         """The number of further requests that ``requests_max`` allows."""
-        return self._options.requests_max - len(self._open)
+        return self._options.requests_max - len(self._open_requests)
 
     @property
-    def oldest(self) -> tuple[RequestName | None, str]:
+    def oldest_request(self) -> tuple[RequestName | None, str]:
         """The request name of the oldest sent, unfinished command (or None), and why it waits.
 
         Replicas can be queried for that name. They know nothing of a command that was not sent.
         """
         waiting = (request for each in self._sessions.values() for request in each.sent.values())
-        oldest = min(waiting, key=_token_of, default=None)
-        return None if oldest is None else oldest.name, self._delay_reason
+        oldest_request = min(waiting, key=_get_token, default=None)
+        return None if oldest_request is None else oldest_request.name, self._delay_reason
 
     def observe_slot(self, slot: Slot) -> None:
         """Record a slot that another client has seen, so that session reads reflect it too."""
@@ -369,7 +377,7 @@ class Client:
         self._endpoints = (*member_seeds, *others, *non_members)
 
     def submit(
-        self, machine: str, commands: Sequence[bytes], deadline: float, awaited: bool = True
+        self, machine: str, commands: Sequence[bytes], deadline: float, is_awaited: bool = True
     ) -> range:
         """Queue commands to be applied exactly once each. The next ``flush`` sends them.
 
@@ -379,7 +387,7 @@ class Client:
             machine: The name of the state machine.
             commands: The arguments for its ``apply``.
             deadline: When unanswered commands end as Refused or Unknown. May be infinite.
-            awaited: Whether the caller waits for the outcomes before it continues.
+            is_awaited: Whether the caller waits for the outcomes before it continues.
 
         Returns:
             One token per command. Each ends exactly once, unless it is canceled.
@@ -387,13 +395,13 @@ class Client:
         Raises:
             ValueError: The name is too long.
         """
-        check_name(machine)
+        check_machine_name(machine)
         start = self._next_token
         tokens = range(start, start + len(commands))
         self._next_token = tokens.stop
         options = self._options
-        open_requests, unsent = self._open, self._unsent
-        if len(commands) > self.free_capacity and not self._fits_reserve(commands):
+        open_requests, unsent = self._open_requests, self._unsent_requests
+        if len(commands) > self.free_capacity and not self._fits_urgent_reserve(commands):
             self._pending_effects.extend(
                 [Ended(token, self._overload_refusal()) for token in tokens]
             )
@@ -408,22 +416,24 @@ class Client:
                 self._pending_effects.append(Ended(token, Refused(text)))
             else:
                 open_requests[token] = unsent[token] = _Request(token, machine, command, size)
-                if not awaited:
+                if not is_awaited:
                     self._last_nowait_token = token
-                elif command is not original and isinstance(original, Urgent):
-                    self._mark_urgent(unsent[token], isinstance(original, Handover))
+                elif command is not original and isinstance(original, UrgentCommand):
+                    self._mark_urgent(unsent[token], isinstance(original, LockHandoverCommand))
             token += 1
         self._add_deadline(deadline, start, token)
         return tokens
 
-    def _fits_reserve(self, commands: Sequence[bytes]) -> bool:
+    def _fits_urgent_reserve(self, commands: Sequence[bytes]) -> bool:
         capacity = self.free_capacity + self._options.requests_max // _URGENT_RESERVE_DIVISOR
-        return len(commands) <= capacity and all(isinstance(each, Urgent) for each in commands)
+        return len(commands) <= capacity and all(
+            isinstance(each, UrgentCommand) for each in commands
+        )
 
     def _mark_urgent(self, request: _Request, is_handover: bool) -> None:
-        if not (is_handover and self._last_nowait_token in self._open):
+        if not (is_handover and self._last_nowait_token in self._open_requests):
             request.kind = UrgentSubmit
-            self._urgent[request.token] = is_handover
+            self._urgent_tokens[request.token] = is_handover
 
     def read(
         self,
@@ -465,16 +475,16 @@ class Client:
         max_age: int | None = None,
     ) -> range:
         """Queue several reads more efficiently than ``read`` does, and return their tokens."""
-        check_name(machine)
+        check_machine_name(machine)
         if at_least is None:
             at_least = self._seen_through if level is Level.SESSION or max_age else 0
-        numbered = enumerate(map(bytes, queries), self._next_token)
+        numbered_queries = enumerate(map(bytes, queries), self._next_token)
         if max_age is None:
             return self._queue_queries(
-                [Read(n, level, machine, q, at_least) for n, q in numbered], deadline
+                [Read(n, level, machine, q, at_least) for n, q in numbered_queries], deadline
             )
         level = Level.LINEARIZABLE
-        reads = [FreshRead(n, level, machine, q, at_least, max_age) for n, q in numbered]
+        reads = [FreshRead(n, level, machine, q, at_least, max_age) for n, q in numbered_queries]
         return self._queue_queries(reads, deadline)
 
     def watch(self, machine: str, query: bytes, deadline: float) -> int:
@@ -491,7 +501,7 @@ class Client:
         Raises:
             ValueError: The name is too long.
         """
-        check_name(machine)
+        check_machine_name(machine)
         watch = Watch(self._next_token, machine, bytes(query), self._seen_through)
         return self._queue_queries((watch,), deadline)[0]
 
@@ -500,42 +510,46 @@ class Client:
 
         Finished and unknown tokens are ignored.
         """
-        entry = self._open.get(token)
+        entry = self._open_requests.get(token)
         if entry is not None:
-            self._forget(entry)
+            self._remove_request(entry)
 
     def abandon(self, reason: str) -> list[ClientEffect]:
         """End every operation now: as Unknown if it may have been applied, or else as Refused."""
         out = self._take_pending_effects()
-        for entry in list(self._open.values()):
+        for entry in list(self._open_requests.values()):
             if isinstance(entry, _Request) and (entry.frame or entry.maybe_applied):
-                self._end(entry, Unknown(f"it was sent, and then {reason}", entry.name), out)
+                self._finish_request(
+                    entry, Unknown(f"it was sent, and then {reason}", entry.name), out
+                )
             else:
-                self._end(entry, Refused(reason), out)
+                self._finish_request(entry, Refused(reason), out)
         return out
 
     def hold_commands(self) -> int:
         """Keep later commands unsent until the result is passed to ``release_commands``."""
-        self._holds.append(self._next_token)
+        self._hold_tokens.append(self._next_token)
         return self._next_token
 
     def release_commands(self, hold: int) -> None:
         """End a hold. The next ``flush`` sends the commands that no other hold delays."""
-        self._holds.remove(hold)
+        self._hold_tokens.remove(hold)
 
-    def flush(self, now: float, slept: float = 0.0) -> list[ClientEffect]:
+    def flush(self, now: float, suspended_s: float = 0.0) -> list[ClientEffect]:
         """Send the queued operations. Consecutive commands for one machine share a Submit.
 
         Args:
             now: Monotonic seconds. This clock may stop while the machine is suspended.
-            slept: The total suspended time that ``now`` did not count, in seconds.
+            suspended_s: The total suspended time that ``now`` did not count, in seconds.
         """
-        self._flushed, self._suspended_s = self._next_token, slept
+        self._first_unflushed_token, self._suspended_s = self._next_token, suspended_s
         return self._run_due_work(now, self._take_pending_effects())
 
-    def handle(self, event: ClientEvent, now: float, slept: float = 0.0) -> list[ClientEffect]:
+    def handle(
+        self, event: ClientEvent, now: float, suspended_s: float = 0.0
+    ) -> list[ClientEffect]:
         """Handle an event and return the effects in order. The clocks are as for ``flush``."""
-        self._suspended_s = slept
+        self._suspended_s = suspended_s
         out = self._take_pending_effects()
         match event:
             case Answered(message=Redirect(), leader_url=leader_url):
@@ -548,7 +562,7 @@ class Client:
                 self._idle_since, self._probed_at = now, math.inf
                 self._consecutive_failures = 0
                 for message in messages:
-                    self._handle_read_answer(message, now, out)
+                    self._handle_read_response(message, now, out)
             case Connected(endpoint=endpoint, feature=feature):
                 self._feature = feature
                 self._handle_connected(endpoint, now)
@@ -565,14 +579,16 @@ class Client:
         """Return when the next ``DeadlinePassed`` event is due, or infinity if none is."""
         due = self._deadlines[0][0] if self._deadlines else math.inf
         if self._state is _ConnectionState.DISCONNECTED:
-            return min(due, self._dial_at) if self._open else due
+            return min(due, self._dial_at) if self._open_requests else due
         if self._state is _ConnectionState.UP:
             # _run_due_work() has already reset any expired pause to -inf.
-            for pause in (self._submit_after, self._query_after):
+            for pause in (self._submit_paused_until, self._query_paused_until):
                 if pause != -math.inf:
                     due = min(due, pause)
-        response_due = self._response_deadline()
-        return min(due, self._idle_deadline(response_due), self._probe_at(response_due))
+        response_deadline = self._response_deadline()
+        return min(
+            due, self._idle_deadline(response_deadline), self._next_probe_time(response_deadline)
+        )
 
     # --- responses ---
 
@@ -583,7 +599,7 @@ class Client:
             return  # A response to a duplicate OpenSession. One session is enough.
         if message.session in self._sessions:
             return  # Invalid: this session's request numbers are already in use.
-        self._nonce, self._opening = 0, False
+        self._nonce, self._is_opening_session = 0, False
         self._session = self._sessions[message.session] = _Session(message.session)
         self._reset_retry_state()
 
@@ -592,22 +608,22 @@ class Client:
         if session is None:
             return
         self._reset_retry_state()
-        sent, open_requests = session.sent, self._open
+        sent, open_requests = session.sent, self._open_requests
         expired: dict[int, _Request] = {}
         for number, status, slot, data in message.results:
             request = sent.get(number)
             if request is None:
                 continue  # Already ended: a duplicate response, or one after the deadline.
-            if status in _APPLIED:
+            if status in _OUTCOMES_BY_STATUS:
                 token = request.token
                 del sent[number], open_requests[token]
-                out.append(Ended(token, _APPLIED[status](slot, data)))
+                out.append(Ended(token, _OUTCOMES_BY_STATUS[status](slot, data)))
             elif request.frame or request.maybe_applied:
-                self._handle_rejected(request, status, _text(data), expired, out)
+                self._handle_rejected(request, status, _decode_text(data), expired, out)
         self._seen_through = max([self._seen_through, *[slot for _, _, slot, _ in message.results]])
         if expired:
-            self._unsent = expired | self._unsent
-        self._retire(session)
+            self._unsent_requests = expired | self._unsent_requests
+        self._drop_expired_session(session)
 
     def _handle_rejected(
         self,
@@ -624,25 +640,27 @@ class Client:
             self._session = None
         if request.maybe_applied:
             detail = f"an earlier attempt had no answer; now: {reason}"
-            self._end(request, Unknown(detail, request.name), out)
+            self._finish_request(request, Unknown(detail, request.name), out)
         elif status == Status.EXPIRED:
             del session.sent[request.number]
             request.session, request.number, request.frame = None, 0, 0
             expired[request.token] = request
         else:
-            self._end(request, Refused(reason), out)
+            self._finish_request(request, Refused(reason), out)
 
     def _handle_overloaded(self, message: Overloaded, now: float, out: list[ClientEffect]) -> None:
         first = message.first
         if first == 0:
-            if not self._opening or message.session != self._nonce:
+            if not self._is_opening_session or message.session != self._nonce:
                 return
-            self._opening = False
+            self._is_opening_session = False
         elif not self._mark_for_resend(message.session, first):
             return
         self._delay_reason = message.reason
         hint = min(message.retry_after_ms / 1000, self._options.backoff_max_s)
-        self._submit_after = max(self._submit_after, now + max(hint, self._backoff(0)))
+        self._submit_paused_until = max(
+            self._submit_paused_until, now + max(hint, self._backoff(0))
+        )
 
     def _mark_for_resend(self, session_id: SessionId, first: RequestNumber) -> bool:
         """Mark the Submit that starts at ``first`` for resending. Return whether it was found."""
@@ -657,16 +675,18 @@ class Client:
             if request.frame != first:
                 break
             request.frame = 0
-            found = self._resend = True
+            found = self._needs_resend = True
         return found
 
-    def _handle_read_answer(self, message: ReadAnswer, now: float, out: list[ClientEffect]) -> None:
+    def _handle_read_response(
+        self, message: ReadAnswer, now: float, out: list[ClientEffect]
+    ) -> None:
         token, status = message.number, message.status
-        if token == _KEEPALIVE:
+        if token == _KEEPALIVE_TOKEN:
             self._response_timeout_s = self._options.silence_timeout_s
             return
-        if status not in _APPLIED:
-            self._handle_refused_query(token, _text(message.data), now, out)
+        if status not in _OUTCOMES_BY_STATUS:
+            self._handle_refused_query(token, _decode_text(message.data), now, out)
             return
         pending = (
             self._reads.pop(token, None)
@@ -682,12 +702,12 @@ class Client:
         if linearizable and not isinstance(message, FreshAnswer):
             self._reset_retry_state()
         if pending.reason:
-            self._at_limit_since = math.inf  # retrying at this replica works
+            self._throttled_since = math.inf  # retrying at this replica works
         self._response_timeout_s = self._options.silence_timeout_s
         if message.slot > self._seen_through:
             self._seen_through = message.slot
-        del self._open[token]
-        outcome = _APPLIED[status](message.slot, message.data)
+        del self._open_requests[token]
+        outcome = _OUTCOMES_BY_STATUS[status](message.slot, message.data)
         if isinstance(request, FreshRead) and isinstance(outcome, Done):
             reported_age_s = message.age / 1e6 if isinstance(message, FreshAnswer) else 0.0
             outcome.age = reported_age_s + now + self._suspended_s - pending.sent_at
@@ -703,28 +723,28 @@ class Client:
         request = pending.message
         if not isinstance(request, Read) or request.level is not _LINEARIZABLE:
             del (self._reads if isinstance(request, Read) else self._watches)[token]
-            del self._open[token]
+            del self._open_requests[token]
             out.append(Ended(token, Refused(reason)))
             return
         pending.reason = reason
-        is_scheduled = self._query_after != -math.inf
+        is_scheduled = self._query_paused_until != -math.inf
         keep_connection = is_scheduled or self._should_keep_connection(pending, now)
         self._unsent_queries[token] = self._reads.pop(token)
         if not keep_connection:
             self._reconnect(self._next_endpoint(), now + self._backoff(0))
         elif not is_scheduled:
-            self._query_after = now + self._backoff(0)
+            self._query_paused_until = now + self._backoff(0)
 
-    def _should_keep_connection(self, refused: _Query, now: float) -> bool:
+    def _should_keep_connection(self, query: _Query, now: float) -> bool:
         """Decide whether to keep the connection after a refused read, and count the refusal."""
-        if refused is next(iter(self._reads.values())):
+        if query is next(iter(self._reads.values())):
             # The leader may just be busy. Fail over only if it refuses again without progress.
             is_leader, self._is_leader = self._is_leader, False
             return is_leader
         # The replica admitted earlier reads, so it is probably at ``Limits.reads_max``. Failing
         # over would discard them, and the next replica would refuse in the same way.
-        self._at_limit_since = min(self._at_limit_since, now)
-        if now < self._at_limit_since + self._response_timeout_s:
+        self._throttled_since = min(self._throttled_since, now)
+        if now < self._throttled_since + self._response_timeout_s:
             return True
         self._back_off_timeout()
         return False
@@ -740,12 +760,12 @@ class Client:
         self._consecutive_failures = 0
         if leader_url is None:
             self._delay_reason = "no replica led"
-        elif leader_url == self._last_failed and self._last_failure:
+        elif leader_url == self._last_failed_endpoint and self._last_failure:
             self._delay_reason = f"the leader could not be used: {self._last_failure}"
         else:
             self._delay_reason = f"the leader, said to be at {leader_url}, did not take it"
         if leader_url in (None, self._endpoint) or (
-            leader_url == self._last_failed and now < self._avoid_until
+            leader_url == self._last_failed_endpoint and now < self._avoid_failed_until
         ):
             target, is_immediate = self._next_endpoint(), False
         else:
@@ -776,23 +796,25 @@ class Client:
             return idle_since + self._options.silence_timeout_s
         if self._state is _ConnectionState.UP and self._reads:
             return idle_since + self._response_timeout_s
-        if self._state is _ConnectionState.UP and (self._opening or self._awaits_results()):
-            return max(idle_since, self._submit_after) + self._response_timeout_s
+        if self._state is _ConnectionState.UP and (
+            self._is_opening_session or self._has_pending_results()
+        ):
+            return max(idle_since, self._submit_paused_until) + self._response_timeout_s
         return math.inf
 
-    def _awaits_results(self) -> bool:
+    def _has_pending_results(self) -> bool:
         """Whether a numbered request has not ended."""
-        return any(map(_sent, self._sessions.values()))
+        return any(map(_get_sent_requests, self._sessions.values()))
 
-    def _idle_deadline(self, response_due: float) -> float:
+    def _idle_deadline(self, response_deadline: float) -> float:
         """Return when a silent connection is abandoned, or infinity if never."""
-        if response_due == math.inf and self._watches:
+        if response_deadline == math.inf and self._watches:
             return self._probed_at + self._keepalive_interval_s
-        return response_due
+        return response_deadline
 
-    def _probe_at(self, response_due: float) -> float:
+    def _next_probe_time(self, response_deadline: float) -> float:
         """Return when to send a keepalive probe, or infinity if none is needed."""
-        if response_due == math.inf and self._watches and self._probed_at == math.inf:
+        if response_deadline == math.inf and self._watches and self._probed_at == math.inf:
             return self._idle_since + self._keepalive_interval_s
         return math.inf
 
@@ -807,28 +829,28 @@ class Client:
         """
         options = self._options
         limit = min(2.0 * self._response_timeout_s, options.silence_timeout_max_s)
-        jittered = limit * (1.0 - self._rng.random() / 2)
-        self._response_timeout_s = max(jittered, options.silence_timeout_s)
+        jittered_s = limit * (1.0 - self._rng.random() / 2)
+        self._response_timeout_s = max(jittered_s, options.silence_timeout_s)
 
     def _fail_over(self, now: float, reason: str = "") -> None:
         """Fail over to the next endpoint: immediately the first time, then with backoff."""
         failures = self._consecutive_failures
         self._consecutive_failures += 1
         self._delay_reason = "no replica answered"
-        self._last_failed, self._last_failure = self._endpoint, reason
-        self._avoid_until = now + self._options.silence_timeout_s
+        self._last_failed_endpoint, self._last_failure = self._endpoint, reason
+        self._avoid_failed_until = now + self._options.silence_timeout_s
         pause = self._backoff((failures - 1) // len(self._endpoints)) if failures else 0.0
         self._reconnect(self._next_endpoint(), now + pause)
 
     def _next_endpoint(self) -> str:
         if self._endpoint in self._endpoints:
-            self._position = self._endpoints.index(self._endpoint)
-        self._position = (self._position + 1) % len(self._endpoints)
-        return self._endpoints[self._position]
+            self._endpoint_index = self._endpoints.index(self._endpoint)
+        self._endpoint_index = (self._endpoint_index + 1) % len(self._endpoints)
+        return self._endpoints[self._endpoint_index]
 
-    def _backoff(self, doublings: int) -> float:
+    def _backoff(self, exponent: int) -> float:
         options = self._options
-        limit = min(options.backoff_min_s * 2.0 ** min(doublings, 32), options.backoff_max_s)
+        limit = min(options.backoff_min_s * 2.0 ** min(exponent, 32), options.backoff_max_s)
         return limit * (1.0 - self._rng.random() / 2)
 
     def _reconnect(self, endpoint: str, dial_at: float) -> None:
@@ -838,13 +860,13 @@ class Client:
                 if request.frame:
                     request.maybe_applied = True
                     request.frame = 0
-        self._resend = True
-        self._opening = False
+        self._needs_resend = True
+        self._is_opening_session = False
         self._unsent_queries = self._reads | self._watches | self._unsent_queries
         self._reads, self._watches = {}, {}
         self._canceled_watches.clear()
-        self._submit_after = self._query_after = -math.inf
-        self._at_limit_since = math.inf
+        self._submit_paused_until = self._query_paused_until = -math.inf
+        self._throttled_since = math.inf
         self._is_leader = False
         self._state = _ConnectionState.DISCONNECTED
         self._endpoint = endpoint
@@ -858,30 +880,34 @@ class Client:
 
     def _run_due_work(self, now: float, out: list[ClientEffect]) -> list[ClientEffect]:
         """Perform all work that is due. This runs after every event."""
-        self._expire(now, out)
-        response_due = self._response_deadline()
-        if now >= self._idle_deadline(response_due):
-            if self._state is _ConnectionState.UP and now >= response_due:
+        self._expire_requests(now, out)
+        response_deadline = self._response_deadline()
+        if now >= self._idle_deadline(response_deadline):
+            if self._state is _ConnectionState.UP and now >= response_deadline:
                 self._back_off_timeout()
             self._fail_over(now)
         if self._state is _ConnectionState.UP:
-            idle, has_no_watches = response_due == math.inf, not self._watches
+            idle, has_no_watches = response_deadline == math.inf, not self._watches
             self._send(now, out)
             if idle and (has_no_watches or self._response_deadline() != math.inf):
                 # No response was due until now, so the silence does not count.
                 self._idle_since, self._probed_at = now, math.inf
-            elif now >= self._probe_at(self._response_deadline()):
+            elif now >= self._next_probe_time(self._response_deadline()):
                 self._probed_at = now
-                out.append(Transmit(Read(_KEEPALIVE, Level.LOCAL, "", b"", 0)))
-        elif self._state is _ConnectionState.DISCONNECTED and self._open and now >= self._dial_at:
+                out.append(Transmit(Read(_KEEPALIVE_TOKEN, Level.LOCAL, "", b"", 0)))
+        elif (
+            self._state is _ConnectionState.DISCONNECTED
+            and self._open_requests
+            and now >= self._dial_at
+        ):
             self._state = _ConnectionState.CONNECTING
             self._idle_since = now
             out.append(Connect(self._endpoint))
         return out
 
-    def _expire(self, now: float, out: list[ClientEffect]) -> None:
+    def _expire_requests(self, now: float, out: list[ClientEffect]) -> None:
         """End the operations whose deadline has passed, and drop obsolete deadlines."""
-        heap, open_requests = self._deadlines, self._open
+        heap, open_requests = self._deadlines, self._open_requests
         while heap:
             deadline, _, tokens = heap[0]
             start, stop = tokens
@@ -894,7 +920,7 @@ class Client:
             for token in range(start, stop):
                 entry = open_requests.get(token)
                 if entry is not None:
-                    self._end(entry, self._timeout_outcome(entry), out)
+                    self._finish_request(entry, self._timeout_outcome(entry), out)
 
     def _timeout_outcome(self, entry: _Request | _Query) -> Refused | Unknown:
         if isinstance(entry, _Query):
@@ -903,13 +929,15 @@ class Client:
             return Unknown("it was sent, and no answer came before the deadline", entry.name)
         return Refused(f"it was not taken before the deadline: {self._delay_reason}")
 
-    def _end(self, entry: _Request | _Query, outcome: Outcome, out: list[ClientEffect]) -> None:
-        self._forget(entry)
+    def _finish_request(
+        self, entry: _Request | _Query, outcome: Outcome, out: list[ClientEffect]
+    ) -> None:
+        self._remove_request(entry)
         out.append(Ended(entry.token, outcome))
 
-    def _forget(self, entry: _Request | _Query) -> None:
+    def _remove_request(self, entry: _Request | _Query) -> None:
         token = entry.token
-        del self._open[token]
+        del self._open_requests[token]
         if isinstance(entry, _Query):
             self._unsent_queries.pop(token, None)
             self._reads.pop(token, None)
@@ -917,13 +945,13 @@ class Client:
                 self._canceled_watches.append(token)
             return
         if entry.session is None:
-            del self._unsent[token]
-            self._urgent.pop(token, None)
+            del self._unsent_requests[token]
+            self._urgent_tokens.pop(token, None)
         else:
             del entry.session.sent[entry.number]
-            self._retire(entry.session)
+            self._drop_expired_session(entry.session)
 
-    def _retire(self, session: _Session) -> None:
+    def _drop_expired_session(self, session: _Session) -> None:
         """Forget an expired session once it has no unfinished requests."""
         if session is not self._session and not session.sent:
             self._sessions.pop(session.id, None)
@@ -931,7 +959,7 @@ class Client:
     def _add_deadline(self, deadline: float, start: int, stop: int) -> None:
         if deadline == math.inf:
             return
-        heap, open_requests = self._deadlines, self._open
+        heap, open_requests = self._deadlines, self._open_requests
         if len(heap) > 2 * len(open_requests) + 64:
             # Most heap entries are for finished tokens, stuck behind an unfinished token's entry.
             heap[:] = [
@@ -946,7 +974,7 @@ class Client:
         self._next_token = tokens.stop
         capacity, open_requests, unsent = (
             max(self.free_capacity, 0),
-            self._open,
+            self._open_requests,
             self._unsent_queries,
         )
         limit = self._options.query_bytes_max
@@ -972,20 +1000,20 @@ class Client:
         if self._canceled_watches:
             out.extend([Transmit(CancelWatch(token)) for token in self._canceled_watches])
             self._canceled_watches.clear()
-        if now >= self._query_after:
-            self._query_after = -math.inf
+        if now >= self._query_paused_until:
+            self._query_paused_until = -math.inf
             if self._unsent_queries:
                 self._send_queries(now, out)
-        if now >= self._submit_after:
-            self._submit_after = -math.inf
+        if now >= self._submit_paused_until:
+            self._submit_paused_until = -math.inf
             self._send_requests(out)
-        if self._urgent and self._session is not None:
+        if self._urgent_tokens and self._session is not None:
             self._send_urgent(self._session, out)
 
     def _send_queries(self, now: float, out: list[ClientEffect]) -> None:
         remaining: dict[int, _Query] = {}
         for token, pending in self._unsent_queries.items():
-            if token >= self._flushed:
+            if token >= self._first_unflushed_token:
                 remaining[token] = pending
                 continue
             message = pending.message
@@ -997,18 +1025,22 @@ class Client:
         self._unsent_queries = remaining
 
     def _send_requests(self, out: list[ClientEffect]) -> None:
-        if self._resend:
-            self._resend = False
+        if self._needs_resend:
+            self._needs_resend = False
             for session in self._sessions.values():
-                unanswered = [r for r in session.sent.values() if not r.frame]
-                self._transmit(session, unanswered, out)
-        token_limit = min(self._flushed, self._holds[0]) if self._holds else self._flushed
-        if next(iter(self._unsent), token_limit) >= token_limit:
+                requests_to_resend = [r for r in session.sent.values() if not r.frame]
+                self._transmit(session, requests_to_resend, out)
+        token_limit = (
+            min(self._first_unflushed_token, self._hold_tokens[0])
+            if self._hold_tokens
+            else self._first_unflushed_token
+        )
+        if next(iter(self._unsent_requests), token_limit) >= token_limit:
             return
         if self._session is not None:
             self._transmit(self._session, self._assign_numbers(self._session, token_limit), out)
-        elif not self._opening:
-            self._opening = True
+        elif not self._is_opening_session:
+            self._is_opening_session = True
             self._nonce = self._nonce or 1 + self._rng.getrandbits(62)
             out.append(Transmit(OpenSession(self._nonce)))
 
@@ -1016,16 +1048,17 @@ class Client:
         """Send the urgent commands that the window, a hold or backpressure has left unsent."""
         window = self._options.window_max
         last = session.acked_through + window + window // _URGENT_RESERVE_DIVISOR
-        token_limit = min([self._flushed, *self._holds[:1]])
+        token_limit = min([self._first_unflushed_token, *self._hold_tokens[:1]])
         batch: list[_Request] = []
-        for token, is_held in list(self._urgent.items()):
-            if token not in self._unsent:
-                del self._urgent[token]
+        for token, is_held in list(self._urgent_tokens.items()):
+            if token not in self._unsent_requests:
+                del self._urgent_tokens[token]
             elif (
-                token < (token_limit if is_held else self._flushed) and session.next_number <= last
+                token < (token_limit if is_held else self._first_unflushed_token)
+                and session.next_number <= last
             ):
-                del self._urgent[token]
-                request = session.sent[session.next_number] = self._unsent.pop(token)
+                del self._urgent_tokens[token]
+                request = session.sent[session.next_number] = self._unsent_requests.pop(token)
                 request.session, request.number = session, session.next_number
                 request.offset = session.offset
                 session.next_number += 1
@@ -1034,7 +1067,7 @@ class Client:
 
     def _assign_numbers(self, session: _Session, token_limit: int) -> list[_Request]:
         """Assign request numbers to the commands below a token, as far as the window allows."""
-        unsent, sent = self._unsent, session.sent
+        unsent, sent = self._unsent_requests, session.sent
         number, offset, acked_through = session.next_number, session.offset, session.acked_through
         capacity = self._options.window_max - (number - 1 - acked_through)
         window_end = (sent[acked_through + 1].offset if sent else offset) + WINDOW_BYTES
@@ -1067,7 +1100,7 @@ class Client:
         commands: list[bytes] = []
         first = next_number = bytes_left = 0
         machine, kind = "", Submit
-        if self._feature < FEATURE_URGENT:
+        if self._feature < FEATURE_URGENT_SUBMIT:
             for request in requests:
                 request.kind = Submit
         for request in requests:
@@ -1091,7 +1124,7 @@ class Client:
         out.append(Transmit(kind(session.id, first, acked_through, machine, tuple(commands))))
 
 
-def check_name(machine: str) -> None:
+def check_machine_name(machine: str) -> None:
     """Raise ValueError if the state machine name is too long."""
     if len(machine) > MACHINE_NAME_LENGTH_MAX:
         raise ValueError(
@@ -1100,5 +1133,5 @@ def check_name(machine: str) -> None:
         )
 
 
-def _text(data: bytes) -> str:
+def _decode_text(data: bytes) -> str:
     return data.decode(errors="replace")

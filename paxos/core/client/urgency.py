@@ -7,13 +7,13 @@ the order in which concurrent commands get their slots.
 from __future__ import annotations
 
 
-class Urgent(bytes):
+class UrgentCommand(bytes):
     """A command whose order among others does not matter, such as a lease renewal."""
 
     __slots__ = ()
 
 
-class Handover(Urgent):
+class LockHandoverCommand(UrgentCommand):
     """A command that takes or releases a lock.
 
     It does not overtake a command from ``submit_nowait``, which the lock may have to protect.

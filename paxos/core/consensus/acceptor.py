@@ -30,7 +30,7 @@ from paxos.core.effects import Effect, Persist, Send
 from paxos.core.ids import Slot
 from paxos.core.messages import Accept, Accepted, Compacted, Nack, Prepare, Promise, Report
 
-CHANGE_BYTES = 96 * 1024
+CONFIG_CHANGE_BYTES_MAX = 96 * 1024
 """An upper bound on the encoded size of a membership change, used to limit message sizes."""
 
 
@@ -46,16 +46,16 @@ class Acceptor:
         self._promised = recovered.promised
         self._entries = recovered.held
         self._compacted_through = recovered.compacted_through
-        self._unknown = recovered.unknown
-        covered = recovered.snapshot[0].through if recovered.snapshot else 0
+        self._unknown_ranges = recovered.unknown
+        snapshot_slot = recovered.snapshot[0].through if recovered.snapshot else 0
         # Accepted slots that are not known to be decided. Only these can be marked as decided by a
         # watermark, which is the leader's commit index.
-        self._undecided = {
+        self._undecided_slots = {
             slot: None
             for slot, entry in self._entries.items()
-            if not entry.decided and slot > covered
+            if not entry.decided and slot > snapshot_slot
         }
-        self._highest = max(self._entries, default=0)
+        self._highest_slot = max(self._entries, default=0)
         self._watermark = (BALLOT_ZERO, 0)  # the latest one, as (ballot, slot)
         self._pending_watermarks: tuple[WatermarkRecord, ...] = ()  # watermarks not yet written
         self._promise_bytes_max = promise_bytes_max
@@ -68,7 +68,7 @@ class Acceptor:
     @property
     def highest(self) -> Slot:
         """The highest slot in which this node holds or has held a value."""
-        return self._highest
+        return self._highest_slot
 
     @property
     def compacted_through(self) -> Slot:
@@ -78,7 +78,7 @@ class Acceptor:
     @property
     def unknown(self) -> tuple[tuple[Slot, Slot], ...]:
         """Sorted, inclusive ranges of slots whose accepted value is unknown due to corruption."""
-        return self._unknown
+        return self._unknown_ranges
 
     def held(self, slot: Slot) -> Held | None:
         """Return this node's entry for ``slot``, or None."""
@@ -100,10 +100,10 @@ class Acceptor:
         if ballot > self._promised:
             self._promised = ballot
             records = (PromisedRecord(ballot),)
-        compacted, unknown = self._compacted_through, self._unknown
+        compacted, unknown = self._compacted_through, self._unknown_ranges
         promises = (
             Promise(ballot, above, through, decided_through, compacted, clock, reports, unknown)
-            for above, through, reports in self._reports(prepare.after)
+            for above, through, reports in self._split_reports(prepare.after)
         )
         return [Persist(records, tuple(Send(ballot.node, promise) for promise in promises))]
 
@@ -128,16 +128,16 @@ class Acceptor:
         entry = self._entries.get(slot)
         if entry is None:
             self._entries[slot] = Held(ballot, value, False)
-            self._undecided[slot] = None
-            self._highest = max(self._highest, slot)
+            self._undecided_slots[slot] = None
+            self._highest_slot = max(self._highest_slot, slot)
         elif (entry.decided or entry.ballot == ballot) and entry.value != value:
             return None
         elif entry.ballot == ballot and not self._is_unknown(slot):
             return [Persist((), then)]
         else:
             self._entries[slot] = Held(ballot, value, entry.decided)
-        if self._unknown:
-            self._clear_unknown(slot)
+        if self._unknown_ranges:
+            self._clear_unknown_slot(slot)
         self._promised = ballot
         self.note_watermark(ballot, accept.decided_through)
         records: tuple[Record, ...] = (
@@ -145,8 +145,8 @@ class Acceptor:
             AcceptedRecord(ballot, slot, value),
         )
         self._pending_watermarks = ()
-        last_ballot, last_through = self._watermark
-        if ballot == last_ballot and slot <= last_through:
+        last_ballot, last_watermark = self._watermark
+        if ballot == last_ballot and slot <= last_watermark:
             # This Accept arrived after the watermark that covers it. Lower ``_watermark``, so that
             # the leader's next watermark is written to the log instead of skipped as a duplicate.
             self._watermark = (ballot, slot - 1)
@@ -158,11 +158,13 @@ class Acceptor:
         Unwritten watermarks of other ballots stay queued, because a watermark covers only the
         values that were accepted at its own ballot.
         """
-        last_ballot, last_through = self._watermark
-        if through == 0 or (ballot == last_ballot and through <= last_through):
+        last_ballot, last_watermark = self._watermark
+        if through == 0 or (ballot == last_ballot and through <= last_watermark):
             return
-        kept = [record for record in self._pending_watermarks if record.ballot != ballot]
-        self._pending_watermarks = (*kept, WatermarkRecord(ballot, through))
+        other_watermarks = [
+            record for record in self._pending_watermarks if record.ballot != ballot
+        ]
+        self._pending_watermarks = (*other_watermarks, WatermarkRecord(ballot, through))
         self._watermark = (ballot, through)
 
     def flush_watermark(self) -> tuple[WatermarkRecord, ...]:
@@ -180,7 +182,7 @@ class Acceptor:
         """
         return [
             (slot, self._entries[slot].value)
-            for slot in self._undecided
+            for slot in self._undecided_slots
             if slot <= through and self._entries[slot].ballot == ballot
         ]
 
@@ -194,13 +196,13 @@ class Acceptor:
         """
         if slot <= self._compacted_through:
             return True  # relearned after a snapshot was lost; nothing needs storing
-        self._undecided.pop(slot, None)
-        if self._unknown:
-            self._clear_unknown(slot)
+        self._undecided_slots.pop(slot, None)
+        if self._unknown_ranges:
+            self._clear_unknown_slot(slot)
         entry = self._entries.get(slot)
         if entry is None:
             self._entries[slot] = Held(BALLOT_ZERO, value, True)
-            self._highest = max(self._highest, slot)
+            self._highest_slot = max(self._highest_slot, slot)
             return False
         # Replace the entry instead of mutating it, so that reports in flight do not change.
         self._entries[slot] = Held(entry.ballot, value, True)
@@ -216,9 +218,9 @@ class Acceptor:
             compacted_slots = list(range(self._compacted_through + 1, through + 1))
         for slot in compacted_slots:
             self._entries.pop(slot, None)
-            self._undecided.pop(slot, None)
+            self._undecided_slots.pop(slot, None)
         self._compacted_through = through
-        self._unknown = subtract_range(self._unknown, 0, through)
+        self._unknown_ranges = subtract_range(self._unknown_ranges, 0, through)
 
     def kept_from(self, through: Slot, entries_max: int, bytes_max: int) -> Slot:
         """Return the slot through which to compact, keeping a tail for slightly lagging peers.
@@ -253,7 +255,7 @@ class Acceptor:
             values.append(entry.value)
         return tuple(values)
 
-    def _reports(self, after: Slot) -> list[tuple[Slot, Slot | None, tuple[Report, ...]]]:
+    def _split_reports(self, after: Slot) -> list[tuple[Slot, Slot | None, tuple[Report, ...]]]:
         """Split the entries above ``after`` into Promise parts: (above, through, reports).
 
         In the last part, ``through`` is None, which means unbounded.
@@ -273,17 +275,17 @@ class Acceptor:
 
     def slots_above(self, after: Slot) -> list[Slot]:
         """Return the occupied slots above ``after`` in order. Large gaps are not scanned."""
-        if self._highest - after > len(self._entries):
+        if self._highest_slot - after > len(self._entries):
             return sorted(slot for slot in self._entries if slot > after)
-        return [slot for slot in range(after + 1, self._highest + 1) if slot in self._entries]
+        return [slot for slot in range(after + 1, self._highest_slot + 1) if slot in self._entries]
 
     def _is_unknown(self, slot: Slot) -> bool:
-        return any(first <= slot <= last for first, last in self._unknown)
+        return any(first <= slot <= last for first, last in self._unknown_ranges)
 
-    def _clear_unknown(self, slot: Slot) -> None:
-        self._unknown = subtract_range(self._unknown, slot, slot)
+    def _clear_unknown_slot(self, slot: Slot) -> None:
+        self._unknown_ranges = subtract_range(self._unknown_ranges, slot, slot)
 
 
 def room(value: Value) -> int:
     """Return the approximate encoded size of a value in bytes."""
-    return value.size + 32 + (0 if value.change is None else CHANGE_BYTES)
+    return value.size + 32 + (0 if value.change is None else CONFIG_CHANGE_BYTES_MAX)

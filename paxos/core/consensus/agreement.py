@@ -116,7 +116,7 @@ class Agreement:
     ) -> None:
         self._me = me
         self._is_acceptor = is_acceptor
-        self._dropped = dropped
+        self._drop_counts = dropped
         self.configurations = configurations
         self.acceptor = Acceptor(recovered, limits.promise_bytes_max)
         self.learner = Learner(configurations)
@@ -143,11 +143,11 @@ class Agreement:
             return False
         if m.slot > m.decided_through + self.configurations.alpha:
             # The proposer cannot know the voters of this slot, because they may still change.
-            self._dropped["beyond the window"] += 1
+            self._drop_counts["beyond the window"] += 1
             return False
         effects = self.acceptor.handle_accept(m, self.learner.decided_through, leader)
         if effects is None:
-            self._dropped["contradicts what is known"] += 1
+            self._drop_counts["contradicts what is known"] += 1
             return False
         if sender != self._me or type(effects[0]) is not Send:  # send no rejection to itself
             out.extend(effects)
@@ -161,11 +161,11 @@ class Agreement:
         the write would accumulate.
         """
         if not self._is_acceptor:
-            self._dropped["not an acceptor"] += 1
+            self._drop_counts["not an acceptor"] += 1
         elif ballot.node != sender.node:
-            self._dropped["a ballot of another node"] += 1
+            self._drop_counts["a ballot of another node"] += 1
         elif self.disk_full:
-            self._dropped["disk full"] += 1
+            self._drop_counts["disk full"] += 1
         else:
             return True
         return False
@@ -249,7 +249,7 @@ class Agreement:
     def on_decided(self, m: Decided) -> Decisions | None:
         """Learn the decided values that a peer sent for catch-up."""
         if self.disk_full:
-            self._dropped["disk full"] += 1
+            self._drop_counts["disk full"] += 1
             return None
         return self._learn(list(enumerate(m.values, m.first)))
 
@@ -289,7 +289,7 @@ class Agreement:
         for slot, value in decided:
             if learner.is_decided(slot):
                 continue
-            covered = self.acceptor.mark_decided(slot, value, ballot)
+            is_covered = self.acceptor.mark_decided(slot, value, ballot)
             if not self.proposer.handle_decided(slot, value):
                 # A higher ballot decided another value. This node must send nothing more at its own
                 # ballot, because its watermark (commit index) would mark the losing value as
@@ -297,7 +297,7 @@ class Agreement:
                 self.stop()
                 was_preempted = True
             ready += learner.decide(slot, value)
-            if not covered or slot > learner.decided_through:
+            if not is_covered or slot > learner.decided_through:
                 # Emit one effect per record, because the records together could exceed the space
                 # reserved for one write. The runtime combines the effects into writes.
                 writes.append(Persist((DecidedRecord(slot, value),), ()))
@@ -317,7 +317,7 @@ class Agreement:
 
     # --- reporting decisions to peers ---
 
-    def decided_above(self, after: Slot) -> tuple[Value, ...]:
+    def decided_values_after(self, after: Slot) -> tuple[Value, ...]:
         """Return the consecutive decided values above ``after`` that are still in the log."""
         return self.acceptor.decided_run(after, self.learner.decided_through)
 

@@ -13,13 +13,13 @@ from paxos.core.effects import Effect, Send
 from paxos.core.ids import Instant, Slot, Voter
 from paxos.core.messages import CatchUp
 
-CATCH_UP_SWITCH_AFTER = 3
+PEER_SWITCH_THRESHOLD = 3
 """Another peer may be asked after the current one sends this many messages but no values."""
 
-CATCH_UP_REPEAT = 2
+PEER_RETRY_THRESHOLD = 2
 """The number of further messages after which the same peer is asked again.
 
-They are counted after ``CATCH_UP_SWITCH_AFTER``, so any other peer that is ahead is asked first.
+They are counted after ``PEER_SWITCH_THRESHOLD``, so any other peer that is ahead is asked first.
 That matters because the current peer may be a witness, which can know that slots are decided yet
 have neither their values nor a snapshot.
 """
@@ -53,21 +53,21 @@ class CatchUpTracker:
         if through <= self._learner.decided_through or sender == self._me:
             if sender == self._source:
                 self._messages_since_request = (
-                    CATCH_UP_SWITCH_AFTER  # this peer has nothing more, so allow another
+                    PEER_SWITCH_THRESHOLD  # this peer has nothing more, so allow another
                 )
             return
         leader = self._elector.leader(now)
         entry = self._acceptor.held(self._learner.decided_through + 1)
         if entry is not None and entry.ballot == leader and leader.node != sender.node:
             return
-        threshold = CATCH_UP_SWITCH_AFTER
+        threshold = PEER_SWITCH_THRESHOLD
         if sender == self._source:
             self._messages_since_request += 1
-            threshold += CATCH_UP_REPEAT
+            threshold += PEER_RETRY_THRESHOLD
         elif self._source not in self._elector.reachable(now):
-            self._messages_since_request = CATCH_UP_SWITCH_AFTER
+            self._messages_since_request = PEER_SWITCH_THRESHOLD
         if self._messages_since_request >= threshold:
-            self.enqueue(sender, out)
+            self.request_values(sender, out)
 
     def on_accept(self, sender: Voter, through: Slot, out: list[Effect]) -> None:
         """Request missing slots after an Accept shows that its sender is ahead.
@@ -76,9 +76,9 @@ class CatchUpTracker:
         frequent.
         """
         if self._source is None and through > self._learner.decided_through:
-            self.enqueue(sender, out)
+            self.request_values(sender, out)
 
-    def enqueue(self, peer: Voter, out: list[Effect]) -> None:
+    def request_values(self, peer: Voter, out: list[Effect]) -> None:
         """Request the decided values above this node's decided prefix."""
         self._source, self._messages_since_request = peer, 0
         out.append(Send(peer.node, CatchUp(self._learner.decided_through)))

@@ -50,17 +50,17 @@ from paxos.core.messages import (
 if TYPE_CHECKING:
     from random import Random
 
-STUCK_TIMEOUTS = 3
+STALL_TIMEOUT_FACTOR = 3
 """A leader steps down if its pending work makes no progress for this many election timeouts."""
 
-PREFERENCE_TIMEOUTS = 4
+PRIORITY_DELAY_FACTOR = 4
 """The number of election timeouts before a leader transfers to a higher-priority voter.
 
 That voter must stay connected for the whole time.
 """
 
 
-class Verdict(Enum):
+class ElectionAction(Enum):
     """The action that the elector recommends."""
 
     WAIT = "wait"
@@ -75,14 +75,14 @@ class PeerResponse:
 
     Attributes:
         sent_at: When the heartbeat was sent.
-        answer: The response.
+        message: The response.
         rank: A sort key that puts responsive voters first. The first element is the negated number
             of the last broadcast heartbeat that the voter answered on its current connection. The
             second is how many responses to that heartbeat arrived before this voter's.
     """
 
     sent_at: float
-    answer: HeartbeatAnswer
+    message: HeartbeatAnswer
     rank: tuple[int, int]
 
 
@@ -121,8 +121,10 @@ class Elector:
         self._is_acceptor = is_acceptor
         # The number of the last heartbeat. It starts at a random value, so that a response to a
         # heartbeat from before a restart is not mistaken for a current one.
-        self._number = self._initial_number = rng.getrandbits(48)
-        self._sent: dict[int, Instant] = {}  # the send time of each recent heartbeat
+        self._heartbeat_number = self._initial_heartbeat_number = rng.getrandbits(48)
+        self._heartbeat_send_times: dict[
+            int, Instant
+        ] = {}  # the send time of each recent heartbeat
         self._next_heartbeat_at = now.monotonic
         self._responses: dict[Voter, PeerResponse] = {}
         self._responded_at: dict[
@@ -131,25 +133,29 @@ class Elector:
         self._response_counts: dict[int, int] = {}  # the response count of each recent broadcast
         self._highest_promised = BALLOT_ZERO
         self._leader = BALLOT_ZERO  # the ballot of the last known connected leader
-        self._leader_at = -math.inf
+        self._leader_seen_at = -math.inf
         # The earliest time for the next campaign. A leader's heartbeats postpone it.
-        has_others = configurations.latest.voters != (me,)  # a sole voter needs no jitter
-        self._election_at = now.monotonic + self._random_timeout(0.0) * has_others
+        has_other_voters = configurations.latest.voters != (me,)  # a sole voter needs no jitter
+        self._election_deadline = now.monotonic + self._random_timeout(0.0) * has_other_voters
         self.is_campaign_due = False
         """Whether a campaign is due but blocked. The caller rechecks after every message."""
-        self._preempted = BALLOT_ZERO  # the ballot that this node led with when preempted
+        self._preempted_ballot = BALLOT_ZERO  # the ballot that this node led with when preempted
         self._reported_leader = BALLOT_ZERO  # the connected leader named in that rejection
-        self._recampaigned_at = -math.inf  # when it last campaigned after being preempted
+        self._campaign_retried_at = -math.inf  # when it last campaigned after being preempted
         self._decided_at = now.monotonic  # when this leader last decided a slot or was idle
-        self._confirmed_at = now.monotonic  # when it last confirmed reads or had none
-        self._catching_up: tuple[Slot, float] | None = None  # the last catch-up slot and its time
+        self._reads_confirmed_at = now.monotonic  # when it last confirmed reads or had none
+        self._catch_up_progress: tuple[Slot, float] | None = (
+            None  # the last catch-up slot and its time
+        )
         # Samples of decided_through, one per heartbeat interval, for measuring replication lag.
         self._decided_samples: list[tuple[float, Slot]] = []
         self._python_versions: dict[
             Voter, str
         ] = {}  # peers' Python versions; empty if as on this node
-        self._deferring_at = math.inf  # when it began to defer to a higher priority
-        self._preferred: tuple[Voter, float] | None = None  # best successor, and since when
+        self._deferring_since = math.inf  # when it began to defer to a higher priority
+        self._preferred_successor: tuple[Voter, float] | None = (
+            None  # best successor, and since when
+        )
 
     # --- the current view ---
 
@@ -158,7 +164,7 @@ class Elector:
 
         A leader counts only if its last heartbeat arrived within the election timeout.
         """
-        if now.monotonic - self._leader_at < self._timing.election_timeout_s:
+        if now.monotonic - self._leader_seen_at < self._timing.election_timeout_s:
             return self._leader
         return BALLOT_ZERO
 
@@ -166,7 +172,7 @@ class Elector:
         """Return the peers that responded to a heartbeat sent within the election timeout."""
         since = now.monotonic - self._timing.election_timeout_s
         return {
-            v: response.answer
+            v: response.message
             for v, response in self._responses.items()
             if response.sent_at > since
         }
@@ -182,7 +188,7 @@ class Elector:
         ``promised`` is this node's promise.
         """
         reachable = self.reachable(now).items()
-        voters = {v for v, answer in reachable if answer.sound and answer.promised <= ballot}
+        voters = {v for v, response in reachable if response.sound and response.promised <= ballot}
         if promised <= ballot:
             voters.add(self._me)
         return voters
@@ -222,27 +228,30 @@ class Elector:
             extra_nodes: Prospective members, which also get the heartbeat.
             log_end: This node's log position, if it is to be reported.
         """
-        self._number += 1
-        self._sent[self._number] = now
-        self._response_counts[self._number] = 0
+        self._heartbeat_number += 1
+        self._heartbeat_send_times[self._heartbeat_number] = now
+        self._response_counts[self._heartbeat_number] = 0
         self._next_heartbeat_at = now.monotonic + self._timing.heartbeat_interval_s
         oldest = now.monotonic - self._timing.election_timeout_s
-        while self._sent[first := next(iter(self._sent))].monotonic < oldest:
-            del self._sent[first]
+        while (
+            self._heartbeat_send_times[first := next(iter(self._heartbeat_send_times))].monotonic
+            < oldest
+        ):
+            del self._heartbeat_send_times[first]
             self._response_counts.pop(first, None)
         self._responses = {
             v: response for v, response in self._responses.items() if response.sent_at >= oldest
         }
-        self._sample_decided(decided_through, now)
+        self._sample_decided_slot(decided_through, now)
         digests = (snapshot, results)
         message = Heartbeat(
-            self._number, ballot, connected, decided_through, *digests, log_end=log_end
+            self._heartbeat_number, ballot, connected, decided_through, *digests, log_end=log_end
         )
         nodes = self._configurations.member_nodes(decided_through)
         recipients = sorted({*nodes, *extra_nodes}) if extra_nodes else nodes
         return [Send(node, message) for node in recipients if node != self._me.node]
 
-    def heartbeat_quorum(
+    def send_quorum_heartbeat(
         self,
         ballot: Ballot,
         decided_through: Slot,
@@ -269,21 +278,23 @@ class Elector:
         """
         recipients: list[Voter] = []
         live = self._configurations.live(decided_through)
-        incomplete = [c for c in live if not c.quorums.is_phase2({self._me})]
+        without_quorum = [c for c in live if not c.quorums.is_phase2({self._me})]
         for voter in sorted(self.reachable(now), key=lambda v: self._responses[v].rank):
-            if any(voter in c.voters for c in incomplete):
+            if any(voter in c.voters for c in without_quorum):
                 recipients.append(voter)
-                incomplete = [
-                    c for c in incomplete if not c.quorums.is_phase2({self._me, *recipients})
+                without_quorum = [
+                    c for c in without_quorum if not c.quorums.is_phase2({self._me, *recipients})
                 ]
-        if incomplete:
+        if without_quorum:
             return None
-        self._number += 1
-        self._sent[self._number] = now
-        make_heartbeat = partial(Heartbeat, self._number, ballot, True, decided_through, snapshot)
+        self._heartbeat_number += 1
+        self._heartbeat_send_times[self._heartbeat_number] = now
+        make_heartbeat = partial(
+            Heartbeat, self._heartbeat_number, ballot, True, decided_through, snapshot
+        )
         return [Send(voter.node, make_heartbeat(results(voter))) for voter in recipients]
 
-    def _sample_decided(self, decided_through: Slot, now: Instant) -> None:
+    def _sample_decided_slot(self, decided_through: Slot, now: Instant) -> None:
         samples, interval = self._decided_samples, self._timing.heartbeat_interval_s
         if not samples or now.monotonic >= samples[-1][0] + interval:
             samples.append((now.monotonic, decided_through))
@@ -294,13 +305,13 @@ class Elector:
     @property
     def number(self) -> int:
         """The number of the last heartbeat sent."""
-        return self._number
+        return self._heartbeat_number
 
     def has_sent(self, number: int) -> bool:
         """Whether this node has sent heartbeat ``number`` since it started."""
-        return self._initial_number < number <= self._number
+        return self._initial_heartbeat_number < number <= self._heartbeat_number
 
-    def heartbeat_due(self, now: Instant) -> bool:
+    def is_heartbeat_due(self, now: Instant) -> bool:
         """Whether it is time for a heartbeat."""
         return now.monotonic >= self._next_heartbeat_at
 
@@ -308,14 +319,16 @@ class Elector:
         """Update the presumed leader from the sender's leadership claim."""
         if heartbeat.ballot == BALLOT_ZERO or heartbeat.ballot.node != sender.node:
             if self._leader.node == sender.node:
-                self._lose_leader(now)
+                self._on_leader_lost(now)
         elif not heartbeat.connected:
             if self._leader == heartbeat.ballot:
-                self._lose_leader(now)
+                self._on_leader_lost(now)
         elif heartbeat.ballot >= self.leader(now):
-            self._follow(heartbeat.ballot, now)
+            self._follow_leader(heartbeat.ballot, now)
 
-    def handle_answer(self, sender: Voter, answer: HeartbeatAnswer, now: Instant) -> bool:
+    def handle_heartbeat_response(
+        self, sender: Voter, response: HeartbeatAnswer, now: Instant
+    ) -> bool:
         """Record a response to one of this node's recent heartbeats.
 
         Returns:
@@ -323,19 +336,19 @@ class Elector:
                 is the sender's newest and was not delayed for long, for example by a process pause
                 or a suspend.
         """
-        self.observe_promise(answer.promised)
-        sent = self._sent.get(answer.number)
+        self.observe_promise(response.promised)
+        sent = self._heartbeat_send_times.get(response.number)
         previous = self._responses.get(sender)
-        if sent is None or (previous is not None and previous.answer.number > answer.number):
+        if sent is None or (previous is not None and previous.message.number > response.number):
             return False
         rank = _NO_RANK if previous is None else previous.rank
-        earlier_count = self._response_counts.get(answer.number)
-        if earlier_count is not None:
-            rank = (-answer.number, earlier_count)
-            self._response_counts[answer.number] = earlier_count + 1
-        self._responses[sender] = PeerResponse(sent.monotonic, answer, rank)
+        response_count = self._response_counts.get(response.number)
+        if response_count is not None:
+            rank = (-response.number, response_count)
+            self._response_counts[response.number] = response_count + 1
+        self._responses[sender] = PeerResponse(sent.monotonic, response, rank)
         self._responded_at[sender] = now.monotonic
-        is_newer = previous is None or previous.answer.number < answer.number
+        is_newer = previous is None or previous.message.number < response.number
         return is_newer and now.elapsed - sent.elapsed <= self._timing.election_timeout_s * 1e6
 
     def handle_connected(self, now: Instant) -> None:
@@ -353,19 +366,19 @@ class Elector:
         if previous is not None:
             previous.rank = _NO_RANK
         if peer.node == self._leader.node:
-            self._lose_leader(now)
+            self._on_leader_lost(now)
             self._next_heartbeat_at = now.monotonic
 
     # --- state transitions ---
 
     def on_elected(self, now: Instant) -> None:
         """Record that this node has become the leader."""
-        self._decided_at = self._confirmed_at = now.monotonic
-        self._preempted = BALLOT_ZERO
+        self._decided_at = self._reads_confirmed_at = now.monotonic
+        self._preempted_ballot = BALLOT_ZERO
         self._leader = BALLOT_ZERO
         self.is_campaign_due = False
-        self._deferring_at = math.inf
-        self._preferred = None
+        self._deferring_since = math.inf
+        self._preferred_successor = None
 
     def on_progress(self, now: Instant) -> None:
         """Record that this leader decided a slot."""
@@ -373,7 +386,7 @@ class Elector:
 
     def on_reads_confirmed(self, now: Instant) -> None:
         """Record that this leader completed a read barrier."""
-        self._confirmed_at = now.monotonic
+        self._reads_confirmed_at = now.monotonic
 
     def on_preempted(self, ballot: Ballot, leader: Ballot, now: Instant) -> None:
         """Record that this node, leading with ``ballot``, was preempted by a higher ballot.
@@ -382,26 +395,26 @@ class Elector:
         fraction of a timeout for a connected leader with a higher ballot. If none appears, it
         campaigns again, because the higher ballot may belong to a node that can never lead.
         """
-        self._preempted = ballot
+        self._preempted_ballot = ballot
         self._reported_leader = leader
-        self._election_at = now.monotonic + self._random_timeout(0.0)
+        self._election_deadline = now.monotonic + self._random_timeout(0.0)
         self.is_campaign_due = False
 
     def on_step_down(self, now: Instant) -> None:
         """Delay this node's next campaign after it steps down, so that others campaign first."""
         delay_s = self._random_timeout(1.0 + 2.0 * self._rng.random())
-        has_others = self._configurations.latest.voters != (self._me,)
-        self._election_at = now.monotonic + delay_s * has_others
+        has_other_voters = self._configurations.latest.voters != (self._me,)
+        self._election_deadline = now.monotonic + delay_s * has_other_voters
         self.is_campaign_due = False
 
     def on_campaign(self, now: Instant) -> None:
         """Record a new campaign, and schedule the next one after a random timeout."""
-        if self._preempted != BALLOT_ZERO:
-            self._recampaigned_at = now.monotonic
-            self._preempted = BALLOT_ZERO
-        self._election_at = now.monotonic + self._random_timeout(1.0)
+        if self._preempted_ballot != BALLOT_ZERO:
+            self._campaign_retried_at = now.monotonic
+            self._preempted_ballot = BALLOT_ZERO
+        self._election_deadline = now.monotonic + self._random_timeout(1.0)
         self.is_campaign_due = False
-        self._deferring_at = math.inf
+        self._deferring_since = math.inf
 
     def on_catch_up(self, has_won: bool, now: Instant) -> None:
         """Record catch-up progress.
@@ -411,18 +424,18 @@ class Elector:
                 campaign timeout is extended.
             now: The node's clocks.
         """
-        if self._catching_up is not None:
-            self._catching_up = (self._catching_up[0], now.monotonic)
+        if self._catch_up_progress is not None:
+            self._catch_up_progress = (self._catch_up_progress[0], now.monotonic)
         if has_won:
-            self._election_at = now.monotonic + self._random_timeout(1.0)
+            self._election_deadline = now.monotonic + self._random_timeout(1.0)
             self.is_campaign_due = False
 
     # --- eligibility and successors ---
 
     def is_eligible(self, decided_through: Slot) -> bool:
         """Whether this node may campaign at all."""
-        full = not self._is_acceptor or self.may_lead(self._me, decided_through)
-        return self._may_campaign and full
+        can_lead = not self._is_acceptor or self.may_lead(self._me, decided_through)
+        return self._may_campaign and can_lead
 
     def may_lead(self, voter: Voter, decided_through: Slot) -> bool:
         """Whether a node may lead.
@@ -460,7 +473,7 @@ class Elector:
         before = response.sent_at - self._timing.heartbeat_interval_s
         slots = [slot for at, slot in self._decided_samples if at <= before]
         reference = slots[-1] if slots else self._decided_samples[0][1]
-        return max(0, reference - response.answer.decided_through)
+        return max(0, reference - response.message.decided_through)
 
     def successors(self, ballot: Ballot, decided_through: Slot, now: Instant) -> list[Voter]:
         """Return the nodes that could take over from this leader of ``ballot``, best first.
@@ -468,31 +481,33 @@ class Elector:
         They are the full voters of the latest configuration that are connected and caught up.
         """
         alpha = self._configurations.alpha
-        full = self._configurations.latest.full_voters
+        full_voters = self._configurations.latest.full_voters
         candidates = [
-            (-self.priority(voter), -answer.decided_through, voter)
-            for voter, answer in self.reachable(now).items()
-            if voter in full and self.may_lead(voter, decided_through)
-            if answer.sound and answer.promised <= ballot and self.replication_lag(voter) <= alpha
+            (-self.priority(voter), -response.decided_through, voter)
+            for voter, response in self.reachable(now).items()
+            if voter in full_voters and self.may_lead(voter, decided_through)
+            if response.sound
+            and response.promised <= ballot
+            and self.replication_lag(voter) <= alpha
         ]
         return [voter for _, _, voter in sorted(candidates)]
 
     def preferred_leader(self, ballot: Ballot, decided_through: Slot, now: Instant) -> Voter | None:
         """Return the higher-priority voter to which this leader should transfer, if any.
 
-        The voter must have been eligible for ``PREFERENCE_TIMEOUTS`` election timeouts, so that a
+        The voter must have been eligible for ``PRIORITY_DELAY_FACTOR`` election timeouts, so that a
         flapping node does not cause repeated transfers. The same delay applies before it is
         returned again.
         """
         best = next(iter(self.successors(ballot, decided_through, now)), None)
         if best is None or self.priority(best) <= self.priority(self._me):
-            self._preferred = None
-        elif self._preferred is None or self._preferred[0] != best:
-            self._preferred = (best, now.monotonic)
-        elif now.monotonic - self._preferred[1] > PREFERENCE_TIMEOUTS * (
+            self._preferred_successor = None
+        elif self._preferred_successor is None or self._preferred_successor[0] != best:
+            self._preferred_successor = (best, now.monotonic)
+        elif now.monotonic - self._preferred_successor[1] > PRIORITY_DELAY_FACTOR * (
             self._timing.election_timeout_s
         ):
-            self._preferred = None
+            self._preferred_successor = None
             return best
         return None
 
@@ -502,7 +517,7 @@ class Elector:
         """Return when the next heartbeat or election timer is due, in monotonic seconds."""
         if self.is_campaign_due or not self._may_campaign:
             return self._next_heartbeat_at
-        return min(self._next_heartbeat_at, self._election_at)
+        return min(self._next_heartbeat_at, self._election_deadline)
 
     def check_leader(
         self,
@@ -514,7 +529,7 @@ class Elector:
         now: Instant,
         *,
         disk_full: bool = False,
-    ) -> Verdict:
+    ) -> ElectionAction:
         """Decide whether a leader should continue. This is called at every heartbeat.
 
         Progress is tracked separately for slots and reads, because read barriers complete even when
@@ -522,52 +537,63 @@ class Elector:
         deciding slots, the leader keeps confirming reads until another node leads. The argument
         ``disk_full`` says whether this node's disk is full.
         """
-        self._election_at = now.monotonic + self._random_timeout(1.0)
+        self._election_deadline = now.monotonic + self._random_timeout(1.0)
         if not has_work:
             self._decided_at = now.monotonic
         if not has_reads:
-            self._confirmed_at = now.monotonic
+            self._reads_confirmed_at = now.monotonic
         if self._has_minority_python(self._me):
-            return Verdict.STEP_DOWN
+            return ElectionAction.STEP_DOWN
         live = self._configurations.live(decided_through)
-        supporters = {v for v, answer in self.reachable(now).items() if answer.promised <= ballot}
+        supporters = {
+            v for v, response in self.reachable(now).items() if response.promised <= ballot
+        }
         if not all(c.quorums.is_phase2(supporters | {self._me}) for c in live):
-            return Verdict.STEP_DOWN
-        progress_at = min(self._decided_at, self._confirmed_at)
-        if now.monotonic - progress_at > STUCK_TIMEOUTS * self._timing.election_timeout_s:
-            return Verdict.STEP_DOWN
+            return ElectionAction.STEP_DOWN
+        progress_at = min(self._decided_at, self._reads_confirmed_at)
+        if now.monotonic - progress_at > STALL_TIMEOUT_FACTOR * self._timing.election_timeout_s:
+            return ElectionAction.STEP_DOWN
         connected = self.connected(ballot, promised, now)
         can_decide = not disk_full and all(c.quorums.is_phase2(connected) for c in live)
-        return Verdict.WAIT if can_decide else Verdict.READ_ONLY
+        return ElectionAction.WAIT if can_decide else ElectionAction.READ_ONLY
 
-    def check_follower(self, decided_through: Slot, now: Instant) -> Verdict:
+    def check_follower(self, decided_through: Slot, now: Instant) -> ElectionAction:
         """Decide whether a non-leader should campaign. Called at deadlines and on responses."""
-        if not self._may_campaign or now.monotonic < self._election_at:
-            return Verdict.WAIT
+        if not self._may_campaign or now.monotonic < self._election_deadline:
+            return ElectionAction.WAIT
         if self.leader(now) != BALLOT_ZERO:
-            self._preempted = BALLOT_ZERO
-            self._election_at = self._leader_at + self._random_timeout(1.0)
-            return Verdict.WAIT
+            self._preempted_ballot = BALLOT_ZERO
+            self._election_deadline = self._leader_seen_at + self._random_timeout(1.0)
+            return ElectionAction.WAIT
         if not self.is_eligible(decided_through):
             self.is_campaign_due = False
-            self._election_at = now.monotonic + self._random_timeout(1.0)
-            return Verdict.WAIT
+            self._election_deadline = now.monotonic + self._random_timeout(1.0)
+            return ElectionAction.WAIT
         self.is_campaign_due = True
-        if not self._has_support(decided_through, now) or self._is_lagging(decided_through, now):
-            return Verdict.WAIT
-        return Verdict.WAIT if self._should_defer(decided_through, now) else Verdict.CAMPAIGN
+        if not self._has_campaign_support(decided_through, now) or self._is_lagging(
+            decided_through, now
+        ):
+            return ElectionAction.WAIT
+        return (
+            ElectionAction.WAIT
+            if self._should_defer(decided_through, now)
+            else ElectionAction.CAMPAIGN
+        )
 
-    def _has_support(self, decided_through: Slot, now: Instant) -> bool:
+    def _has_campaign_support(self, decided_through: Slot, now: Instant) -> bool:
         """Whether enough voters support a campaign.
 
         Normally, quorums must have pre-voted. If this node was just preempted and no leader with a
         higher ballot is known, it is enough that quorums are reachable.
         """
-        reachable = {v: answer for v, answer in self.reachable(now).items() if answer.sound}
+        reachable = {v: response for v, response in self.reachable(now).items() if response.sound}
         timeout = self._timing.election_timeout_s
-        if self._preempted != BALLOT_ZERO and now.monotonic - self._recampaigned_at > timeout:
+        if (
+            self._preempted_ballot != BALLOT_ZERO
+            and now.monotonic - self._campaign_retried_at > timeout
+        ):
             reported_leader = max((a.leader for a in reachable.values()), default=BALLOT_ZERO)
-            if max(reported_leader, self._reported_leader) <= self._preempted:
+            if max(reported_leader, self._reported_leader) <= self._preempted_ballot:
                 return self._has_quorums({self._me, *reachable}, decided_through)
         pre_votes = {v for v, a in reachable.items() if a.leader.node in (0, self._me.node)}
         return self._has_quorums(pre_votes | {self._me}, decided_through)
@@ -575,12 +601,12 @@ class Elector:
     def _is_lagging(self, decided_through: Slot, now: Instant) -> bool:
         """Whether a reached voter is ahead of this node, and catch-up is still progressing."""
         if all(a.decided_through <= decided_through for a in self.reachable(now).values()):
-            self._catching_up = None
+            self._catch_up_progress = None
             return False
-        if self._catching_up is None or decided_through > self._catching_up[0]:
-            self._catching_up = (decided_through, now.monotonic)
+        if self._catch_up_progress is None or decided_through > self._catch_up_progress[0]:
+            self._catch_up_progress = (decided_through, now.monotonic)
             return True
-        return now.monotonic - self._catching_up[1] < self._timing.election_timeout_s
+        return now.monotonic - self._catch_up_progress[1] < self._timing.election_timeout_s
 
     def _should_defer(self, decided_through: Slot, now: Instant) -> bool:
         """Whether to let a reached, caught-up voter of higher priority campaign first.
@@ -590,14 +616,14 @@ class Elector:
         own_priority = self.priority(self._me)
         has_better_candidate = any(
             self.priority(voter) > own_priority and self.may_lead(voter, decided_through)
-            for voter, answer in self.reachable(now).items()
-            if answer.sound and answer.decided_through >= decided_through
+            for voter, response in self.reachable(now).items()
+            if response.sound and response.decided_through >= decided_through
         )
         if not has_better_candidate:
-            self._deferring_at = math.inf
+            self._deferring_since = math.inf
             return False
-        self._deferring_at = min(self._deferring_at, now.monotonic)
-        return now.monotonic - self._deferring_at < self._timing.election_timeout_s
+        self._deferring_since = min(self._deferring_since, now.monotonic)
+        return now.monotonic - self._deferring_since < self._timing.election_timeout_s
 
     def _has_quorums(self, voters: Set[Voter], decided_through: Slot) -> bool:
         return all(
@@ -605,20 +631,20 @@ class Elector:
             for c in self._configurations.live(decided_through)
         )
 
-    def _follow(self, leader: Ballot, now: Instant) -> None:
+    def _follow_leader(self, leader: Ballot, now: Instant) -> None:
         self._leader = leader
-        self._leader_at = now.monotonic
-        self._preempted = BALLOT_ZERO
-        self._election_at = now.monotonic + self._random_timeout(1.0)
+        self._leader_seen_at = now.monotonic
+        self._preempted_ballot = BALLOT_ZERO
+        self._election_deadline = now.monotonic + self._random_timeout(1.0)
         self.is_campaign_due = False
-        self._deferring_at = math.inf
+        self._deferring_since = math.inf
 
-    def _lose_leader(self, now: Instant) -> None:
+    def _on_leader_lost(self, now: Instant) -> None:
         """Start failover early, because the leader disconnected or reported that it cannot lead."""
         self._leader = BALLOT_ZERO
-        self._leader_at = -math.inf
+        self._leader_seen_at = -math.inf
         jitter = self._rng.random() * 2 * self._timing.heartbeat_interval_s
-        self._election_at = min(self._election_at, now.monotonic + jitter)
+        self._election_deadline = min(self._election_deadline, now.monotonic + jitter)
         self.is_campaign_due = False
 
     def _random_timeout(self, minimum: float) -> float:

@@ -27,7 +27,7 @@ WAIT_MAX_S = 0.003
 BUSY_WINDOW_S = 3 * WAIT_MAX_S
 """A connection is busy if it is in a new batch this soon after its previous one was decided."""
 
-MISSES_MAX = 4
+CONSECUTIVE_MISSES_MAX = 4
 """Gathering pauses after this many waits in a row in which no expected connection submitted."""
 
 PAUSE_S = 0.5
@@ -43,67 +43,72 @@ class GroupCommit:
 
     def __init__(self) -> None:
         self.deadline = math.inf
-        self._slot_s = 0.0  # how long the latest batch took to be decided
+        self._slot_latency_s = 0.0  # how long the latest batch took to be decided
         # The latest decisions, with their connections. Few slots fit into ``BUSY_WINDOW_S``.
-        self._recent: deque[tuple[float, Collection[ClientId]]] = deque(maxlen=4)
-        self._expected: set[ClientId] = set()
-        self._expected_by = -math.inf
-        self._had_arrival = False  # whether an expected connection has submitted during this wait
-        self._misses = 0
+        self._recent_decisions: deque[tuple[float, Collection[ClientId]]] = deque(maxlen=4)
+        self._expected_clients: set[ClientId] = set()
+        self._arrival_deadline = -math.inf
+        self._received_submission = (
+            False  # whether an expected connection has submitted during this wait
+        )
+        self._consecutive_misses = 0
         self._paused_until = -math.inf
 
     def on_batch_built(
-        self, clients: Collection[ClientId], queued: Collection[ClientId], now: float
+        self, clients: Collection[ClientId], queued_clients: Collection[ClientId], now: float
     ) -> None:
         """End the wait, and expect the busy connections of the new batch to submit again.
 
         Args:
             clients: The connections in the batch.
-            queued: The connections that still have submissions in the queue.
+            queued_clients: The connections that still have submissions in the queue.
             now: The current time.
         """
         self.deadline = math.inf
-        if now >= self._expected_by:
-            self._expected.clear()
-        if now >= self._paused_until and self._slot_s < WAIT_MAX_S:
-            for decided_at, recent_clients in self._recent:
+        if now >= self._arrival_deadline:
+            self._expected_clients.clear()
+        if now >= self._paused_until and self._slot_latency_s < WAIT_MAX_S:
+            for decided_at, recent_clients in self._recent_decisions:
                 if now < decided_at + BUSY_WINDOW_S:
-                    self._expected |= {*clients}.intersection(recent_clients)
-            self._expected.difference_update(queued)
-            self._expected_by = now + 2 * self._slot_s + WAIT_MAX_S
+                    self._expected_clients |= {*clients}.intersection(recent_clients)
+            self._expected_clients.difference_update(queued_clients)
+            self._arrival_deadline = now + 2 * self._slot_latency_s + WAIT_MAX_S
 
     def on_decided(self, clients: Collection[ClientId], built_at: float, now: float) -> None:
         """Record that a batch of these connections was decided."""
-        self._slot_s = now - built_at
-        self._recent.append((now, clients))
-        self._expected_by = now + WAIT_MAX_S
-        if self._slot_s >= WAIT_MAX_S:
-            self._expected.clear()
+        self._slot_latency_s = now - built_at
+        self._recent_decisions.append((now, clients))
+        self._arrival_deadline = now + WAIT_MAX_S
+        if self._slot_latency_s >= WAIT_MAX_S:
+            self._expected_clients.clear()
 
     def on_submitted(self, client: ClientId) -> None:
         """Record that a connection has a submission in the queue."""
-        if client in self._expected:
-            self._expected.remove(client)
+        if client in self._expected_clients:
+            self._expected_clients.remove(client)
             if self.deadline < math.inf:
-                self._had_arrival, self._misses = True, 0
+                self._received_submission, self._consecutive_misses = True, 0
 
     def forget(self, client: ClientId) -> None:
         """Stop expecting a closed connection."""
-        self._expected.discard(client)
+        self._expected_clients.discard(client)
 
     def should_wait(self, now: float) -> bool:
         """Whether the submissions in the queue should wait for more. If so, a wait begins."""
-        if not self._expected or now >= self._expected_by:
+        if not self._expected_clients or now >= self._arrival_deadline:
             return False
         if self.deadline == math.inf:
-            self.deadline, self._had_arrival = now + min(WAIT_MAX_S, 2 * self._slot_s), False
+            self.deadline, self._received_submission = (
+                now + min(WAIT_MAX_S, 2 * self._slot_latency_s),
+                False,
+            )
         return now < self.deadline
 
     def expire(self, now: float) -> None:
         """End a wait whose deadline has passed."""
-        if not self._had_arrival:
-            self._misses += 1
-            if self._misses >= MISSES_MAX:
+        if not self._received_submission:
+            self._consecutive_misses += 1
+            if self._consecutive_misses >= CONSECUTIVE_MISSES_MAX:
                 self._paused_until = now + PAUSE_S
-        self._expected.clear()
+        self._expected_clients.clear()
         self.deadline = math.inf

@@ -37,7 +37,7 @@ class Learner:
     def __init__(self, configurations: Configurations) -> None:
         self._configurations = configurations
         self.decided_through: Slot = 0
-        self._ahead: dict[Slot, Value] = {}  # decided values above a gap
+        self._out_of_order_values: dict[Slot, Value] = {}  # decided values above a gap
         self._ballot = BALLOT_ZERO  # the ballot this node proposes at, if any
         self._votes: dict[Slot, set[Voter]] = {}  # for each slot in flight at that ballot
         self._values: dict[Slot, Value] = {}  # the value proposed for each of those slots
@@ -50,11 +50,11 @@ class Learner:
     @property
     def ahead(self) -> Mapping[Slot, Value]:
         """The values that are known decided above a gap, by slot."""
-        return self._ahead
+        return self._out_of_order_values
 
     def is_decided(self, slot: Slot) -> bool:
         """Whether this node knows the decided value of ``slot``."""
-        return slot <= self.decided_through or slot in self._ahead
+        return slot <= self.decided_through or slot in self._out_of_order_values
 
     def count_at(self, ballot: Ballot) -> None:
         """Discard all votes, and count only votes for ``ballot`` from now on."""
@@ -91,7 +91,7 @@ class Learner:
         """
         self._votes.pop(slot, None)
         self._values.pop(slot, None)
-        self._ahead[slot] = value
+        self._out_of_order_values[slot] = value
         return self._advance()
 
     def install(self, through: Slot) -> list[tuple[Slot, Value]]:
@@ -102,7 +102,7 @@ class Learner:
         """
         ensure(through >= self.decided_through, "a snapshot older than what is decided here")
         self.decided_through = through
-        for table in (self._ahead, self._votes, self._values):
+        for table in (self._out_of_order_values, self._votes, self._values):
             for slot in [slot for slot in table if slot <= through]:
                 del table[slot]
         return self._advance()
@@ -111,8 +111,8 @@ class Learner:
         """Advance ``decided_through`` to the next gap, and return the entries passed."""
         ready: list[tuple[Slot, Value]] = []
         next_slot = self.decided_through + 1
-        while next_slot in self._ahead:
-            ready.append((next_slot, self._ahead.pop(next_slot)))
+        while next_slot in self._out_of_order_values:
+            ready.append((next_slot, self._out_of_order_values.pop(next_slot)))
             next_slot += 1
         self.decided_through = next_slot - 1
         return ready

@@ -1,8 +1,8 @@
 """The leader's side of a membership change: validation, readiness checks and responses.
 
-``Membership`` tracks a requested change until it is decided, and then until it is *settled*. A
-change is settled once a phase-2 quorum of the new configuration's full voters has durably stored
-every earlier slot *as decided*. Only then may the removed nodes be wiped.
+``MembershipChangeTracker`` tracks a requested change until it is decided, and then until it is
+*settled*. A change is settled once a phase-2 quorum of the new configuration's full voters has
+durably stored every earlier slot *as decided*. Only then may the removed nodes be wiped.
 
 This state is local to the leader. If it is lost, the administrator retries, which is safe.
 ``Configurations`` determines which configuration is in effect, from the log alone.
@@ -26,7 +26,7 @@ WAITERS_MAX = 64
 Waiter = tuple[ClientId, int]
 """A waiting client and its request number."""
 
-Answer = tuple[ClientId, AdminAnswer]
+AdminReply = tuple[ClientId, AdminAnswer]
 
 
 class VoterStatus(NamedTuple):
@@ -52,10 +52,10 @@ class VoterStatus(NamedTuple):
         return f"is {self.lag} slots behind" if self.lag > alpha else ""
 
 
-UNREACHABLE = VoterStatus()
+UNREACHABLE_STATUS = VoterStatus()
 
 
-def blockers(
+def find_change_blockers(
     requested: Configuration,
     latest: Configuration,
     statuses: Mapping[Voter, VoterStatus],
@@ -69,14 +69,16 @@ def blockers(
     reasons = {
         voter: text
         for voter in requested.voters
-        if (text := statuses.get(voter, UNREACHABLE).unready_reason(alpha))
+        if (text := statuses.get(voter, UNREACHABLE_STATUS).unready_reason(alpha))
     }
     new = {voter: reasons[voter] for voter in reasons if voter not in latest.quorums.voters}
     if not requested.quorums.is_phase2(requested.quorums.voters - reasons.keys()):
         new = reasons
     if new:
         return [f"n{voter.node} {text}" for voter, text in new.items()]
-    promised = {voter for voter in requested.voters if statuses.get(voter, UNREACHABLE).promised}
+    promised = {
+        voter for voter in requested.voters if statuses.get(voter, UNREACHABLE_STATUS).promised
+    }
     if requested.quorums.is_phase1(promised):
         return []
     return [f"n{v.node} has not promised" for v in requested.voters if v not in promised]
@@ -113,19 +115,22 @@ def _feature_error(
             f"feature version {requested.feature}: it is {latest.feature} now, never goes down, and"
             f" this release understands {FEATURE} at most"
         )
-    same = (requested.members, requested.quorums) == (latest.members, latest.quorums)
-    if latest.feature < FEATURE_MEMBERSHIP and not same:
+    has_same_members = (requested.members, requested.quorums) == (latest.members, latest.quorums)
+    if latest.feature < FEATURE_MEMBERSHIP and not has_same_members:
         return (
             f"at feature version {latest.feature} the members are fixed:"
             f" raise it to {FEATURE_MEMBERSHIP} first (paxos upgrade)"
         )
     if requested.feature == latest.feature:
-        outdated = [v for v in requested.everyone if features.get(v, FEATURE) < requested.feature]
+        outdated_nodes = [
+            v for v in requested.everyone if features.get(v, FEATURE) < requested.feature
+        ]
     else:
-        outdated = [v for v in requested.everyone if features.get(v, 0) < requested.feature]
-    if outdated:
+        outdated_nodes = [v for v in requested.everyone if features.get(v, 0) < requested.feature]
+    if outdated_nodes:
         return (
-            f"not known to understand feature version {requested.feature}: {_names(outdated)};"
+            f"not known to understand feature version {requested.feature}:"
+            f" {_format_voters(outdated_nodes)};"
             " start this release there, with the same settings (`paxos status` names those that"
             " differ), let it connect, and ask again"
         )
@@ -167,11 +172,11 @@ def _role_error(requested: Configuration, latest: Configuration) -> str:
     return ""
 
 
-def _names(voters: list[Voter]) -> str:
+def _format_voters(voters: list[Voter]) -> str:
     return ", ".join(f"n{voter.node}" for voter in voters)
 
 
-class Membership:
+class MembershipChangeTracker:
     """The membership change that a leader is working on, and the clients that wait for it.
 
     Args:
@@ -180,17 +185,19 @@ class Membership:
 
     def __init__(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
-        self._requested: Configuration | None = None  # requested and not yet decided
+        self._requested_config: Configuration | None = None  # requested and not yet decided
         self._deadline = 0.0  # the deadline for proposing it
         self._waiters: dict[int, list[Waiter]] = {}  # waiting clients, by configuration version
         self._settled_version = 1  # the latest settled version; 1 is settled at bootstrap
-        self._settled: set[Voter] = set()  # nodes that have confirmed the latest configuration
+        self._confirmed_voters: set[Voter] = (
+            set()
+        )  # nodes that have confirmed the latest configuration
         self._settle_sent_version = 1  # the version for which Settle was last sent
 
     @property
     def requested(self) -> Configuration | None:
         """The configuration that was requested and is not decided yet."""
-        return self._requested
+        return self._requested_config
 
     def is_settled(self, version: int) -> bool:
         """Whether this node knows that the configuration of that version is settled."""
@@ -198,9 +205,9 @@ class Membership:
 
     def is_idle(self, version: int) -> bool:
         """Whether no change is requested and the configuration of that version is settled."""
-        return self._requested is None and version <= self._settled_version
+        return self._requested_config is None and version <= self._settled_version
 
-    def enqueue(
+    def request_change(
         self,
         waiter: Waiter,
         requested: Configuration,
@@ -218,13 +225,13 @@ class Membership:
         if requested == latest and self.is_settled(latest.version):
             return AdminAnswer(number, Status.DONE, 0, settled_message(latest))
         text = ""
-        if self._requested not in (None, requested):
+        if self._requested_config not in (None, requested):
             text = (
                 f"another change is under way, to configuration {requested.version}: wait"
                 " until it is"
                 " done, read the members again and make the change from them"
             )
-        elif requested not in (latest, self._requested):
+        elif requested not in (latest, self._requested_config):
             text = change_error(requested, latest, features)
         waiters = self._waiters.get(requested.version, [])
         if len(waiters) >= WAITERS_MAX:
@@ -232,47 +239,50 @@ class Membership:
         if text:
             return AdminAnswer(number, Status.REFUSED, 0, text)
         self._waiters[requested.version] = [*waiters, waiter]
-        if requested != latest and self._requested is None:
-            self._requested = requested
+        if requested != latest and self._requested_config is None:
+            self._requested_config = requested
             self._deadline = now.monotonic + self._timeout_s
         return None
 
-    def expire(self, reasons: list[str], slot: Slot, now: Instant) -> list[Answer]:
+    def expire(self, reasons: list[str], slot: Slot, now: Instant) -> list[AdminReply]:
         """Refuse the requested change if ``reasons`` still block it at its deadline."""
-        if self._requested is None or not reasons or now.monotonic < self._deadline:
+        if self._requested_config is None or not reasons or now.monotonic < self._deadline:
             return []
         text = (
-            f"configuration {self._requested.version} was not proposed: {'; '.join(reasons)}. Start"
+            f"configuration {self._requested_config.version} was not proposed:"
+            f" {'; '.join(reasons)}. Start"
             " what is down, check addresses and network, let new nodes catch up; then ask again"
         )
         return self.refuse(text, slot)
 
-    def refuse(self, text: str, slot: Slot) -> list[Answer]:
+    def refuse(self, text: str, slot: Slot) -> list[AdminReply]:
         """Refuse the requested change, if there is one."""
-        requested, self._requested = self._requested, None
+        requested, self._requested_config = self._requested_config, None
         return (
-            [] if requested is None else self._answer(requested.version, Status.REFUSED, slot, text)
+            []
+            if requested is None
+            else self._reply_to_waiters(requested.version, Status.REFUSED, slot, text)
         )
 
-    def on_decided(self, latest: Configuration, slot: Slot) -> list[Answer]:
+    def on_decided(self, latest: Configuration, slot: Slot) -> list[AdminReply]:
         """Record that ``latest`` was decided in ``slot``, and refuse a competing request.
 
         This is called for every change in order, unless a snapshot skips some. A client that waits
         for a skipped change is also refused, and must read the members to learn the outcome.
         """
-        self._settled = set()
-        requested, self._requested = self._requested, None
+        self._confirmed_voters = set()
+        requested, self._requested_config = self._requested_config, None
         if requested in (None, latest):
             return []
         text = (
             f"another change became configuration {latest.version} first:"
             " read the members again and make the change from them"
         )
-        return self._answer(requested.version, Status.REFUSED, slot, text)
+        return self._reply_to_waiters(requested.version, Status.REFUSED, slot, text)
 
-    def unsettled(self, latest: Configuration) -> list[Voter]:
+    def unconfirmed_voters(self, latest: Configuration) -> list[Voter]:
         """Return the full voters of ``latest`` that have not yet confirmed it with Settled."""
-        return sorted(latest.full_voters - self._settled)
+        return sorted(latest.full_voters - self._confirmed_voters)
 
     def mark_settle_sent(self, latest: Configuration) -> None:
         """Record that Settle was sent for ``latest``."""
@@ -282,19 +292,19 @@ class Membership:
         """Whether Settle was already sent for ``latest``."""
         return self._settle_sent_version == latest.version
 
-    def handle_settled(self, voter: Voter, latest: Configuration, slot: Slot) -> list[Answer]:
+    def handle_settled(self, voter: Voter, latest: Configuration, slot: Slot) -> list[AdminReply]:
         """Record that a node has durably stored, as decided, all slots before ``latest`` applies.
 
         A quorum of confirmations settles ``latest`` and all earlier configurations, even
         unconfirmed ones.
         """
-        self._settled.add(voter)
-        if not latest.quorums.is_phase2(self._settled & latest.full_voters):
+        self._confirmed_voters.add(voter)
+        if not latest.quorums.is_phase2(self._confirmed_voters & latest.full_voters):
             return []
         self._settled_version = latest.version
         done = sorted(version for version in self._waiters if version <= latest.version)
         text = settled_message(latest)
-        return [each for v in done for each in self._answer(v, Status.DONE, slot, text)]
+        return [each for v in done for each in self._reply_to_waiters(v, Status.DONE, slot, text)]
 
     def forget(self, client: ClientId) -> None:
         """Forget a disconnected client. Its requested change continues."""
@@ -304,11 +314,13 @@ class Membership:
     def stop(self) -> list[ClientId]:
         """Reset after losing leadership, and return the waiting clients to redirect."""
         clients = [client for waiters in self._waiters.values() for client, _ in waiters]
-        self._waiters, self._requested, self._settled = {}, None, set()
+        self._waiters, self._requested_config, self._confirmed_voters = {}, None, set()
         self._settle_sent_version = 1
         return clients
 
-    def _answer(self, version: int, status: Status, slot: Slot, text: str) -> list[Answer]:
+    def _reply_to_waiters(
+        self, version: int, status: Status, slot: Slot, text: str
+    ) -> list[AdminReply]:
         waiters = self._waiters.pop(version, [])
         return [(client, AdminAnswer(number, status, slot, text)) for client, number in waiters]
 

@@ -25,27 +25,29 @@ from paxos.core.ids import Voter
 from paxos.core.messages import NO_LOG_END, LogEnd
 
 
-class PeerLogs:
+class PeerLogTracker:
     """The highest log position that each peer has reported.
 
     Args:
         positions: The positions recovered from this node's log.
 
     Attributes:
-        has_unwritten: Whether some positions should be added to the next write.
+        has_pending_records: Whether some positions should be added to the next write.
         is_urgent: Whether they need a dedicated write, because a peer may have restarted.
     """
 
     def __init__(self, positions: Mapping[Voter, LogEnd]) -> None:
         self._positions = dict(positions)
-        self._dirty: dict[Voter, None] = {}
-        self._connected: set[Voter] = set()  # peers that have not advanced since they connected
-        self.has_unwritten = False
+        self._dirty_peers: dict[Voter, None] = {}
+        self._newly_connected_peers: set[Voter] = (
+            set()
+        )  # peers that have not advanced since they connected
+        self.has_pending_records = False
         self.is_urgent = False
 
     def on_connected(self, peer: Voter) -> None:
         """Record a new connection, which may mean that the peer has restarted."""
-        self._connected.add(peer)
+        self._newly_connected_peers.add(peer)
 
     def position(self, peer: Voter) -> LogEnd:
         """Return a peer's last known log position, or NO_LOG_END."""
@@ -55,22 +57,22 @@ class PeerLogs:
         """Record a peer's log position, unless a later one is already known."""
         if end.batch > self.position(peer).batch:
             self._positions[peer] = end
-            self._dirty[peer] = None
-            self.has_unwritten = True
-            if peer in self._connected:
-                self._connected.remove(peer)
+            self._dirty_peers[peer] = None
+            self.has_pending_records = True
+            if peer in self._newly_connected_peers:
+                self._newly_connected_peers.remove(peer)
                 self.is_urgent = True
 
     def schedule_rewrite(self, members: Iterable[Voter]) -> None:
         """Schedule a rewrite of the current members' positions, and drop all others."""
         current = set(members)
         self._positions = {peer: end for peer, end in self._positions.items() if peer in current}
-        self._dirty = dict.fromkeys(self._positions)
-        self.has_unwritten = bool(self._dirty)
+        self._dirty_peers = dict.fromkeys(self._positions)
+        self.has_pending_records = bool(self._dirty_peers)
 
     def take(self) -> tuple[PeerLogRecord, ...]:
         """Return the pending records, which the caller must write."""
-        records = tuple(PeerLogRecord(peer, self._positions[peer]) for peer in self._dirty)
-        self._dirty.clear()
-        self.has_unwritten = self.is_urgent = False
+        records = tuple(PeerLogRecord(peer, self._positions[peer]) for peer in self._dirty_peers)
+        self._dirty_peers.clear()
+        self.has_pending_records = self.is_urgent = False
         return records

@@ -2,7 +2,7 @@
 
 Submissions of one connection stay in order. Connections are served round-robin.
 
-A connection with more than ``SHARE_BYTES`` outstanding is a *heavy writer*, and any other is a
+A connection with more than ``FAIR_SHARE_BYTES`` outstanding is a *heavy writer*, and any other is a
 *light writer*. Slots are applied whole and in order, so a light writer waits for all the data that
 heavy writers have in flight. While a light writer is active, the heavy writers therefore share one
 slot in flight. The size of this *shared slot* adapts, so that deciding it does not take much longer
@@ -26,7 +26,7 @@ from itertools import chain
 from paxos.core.consensus.group_commit import GroupCommit
 from paxos.core.ids import ClientId
 
-SHARE_BYTES = 8 * 1024
+FAIR_SHARE_BYTES = 8 * 1024
 """A connection with more bytes than this outstanding (about 80 small commands) is a heavy writer.
 
 This is also the minimum size of the heavy writers' shared slot.
@@ -35,7 +35,7 @@ This is also the minimum size of the heavy writers' shared slot.
 WRITER_CLASS_TTL_S = 1.0
 """How long a heavy or light writer is remembered as such, in seconds."""
 
-SLOWDOWN_MAX = 2.0
+LATENCY_RATIO_MAX = 2.0
 """The shared slot shrinks if its latency exceeds this multiple of a small slot's latency."""
 
 
@@ -70,51 +70,56 @@ class ProposalQueue:
     def clear(self) -> None:
         """Reset the queue, for example after losing leadership."""
         self.waiting_bytes = 0
-        self._waiting: dict[ClientId, deque[bytes]] = {}  # in round-robin order
-        self._outstanding: dict[ClientId, int] = {}  # bytes queued or in undecided slots
-        self._heavy: dict[ClientId, float] = {}  # heavy writers, and when that status expires
-        self._light_until = -math.inf  # a light writer counts as active until this time
-        self._last_light: ClientId = 0  # the most recent light writer
+        self._client_queues: dict[ClientId, deque[bytes]] = {}  # in round-robin order
+        self._outstanding_bytes: dict[ClientId, int] = {}  # bytes queued or in undecided slots
+        self._heavy_writers: dict[
+            ClientId, float
+        ] = {}  # heavy writers, and when that status expires
+        self._light_writer_expiry = -math.inf  # a light writer counts as active until this time
+        self._last_light_writer: ClientId = 0  # the most recent light writer
         self._heavy_batch: Batch | None = None  # the last heavy batch, until it is decided
         self._unmeasured_batch: Batch | None = (
             None  # a decided shared batch that is not yet measured
         )
-        self._share = SHARE_BYTES  # the current size limit of the shared slot
+        self._shared_slot_bytes = FAIR_SHARE_BYTES  # the current size limit of the shared slot
         self._baseline_latency_s = math.inf  # the latency of a small slot
         self._group_commit = GroupCommit()
-        self._decided: list[Batch] = []  # not yet reported to ``_group_commit``
+        self._decided_batches: list[Batch] = []  # not yet reported to ``_group_commit``
 
     def __bool__(self) -> bool:
-        return bool(self._waiting)
+        return bool(self._client_queues)
 
     def add(self, client: ClientId, submission: bytes) -> None:
         """Queue a submission behind the others of its connection."""
-        waiting = self._waiting.get(client)
+        waiting = self._client_queues.get(client)
         if waiting is None:
-            waiting = self._waiting[client] = deque()
+            waiting = self._client_queues[client] = deque()
             self._group_commit.on_submitted(client)
         waiting.append(submission)
         size = len(submission)
         self.waiting_bytes += size
-        self._outstanding[client] = self._outstanding.get(client, 0) + size
+        self._outstanding_bytes[client] = self._outstanding_bytes.get(client, 0) + size
 
-    def urgent_lane(self, client: ClientId) -> ClientId:
+    def urgent_queue_id(self, client: ClientId) -> ClientId:
         """Return the ID under which to queue a connection's urgent submission."""
-        is_heavy = client in self._heavy or self._outstanding.get(client, 0) > SHARE_BYTES
-        return ~client if is_heavy else client
+        is_heavy_writer = (
+            client in self._heavy_writers
+            or self._outstanding_bytes.get(client, 0) > FAIR_SHARE_BYTES
+        )
+        return ~client if is_heavy_writer else client
 
     def __iter__(self) -> Iterator[bytes]:
         """Iterate over all queued submissions."""
-        return chain.from_iterable(self._waiting.values())
+        return chain.from_iterable(self._client_queues.values())
 
     def forget(self, client: ClientId) -> None:
         """Drop the queued submissions of a closed connection."""
-        for lane in (client, ~client):
-            size = sum(map(len, self._waiting.pop(lane, ())))
+        for queue_id in (client, ~client):
+            size = sum(map(len, self._client_queues.pop(queue_id, ())))
             self.waiting_bytes -= size
-            self._release_bytes(lane, size)
-            self._heavy.pop(lane, None)
-            self._group_commit.forget(lane)
+            self._release_bytes(queue_id, size)
+            self._heavy_writers.pop(queue_id, None)
+            self._group_commit.forget(queue_id)
 
     @property
     def deadline(self) -> float:
@@ -123,78 +128,85 @@ class ProposalQueue:
 
     def tick(self, now: float) -> None:
         """Record the current time. Call it after ``on_decided``, and at the ``deadline``."""
-        if self._decided:
-            for batch in self._decided:
+        if self._decided_batches:
+            for batch in self._decided_batches:
                 self._group_commit.on_decided(batch.sizes, batch.built_at, now)
-            self._decided.clear()
+            self._decided_batches.clear()
         if now >= self._group_commit.deadline:
             self._group_commit.expire(now)
 
     def is_due(self, now: float) -> bool:
         """Whether the next batch may be built now."""
         if self._unmeasured_batch is not None:
-            self._adapt_share(self._unmeasured_batch, now)
+            self._resize_shared_slot(self._unmeasured_batch, now)
             self._unmeasured_batch = None
-        if self.waiting_bytes < SHARE_BYTES and self._group_commit.should_wait(now):
+        if self.waiting_bytes < FAIR_SHARE_BYTES and self._group_commit.should_wait(now):
             return False
-        if self._heavy_batch is None or now >= self._light_until:
+        if self._heavy_batch is None or now >= self._light_writer_expiry:
             return True
-        return any(not self._is_heavy(client, now) for client in self._waiting)
+        return any(not self._is_heavy_writer(client, now) for client in self._client_queues)
 
     def take(self, now: float) -> Batch:
         """Build the next batch. The queue must not be empty."""
-        heavy: list[ClientId] = []
-        light: list[ClientId] = []
-        for client in self._waiting:
-            (heavy if self._is_heavy(client, now) else light).append(client)
-        if light:
-            self._light_until, self._last_light = now + WRITER_CLASS_TTL_S, light[-1]
-        batch = Batch([], {}, now, is_shared=now < self._light_until)
-        if heavy and (self._heavy_batch is None or not batch.is_shared or not light):
+        heavy_writers: list[ClientId] = []
+        light_writers: list[ClientId] = []
+        for client in self._client_queues:
+            (heavy_writers if self._is_heavy_writer(client, now) else light_writers).append(client)
+        if light_writers:
+            self._light_writer_expiry, self._last_light_writer = (
+                now + WRITER_CLASS_TTL_S,
+                light_writers[-1],
+            )
+        batch = Batch([], {}, now, is_shared=now < self._light_writer_expiry)
+        if heavy_writers and (
+            self._heavy_batch is None or not batch.is_shared or not light_writers
+        ):
             # Heavy writers go first, or a submission that fills a slot alone would starve.
             self._heavy_batch = batch
-            limit = self._share if batch.is_shared else self._batch_bytes_max
-            self._fill(batch, heavy, min(limit, self._batch_bytes_max))
-        if light:
-            self._fill(batch, light, self._batch_bytes_max)
-        self._group_commit.on_batch_built(batch.sizes, self._waiting, now)
+            limit = self._shared_slot_bytes if batch.is_shared else self._batch_bytes_max
+            self._fill_batch(batch, heavy_writers, min(limit, self._batch_bytes_max))
+        if light_writers:
+            self._fill_batch(batch, light_writers, self._batch_bytes_max)
+        self._group_commit.on_batch_built(batch.sizes, self._client_queues, now)
         return batch
 
     def on_decided(self, batch: Batch) -> None:
         """Record that a batch's slot was decided."""
         for client, size in batch.sizes.items():
             self._release_bytes(client, size)
-        self._decided.append(batch)
+        self._decided_batches.append(batch)
         if batch is self._heavy_batch:
             self._heavy_batch = None
             self._unmeasured_batch = batch if batch.is_shared else None
 
-    def _is_heavy(self, client: ClientId, now: float) -> bool:
-        if self._outstanding.get(client, 0) > SHARE_BYTES:
-            self._heavy[client] = now + WRITER_CLASS_TTL_S
-            if client == self._last_light:
-                self._light_until = -math.inf  # it only seemed light because it was starting up
+    def _is_heavy_writer(self, client: ClientId, now: float) -> bool:
+        if self._outstanding_bytes.get(client, 0) > FAIR_SHARE_BYTES:
+            self._heavy_writers[client] = now + WRITER_CLASS_TTL_S
+            if client == self._last_light_writer:
+                self._light_writer_expiry = (
+                    -math.inf
+                )  # it only seemed light because it was starting up
             return True
-        until = self._heavy.get(client)
+        until = self._heavy_writers.get(client)
         if until is None:
             return False
         if now < until:
             return True
-        del self._heavy[client]
+        del self._heavy_writers[client]
         return False
 
-    def _fill(self, batch: Batch, clients: Collection[ClientId], bytes_max: int) -> None:
+    def _fill_batch(self, batch: Batch, clients: Collection[ClientId], bytes_max: int) -> None:
         """Fill a batch up to ``bytes_max``, taking one submission from each client in turn."""
-        queues, submissions, sizes, rotation = (
-            self._waiting,
+        queues, submissions, sizes, round_robin = (
+            self._client_queues,
             batch.submissions,
             batch.sizes,
             deque(clients),
         )
-        filled = sum(sizes.values())
-        bytes_left = bytes_max - filled
-        while rotation:
-            client = rotation[0]
+        initial_bytes = sum(sizes.values())
+        bytes_left = bytes_max - initial_bytes
+        while round_robin:
+            client = round_robin[0]
             waiting = queues[client]
             size = len(waiting[0])
             bytes_left -= size
@@ -203,26 +215,26 @@ class ProposalQueue:
             submissions.append(waiting.popleft())
             sizes[client] = sizes.get(client, 0) + size
             if waiting:
-                rotation.rotate(-1)
+                round_robin.rotate(-1)
             else:
-                rotation.popleft()
+                round_robin.popleft()
                 del queues[client]
-        self.waiting_bytes -= sum(sizes.values()) - filled
-        for client in rotation:
+        self.waiting_bytes -= sum(sizes.values()) - initial_bytes
+        for client in round_robin:
             if client in sizes:  # it was served, so move it to the back
                 queues[client] = queues.pop(client)
 
     def _release_bytes(self, client: ClientId, size: int) -> None:
-        remaining = self._outstanding.get(client, 0) - size
+        remaining = self._outstanding_bytes.get(client, 0) - size
         if remaining > 0:
-            self._outstanding[client] = remaining
+            self._outstanding_bytes[client] = remaining
         else:
-            self._outstanding.pop(client, None)
+            self._outstanding_bytes.pop(client, None)
 
-    def _adapt_share(self, batch: Batch, now: float) -> None:
+    def _resize_shared_slot(self, batch: Batch, now: float) -> None:
         """Adapt the size of the shared slot to the latency of the last one."""
         latency_s = now - batch.built_at
-        if self._share == SHARE_BYTES:
+        if self._shared_slot_bytes == FAIR_SHARE_BYTES:
             # Let the baseline latency at most double per measurement. One outlier then has little
             # effect, but the baseline still adapts to a slower network.
             self._baseline_latency_s = (
@@ -230,7 +242,7 @@ class ProposalQueue:
                 if self._baseline_latency_s
                 else latency_s
             )
-        if latency_s > SLOWDOWN_MAX * self._baseline_latency_s:
-            self._share = max(self._share // 2, SHARE_BYTES)
-        elif 2 * sum(batch.sizes.values()) > self._share:
-            self._share = self._share * 2
+        if latency_s > LATENCY_RATIO_MAX * self._baseline_latency_s:
+            self._shared_slot_bytes = max(self._shared_slot_bytes // 2, FAIR_SHARE_BYTES)
+        elif 2 * sum(batch.sizes.values()) > self._shared_slot_bytes:
+            self._shared_slot_bytes = self._shared_slot_bytes * 2

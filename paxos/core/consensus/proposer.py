@@ -60,12 +60,12 @@ class InFlight:
     """The batch that the value was built from, if it was submitted to this node."""
 
 
-_NEVER = Instant(0.0, 0)
-_sent_at = attrgetter("sent_at")
+_ZERO_INSTANT = Instant(0.0, 0)
+_get_sent_at = attrgetter("sent_at")
 
 
 @dataclass(slots=True)
-class Attempt:
+class BallotState:
     """A proposer's state for one ballot. All of it is discarded when the ballot ends.
 
     None of this state, and in particular no promise, may count for another ballot.
@@ -90,7 +90,8 @@ class Attempt:
         unwritten_slot: The slot of the last new batch until it is durable in the local acceptor,
             then 0.
         announced_through: The last watermark (commit index) sent.
-        notice_at: When to send the watermark in a heartbeat, unless an Accept carries it first.
+        announce_deadline: When to send the watermark in a heartbeat, unless an Accept carries it
+            first.
         change: A membership change that takes the next free slot, ahead of ``pending``.
         requester: The name of the change's requester. If set, the change waits until all earlier
             slots are decided.
@@ -102,8 +103,8 @@ class Attempt:
     """
 
     pending: ProposalQueue
-    started_at: Instant = _NEVER
-    prepared_at: Instant = _NEVER
+    started_at: Instant = _ZERO_INSTANT
+    prepared_at: Instant = _ZERO_INSTANT
     parts: dict[Voter, dict[Slot, Promise]] = field(default_factory=dict)
     promised: set[Voter] = field(default_factory=set)
     unknown: dict[Voter, tuple[tuple[Slot, Slot], ...]] = field(default_factory=dict)
@@ -116,7 +117,7 @@ class Attempt:
     in_flight: dict[Slot, InFlight] = field(default_factory=dict)
     unwritten_slot: Slot = 0
     announced_through: Slot = 0
-    notice_at: float = math.inf
+    announce_deadline: float = math.inf
     change: Change | None = None
     requester: str = ""
     is_due: bool = False
@@ -149,24 +150,24 @@ class Proposer:
     ) -> None:
         self._me = me
         self._configurations = configurations
-        self._issued = issued
+        self._issued_ballot = issued
         self._limits = limits
         self._timing = timing
-        self._enter(Phase.IDLE)
+        self._set_phase(Phase.IDLE)
         self.ballot = BALLOT_ZERO
         self._attempt = self._new_attempt()
-        self._issuing = False  # whether the last issued ballot is not yet durable
+        self._is_persisting_ballot = False  # whether the last issued ballot is not yet durable
         self._clock = ReplicatedClock()
 
-    def _new_attempt(self) -> Attempt:
-        return Attempt(ProposalQueue(self._limits.batch_bytes_max))
+    def _new_attempt(self) -> BallotState:
+        return BallotState(ProposalQueue(self._limits.batch_bytes_max))
 
     @property
     def issued(self) -> Ballot:
         """The highest ballot this node ever issued. Never decreases."""
-        return self._issued
+        return self._issued_ballot
 
-    def _enter(self, phase: Phase) -> None:
+    def _set_phase(self, phase: Phase) -> None:
         self.phase = phase
         self.leading = phase is Phase.LEADING
         """Whether phase 1 is complete, no higher ballot was seen, and this node proposes."""
@@ -179,7 +180,7 @@ class Proposer:
     @property
     def issuing(self) -> bool:
         """Whether the last issued ballot is not yet durable. If so, no new one is issued."""
-        return self._issuing
+        return self._is_persisting_ballot
 
     @property
     def promised(self) -> Set[Voter]:
@@ -213,7 +214,7 @@ class Proposer:
         return self.leading and bool(
             attempt.in_flight
             or attempt.pending.waiting_bytes > 0
-            or attempt.next_slot <= max(attempt.highest_reported, self._pad_through)
+            or attempt.next_slot <= max(attempt.highest_reported, self._last_padding_slot)
         )
 
     @property
@@ -236,11 +237,11 @@ class Proposer:
           corrupt.
         - Every slot that those voters reported or compacted is known decided here.
         """
-        reported = decided_through >= max(
+        is_caught_up = decided_through >= max(
             self._attempt.highest_reported, self._attempt.compacted_through
         )
         return (
-            reported
+            is_caught_up
             and self._has_promises(decided_through)
             and self._has_intact_quorums(decided_through)
         )
@@ -262,14 +263,14 @@ class Proposer:
         ballot could be reused after a crash, and collect promises for two different proposals.
         """
         self.stop()
-        self._issued = max(self._issued, above).next_for(self._me.node)
-        self.ballot = self._issued
-        self._enter(Phase.PREPARING)
+        self._issued_ballot = max(self._issued_ballot, above).next_for(self._me.node)
+        self.ballot = self._issued_ballot
+        self._set_phase(Phase.PREPARING)
         self._attempt.started_at = now
-        self._issuing = self._attempt.missing_promises = True
+        self._is_persisting_ballot = self._attempt.missing_promises = True
         for slot, value in ahead.items():
-            self._merge(Report(slot, None, value))
-        sends = self._prepares(decided_through, now)
+            self._merge_report(Report(slot, None, value))
+        sends = self._build_prepares(decided_through, now)
         if self._me not in self._voters(decided_through):
             # A non-voter still needs its own Prepare, to learn that the ballot is durable.
             sends = (*sends, Send(self._me.node, Prepare(self.ballot, decided_through)))
@@ -277,8 +278,8 @@ class Proposer:
 
     def handle_own_prepare(self, prepare: Prepare) -> None:
         """Handle this node's own Prepare, which shows that the issued ballot is durable."""
-        if prepare.ballot == self._issued:
-            self._issuing = False
+        if prepare.ballot == self._issued_ballot:
+            self._is_persisting_ballot = False
 
     def handle_promise(
         self, sender: Voter, promise: Promise, decided_through: Slot, now: Instant
@@ -294,7 +295,7 @@ class Proposer:
             return []
         if sender in attempt.promised:
             return []
-        parts = self._collect_parts(sender, promise, decided_through)
+        parts = self._collect_promise_parts(sender, promise, decided_through)
         if parts is None:
             return []
         attempt.promised.add(sender)
@@ -310,8 +311,8 @@ class Proposer:
             attempt.unknown[sender] = unknown
         reports = [report for part in parts for report in part.reports]
         for report in reports:
-            self._merge(report)
-        attempt.missing_promises = self._promises_missing(decided_through)
+            self._merge_report(report)
+        attempt.missing_promises = self._needs_promises(decided_through)
         return [report for report in reports if report.ballot is None]
 
     def note_compacted(self, through: Slot) -> None:
@@ -336,15 +337,15 @@ class Proposer:
         attempt.pending_configuration = configuration
         if configuration is None:
             return False
-        attempt.missing_promises = self._promises_missing(decided_through)
+        attempt.missing_promises = self._needs_promises(decided_through)
         return configuration.quorums.is_phase1(attempt.promised)
 
     def reach_out(self, decided_through: Slot, now: Instant) -> list[Effect]:
         """Send Prepare to each voter of a live or pending configuration that has not promised."""
-        if self.phase is Phase.IDLE or self._issuing:
+        if self.phase is Phase.IDLE or self._is_persisting_ballot:
             return []
-        self._attempt.missing_promises = self._promises_missing(decided_through)
-        return self._repeat_prepare(decided_through, now)
+        self._attempt.missing_promises = self._needs_promises(decided_through)
+        return self._resend_prepare(decided_through, now)
 
     def start_leading(self, decided_through: Slot) -> bool:
         """Start leading if phase 1 is complete for every live configuration.
@@ -357,7 +358,7 @@ class Proposer:
             return False
         if decided_through < attempt.compacted_through or not self._has_promises(decided_through):
             return False
-        self._enter(Phase.LEADING)
+        self._set_phase(Phase.LEADING)
         attempt.missing_promises = False
         attempt.next_slot = decided_through + 1
         attempt.reports = {s: r for s, r in attempt.reports.items() if s > decided_through}
@@ -366,13 +367,13 @@ class Proposer:
 
     def enter_read_only(self) -> None:
         """Stop making new proposals at the current ballot, but continue to confirm reads."""
-        self._enter(Phase.READING)
+        self._set_phase(Phase.READING)
         self._attempt.change = None
         self._attempt.pending.clear()
 
     def stop(self) -> None:
         """Abandon the current ballot. Nothing is ever sent at that ballot again."""
-        self._enter(Phase.IDLE)
+        self._set_phase(Phase.IDLE)
         self._attempt = self._new_attempt()
 
     # --- phase 2 ---
@@ -388,7 +389,7 @@ class Proposer:
         if attempt.pending.waiting_bytes and total > self._limits.pending_bytes_max:
             return False  # an empty queue admits any size, so large submissions cannot starve
         attempt.pending.add(
-            attempt.pending.urgent_lane(client) if is_urgent else client, submission
+            attempt.pending.urgent_queue_id(client) if is_urgent else client, submission
         )
         return True
 
@@ -432,7 +433,7 @@ class Proposer:
         return self._attempt.highest_reported
 
     def set_pause(self, pause: tuple[Slot, bytes] | None) -> bool:
-        """Pause or resume new batches; see ``Attempt.pause``. Return whether that is a change."""
+        """Pause or resume new batches (``BallotState.pause``). Return whether that is a change."""
         before, self._attempt.pause = self._attempt.pause, pause
         return pause != before
 
@@ -471,13 +472,13 @@ class Proposer:
                 self._clock.on_recovered(report.value, latest_stamp, now)
                 attempt.next_slot += 1  # already decided
                 continue
-            reported = report is not None or slot < attempt.highest_reported
-            if not reported and not self._has_new_value(slot, now):
+            is_reported = report is not None or slot < attempt.highest_reported
+            if not is_reported and not self._has_new_value(slot, now):
                 break
-            if not reported and attempt.requester and slot != decided_through + 1:
+            if not is_reported and attempt.requester and slot != decided_through + 1:
                 break
             configuration = self._configurations.at(slot)
-            voters = self._promised_for(slot)
+            voters = self._promised_voters(slot)
             if slot <= attempt.compacted_through or not configuration.quorums.is_phase1(voters):
                 attempt.missing_promises = True
                 break
@@ -485,7 +486,7 @@ class Proposer:
             if report is not None:
                 value = attempt.reports.pop(slot).value
                 self._clock.on_recovered(value, latest_stamp, now)
-            elif reported:
+            elif is_reported:
                 value = NOOP
             else:
                 value, batch = self._new_value(slot, decided_through, latest_stamp, now)
@@ -493,7 +494,7 @@ class Proposer:
             attempt.in_flight[slot] = InFlight(value, now.monotonic, batch)
             accepts.append(Accept(self.ballot, slot, value, decided_through))
             attempt.announced_through = decided_through
-            attempt.notice_at = math.inf
+            attempt.announce_deadline = math.inf
         return accepts
 
     def _skip_decided(self, decided_through: Slot, now: Instant) -> None:
@@ -524,7 +525,7 @@ class Proposer:
             if proposal.batch is not None:
                 self._attempt.pending.on_decided(proposal.batch)
             return proposal.value is value or proposal.value == value
-        self._merge(Report(slot, None, value))
+        self._merge_report(Report(slot, None, value))
         return True
 
     def handle_installed(self, through: Slot) -> bool:
@@ -535,21 +536,21 @@ class Proposer:
                 value was decided there, so the caller must stop this ballot as if it were a
                 different one.
         """
-        lost = [slot for slot in self._attempt.in_flight if slot <= through]
-        for slot in lost:
+        covered_slots = [slot for slot in self._attempt.in_flight if slot <= through]
+        for slot in covered_slots:
             del self._attempt.in_flight[slot]
-        return not lost
+        return not covered_slots
 
     def owe_notice(self, decided_through: Slot, now: Instant) -> None:
         """Schedule a heartbeat with the new watermark, in case no Accept carries it first."""
         attempt = self._attempt
-        if attempt.announced_through < decided_through and attempt.notice_at == math.inf:
-            attempt.notice_at = now.monotonic + self._timing.notice_interval_s
+        if attempt.announced_through < decided_through and attempt.announce_deadline == math.inf:
+            attempt.announce_deadline = now.monotonic + self._timing.notice_interval_s
 
     def told(self, decided_through: Slot) -> None:
         """Record that heartbeats with this watermark were sent."""
         self._attempt.announced_through = decided_through
-        self._attempt.notice_at = math.inf
+        self._attempt.announce_deadline = math.inf
 
     def read_clock(self, sender: Voter, answer: HeartbeatAnswer, now: Instant) -> None:
         """Record the wall clock from a heartbeat response, whether or not this node leads."""
@@ -570,17 +571,17 @@ class Proposer:
         """Return when ``resend``, a batch or a watermark heartbeat is due, in monotonic seconds."""
         attempt = self._attempt
         interval = self._timing.resend_interval_s
-        due = min(attempt.notice_at, attempt.pending.deadline)
-        if attempt.missing_promises and not self._issuing:
+        due = min(attempt.announce_deadline, attempt.pending.deadline)
+        if attempt.missing_promises and not self._is_persisting_ballot:
             due = min(due, attempt.prepared_at.monotonic + interval)
         if attempt.in_flight:
-            oldest = min(map(_sent_at, attempt.in_flight.values()))
+            oldest = min(map(_get_sent_at, attempt.in_flight.values()))
             due = min(due, oldest + interval)
         return due
 
     def notice_due(self, now: Instant) -> bool:
         """Whether a heartbeat with the latest watermark is due."""
-        return now.monotonic >= self._attempt.notice_at
+        return now.monotonic >= self._attempt.announce_deadline
 
     def resend(
         self, votes: Mapping[Slot, Set[Voter]], decided_through: Slot, now: Instant
@@ -600,8 +601,8 @@ class Proposer:
         interval = self._timing.resend_interval_s
         sends: list[Effect] = []
         due = now.monotonic >= attempt.prepared_at.monotonic + interval
-        if attempt.missing_promises and not self._issuing and due:
-            sends.extend(self._repeat_prepare(decided_through, now))
+        if attempt.missing_promises and not self._is_persisting_ballot and due:
+            sends.extend(self._resend_prepare(decided_through, now))
         for slot, proposal in attempt.in_flight.items():
             if now.monotonic >= proposal.sent_at + interval:
                 proposal.sent_at = now.monotonic
@@ -617,7 +618,7 @@ class Proposer:
         attempt = self._attempt
         sends: list[Effect] = []
         missing = peer in self._voters(decided_through) and peer not in attempt.promised
-        if attempt.missing_promises and missing and not self._issuing:
+        if attempt.missing_promises and missing and not self._is_persisting_ballot:
             prepare = Send(peer.node, Prepare(self.ballot, decided_through))
             sends.append(Persist((), (prepare,)))
         for slot, proposal in attempt.in_flight.items():
@@ -627,7 +628,7 @@ class Proposer:
         return sends
 
     @property
-    def _pad_through(self) -> Slot:
+    def _last_padding_slot(self) -> Slot:
         """The last slot before the latest configuration takes effect."""
         return self._configurations.latest_first - 1
 
@@ -645,17 +646,17 @@ class Proposer:
             configuration.quorums.is_phase1(self._attempt.promised) for configuration in live
         )
 
-    def _promises_missing(self, decided_through: Slot) -> bool:
+    def _needs_promises(self, decided_through: Slot) -> bool:
         """Whether promises are missing for a live configuration or the pending one."""
         pending_configuration = self._attempt.pending_configuration
-        pending_incomplete = (
+        pending_lacks_quorum = (
             pending_configuration is not None
             and not pending_configuration.quorums.is_phase1(self._attempt.promised)
         )
         is_complete = self._has_promises(decided_through) and self._has_intact_quorums(
             decided_through
         )
-        return pending_incomplete or not is_complete
+        return pending_lacks_quorum or not is_complete
 
     def _has_intact_quorums(self, decided_through: Slot) -> bool:
         """Whether every slot in the alpha window has a phase-1 quorum despite log corruption.
@@ -667,11 +668,11 @@ class Proposer:
             return True
         end = decided_through + self._configurations.alpha
         return all(
-            self._configurations.at(slot).quorums.is_phase1(self._promised_for(slot))
+            self._configurations.at(slot).quorums.is_phase1(self._promised_voters(slot))
             for slot in range(decided_through + 1, end + 1)
         )
 
-    def _promised_for(self, slot: Slot) -> Set[Voter]:
+    def _promised_voters(self, slot: Slot) -> Set[Voter]:
         """Return the voters that have promised and whose entry for ``slot`` is not corrupt."""
         attempt = self._attempt
         if not attempt.unknown:
@@ -682,7 +683,7 @@ class Proposer:
             if not any(first <= slot <= last for first, last in attempt.unknown.get(voter, ()))
         }
 
-    def _prepares(self, decided_through: Slot, now: Instant) -> tuple[Send, ...]:
+    def _build_prepares(self, decided_through: Slot, now: Instant) -> tuple[Send, ...]:
         self._attempt.prepared_at = now
         prepare = Prepare(self.ballot, decided_through)
         voters = self._voters(decided_through)
@@ -690,13 +691,13 @@ class Proposer:
             Send(voter.node, prepare) for voter in voters if voter not in self._attempt.promised
         )
 
-    def _repeat_prepare(self, decided_through: Slot, now: Instant) -> list[Effect]:
+    def _resend_prepare(self, decided_through: Slot, now: Instant) -> list[Effect]:
         if self._attempt.promised.issuperset(self._voters(decided_through)):
             self._attempt.prepared_at = now
             return []
-        return [Persist((), self._prepares(decided_through, now))]
+        return [Persist((), self._build_prepares(decided_through, now))]
 
-    def _collect_parts(
+    def _collect_promise_parts(
         self, sender: Voter, promise: Promise, decided_through: Slot
     ) -> list[Promise] | None:
         """Store one part of a promise.
@@ -706,18 +707,18 @@ class Proposer:
         """
         parts = self._attempt.parts.setdefault(sender, {})
         parts[promise.above] = promise
-        used: list[Promise] = []
+        used_parts: list[Promise] = []
         covered: Slot | None = decided_through
         while covered is not None:
             part = next((each for each in parts.values() if goes_on(each, covered)), None)
             if part is None:
                 return None
-            used.append(part)
+            used_parts.append(part)
             covered = part.through
         del self._attempt.parts[sender]
-        return used
+        return used_parts
 
-    def _merge(self, report: Report) -> None:
+    def _merge_report(self, report: Report) -> None:
         """Keep the winning report for a slot: a decided value, else the highest ballot."""
         attempt = self._attempt
         slot = report.slot
@@ -734,12 +735,12 @@ class Proposer:
         if attempt.change is not None:
             return True
         if attempt.pause is not None:
-            return bool(self._entries_for(slot)) or slot < self._configurations.latest_first
+            return bool(self._activation_entries(slot)) or slot < self._configurations.latest_first
         if attempt.pending.waiting_bytes:
             return not attempt.unwritten_slot and attempt.pending.is_due(now.monotonic)
         return attempt.is_due or slot < self._configurations.latest_first
 
-    def _entries_for(self, slot: Slot) -> bytes:
+    def _activation_entries(self, slot: Slot) -> bytes:
         pause = self._attempt.pause
         return pause[1] if pause is not None and pause[0] == slot else b""
 
@@ -755,7 +756,7 @@ class Proposer:
         if attempt.pause is None:
             commands, is_needed = attempt.preamble, attempt.pending.waiting_bytes or attempt.is_due
         else:
-            commands = self._entries_for(slot)
+            commands = self._activation_entries(slot)
             is_needed = bool(commands)
         if not is_needed:
             return NOOP, None

@@ -89,7 +89,8 @@ class QuorumSets:
             non_voters = set(quorum) - self.voters
             if non_voters:
                 raise ConfigurationInvalid(
-                    f"the quorum {_names(quorum)} contains {_names(sorted(non_voters))},"
+                    f"the quorum {_format_voters(quorum)} contains"
+                    f" {_format_voters(sorted(non_voters))},"
                     " which does not vote"
                 )
         # Bit masks keep this fast: a reconfiguration request can contain very many pairs.
@@ -102,8 +103,8 @@ class QuorumSets:
             for others, second in phase2_masks:
                 if not members & others:
                     raise ConfigurationInvalid(
-                        f"the phase-1 quorum {_names(first)} and the phase-2 quorum"
-                        f" {_names(second)} do not intersect"
+                        f"the phase-1 quorum {_format_voters(first)} and the phase-2 quorum"
+                        f" {_format_voters(second)} do not intersect"
                     )
 
     def is_phase1(self, answered: Set[Voter]) -> bool:
@@ -122,5 +123,5 @@ def _sorted_quorums(sets: frozenset[frozenset[Voter]]) -> list[tuple[Voter, ...]
     return sorted(tuple(sorted(quorum)) for quorum in sets)
 
 
-def _names(voters: Collection[Voter]) -> str:
+def _format_voters(voters: Collection[Voter]) -> str:
     return "{" + ", ".join(str(voter.node) for voter in voters) + "}"

@@ -156,7 +156,7 @@ def replay(
         compacted_through = snapshot[0].through
     state = Recovered(snapshot=snapshot, compacted_through=compacted_through, unknown=unknown)
     entries = state.held
-    undecided: set[Slot] = set()
+    undecided_slots: set[Slot] = set()
     for record in records:
         match record:
             case PromisedRecord(ballot):
@@ -170,7 +170,7 @@ def replay(
                 entry = entries.get(slot)
                 if entry is None or not entry.decided:
                     entries[slot] = Held(ballot, value, False)
-                    undecided.add(slot)
+                    undecided_slots.add(slot)
                 else:
                     entry.ballot = max(entry.ballot, ballot)
             case DecidedRecord(slot, value):
@@ -178,25 +178,27 @@ def replay(
                     continue
                 entry = entries.get(slot)
                 entries[slot] = Held(BALLOT_ZERO if entry is None else entry.ballot, value, True)
-                undecided.discard(slot)
+                undecided_slots.discard(slot)
             case WatermarkRecord(ballot, through):
-                undecided -= _apply_watermark(entries, undecided, ballot, through)
+                undecided_slots -= _apply_watermark(entries, undecided_slots, ballot, through)
             case PeerLogRecord(peer, end):
                 state.peer_logs[peer] = end
             case _:
                 assert_never(record)
-    state.unknown = _remaining_unknown(state)
+    state.unknown = _unresolved_ranges(state)
     return state
 
 
 def _apply_watermark(
-    entries: dict[Slot, Held], undecided: set[Slot], ballot: Ballot, through: Slot
+    entries: dict[Slot, Held], undecided_slots: set[Slot], ballot: Ballot, through: Slot
 ) -> set[Slot]:
     """Mark the slots that a watermark covers as decided, and return them."""
-    covered = {slot for slot in undecided if slot <= through and entries[slot].ballot == ballot}
-    for slot in sorted(covered):
+    covered_slots = {
+        slot for slot in undecided_slots if slot <= through and entries[slot].ballot == ballot
+    }
+    for slot in sorted(covered_slots):
         entries[slot].decided = True
-    return covered
+    return covered_slots
 
 
 def subtract_range(
@@ -215,7 +217,7 @@ def subtract_range(
     return tuple(remaining)
 
 
-def _remaining_unknown(state: Recovered) -> tuple[tuple[Slot, Slot], ...]:
+def _unresolved_ranges(state: Recovered) -> tuple[tuple[Slot, Slot], ...]:
     """Return the unknown ranges, excluding slots that are decided or compacted."""
     unknown = subtract_range(state.unknown, 0, state.compacted_through)
     if unknown:

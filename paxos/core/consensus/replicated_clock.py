@@ -18,8 +18,8 @@ The calendar is the lower median of the voters' wall clocks, so one wrong clock 
 skew it. It jumps after an outage, and when those clocks are corrected.
 
 The calendar is stored as an offset from elapsed time. The offset changes only when the calendar is
-off by more than ``CORRECTION_MIN``. The calendar therefore does not jitter, and a state machine can
-record its few jumps. Consensus does not depend on this clock.
+off by more than ``CORRECTION_THRESHOLD_US``. The calendar therefore does not jitter, and a state
+machine can record its few jumps. Consensus does not depend on this clock.
 """
 
 from __future__ import annotations
@@ -31,19 +31,19 @@ from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.value import Value
 from paxos.core.ids import Instant, Voter
 
-CORRECTION_MIN = 100_000
+CORRECTION_THRESHOLD_US = 100_000
 """The calendar is corrected when it is off by more than this many microseconds."""
 
-FIRST_STEP_MAX = 1_000
+FIRST_STEP_MAX_US = 1_000
 """The most that a leader adds to its first timestamp, in microseconds; see ``start_leading``."""
 
-CHECKPOINT_US, TIMER_CHECKPOINT_US = 60_000_000, 5_000_000
+CHECKPOINT_INTERVAL_US, TIMER_CHECKPOINT_US = 60_000_000, 5_000_000
 """The longest time without a batch: in general, and while a timer is pending.
 
 A node that restarts forgets the time since the last batch, so these limit how much is lost.
 """
 
-WALL_MAX = 2**62
+WALL_CLOCK_MAX_US = 2**62
 """Wall-clock readings are capped at this value, so that timestamps always fit in a message."""
 
 
@@ -80,34 +80,34 @@ class ReplicatedClock:
 
     def __init__(self) -> None:
         self._offsets: dict[Voter, int] = {}  # wall clock minus local elapsed time, in microseconds
-        self._applied = Moment(0, 0)  # the latest timestamp that this node has applied
+        self._applied_timestamp = Moment(0, 0)  # the latest timestamp that this node has applied
         self._applied_at = 0  # the local elapsed time when it was applied
         self.last = Moment(0, 0)
-        self._last_at = 0  # the local elapsed time when this node saw or created that batch
-        self._step_min = 0
+        self._last_batch_at = 0  # the local elapsed time when this node saw or created that batch
+        self._min_step_us = 0
 
     def record_reading(self, voter: Voter, wall: int, now: Instant) -> None:
         """Record a current reading of a voter's wall clock, in microseconds."""
-        self._offsets[voter] = min(wall, WALL_MAX) - now.elapsed
+        self._offsets[voter] = min(wall, WALL_CLOCK_MAX_US) - now.elapsed
 
     def on_applied(self, moment: Moment, now: Instant) -> None:
         """Record the latest timestamp that this node has applied."""
-        if moment != self._applied:
-            self._applied, self._applied_at = moment, now.elapsed
+        if moment != self._applied_timestamp:
+            self._applied_timestamp, self._applied_at = moment, now.elapsed
 
     def start_leading(self, voters: Set[Voter], ballot: Ballot) -> None:
         """Start leading: continue replicated time from the latest applied timestamp."""
         self._offsets = {v: offset for v, offset in self._offsets.items() if v in voters}
-        self.last, self._last_at = self._applied, self._applied_at
+        self.last, self._last_batch_at = self._applied_timestamp, self._applied_at
         # ``Value.follows`` identifies a batch by its time. Two leaders that both propose as soon as
         # they have recovered the same batch must therefore not choose the same timestamp.
-        self._step_min = 1 + (31 * ballot.round + ballot.node) % FIRST_STEP_MAX
+        self._min_step_us = 1 + (31 * ballot.round + ballot.node) % FIRST_STEP_MAX_US
 
     def on_recovered(self, value: Value, latest: int, now: Instant) -> None:
         """Continue from an earlier leader's value, which takes the next slot."""
         if value.stamp:
             self._catch_up(latest, now)
-            self.last, self._last_at = self.last.after(value), now.elapsed
+            self.last, self._last_batch_at = self.last.after(value), now.elapsed
 
     def moment(self, voters: Set[Voter], latest: int, now: Instant) -> Moment:
         """Return the timestamp for a batch that this leader proposes now, and continue from it.
@@ -118,34 +118,34 @@ class ReplicatedClock:
             latest: The latest replicated time that this node has applied.
             now: This node's clocks.
         """
-        time = max(self.time(latest, now), self.last.time + self._step_min)
+        time = max(self.time(latest, now), self.last.time + self._min_step_us)
         if not self.last.time:
             time = max(0, (self._median_offset(voters, 1) or 0) + now.elapsed)
         calendar = time + self.last.offset
         wall = self._median_offset(voters, len(voters) // 2 + 1)
-        if wall is not None and abs(wall + now.elapsed - calendar) > CORRECTION_MIN:
+        if wall is not None and abs(wall + now.elapsed - calendar) > CORRECTION_THRESHOLD_US:
             calendar = max(0, wall + now.elapsed)
         elif (
             wall is None
-            and self._step_min
-            and (minority_wall := self._median_offset(voters, 1)) is not None
+            and self._min_step_us
+            and (minority_offset := self._median_offset(voters, 1)) is not None
         ):
             # A small phase-1 quorum can elect a leader before it has read a majority of the clocks.
             # The calendar must include an outage even then.
-            calendar = max(calendar, minority_wall + now.elapsed)
-        self.last, self._last_at, self._step_min = Moment(time, calendar), now.elapsed, 0
+            calendar = max(calendar, minority_offset + now.elapsed)
+        self.last, self._last_batch_at, self._min_step_us = Moment(time, calendar), now.elapsed, 0
         return self.last
 
     def time(self, latest: int, now: Instant) -> int:
         """Return the current replicated time, while leading."""
         self._catch_up(latest, now)
-        return self.last.time + now.elapsed - self._last_at
+        return self.last.time + now.elapsed - self._last_batch_at
 
     def _catch_up(self, latest: int, now: Instant) -> None:
         """Continue from an applied batch that this leader neither proposed nor recovered."""
         if latest > self.last.time:
             calendar = latest + self.last.offset
-            self.last, self._last_at = Moment(latest, calendar), now.elapsed
+            self.last, self._last_batch_at = Moment(latest, calendar), now.elapsed
 
     def stamp(self, voters: Set[Voter], latest: int, now: Instant) -> int:
         """Return a plain wall-clock timestamp, for feature levels below ``FEATURE_CALENDAR``.
@@ -159,7 +159,7 @@ class ReplicatedClock:
         stamp = latest if wall is None else max(0, wall + now.elapsed)
         # An upgrade may enable calendar time while this node leads.
         self._catch_up(max(latest, stamp), now)
-        self._last_at = now.elapsed
+        self._last_batch_at = now.elapsed
         return stamp
 
     def _median_offset(self, voters: Set[Voter], min_count: int) -> int | None:

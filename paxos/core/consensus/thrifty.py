@@ -5,8 +5,8 @@ reads its votes together. This module only delays messages, as the network may, 
 safety. These rules keep the delay from costing latency:
 
 - The quorum is the set of voters that decided the latest slot.
-- Accepts are deferred only while slots are decided within ``HEDGE_S``. When a slot takes longer,
-  the deferred Accepts are sent. With a distant quorum or slow disks, nothing is deferred.
+- Accepts are deferred only while slots are decided within ``HEDGE_DELAY_S``. When a slot takes
+  longer, the deferred Accepts are sent. With a distant quorum or slow disks, nothing is deferred.
 - Under load, a batch leaves together with a new Accept, so a faster voter can join the quorum.
 - Deferred Accepts leave before any later heartbeat or response to the same voter, so that those
   never announce a slot that the voter was not sent.
@@ -23,14 +23,14 @@ from paxos.core.ids import NodeId, Slot, Voter
 from paxos.core.limits import Timing
 from paxos.core.messages import Accept
 
-HEDGE_S = 0.003
+HEDGE_DELAY_S = 0.003
 """How long the leader waits for the quorum's votes before it also asks the other voters."""
 
-BATCH_MAX = 16
+DEFERRED_ACCEPTS_MAX = 16
 """The most Accepts deferred for one voter. This bounds its lag even on a frozen test clock."""
 
 
-class Thrifty:
+class ThriftyRouter:
     """The Accepts that a leader has deferred. All times are in monotonic seconds.
 
     Args:
@@ -51,83 +51,90 @@ class Thrifty:
         self.deadline = math.inf
         self.has_work = False
         self._ballot = self._proposer.ballot  # the ballot of all the state below
-        self._deferred: dict[NodeId, list[Send]] = {}
-        self._send_by = math.inf  # when the oldest deferred Accept must be sent
-        self._accept: Accept | None = None  # the Accept that was routed last
+        self._deferred_accepts: dict[NodeId, list[Send]] = {}
+        self._send_deadline = math.inf  # when the oldest deferred Accept must be sent
+        self._last_accept: Accept | None = None  # the Accept that was routed last
         self._immediate_nodes: Set[NodeId] | None = (
             None  # the nodes that get it at once; None for all
         )
         self._quorum: Set[Voter] = frozenset()  # empty unless the last timed slot was fast
         # One slot in flight is timed: its number, when it is overdue, and the learner's set of its
         # votes. Once the slot is decided, that set is its quorum.
-        self._timed_slot: tuple[Slot, float, Set[Voter]] | None = None
+        self._sampled_slot: tuple[Slot, float, Set[Voter]] | None = None
 
     def route(self, send: Send, now: float) -> Sequence[Send]:
         """Return the messages to send now in place of ``send``, in order."""
         message = send.message
         if type(message) is Accept:
             self.has_work = True
-            if message is not self._accept:
-                self._accept, self._immediate_nodes = message, self._recipients(message, now)
+            if message is not self._last_accept:
+                self._last_accept, self._immediate_nodes = (
+                    message,
+                    self._choose_recipients(message, now),
+                )
             if self._immediate_nodes is not None and send.to not in self._immediate_nodes:
                 self._defer(send, now)
                 return ()
-        if send.to not in self._deferred:
+        if send.to not in self._deferred_accepts:
             return (send,)
-        return (*self._take(send.to), send)
+        return (*self._pop_deferred_accepts(send.to), send)
 
     def expire(self, now: float) -> Sequence[Send]:
         """Return the deferred Accepts that are due. Call it in each iteration with work."""
-        if self._timed_slot is not None:
-            self._time_slot(self._timed_slot, now)
-        if self._deferred:
+        if self._sampled_slot is not None:
+            self._update_quorum(self._sampled_slot, now)
+        if self._deferred_accepts:
             self._set_deadline()
         else:
-            self.has_work = self._timed_slot is not None
+            self.has_work = self._sampled_slot is not None
         if now < self.deadline:
             return ()
-        return [send for node in list(self._deferred) for send in self._take(node)]
+        return [
+            send
+            for node in list(self._deferred_accepts)
+            for send in self._pop_deferred_accepts(node)
+        ]
 
-    def _recipients(self, accept: Accept, now: float) -> Set[NodeId] | None:
+    def _choose_recipients(self, accept: Accept, now: float) -> Set[NodeId] | None:
         """Return the nodes that suffice for ``accept``, or None to send it to all voters."""
         if accept.ballot != self._ballot:
-            self._ballot, self._quorum, self._timed_slot = accept.ballot, frozenset(), None
-            self._deferred.clear()
-            self.deadline = self._send_by = math.inf
-        if self._timed_slot is not None:
-            self._time_slot(self._timed_slot, now)
-        if self._timed_slot is None and accept.slot in self._votes:
-            self._timed_slot = accept.slot, now + HEDGE_S, self._votes[accept.slot]
-        longest = max(map(len, self._deferred.values()), default=0)
-        if longest >= BATCH_MAX or now + HEDGE_S >= self._send_by:
+            self._ballot, self._quorum, self._sampled_slot = accept.ballot, frozenset(), None
+            self._deferred_accepts.clear()
+            self.deadline = self._send_deadline = math.inf
+        if self._sampled_slot is not None:
+            self._update_quorum(self._sampled_slot, now)
+        if self._sampled_slot is None and accept.slot in self._votes:
+            self._sampled_slot = accept.slot, now + HEDGE_DELAY_S, self._votes[accept.slot]
+        longest_backlog = max(map(len, self._deferred_accepts.values()), default=0)
+        if longest_backlog >= DEFERRED_ACCEPTS_MAX or now + HEDGE_DELAY_S >= self._send_deadline:
             return None  # send the batch, and let all voters race for this slot
         if not self._configurations.at(accept.slot).quorums.is_phase2(self._quorum):
             return None
         return {voter.node for voter in self._quorum}
 
-    def _time_slot(self, timed_slot: tuple[Slot, float, Set[Voter]], now: float) -> None:
+    def _update_quorum(self, sampled_slot: tuple[Slot, float, Set[Voter]], now: float) -> None:
         """Update the quorum if the timed slot is decided or overdue."""
-        slot, overdue_at, votes = timed_slot
+        slot, overdue_at, votes = sampled_slot
         if slot not in self._votes:
-            self._timed_slot, self._quorum = None, votes
+            self._sampled_slot, self._quorum = None, votes
         if now >= overdue_at:
             self._quorum = frozenset()
 
     def _defer(self, send: Send, now: float) -> None:
-        if not self._deferred:
-            self._send_by = now + self._delay_s
-        self._deferred.setdefault(send.to, []).append(send)
+        if not self._deferred_accepts:
+            self._send_deadline = now + self._delay_s
+        self._deferred_accepts.setdefault(send.to, []).append(send)
         self._set_deadline()
 
     def _set_deadline(self) -> None:
         oldest = next(iter(self._proposer.in_flight.values()), None)
-        hedge_at = math.inf if oldest is None else oldest.sent_at + HEDGE_S
-        self.deadline = min(self._send_by, hedge_at)
+        hedge_at = math.inf if oldest is None else oldest.sent_at + HEDGE_DELAY_S
+        self.deadline = min(self._send_deadline, hedge_at)
 
-    def _take(self, node: NodeId) -> list[Send]:
+    def _pop_deferred_accepts(self, node: NodeId) -> list[Send]:
         """Remove and return a node's deferred Accepts."""
-        sends = self._deferred.pop(node)
-        if not self._deferred:
-            self.deadline = self._send_by = math.inf
+        sends = self._deferred_accepts.pop(node)
+        if not self._deferred_accepts:
+            self.deadline = self._send_deadline = math.inf
         # Nothing is sent at a ballot that has ended. The voter catches up from the next leader.
         return sends if self._proposer.leading and self._proposer.ballot == self._ballot else []

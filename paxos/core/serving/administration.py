@@ -1,6 +1,6 @@
 """The leader's handling of membership changes and leadership transfers.
 
-``Administration`` combines the promises from ``agreement``, reachability from the elector, and the
+``AdminHandler`` combines the promises from ``agreement``, reachability from the elector, and the
 change in progress from ``membership``. It proposes a change only when the new voters are ready. A
 change is *settled* once a quorum of the new full voters has durably stored all earlier slots as
 decided. A leader that a change removes keeps leading until that change is settled and another node
@@ -21,11 +21,11 @@ from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.elector import Elector
 from paxos.core.consensus.membership import (
     WAITERS_MAX,
-    Answer,
-    Membership,
+    AdminReply,
+    MembershipChangeTracker,
     VoterStatus,
     Waiter,
-    blockers,
+    find_change_blockers,
 )
 from paxos.core.effects import Effect, Reply, Send
 from paxos.core.ids import ClientId, Instant, NodeId, Slot, Voter
@@ -52,7 +52,7 @@ class LeaderTransfer:
     waiters: list[Waiter]
 
 
-class Administration:
+class AdminHandler:
     """Handles administrative requests while this node leads.
 
     Args:
@@ -78,14 +78,14 @@ class Administration:
         self._proposer = agreement.proposer
         self._elector = elector
         self._request_timeout_s = REQUEST_TIMEOUT_FACTOR * election_timeout_s
-        self._membership = Membership(self._request_timeout_s)
+        self._membership = MembershipChangeTracker(self._request_timeout_s)
         self._timeout_s = election_timeout_s
         self._requester = ""  # the requester of the current change, in a cluster with ACLs
         self._transfer: LeaderTransfer | None = None
-        self._takeover_sent: tuple[Voter, float] | None = (
+        self._pending_takeover: tuple[Voter, float] | None = (
             None  # the TakeOver target and first send time
         )
-        self._features: dict[Voter, int] = {me: FEATURE}  # each node's highest feature level
+        self._feature_levels: dict[Voter, int] = {me: FEATURE}  # each node's highest feature level
         self.seen_configuration = agreement.configurations.latest
         """The latest configuration that ``on_reconfigured`` has seen."""
 
@@ -116,7 +116,7 @@ class Administration:
         requested = self._membership.requested
         if requested is None:
             return ""
-        reasons = "; ".join(self._blockers(requested, now)) or "on its way"
+        reasons = "; ".join(self._find_blockers(requested, now)) or "on its way"
         return f"to configuration {requested.version}: {reasons}"
 
     def is_removed(self) -> bool:
@@ -132,12 +132,12 @@ class Administration:
 
     def on_connected(self, peer: Voter, feature: int) -> None:
         """Record the feature level of a newly connected peer."""
-        self._features[peer] = feature
+        self._feature_levels[peer] = feature
 
     def on_disconnected(self, peer: Voter) -> None:
         """Forget a disconnected peer's feature level, unless the peer is a member."""
         if peer not in self._configurations.latest.everyone:
-            self._features.pop(peer, None)
+            self._feature_levels.pop(peer, None)
 
     def on_client_closed(self, client: ClientId) -> None:
         """Forget a disconnected client. Its requested operation continues."""
@@ -152,7 +152,7 @@ class Administration:
         if self._transfer is not None:
             waiting.extend(client for client, _ in self._transfer.waiters)
             self._transfer = None
-        self._takeover_sent = None
+        self._pending_takeover = None
         return waiting
 
     def on_reconfigured(self, now: Instant) -> list[Effect]:
@@ -167,7 +167,7 @@ class Administration:
         effects = [
             effect
             for first, configuration in self._configurations.after(previous.version)
-            for effect in replies(
+            for effect in build_replies(
                 self._membership.on_decided(configuration, first - self._configurations.alpha)
             )
         ]
@@ -185,9 +185,11 @@ class Administration:
         waiter = (client, request.number)
         if self._membership.requested is None:
             self._requester = requester
-        answer = self._membership.enqueue(waiter, requested, latest, self._features, now)
-        if answer is not None:
-            return [Reply(client, answer)]
+        response = self._membership.request_change(
+            waiter, requested, latest, self._feature_levels, now
+        )
+        if response is not None:
+            return [Reply(client, response)]
         if self._membership.requested != requested:
             return []
         self._proposer.seek(requested, self._decided_through)
@@ -200,10 +202,10 @@ class Administration:
         if requested is None or self._proposer.is_changing or acl.administers(self._requester):
             return []
         text = str(refusal(self._requester, Grant(self._requester, ADMINISTER)))
-        refused = self._membership.refuse(text, self._decided_through)
+        refusals = self._membership.refuse(text, self._decided_through)
         self._proposer.submit_change(None)
         self._proposer.seek(None, self._decided_through)
-        return replies(refused)
+        return build_replies(refusals)
 
     def advance(self, now: Instant) -> list[Effect]:
         """Propose the requested change once its voters are ready."""
@@ -213,21 +215,21 @@ class Administration:
         if self._proposer.is_changing:
             self._proposer.submit_change(None)
             return []  # this change is in flight, or another one that must finish first
-        reasons = self._blockers(requested, now)
+        reasons = self._find_blockers(requested, now)
         self._proposer.submit_change(None if reasons else Change(requested), self._requester)
-        refused = self._membership.expire(reasons, self._decided_through, now)
+        refusals = self._membership.expire(reasons, self._decided_through, now)
         if self._membership.requested is None:
             self._proposer.seek(None, self._decided_through)
-        return replies(refused)
+        return build_replies(refusals)
 
-    def _blockers(self, requested: Configuration, now: Instant) -> list[str]:
+    def _find_blockers(self, requested: Configuration, now: Instant) -> list[str]:
         """Return the reasons why this leader cannot propose ``requested`` yet."""
         latest = self._configurations.latest
         if not self.settled and self._can_settle(latest, now):
-            missing = ", ".join(f"n{v.node}" for v in self._membership.unsettled(latest))
+            missing = ", ".join(f"n{v.node}" for v in self._membership.unconfirmed_voters(latest))
             return [f"configuration {latest.version} is not settled: {missing} must confirm it"]
         statuses = {voter: self._voter_status(voter, now) for voter in requested.voters}
-        return blockers(requested, latest, statuses, self._configurations.alpha)
+        return find_change_blockers(requested, latest, statuses, self._configurations.alpha)
 
     def _can_settle(self, latest: Configuration, now: Instant) -> bool:
         """Whether enough full voters are available to settle ``latest``.
@@ -235,24 +237,26 @@ class Administration:
         If not, the next change must not wait for ``latest`` to settle, because that change may
         replace the unavailable voters. Settling it also settles all earlier changes.
         """
-        eligible = {voter for voter, answer in self._elector.reachable(now).items() if answer.sound}
-        return latest.quorums.is_phase2(latest.full_voters & (eligible | {self._me}))
+        candidates = {
+            voter for voter, response in self._elector.reachable(now).items() if response.sound
+        }
+        return latest.quorums.is_phase2(latest.full_voters & (candidates | {self._me}))
 
     def _voter_status(self, voter: Voter, now: Instant) -> VoterStatus:
         promised = voter in self._proposer.promised
         if voter == self._me:
             return VoterStatus(True, not self._agreement.disk_full, False, 0, promised)
-        answer = self._elector.reachable(now).get(voter)
-        if answer is None:
+        response = self._elector.reachable(now).get(voter)
+        if response is None:
             return VoterStatus(promised=promised)
-        has_higher_promise = answer.promised > self._proposer.ballot
+        has_higher_promise = response.promised > self._proposer.ballot
         return VoterStatus(
-            True, answer.sound, has_higher_promise, self._elector.replication_lag(voter), promised
+            True, response.sound, has_higher_promise, self._elector.replication_lag(voter), promised
         )
 
     # --- settling ---
 
-    def must_settle(self, is_retry: bool) -> bool:
+    def should_send_settle(self, is_retry: bool) -> bool:
         """Whether to send Settle for the latest configuration now."""
         latest, through = self._configurations.latest, self._configurations.latest_first - 1
         if self.settled or self._decided_through < through:
@@ -263,16 +267,16 @@ class Administration:
         """Return the Settle message and the voters yet to confirm, possibly including this node."""
         latest, through = self._configurations.latest, self._configurations.latest_first - 1
         self._membership.mark_settle_sent(latest)
-        return Settle(through), self._membership.unsettled(latest)
+        return Settle(through), self._membership.unconfirmed_voters(latest)
 
     def on_settled(self, sender: Voter, m: Settled, now: Instant) -> list[Effect]:
         """Handle a node's confirmation that its decisions are durable."""
         latest, through = self._configurations.latest, self._configurations.latest_first - 1
         if m.through < through or self.settled:
             return []
-        answers = self._membership.handle_settled(sender, latest, through)
+        responses = self._membership.handle_settled(sender, latest, through)
         transfer = self.transfer_leadership(now) if self._is_leaving() else []
-        return [*replies(answers), *transfer]
+        return [*build_replies(responses), *transfer]
 
     # --- leadership transfer ---
 
@@ -282,9 +286,9 @@ class Administration:
         if request.to == self._me.node:
             text = f"n{self._me.node} leads already"
             return [Reply(client, AdminAnswer(number, Status.DONE, self._decided_through, text))]
-        eligible = self._elector.successors(self._proposer.ballot, self._decided_through, now)
-        to = next((voter for voter in eligible if request.to in (0, voter.node)), None)
-        text = self._transfer_error(request.to, to, eligible)
+        candidates = self._elector.successors(self._proposer.ballot, self._decided_through, now)
+        to = next((voter for voter in candidates if request.to in (0, voter.node)), None)
+        text = self._transfer_error(request.to, to, candidates)
         if to is None or text:
             return [Reply(client, AdminAnswer(number, Status.REFUSED, self._decided_through, text))]
         if self._transfer is None:
@@ -292,11 +296,11 @@ class Administration:
         self._transfer.waiters.append((client, number))
         return self.transfer_leadership(now)
 
-    def _transfer_error(self, requested: NodeId, to: Voter | None, eligible: list[Voter]) -> str:
+    def _transfer_error(self, requested: NodeId, to: Voter | None, candidates: list[Voter]) -> str:
         if self._configurations.latest.feature < FEATURE_MEMBERSHIP:
             return f"a lead is handed over from feature version {FEATURE_MEMBERSHIP} on: upgrade"
         if to is None:
-            names = ", ".join(f"n{voter.node}" for voter in eligible) or "nobody"
+            names = ", ".join(f"n{voter.node}" for voter in candidates) or "nobody"
             problem = f"n{requested} cannot lead now" if requested else "nobody could lead instead"
             return (
                 f"{problem}: it takes a full voter that answers, votes, and has caught up"
@@ -320,17 +324,17 @@ class Administration:
             text = (
                 f"n{transfer.target.node} did not take over in time: look at its disk and its links"
             )
-            return transfer_replies(transfer, Status.REFUSED, self._decided_through, text)
+            return build_transfer_replies(transfer, Status.REFUSED, self._decided_through, text)
         if transfer is not None:
             to = transfer.target
         elif self._is_leaving():
-            to = self._successor(now)
+            to = self._choose_successor(now)
         elif self._may_transfer_by_priority():
             to = self._elector.preferred_leader(ballot, self._decided_through, now)
         if to is None:
             return []
-        if self._takeover_sent is None or self._takeover_sent[0] != to:
-            self._takeover_sent = (to, now.monotonic)
+        if self._pending_takeover is None or self._pending_takeover[0] != to:
+            self._pending_takeover = (to, now.monotonic)
         return [Send(to.node, TakeOver(ballot))]
 
     def _may_transfer_by_priority(self) -> bool:
@@ -341,20 +345,22 @@ class Administration:
         is_stable = self.settled and self._membership.requested is None
         return is_stable and self._configurations.latest.feature >= FEATURE_MEMBERSHIP
 
-    def _successor(self, now: Instant) -> Voter | None:
+    def _choose_successor(self, now: Instant) -> Voter | None:
         """Choose the node that should lead next.
 
         The choice is kept for one election timeout, so that two successors do not compete.
         """
-        eligible = self._elector.successors(self._proposer.ballot, self._decided_through, now)
+        candidates = self._elector.successors(self._proposer.ballot, self._decided_through, now)
         if (
-            self._takeover_sent is not None
-            and now.monotonic - self._takeover_sent[1] < self._timeout_s
+            self._pending_takeover is not None
+            and now.monotonic - self._pending_takeover[1] < self._timeout_s
         ):
-            eligible = [voter for voter in eligible if voter == self._takeover_sent[0]] or eligible
+            candidates = [
+                voter for voter in candidates if voter == self._pending_takeover[0]
+            ] or candidates
         else:
-            self._takeover_sent = None
-        return eligible[0] if eligible else None
+            self._pending_takeover = None
+        return candidates[0] if candidates else None
 
     def on_preempted(self, ballot: Ballot) -> tuple[bool, list[Effect]]:
         """Handle preemption by a higher ballot.
@@ -366,29 +372,29 @@ class Administration:
         transfer = self._transfer
         if transfer is None or transfer.target.node != ballot.node:
             is_target = (
-                self._takeover_sent is not None and self._takeover_sent[0].node == ballot.node
+                self._pending_takeover is not None and self._pending_takeover[0].node == ballot.node
             )
             return is_target or self._is_leaving(), []
         self._transfer = None
         text = f"n{ballot.node} takes over with ballot {ballot}"
-        return True, transfer_replies(transfer, Status.DONE, self._decided_through, text)
+        return True, build_transfer_replies(transfer, Status.DONE, self._decided_through, text)
 
     def _is_leaving(self) -> bool:
         """Whether a settled change has removed this node from the full voters."""
-        full = self._configurations.latest.full_voters
-        return self._is_acceptor and self.settled and self._me not in full
+        full_voters = self._configurations.latest.full_voters
+        return self._is_acceptor and self.settled and self._me not in full_voters
 
 
-def replies(answers: list[Answer]) -> list[Effect]:
+def build_replies(responses: list[AdminReply]) -> list[Effect]:
     """Wrap responses in ``Reply`` effects."""
-    return [Reply(client, answer) for client, answer in answers]
+    return [Reply(client, response) for client, response in responses]
 
 
-def transfer_replies(
+def build_transfer_replies(
     transfer: LeaderTransfer, status: Status, slot: Slot, text: str
 ) -> list[Effect]:
     """Return a response for every client that waits for the leadership transfer."""
-    answers = [
+    responses = [
         (client, AdminAnswer(number, status, slot, text)) for client, number in transfer.waiters
     ]
-    return replies(answers)
+    return build_replies(responses)

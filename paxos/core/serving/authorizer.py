@@ -32,18 +32,18 @@ from paxos.core.config import (
 from paxos.core.ids import SessionId
 from paxos.core.serving.sessions import Session, SessionTable
 from paxos.core.state_machine import (
-    FromFeature,
+    FeatureGate,
     Guarded,
     Ownership,
     RequiredPermission,
     SharedUse,
     StateMachine,
-    StoredNeed,
+    StoredPathPermission,
 )
 
-_DEFAULT_COMMAND_NEEDS = (RequiredPermission("write"),)
-_DEFAULT_QUERY_NEEDS = (RequiredPermission("read"),)
-_ADMINISTER = RequiredPermission(ADMINISTER)
+_DEFAULT_COMMAND_PERMISSIONS = (RequiredPermission("write"),)
+_DEFAULT_QUERY_PERMISSIONS = (RequiredPermission("read"),)
+_ADMIN_PERMISSION = RequiredPermission(ADMINISTER)
 
 
 class Authorizer:
@@ -65,7 +65,7 @@ class Authorizer:
     def set_machines(self, machines: Mapping[str, StateMachine]) -> None:
         """Set the state machines whose requests are checked."""
         self.acl.task_logs = [n for n, m in machines.items() if getattr(m, "is_task_log", False)]
-        self._guarded = {n: m for n, m in machines.items() if isinstance(m, Guarded)}
+        self._guarded_machines = {n: m for n, m in machines.items() if isinstance(m, Guarded)}
 
     def open_session(self, name: str) -> SessionId:
         """Open a session for ``name``. A client without permissions gets an unusable ID."""
@@ -75,7 +75,7 @@ class Authorizer:
             return self._sessions.skip_id()
         return self._sessions.open(name, lru_tiebreak=self.acl.feature >= FEATURE_LRU_TIEBREAK)
 
-    def session_of(self, session: SessionId, name: str) -> Session | None:
+    def get_owned_session(self, session: SessionId, name: str) -> Session | None:
         """Return the session and mark it as used if the client ``name`` opened it, else None."""
         if name and self._sessions.owner(session) == name:
             return self._sessions.use(session)
@@ -88,15 +88,21 @@ class Authorizer:
             NotAllowed: A permission is missing.
             CommandFailed: The command is malformed.
         """
-        guarded = self._guarded.get(machine)
-        needs: Iterable[RequiredPermission | Ownership]
-        needs = _DEFAULT_COMMAND_NEEDS if guarded is None else guarded.command_needs(command)
+        guarded_machine = self._guarded_machines.get(machine)
+        requirements: Iterable[RequiredPermission | Ownership]
+        requirements = (
+            _DEFAULT_COMMAND_PERMISSIONS
+            if guarded_machine is None
+            else guarded_machine.command_needs(command)
+        )
         if (feature := self.acl.feature) < FEATURE:
-            needs = takewhile(
-                lambda n: not isinstance(n, FromFeature) or n.feature <= feature, needs
+            requirements = takewhile(
+                lambda n: not isinstance(n, FeatureGate) or n.feature <= feature, requirements
             )
         # A command's refusal is replicated state, so its text depends on the feature level.
-        self._check(name, machine, needs, hide_paths=self.acl.feature >= FEATURE_HIDDEN_PATHS)
+        self._check_permissions(
+            name, machine, requirements, hide_paths=self.acl.feature >= FEATURE_HIDDEN_PATHS
+        )
 
     def check_query(self, name: str, machine: str, query: bytes) -> None:
         """Check that ``name`` may read everything that a query or watch could return.
@@ -105,15 +111,19 @@ class Authorizer:
             NotAllowed: A permission is missing.
             CommandFailed: The query is malformed.
         """
-        guarded = self._guarded.get(machine)
-        needs = _DEFAULT_QUERY_NEEDS if guarded is None else guarded.query_needs(query)
-        self._check(name, machine, needs, hide_paths=True)
+        guarded_machine = self._guarded_machines.get(machine)
+        requirements = (
+            _DEFAULT_QUERY_PERMISSIONS
+            if guarded_machine is None
+            else guarded_machine.query_needs(query)
+        )
+        self._check_permissions(name, machine, requirements, hide_paths=True)
 
-    def _check(
+    def _check_permissions(
         self,
         name: str,
         machine: str,
-        needs: Iterable[RequiredPermission | Ownership],
+        requirements: Iterable[RequiredPermission | Ownership],
         *,
         hide_paths: bool,
     ) -> None:
@@ -122,26 +132,27 @@ class Authorizer:
         if THROUGH in name:  # checked first, because ownership compares only the caller's name
             caller, _, gateway = name.partition(THROUGH)
             self.acl.check_impersonation(gateway, caller)
-        for need in needs:
-            if isinstance(need, Ownership):
-                if not self._owns(name, machine, need):
-                    raise not_owner(name, need)
-            elif self.acl.why(name, machine, need) is None:
-                is_stored_path = hide_paths and isinstance(need, StoredNeed)
+        for requirement in requirements:
+            if isinstance(requirement, Ownership):
+                if not self._satisfies_ownership(name, machine, requirement):
+                    raise not_owner(name, requirement)
+            elif self.acl.why(name, machine, requirement) is None:
+                is_stored_path = hide_paths and isinstance(requirement, StoredPathPermission)
                 if (
                     is_stored_path
-                    and self.acl.why(name, machine, RequiredPermission("read", need.path)) is None
+                    and self.acl.why(name, machine, RequiredPermission("read", requirement.path))
+                    is None
                 ):
-                    raise hidden_refusal(name, need.right, machine)
-                raise refusal(name, Grant(name, need.right, machine, need.path or ""))
+                    raise hidden_refusal(name, requirement.right, machine)
+                raise refusal(name, Grant(name, requirement.right, machine, requirement.path or ""))
 
-    def _owns(self, name: str, machine: str, ownership: Ownership) -> bool:
+    def _satisfies_ownership(self, name: str, machine: str, ownership: Ownership) -> bool:
         acl = self.acl
         if ownership.owner:
-            if ownership.owner == plain(name) or acl.why(name, machine, _ADMINISTER):
+            if ownership.owner == plain(name) or acl.why(name, machine, _ADMIN_PERMISSION):
                 return True
             if not isinstance(ownership, SharedUse) or acl.feature < FEATURE_SHARED_USE:
                 return False
         return acl.feature < FEATURE_OWNERS or all(
-            acl.why(name, machine, need) is not None for need in ownership.fallback
+            acl.why(name, machine, requirement) is not None for requirement in ownership.fallback
         )

@@ -17,13 +17,13 @@ from paxos.core.ids import ClientId
 from paxos.core.messages import FreshRead, Level, Read, Watch
 from paxos.core.serving.reads.staleness import TimedRead
 
-SMALL_ANSWER_BYTES_MAX = 1024
+SMALL_RESPONSE_BYTES_MAX = 1024
 """Responses up to this size are not counted.
 
 They need no backpressure: by default, a client's ``Limits.reads_max`` responses take only 10 MB.
 """
 
-RESUMED_MAX = 256
+RESUME_BATCH_MAX = 256
 """The maximum number of deferred requests that are resumed at once.
 
 Resuming more would waste work, because most of them may be deferred again.
@@ -36,21 +36,21 @@ class Backpressure:
     Attributes:
         window_bytes: The limit on a client's unsent responses. Unlimited until a runtime sets it.
         unsent: Bytes of unsent responses, for the clients that have large ones.
-        congested: The clients that are over the window.
+        congested_clients: The clients that are over the window.
         deferred: The requests that wait for their client to read.
     """
 
     def __init__(self) -> None:
         self.window_bytes = sys.maxsize
         self.unsent: dict[ClientId, int] = {}
-        self.congested: set[ClientId] = set()
+        self.congested_clients: set[ClientId] = set()
         self.deferred: dict[ClientId, deque[Read | Watch]] = {}
 
     def count(self, client: ClientId, size: int) -> None:
         """Count a response of ``size`` bytes."""
         self.unsent[client] = self.unsent.get(client, 0) + size
         if self.unsent[client] > self.window_bytes:
-            self.congested.add(client)
+            self.congested_clients.add(client)
 
     def defer(self, client: ClientId, request: Read | Watch) -> None:
         """Keep a request of a congested client, in the form in which it arrived."""
@@ -71,24 +71,28 @@ class Backpressure:
         self.unsent[client] = unsent_bytes
         if unsent_bytes > self.window_bytes:
             return []
-        self.congested.discard(client)
+        self.congested_clients.discard(client)
         waiting = self.deferred.pop(client, deque())
-        if len(waiting) > RESUMED_MAX:
+        if len(waiting) > RESUME_BATCH_MAX:
             # A lock handover takes a watch and a session read, so those do not wait for a backlog
             # of other reads. They leave half of the places to it.
-            control = (e for e in waiting if isinstance(e, Watch) or e.level is Level.SESSION)
-            first = list(islice(control, RESUMED_MAX // 2))
-            moved = {each.number for each in first}
-            waiting = deque([*first, *(each for each in waiting if each.number not in moved)])
-        resumed = [waiting.popleft() for _ in range(min(len(waiting), RESUMED_MAX))]
+            control_requests = (
+                e for e in waiting if isinstance(e, Watch) or e.level is Level.SESSION
+            )
+            first = list(islice(control_requests, RESUME_BATCH_MAX // 2))
+            prioritized_ids = {each.number for each in first}
+            waiting = deque(
+                [*first, *(each for each in waiting if each.number not in prioritized_ids)]
+            )
+        resumed_requests = [waiting.popleft() for _ in range(min(len(waiting), RESUME_BATCH_MAX))]
         if waiting:
             self.deferred[client] = waiting
         elif not unsent_bytes:
             del self.unsent[client]
-        return resumed
+        return resumed_requests
 
     def forget(self, client: ClientId) -> None:
         """Drop everything about a client."""
         self.unsent.pop(client, None)
-        self.congested.discard(client)
+        self.congested_clients.discard(client)
         self.deferred.pop(client, None)

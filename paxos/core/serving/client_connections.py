@@ -16,7 +16,7 @@ from paxos.core.limits import Limits
 from paxos.core.messages import Read, Watch
 
 
-class Routes:
+class ResultRouteTable:
     """A map from sessions, or from session nonces, to the client that waits for their results.
 
     Args:
@@ -74,16 +74,18 @@ class ClientRouting:
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         self.identities: dict[ClientId, ClientProved] = {}
-        self.sessions = Routes(limits.routes_max)  # by session ID, or by (ID, name) with ACLs
-        self.pending_opens = Routes(limits.routes_max)  # by nonce
-        self._reads: dict[ClientId, int] = {}  # the number that wait for a slot or a barrier
+        self.sessions = ResultRouteTable(
+            limits.routes_max
+        )  # by session ID, or by (ID, name) with ACLs
+        self.pending_sessions = ResultRouteTable(limits.routes_max)  # by nonce
+        self._read_counts: dict[ClientId, int] = {}  # the number that wait for a slot or a barrier
         self.waiting: list[tuple[Slot, int, ClientId, Read]] = []  # a heap, by required slot
-        self._arrivals = 0
+        self._arrival_count = 0
         self.watches_by_client: dict[ClientId, dict[int, Watch]] = {}
         self.watch_counts: Counter[str] = Counter()
         self.max_watch_slot = Slot(0)
         # The pending watches again, by state machine, query, and client and number.
-        self._by_query: dict[str, dict[bytes, dict[tuple[ClientId, int], Watch]]] = {}
+        self._watches_by_query: dict[str, dict[bytes, dict[tuple[ClientId, int], Watch]]] = {}
 
     def name(self, client: ClientId) -> str:
         """Return the client's authenticated name, or an empty string."""
@@ -92,33 +94,33 @@ class ClientRouting:
 
     def is_waiting(self, client: ClientId) -> bool:
         """Whether the client has a pending read or watch."""
-        return client in self._reads or client in self.watches_by_client
+        return client in self._read_counts or client in self.watches_by_client
 
     def routed_clients(self) -> list[ClientId]:
         """Return every client that has submitted something here."""
-        return list(dict.fromkeys(self.pending_opens.clients() + self.sessions.clients()))
+        return list(dict.fromkeys(self.pending_sessions.clients() + self.sessions.clients()))
 
     # --- reads ---
 
     def admit_read(self, client: ClientId) -> bool:
         """Count a waiting read. Return False if the client is at its limit."""
-        count = self._reads.get(client, 0)
+        count = self._read_counts.get(client, 0)
         if count >= self._limits.reads_max:
             return False
-        self._reads[client] = count + 1
+        self._read_counts[client] = count + 1
         return True
 
     def release_read(self, client: ClientId) -> None:
         """Stop counting an admitted read that was served, refused or redirected."""
-        count = self._reads.pop(client, 0)
+        count = self._read_counts.pop(client, 0)
         if count > 1:
-            self._reads[client] = count - 1
+            self._read_counts[client] = count - 1
 
     def await_slot(self, slot: Slot, client: ClientId, read: Read) -> None:
         """Queue an admitted read until ``slot`` is applied."""
-        if client in self._reads:
-            self._arrivals += 1
-            heapq.heappush(self.waiting, (slot, self._arrivals, client, read))
+        if client in self._read_counts:
+            self._arrival_count += 1
+            heapq.heappush(self.waiting, (slot, self._arrival_count, client, read))
 
     def take_ready_reads(self, applied_through: Slot) -> list[tuple[ClientId, Read]]:
         """Remove, release and return the reads whose required slot is applied."""
@@ -139,7 +141,7 @@ class ClientRouting:
             return False
         watches[watch.number] = watch
         self.watch_counts[watch.machine] += 1
-        queries = self._by_query.setdefault(watch.machine, {})
+        queries = self._watches_by_query.setdefault(watch.machine, {})
         queries.setdefault(watch.query, {})[client, watch.number] = watch
         self.max_watch_slot = max(self.max_watch_slot, watch.at_least)
         return True
@@ -154,13 +156,13 @@ class ClientRouting:
             self.watches_by_client.pop(client, None)
 
     def _unindex_watch(self, client: ClientId, watch: Watch) -> None:
-        queries = self._by_query[watch.machine]
+        queries = self._watches_by_query[watch.machine]
         del queries[watch.query][client, watch.number]
         if not queries[watch.query]:
             del queries[watch.query]
         self.watch_counts[watch.machine] -= 1
         if not self.watch_counts[watch.machine]:
-            del self.watch_counts[watch.machine], self._by_query[watch.machine]
+            del self.watch_counts[watch.machine], self._watches_by_query[watch.machine]
 
     def matching_watches(
         self, changed: Mapping[str, Collection[bytes]]
@@ -168,7 +170,7 @@ class ClientRouting:
         """Return the watches with the ``changed`` queries, and all those of other machines."""
         return [
             (client, watch)
-            for machine, queries in self._by_query.items()
+            for machine, queries in self._watches_by_query.items()
             for query in changed.get(machine, queries)
             for (client, _), watch in queries.get(query, {}).items()
         ]
@@ -185,8 +187,8 @@ class ClientRouting:
         """Forget a client."""
         self.identities.pop(client, None)
         self.sessions.remove_client(client)
-        self.pending_opens.remove_client(client)
-        if self._reads.pop(client, None) is not None:
+        self.pending_sessions.remove_client(client)
+        if self._read_counts.pop(client, None) is not None:
             self.waiting = [entry for entry in self.waiting if entry[2] != client]
             heapq.heapify(self.waiting)
         for watch in self.watches_by_client.pop(client, {}).values():

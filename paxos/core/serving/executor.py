@@ -31,7 +31,11 @@ from paxos.core.config import (
     FEATURE_VERSIONS,
     Governing,
 )
-from paxos.core.consensus.replicated_clock import CHECKPOINT_US, TIMER_CHECKPOINT_US, Moment
+from paxos.core.consensus.replicated_clock import (
+    CHECKPOINT_INTERVAL_US,
+    TIMER_CHECKPOINT_US,
+    Moment,
+)
 from paxos.core.consensus.value import Value
 from paxos.core.errors import CommandUnreadable, ConfigurationInvalid, InvariantBroken, ensure
 from paxos.core.ids import SessionId, Slot
@@ -41,24 +45,29 @@ from paxos.core.serving.authorizer import Authorizer
 from paxos.core.serving.divergence.recent_results import RecentResults
 from paxos.core.serving.divergence.snapshot_digests import (
     SnapshotDigest,
-    SnapshotDigests,
+    SnapshotDigestCache,
     omits_error_texts,
 )
 from paxos.core.serving.recursion import set_recursion_budget
-from paxos.core.serving.results import Applied, describe_failure, result_pieces
+from paxos.core.serving.results import Applied, describe_failure, result_digest_inputs
 from paxos.core.serving.sessions import Session, SessionTable
-from paxos.core.serving.timers import Timers
-from paxos.core.serving.versions import SWITCH_PREFIX, VERSIONS, Versions, incompatible_error
-from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotHead, SnapshotPart
+from paxos.core.serving.timers import TimerScheduler
+from paxos.core.serving.versions import (
+    ACTIVATION_BATCH_PREFIX,
+    VERSIONS_SECTION,
+    VersionRegistry,
+    incompatible_error,
+)
+from paxos.core.snapshot import SESSIONS_SECTION, Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import (
-    CRASHED,
+    CRASH_PREFIX,
     CommandFailed,
     ReportsChangedQueries,
     ReportsChanges,
     Stamp,
     StateMachine,
     Watchable,
-    batched,
+    as_batch_machine,
 )
 
 Submissions = Iterable[Submit | OpenSession | Malformed | Proved | VersionEntry]
@@ -71,9 +80,9 @@ ErrorCallback = Callable[[str, Slot, BaseException], None]
 """A callback for unexpected exceptions and permission errors: (machine name, slot, exception)."""
 
 OnResults = Callable[[Slot, list[bytes]], None]
-"""A callback that receives each batch's slot and its ``result_pieces``."""
+"""A callback that receives each batch's slot and its ``result_digest_inputs``."""
 
-Apply = Callable[[bytes, Stamp], object]
+ApplyFunction = Callable[[bytes, Stamp], object]
 """A state machine's ``apply``. It should return bytes, but user code may return anything."""
 
 # These are built for every command, so bypass the slower NamedTuple constructors.
@@ -100,9 +109,9 @@ _SAME_MACHINES_HINT = (
     " and run `paxos upgrade`"
 )
 
-_RESULTS_BYTES = 8  # the length of the digest prefix kept for each slot
-_BYTES_ONLY = {bytes}
-_CRASHED = CRASHED.encode()
+_DIGEST_PREFIX_BYTES = 8  # the length of the digest prefix kept for each slot
+_BYTES_TYPE_SET = {bytes}
+_CRASH_PREFIX = CRASH_PREFIX.encode()
 
 
 class Executor:
@@ -132,15 +141,17 @@ class Executor:
         session_requests_max: int,
     ) -> None:
         self.on_error: ErrorCallback = _ignore_error
-        ensure(SESSIONS not in machines, "a state machine needs a name")
-        for reserved in (ACCESS, VERSIONS):
+        ensure(SESSIONS_SECTION not in machines, "a state machine needs a name")
+        for reserved in (ACCESS, VERSIONS_SECTION):
             ensure(reserved not in machines, f"no state machine can be named {reserved}")
         self.on_results: OnResults | None = None
         self._machines: Mapping[str, StateMachine] = dict(sorted(machines.items()))
-        self.versions = Versions(self._machines)
-        self.versions.on_roster = self._sync_roster
-        self.snapshot_digests = SnapshotDigests()
-        self._watchable = {n: m for n, m in self._machines.items() if isinstance(m, Watchable)}
+        self.versions = VersionRegistry(self._machines)
+        self.versions.on_roster_changed = self._sync_roster
+        self.snapshot_digests = SnapshotDigestCache()
+        self._watchable_machines = {
+            n: m for n, m in self._machines.items() if isinstance(m, Watchable)
+        }
         self._change_trackers = {
             n: m for n, m in self._machines.items() if isinstance(m, ReportsChanges)
         }
@@ -161,12 +172,16 @@ class Executor:
         self.log_bytes = 0
         """Size of all values applied so far, ``SLOT_OVERHEAD_BYTES`` for each slot included."""
         self._results_digest = b""  # covers all results so far
-        self._recent = RecentResults()
-        # For each slot above ``_window_after``, the first bytes of the results digest as of that
-        # slot.
-        self._window_after: Slot = 0
-        self._window = bytearray()
-        self._digest = (-1, 0, b"")  # the last attempt at a state digest: slot, size limit, result
+        self._recent_results = RecentResults()
+        # For each slot above ``_window_base_slot``, the first bytes of the results digest as of
+        # that slot.
+        self._window_base_slot: Slot = 0
+        self._digest_window = bytearray()
+        self._cached_digest = (
+            -1,
+            0,
+            b"",
+        )  # the last attempt at a state digest: slot, size limit, result
         self._sync_roster()
 
     def _sync_roster(self) -> None:
@@ -175,8 +190,8 @@ class Executor:
         A pending one still answers reads, from the initial state that it will start with.
         """
         self._machines = self.versions.running
-        self._batched = {n: batched(m) for n, m in self._machines.items()}
-        self._timers = Timers(self._machines, self._report_error)
+        self._batch_machines = {n: as_batch_machine(m) for n, m in self._machines.items()}
+        self._timers = TimerScheduler(self._machines, self._report_error)
         self._authorizer.set_machines(self._machines)
 
     @property
@@ -204,7 +219,7 @@ class Executor:
         """The replicated time at which a timer or a checkpoint of the clock needs a batch."""
         if (due := self.due) is not None:
             return min(due, self.time + TIMER_CHECKPOINT_US)
-        return self.time + CHECKPOINT_US if self._has_calendar else None
+        return self.time + CHECKPOINT_INTERVAL_US if self._has_calendar else None
 
     def timer_errors(self) -> dict[str, str]:
         """Return the cause for each state machine whose timer is failing."""
@@ -230,18 +245,18 @@ class Executor:
         They are kept for the last ``RESULTS_WINDOW_SLOTS`` slots, but not for slots before a
         restored snapshot.
         """
-        offset = (slot - self._window_after - 1) * _RESULTS_BYTES
-        if not 0 <= offset < len(self._window):
+        offset = (slot - self._window_base_slot - 1) * _DIGEST_PREFIX_BYTES
+        if not 0 <= offset < len(self._digest_window):
             return None
-        return bytes(self._window[offset : offset + _RESULTS_BYTES])
+        return bytes(self._digest_window[offset : offset + _DIGEST_PREFIX_BYTES])
 
     def submissions_in(self, value: Value) -> Submissions:
         """Decode the submissions in a value."""
         return self._unpack(value.commands)
 
     def recent_results_at(self, slot: Slot) -> list[bytes]:
-        """Return a slot's results in the format of ``result_pieces``, if they are still kept."""
-        return self._recent.find_by_prefix(b"%d [" % slot)
+        """Return a slot's ``result_digest_inputs``, if they are still kept."""
+        return self._recent_results.find_by_prefix(b"%d [" % slot)
 
     def apply(self, slot: Slot, value: Value, feature: int = FEATURE_FIRST) -> Applied:
         """Apply one decided value. Slots must come in order, each once.
@@ -261,24 +276,24 @@ class Executor:
         if value.stamp is not None:
             counter, budget_delta = set_recursion_budget()
             try:
-                if value.commands.startswith(SWITCH_PREFIX):
-                    self.versions.switch(self._unpack(value.commands), self._stamp(0))
+                if value.commands.startswith(ACTIVATION_BATCH_PREFIX):
+                    self.versions.switch(self._unpack(value.commands), self._make_stamp(0))
                 before, self.moment = self.moment, self.moment.after(value)
                 self._has_calendar |= value.calendar is not None
                 if not self._results_digest:
-                    self.versions.start(self._unpack(value.commands), self._stamp(0))
+                    self.versions.start(self._unpack(value.commands), self._make_stamp(0))
                 if self._timers.machines and self._has_calendar:
                     time, calendar = self.moment
-                    jumped = calendar - before.calendar != time - before.time
-                    self._timers.fire(time, self._stamp, jumped)
+                    calendar_jumped = calendar - before.calendar != time - before.time
+                    self._timers.fire(time, self._make_stamp, calendar_jumped)
                 applied = self._apply_batch(slot, value)
             finally:
                 counter.value += budget_delta
-            pieces = result_pieces(slot, applied, feature < FEATURE_VERSIONS)
+            pieces = result_digest_inputs(slot, applied, feature < FEATURE_VERSIONS)
             joined = b"\0".join(pieces)
-            self._recent.add(pieces, joined)
-            chained = b"%b\0%b" % (self._results_digest, joined)
-            self._results_digest = blake2b(chained, digest_size=16).digest()
+            self._recent_results.add(pieces, joined)
+            hash_input = b"%b\0%b" % (self._results_digest, joined)
+            self._results_digest = blake2b(hash_input, digest_size=16).digest()
             if self.on_results is not None:
                 self.on_results(slot, pieces)
         elif value.commands:
@@ -294,15 +309,17 @@ class Executor:
         self.acl.did.append(AuditEntry(slot, self.moment.calendar, requester, action))
 
     def _record_results_digest(self) -> None:
-        self._window += self._results_digest[:_RESULTS_BYTES].ljust(_RESULTS_BYTES, b"\0")
-        if len(self._window) >= 2 * RESULTS_WINDOW_SLOTS * _RESULTS_BYTES:
-            self._window_after += RESULTS_WINDOW_SLOTS
-            del self._window[: RESULTS_WINDOW_SLOTS * _RESULTS_BYTES]
+        self._digest_window += self._results_digest[:_DIGEST_PREFIX_BYTES].ljust(
+            _DIGEST_PREFIX_BYTES, b"\0"
+        )
+        if len(self._digest_window) >= 2 * RESULTS_WINDOW_SLOTS * _DIGEST_PREFIX_BYTES:
+            self._window_base_slot += RESULTS_WINDOW_SLOTS
+            del self._digest_window[: RESULTS_WINDOW_SLOTS * _DIGEST_PREFIX_BYTES]
 
     def _report_error(self, machine: str, error: BaseException) -> None:
         self.on_error(machine, self._applied_through, error)
 
-    def _stamp(self, position: int, machine: str = "") -> Stamp:
+    def _make_stamp(self, position: int, machine: str = "") -> Stamp:
         """Return the stamp for a position in the slot that is being applied."""
         time, calendar = self.moment
         at = _new_stamp((self._applied_through, position, time))
@@ -326,7 +343,9 @@ class Executor:
                 name = submission.name
                 continue
             elif isinstance(submission, VersionEntry):
-                self.versions.apply(submission, self._stamp(position), self._unpack(value.commands))
+                self.versions.apply(
+                    submission, self._make_stamp(position), self._unpack(value.commands)
+                )
             else:
                 failed = Result(submission.first, Status.REFUSED, slot, b"malformed submission")
                 applied.results_for(submission.session, name).append(failed)
@@ -337,15 +356,15 @@ class Executor:
         """Query a state machine on behalf of ``name``. An exception becomes a FAILED result."""
         machines = self.versions.machines
         if machine not in machines and not (machine == ACCESS and name):
-            return Status.FAILED, self._unknown_machine(machine)
+            return Status.FAILED, self._unknown_machine_error(machine)
         try:
             if machine == ACCESS:
                 return Status.DONE, self.acl.query(name, query)
             if self.acl.grants:
                 self._authorizer.check_query(name, machine, query)
-            return Status.DONE, hooks.checked_result(machines[machine].query(query))
+            return Status.DONE, hooks.validate_result(machines[machine].query(query))
         except BaseException as error:  # noqa: BLE001 - the exception becomes the result
-            return Status.FAILED, self._failure(machine, error)
+            return Status.FAILED, self._failure_result(machine, error)
 
     def changed_watches(self, *, by_query: bool) -> dict[str, Collection[bytes]]:
         """Return the watch queries that may have had events since the previous call, by machine.
@@ -356,14 +375,14 @@ class Executor:
         query_trackers = self._query_trackers if by_query else {}
         for name, tracker in query_trackers.items():
             try:
-                if (queries := hooks.checked_queries(tracker.stirred_queries())) is not None:
+                if (queries := hooks.validate_queries(tracker.stirred_queries())) is not None:
                     changed[name] = queries
             except BaseException as error:  # noqa: BLE001 - polling every watch is always correct
                 hooks.raise_if_fatal(error)
                 self._report_error(name, error)
         for name, machine in self._change_trackers.items():
             try:
-                if name not in query_trackers and not hooks.checked_change_flag(machine.stirs()):
+                if name not in query_trackers and not hooks.validate_change_flag(machine.stirs()):
                     changed[name] = ()
             except BaseException as error:  # noqa: BLE001 - polling every watch is always correct
                 hooks.raise_if_fatal(error)
@@ -379,19 +398,19 @@ class Executor:
         ``is_new``, which means that the watch is new or the ACL has changed.
         """
         if machine not in self.versions.machines:
-            return Status.FAILED, self._unknown_machine(machine)
-        watched = self._watchable.get(machine)
-        if watched is None:
+            return Status.FAILED, self._unknown_machine_error(machine)
+        watched_machine = self._watchable_machines.get(machine)
+        if watched_machine is None:
             return Status.FAILED, f"state machine {machine!r} cannot be watched".encode()
         try:
             if is_new and self.acl.grants:
                 self._authorizer.check_query(name, machine, query)
-            answer = watched.watch(query)
-            if answer is not None and not is_new and self.acl.grants:
+            result = watched_machine.watch(query)
+            if result is not None and not is_new and self.acl.grants:
                 self._authorizer.check_query(name, machine, query)
-            return None if answer is None else (Status.DONE, hooks.checked_result(answer))
+            return None if result is None else (Status.DONE, hooks.validate_result(result))
         except BaseException as error:  # noqa: BLE001 - the exception becomes the result
-            return Status.FAILED, self._failure(machine, error)
+            return Status.FAILED, self._failure_result(machine, error)
 
     def snapshot(self, timeline: tuple[Governing, ...]) -> Snapshot:
         """Return a point-in-time snapshot at ``applied_through``.
@@ -402,13 +421,13 @@ class Executor:
         Args:
             timeline: The configurations of the following slots. See ``Configurations.governing``.
         """
-        head = self._head(timeline)
+        head = self._snapshot_header(timeline)
         digest = SnapshotDigest(head) if omits_error_texts(timeline) else None
-        hash_ = None if digest is None else digest.sessions.update
-        sections = [(SESSIONS, iter(self._sessions.capture(hash_)))]
+        update_hash = None if digest is None else digest.sessions.update
+        sections = [(SESSIONS_SECTION, iter(self._sessions.capture(update_hash)))]
         if self.acl.grants:
             sections.append((ACCESS, self.acl.capture(self._sessions.owners())))
-        sections.append((VERSIONS, iter(self.versions.capture())))
+        sections.append((VERSIONS_SECTION, iter(self.versions.capture())))
         sections += [(name, hooks.take_snapshot(each)) for name, each in self._machines.items()]
 
         def parts() -> Iterator[SnapshotPart]:
@@ -423,7 +442,7 @@ class Executor:
 
         return Snapshot(head, parts if digest is None else hashed_parts)
 
-    def _head(self, timeline: tuple[Governing, ...]) -> SnapshotHead:
+    def _snapshot_header(self, timeline: tuple[Governing, ...]) -> SnapshotHead:
         time, calendar = self.moment
         return SnapshotHead(
             self._applied_through,
@@ -464,14 +483,14 @@ class Executor:
         )
         # Such a snapshot has the initial states of whichever state machines its node had.
         precedes_roster = feature >= FEATURE_ROSTER and not head.results_digest
-        missing = dict.fromkeys((SESSIONS, ACCESS, *self.versions.machines))
+        missing = dict.fromkeys((SESSIONS_SECTION, ACCESS, *self.versions.machines))
         parts = digest.hash_parts(chain((first,), parts))
         for section, section_parts in groupby(parts, key=attrgetter("section")):
-            if section == VERSIONS:  # it precedes the state machines
+            if section == VERSIONS_SECTION:  # it precedes the state machines
                 self.versions.restore(part.chunk for part in section_parts)
                 self.versions.sync_roster(head.through, has_started=self.has_started)
                 continue
-            if section not in (SESSIONS, ACCESS) and section not in self._machines:
+            if section not in (SESSIONS_SECTION, ACCESS) and section not in self._machines:
                 if precedes_roster:
                     continue
                 raise ConfigurationInvalid(
@@ -484,11 +503,13 @@ class Executor:
             del missing[section]
             self._adopt_version(section, head)
             self._restore_section(section, (part.chunk for part in section_parts))
-        ensure(SESSIONS not in missing, f"the snapshot at slot {head.through} has no sessions")
+        ensure(
+            SESSIONS_SECTION not in missing, f"the snapshot at slot {head.through} has no sessions"
+        )
         for name in missing:
             if name == ACCESS or (name in self._machines and not precedes_roster):
                 self._adopt_version(name, head)
-                self._restore_empty(name, head.through)
+                self._restore_empty_section(name, head.through)
         if omits_error_texts(head.governing):
             deque(self._sessions.chunks(digest.sessions.update), maxlen=0)
             self.snapshot_digests.add(head.through, digest.digest())
@@ -497,7 +518,7 @@ class Executor:
 
     def empty_copy(self) -> Executor | None:
         """Return an executor in which another thread may restore a snapshot, if that is safe."""
-        machines = hooks.empty_copies(self.versions.machines)
+        machines = hooks.make_empty_copies(self.versions.machines)
         if not machines:
             return None
         return Executor(machines, self._unpack, self._sessions_max, self._session_requests_max)
@@ -506,19 +527,19 @@ class Executor:
         """Like ``restore``, but take over the snapshot that an ``empty_copy`` has restored."""
         self.continue_from(restored)
         for name, machine in self._machines.items():
-            self._adopt_version(name, self._head(()))
-            hooks.take_state(machine, restored._machines[name])
+            self._adopt_version(name, self._snapshot_header(()))
+            hooks.transfer_state(machine, restored._machines[name])
         if (digest := restored.snapshot_digests.get(self._applied_through)) is not None:
             self.snapshot_digests.add(self._applied_through, digest)
 
     def continue_from(self, other: Executor) -> None:
         """Copy all replicated state of another executor, except that of its state machines."""
         acl = other.acl.capture(other._sessions.owners()) if other.acl.grants else ()
-        self._restore_section(SESSIONS, other._sessions.chunks())
+        self._restore_section(SESSIONS_SECTION, other._sessions.chunks())
         self._restore_section(ACCESS, acl)
         self.versions.restore(other.versions.capture())
         self.versions.sync_roster(other.applied_through, has_started=self.has_started)
-        self._set_position(other._head(()), other.acl.feature)
+        self._set_position(other._snapshot_header(()), other.acl.feature)
 
     def _set_position(self, head: SnapshotHead, feature: int) -> None:
         self._applied_through = head.through
@@ -526,8 +547,8 @@ class Executor:
         self._has_calendar = head.calendar is not None
         self.moment = Moment(head.time, head.time if head.calendar is None else head.calendar)
         self.log_bytes, self._results_digest = head.log_bytes, head.results_digest
-        self._window_after, self._window = head.through - 1, bytearray()
-        self._recent = RecentResults()
+        self._window_base_slot, self._digest_window = head.through - 1, bytearray()
+        self._recent_results = RecentResults()
         self._record_results_digest()
 
     def _adopt_version(self, section: str, head: SnapshotHead) -> None:
@@ -535,7 +556,7 @@ class Executor:
         if section in self._machines and head.results_digest:
             self.versions.adopt(section, head.through)
 
-    def _restore_empty(self, name: str, through: Slot) -> None:
+    def _restore_empty_section(self, name: str, through: Slot) -> None:
         """Restore a state machine that has no chunks in the snapshot.
 
         Either its state was empty, or it did not exist. If the machine rejects empty input, the
@@ -555,7 +576,7 @@ class Executor:
     def _restore_section(self, section: str, chunks: Iterable[bytes]) -> None:
         if section == ACCESS:
             self._sessions.set_owners(self.acl.restore(chunks))
-        elif section == SESSIONS:
+        elif section == SESSIONS_SECTION:
             self._sessions.restore(chunks)
         else:
             hooks.restore(section, self._machines[section], chunks)
@@ -569,10 +590,10 @@ class Executor:
         Args:
             bytes_max: Stop reading after about this many bytes, and return an empty digest.
         """
-        slot, tried_bytes, digest = self._digest
-        if slot != self._applied_through or (not digest and bytes_max > tried_bytes):
+        slot, previous_limit, digest = self._cached_digest
+        if slot != self._applied_through or (not digest and bytes_max > previous_limit):
             digest = self._compute_digest(bytes_max)
-            self._digest = (self._applied_through, bytes_max, digest)
+            self._cached_digest = (self._applied_through, bytes_max, digest)
         return digest
 
     def _compute_digest(self, bytes_max: int) -> bytes:
@@ -580,12 +601,12 @@ class Executor:
         time, calendar = self.moment
         header = f"{self._applied_through} {time}"
         total.update((f"{header} {calendar}" if self._has_calendar else header).encode())
-        with_texts = self.acl.feature < FEATURE_VERSIONS
-        for chunk in self._sessions.chunks(None if with_texts else total.update):
+        include_errors = self.acl.feature < FEATURE_VERSIONS
+        for chunk in self._sessions.chunks(None if include_errors else total.update):
             bytes_left -= len(chunk)
             if bytes_left < 0:
                 return b""
-            if with_texts:
+            if include_errors:
                 total.update(chunk)
         total.update(b"".join(self.versions.capture()))
         if self.acl.grants:
@@ -619,7 +640,7 @@ class Executor:
         if authorizer is None:
             session = self._sessions.use(session_id)
         else:
-            session = authorizer.session_of(session_id, name)
+            session = authorizer.get_owned_session(session_id, name)
         if session is None:
             status, reason = self._session_error(session_id, name)
             numbers = range(submit.first, submit.first + len(submit.commands))
@@ -627,13 +648,13 @@ class Executor:
             return position
         session.acknowledge(submit.acked_through)
         acked_through, results = session.acked_through, session.results
-        highest = acked_through + self._session_requests_max
+        max_request = acked_through + self._session_requests_max
         if authorizer is None and len(submit.commands) > 1:
-            new_results = self._apply_batched(submit, session, highest, position)
+            new_results = self._apply_batched(submit, session, max_request, position)
             if new_results:
                 out.extend(new_results)
                 return position + len(new_results)
-        apply, (time, calendar) = self._apply_function(submit.machine, name), self.moment
+        apply, (time, calendar) = self._get_apply_function(submit.machine, name), self.moment
         has_calendar, feature = self._has_calendar, self.acl.feature
         version = self.versions.version_of(submit.machine) if self.versions.active else 1
         for request, command in enumerate(submit.commands, submit.first):
@@ -641,7 +662,7 @@ class Executor:
                 continue
             result = results.get(request)
             if result is None:
-                if request > highest:
+                if request > max_request:
                     out.append(Result(request, Status.REFUSED, slot, b"too many requests open"))
                     continue
                 # An exception becomes the command's result, identically on every replica.
@@ -657,8 +678,12 @@ class Executor:
                             at.caller = plain(name)
                         if version > 1:
                             at.version = version
-                    returned = apply(command, at)
-                    data = returned if type(returned) is bytes else hooks.checked_result(returned)
+                    raw_result = apply(command, at)
+                    data = (
+                        raw_result
+                        if type(raw_result) is bytes
+                        else hooks.validate_result(raw_result)
+                    )
                     status = _DONE
                 except BaseException as error:  # noqa: BLE001 - the exception becomes the result
                     status, data = _FAILED, self._command_failure(submit.machine, error)
@@ -670,26 +695,26 @@ class Executor:
         return position
 
     def _apply_batched(
-        self, submit: Submit, session: Session, highest: int, position: int
+        self, submit: Submit, session: Session, max_request: int, position: int
     ) -> list[Result]:
         """Apply a submission with one ``apply_all`` call, and return the results.
 
         If the state machine has no ``apply_all``, or any command is a retry or over the session's
         limit, apply nothing and return an empty list.
         """
-        machine, commands = self._batched.get(submit.machine), submit.commands
+        machine, commands = self._batch_machines.get(submit.machine), submit.commands
         requests = range(submit.first, submit.first + len(commands))
         if (
             machine is None
             or submit.first <= session.acked_through
-            or requests[-1] > highest
+            or requests[-1] > max_request
             or not session.results.keys().isdisjoint(requests)
         ):
             return []
         slot = self._applied_through
         try:
-            returned = machine.apply_all(commands, self._stamp(position, submit.machine))
-            items = hooks.checked_results(returned, len(commands), self.acl.feature)
+            raw_result = machine.apply_all(commands, self._make_stamp(position, submit.machine))
+            items = hooks.validate_results(raw_result, len(commands), self.acl.feature)
         except BaseException as error:  # noqa: BLE001 - the exception becomes every result
             reason = self._command_failure(submit.machine, error)
             items = None
@@ -697,7 +722,7 @@ class Executor:
             reason = b"apply_all did not return one result for each command"
         if items is None:
             new_results = [Result(request, _FAILED, slot, reason) for request in requests]
-        elif set(map(type, items)) == _BYTES_ONLY:
+        elif set(map(type, items)) == _BYTES_TYPE_SET:
             done = zip(requests, repeat(_DONE), repeat(slot), items)
             new_results = list(
                 map(_new_result, cast("Iterable[tuple[int, int, int, bytes]]", done))
@@ -706,7 +731,7 @@ class Executor:
             new_results = [
                 Result(request, _DONE, slot, item)
                 if isinstance(item, bytes)
-                else Result(request, _FAILED, slot, self._describe(submit.machine, item))
+                else Result(request, _FAILED, slot, self._describe_error(submit.machine, item))
                 for request, item in zip(requests, items, strict=True)
             ]
         session.results.update(zip(requests, new_results, strict=True))
@@ -721,39 +746,39 @@ class Executor:
         """
         exists = session_id in self._sessions
         if self.acl.grants and not exists and not self.acl.is_known(name):
-            return Status.REFUSED, self._failure(ACCESS, no_rights(name))
+            return Status.REFUSED, self._failure_result(ACCESS, no_rights(name))
         return Status.EXPIRED, b"session expired"
 
     def _command_failure(self, machine: str, error: BaseException) -> bytes:
         if isinstance(error, CommandUnreadable):
             raise incompatible_error(machine, self._applied_through, str(error)) from None
-        return self._failure(machine, error)
+        return self._failure_result(machine, error)
 
-    def _failure(self, machine: str, error: BaseException) -> bytes:
+    def _failure_result(self, machine: str, error: BaseException) -> bytes:
         """Return the result for a hook's exception, or raise it if it depends on this node."""
         hooks.raise_if_fatal(error)
-        return self._describe(machine, error)
+        return self._describe_error(machine, error)
 
-    def _describe(self, machine: str, error: BaseException) -> bytes:
+    def _describe_error(self, machine: str, error: BaseException) -> bytes:
         text = describe_failure(error, self.acl.feature)
-        is_rejection = isinstance(error, CommandFailed) and not text.startswith(_CRASHED)
+        is_rejection = isinstance(error, CommandFailed) and not text.startswith(_CRASH_PREFIX)
         if not is_rejection or isinstance(error, NotAllowed):
             self._report_error(machine, error)
         return text
 
-    def _apply_function(self, machine: str, name: str) -> Apply:
+    def _get_apply_function(self, machine: str, name: str) -> ApplyFunction:
         if machine in self._machines:
             return self._machines[machine].apply
         if machine == ACCESS and name:
             return partial(self.acl.apply, name)
-        text = self._unknown_machine(machine).decode()
+        text = self._unknown_machine_error(machine).decode()
 
         def refuse(_command: bytes, _at: Stamp) -> bytes:
             raise CommandFailed(text)
 
         return refuse
 
-    def _unknown_machine(self, machine: str) -> bytes:
+    def _unknown_machine_error(self, machine: str) -> bytes:
         names = ", ".join(self._machines) or "none"
         return f"no state machine is named {machine!r}; this cluster has: {names}".encode()
 

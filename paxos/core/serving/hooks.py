@@ -3,10 +3,10 @@
 A mistake in user code fails one call and does not stop the node. Every caller of a hook catches
 ``BaseException``, calls ``raise_if_fatal``, and passes a returned value through this module:
 
-- ``apply``, ``query`` and ``watch``: ``checked_result``. The request fails.
-- ``apply_all``: ``checked_results``. The commands of that call fail.
-- ``due``: ``checked_due``. The timer does not fire; see ``paxos.core.serving.timers``.
-- ``stirs`` and ``stirred_queries``: ``checked_change_flag`` and ``checked_queries``. All watches
+- ``apply``, ``query`` and ``watch``: ``validate_result``. The request fails.
+- ``apply_all``: ``validate_results``. The commands of that call fail.
+- ``due``: ``validate_due_time``. The timer does not fire; see ``paxos.core.serving.timers``.
+- ``stirs`` and ``stirred_queries``: ``validate_change_flag`` and ``validate_queries``. All watches
   are polled.
 - ``snapshot``: ``take_snapshot``. That snapshot is not saved.
 - ``migrate``: ``rehearse``. The version does not take effect.
@@ -49,7 +49,7 @@ def raise_if_fatal(error: BaseException) -> None:
         raise interrupt
 
 
-def message_of(error: BaseException) -> str | None:
+def safe_error_message(error: BaseException) -> str | None:
     """Return an exception's message as a plain string, or None if its ``__str__`` fails."""
     try:
         return str.__str__(str(error))
@@ -58,17 +58,17 @@ def message_of(error: BaseException) -> str | None:
         return None
 
 
-def summary(error: BaseException) -> str:
+def summarize_error(error: BaseException) -> str:
     """Return an exception's class and message for an operator."""
-    return f"{type(error).__name__}: {message_of(error) or '(no message)'}"
+    return f"{type(error).__name__}: {safe_error_message(error) or '(no message)'}"
 
 
 def as_exception(error: BaseException) -> Exception:
     """Return a hook's exception, or a substitute, that is safe to raise, catch and print."""
     raise_if_fatal(error)
-    if isinstance(error, Exception) and message_of(error) is not None:
+    if isinstance(error, Exception) and safe_error_message(error) is not None:
         return error
-    substitute = HookFailed(summary(error))
+    substitute = HookFailed(summarize_error(error))
     substitute.__cause__ = error
     return substitute.with_traceback(error.__traceback__)
 
@@ -76,15 +76,15 @@ def as_exception(error: BaseException) -> Exception:
 # --- results ---
 
 
-def checked_result(returned: Any) -> bytes:
+def validate_result(value: Any) -> bytes:
     """Return the result of a command, query or watch as plain bytes.
 
     Raises:
         CommandFailed: It is not bytes.
     """
-    if not issubclass(type(returned), bytes):
-        raise result_type_error(returned)
-    return bytes.__bytes__(returned)  # a subclass could override what the codec calls
+    if not issubclass(type(value), bytes):
+        raise result_type_error(value)
+    return bytes.__bytes__(value)  # a subclass could override what the codec calls
 
 
 def result_type_error(result: object) -> CommandFailed:
@@ -92,64 +92,64 @@ def result_type_error(result: object) -> CommandFailed:
     return CommandFailed(f"the state machine returned {type(result).__qualname__}, not bytes")
 
 
-def checked_results(returned: Any, count: int, feature: int) -> list[bytes | BaseException] | None:
+def validate_results(value: Any, count: int, feature: int) -> list[bytes | BaseException] | None:
     """Return the result of ``apply_all`` as a list, or None unless it has one item per command."""
     is_strict = feature >= FEATURE_STRICT_BATCHES
-    if type(returned) is not list and is_strict and isinstance(returned, Mapping | Set):
+    if type(value) is not list and is_strict and isinstance(value, Mapping | Set):
         return None
     try:
         # The two passes reject an iterator, as in every release.
-        are_bytes = set(map(type, returned)) == {bytes}
-        items = list(returned) if are_bytes else list(map(_checked_item, returned))
+        is_all_bytes = set(map(type, value)) == {bytes}
+        items = list(value) if is_all_bytes else list(map(_validate_item, value))
     except (TypeError, ValueError):
         return None
-    if are_bytes and not is_strict:
+    if is_all_bytes and not is_strict:
         del items[count:]
     return items if len(items) == count else None
 
 
-def _checked_item(returned: object) -> bytes | BaseException:
-    if isinstance(returned, bytes | bytearray | memoryview):
-        return bytes(memoryview(returned))
-    if isinstance(returned, Exception):
-        return returned
-    if isinstance(returned, BaseException):
-        raise_if_fatal(returned)
-    return result_type_error(returned)
+def _validate_item(value: object) -> bytes | BaseException:
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(memoryview(value))
+    if isinstance(value, Exception):
+        return value
+    if isinstance(value, BaseException):
+        raise_if_fatal(value)
+    return result_type_error(value)
 
 
-def checked_due(returned: Any) -> int | None:
+def validate_due_time(value: Any) -> int | None:
     """Return the first replicated time at which a timer is due, from any kind of number.
 
     Raises:
         TypeError: The value is not a number or None.
     """
-    if returned is None or type(returned) is int:
-        return returned
+    if value is None or type(value) is int:
+        return value
     try:
-        return None if returned == inf else ceil(max(returned, 0))
+        return None if value == inf else ceil(max(value, 0))
     except (TypeError, ValueError, ArithmeticError):
         raise TypeError(
-            f"due() returned {type(returned).__qualname__}, which is not a time: return"
+            f"due() returned {type(value).__qualname__}, which is not a time: return"
             " microseconds"
             " on the scale of at.time, or None"
         ) from None
 
 
-def checked_change_flag(returned: object) -> bool:
+def validate_change_flag(value: object) -> bool:
     """Return whether watches must be polled. They are if ``stirs`` lacks a ``return``."""
-    return returned is None or bool(returned)
+    return value is None or bool(value)
 
 
-def checked_queries(returned: Any) -> Collection[bytes] | None:
+def validate_queries(value: Any) -> Collection[bytes] | None:
     """Return a copy of the result of ``stirred_queries``, without duplicates.
 
     Raises:
         TypeError: The value is not None or a collection of bytes.
     """
-    if returned is None:
+    if value is None:
         return None
-    return dict.fromkeys(map(bytes.__bytes__, returned))
+    return dict.fromkeys(map(bytes.__bytes__, value))
 
 
 # --- snapshots ---
@@ -158,13 +158,13 @@ def checked_queries(returned: Any) -> Collection[bytes] | None:
 def take_snapshot(machine: StateMachine) -> Iterator[bytes]:
     """Capture a state for reading after later commands. A failure is raised when it is read."""
     try:
-        returned = machine.snapshot()
+        value = machine.snapshot()
         # A generator function has captured nothing yet, and a collection may be the state itself.
-        is_live = isinstance(returned, Collection) or (
-            isinstance(returned, GeneratorType)
-            and returned.gi_code is getattr(machine.snapshot, "__code__", None)
+        is_live = isinstance(value, Collection) or (
+            isinstance(value, GeneratorType)
+            and value.gi_code is getattr(machine.snapshot, "__code__", None)
         )
-        chunks = _checked_chunks(iter(returned))
+        chunks = _validate_chunks(iter(value))
         return iter(list(chunks)) if is_live else chunks
     except BaseException as error:  # noqa: BLE001 - the node reports it and keeps serving
         return _raising_iterator(as_exception(error))
@@ -176,15 +176,17 @@ def read_snapshot(machine: StateMachine) -> Iterator[bytes]:
     Such a state need not be copied, so a caller that stops early pays only for what it has read.
     """
     # It is not inherited, because a subclass may have overridden ``snapshot``.
-    in_place = vars(type(machine)).get("_snapshot_in_place")
+    snapshot_in_place = vars(type(machine)).get("_snapshot_in_place")
     try:
-        chunks = iter(machine.snapshot() if in_place is None else in_place(machine))
+        chunks = iter(
+            machine.snapshot() if snapshot_in_place is None else snapshot_in_place(machine)
+        )
     except BaseException as error:  # noqa: BLE001 - raised when it is read
         return _raising_iterator(as_exception(error))
-    return _checked_chunks(chunks)
+    return _validate_chunks(chunks)
 
 
-def _checked_chunks(chunks: Iterator[Any]) -> Iterator[bytes]:
+def _validate_chunks(chunks: Iterator[Any]) -> Iterator[bytes]:
     while True:
         try:
             chunk = next(chunks)
@@ -232,32 +234,33 @@ def restore(name: str, machine: StateMachine, chunks: Iterable[bytes]) -> None:
             raise
 
     try:
-        _check_has_run("restore", machine.restore(source()))  # type: ignore[func-returns-value]
+        _check_hook_is_sync("restore", machine.restore(source()))  # type: ignore[func-returns-value]
     except BaseException as error:
         raise_if_fatal(error)
         if not read_errors:
-            if isinstance(error, PaxosError) and message_of(error) is not None:
+            if isinstance(error, PaxosError) and safe_error_message(error) is not None:
                 raise
             raise MachineIncompatible(
-                f"state machine {name!r} cannot restore its snapshot: {summary(error)}. The"
+                f"state machine {name!r} cannot restore its snapshot: {summarize_error(error)}. The"
                 " snapshot is intact: correct restore() and start again"
             ) from error
     if read_errors:
         raise read_errors[0]
 
 
-def empty_copies(machines: Mapping[str, Any]) -> dict[str, StateMachine] | None:
+def make_empty_copies(machines: Mapping[str, Any]) -> dict[str, StateMachine] | None:
     """Return instances that another thread may restore, or None unless all machines have one.
 
-    Only this library's own classes do. ``take_state`` then installs the result in constant time.
+    Only this library's own classes do. ``transfer_state`` then installs the result in constant
+    time.
     """
     copies = {n: m._blank() if "_blank" in vars(type(m)) else None for n, m in machines.items()}
     available = {name: each for name, each in copies.items() if each is not None}
     return available if len(available) == len(machines) else None
 
 
-def take_state(machine: Any, restored: StateMachine) -> None:
-    """Give a state machine the state of its copy from ``empty_copies``."""
+def transfer_state(machine: Any, restored: StateMachine) -> None:
+    """Give a state machine the state of its copy from ``make_empty_copies``."""
     machine._take_state(restored)
 
 
@@ -268,12 +271,12 @@ def skip_numbers(name: str, machine: Numbered, minimum: int) -> None:
         MachineIncompatible: It failed.
     """
     try:
-        _check_has_run("skip_numbers", machine.skip_numbers(minimum))  # type: ignore[func-returns-value]
+        _check_hook_is_sync("skip_numbers", machine.skip_numbers(minimum))  # type: ignore[func-returns-value]
     except BaseException as error:
         raise_if_fatal(error)
         raise MachineIncompatible(
             f"state machine {name!r} cannot skip the numbers that it may have issued:"
-            f" {summary(error)}. Correct skip_numbers() and repeat the command"
+            f" {summarize_error(error)}. Correct skip_numbers() and repeat the command"
         ) from error
 
 
@@ -292,7 +295,7 @@ def rehearse(name: str, machine: StateMachine, version: int, at: Stamp) -> Itera
         return take_snapshot(machine)
     try:
         if hasattr(machine, "rehearse"):
-            return _checked_chunks(iter(machine.rehearse(version, at)))
+            return _validate_chunks(iter(machine.rehearse(version, at)))
         return _migrate_copy(name, machine, version, at)
     except InvariantBroken:
         raise
@@ -303,20 +306,20 @@ def rehearse(name: str, machine: StateMachine, version: int, at: Stamp) -> Itera
 def _migrate_copy(name: str, machine: Any, version: int, at: Stamp) -> Iterator[bytes]:
     # A deep copy would fail on locks and files. This one may still share nested objects, so the
     # original is restored afterward.
-    trial, before = copy.copy(machine), list(read_snapshot(machine))
-    for attribute, value in list(getattr(trial, "__dict__", {}).items()):
+    machine_copy, before = copy.copy(machine), list(read_snapshot(machine))
+    for attribute, value in list(getattr(machine_copy, "__dict__", {}).items()):
         if isinstance(value, dict | list | set):
-            vars(trial)[attribute] = value.copy()
+            vars(machine_copy)[attribute] = value.copy()
     try:
-        restore(name, trial, before)
+        restore(name, machine_copy, before)
     except PaxosError:
         if list(read_snapshot(machine)) != before:
             _restore_original(name, machine, before)
         raise
     try:
         for each in range(at.version + 1, version + 1):
-            _check_has_run("migrate", trial.migrate(at.at_version(each)))
-        return take_snapshot(trial)
+            _check_hook_is_sync("migrate", machine_copy.migrate(at.at_version(each)))
+        return take_snapshot(machine_copy)
     finally:
         _restore_original(name, machine, before)
 
@@ -328,6 +331,6 @@ def _restore_original(name: str, machine: StateMachine, chunks: list[bytes]) -> 
         raise InvariantBroken(f"a rehearsal has changed the state, and {error}") from error
 
 
-def _check_has_run(hook: str, returned: object) -> None:
-    if isinstance(returned, CoroutineType | GeneratorType | AsyncGeneratorType):
+def _check_hook_is_sync(hook: str, value: object) -> None:
+    if isinstance(value, CoroutineType | GeneratorType | AsyncGeneratorType):
         raise TypeError(f"{hook}() did not run: define it without async and yield")

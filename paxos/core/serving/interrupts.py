@@ -13,15 +13,15 @@ from itertools import pairwise
 from opcode import opmap
 from types import FrameType, TracebackType
 
-_RAISE = opmap["RAISE_VARARGS"]
+_RAISE_OPCODE = opmap["RAISE_VARARGS"]
 
-CONTEXTS_MAX = 100
+EXCEPTION_CHAIN_MAX = 100
 """How many chained exceptions are searched. User code can make the chain a cycle."""
 
 
 def find_interrupt(error: BaseException) -> BaseException | None:
     """Return the signal's exception if ``error`` is one, or if user code replaced one with it."""
-    for _ in range(CONTEXTS_MAX):
+    for _ in range(EXCEPTION_CHAIN_MAX):
         if _is_from_signal(error):
             return error
         context = error.__context__
@@ -29,7 +29,9 @@ def find_interrupt(error: BaseException) -> BaseException | None:
             break
         # The context may also be an earlier Ctrl-C that the host is handling around the node.
         handler_frame = context.__traceback__.tb_frame
-        if all(entry.tb_frame is not handler_frame for entry in _entries(error.__traceback__)):
+        if all(
+            entry.tb_frame is not handler_frame for entry in _walk_traceback(error.__traceback__)
+        ):
             break
         error = context
     return None
@@ -38,15 +40,18 @@ def find_interrupt(error: BaseException) -> BaseException | None:
 def _is_from_signal(error: BaseException) -> bool:
     if isinstance(error, Exception) or error.__traceback__ is None:
         return False
-    entries = list(_entries(error.__traceback__))
+    entries = list(_walk_traceback(error.__traceback__))
     last = entries[-1]
     # The default handler is written in C, so it raises at an instruction that is not a ``raise``.
-    if type(error) is KeyboardInterrupt and last.tb_frame.f_code.co_code[last.tb_lasti] != _RAISE:
+    if (
+        type(error) is KeyboardInterrupt
+        and last.tb_frame.f_code.co_code[last.tb_lasti] != _RAISE_OPCODE
+    ):
         return True
     return any(_is_signal_handler(entry.tb_frame) for entry in entries[1:])
 
 
-def _entries(entry: TracebackType | None) -> Iterator[TracebackType]:
+def _walk_traceback(entry: TracebackType | None) -> Iterator[TracebackType]:
     while entry is not None:
         yield entry
         entry = entry.tb_next

@@ -27,12 +27,12 @@ adjust this constant to match.
 """
 
 # Earlier releases measured the depth inside a C function, which only Python 3.11 counts as a call.
-_REMAINING = RECURSION_BUDGET + (sys.version_info < (3, 12))
+_REMAINING_FRAMES = RECURSION_BUDGET + (sys.version_info < (3, 12))
 
-_FIELDS_SEARCHED = 32
+_SCAN_FIELD_COUNT = 32
 """How many C ints of ``PyThreadState`` are read. The struct is larger in every version."""
 
-_int_at = ctypes.c_int.from_address
+_int_from_address = ctypes.c_int.from_address
 
 
 def set_recursion_budget() -> tuple[ctypes.c_int, int]:
@@ -45,9 +45,9 @@ def set_recursion_budget() -> tuple[ctypes.c_int, int]:
         ConfigurationInvalid: The interpreter has no such counter.
     """
     thread_state, offset = locate_counter()
-    counter = _int_at(thread_state() + offset)
-    delta = counter.value - _REMAINING
-    counter.value = _REMAINING
+    counter = _int_from_address(thread_state() + offset)
+    delta = counter.value - _REMAINING_FRAMES
+    counter.value = _REMAINING_FRAMES
     return counter, delta
 
 
@@ -62,17 +62,17 @@ def locate_counter() -> tuple[Callable[[], int], int]:
     """
     # A private prototype, because the attributes of ``ctypes.pythonapi`` are shared with the host.
     thread_state = ctypes.PYFUNCTYPE(ctypes.c_size_t)(("PyThreadState_Get", ctypes.pythonapi))
-    fields = (ctypes.c_int * _FIELDS_SEARCHED).from_address(thread_state())
+    fields = (ctypes.c_int * _SCAN_FIELD_COUNT).from_address(thread_state())
 
     def read(depth: int) -> list[int]:
         return read(depth - 1) if depth else fields[:]
 
-    top, below, deepest = read(0), read(1), read(5)
+    at_depth_0, at_depth_1, at_depth_5 = read(0), read(1), read(5)
     matches = [
         index
-        for index in range(_FIELDS_SEARCHED - 1)
-        if top[index] == below[index] + 1 == deepest[index] + 5
-        and top[index + 1] == sys.getrecursionlimit()
+        for index in range(_SCAN_FIELD_COUNT - 1)
+        if at_depth_0[index] == at_depth_1[index] + 1 == at_depth_5[index] + 5
+        and at_depth_0[index + 1] == sys.getrecursionlimit()
     ]
     if len(matches) != 1:
         raise ConfigurationInvalid(

@@ -8,15 +8,15 @@ from operator import itemgetter
 from paxos.core.config import FEATURE, FEATURE_VERSIONS
 from paxos.core.ids import SessionId, Slot
 from paxos.core.messages import Result
-from paxos.core.serving.hooks import message_of
-from paxos.core.state_machine import CRASHED, CommandFailed
+from paxos.core.serving.hooks import safe_error_message
+from paxos.core.state_machine import CRASH_PREFIX, CommandFailed
 
-REJECTED = b"<rejected with CommandFailed>"
+REJECTED_PLACEHOLDER = b"<rejected with CommandFailed>"
 """Replaces an error text in digests, from feature level 6 on. It must never change."""
 
-_CRASHED = CRASHED.encode()
-_status_of = itemgetter(1)  # Result.status, which is 0 for success
-_data_of = itemgetter(3)  # Result.data
+_CRASH_PREFIX = CRASH_PREFIX.encode()
+_get_status = itemgetter(1)  # Result.status, which is 0 for success
+_get_data = itemgetter(3)  # Result.data
 
 
 @dataclass(slots=True)
@@ -40,7 +40,7 @@ class Applied:
         return self.results_by_sender.setdefault((session, name), [])
 
 
-def result_pieces(slot: Slot, applied: Applied, with_texts: bool) -> list[bytes]:
+def result_digest_inputs(slot: Slot, applied: Applied, include_errors: bool) -> list[bytes]:
     """Return the byte strings that represent a batch's results in the results digest.
 
     The first piece identifies the slot. Each session then has a header and one piece per result.
@@ -49,30 +49,30 @@ def result_pieces(slot: Slot, applied: Applied, with_texts: bool) -> list[bytes]
     Args:
         slot: The slot of the batch.
         applied: Its results.
-        with_texts: Whether error texts are included, as they are below feature level 6.
+        include_errors: Whether error texts are included, as they are below feature level 6.
     """
     pieces = [b"%d %r" % (slot, applied.opened)]
     for session, results in applied.results.items():
         pieces.append(b"%d %d" % (session, len(results)))
-        if with_texts or not any(map(_status_of, results)):
-            pieces += map(_data_of, results)
+        if include_errors or not any(map(_get_status, results)):
+            pieces += map(_get_data, results)
         else:
-            pieces += _without_texts(results)
+            pieces += _mask_error_messages(results)
     if applied.results_by_sender is not None:
         for (session, name), results in applied.results_by_sender.items():
             pieces.append(b"%d %d %s" % (session, len(results), name.encode()))
-            has_texts = not with_texts and any(map(_status_of, results))
-            pieces += _without_texts(results) if has_texts else map(_data_of, results)
+            should_mask = not include_errors and any(map(_get_status, results))
+            pieces += _mask_error_messages(results) if should_mask else map(_get_data, results)
     return pieces
 
 
-def _without_texts(results: list[Result]) -> list[bytes]:
+def _mask_error_messages(results: list[Result]) -> list[bytes]:
     return [comparable_result(status, data) for _, status, _, data in results]
 
 
 def comparable_result(status: int, data: bytes) -> bytes:
-    """Return a result as replicas compare it: with ``REJECTED`` in place of an error text."""
-    return REJECTED if status and not data.startswith(_CRASHED) else data
+    """Return a result as replicas compare it, with ``REJECTED_PLACEHOLDER`` for an error text."""
+    return REJECTED_PLACEHOLDER if status and not data.startswith(_CRASH_PREFIX) else data
 
 
 def describe_failure(error: BaseException, feature: int = FEATURE) -> bytes:
@@ -81,7 +81,7 @@ def describe_failure(error: BaseException, feature: int = FEATURE) -> bytes:
     An exception other than CommandFailed is reduced to its class name, because its message may
     differ between replicas. So is a CommandFailed whose ``__str__`` fails.
     """
-    text = message_of(error) if isinstance(error, CommandFailed) else None
+    text = safe_error_message(error) if isinstance(error, CommandFailed) else None
     if text is None:
-        text = (CRASHED if feature >= FEATURE_VERSIONS else "") + type(error).__qualname__
+        text = (CRASH_PREFIX if feature >= FEATURE_VERSIONS else "") + type(error).__qualname__
     return text.encode(errors="backslashreplace")

@@ -15,23 +15,23 @@ from collections.abc import Iterable
 
 from paxos.core.messages import Activate, Support
 
-ROSTER = ".versions"
+ROSTER_NAME = ".versions"
 """The name in the roster's entries and reports. No state machine can have it."""
 
 _SEPARATOR = b"\xff"  # never part of UTF-8
 
 
-def entry(epoch: int, names: Iterable[str]) -> Activate:
+def make_entry(epoch: int, names: Iterable[str]) -> Activate:
     """Return the entry that sets the roster."""
-    return Activate(ROSTER, epoch, 1, _encode(names))
+    return Activate(ROSTER_NAME, epoch, 1, _encode(names))
 
 
-def report(names: Iterable[str]) -> Support:
+def make_report(names: Iterable[str]) -> Support:
     """Return the part of a node's report that lists the state machines in its code."""
-    return Support(ROSTER, 1, 1, _encode(names))
+    return Support(ROSTER_NAME, 1, 1, _encode(names))
 
 
-def names_in(item: Activate | Support) -> list[str]:
+def decode_roster(item: Activate | Support) -> list[str]:
     """Return the sorted names in an entry or a report."""
     return [name.decode(errors="replace") for name in item.schema.split(_SEPARATOR) if name]
 

@@ -21,12 +21,12 @@ from paxos.core.ids import RequestNumber, SessionId
 from paxos.core.messages import Result
 from paxos.core.serving.results import comparable_result
 
-_TABLE = struct.Struct(">QQ")  # last ID, session count
-_SESSION = struct.Struct(">QQQ")  # ID, acked_through, result count
-_RESULT = struct.Struct(">QBQQ")  # request, status, slot, length of the data that follows
-_owner_of = attrgetter("owner")
+_TABLE_HEADER_STRUCT = struct.Struct(">QQ")  # last ID, session count
+_SESSION_STRUCT = struct.Struct(">QQQ")  # ID, acked_through, result count
+_RESULT_STRUCT = struct.Struct(">QBQQ")  # request, status, slot, length of the data that follows
+_get_owner = attrgetter("owner")
 
-Hash = Callable[[bytes], object]
+HashUpdater = Callable[[bytes], object]
 """Receives a table's contents without error texts, while the table is encoded."""
 
 CHUNK_BYTES = 64 * 1024
@@ -76,7 +76,9 @@ class SessionTable:
         self._sessions_max = sessions_max
         self._sessions: dict[SessionId, Session] = {}
         self._last_id: SessionId = 0
-        self._capture: Capture | None = None  # the capture that is still being read
+        self._active_snapshot: SessionTableSnapshot | None = (
+            None  # the capture that is still being read
+        )
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -105,7 +107,7 @@ class SessionTable:
         return self._last_id
 
     def _owner_to_evict(self, lru_tiebreak: bool) -> str:
-        counts: Counter[str] = Counter(map(_owner_of, self._sessions.values()))
+        counts: Counter[str] = Counter(map(_get_owner, self._sessions.values()))
         if "" in counts:
             return ""
         if lru_tiebreak:  # owners are in the order of use, and ``max`` returns the first of equals
@@ -140,32 +142,34 @@ class SessionTable:
         session = self._sessions.pop(session_id, None)
         if session is not None:
             self._sessions[session_id] = session
-            if self._capture is not None:
-                self._capture.copy_on_write(session_id, session)
+            if self._active_snapshot is not None:
+                self._active_snapshot.copy_on_write(session_id, session)
         return session
 
-    def chunks(self, hash_: Hash | None = None) -> Iterator[bytes]:
+    def chunks(self, update_hash: HashUpdater | None = None) -> Iterator[bytes]:
         """Yield the encoded table. Equal tables yield equal bytes.
 
         The table must not change during the iteration. Use ``capture`` if it might.
         """
-        return encode_table(self._last_id, self._sessions, {}, hash_)
+        return encode_table(self._last_id, self._sessions, {}, update_hash)
 
-    def capture(self, hash_: Hash | None = None) -> Iterable[bytes]:
+    def capture(self, update_hash: HashUpdater | None = None) -> Iterable[bytes]:
         """Return a copy-on-write snapshot of the table, as chunks that can be read once.
 
         It costs one reference per session, plus a copy of each session that is used before the
         capture has been read. Only the latest capture may be read.
         """
-        if self._capture is not None:
-            self._capture.is_latest = False
-        self._capture = Capture(self, self._last_id, dict(self._sessions), hash_)
-        return self._capture
+        if self._active_snapshot is not None:
+            self._active_snapshot.is_latest = False
+        self._active_snapshot = SessionTableSnapshot(
+            self, self._last_id, dict(self._sessions), update_hash
+        )
+        return self._active_snapshot
 
-    def release(self, capture: Capture | None = None) -> None:
+    def release(self, capture: SessionTableSnapshot | None = None) -> None:
         """Stop copying sessions for ``capture``, or for any capture if it is None."""
-        if capture is None or self._capture is capture:
-            self._capture = None
+        if capture is None or self._active_snapshot is capture:
+            self._active_snapshot = None
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the whole table with the output of ``chunks`` or ``capture``.
@@ -174,14 +178,18 @@ class SessionTable:
             InvariantBroken: The chunks are not a valid session table.
         """
         reader = _Reader(chunks)
-        self._last_id, count = _TABLE.unpack(reader.take(_TABLE.size))
+        self._last_id, count = _TABLE_HEADER_STRUCT.unpack(reader.take(_TABLE_HEADER_STRUCT.size))
         self._sessions = {}
-        self._capture = None
+        self._active_snapshot = None
         for _ in range(count):
-            session_id, acked_through, results = _SESSION.unpack(reader.take(_SESSION.size))
+            session_id, acked_through, results = _SESSION_STRUCT.unpack(
+                reader.take(_SESSION_STRUCT.size)
+            )
             session = self._sessions[session_id] = Session(acked_through)
             for _ in range(results):
-                request, status, slot, length = _RESULT.unpack(reader.take(_RESULT.size))
+                request, status, slot, length = _RESULT_STRUCT.unpack(
+                    reader.take(_RESULT_STRUCT.size)
+                )
                 session.results[request] = Result(request, status, slot, reader.take(length))
         ensure(reader.at_end(), "the session table in the snapshot has trailing bytes")
         ensure(len(self._sessions) == count, "the session table in the snapshot repeats a session")
@@ -196,7 +204,7 @@ class SessionTable:
         self._last_id += skip
 
 
-class Capture:
+class SessionTableSnapshot:
     """A copy-on-write snapshot of a session table. Iterate over it only once."""
 
     def __init__(
@@ -204,10 +212,10 @@ class Capture:
         table: SessionTable,
         last_id: SessionId,
         sessions: dict[SessionId, Session],
-        hash_: Hash | None,
+        update_hash: HashUpdater | None,
     ) -> None:
         self._table = table
-        self._hash = hash_
+        self._update_hash = update_hash
         self._last_id = last_id
         self._sessions = sessions
         self._copies: dict[SessionId, Session] = {}
@@ -219,7 +227,7 @@ class Capture:
             self._copies[session_id] = session.copy()
 
     def __iter__(self) -> Iterator[bytes]:
-        for chunk in encode_table(self._last_id, self._sessions, self._copies, self._hash):
+        for chunk in encode_table(self._last_id, self._sessions, self._copies, self._update_hash):
             ensure(self.is_latest, "an earlier capture of the session table is still being read")
             yield chunk
         self._table.release(self)
@@ -229,24 +237,27 @@ def encode_table(
     last_id: SessionId,
     sessions: Mapping[SessionId, Session],
     copies: Mapping[SessionId, Session],
-    hash_: Hash | None = None,
+    update_hash: HashUpdater | None = None,
 ) -> Iterator[bytes]:
     """Yield a table's chunks. A session in ``copies`` overrides the one in ``sessions``."""
-    chunk = bytearray(_TABLE.pack(last_id, len(sessions)))
-    if hash_ is not None:
-        hash_(bytes(chunk))
+    chunk = bytearray(_TABLE_HEADER_STRUCT.pack(last_id, len(sessions)))
+    if update_hash is not None:
+        update_hash(bytes(chunk))
     for session_id, current in sessions.items():
         session = copies.get(session_id, current)
         # Sort by request number, so that a restored session encodes to the same bytes.
         results = sorted(session.results.values())
-        chunk += _SESSION.pack(session_id, session.acked_through, len(results))
-        if hash_ is not None:
-            hash_(_SESSION.pack(session_id, session.acked_through, len(results)))
+        chunk += _SESSION_STRUCT.pack(session_id, session.acked_through, len(results))
+        if update_hash is not None:
+            update_hash(_SESSION_STRUCT.pack(session_id, session.acked_through, len(results)))
         for request, status, slot, data in results:
-            if hash_ is not None:
-                compared = comparable_result(status, data)
-                hash_(_RESULT.pack(request, status, slot, len(compared)) + compared)
-            chunk += _RESULT.pack(request, status, slot, len(data))
+            if update_hash is not None:
+                comparable_data = comparable_result(status, data)
+                update_hash(
+                    _RESULT_STRUCT.pack(request, status, slot, len(comparable_data))
+                    + comparable_data
+                )
+            chunk += _RESULT_STRUCT.pack(request, status, slot, len(data))
             chunk += data
             if len(chunk) >= CHUNK_BYTES:
                 yield bytes(chunk)

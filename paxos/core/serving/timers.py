@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from paxos.core.serving.hooks import checked_due, raise_if_fatal
+from paxos.core.serving.hooks import raise_if_fatal, validate_due_time
 from paxos.core.state_machine import Stamp, StateMachine, Timed
 
 BACKOFF_MAX_US = 10_000_000
@@ -26,7 +26,7 @@ For example, a periodic timer may advance by one period per call after an outage
 """
 
 
-class _Failure(NamedTuple):
+class _TimerFailure(NamedTuple):
     """The replicated times of the first and last consecutive failure, and the last one's cause."""
 
     first: int
@@ -34,7 +34,7 @@ class _Failure(NamedTuple):
     reason: str
 
 
-class Timers:
+class TimerScheduler:
     """Calls ``due`` and ``pass_time``, and contains their failures.
 
     Args:
@@ -50,7 +50,7 @@ class Timers:
     ) -> None:
         self.machines = {n: m for n, m in machines.items() if isinstance(m, Timed)}
         self._on_error = on_error
-        self._failures: dict[str, _Failure] = {}
+        self._failures: dict[str, _TimerFailure] = {}
         self._due_errors: dict[str, str] = {}  # why the last call of ``due`` failed
 
     def fire(
@@ -61,7 +61,7 @@ class Timers:
             hook = "due"
             try:
                 if (due := machine.due()) is not None:
-                    due = checked_due(due)
+                    due = validate_due_time(due)
                 is_outdated = calendar_jumped and getattr(machine, "has_calendar_timers", False)
                 if due is None or (due > time and not is_outdated):
                     if self._failures:
@@ -72,21 +72,23 @@ class Timers:
             except BaseException as error:  # noqa: BLE001 - it fails identically on every replica
                 raise_if_fatal(error)
                 self._on_error(name, error)
-                self._fail(name, time, f"{hook}() raised {type(error).__name__}")
+                self._record_failure(name, time, f"{hook}() raised {type(error).__name__}")
                 continue
-            next_due = self._due(name)
+            next_due = self._get_due_time(name)
             if next_due is not None and next_due <= time and next_due < due + CATCH_UP_MIN_US:
-                self._fail(name, time, "pass_time() left due() in the past")
+                self._record_failure(name, time, "pass_time() left due() in the past")
             else:
                 self._failures.pop(name, None)
 
-    def _fail(self, name: str, time: int, reason: str) -> None:
+    def _record_failure(self, name: str, time: int, reason: str) -> None:
         previous = self._failures.get(name)
-        self._failures[name] = _Failure(time if previous is None else previous.first, time, reason)
+        self._failures[name] = _TimerFailure(
+            time if previous is None else previous.first, time, reason
+        )
 
-    def _due(self, name: str) -> int | None:
+    def _get_due_time(self, name: str) -> int | None:
         try:
-            due = checked_due(self.machines[name].due())
+            due = validate_due_time(self.machines[name].due())
         except BaseException as error:  # noqa: BLE001 - logged, and shown in the status
             raise_if_fatal(error)
             if name not in self._due_errors:
@@ -103,7 +105,7 @@ class Timers:
         """
         times = []
         for name in self.machines:
-            due, failure = self._due(name), self._failures.get(name)
+            due, failure = self._get_due_time(name), self._failures.get(name)
             if failure is not None and due is not None and due <= failure.last:
                 times.append(failure.last + min(failure.last - failure.first, BACKOFF_MAX_US))
                 continue

@@ -33,11 +33,11 @@ from paxos.core.ids import Instant, Slot, Voter
 from paxos.core.messages import Activate, Rehearse, Support, Supports, VersionEntry
 from paxos.core.serving import roster
 from paxos.core.serving.executor import Executor
-from paxos.core.serving.rehearsal import Rehearsals
-from paxos.core.serving.roster import ROSTER
+from paxos.core.serving.rehearsal import RehearsalCoordinator
+from paxos.core.serving.roster import ROSTER_NAME
 from paxos.core.serving.versions import encode_batch_item
 
-RECHECK_S = 2.0
+RECHECK_INTERVAL_S = 2.0
 """How often the leader asks again those members whose code differs from its own."""
 
 SCHEMA_CACHE_SIZE = 16
@@ -45,7 +45,7 @@ SCHEMA_CACHE_SIZE = 16
 
 
 @dataclass(slots=True)
-class _Report:
+class _SupportReport:
     machines: Mapping[str, Support]
     names: list[str]
     """All state machines in the peer's code. Empty if it has not listed them."""
@@ -82,7 +82,7 @@ class MachineStatus(NamedTuple):
     rehearsed: int = 0
 
 
-class Activation:
+class VersionActivator:
     """Exchanges reports with the peers, and writes activation entries while this node leads.
 
     Args:
@@ -111,15 +111,15 @@ class Activation:
         self._elector = elector
         self._executor = executor
         self._versions = executor.versions
-        self._local_supports = tuple(self._versions.supported.values())
-        self.is_needed = bool(self._local_supports)
-        self._names: list[str] = []  # see ``maintain_roster``
-        self._reports: dict[Voter, _Report] = {}
+        self._supported_versions = tuple(self._versions.supported.values())
+        self.is_needed = bool(self._supported_versions)
+        self._machine_names: list[str] = []  # see ``maintain_roster``
+        self._reports: dict[Voter, _SupportReport] = {}
         self._recheck_at = -math.inf
         self._timeout_s = timeout_s
         self._schema_cache: dict[object, bytes | None] = {}  # common schemas, by their inputs
         self._propose_at = math.inf
-        self.rehearsals = Rehearsals(me, executor, timeout_s)
+        self.rehearsals = RehearsalCoordinator(me, executor, timeout_s)
 
     @property
     def _feature(self) -> int:
@@ -135,30 +135,36 @@ class Activation:
 
         A host that does not call this on every node must give all nodes the same state machines.
         """
-        self._names = list(self._versions.machines)
+        self._machine_names = list(self._versions.machines)
         self.refresh()
 
     def refresh(self) -> None:
         """Update ``is_needed``, which spares a cluster of plain state machines all other calls."""
-        has_work = self._needs_roster or self._pending() or self._agreement.proposer.is_activating
-        self.is_needed = bool(self._local_supports or has_work)
+        has_work = (
+            self._needs_roster or self._pending_machines() or self._agreement.proposer.is_activating
+        )
+        self.is_needed = bool(self._supported_versions or has_work)
 
     @property
     def _needs_roster(self) -> bool:
-        return ROSTER not in self._versions.active and bool(self._roster_names())
+        return ROSTER_NAME not in self._versions.active and bool(self._roster_names())
 
     def _roster_names(self) -> list[str]:
-        return self._names if self._feature >= FEATURE_ROSTER else []
+        return self._machine_names if self._feature >= FEATURE_ROSTER else []
 
-    def _pending(self) -> list[str]:
-        return [name for name in self._names if name not in self._versions.running]
+    def _pending_machines(self) -> list[str]:
+        return [name for name in self._machine_names if name not in self._versions.running]
 
-    def _running(self) -> list[Support]:
-        return [own for own in self._local_supports if own.machine in self._versions.running]
+    def _running_machines(self) -> list[Support]:
+        return [
+            support
+            for support in self._supported_versions
+            if support.machine in self._versions.running
+        ]
 
-    def _report(self, wants_answer: bool) -> Supports:
-        roster_report = (roster.report(self._names),) if self._roster_names() else ()
-        return Supports(wants_answer, self._local_supports + roster_report)
+    def _build_report(self, wants_reply: bool) -> Supports:
+        roster_report = (roster.make_report(self._machine_names),) if self._roster_names() else ()
+        return Supports(wants_reply, self._supported_versions + roster_report)
 
     def next_deadline(self) -> float:
         """Return when a rehearsal continues or the proposer has new work, in monotonic seconds."""
@@ -177,10 +183,10 @@ class Activation:
     def status(self) -> dict[str, MachineStatus]:
         """Return the versions of each typed, versioned or pending state machine."""
         statuses = {}
-        for name in self._pending():
+        for name in self._pending_machines():
             _, oldest, newest, _ = self._versions.supported.get(name, _default_support(name))
             statuses[name] = MachineStatus(0, oldest, newest, 0, (), "")
-        for name, oldest, newest, _ in self._running():
+        for name, oldest, newest, _ in self._running_machines():
             active, typed_machine = (
                 self._versions.active.get(name),
                 self._versions.typed_machine(name),
@@ -202,39 +208,43 @@ class Activation:
         """Report to a new peer, so that it knows this node's code before it can lead."""
         self.on_disconnected(peer)
         if self.is_needed and self._is_enabled and feature >= FEATURE_VERSIONS:
-            out.append(Send(peer.node, self._report(wants_answer=False)))
+            out.append(Send(peer.node, self._build_report(wants_reply=False)))
 
     def on_disconnected(self, peer: Voter) -> None:
         """Forget a peer's reports."""
         self._reports.pop(peer, None)
         self.rehearsals.forget(peer)
 
-    def may_lack_code(self, peer: Voter) -> bool:
+    def may_be_incompatible(self, peer: Voter) -> bool:
         """Whether a peer may lack a command or version that the schemas in force still allow.
 
         A witness has no code to compare, so it answers whether the cluster has such a machine.
         """
-        if not self._local_supports:
+        if not self._supported_versions:
             return any(report.machines for report in self._reports.values())
         is_missing_locally = any(
-            self._schema_change(own, [], is_complete=False) for own in self._running()
+            self._schema_change(support, [], is_complete=False)
+            for support in self._running_machines()
         )
-        return is_missing_locally or self._differs(peer)
+        return is_missing_locally or self._has_different_code(peer)
 
-    def _differs(self, peer: Voter) -> bool:
-        report, own = self._reports.get(peer), (self._versions.supported, self._roster_names())
-        return report is not None and (report.machines, report.names) != own
+    def _has_different_code(self, peer: Voter) -> bool:
+        report, local_code = (
+            self._reports.get(peer),
+            (self._versions.supported, self._roster_names()),
+        )
+        return report is not None and (report.machines, report.names) != local_code
 
     def on_supports(self, peer: Voter, m: Supports, now: Instant, out: list[Effect]) -> None:
         """Record a peer's report, and answer if it asks for this node's."""
         machines = {support.machine: support for support in m.machines}
-        names = roster.names_in(machines.pop(ROSTER)) if ROSTER in machines else []
+        names = roster.decode_roster(machines.pop(ROSTER_NAME)) if ROSTER_NAME in machines else []
         previous = self._reports.get(peer)
         if previous is None or (previous.machines, previous.names) != (machines, names):
             through = self._agreement.learner.decided_through
-            self._reports[peer] = _Report(machines, names, through, now.monotonic)
+            self._reports[peer] = _SupportReport(machines, names, through, now.monotonic)
         if m.wants_answer:
-            out.append(Send(peer.node, self._report(wants_answer=False)))
+            out.append(Send(peer.node, self._build_report(wants_reply=False)))
 
     def on_progress(self, peer: Voter, decided_through: Slot) -> bool:
         """Record how far a peer has applied the log. Return whether that proves its report."""
@@ -244,7 +254,7 @@ class Activation:
         report.is_verified = True
         return True
 
-    def enqueue(self, now: Instant, out: list[Effect]) -> None:
+    def request_reports(self, now: Instant, out: list[Effect]) -> None:
         """Request the missing reports of reachable members, and recheck those that differ.
 
         A delayed report of a member's previous process would otherwise block a version forever.
@@ -253,12 +263,14 @@ class Activation:
             return
         is_recheck_due = now.monotonic >= self._recheck_at
         if is_recheck_due:
-            self._recheck_at = now.monotonic + RECHECK_S
+            self._recheck_at = now.monotonic + RECHECK_INTERVAL_S
         reachable = self._elector.reachable(now)
         for voter in self._peers():
-            is_due = voter not in self._reports or (is_recheck_due and self._differs(voter))
+            is_due = voter not in self._reports or (
+                is_recheck_due and self._has_different_code(voter)
+            )
             if voter in reachable and is_due:
-                out.append(Send(voter.node, self._report(wants_answer=True)))
+                out.append(Send(voter.node, self._build_report(wants_reply=True)))
 
     def _peers(self) -> list[Voter]:
         members = self._agreement.configurations.latest.members
@@ -283,27 +295,31 @@ class Activation:
         if applied < proposer.highest_reported:
             entries = b""  # the slots of an earlier leader may change what is in force
         elif self._executor.has_started:
-            entries = self._entries(peers, reports, is_settled, now)
+            entries = self._plan_entries(peers, reports, is_settled, now)
         else:
-            first = self._first_entries(reports)
+            first = self._first_batch_entries(reports)
         # A new cluster waits for its first request, because more members may report until then.
-        is_urgent = len(reports) == len(peers) and any(each.machine != ROSTER for each in first)
+        is_urgent = len(reports) == len(peers) and any(
+            each.machine != ROSTER_NAME for each in first
+        )
         proposer.set_preamble(b"".join(map(encode_batch_item, first)), is_urgent)
         if proposer.set_pause(None if entries is None else (applied + 1, entries)):
             self._propose_at = now.monotonic
 
-    def _first_entries(self, reports: list[_Report]) -> list[Activate]:
+    def _first_batch_entries(self, reports: list[_SupportReport]) -> list[Activate]:
         """Return the entries of a new cluster's first batch."""
         names, entries = list(self._versions.running), []
         if self._needs_roster:
             names = [name for name in names if all(name in r.names for r in reports if r.names)]
-            entries.append(roster.entry(0, names))
+            entries.append(roster.make_entry(0, names))
         initial = (self._initial_entry(name, reports) for name in names)
         return entries + [each for each in initial if each and (each.version > 1 or each.schema)]
 
-    def _initial_entry(self, name: str, reports: list[_Report]) -> Activate | None:
+    def _initial_entry(self, name: str, reports: list[_SupportReport]) -> Activate | None:
         """Return the entry that starts a state machine, or None if a member could not run it."""
-        supports = _supports(self._versions.supported.get(name, _default_support(name)), reports)
+        supports = _collect_supports(
+            self._versions.supported.get(name, _default_support(name)), reports
+        )
         oldest, version = max(s.oldest for s in supports), min(s.newest for s in supports)
         if version < oldest:
             return None
@@ -315,61 +331,71 @@ class Activation:
         schema = self._common_schema(version, supports, b"", may_widen=True)
         return None if schema is None else Activate(name, 0, version, schema)
 
-    def _roster_change(self, reports: list[_Report], is_complete: bool) -> list[Activate]:
+    def _roster_change(self, reports: list[_SupportReport], is_complete: bool) -> list[Activate]:
         """Return the entries that record the roster of an upgraded cluster, or add to it."""
         added = []
         if is_complete and not self._agreement.configurations.latest.holds_versions:
-            common = (n for n in self._pending() if all(n in report.names for report in reports))
+            common = (
+                n for n in self._pending_machines() if all(n in report.names for report in reports)
+            )
             added = [entry for name in common if (entry := self._initial_entry(name, reports))]
         if not added and not self._needs_roster:
             return []
         names = [*self._versions.running, *(entry.machine for entry in added)]
-        return [roster.entry(self._versions.next_epoch(ROSTER), names), *added]
+        return [roster.make_entry(self._versions.next_epoch(ROSTER_NAME), names), *added]
 
-    def _entries(
-        self, peers: list[Voter], reports: list[_Report], is_settled: bool, now: Instant
+    def _plan_entries(
+        self, peers: list[Voter], reports: list[_SupportReport], is_settled: bool, now: Instant
     ) -> bytes | None:
         """Return the entries for the next slot. Empty pauses the commands, and None does not."""
-        verified = [report for report in reports if report.is_verified]
-        is_complete = is_settled and len(verified) == len(peers)
-        running = self._running()
-        changes = [self._schema_change(own, verified, is_complete) for own in running]
-        changes += self._roster_change(verified, is_complete)
+        verified_reports = [report for report in reports if report.is_verified]
+        is_complete = is_settled and len(verified_reports) == len(peers)
+        running = self._running_machines()
+        changes = [
+            self._schema_change(support, verified_reports, is_complete) for support in running
+        ]
+        changes += self._roster_change(verified_reports, is_complete)
         if any(changes):
             return b"".join(encode_batch_item(entry) for entry in changes if entry)
-        pausing = [own for own in running if self.rehearsals.is_pausing(own.machine, peers, now)]
-        for own in (pausing or running) if is_complete else ():
-            if entry := self._version_step(_supports(own, verified), peers):
+        pausing_machines = [
+            support
+            for support in running
+            if self.rehearsals.is_pausing(support.machine, peers, now)
+        ]
+        for support in (pausing_machines or running) if is_complete else ():
+            if entry := self._next_version_entry(
+                _collect_supports(support, verified_reports), peers
+            ):
                 return encode_batch_item(entry)
         # A member that has just returned without a command would stop at its next use, so it gets
         # a moment to prove that it can run the log so far.
-        recent = [
+        recent_reports = [
             r for r in reports if r.is_verified or now.monotonic < r.received_at + self._timeout_s
         ]
-        may_narrow = len(recent) > len(verified) and any(
-            self._schema_change(own, recent, is_complete=False) for own in running
+        may_narrow = len(recent_reports) > len(verified_reports) and any(
+            self._schema_change(support, recent_reports, is_complete=False) for support in running
         )
-        return b"" if pausing or may_narrow else None
+        return b"" if pausing_machines or may_narrow else None
 
     def _schema_change(
-        self, own: Support, reports: list[_Report], is_complete: bool
+        self, support: Support, reports: list[_SupportReport], is_complete: bool
     ) -> Activate | None:
         """Return the entry that adapts the schema of the version in force, if one is needed."""
-        name, version = own.machine, self._versions.version_of(own.machine)
+        name, version = support.machine, self._versions.version_of(support.machine)
         active = self._versions.active.get(name)
         if active is None and not is_complete:
             return None  # the missing members may know fewer commands
         before = b"" if active is None else active.entry.schema
         schema = self._common_schema(
-            version, _supports(own, reports), before, may_widen=is_complete
+            version, _collect_supports(support, reports), before, may_widen=is_complete
         )
         if schema is None and before:  # a member is about to stop, but this node must not
-            schema = self._common_schema(version, (own,), before, may_widen=False)
+            schema = self._common_schema(version, (support,), before, may_widen=False)
         if schema is None or schema == before:
             return None
         return Activate(name, self._versions.next_epoch(name), version, schema)
 
-    def _version_step(
+    def _next_version_entry(
         self, supports: tuple[Support, ...], peers: list[Voter]
     ) -> VersionEntry | None:
         """Return the next entry on the way to a version that every member supports, if any."""
@@ -398,7 +424,7 @@ class Activation:
             return b""
         inputs = (version, supports, active, may_widen)
         if inputs not in self._schema_cache:
-            if len(self._schema_cache) >= SCHEMA_CACHE_SIZE * len(self._local_supports):
+            if len(self._schema_cache) >= SCHEMA_CACHE_SIZE * len(self._supported_versions):
                 self._schema_cache.clear()
             schemas = [each.schema for each in supports]
             self._schema_cache[inputs] = typed_machine.common_schema(
@@ -407,11 +433,14 @@ class Activation:
         return self._schema_cache[inputs]
 
 
-def _supports(own: Support, reports: list[_Report]) -> tuple[Support, ...]:
+def _collect_supports(support: Support, reports: list[_SupportReport]) -> tuple[Support, ...]:
     """Return what this node and the reporting members support of one state machine."""
     return (
-        own,
-        *(report.machines.get(own.machine, _default_support(own.machine)) for report in reports),
+        support,
+        *(
+            report.machines.get(support.machine, _default_support(support.machine))
+            for report in reports
+        ),
     )
 
 

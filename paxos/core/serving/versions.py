@@ -25,9 +25,9 @@ from paxos.core.errors import ConfigurationInvalid, MachineIncompatible
 from paxos.core.ids import Slot
 from paxos.core.messages import Activate, Rehearse, Support, VersionEntry
 from paxos.core.serving.hooks import as_exception, raise_if_fatal, read_snapshot
-from paxos.core.serving.roster import ROSTER, names_in
+from paxos.core.serving.roster import ROSTER_NAME, decode_roster
 from paxos.core.state_machine import (
-    CHECKED_BYTES,
+    MIGRATION_CHECK_BYTES,
     HasSchema,
     Stamp,
     StateMachine,
@@ -35,22 +35,24 @@ from paxos.core.state_machine import (
     supported_versions,
 )
 
-VERSIONS = ".versions"
+VERSIONS_SECTION = ".versions"
 """The name of the snapshot section. It is omitted until the first activation."""
 
 SCHEMA_BYTES_MAX = 2 * 1024 * 1024
 """The limit for all schemas of a node. They must fit in one frame beside a full batch."""
 
-SWITCH_PREFIX = b"\x92"
+ACTIVATION_BATCH_PREFIX = b"\x92"
 """The first byte of a batch that holds an activation with a digest."""
 
 _SAME_CODE_HINT = "That version is already in force: deploy the code that the cluster migrated with"
 
-_ENTRY = struct.Struct(">QQH")  # epoch, version, length of the name; the name and schema follow
-_SLOT = struct.Struct(">Q")
+_ENTRY_HEADER_STRUCT = struct.Struct(
+    ">QQH"
+)  # epoch, version, length of the name; the name and schema follow
+_SLOT_STRUCT = struct.Struct(">Q")
 
-_VERSION = struct.Struct(">Q")
-_MSGPACK_BYTES = struct.Struct(">BI")
+_VERSION_STRUCT = struct.Struct(">Q")
+_MSGPACK_BIN_HEADER = struct.Struct(">BI")
 
 
 class ActiveVersion(NamedTuple):
@@ -85,7 +87,7 @@ class ResultHash:
         return self._hash.digest()
 
 
-class Versions:
+class VersionRegistry:
     """The versions in force, and what this node's code supports.
 
     Args:
@@ -94,11 +96,12 @@ class Versions:
     Attributes:
         machines: The constructor argument.
         running: Those of them that the roster names, or all if there is no roster.
-        on_roster: Called when ``running`` has been replaced.
+        on_roster_changed: Called when ``running`` has been replaced.
         supported: What the code supports, for each typed or versioned state machine.
         active: The activation in force, for each state machine that has had one.
         on_rehearse: Receives each ``Rehearse`` entry. A replay leaves it unset, and skips them.
-        rehearsed: The slot and digest of each migration that this process has finally rehearsed.
+        rehearsal_digests: The slot and digest of each migration that this process has finally
+            rehearsed.
         verify_migrations: Whether to check any other migration against the digest in its
             activation.
         changed_at: The last slot that changed a version or schema of a running cluster, or 0.
@@ -109,7 +112,7 @@ class Versions:
 
     def __init__(self, machines: Mapping[str, StateMachine]) -> None:
         self.machines = self.running = machines
-        self.on_roster: Callable[[], None] = lambda: None
+        self.on_roster_changed: Callable[[], None] = lambda: None
         self._typed_machines = {n: m for n, m in machines.items() if isinstance(m, HasSchema)}
         self.supported: dict[str, Support] = {}
         for name, machine in machines.items():
@@ -125,7 +128,7 @@ class Versions:
             )
         self.active: dict[str, ActiveVersion] = {}
         self.on_rehearse: Callable[[Rehearse], None] | None = None
-        self.rehearsed: dict[str, tuple[Slot, bytes]] = {}
+        self.rehearsal_digests: dict[str, tuple[Slot, bytes]] = {}
         self.verify_migrations = True
         self.changed_at: Slot = 0
 
@@ -148,12 +151,14 @@ class Versions:
     def start(self, submissions: Iterable[object], at: Stamp) -> None:
         """Put each state machine at its initial version, before the first batch is applied."""
         entries = _initial_entries(submissions)
-        if ROSTER in entries:
-            self.active.setdefault(ROSTER, ActiveVersion(entries[ROSTER], at.slot))
+        if ROSTER_NAME in entries:
+            self.active.setdefault(ROSTER_NAME, ActiveVersion(entries[ROSTER_NAME], at.slot))
             self.sync_roster(at.slot, has_started=False)
-        self._start(self.running, entries, at)
+        self._start_machines(self.running, entries, at)
 
-    def _start(self, names: Iterable[str], entries: Mapping[str, Activate], at: Stamp) -> None:
+    def _start_machines(
+        self, names: Iterable[str], entries: Mapping[str, Activate], at: Stamp
+    ) -> None:
         for name in names:
             if name in entries:
                 self.active.setdefault(name, ActiveVersion(entries[name], at.slot))
@@ -172,9 +177,9 @@ class Versions:
         Raises:
             MachineIncompatible: The code lacks one, or has already run one that is not named.
         """
-        if ROSTER not in self.active:
+        if ROSTER_NAME not in self.active:
             return
-        names = names_in(self.active[ROSTER].entry)
+        names = decode_roster(self.active[ROSTER_NAME].entry)
         for name in names:
             if name not in self.machines:
                 reason = (
@@ -190,7 +195,7 @@ class Versions:
                 )
                 raise incompatible_error(name, slot, reason)
         self.running = {name: self.machines[name] for name in names}
-        self.on_roster()
+        self.on_roster_changed()
 
     def apply(self, entry: VersionEntry, at: Stamp, batch: Iterable[object] = ()) -> None:
         """Apply an entry of the leader from ``batch``. An outdated activation is ignored."""
@@ -199,27 +204,27 @@ class Versions:
                 self.on_rehearse(entry)
             return
         name, before = entry.machine, self.version_of(entry.machine)
-        if name not in (ROSTER, *self.running) or entry.epoch != self.next_epoch(name):
+        if name not in (ROSTER_NAME, *self.running) or entry.epoch != self.next_epoch(name):
             return
         if entry.version < before:
             return
         self.active[name] = ActiveVersion(entry._replace(digest=b""), at.slot)
         self.changed_at = at.slot
-        if name == ROSTER:
-            added = [each for each in names_in(entry) if each not in self.running]
+        if name == ROSTER_NAME:
+            added = [each for each in decode_roster(entry) if each not in self.running]
             self.sync_roster(at.slot, has_started=True)
-            self._start(added, _initial_entries(batch), at)
+            self._start_machines(added, _initial_entries(batch), at)
             return
-        self._check_range(name, at.slot)
+        self._check_version_range(name, at.slot)
         if entry.version > before:
             self._migrate(name, before, at)
         self.adopt(name, at.slot)
         if (
             self.verify_migrations
             and entry.digest
-            and self.rehearsed.get(name) != (at.slot, entry.digest)
+            and self.rehearsal_digests.get(name) != (at.slot, entry.digest)
         ):
-            self._verify(entry, at.slot)
+            self._verify_migration(entry, at.slot)
 
     def switch(self, submissions: Iterable[object], at: Stamp) -> None:
         """Apply a rehearsed activation, before its batch advances the time and fires timers.
@@ -230,11 +235,11 @@ class Versions:
         for entry in (each for each in submissions if isinstance(each, Activate)):
             self.apply(entry, at)
 
-    def _verify(self, entry: Activate, slot: Slot) -> None:
+    def _verify_migration(self, entry: Activate, slot: Slot) -> None:
         """Check a migration that this process has not rehearsed. Its code may have changed."""
-        result = ResultHash(CHECKED_BYTES)
+        result = ResultHash(MIGRATION_CHECK_BYTES)
         try:
-            result.read(read_snapshot(self.machines[entry.machine]), CHECKED_BYTES)
+            result.read(read_snapshot(self.machines[entry.machine]), MIGRATION_CHECK_BYTES)
         except Exception as error:
             raise_if_fatal(error)
             reason = f"the result of the migration to version {entry.version} cannot be stored"
@@ -253,7 +258,7 @@ class Versions:
         Raises:
             MachineIncompatible: The code cannot run it.
         """
-        self._check_range(name, slot)
+        self._check_version_range(name, slot)
         active = self.active.get(name)
         schema = b"" if active is None else active.entry.schema
         if name in self._typed_machines:
@@ -266,7 +271,7 @@ class Versions:
                 name, slot, "it is a typed state machine, and this code is not"
             )
 
-    def _check_range(self, name: str, slot: Slot) -> None:
+    def _check_version_range(self, name: str, slot: Slot) -> None:
         version = self.version_of(name)
         oldest, newest = supported_versions(self.machines[name])
         if version > newest:
@@ -303,11 +308,13 @@ class Versions:
 
     def capture(self) -> list[bytes]:
         """Return the chunks of the snapshot section, one for each activated state machine."""
-        return [_SLOT.pack(slot) + encode(entry) for entry, slot in sorted(self.active.values())]
+        return [
+            _SLOT_STRUCT.pack(slot) + encode(entry) for entry, slot in sorted(self.active.values())
+        ]
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the activations. Call ``sync_roster`` and ``adopt`` afterwards."""
-        self.active = {each.entry.machine: each for each in _decode_active(chunks)}
+        self.active = {each.entry.machine: each for each in _decode_active_versions(chunks)}
         changes = (each.slot for each in self.active.values() if each.entry.epoch)
         self.changed_at = max(changes, default=0)
 
@@ -323,15 +330,15 @@ def _initial_entries(batch: Iterable[object]) -> dict[str, Activate]:
     return {each.machine: each for each in batch if isinstance(each, Activate) and not each.epoch}
 
 
-def _decode_active(chunks: Iterable[bytes]) -> Iterator[ActiveVersion]:
+def _decode_active_versions(chunks: Iterable[bytes]) -> Iterator[ActiveVersion]:
     for chunk in chunks:
-        yield ActiveVersion(decode(chunk[_SLOT.size :]), _SLOT.unpack_from(chunk)[0])
+        yield ActiveVersion(decode(chunk[_SLOT_STRUCT.size :]), _SLOT_STRUCT.unpack_from(chunk)[0])
 
 
 def encode(entry: Activate) -> bytes:
     """Encode an activation."""
     name = entry.machine.encode()
-    return _ENTRY.pack(entry.epoch, entry.version, len(name)) + name + entry.schema
+    return _ENTRY_HEADER_STRUCT.pack(entry.epoch, entry.version, len(name)) + name + entry.schema
 
 
 def decode(data: bytes) -> Activate:
@@ -340,13 +347,13 @@ def decode(data: bytes) -> Activate:
     Raises:
         ValueError: The data is malformed.
     """
-    if len(data) < _ENTRY.size:
+    if len(data) < _ENTRY_HEADER_STRUCT.size:
         raise ValueError("an activation is truncated")
-    epoch, version, length = _ENTRY.unpack_from(data)
-    end = _ENTRY.size + length
+    epoch, version, length = _ENTRY_HEADER_STRUCT.unpack_from(data)
+    end = _ENTRY_HEADER_STRUCT.size + length
     if len(data) < end or not version:
         raise ValueError("an activation is malformed")
-    return Activate(data[_ENTRY.size : end].decode(), epoch, version, data[end:])
+    return Activate(data[_ENTRY_HEADER_STRUCT.size : end].decode(), epoch, version, data[end:])
 
 
 def encode_batch_item(entry: VersionEntry) -> bytes:
@@ -355,10 +362,10 @@ def encode_batch_item(entry: VersionEntry) -> bytes:
     A client cannot forge it, because the leader wraps each client frame in a byte string.
     """
     if isinstance(entry, Rehearse):
-        fields = [entry.machine.encode(), _VERSION.pack(entry.version), entry.agreed]
+        fields = [entry.machine.encode(), _VERSION_STRUCT.pack(entry.version), entry.agreed]
     else:
         fields = [encode(entry), entry.digest] if entry.digest else [encode(entry)]
-    packed = (_MSGPACK_BYTES.pack(0xC6, len(field)) + field for field in fields)
+    packed = (_MSGPACK_BIN_HEADER.pack(0xC6, len(field)) + field for field in fields)
     return bytes([0x90 + len(fields)]) + b"".join(packed)
 
 

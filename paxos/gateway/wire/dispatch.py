@@ -14,44 +14,49 @@ import trio
 
 from paxos.gateway.wire import grpc_format, json_format
 from paxos.gateway.wire.exchange import Exchange, Headers
-from paxos.gateway.wire.methods import BY_PATH, BY_ROUTE, PARTIAL_SERVICES, Method
+from paxos.gateway.wire.methods import (
+    METHODS_BY_PATH,
+    METHODS_BY_ROUTE,
+    PARTIAL_SERVICE_PREFIXES,
+    Method,
+)
 from paxos.gateway.wire.rpc import (
     Call,
     Code,
     Handlers,
     Message,
-    Page,
-    Pages,
+    PageHandler,
+    PageHandlers,
     RpcError,
-    Stream,
-    Unary,
+    StreamHandler,
+    UnaryHandler,
 )
 from paxos.logging.setup import logger
 
-_GRPC: Headers = ((b"content-type", b"application/grpc"),)
-_GRPC_OK: Headers = ((b"grpc-status", b"0"),)
-_JSON: Headers = ((b"content-type", b"application/json"),)
-_TEXT: Headers = ((b"content-type", b"text/plain; charset=utf-8"),)
-_GRPC_TYPES = frozenset({"application/grpc", "application/grpc+proto"})
+_GRPC_HEADERS: Headers = ((b"content-type", b"application/grpc"),)
+_GRPC_OK_TRAILERS: Headers = ((b"grpc-status", b"0"),)
+_JSON_HEADERS: Headers = ((b"content-type", b"application/json"),)
+_TEXT_HEADERS: Headers = ((b"content-type", b"text/plain; charset=utf-8"),)
+_GRPC_CONTENT_TYPES = frozenset({"application/grpc", "application/grpc+proto"})
 
 
-async def handle_request(handlers: Handlers, pages: Pages, exchange: Exchange) -> None:
+async def handle_request(handlers: Handlers, pages: PageHandlers, exchange: Exchange) -> None:
     """Read a request, run its handler and send the response."""
     path = exchange.path
-    if exchange.headers.get("content-type", "").partition(";")[0] in _GRPC_TYPES:
+    if exchange.headers.get("content-type", "").partition(";")[0] in _GRPC_CONTENT_TYPES:
         if not exchange.has_trailers:
             _reject(exchange, HTTPStatus.HTTP_VERSION_NOT_SUPPORTED, ": gRPC requires HTTP/2")
         elif _check_method(exchange, "POST"):
-            await _GrpcCall(exchange, BY_PATH.get(path)).run(handlers)
+            await _GrpcCall(exchange, METHODS_BY_PATH.get(path)).run(handlers)
     elif path in pages:
         if _check_method(exchange, "GET"):
             await _serve_page(exchange, pages[path])
-    elif path not in BY_ROUTE and not path.startswith(PARTIAL_SERVICES):
+    elif path not in METHODS_BY_ROUTE and not path.startswith(PARTIAL_SERVICE_PREFIXES):
         _reject(exchange, HTTPStatus.NOT_FOUND)
     elif _is_cross_origin(exchange):
         _reject(exchange, HTTPStatus.FORBIDDEN, ": cross-origin requests are not allowed")
     elif _check_method(exchange, "POST"):
-        await _JsonCall(exchange, BY_ROUTE.get(path)).run(handlers)
+        await _JsonCall(exchange, METHODS_BY_ROUTE.get(path)).run(handlers)
     await exchange.flush()
 
 
@@ -71,7 +76,7 @@ def _check_method(exchange: Exchange, verb: str) -> bool:
 def _reject(
     exchange: Exchange, status: HTTPStatus, detail: str = "", headers: Headers = ()
 ) -> None:
-    _respond(exchange, status, _TEXT + headers, f"{status.phrase}{detail}\n".encode())
+    _respond(exchange, status, _TEXT_HEADERS + headers, f"{status.phrase}{detail}\n".encode())
 
 
 def _respond(exchange: Exchange, status: int, headers: Headers, body: bytes) -> None:
@@ -81,27 +86,27 @@ def _respond(exchange: Exchange, status: int, headers: Headers, body: bytes) -> 
     exchange.finish()
 
 
-async def _serve_page(exchange: Exchange, page: Page) -> None:
-    call, headers = _call_of(exchange, exchange.headers), _JSON
+async def _serve_page(exchange: Exchange, page: PageHandler) -> None:
+    call, headers = _make_call(exchange, exchange.headers), _JSON_HEADERS
     call.query = parse_qs(exchange.query, keep_blank_values=True)
     with exchange.scope:
         try:
             status, content = await page(call)
             if isinstance(content, str):
-                headers, body = _TEXT, content.encode()
+                headers, body = _TEXT_HEADERS, content.encode()
             else:
                 body = json_format.dump(content)
         except Exception as exception:  # noqa: BLE001 - logged; only this request fails
-            error = _status_of(exchange, exception)
+            error = _to_rpc_error(exchange, exception)
             status, body = json_format.http_status(error), json_format.unary_error(error)
         _respond(exchange, status, headers, body)
 
 
-def _call_of(exchange: Exchange, metadata: Mapping[str, str]) -> Call:
+def _make_call(exchange: Exchange, metadata: Mapping[str, str]) -> Call:
     return Call(exchange.context.connection, exchange.authority, metadata)
 
 
-def _status_of(exchange: Exchange, exception: Exception) -> RpcError:
+def _to_rpc_error(exchange: Exchange, exception: Exception) -> RpcError:
     """Return the status for an exception of a handler, and log it if it is unexpected."""
     first = exception
     if isinstance(exception, ExceptionGroup) and exception.split(RpcError)[1] is None:
@@ -146,16 +151,16 @@ class _Call(ABC):
                 raise _shutdown_error()
             raise RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
         except* Exception as exception:  # noqa: BLE001 - logged; only this call fails
-            self._fail(_status_of(exchange, exception))
+            self._fail(_to_rpc_error(exchange, exception))
 
     async def _handle(self, handlers: Handlers) -> None:
         exchange, method = self._exchange, self._method
         if method is None or method.path not in handlers:
             raise RpcError(Code.UNIMPLEMENTED, f"the gateway does not implement {exchange.path}")
-        call = _call_of(exchange, self._metadata)
+        call = _make_call(exchange, self._metadata)
         if not method.streams_responses:
             request = await self._read_single_request(method)
-            response = await cast(Unary, handlers[method.path])(call, request)
+            response = await cast(UnaryHandler, handlers[method.path])(call, request)
             await exchange.context.message_pacer.wait(response.ByteSize())
             self._reply(response)
             return
@@ -164,7 +169,7 @@ class _Call(ABC):
             raise _shutdown_error()
         if not method.streams_requests:
             self._single_request = await self._read_single_request(method)
-        await cast(Stream, handlers[method.path])(call, self, self._send)
+        await cast(StreamHandler, handlers[method.path])(call, self, self._send)
         self._finish_stream()
 
     def __aiter__(self) -> _Call:
@@ -250,24 +255,24 @@ class _GrpcCall(_Call):
     def _reply(self, response: Message) -> None:
         data = grpc_format.encode(response)
         self._exchange.reserve(len(data))
-        self._exchange.start(200, _GRPC)
+        self._exchange.start(200, _GRPC_HEADERS)
         self._exchange.write(data)
-        self._exchange.finish(_GRPC_OK)
+        self._exchange.finish(_GRPC_OK_TRAILERS)
 
     async def _send(self, response: Message) -> None:
         if not self._exchange.is_started:
-            self._exchange.start(200, _GRPC)
+            self._exchange.start(200, _GRPC_HEADERS)
         await self._exchange.send(grpc_format.encode(response))
 
     def _finish_stream(self) -> None:
-        self._finish(_GRPC_OK)
+        self._finish(_GRPC_OK_TRAILERS)
 
     def _fail(self, error: RpcError) -> None:
         self._finish(grpc_format.trailers(error))
 
     def _finish(self, trailers: Headers) -> None:
         if not self._exchange.is_started:
-            trailers = ((b":status", b"200"), *_GRPC, *trailers)
+            trailers = ((b":status", b"200"), *_GRPC_HEADERS, *trailers)
         self._exchange.finish(trailers)
 
 
@@ -283,7 +288,7 @@ class _JsonCall(_Call):
         request = json_format.decode(method.request, data)
         size_max = self._exchange.context.limits.request_bytes_max
         if len(data) > size_max and request.ByteSize() > size_max:
-            raise grpc_format.too_large(request.ByteSize(), size_max)
+            raise grpc_format.too_large_error(request.ByteSize(), size_max)
         return request
 
     def _empty_request(self, method: Method) -> Message:
@@ -292,7 +297,7 @@ class _JsonCall(_Call):
     def _reply(self, response: Message) -> None:
         body = json_format.dump(json_format.to_object(response))
         self._exchange.reserve(len(body))
-        _respond(self._exchange, 200, _JSON, body)
+        _respond(self._exchange, 200, _JSON_HEADERS, body)
 
     async def _send(self, response: Message) -> None:
         self._start(200)
@@ -308,7 +313,7 @@ class _JsonCall(_Call):
     def _fail(self, error: RpcError) -> None:
         status = json_format.http_status(error)
         if not self._exchange.is_streaming:
-            _respond(self._exchange, status, _JSON, json_format.unary_error(error))
+            _respond(self._exchange, status, _JSON_HEADERS, json_format.unary_error(error))
             return
         self._start(status)
         self._exchange.write(json_format.stream_error(error))
@@ -316,4 +321,4 @@ class _JsonCall(_Call):
 
     def _start(self, status: int) -> None:
         if not self._exchange.is_started:
-            self._exchange.start(status, _JSON)
+            self._exchange.start(status, _JSON_HEADERS)

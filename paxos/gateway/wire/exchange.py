@@ -10,7 +10,12 @@ from typing import TypeAlias
 import trio
 from trio.lowlevel import ParkingLot
 
-from paxos.gateway.wire.limits import BULK_BYTES, CALL_BYTES, Account, Limits
+from paxos.gateway.wire.limits import (
+    BULK_THRESHOLD_BYTES,
+    CALL_OVERHEAD_BYTES,
+    Limits,
+    MemoryAccount,
+)
 from paxos.gateway.wire.rpc import Code, Connection, RpcError
 
 Headers: TypeAlias = tuple[tuple[bytes, bytes], ...]
@@ -31,7 +36,7 @@ class Pacer:
 
     async def wait(self, size: int) -> None:
         """Wait until `size` bytes may be processed."""
-        if size >= BULK_BYTES:
+        if size >= BULK_THRESHOLD_BYTES:
             with trio.CancelScope(shield=True):  # the caller holds data that must not be lost
                 async with self._lock:
                     for _ in range(size // READ_BYTES):
@@ -56,7 +61,7 @@ class ConnectionContext:
 
     stream: trio.abc.Stream
     connection: Connection
-    account: Account
+    account: MemoryAccount
     limits: Limits
     stop: trio.Event
     handle_request: Callable[[Exchange], Awaitable[None]]
@@ -98,15 +103,17 @@ class Exchange(ABC):
         self.is_streaming = False
         """Whether the response is a stream, which a shutdown does not wait for."""
         self.is_started = False
-        self.is_received = False
+        self.request_complete = False
         """Whether the whole request has arrived."""
-        self._unread = bytearray()
-        self._charged = 0
-        self._base = CALL_BYTES + len(target) + len(authority)
+        self._body_buffer = bytearray()
+        self._charged_bytes = 0
+        self._overhead_bytes = CALL_OVERHEAD_BYTES + len(target) + len(authority)
         # HPACK counts 32 bytes for each field too.
-        self._base += sum(map(len, headers)) + sum(map(len, headers.values())) + 32 * len(headers)
-        self._retained = 0
-        self._unsent = 0
+        self._overhead_bytes += (
+            sum(map(len, headers)) + sum(map(len, headers.values())) + 32 * len(headers)
+        )
+        self._retained_bytes = 0
+        self._unsent_bytes = 0
         self._changed = ParkingLot()
         self._is_refused = not self._update_charge()
 
@@ -114,14 +121,14 @@ class Exchange(ABC):
         """Add bytes to the request body."""
         if self._is_refused or not data:
             return
-        self._unread += data
+        self._body_buffer += data
         if not self._update_charge():
             self._refuse()
         self._notify()
 
     def end(self) -> None:
         """Mark the end of the request body."""
-        self.is_received = True
+        self.request_complete = True
         self._notify()
 
     def interrupt(self) -> None:
@@ -132,8 +139,8 @@ class Exchange(ABC):
     def close(self) -> None:
         """Release the memory, and discard the rest of the request."""
         self._refuse()
-        self.context.account.charge(-self._charged)
-        self._charged = 0
+        self.context.account.charge(-self._charged_bytes)
+        self._charged_bytes = 0
         self._notify()
 
     async def read(self, deadline: float) -> bytes:
@@ -144,7 +151,7 @@ class Exchange(ABC):
         Raises:
             RpcError: The deadline has passed, or the memory budget is exhausted.
         """
-        while not (self._unread or self.is_received or self._is_refused):
+        while not (self._body_buffer or self.request_complete or self._is_refused):
             with trio.move_on_at(deadline) as timeout:
                 await self._changed.park()
             if timeout.cancelled_caught:
@@ -153,16 +160,16 @@ class Exchange(ABC):
                 raise RpcError(Code.DEADLINE_EXCEEDED, text)
         if self._is_refused:
             raise overload_error()
-        data = bytes(self._unread)
-        self._unread.clear()
-        self._retained += len(data)
-        if not self.is_received:
+        data = bytes(self._body_buffer)
+        self._body_buffer.clear()
+        self._retained_bytes += len(data)
+        if not self.request_complete:
             self._on_read()
         return data
 
     def retain(self, size: int) -> None:
         """Declare how many bytes of the request the reader still holds, or raise `RpcError`."""
-        self._retained = size
+        self._retained_bytes = size
         if not self._update_charge():
             raise overload_error()
 
@@ -176,18 +183,18 @@ class Exchange(ABC):
         self.reserve(len(data))
         self.write(data)
         await self.flush()
-        if self._unsent:
-            self._unsent = 0
+        if self._unsent_bytes:
+            self._unsent_bytes = 0
             self._update_charge()
         await trio.lowlevel.cancel_shielded_checkpoint()
 
     def reserve(self, size: int) -> None:
         """Count a response of `size` bytes against the budget, or raise `RpcError`."""
-        if size <= CALL_BYTES:
+        if size <= CALL_OVERHEAD_BYTES:
             return
-        self._unsent += size
+        self._unsent_bytes += size
         if not self._update_charge():
-            self._unsent -= size
+            self._unsent_bytes -= size
             # Not "too many requests": that would tell the client that nothing was written.
             text = (
                 "response dropped: the gateway has too much unsent data; send fewer calls at once"
@@ -216,15 +223,20 @@ class Exchange(ABC):
 
     def _update_charge(self) -> bool:
         """Bring the account up to date, and return whether the budget allowed that."""
-        size = self._base + len(self._unread) + self._retained + self._unsent
-        if not self.context.account.charge(size - self._charged):
+        size = (
+            self._overhead_bytes
+            + len(self._body_buffer)
+            + self._retained_bytes
+            + self._unsent_bytes
+        )
+        if not self.context.account.charge(size - self._charged_bytes):
             return False
-        self._charged = size
+        self._charged_bytes = size
         return True
 
     def _refuse(self) -> None:
         self._is_refused = True
-        self._unread.clear()
+        self._body_buffer.clear()
 
     def _notify(self) -> None:
         if self._changed:

@@ -13,11 +13,11 @@ from google.protobuf.message import DecodeError
 
 from paxos.gateway.wire.rpc import Code, Message, RpcError
 
-_PREFIX = struct.Struct(">BI")
-_TIMEOUT = re.compile(r"([0-9]{1,8})([HMSmun])")
-_UNITS_S = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
-_UNESCAPED = bytes(range(0x20, 0x7F)).replace(b"%", b"")
-_GZIP_OR_ZLIB = 32 + zlib.MAX_WBITS
+_LENGTH_PREFIX = struct.Struct(">BI")
+_TIMEOUT_PATTERN = re.compile(r"([0-9]{1,8})([HMSmun])")
+_SECONDS_PER_UNIT = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
+_SAFE_CHARS = bytes(range(0x20, 0x7F)).replace(b"%", b"")
+_AUTO_DETECT_WBITS = 32 + zlib.MAX_WBITS
 
 STATUS_CHARACTERS_MAX = 600
 """Clients drop trailers above 8 KiB, and an escaped character takes up to 12 bytes."""
@@ -46,15 +46,15 @@ class Splitter:
             RpcError: The message is too large, or cannot be decompressed.
         """
         buffer = self.buffer
-        if len(buffer) < _PREFIX.size:
+        if len(buffer) < _LENGTH_PREFIX.size:
             return None
-        compressed, size = _PREFIX.unpack_from(buffer)
+        compressed, size = _LENGTH_PREFIX.unpack_from(buffer)
         if size > self._size_max:
-            raise too_large(size, self._size_max)
-        end = _PREFIX.size + size
+            raise too_large_error(size, self._size_max)
+        end = _LENGTH_PREFIX.size + size
         if len(buffer) < end:
             return None
-        data = bytes(buffer[_PREFIX.size : end])
+        data = bytes(buffer[_LENGTH_PREFIX.size : end])
         del buffer[:end]
         return self._decompress(compressed, data) if compressed else data
 
@@ -64,7 +64,7 @@ class Splitter:
         if self._encoding not in ("gzip", "deflate"):
             text = f"grpc: unsupported grpc-encoding {self._encoding!r}: use gzip or deflate"
             raise RpcError(Code.UNIMPLEMENTED, text)
-        inflater = zlib.decompressobj(_GZIP_OR_ZLIB)
+        inflater = zlib.decompressobj(_AUTO_DETECT_WBITS)
         try:
             decompressed = inflater.decompress(data, self._size_max + 1)
         except zlib.error as error:
@@ -77,7 +77,7 @@ class Splitter:
         return decompressed
 
 
-def too_large(size: int, size_max: int) -> RpcError:
+def too_large_error(size: int, size_max: int) -> RpcError:
     """Return the error for an oversized request, with the text that etcd's clients know."""
     text = f"grpc: received message larger than max ({size} vs. {size_max})"
     return RpcError(Code.RESOURCE_EXHAUSTED, text)
@@ -95,23 +95,23 @@ def decode(kind: Any, data: bytes) -> Message:
 def encode(message: Message) -> bytes:
     """Return a message with its length prefix."""
     data: bytes = message.SerializeToString()
-    return _PREFIX.pack(0, len(data)) + data
+    return _LENGTH_PREFIX.pack(0, len(data)) + data
 
 
 def parse_timeout(header: str | None) -> float:
     """Return a `grpc-timeout` header in seconds (infinite if absent), or raise `RpcError`."""
     if header is None:
         return math.inf
-    match = _TIMEOUT.fullmatch(header)
+    match = _TIMEOUT_PATTERN.fullmatch(header)
     if match is None:
         text = f"malformed grpc-timeout {header!r}: expected up to 8 digits and a unit, such as 5S"
         raise RpcError(Code.INVALID_ARGUMENT, text)
-    return int(match[1]) * _UNITS_S[match[2]]
+    return int(match[1]) * _SECONDS_PER_UNIT[match[2]]
 
 
 def trailers(error: RpcError) -> tuple[tuple[bytes, bytes], ...]:
     """Return the trailers of a failed call."""
     # An HTTP/2 header value must not start or end with a space.
     text = error.message[:STATUS_CHARACTERS_MAX].strip(" ")
-    escaped = quote(text, _UNESCAPED, errors="replace").encode()
+    escaped = quote(text, _SAFE_CHARS, errors="replace").encode()
     return (b"grpc-status", b"%d" % error.code), (b"grpc-message", escaped)

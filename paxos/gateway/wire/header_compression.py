@@ -8,14 +8,14 @@ from typing import Any
 
 import hpack
 
-BLOCKS_MAX = 128
+CACHED_BLOCKS_MAX = 128
 """The number of header blocks in a cache."""
 
 BLOCK_BYTES_MAX = 16
 """The longest header block that the decoder caches. gRPC clients send about ten headers."""
 
-_EMPTY_TABLE = b"\x20"  # a dynamic table size update to 0
-_SHORT_REFERENCES = bytes(range(0x80, 0xFF))
+_ZERO_TABLE_SIZE_UPDATE = b"\x20"  # a dynamic table size update to 0
+_INDEXED_FIELD_BYTES = bytes(range(0x80, 0xFF))
 
 
 class StatelessEncoder(hpack.Encoder):
@@ -23,7 +23,7 @@ class StatelessEncoder(hpack.Encoder):
 
     def __init__(self) -> None:
         super().__init__()
-        self._update = b""
+        self._table_size_update = b""
 
     @property
     def header_table_size(self) -> int:
@@ -32,15 +32,15 @@ class StatelessEncoder(hpack.Encoder):
 
     @header_table_size.setter
     def header_table_size(self, value: int) -> None:
-        self._update = _EMPTY_TABLE
+        self._table_size_update = _ZERO_TABLE_SIZE_UPDATE
 
     def encode(self, headers: Iterable[Any], huffman: bool = True) -> bytes:
         """Return a header block. Huffman coding is not worth its time."""
-        update, self._update = self._update, b""
+        update, self._table_size_update = self._table_size_update, b""
         return update + _encode(tuple(headers))
 
 
-@lru_cache(BLOCKS_MAX)
+@lru_cache(CACHED_BLOCKS_MAX)
 def _encode(headers: tuple[tuple[bytes, bytes], ...]) -> bytes:
     fields = [hpack.NeverIndexedHeaderTuple(*header) for header in headers]
     return hpack.Encoder().encode(fields, huffman=False)
@@ -58,7 +58,7 @@ class CachingDecoder(hpack.Decoder):
         headers = self._cache.get(data) if raw else None
         if headers is None:
             headers = super().decode(data, raw)
-            if data.strip(_SHORT_REFERENCES) or len(self._cache) >= BLOCKS_MAX:
+            if data.strip(_INDEXED_FIELD_BYTES) or len(self._cache) >= CACHED_BLOCKS_MAX:
                 self._cache.clear()
             elif raw and len(data) <= BLOCK_BYTES_MAX:
                 self._cache[data] = headers

@@ -67,7 +67,7 @@ class Http1Connection:
             raise exchange.protocol_error
         if http.our_state is not h11.DONE and http.our_state is not h11.MUST_CLOSE:
             return False
-        if not exchange.is_received and not exchange.is_streaming:
+        if not exchange.request_complete and not exchange.is_streaming:
             # Most clients read the response only after they have sent the whole request.
             with trio.move_on_after(context.limits.request_timeout_s):
                 await self._receive_body(exchange)
@@ -141,7 +141,7 @@ class _Exchange(Exchange):
 
     async def wait_for_reader(self) -> None:
         """Wait while the handler is too far behind."""
-        while len(self._unread) > WINDOW_BYTES:
+        while len(self._body_buffer) > WINDOW_BYTES:
             await self._changed.park()
 
     def _on_read(self) -> None:

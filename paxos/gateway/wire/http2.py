@@ -12,7 +12,7 @@ from h2.exceptions import ProtocolError, StreamClosedError
 
 from paxos.gateway.wire.exchange import ConnectionContext, Exchange, Headers
 from paxos.gateway.wire.http2_session import INITIAL_WINDOW_BYTES, Session
-from paxos.gateway.wire.limits import BULK_BYTES, MIB, WINDOW_BYTES
+from paxos.gateway.wire.limits import BULK_THRESHOLD_BYTES, MIB, WINDOW_BYTES
 from paxos.gateway.wire.outbox import Outbox
 from transports.rejection_log import log_rejection
 
@@ -23,11 +23,11 @@ or headers. Response bodies pause much earlier, so a client that reads does not 
 DISCARDED_BYTES_MAX = 1024 * MIB
 """The window for the rest of a JSON request that has already been answered."""
 
-UPLOAD_BYTES = MIB
+UPLOAD_WINDOW_BYTES = MIB
 """The window that the large requests of a connection share. A lease renewal on that connection
 waits behind all the data that the client is allowed to send."""
 
-SETTINGS_COST = 100
+SETTINGS_FRAME_COST = 100
 """How many resets a SETTINGS frame counts as, since it can cost time for every open stream."""
 
 
@@ -40,7 +40,9 @@ class Http2Connection:
         self.uploads: set[_Stream] = set()  # unfinished requests that needed a larger window
         self._outbox = Outbox(context.stream)
         self._streams: dict[int, _Stream] = {}
-        self._sendable: dict[_Stream, None] = {}  # streams with unsent data, in round-robin order
+        self._ready_streams: dict[
+            _Stream, None
+        ] = {}  # streams with unsent data, in round-robin order
         self._read_scope = trio.CancelScope()
         self._is_draining = False
         self._resets_refilled_at = -float("inf")
@@ -48,7 +50,7 @@ class Http2Connection:
     async def run(self, received: bytes) -> None:
         """Serve calls until the connection ends. `received` are its first bytes."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._outbox.run, self.pump)
+            nursery.start_soon(self._outbox.run, self.send_pending_data)
             nursery.start_soon(self._drain_at_shutdown)
             try:
                 with self._read_scope:
@@ -56,7 +58,7 @@ class Http2Connection:
             finally:
                 for stream in self._streams.values():
                     self.abandon(stream)
-            self.collect()
+            self.flush_frames()
             with trio.move_on_after(self.context.limits.request_timeout_s):
                 await self._outbox.drain()
             nursery.cancel_scope.cancel()
@@ -64,7 +66,7 @@ class Http2Connection:
     async def _drain_at_shutdown(self) -> None:
         await self.context.stop.wait()
         self._is_draining = True
-        self.collect()
+        self.flush_frames()
         self._outbox.put(self.session.goaway())
         for stream in self._streams.values():
             stream.interrupt()
@@ -81,7 +83,7 @@ class Http2Connection:
                 log_rejection(self.context.connection.remote, reason)
                 return
             resets = sum(self._handle(event, nursery) for event in received)
-            self.pump()
+            self.send_pending_data()
             if resets:
                 await self._throttle(resets)
             await self._outbox.drain(BACKLOG_BYTES_MAX)
@@ -99,8 +101,10 @@ class Http2Connection:
         if isinstance(event, events.RequestReceived):
             self._open(event, nursery)
         elif isinstance(event, events.RemoteSettingsChanged):
-            self._sendable.update((each, None) for each in self._streams.values() if each.unsent)
-            return SETTINGS_COST if self._streams else 0
+            self._ready_streams.update(
+                (each, None) for each in self._streams.values() if each.send_queue
+            )
+            return SETTINGS_FRAME_COST if self._streams else 0
         elif (stream := self._streams.get(getattr(event, "stream_id", 0))) is None:
             pass  # h2 has handled it, or its call has ended
         elif isinstance(event, events.DataReceived):
@@ -108,8 +112,8 @@ class Http2Connection:
         elif isinstance(event, events.StreamEnded):
             self.uploads.discard(stream)
             stream.end()
-        elif isinstance(event, events.WindowUpdated) and stream.unsent:
-            self._sendable[stream] = None
+        elif isinstance(event, events.WindowUpdated) and stream.send_queue:
+            self._ready_streams[stream] = None
         elif isinstance(event, events.StreamReset):
             self.abandon(stream)
             return 1
@@ -128,7 +132,7 @@ class Http2Connection:
         try:
             if stream.is_open:
                 await self.context.handle_request(stream)
-                if not stream.is_received:
+                if not stream.request_complete:
                     await stream.stop_request()
         finally:
             stream.close()
@@ -139,28 +143,28 @@ class Http2Connection:
 
     def abandon(self, stream: _Stream) -> None:
         """Drop a stream that was reset, or whose connection ends."""
-        self._sendable.pop(stream, None)
+        self._ready_streams.pop(stream, None)
         stream.abandon()
 
     def schedule(self, stream: _Stream) -> None:
         """Send a stream's queued data as soon as flow control allows."""
-        self._sendable[stream] = None
-        self.pump()
+        self._ready_streams[stream] = None
+        self.send_pending_data()
 
-    def pump(self) -> None:
+    def send_pending_data(self) -> None:
         """Move response data to the outbox, a frame of each stream in turn, while there is room."""
-        sendable, session = self._sendable, self.session
+        ready_streams, session = self._ready_streams, self.session
         capacity = WINDOW_BYTES - self._outbox.size
-        while sendable and capacity > 0 and session.outbound_flow_control_window > 0:
-            stream = next(iter(sendable))
-            del sendable[stream]
+        while ready_streams and capacity > 0 and session.outbound_flow_control_window > 0:
+            stream = next(iter(ready_streams))
+            del ready_streams[stream]
             size = stream.send_frame()
             capacity -= size
-            if size and stream.unsent:
-                sendable[stream] = None
-        self.collect()
+            if size and stream.send_queue:
+                ready_streams[stream] = None
+        self.flush_frames()
 
-    def collect(self) -> None:
+    def flush_frames(self) -> None:
         """Move the frames that h2 has produced to the outbox."""
         self._outbox.put(self.session.data_to_send())
 
@@ -175,7 +179,7 @@ class _Stream(Exchange):
         self.id = stream_id
         self.is_open = True
         """Whether frames can still be sent."""
-        self.unsent: deque[memoryview] = deque()
+        self.send_queue: deque[memoryview] = deque()
         self._owner = owner
         self._session = owner.session
         self._trailers: Headers | None = None
@@ -191,7 +195,7 @@ class _Stream(Exchange):
         """Cancel the call, because the client can no longer receive its response."""
         self.is_open = False
         self._is_abandoned = True
-        self.unsent.clear()
+        self.send_queue.clear()
         self.scope.cancel()
         self._notify()
 
@@ -200,11 +204,11 @@ class _Stream(Exchange):
         if not self.is_open or (self._window > INITIAL_WINDOW_BYTES // 2 and self not in uploads):
             return
         uploads.add(self)
-        share = max(BULK_BYTES, min(WINDOW_BYTES, UPLOAD_BYTES // len(uploads)))
+        share = max(BULK_THRESHOLD_BYTES, min(WINDOW_BYTES, UPLOAD_WINDOW_BYTES // len(uploads)))
         if self._window <= share // 2:
             self._session.increment_flow_control_window(share - self._window, self.id)
             self._window = share
-            self._owner.collect()
+            self._owner.flush_frames()
 
     def start(self, status: int, headers: Headers) -> None:
         self.is_started = True
@@ -213,36 +217,38 @@ class _Stream(Exchange):
 
     def write(self, data: bytes) -> None:
         if self.is_open:
-            self.unsent.append(memoryview(data))
+            self.send_queue.append(memoryview(data))
             self._owner.schedule(self)
 
     def finish(self, trailers: Headers = ()) -> None:
         self._trailers = trailers
-        if self.is_open and not self.unsent:
+        if self.is_open and not self.send_queue:
             self._send_end(trailers)
-            self._owner.collect()
+            self._owner.flush_frames()
 
     async def flush(self) -> None:
-        if self.unsent and not self._charged:  # the budget has no room for this call to wait
+        if (
+            self.send_queue and not self._charged_bytes
+        ):  # the budget has no room for this call to wait
             self._session.reset_stream(self.id, ErrorCodes.ENHANCE_YOUR_CALM)
             self._owner.abandon(self)
-            self._owner.collect()
-        while self.unsent:
+            self._owner.flush_frames()
+        while self.send_queue:
             await self._changed.park()
 
     def send_frame(self) -> int:
         """Send one DATA frame and return its size, which is 0 if the stream's window is closed."""
-        session, data = self._session, self.unsent[0]
+        session, data = self._session, self.send_queue[0]
         window = session.local_flow_control_window(self.id)
         size = min(len(data), window, session.max_outbound_frame_size, WINDOW_BYTES)
         if size <= 0:
             return 0
         session.send_data(self.id, bytes(data[:size]))
         if size < len(data):
-            self.unsent[0] = data[size:]
+            self.send_queue[0] = data[size:]
             return size
-        self.unsent.popleft()
-        if not self.unsent:
+        self.send_queue.popleft()
+        if not self.send_queue:
             if self._trailers is not None:
                 self._send_end(self._trailers)
             self._notify()
@@ -257,14 +263,14 @@ class _Stream(Exchange):
 
     async def stop_request(self) -> None:
         """Close the stream after its response, although the request is incomplete."""
-        if not self._trailers and self._charged and not self._is_abandoned:
+        if not self._trailers and self._charged_bytes and not self._is_abandoned:
             # curl drops a complete response if a reset follows, so plain HTTP clients may finish.
             self._refuse()
             self._session.increment_flow_control_window(DISCARDED_BYTES_MAX, self.id)
-            self._owner.collect()
+            self._owner.flush_frames()
             with trio.move_on_after(self.context.limits.request_timeout_s):
-                while not (self.is_received or self._is_abandoned):
+                while not (self.request_complete or self._is_abandoned):
                     await self._changed.park()
-        if not (self.is_received or self._is_abandoned):
+        if not (self.request_complete or self._is_abandoned):
             self._session.reset_stream(self.id, ErrorCodes.NO_ERROR)
-            self._owner.collect()
+            self._owner.flush_frames()

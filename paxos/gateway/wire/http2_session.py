@@ -25,8 +25,8 @@ INITIAL_WINDOW_BYTES = 65_535
 SETTINGS_PER_READ_MAX = 32
 """A SETTINGS frame can cost time for every open stream. Clients send a few per connection."""
 
-_FRAME = struct.Struct(">IBI")  # length and type, flags, stream
-_HEADERS, _SETTINGS, _GOAWAY, _CONTINUATION = 1, 4, 7, 9
+_FRAME_HEADER = struct.Struct(">IBI")  # length and type, flags, stream
+_HEADERS_FRAME, _SETTINGS_FRAME, _GOAWAY_FRAME, _CONTINUATION_FRAME = 1, 4, 7, 9
 
 # Validation and normalization take a large part of h2's time. The gateway reads a few headers by
 # name, never forwards one, and sends only constant or escaped values.
@@ -52,10 +52,10 @@ class Session(H2Connection):
     def __init__(self, limits: Limits) -> None:
         super().__init__(_CONFIG)
         self._limits = limits
-        self._partial = b""
-        self._preface_left = len(PREFACE)
+        self._partial_frame = b""
+        self._preface_bytes_left = len(PREFACE)
         self._header_block_bytes = 0
-        self._recount_at = 0
+        self._recount_threshold = 0
         self.local_settings = Settings(
             client=False,
             initial_values={
@@ -76,10 +76,10 @@ class Session(H2Connection):
         h2 reads this for each new stream, and visits every stream to count. That would make each
         call slower with every open watch.
         """
-        if len(self.streams) < self._recount_at:
+        if len(self.streams) < self._recount_threshold:
             return len(self.streams)
         count = super().open_inbound_streams  # this also drops the closed streams
-        self._recount_at = min(2 * count + 16, self._limits.streams_max)
+        self._recount_threshold = min(2 * count + 16, self._limits.streams_max)
         return count
 
     def receive(self, data: bytes) -> list[Event]:
@@ -89,7 +89,7 @@ class Session(H2Connection):
             ProtocolError: The client broke the protocol or a limit. A GOAWAY frame is queued.
         """
         try:
-            frames = self._filter_frames(self._partial + data)
+            frames = self._filter_frames(self._partial_frame + data)
         except ProtocolError as error:
             self.close_connection(error.error_code, str(error).encode())
             raise
@@ -100,7 +100,7 @@ class Session(H2Connection):
     def goaway(self) -> bytes:
         """Return a frame that tells the client to open no more streams."""
         body = struct.pack(">II", self.highest_inbound_stream_id, ErrorCodes.NO_ERROR)
-        return _FRAME.pack(len(body) << 8 | _GOAWAY, 0, 0) + body
+        return _FRAME_HEADER.pack(len(body) << 8 | _GOAWAY_FRAME, 0, 0) + body
 
     def _refill_window(self) -> None:
         used = CONNECTION_WINDOW_BYTES - self.inbound_flow_control_window
@@ -112,30 +112,30 @@ class Session(H2Connection):
 
         Sizes are checked here because h2 buffers a frame of up to 16 MiB before it checks.
         """
-        position = min(self._preface_left, len(data))
-        self._preface_left -= position
+        position = min(self._preface_bytes_left, len(data))
+        self._preface_bytes_left -= position
         parts, start, settings = [], 0, 0
-        while position + _FRAME.size <= len(data):
-            length, kind = divmod(_FRAME.unpack_from(data, position)[0], 256)
+        while position + _FRAME_HEADER.size <= len(data):
+            length, kind = divmod(_FRAME_HEADER.unpack_from(data, position)[0], 256)
             if length > self.max_inbound_frame_size:
                 raise FrameTooLargeError(f"frame larger than {self.max_inbound_frame_size} bytes")
-            end = position + _FRAME.size + length
+            end = position + _FRAME_HEADER.size + length
             if end > len(data):
                 break
-            if kind == _HEADERS:
+            if kind == _HEADERS_FRAME:
                 self._header_block_bytes = length
-            elif kind == _CONTINUATION:
+            elif kind == _CONTINUATION_FRAME:
                 self._header_block_bytes += length
                 if self._header_block_bytes > self._limits.header_bytes_max:
                     raise DenialOfServiceError("headers too large")
-            elif kind == _SETTINGS:
+            elif kind == _SETTINGS_FRAME:
                 settings += 1
                 if settings > SETTINGS_PER_READ_MAX:
                     raise DenialOfServiceError("too many SETTINGS frames")
-            elif kind == _GOAWAY:
+            elif kind == _GOAWAY_FRAME:
                 parts.append(data[start:position])
                 start = end
             position = end
         parts.append(data[start:position])
-        self._partial = data[position:]
+        self._partial_frame = data[position:]
         return b"".join(parts)

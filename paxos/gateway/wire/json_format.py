@@ -16,7 +16,7 @@ from typing import Any
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message as Protobuf
 
-from paxos.gateway.wire.grpc_format import too_large
+from paxos.gateway.wire.grpc_format import too_large_error
 from paxos.gateway.wire.rpc import Code, Message, RpcError
 
 DEPTH_MAX = 100
@@ -37,11 +37,11 @@ _HTTP_STATUS = {
     Code.UNAVAILABLE: HTTPStatus.SERVICE_UNAVAILABLE,
     Code.UNAUTHENTICATED: HTTPStatus.UNAUTHORIZED,
 }
-_INTEGER = re.compile(r"-?[0-9]{1,20}")
-_URL_SAFE = bytes.maketrans(b"-_", b"+/")
-_SPACE = re.compile(rb"[ \t\r\n]*")
-_STRUCTURE = re.compile(rb'[{}"]')
-_STRING_PART = re.compile(rb'(?:[^"\\]++|\\.)*+', re.DOTALL)
+_INTEGER_PATTERN = re.compile(r"-?[0-9]{1,20}")
+_URLSAFE_BASE64_TABLE = bytes.maketrans(b"-_", b"+/")
+_WHITESPACE_PATTERN = re.compile(rb"[ \t\r\n]*")
+_DELIMITER_PATTERN = re.compile(rb'[{}"]')
+_STRING_BODY_PATTERN = re.compile(rb'(?:[^"\\]++|\\.)*+', re.DOTALL)
 _DECODER = json.JSONDecoder()
 _ENCODER = json.JSONEncoder(separators=(",", ":"), check_circular=False)
 
@@ -55,7 +55,7 @@ class Splitter:
 
     def __init__(self, size_max: int) -> None:
         self._size_max = size_max
-        self._scanned = 0
+        self._scan_offset = 0
         self._depth = 0
         self._in_string = False
         self.buffer = bytearray()
@@ -68,22 +68,22 @@ class Splitter:
             RpcError: The object is too large, or the body contains something else.
         """
         buffer = self.buffer
-        if not self._scanned:
-            del buffer[: _end_of(_SPACE, buffer, 0)]
+        if not self._scan_offset:
+            del buffer[: _match_end(_WHITESPACE_PATTERN, buffer, 0)]
             if buffer.startswith(b"null"):
                 buffer[:4] = b"{}"
             elif b"null".startswith(buffer):
                 return None
             elif not buffer.startswith(b"{"):
-                raise _invalid("the request must be a JSON object")
+                raise _invalid_argument("the request must be a JSON object")
         is_complete = self._scan()
-        if self._scanned > self._size_max:
-            raise too_large(self._scanned, self._size_max)
+        if self._scan_offset > self._size_max:
+            raise too_large_error(self._scan_offset, self._size_max)
         if not is_complete:
             return None
-        data = bytes(buffer[: self._scanned])
-        del buffer[: self._scanned]
-        self._scanned = 0
+        data = bytes(buffer[: self._scan_offset])
+        del buffer[: self._scan_offset]
+        self._scan_offset = 0
         return data
 
     def _scan(self) -> bool:
@@ -91,16 +91,16 @@ class Splitter:
         buffer = self.buffer
         while True:
             if self._in_string:
-                self._scanned = _end_of(_STRING_PART, buffer, self._scanned)
-                if buffer[self._scanned : self._scanned + 1] != b'"':
+                self._scan_offset = _match_end(_STRING_BODY_PATTERN, buffer, self._scan_offset)
+                if buffer[self._scan_offset : self._scan_offset + 1] != b'"':
                     return False
-                self._scanned += 1
+                self._scan_offset += 1
                 self._in_string = False
-            match = _STRUCTURE.search(buffer, self._scanned)
+            match = _DELIMITER_PATTERN.search(buffer, self._scan_offset)
             if match is None:
-                self._scanned = len(buffer)
+                self._scan_offset = len(buffer)
                 return False
-            self._scanned = match.end()
+            self._scan_offset = match.end()
             if match[0] == b'"':
                 self._in_string = True
             else:
@@ -109,7 +109,7 @@ class Splitter:
                     return True
 
 
-def _end_of(pattern: re.Pattern[bytes], buffer: bytearray, start: int) -> int:
+def _match_end(pattern: re.Pattern[bytes], buffer: bytearray, start: int) -> int:
     match = pattern.match(buffer, start)
     assert match is not None
     return match.end()
@@ -124,23 +124,23 @@ def decode(kind: Any, data: bytes) -> Message:
     try:
         value = _DECODER.decode(data.decode())
     except (ValueError, RecursionError) as error:
-        raise _invalid(f"the request is not valid JSON: {error}") from None
+        raise _invalid_argument(f"the request is not valid JSON: {error}") from None
     message = kind()
-    _fill(message, value, DEPTH_MAX)
+    _populate_message(message, value, DEPTH_MAX)
     return message
 
 
 @cache
-def _fields(descriptor: Any) -> dict[str, Any]:
+def _fields_by_name(descriptor: Any) -> dict[str, Any]:
     return {name: field for field in descriptor.fields for name in (field.name, field.json_name)}
 
 
-def _fill(message: Message, members: object, depth_left: int) -> None:
+def _populate_message(message: Message, members: object, depth_left: int) -> None:
     if not isinstance(members, dict):
-        raise _invalid(f"a {message.DESCRIPTOR.name} must be a JSON object")
+        raise _invalid_argument(f"a {message.DESCRIPTOR.name} must be a JSON object")
     if depth_left < 0:
-        raise _invalid(f"the request is nested more than {DEPTH_MAX} levels deep")
-    fields = _fields(message.DESCRIPTOR)
+        raise _invalid_argument(f"the request is nested more than {DEPTH_MAX} levels deep")
+    fields = _fields_by_name(message.DESCRIPTOR)
     for name, value in members.items():
         field = fields.get(name)
         if field is None or value is None:
@@ -149,21 +149,21 @@ def _fill(message: Message, members: object, depth_left: int) -> None:
         try:
             if isinstance(current, Protobuf):
                 current.SetInParent()  # an empty object still selects its branch of a oneof
-                _fill(current, value, depth_left - 1)
+                _populate_message(current, value, depth_left - 1)
             elif isinstance(current, (bytes, int, str)):
-                setattr(message, field.name, _scalar(field, value))
+                setattr(message, field.name, _parse_scalar(field, value))
             elif not isinstance(value, list):
                 raise ValueError("expected an array")
             elif field.type == FieldDescriptor.TYPE_MESSAGE:
                 for item in value:
-                    _fill(current.add(), item, depth_left - 1)
+                    _populate_message(current.add(), item, depth_left - 1)
             else:
-                current.extend([_scalar(field, item) for item in value])
+                current.extend([_parse_scalar(field, item) for item in value])
         except ValueError as error:  # protobuf raises it too, for a number that is out of range
-            raise _invalid(f'invalid value for "{name}": {error}') from None
+            raise _invalid_argument(f'invalid value for "{name}": {error}') from None
 
 
-def _scalar(field: Any, value: object) -> object:
+def _parse_scalar(field: Any, value: object) -> object:
     """Convert a JSON value. Errors do not quote it, because it may be a secret."""
     kind = field.type
     if kind == FieldDescriptor.TYPE_BYTES:
@@ -171,7 +171,7 @@ def _scalar(field: Any, value: object) -> object:
             raise ValueError("expected a base64 string")
         try:
             # The `base64` command wraps its output in lines.
-            text = value.encode().translate(_URL_SAFE, b"\r\n")
+            text = value.encode().translate(_URLSAFE_BASE64_TABLE, b"\r\n")
             return binascii.a2b_base64(text, strict_mode=True)
         except ValueError:
             raise ValueError("illegal base64 data; encode keys and values in base64") from None
@@ -183,7 +183,7 @@ def _scalar(field: Any, value: object) -> object:
         if not isinstance(value, bool):
             raise ValueError("expected true or false")
         return value
-    if type(value) is int or (isinstance(value, str) and _INTEGER.fullmatch(value)):
+    if type(value) is int or (isinstance(value, str) and _INTEGER_PATTERN.fullmatch(value)):
         return int(value)
     if kind == FieldDescriptor.TYPE_ENUM:
         names = field.enum_type.values_by_name
@@ -203,13 +203,13 @@ def to_object(message: Message) -> dict[str, Any]:
     members = {}
     for field, value in message.ListFields():
         if isinstance(value, (bytes, int, str, Protobuf)):
-            members[field.name] = _to_value(field, value)
+            members[field.name] = _to_json_value(field, value)
         else:
-            members[field.name] = [_to_value(field, item) for item in value]
+            members[field.name] = [_to_json_value(field, item) for item in value]
     return members
 
 
-def _to_value(field: Any, value: Any) -> object:
+def _to_json_value(field: Any, value: Any) -> object:
     kind = field.type
     if kind == FieldDescriptor.TYPE_MESSAGE:
         return to_object(value)
@@ -247,5 +247,5 @@ def stream_error(error: RpcError) -> bytes:
     return dump({"error": details}) + b"\n"
 
 
-def _invalid(text: str) -> RpcError:
+def _invalid_argument(text: str) -> RpcError:
     return RpcError(Code.INVALID_ARGUMENT, text)

@@ -8,10 +8,10 @@ from dataclasses import dataclass
 KIB = 1024
 MIB = 1024 * KIB
 
-CALL_BYTES = 8 * KIB
+CALL_OVERHEAD_BYTES = 8 * KIB
 """What an open call counts against the budget besides its data. This bounds the number of calls."""
 
-BULK_BYTES = 16 * KIB
+BULK_THRESHOLD_BYTES = 16 * KIB
 """Socket reads and writes to the store count as bulk traffic from this size on."""
 
 WINDOW_BYTES = 256 * KIB
@@ -49,15 +49,15 @@ class Limits:
     shutdown_timeout_s: float = 5.0
 
 
-class Budget:
+class MemoryBudget:
     """A number of bytes that all connections share."""
 
     def __init__(self, size: int) -> None:
         self.free = size
-        self.accounts: set[Account] = set()
+        self.accounts: set[MemoryAccount] = set()
 
 
-class Account:
+class MemoryAccount:
     """One connection's use of a budget.
 
     Args:
@@ -65,10 +65,10 @@ class Account:
         evict: Closes the connection.
     """
 
-    def __init__(self, budget: Budget, evict: Callable[[], None]) -> None:
+    def __init__(self, budget: MemoryBudget, evict: Callable[[], None]) -> None:
         self._budget = budget
         self._evict = evict
-        self._used = 0
+        self._used_bytes = 0
         self._is_open = True
         budget.accounts.add(self)
 
@@ -82,17 +82,17 @@ class Account:
             return size <= 0
         budget = self._budget
         if size > budget.free:
-            largest = max(budget.accounts, key=lambda account: account._used)
-            if largest._used <= 2 * (self._used + size):
+            largest = max(budget.accounts, key=lambda account: account._used_bytes)
+            if largest._used_bytes <= 2 * (self._used_bytes + size):
                 return False
             largest.close()
             largest._evict()
         budget.free -= size
-        self._used += size
+        self._used_bytes += size
         return True
 
     def close(self) -> None:
         """Release everything that the connection holds."""
-        self.charge(-self._used)
+        self.charge(-self._used_bytes)
         self._is_open = False
         self._budget.accounts.discard(self)

@@ -25,17 +25,17 @@ class Method(NamedTuple):
     streams_responses: bool = False
 
 
-_KV = "/etcdserverpb.KV/"
-_LEASE = "/etcdserverpb.Lease/"
-_LOCK = "/v3lockpb.Lock/"
-_ELECTION = "/v3electionpb.Election/"
+_KV_PATH = "/etcdserverpb.KV/"
+_LEASE_PATH = "/etcdserverpb.Lease/"
+_LOCK_PATH = "/v3lockpb.Lock/"
+_ELECTION_PATH = "/v3electionpb.Election/"
 
 METHODS = (
-    Method(_KV + "Range", messages.RangeRequest, ("kv/range",)),
-    Method(_KV + "Put", messages.PutRequest, ("kv/put",)),
-    Method(_KV + "DeleteRange", messages.DeleteRangeRequest, ("kv/deleterange",)),
-    Method(_KV + "Txn", messages.TxnRequest, ("kv/txn",)),
-    Method(_KV + "Compact", messages.CompactionRequest, ("kv/compaction",)),
+    Method(_KV_PATH + "Range", messages.RangeRequest, ("kv/range",)),
+    Method(_KV_PATH + "Put", messages.PutRequest, ("kv/put",)),
+    Method(_KV_PATH + "DeleteRange", messages.DeleteRangeRequest, ("kv/deleterange",)),
+    Method(_KV_PATH + "Txn", messages.TxnRequest, ("kv/txn",)),
+    Method(_KV_PATH + "Compact", messages.CompactionRequest, ("kv/compaction",)),
     Method(
         "/etcdserverpb.Watch/Watch",
         messages.WatchRequest,
@@ -43,34 +43,41 @@ METHODS = (
         streams_requests=True,
         streams_responses=True,
     ),
-    Method(_LEASE + "LeaseGrant", messages.LeaseGrantRequest, ("lease/grant",)),
+    Method(_LEASE_PATH + "LeaseGrant", messages.LeaseGrantRequest, ("lease/grant",)),
     Method(
-        _LEASE + "LeaseRevoke", messages.LeaseRevokeRequest, ("lease/revoke", "kv/lease/revoke")
+        _LEASE_PATH + "LeaseRevoke",
+        messages.LeaseRevokeRequest,
+        ("lease/revoke", "kv/lease/revoke"),
     ),
     Method(
-        _LEASE + "LeaseKeepAlive",
+        _LEASE_PATH + "LeaseKeepAlive",
         messages.LeaseKeepAliveRequest,
         ("lease/keepalive",),
         streams_requests=True,
         streams_responses=True,
     ),
     Method(
-        _LEASE + "LeaseTimeToLive",
+        _LEASE_PATH + "LeaseTimeToLive",
         messages.LeaseTimeToLiveRequest,
         ("lease/timetolive", "kv/lease/timetolive"),
     ),
     Method(
-        _LEASE + "LeaseLeases", messages.LeaseLeasesRequest, ("lease/leases", "kv/lease/leases")
+        _LEASE_PATH + "LeaseLeases",
+        messages.LeaseLeasesRequest,
+        ("lease/leases", "kv/lease/leases"),
     ),
-    Method(_LOCK + "Lock", messages.LockRequest, ("lock/lock",)),
-    Method(_LOCK + "Unlock", messages.UnlockRequest, ("lock/unlock",)),
-    Method(_ELECTION + "Campaign", messages.CampaignRequest, ("election/campaign",)),
-    Method(_ELECTION + "Proclaim", messages.ProclaimRequest, ("election/proclaim",)),
-    Method(_ELECTION + "Leader", messages.LeaderRequest, ("election/leader",)),
+    Method(_LOCK_PATH + "Lock", messages.LockRequest, ("lock/lock",)),
+    Method(_LOCK_PATH + "Unlock", messages.UnlockRequest, ("lock/unlock",)),
+    Method(_ELECTION_PATH + "Campaign", messages.CampaignRequest, ("election/campaign",)),
+    Method(_ELECTION_PATH + "Proclaim", messages.ProclaimRequest, ("election/proclaim",)),
+    Method(_ELECTION_PATH + "Leader", messages.LeaderRequest, ("election/leader",)),
     Method(
-        _ELECTION + "Observe", messages.LeaderRequest, ("election/observe",), streams_responses=True
+        _ELECTION_PATH + "Observe",
+        messages.LeaderRequest,
+        ("election/observe",),
+        streams_responses=True,
     ),
-    Method(_ELECTION + "Resign", messages.ResignRequest, ("election/resign",)),
+    Method(_ELECTION_PATH + "Resign", messages.ResignRequest, ("election/resign",)),
     Method(
         "/etcdserverpb.Cluster/MemberList", messages.MemberListRequest, ("cluster/member/list",)
     ),
@@ -79,13 +86,18 @@ METHODS = (
     Method("/etcdserverpb.Auth/Authenticate", messages.AuthenticateRequest, ("auth/authenticate",)),
 )
 
-_PREFIXES = ("/v3/", "/v3beta/", "/v3alpha/")
+_VERSION_PREFIXES = ("/v3/", "/v3beta/", "/v3alpha/")
 
-BY_PATH = {method.path: method for method in METHODS}
-BY_ROUTE = {
-    prefix + route: method for method in METHODS for route in method.routes for prefix in _PREFIXES
+METHODS_BY_PATH = {method.path: method for method in METHODS}
+METHODS_BY_ROUTE = {
+    prefix + route: method
+    for method in METHODS
+    for route in method.routes
+    for prefix in _VERSION_PREFIXES
 }
-PARTIAL_SERVICES = tuple(
-    prefix + service for prefix in _PREFIXES for service in ("auth/", "cluster/", "maintenance/")
+PARTIAL_SERVICE_PREFIXES = tuple(
+    prefix + service
+    for prefix in _VERSION_PREFIXES
+    for service in ("auth/", "cluster/", "maintenance/")
 )
 """Route prefixes under which etcd has more methods. Those are "unimplemented", not "not found"."""

@@ -42,11 +42,11 @@ class Outbox:
             while not self._parts:
                 await self._writer.park()
             size = self.size
-            await self._stream.send_all(self._take())
+            await self._stream.send_all(self._pop_all())
             self.size -= size
             on_sent()
             self._drain_waiters.unpark_all()
 
-    def _take(self) -> bytes:
+    def _pop_all(self) -> bytes:
         parts, self._parts = self._parts, []
         return b"".join(parts)

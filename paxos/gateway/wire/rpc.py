@@ -82,13 +82,13 @@ class Call:
 Message: TypeAlias = Any
 # Sends one response. It blocks while the client does not read. Tasks may share it.
 Send: TypeAlias = Callable[[Message], Awaitable[None]]
-Unary: TypeAlias = Callable[[Call, Message], Awaitable[Message]]
+UnaryHandler: TypeAlias = Callable[[Call, Message], Awaitable[Message]]
 # Watch, LeaseKeepAlive and Observe. The requests end when the client has finished sending, and the
 # call ends when the handler returns.
-Stream: TypeAlias = Callable[[Call, AsyncIterator[Message], Send], Awaitable[None]]
+StreamHandler: TypeAlias = Callable[[Call, AsyncIterator[Message], Send], Awaitable[None]]
 # By gRPC path, such as "/etcdserverpb.KV/Put".
-Handlers: TypeAlias = Mapping[str, Unary | Stream]
+Handlers: TypeAlias = Mapping[str, UnaryHandler | StreamHandler]
 # Answers a GET request with an HTTP status and a JSON object or plain text.
-Page: TypeAlias = Callable[[Call], Awaitable[tuple[int, Mapping[str, Any] | str]]]
+PageHandler: TypeAlias = Callable[[Call], Awaitable[tuple[int, Mapping[str, Any] | str]]]
 # By URL path, such as "/version".
-Pages: TypeAlias = Mapping[str, Page]
+PageHandlers: TypeAlias = Mapping[str, PageHandler]

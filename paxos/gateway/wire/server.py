@@ -15,9 +15,9 @@ from paxos.gateway.wire.exchange import READ_BYTES, ConnectionContext, Pacer
 from paxos.gateway.wire.http1 import Http1Connection
 from paxos.gateway.wire.http2 import Http2Connection
 from paxos.gateway.wire.http2_session import PREFACE
-from paxos.gateway.wire.limits import Account, Budget, Limits
-from paxos.gateway.wire.rpc import Connection, Handlers, Pages
-from paxos.net.connection_quota import ConnectionQuota, host_of
+from paxos.gateway.wire.limits import Limits, MemoryAccount, MemoryBudget
+from paxos.gateway.wire.rpc import Connection, Handlers, PageHandlers
+from paxos.net.connection_quota import ConnectionQuota, parse_host
 from transports import address
 from transports.isolation import isolate_errors
 from transports.rejection_log import log_rejection
@@ -35,7 +35,7 @@ can destroy the last response."""
 async def serve(
     listeners: Sequence[socket.socket],
     handlers: Handlers,
-    pages: Pages,
+    pages: PageHandlers,
     limits: Limits | None = None,
     *,
     secure: TlsAcceptor | None = None,
@@ -69,7 +69,7 @@ class _Server:
     def __init__(
         self,
         handlers: Handlers,
-        pages: Pages,
+        pages: PageHandlers,
         limits: Limits,
         secure: TlsAcceptor | None,
         stop: trio.Event,
@@ -78,8 +78,8 @@ class _Server:
         self._limits = limits
         self._accept_tls = secure
         self._stop = stop
-        self._quota = ConnectionQuota[trio.CancelScope](_connections_allowed(limits))
-        self._budget = Budget(limits.buffered_bytes_max)
+        self._quota = ConnectionQuota[trio.CancelScope](_connection_limit(limits))
+        self._budget = MemoryBudget(limits.buffered_bytes_max)
         self._pacers = Pacer(), Pacer()
         self._handshakes: set[trio.CancelScope] = set()
 
@@ -97,7 +97,7 @@ class _Server:
         remote, scope = address.remote_address(sock), trio.CancelScope()
         # Connections count as a group of their own until the handshake is complete. A flood of
         # silent connections then evicts itself, and not the clients at the same address.
-        evicted = self._quota.acquire(scope, f"{host_of(remote)} (handshake)")
+        evicted = self._quota.acquire(scope, f"{parse_host(remote)} (handshake)")
         if evicted is not None:
             log_rejection(remote, "too many connections: evicted one of the busiest address")
             evicted.cancel()
@@ -110,13 +110,13 @@ class _Server:
             scope.cancel()
 
         address.configure_socket(sock)
-        account = Account(self._budget, evict)
+        account = MemoryAccount(self._budget, evict)
         try:
             with isolate_errors(remote), scope, trio.socket.from_stdlib_socket(sock) as wrapped:
                 stream = trio.SocketStream(wrapped)
                 try:
                     await self._serve_http(stream, remote, account, scope)
-                    await _linger(stream)
+                    await _drain_before_close(stream)
                 except* trio.ClosedResourceError:
                     pass  # the TLS layer closes the socket when it revokes a certificate
         finally:
@@ -125,19 +125,19 @@ class _Server:
             self._quota.release(scope)
 
     async def _serve_http(
-        self, raw: trio.SocketStream, remote: str, account: Account, scope: trio.CancelScope
+        self, raw: trio.SocketStream, remote: str, account: MemoryAccount, scope: trio.CancelScope
     ) -> None:
         local = str(address.Address(*raw.socket.getsockname()[:2]))
         timeout_s = self._limits.handshake_timeout_s
         with trio.move_on_after(timeout_s) as handshake:
             stream, peer = await self._accept_tls(raw) if self._accept_tls else (raw, None)
-            first = await _first_bytes(stream)
+            first = await _read_preface(stream)
         if handshake.cancelled_caught:
             log_rejection(remote, f"no request within {timeout_s:g} s of connecting")
             return
         if not first or scope.cancel_called:
             return
-        host = host_of(remote)
+        host = parse_host(remote)
         self._handshakes.remove(scope)
         self._quota.release(scope)
         self._quota.acquire(scope, host)
@@ -158,7 +158,7 @@ class _Server:
         )
 
 
-def _connections_allowed(limits: Limits) -> int:
+def _connection_limit(limits: Limits) -> int:
     """Leave file descriptors for the connections to the cluster, and for eviction to work."""
     files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if files == resource.RLIM_INFINITY:
@@ -166,7 +166,7 @@ def _connections_allowed(limits: Limits) -> int:
     return min(limits.connections_max, files * 3 // 4)
 
 
-async def _first_bytes(stream: trio.abc.Stream) -> bytes:
+async def _read_preface(stream: trio.abc.Stream) -> bytes:
     """Read enough to tell HTTP/2 from HTTP/1.1. Return b"" if the client disconnects first."""
     first = b""
     while len(first) < len(PREFACE) and PREFACE.startswith(first):
@@ -177,7 +177,7 @@ async def _first_bytes(stream: trio.abc.Stream) -> bytes:
     return first
 
 
-async def _linger(stream: trio.SocketStream) -> None:
+async def _drain_before_close(stream: trio.SocketStream) -> None:
     with trio.move_on_after(LINGER_S):
         await stream.send_eof()
         while await stream.receive_some(READ_BYTES):

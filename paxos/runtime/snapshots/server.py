@@ -24,13 +24,13 @@ if TYPE_CHECKING:
     from paxos.runtime.options import NodeOptions
     from paxos.storage.base import Storage
 
-CHUNK_FIRST_BYTES = 32 * 1024
+INITIAL_CHUNK_BYTES = 32 * 1024
 """Size of the first chunk of a download: about a quarter of a second at 1 Mbit/s."""
 
 CHUNK_MIN_BYTES = 4 * 1024
 """Minimum chunk size on a slow link: 33 ms at 1 Mbit/s."""
 
-CHUNK_TIME_S = 0.05
+CHUNK_TARGET_DURATION_S = 0.05
 """Target time to request, read, transfer and store a chunk: half a heartbeat interval."""
 
 REQUESTS_MAX = 4
@@ -39,7 +39,7 @@ REQUESTS_MAX = 4
 BURST_S = 0.05
 """Burst allowance of the rate limit, in seconds at the full rate."""
 
-OUTBOX_CHECK_S = 0.005
+OUTBOX_POLL_INTERVAL_S = 0.005
 """Polling interval while send buffers are full."""
 
 
@@ -59,13 +59,13 @@ class _Request(NamedTuple):
 class _Download:
     """The chunk size and download state of one fetcher."""
 
-    size: int = CHUNK_FIRST_BYTES
+    size: int = INITIAL_CHUNK_BYTES
     sent_at: float = 0.0
     expected: _Request | None = None
     """The request that is expected once the fetcher has received the previous chunk."""
     prefetched: tuple[_Request, bytes] | None = None
     """Read-ahead data for that request."""
-    waiting: deque[_Request] = field(default_factory=deque)
+    pending_requests: deque[_Request] = field(default_factory=deque)
 
 
 class SnapshotServer:
@@ -93,7 +93,7 @@ class SnapshotServer:
         emit: Callable[[Event], None],
     ) -> None:
         self._storage = storage
-        self._rate = options.snapshot_bytes_per_s
+        self._bytes_per_s = options.snapshot_bytes_per_s
         self._unsent_bytes_max = options.snapshot_unsent_bytes_max
         self._chunk_bytes_max = chunk_bytes_max
         self._send = send
@@ -112,22 +112,22 @@ class SnapshotServer:
         request = _Request(name, offset)
         if request == download.expected:
             elapsed_s = trio.current_time() - download.sent_at
-            if elapsed_s < CHUNK_TIME_S / 2:
+            if elapsed_s < CHUNK_TARGET_DURATION_S / 2:
                 download.size = min(2 * download.size, self._chunk_bytes_max)
-            elif elapsed_s > 2 * CHUNK_TIME_S:
+            elif elapsed_s > 2 * CHUNK_TARGET_DURATION_S:
                 download.size = max(download.size // 2, min(CHUNK_MIN_BYTES, self._chunk_bytes_max))
             download.expected = None
-        if request in download.waiting or len(download.waiting) >= REQUESTS_MAX:
+        if request in download.pending_requests or len(download.pending_requests) >= REQUESTS_MAX:
             return
-        if not download.waiting:
+        if not download.pending_requests:
             self._queue.append(fetcher)
-        download.waiting.append(request)
+        download.pending_requests.append(request)
         self._wakeup.set()
 
-    def forget(self, fetcher: Fetcher) -> None:
+    def remove_fetcher(self, fetcher: Fetcher) -> None:
         """Drop the state of a fetcher that has disconnected."""
         download = self._downloads.pop(fetcher, None)
-        if download is not None and download.waiting:
+        if download is not None and download.pending_requests:
             self._queue.remove(fetcher)
 
     async def run(self) -> None:
@@ -139,11 +139,11 @@ class SnapshotServer:
             await trio.sleep(max(0.0, self._next_send_at - BURST_S - trio.current_time()))
             fetcher = self._next_fetcher()
             if fetcher is None:
-                await trio.sleep(OUTBOX_CHECK_S)
+                await trio.sleep(OUTBOX_POLL_INTERVAL_S)
                 continue
             download = self._downloads[fetcher]
-            request = download.waiting.popleft()
-            if download.waiting:
+            request = download.pending_requests.popleft()
+            if download.pending_requests:
                 self._queue.append(fetcher)
             await self._serve(fetcher, download, request)
 
@@ -166,7 +166,7 @@ class SnapshotServer:
         if self._downloads.get(fetcher) is not download:
             return  # it disconnected during the read
         now = trio.current_time()
-        self._next_send_at = max(self._next_send_at, now) + len(data) / self._rate
+        self._next_send_at = max(self._next_send_at, now) + len(data) / self._bytes_per_s
         download.sent_at, download.expected = (
             now,
             _Request(request.name, request.offset + len(data)),

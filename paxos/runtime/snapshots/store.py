@@ -32,7 +32,7 @@ from paxos.core.ids import NodeId, Slot
 from paxos.core.messages import SnapshotName
 from paxos.core.snapshot import Snapshot, SnapshotPart
 from paxos.logging.setup import logger
-from paxos.runtime.redaction import SNAPSHOT_FAILED
+from paxos.runtime.redaction import SNAPSHOT_ERROR_PREFIX
 from paxos.storage.base import DataDamaged, StorageFull
 
 if TYPE_CHECKING:
@@ -40,16 +40,16 @@ if TYPE_CHECKING:
     from paxos.runtime.options import NodeOptions
     from paxos.storage.base import SnapshotWriter, Storage
 
-PIECE_BYTES = 1024 * 1024
+WRITE_CHUNK_BYTES = 1024 * 1024
 """Bytes passed to the writer thread at a time, enough to amortize the thread switch."""
 
 BACKLOG_MAX = 8
 """Downloaded chunks that may wait for the disk. At this limit, no more chunks are accepted."""
 
-HEAD_BYTES_MAX = 1024 * 1024
+HEADER_BYTES_MAX = 1024 * 1024
 """A generous upper bound on the size of a snapshot's header."""
 
-INLINE_BYTES_MAX = 1024 * 1024
+INLINE_RESTORE_BYTES_MAX = 1024 * 1024
 """A downloaded snapshot up to this size is restored in the event loop, in about 20 ms."""
 
 EmitEvent = Callable[[Event], None]
@@ -67,7 +67,7 @@ class Progress(NamedTuple):
     bytes_total: int | None
 
 
-def stored_snapshot(storage: Storage, name: SnapshotName) -> Snapshot:
+def open_stored_snapshot(storage: Storage, name: SnapshotName) -> Snapshot:
     """Open a durable snapshot. The header is read now, and the parts on demand.
 
     Raises:
@@ -102,7 +102,7 @@ class SnapshotSaver:
         self._log = logger(node=node)
         self._pending: Snapshot | None = None
         self._wakeup = trio.Event()
-        self._through: Slot = 0
+        self._last_slot: Slot = 0
         self._bytes_done = 0
         self.last_error = ""
         """Why the last snapshot could not be saved, or empty if it was saved."""
@@ -143,11 +143,11 @@ class SnapshotSaver:
         try:
             writer = await trio.to_thread.run_sync(self._storage.begin_snapshot, through)
             pieces = snapshot_format.encode(snapshot)
-            while (piece := await self._next_piece(pieces)) is not None:
+            while (piece := await self._serialize_next_chunk(pieces)) is not None:
                 await trio.to_thread.run_sync(writer.write, piece)
                 self._bytes_done += len(piece)
             name = await trio.to_thread.run_sync(writer.finish)
-        except (StorageFull, _MachineFailed) as error:
+        except (StorageFull, _SerializationError) as error:
             self.last_error = str(error)
             self._log.error("snapshot not saved", through=through, why=self.last_error)
             if writer is not None:
@@ -162,16 +162,16 @@ class SnapshotSaver:
         self._log.info("snapshot saved", through=through, size=name.size, took_s=elapsed_s)
         return SnapshotSaved(name)
 
-    async def _next_piece(self, pieces: Iterator[bytes]) -> bytes | None:
+    async def _serialize_next_chunk(self, pieces: Iterator[bytes]) -> bytes | None:
         """Serialize the data for one write, pausing between slices. Return None at the end."""
         buffer = bytearray()
-        while len(buffer) < PIECE_BYTES:
+        while len(buffer) < WRITE_CHUNK_BYTES:
             # Use real time, not trio's clock, to limit how long the CPU is held.
             deadline = time.perf_counter() + self._slice_s
             try:
                 for each in pieces:
                     buffer += each
-                    if len(buffer) >= PIECE_BYTES or time.perf_counter() >= deadline:
+                    if len(buffer) >= WRITE_CHUNK_BYTES or time.perf_counter() >= deadline:
                         break
                 else:
                     return bytes(buffer) if buffer else None
@@ -180,19 +180,19 @@ class SnapshotSaver:
             except Exception as error:
                 # A bug in a state machine's snapshot code need not stop the node. The text is
                 # truncated, because every status response repeats it.
-                raise _MachineFailed(
-                    f"{SNAPSHOT_FAILED}{type(error).__name__}: {error!s:.1000}"
+                raise _SerializationError(
+                    f"{SNAPSHOT_ERROR_PREFIX}{type(error).__name__}: {error!s:.1000}"
                 ) from error
-            if len(buffer) < PIECE_BYTES:
+            if len(buffer) < WRITE_CHUNK_BYTES:
                 await trio.sleep(self._pause_s)
         return bytes(buffer)
 
 
-class _MachineFailed(Exception):
+class _SerializationError(Exception):
     """A state machine raised an exception while it was being serialized."""
 
 
-class _Incoming:
+class _PartialDownload:
     """A partially downloaded snapshot."""
 
     __slots__ = ("first", "name", "size", "writer")
@@ -208,8 +208,8 @@ class _Incoming:
         """Append data. Blocking."""
         self.writer.write(data)
         self.size += len(data)
-        if len(self.first) < HEAD_BYTES_MAX:
-            self.first += data[: HEAD_BYTES_MAX - len(self.first)]
+        if len(self.first) < HEADER_BYTES_MAX:
+            self.first += data[: HEADER_BYTES_MAX - len(self.first)]
 
     def validation_error(self) -> str:
         """Validate the completed download. Return the problem, or an empty string."""
@@ -256,28 +256,28 @@ class SnapshotFetcher:
         self._emit = emit
         self._on_drained = on_drained
         self._log = logger(node=node)
-        self._waiting: deque[StoreChunk] = deque()
+        self._pending_chunks: deque[StoreChunk] = deque()
         self._wakeup = trio.Event()
-        self._incoming: _Incoming | None = None
+        self._download: _PartialDownload | None = None
         self.last_error = ""
         """Why the last download failed, or empty if it succeeded."""
 
     @property
-    def congested(self) -> bool:
+    def is_backlog_full(self) -> bool:
         """Whether the backlog is full, so that no more chunks should be accepted."""
-        return len(self._waiting) >= BACKLOG_MAX
+        return len(self._pending_chunks) >= BACKLOG_MAX
 
     @property
     def progress(self) -> Progress | None:
         """Progress of the current download, if any."""
-        incoming = self._incoming
-        if incoming is None:
+        download = self._download
+        if download is None:
             return None
-        return Progress(incoming.name.through, incoming.size, incoming.name.size)
+        return Progress(download.name.through, download.size, download.name.size)
 
     def store(self, chunk: StoreChunk) -> None:
         """Queue a chunk. After the last one, ``SnapshotFetched`` or ``SnapshotSpoilt`` follows."""
-        self._waiting.append(chunk)
+        self._pending_chunks.append(chunk)
         self._wakeup.set()
 
     async def run(self) -> None:
@@ -290,43 +290,43 @@ class SnapshotFetcher:
             while True:
                 await self._wakeup.wait()
                 self._wakeup = trio.Event()
-                while self._waiting:
-                    chunk = self._waiting.popleft()
+                while self._pending_chunks:
+                    chunk = self._pending_chunks.popleft()
                     try:
                         await self._store(chunk)
                     except StorageFull as error:
                         await self._on_disk_full(chunk.name, str(error))
                     self._on_drained()
         finally:
-            self._abandon()
+            self._abort_download()
 
     async def _store(self, chunk: StoreChunk) -> None:
         if chunk.offset == 0:
-            self._abandon()
+            self._abort_download()
             writer = await trio.to_thread.run_sync(self._storage.begin_snapshot, chunk.name.through)
-            self._incoming = _Incoming(chunk.name, writer)
-        incoming = self._incoming
-        if incoming is None or (incoming.name, incoming.size) != (chunk.name, chunk.offset):
+            self._download = _PartialDownload(chunk.name, writer)
+        download = self._download
+        if download is None or (download.name, download.size) != (chunk.name, chunk.offset):
             # A duplicate, or a chunk of an abandoned download.
             self._log.debug("piece of a snapshot out of order", chunk=str(chunk))
             return
-        await trio.to_thread.run_sync(incoming.write, chunk.data)
-        if incoming.size >= incoming.name.size:
-            await self._finish(incoming)
+        await trio.to_thread.run_sync(download.write, chunk.data)
+        if download.size >= download.name.size:
+            await self._finish(download)
 
-    async def _finish(self, incoming: _Incoming) -> None:
-        name = incoming.name
-        self.last_error = incoming.validation_error()
+    async def _finish(self, download: _PartialDownload) -> None:
+        name = download.name
+        self.last_error = download.validation_error()
         if self.last_error:
             self._log.error("fetched snapshot spoilt", through=name.through, why=self.last_error)
-            self._abandon()
+            self._abort_download()
             self._emit(SnapshotSpoilt(name))
             return
-        written = await trio.to_thread.run_sync(incoming.writer.finish)
-        self._incoming = None
+        written = await trio.to_thread.run_sync(download.writer.finish)
+        self._download = None
         ensure(written == name, f"the snapshot {name} was stored as {written}")
         try:
-            snapshot = stored_snapshot(self._storage, name)
+            snapshot = open_stored_snapshot(self._storage, name)
         except (LookupError, DataDamaged) as error:
             # Newer local snapshots have superseded it, or the disk has corrupted it.
             self.last_error = str(error)
@@ -334,7 +334,7 @@ class SnapshotFetcher:
             self._emit(SnapshotSpoilt(name))
             return
         self._log.info("snapshot fetched", through=name.through, size=name.size)
-        restored = await self._restore(snapshot) if name.size > INLINE_BYTES_MAX else None
+        restored = await self._restore(snapshot) if name.size > INLINE_RESTORE_BYTES_MAX else None
         self._emit(SnapshotFetched(name, snapshot, restored))
 
     async def _restore(self, snapshot: Snapshot) -> Executor | None:
@@ -359,12 +359,12 @@ class SnapshotFetcher:
     async def _on_disk_full(self, name: SnapshotName, reason: str) -> None:
         self.last_error = reason
         self._log.error("no room for a fetched snapshot", through=name.through, why=reason)
-        self._abandon()
+        self._abort_download()
         # The replica restarts the download immediately, so delay the event to limit retries.
         await trio.sleep(self._retry_s)
         self._emit(SnapshotSpoilt(name))
 
-    def _abandon(self) -> None:
-        incoming, self._incoming = self._incoming, None
-        if incoming is not None:
-            incoming.writer.abandon()
+    def _abort_download(self) -> None:
+        download, self._download = self._download, None
+        if download is not None:
+            download.writer.abandon()

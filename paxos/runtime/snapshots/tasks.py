@@ -26,11 +26,11 @@ from paxos.runtime.snapshots.store import EmitEvent, Progress, SnapshotFetcher, 
 if TYPE_CHECKING:
     from paxos.core.limits import Limits
     from paxos.core.serving.executor import Executor
-    from paxos.runtime.connections import Connections
+    from paxos.runtime.connections import ConnectionManager
     from paxos.runtime.options import NodeOptions
     from paxos.storage.base import Storage
 
-DEFERRED_MAX = 16
+DEFERRED_CHUNKS_MAX = 16
 """Maximum number of chunks held back while disk writes lag behind the download.
 
 Further chunks are dropped and requested again.
@@ -57,14 +57,14 @@ class SnapshotTasks:
         options: NodeOptions,
         limits: Limits,
         node: NodeId,
-        connections: Connections,
+        connections: ConnectionManager,
         emit: EmitEvent,
         wake: Callable[[], None],
         *,
         new_executor: Callable[[], Executor | None],
     ) -> None:
         self._connections = connections
-        self.deferred: deque[tuple[Voter, SnapshotChunk]] = deque()
+        self.deferred_chunks: deque[tuple[Voter, SnapshotChunk]] = deque()
         self._saver = SnapshotSaver(storage, options, node, emit)
         self._fetcher = SnapshotFetcher(storage, options, node, emit, wake, new_executor)
         self._server = SnapshotServer(
@@ -103,37 +103,37 @@ class SnapshotTasks:
         if offset < name.size:
             self._server.enqueue(Fetcher(True, to), name, offset)
 
-    def forget_peer(self, peer: NodeId) -> None:
+    def remove_peer(self, peer: NodeId) -> None:
         """Drop the download state of a peer that has disconnected."""
-        self._server.forget(Fetcher(False, peer))
+        self._server.remove_fetcher(Fetcher(False, peer))
 
-    def forget_client(self, client: ClientId) -> None:
+    def remove_client(self, client: ClientId) -> None:
         """Drop the download state of a client that has disconnected."""
-        self._server.forget(Fetcher(True, client))
+        self._server.remove_fetcher(Fetcher(True, client))
 
     def defer_chunk(self, peer: Voter, chunk: SnapshotChunk) -> bool:
         """Hold back an incoming chunk if disk writes are lagging. Return True if they are."""
-        if not self._fetcher.congested:
+        if not self._fetcher.is_backlog_full:
             return False
         # Chunks are requested one at a time, so only a misbehaving peer reaches the limit.
-        if len(self.deferred) < DEFERRED_MAX:
-            self.deferred.append((peer, chunk))
+        if len(self.deferred_chunks) < DEFERRED_CHUNKS_MAX:
+            self.deferred_chunks.append((peer, chunk))
         return True
 
-    def take_deferred(self) -> Iterator[tuple[Voter, SnapshotChunk]]:
+    def pop_deferred_chunks(self) -> Iterator[tuple[Voter, SnapshotChunk]]:
         """Yield the held-back chunks for as long as the disk keeps up."""
-        while self.deferred and not self._fetcher.congested:
-            yield self.deferred.popleft()
+        while self.deferred_chunks and not self._fetcher.is_backlog_full:
+            yield self.deferred_chunks.popleft()
 
     # --- status -----------------------------------------------------------------------------------
 
     @property
-    def saving(self) -> Progress | None:
+    def save_progress(self) -> Progress | None:
         """Progress of the snapshot being saved, if any."""
         return self._saver.progress
 
     @property
-    def fetching(self) -> Progress | None:
+    def fetch_progress(self) -> Progress | None:
         """Progress of the snapshot being downloaded, if any."""
         return self._fetcher.progress
 

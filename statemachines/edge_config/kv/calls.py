@@ -9,7 +9,7 @@ from typing import Any
 
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.fields import Fields
-from statemachines.common.quota import QUOTA_EXCEEDED
+from statemachines.common.quota import QUOTA_EXCEEDED_PREFIX
 from statemachines.common.requests import AnswerInvalid, request, response_fields
 from statemachines.edge_config import format as form
 from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT, FORMAT_ANY_KEY
@@ -34,13 +34,13 @@ from statemachines.edge_config.kv.types import (
     TxnResult,
 )
 
-_KEYS_BYTES_MAX = 256 * 1024  # what keys and framing may add to the values of a request
+_OVERHEAD_BYTES_MAX = 256 * 1024  # what keys and framing may add to the values of a request
 
-_ERRORS: tuple[tuple[str, type[KvError]], ...] = (
+_ERROR_TYPES_BY_PREFIX: tuple[tuple[str, type[KvError]], ...] = (
     ("future revision: ", types.FutureRevision),
     (requests.LEASE_EXISTS, types.LeaseExists),
     ("lease too long", types.LeaseTooLong),
-    (form.EMPTY_KEY, types.KeyMissing),
+    (form.EMPTY_KEY_ERROR, types.KeyMissing),
     (requests.KEY_NOT_FOUND, types.KeyNotFound),
     (requests.DUPLICATE_KEY, types.DuplicateKey),
     ("too many operations", types.TooManyOperations),
@@ -49,7 +49,7 @@ _ERRORS: tuple[tuple[str, type[KvError]], ...] = (
     (requests.RESULT_TOO_LARGE, types.ResponseTooLarge),
     (requests.VALUE_PROVIDED, types.ValueProvided),
     (requests.LEASE_PROVIDED, types.LeaseProvided),
-    (QUOTA_EXCEEDED, types.QuotaExceeded),
+    (QUOTA_EXCEEDED_PREFIX, types.QuotaExceeded),
     ("too many leases", types.QuotaExceeded),
     ("too many keys on one lease", types.QuotaExceeded),
     ("an edge cannot do this", types.ReadOnlyEdge),
@@ -63,8 +63,8 @@ _ERRORS: tuple[tuple[str, type[KvError]], ...] = (
 def encode(kind: int, *fields: object) -> bytes:
     """Encode a request; see ``kv.requests`` for the fields of each kind."""
     data = request(FORMAT_ANY_KEY, kind, *fields)
-    if len(data) > DEFAULT_LIMITS.request_bytes_max + _KEYS_BYTES_MAX:
-        raise decode_failure(requests.request_too_large(DEFAULT_LIMITS))
+    if len(data) > DEFAULT_LIMITS.request_bytes_max + _OVERHEAD_BYTES_MAX:
+        raise decode_failure(requests.request_too_large_error(DEFAULT_LIMITS))
     return data
 
 
@@ -102,7 +102,7 @@ def to_op(operation: Operation) -> Op:
         raise types.TooManyOperations(f"too many operations: the limit is {limit}")
     return TxnOp(
         requests.TXN,
-        tuple(map(_condition, operation.compare)),
+        tuple(map(_to_condition, operation.compare)),
         tuple(map(to_op, operation.success)),
         tuple(map(to_op, operation.failure)),
     )
@@ -127,7 +127,7 @@ def to_range_op(read: Range) -> RangeOp:
     )
 
 
-def _condition(compare: Compare) -> Condition:
+def _to_condition(compare: Compare) -> Condition:
     # As in etcd, an operand that does not suit the target counts as unset.
     operand = compare.operand
     if isinstance(operand, bytes) != (compare.target == CompareTarget.VALUE):
@@ -153,11 +153,11 @@ def to_result(fields: Any) -> Result:
     """Convert a result from its wire form."""
     match fields:
         case (requests.PUT, revision, previous):
-            return PutResult(revision, None if previous is None else key_value(previous))
+            return PutResult(revision, None if previous is None else to_key_value(previous))
         case (requests.RANGE, revision, rows, more, count):
-            return RangeResult(revision, tuple(map(key_value, rows)), more, count)
+            return RangeResult(revision, tuple(map(to_key_value, rows)), more, count)
         case (requests.DELETE, revision, count, rows):
-            return DeleteResult(revision, count, tuple(map(key_value, rows)))
+            return DeleteResult(revision, count, tuple(map(to_key_value, rows)))
         case (requests.TXN, revision, succeeded, results):
             return TxnResult(revision, succeeded, tuple(map(to_result, results)))
     raise AnswerInvalid("invalid response: expected the result of an operation")
@@ -168,7 +168,9 @@ def decode_changes(data: bytes) -> tuple[types.Changes, int]:
     revision, through, rows, skip = decode(data, 4)
     events = tuple(
         Event(
-            kv := key_value(row), None if previous is None else key_value(previous), not kv.version
+            kv := to_key_value(row),
+            None if previous is None else to_key_value(previous),
+            not kv.version,
         )
         if row[1] is not None
         else types.LargeEvent(KeyValue(text_to_key(row[0]), b"", *row[2:]), None, not row[4])
@@ -177,7 +179,7 @@ def decode_changes(data: bytes) -> tuple[types.Changes, int]:
     return types.Changes(through, events, max(revision, 1)), skip
 
 
-def key_value(row: Row) -> KeyValue:
+def to_key_value(row: Row) -> KeyValue:
     """Convert a row from its wire form."""
     return KeyValue(text_to_key(row[0]), *row[1:])
 
@@ -185,8 +187,8 @@ def key_value(row: Row) -> KeyValue:
 def decode_failure(failure: CommandFailed) -> CommandFailed:
     """Return the ``KvError`` that matches a failure's message, or else the failure itself."""
     text = str(failure)
-    if (compacted := form.parse_compacted(text)) is not None:
-        return types.KeyCompacted(text, compacted[1])
+    if (compaction_info := form.parse_compacted_error(text)) is not None:
+        return types.KeyCompacted(text, compaction_info[1])
     if text.startswith("lease ") and text.endswith(" has ended"):
         return types.LeaseNotFound(text)
     if text.startswith("malformed: unknown format"):
@@ -194,7 +196,7 @@ def decode_failure(failure: CommandFailed) -> CommandFailed:
             "this cluster does not support the etcd API yet: upgrade all nodes and edges to release"
             " 0.6.0 or later, then run `paxos upgrade`"
         )
-    for prefix, error in _ERRORS:
+    for prefix, error in _ERROR_TYPES_BY_PREFIX:
         if text.startswith(prefix):
             return error(text)
     if type(failure) is CommandFailed and "not in the scope of this edge" in text:

@@ -6,12 +6,12 @@ from typing import NamedTuple, cast
 
 from statemachines.edge_config import format as form
 from statemachines.edge_config.format import EdgeConfigLimits
-from statemachines.edge_config.kv.ranges import Reader, Row, row_bytes, text_bytes
+from statemachines.edge_config.kv.ranges import RangeReader, Row, row_size, utf8_size
 from statemachines.edge_config.kv.requests import Span
 from statemachines.edge_config.mvcc import KEY, REVISION, VALUE, Change
-from statemachines.edge_config.paging import ITEM_BYTES
+from statemachines.edge_config.paging import ITEM_OVERHEAD_BYTES
 
-BRIEF_BYTES_MAX = 16 * 1024
+INLINE_VALUE_BYTES_MAX = 16 * 1024
 """BRIEF_CHANGES omits the values of an event if either of them is larger than this."""
 
 EventRows = tuple[Row, Row | None]
@@ -26,8 +26,13 @@ class ChangesPage(NamedTuple):
     skip: int
 
 
-def changes(
-    reader: Reader, span: Span, first: int, skip: int, limits: EdgeConfigLimits, is_brief: bool
+def read_changes(
+    reader: RangeReader,
+    span: Span,
+    first: int,
+    skip: int,
+    limits: EdgeConfigLimits,
+    omit_large_values: bool,
 ) -> ChangesPage:
     """Return events from revision ``first`` on, without the first ``skip`` of that revision.
 
@@ -41,27 +46,29 @@ def changes(
     for revision in range(first, store.revision + 1):
         if steps >= limits.scan_max:
             return ChangesPage(store.revision, revision - 1, events, 0)
-        entries, earlier_count = store.log[revision], len(events)
+        entries, previous_count = store.log[revision], len(events)
         steps += len(entries) or 1
         matches = [c for c in entries if start <= c[0][KEY] and (stop is None or c[0][KEY] < stop)]
-        for sent, change in enumerate(matches[skip:], skip):
+        for sent_count, change in enumerate(matches[skip:], skip):
             if size >= limits.answer_bytes_max:
-                if earlier_count:
-                    return ChangesPage(store.revision, revision - 1, events[:earlier_count], 0)
-                return ChangesPage(store.revision, revision - 1, events, sent)
-            event = _event(reader, change)
-            if is_brief and any(row and len(row[1]) > BRIEF_BYTES_MAX for row in event):
-                key, _, *numbers = event[0]
-                events.append((cast(Row, (key, None, *numbers)), None))
-                size += ITEM_BYTES + text_bytes(key)
+                if previous_count:
+                    return ChangesPage(store.revision, revision - 1, events[:previous_count], 0)
+                return ChangesPage(store.revision, revision - 1, events, sent_count)
+            event = _to_event_rows(reader, change)
+            if omit_large_values and any(
+                row and len(row[1]) > INLINE_VALUE_BYTES_MAX for row in event
+            ):
+                key, _, *metadata = event[0]
+                events.append((cast(Row, (key, None, *metadata)), None))
+                size += ITEM_OVERHEAD_BYTES + utf8_size(key)
                 continue
             events.append(event)
-            size += row_bytes(event[0]) + (row_bytes(event[1]) if event[1] else 0)
+            size += row_size(event[0]) + (row_size(event[1]) if event[1] else 0)
         skip = 0
     return ChangesPage(store.revision, max(store.revision, first - 1), events, 0)
 
 
-def _event(reader: Reader, change: Change) -> EventRows:
+def _to_event_rows(reader: RangeReader, change: Change) -> EventRows:
     version, before = change
     if before is not None and before[REVISION] == version[REVISION]:
         before = reader.store.previous(version)  # the previous value is that of the last revision

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, cast
 
-from paxos.core.client.urgency import Urgent
+from paxos.core.client.urgency import UrgentCommand
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestForbidden
 from statemachines.common.client import Level, MachineClient
@@ -50,7 +50,7 @@ class KvClient:
     def __init__(
         self, client: MachineClient, machine: str = "config", max_age: float | None = None
     ) -> None:
-        self._calls = MachineCaller(client, machine, calls.decode_failure)
+        self._caller = MachineCaller(client, machine, calls.decode_failure)
         self._max_age = max_age
 
     # --- keys -------------------------------------------------------------------------------------
@@ -67,19 +67,19 @@ class KvClient:
 
     async def put(self, put: Put) -> PutResult:
         """Write a key."""
-        _, data = await self._calls.execute(calls.write_command(put))
+        _, data = await self._caller.execute(calls.write_command(put))
         return cast(PutResult, calls.decode_result(data))
 
     async def delete(self, delete: DeleteRange) -> DeleteResult:
         """Delete a range of keys atomically."""
-        _, data = await self._calls.execute(calls.write_command(delete))
+        _, data = await self._caller.execute(calls.write_command(delete))
         return cast(DeleteResult, calls.decode_result(data))
 
     async def txn(self, txn: Txn, serializable: bool = False) -> TxnResult:
         """Run a transaction. One without puts and deletions is a query, which an edge can serve."""
         operation = calls.to_op(txn)
         if requests.has_changes(operation):
-            _, data = await self._calls.execute(calls.encode(requests.WRITE, operation))
+            _, data = await self._caller.execute(calls.encode(requests.WRITE, operation))
             return cast(TxnResult, calls.decode_result(data))
         _, (_, result) = await self._read(2, calls.encode(requests.READ, operation), serializable)
         return cast(TxnResult, calls.to_result(result))
@@ -99,24 +99,26 @@ class KvClient:
         """
         if brief:
             try:
-                return await self._changes(requests.BRIEF_CHANGES, key, end, after, wait)
+                return await self._fetch_changes(requests.BRIEF_CHANGES, key, end, after, wait)
             except CommandFailed as failure:
                 if not str(failure).startswith("malformed: "):
                     raise  # otherwise the node runs release 0.6.0, or the error is repeated below
-        return await self._changes(requests.CHANGES, key, end, after, wait)
+        return await self._fetch_changes(requests.CHANGES, key, end, after, wait)
 
-    async def _changes(self, kind: int, key: bytes, end: bytes, after: int, wait: bool) -> Changes:
+    async def _fetch_changes(
+        self, kind: int, key: bytes, end: bytes, after: int, wait: bool
+    ) -> Changes:
         events: list[Event] = []
         query = calls.changes_query(key, end, after, 0, kind)
         try:
-            _, data = await (self._calls.watch(query) if wait else self._query(query))
+            _, data = await (self._caller.watch(query) if wait else self._query(query))
             while True:
                 page, skip = calls.decode_changes(data)
                 events += page.events
                 if not skip:
                     return Changes(page.through, tuple(events), page.revision)
                 # A watch also waits for a lagging node, and the rest of the revision ends the wait.
-                _, data = await self._calls.watch(
+                _, data = await self._caller.watch(
                     calls.changes_query(key, end, page.through, skip, kind)
                 )
         except KeyCompacted as error:
@@ -145,29 +147,29 @@ class KvClient:
         self, lease: int, keys: bool = False
     ) -> tuple[int, int, int, tuple[bytes, ...]]:
         """Return the revision, the seconds left (-1 if ended), the TTL, and optionally the keys."""
-        revision, remaining, granted, texts = await self._execute(
+        revision, remaining_ttl, granted_ttl, text_keys = await self._execute(
             4, requests.TIME_TO_LIVE, lease, keys
         )
-        return revision, remaining, granted, tuple(map(text_to_key, texts))
+        return revision, remaining_ttl, granted_ttl, tuple(map(text_to_key, text_keys))
 
     async def leases(self) -> tuple[int, tuple[int, ...]]:
         """Return the revision and all lease IDs; only the caller's unless it may read all keys."""
         try:
-            return await self._execute(2, requests.LEASES, False)
+            return await self._execute(2, requests.LIST_LEASES, False)
         except RequestForbidden:
-            return await self._execute(2, requests.LEASES, True)
+            return await self._execute(2, requests.LIST_LEASES, True)
 
     # --- requests ---------------------------------------------------------------------------------
 
     async def _execute(self, count: int, kind: int, *fields: object) -> Fields:
         command = calls.encode(kind, *fields)
         is_urgent = kind in (requests.GRANT, requests.KEEP_ALIVE)
-        _, data = await self._calls.execute(Urgent(command) if is_urgent else command)
+        _, data = await self._caller.execute(UrgentCommand(command) if is_urgent else command)
         return calls.decode(data, count)
 
     async def _query(self, query: bytes, serializable: bool = False) -> tuple[int, bytes]:
         level: Level = "session" if serializable else "linearizable"
-        return await self._calls.query(query, level, None if serializable else self._max_age)
+        return await self._caller.query(query, level, None if serializable else self._max_age)
 
     async def _read(
         self, count: int, query: bytes, serializable: bool = False
@@ -187,7 +189,7 @@ class KvClient:
         watch from the reported revision would miss it.
         """
         try:
-            await self._calls.execute(calls.write_command(Txn()))
+            await self._caller.execute(calls.write_command(Txn()))
         except (ReadOnlyEdge, UpgradeNeeded):
             return False
         return True
@@ -195,10 +197,10 @@ class KvClient:
     async def _read_pages(self, read: RangeOp, serializable: bool) -> RangeResult:
         """Read and merge all pages of a range, at the revision of the first."""
         # Merging pages by value needs the values.
-        by_value = read.sort_target == SortTarget.VALUE
-        range_op = read._replace(keys_only=False) if by_value else read
+        sorts_by_value = read.sort_target == SortTarget.VALUE
+        range_op = read._replace(keys_only=False) if sorts_by_value else read
         query = calls.encode(requests.PAGE, range_op, not read.count_only)
-        _, (revision, first, count, matches, start) = await self._read(5, query, serializable)
+        _, (revision, first, count, match_count, start) = await self._read(5, query, serializable)
         rows: list[Row] = list(first)
         while start is not None:
             limit = read.limit
@@ -214,10 +216,12 @@ class KvClient:
                 with_rows,
             )
             # A past revision is the same on every node, so later pages need no read barrier.
-            _, (_, page_rows, page_count, page_matches, start) = await self._read(
+            _, (_, page_rows, page_count, page_match_count, start) = await self._read(
                 5, query, serializable=True
             )
             rows += page_rows
-            count, matches = count + page_count, matches + page_matches
-        kvs = tuple(map(calls.key_value, ranges.merge_rows(read, rows)))
-        return RangeResult(max(revision, 1), kvs, not read.count_only and len(kvs) < matches, count)
+            count, match_count = count + page_count, match_count + page_match_count
+        kvs = tuple(map(calls.to_key_value, ranges.merge_rows(read, rows)))
+        return RangeResult(
+            max(revision, 1), kvs, not read.count_only and len(kvs) < match_count, count
+        )

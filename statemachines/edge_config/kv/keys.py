@@ -23,21 +23,21 @@ from statemachines.edge_config.format import is_path as is_path
 _MAX_CHAR: Final = "\U0010ffff"
 _ESCAPE_MARKER: Final = _MAX_CHAR * 2
 _SURROGATES: Final = range(0xD800, 0xE000)
-_CHARACTERS: Final = range(0x110000 - len(_SURROGATES))
+_CHARACTER_RANKS: Final = range(0x110000 - len(_SURROGATES))
 
 
 def key_to_text(key: bytes) -> str:
     """Return the text under which the store keeps ``key``. This also maps the ends of ranges."""
     try:
-        valid, invalid = key.decode(), b""
+        valid_prefix, invalid_suffix = key.decode(), b""
     except UnicodeDecodeError as error:
-        valid, invalid = key[: error.start].decode(), key[error.start :]
-    if _ESCAPE_MARKER in valid:
-        head = valid[: valid.index(_ESCAPE_MARKER)]
-    elif invalid:
-        head = (valid + _character_below(invalid)).rstrip(_MAX_CHAR)
+        valid_prefix, invalid_suffix = key[: error.start].decode(), key[error.start :]
+    if _ESCAPE_MARKER in valid_prefix:
+        head = valid_prefix[: valid_prefix.index(_ESCAPE_MARKER)]
+    elif invalid_suffix:
+        head = (valid_prefix + _preceding_character(invalid_suffix)).rstrip(_MAX_CHAR)
     else:
-        return valid
+        return valid_prefix
     return head + _ESCAPE_MARKER + key[len(head[:-1].encode()) :].decode("latin-1")
 
 
@@ -51,11 +51,13 @@ def text_to_key(text: str) -> bytes:
     return text.encode()
 
 
-def _character_below(invalid: bytes) -> str:
-    count = bisect_left(_CHARACTERS, invalid[:4], key=lambda number: _character(number).encode())
-    return _character(count - 1)
+def _preceding_character(invalid_suffix: bytes) -> str:
+    count = bisect_left(
+        _CHARACTER_RANKS, invalid_suffix[:4], key=lambda number: _character_at_rank(number).encode()
+    )
+    return _character_at_rank(count - 1)
 
 
-def _character(number: int) -> str:
+def _character_at_rank(number: int) -> str:
     """Return the character with this rank among those that UTF-8 can encode."""
     return chr(number if number < _SURROGATES.start else number + len(_SURROGATES))

@@ -8,67 +8,77 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from paxos.core.state_machine import Ownership, RequiredPermission, SharedUse, StoredNeed
+from paxos.core.state_machine import Ownership, RequiredPermission, SharedUse, StoredPathPermission
 from statemachines.common.fields import Fields
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.kv import requests
 from statemachines.edge_config.kv.changes import watched_pattern
-from statemachines.edge_config.kv.requests import DeleteOp, Op, PutOp, Span, arguments, span_of
+from statemachines.edge_config.kv.requests import (
+    DeleteOp,
+    Op,
+    PutOp,
+    Span,
+    parse_arguments,
+    to_span,
+)
 from statemachines.edge_config.lease_permissions import attachment_permission, holder_permissions
-from statemachines.edge_config.leases import Leases
+from statemachines.edge_config.leases import LeaseTable
 
 
 def command_permissions(
-    fields: Fields, leases: Leases, limits: EdgeConfigLimits
+    fields: Fields, leases: LeaseTable, limits: EdgeConfigLimits
 ) -> Iterator[RequiredPermission | Ownership]:
     """Yield the permissions that one of the ``COMMANDS`` requires."""
     kind = fields[1]
     if kind == requests.WRITE:
-        operation = requests.parse_operation(arguments(fields, tuple)[0], limits)
+        operation = requests.parse_operation(parse_arguments(fields, tuple)[0], limits)
         yield from _operation_permissions(operation, leases)
     elif kind == requests.COMPACT:
         yield RequiredPermission("administer")
-    elif kind == requests.LEASES:
+    elif kind == requests.LIST_LEASES:
         yield (
             RequiredPermission("lease", None)
-            if arguments(fields, bool)[0]
+            if parse_arguments(fields, bool)[0]
             else RequiredPermission("read")
         )
     else:
         yield RequiredPermission("lease", None)
         if kind == requests.TIME_TO_LIVE:
-            yield from _time_to_live_permissions(leases, *arguments(fields, int, bool))
+            yield from _time_to_live_permissions(leases, *parse_arguments(fields, int, bool))
         elif kind != requests.GRANT:
             permission = "lease" if kind == requests.KEEP_ALIVE else "write"
-            yield from holder_permissions(leases, arguments(fields, int)[0], permission)
+            yield from holder_permissions(leases, parse_arguments(fields, int)[0], permission)
 
 
 def query_permissions(fields: Fields, limits: EdgeConfigLimits) -> Iterator[RequiredPermission]:
     """Yield the permissions that one of the ``QUERIES`` requires."""
     if fields[1] == requests.STATUS:
         yield RequiredPermission("read", None)
-    yield from (RequiredPermission("read", _path(span)) for span in requests.spans(fields, limits))
+    yield from (
+        RequiredPermission("read", _covering_path(span))
+        for span in requests.query_spans(fields, limits)
+    )
 
 
 def _operation_permissions(
-    operation: Op, leases: Leases
+    operation: Op, leases: LeaseTable
 ) -> Iterator[RequiredPermission | Ownership]:
-    attached: dict[int, list[str]] = {}
-    for part in requests.parts(operation):
-        path = part.key if isinstance(part, PutOp) else _path(span_of(part.key, part.end))
+    keys_by_lease: dict[int, list[str]] = {}
+    for part in requests.flatten_operation(operation):
+        path = part.key if isinstance(part, PutOp) else _covering_path(to_span(part.key, part.end))
         if isinstance(part, PutOp | DeleteOp):
             yield RequiredPermission("write", path)
         if not isinstance(part, PutOp | DeleteOp) or part.prev_kv:
             yield RequiredPermission("read", path)
         if isinstance(part, PutOp) and part.lease:
             yield RequiredPermission("lease", path)
-            attached.setdefault(part.lease, []).append(path)
-    for lease, keys in attached.items():
+            keys_by_lease.setdefault(part.lease, []).append(path)
+    for lease, keys in keys_by_lease.items():
         yield attachment_permission(leases, lease, keys)
 
 
 def _time_to_live_permissions(
-    leases: Leases, lease: int, with_keys: bool
+    leases: LeaseTable, lease: int, with_keys: bool
 ) -> Iterator[RequiredPermission | Ownership]:
     """Admit the owner, and any client that may read the lease's keys and so sees the lease."""
     keys = leases.keys(lease)
@@ -79,9 +89,9 @@ def _time_to_live_permissions(
         tuple(RequiredPermission("read", key) for key in keys),
     )
     if with_keys:
-        yield from (StoredNeed("read", key) for key in keys)
+        yield from (StoredPathPermission("read", key) for key in keys)
 
 
-def _path(span: Span) -> str:
+def _covering_path(span: Span) -> str:
     pattern, is_key = watched_pattern(span)
     return pattern if is_key else pattern.rpartition("/")[0]

@@ -10,11 +10,11 @@ from typing import TypeVar, cast
 from statemachines.common.fields import Fields
 from statemachines.edge_config import format as form
 from statemachines.edge_config.format import EdgeConfigLimits
-from statemachines.edge_config.kv.requests import RangeOp, Span, span_of
+from statemachines.edge_config.kv.requests import RangeOp, Span, to_span
 from statemachines.edge_config.kv.types import SortOrder, SortTarget
-from statemachines.edge_config.leases import Leases
+from statemachines.edge_config.leases import LeaseTable
 from statemachines.edge_config.mvcc import (
-    CREATED,
+    CREATE_REVISION,
     KEY,
     REVISION,
     VALUE,
@@ -24,25 +24,25 @@ from statemachines.edge_config.mvcc import (
     decode_version,
     recorded_lease,
 )
-from statemachines.edge_config.paging import ITEM_BYTES
+from statemachines.edge_config.paging import ITEM_OVERHEAD_BYTES
 
 Row = tuple[str, bytes, int, int, int, int]
 """A version in a response: key, value, created, revision, version and lease."""
 
-STEP_BYTES = 4096
+BYTES_PER_STEP = 4096
 """Comparing this many bytes of values counts as one step."""
 
-_REWIND_STEPS = 2  # finding the previous version of a key
-_CHUNK_KEYS = 512
+_STEPS_PER_REWIND = 2  # finding the previous version of a key
+_KEYS_PER_CHUNK = 512
 
 # The index of each ``SortTarget``.
 _ROW_SORT_FIELDS = (0, 4, 2, 3, 1)
-_VERSION_SORT_FIELDS = (KEY, VERSION, CREATED, REVISION, VALUE)
+_VERSION_SORT_FIELDS = (KEY, VERSION, CREATE_REVISION, REVISION, VALUE)
 
 _Item = TypeVar("_Item", Row, Version)
 
 
-class Reader:
+class RangeReader:
     """Reads the store for one request.
 
     Attributes:
@@ -50,7 +50,7 @@ class Reader:
             so it must depend only on replicated state.
     """
 
-    def __init__(self, store: MvccStore, leases: Leases) -> None:
+    def __init__(self, store: MvccStore, leases: LeaseTable) -> None:
         self.store = store
         self.leases = leases
         self.steps = 0
@@ -59,11 +59,11 @@ class Reader:
         """Validate a revision to read at. 0 or less is the current revision."""
         if revision > max(self.store.revision, 1):
             raise form.future_revision_error(revision, self.store.revision)
-        if 0 < revision < (oldest := oldest_readable(self.store)):
+        if 0 < revision < (oldest := oldest_readable_revision(self.store)):
             raise form.compacted_error(revision, oldest, self.store.restore_revision)
 
     def scan(
-        self, span: Span, revision: int = 0, chunk: int = _CHUNK_KEYS
+        self, span: Span, revision: int = 0, chunk_size: int = _KEYS_PER_CHUNK
     ) -> Iterator[tuple[list[Version], str | None]]:
         """Yield the versions that exist in a span, in chunks, each with the key that follows it."""
         store, (start, stop) = self.store, span
@@ -72,19 +72,19 @@ class Reader:
             if stop == start + "\0":
                 keys = [start] if start in store.latest else []
             else:
-                keys = store.keys_between(next_key, stop, chunk + 1)
-            next_key = keys.pop() if len(keys) > chunk else None
+                keys = store.keys_between(next_key, stop, chunk_size + 1)
+            next_key = keys.pop() if len(keys) > chunk_size else None
             self.steps += len(keys)
             versions: Iterable[Version] = map(decode_version, map(store.latest.__getitem__, keys))
             if 0 < revision < store.revision:
-                versions = self._rewind(versions, revision)
+                versions = self._rewind_versions(versions, revision)
             yield [each for each in versions if each[VALUE] is not None], next_key
 
-    def _rewind(self, versions: Iterable[Version], revision: int) -> Iterator[Version]:
+    def _rewind_versions(self, versions: Iterable[Version], revision: int) -> Iterator[Version]:
         version: Version | None
         for version in versions:
             while version is not None and version[REVISION] > revision:
-                self.steps += _REWIND_STEPS
+                self.steps += _STEPS_PER_REWIND
                 version = self.store.previous(version)
             if version is not None:
                 yield version
@@ -92,32 +92,41 @@ class Reader:
     def lease(self, version: Version) -> int:
         """Return the lease of a version, or 0."""
         key, lease = version[KEY], recorded_lease(version)
-        if not lease and key in self.leases.lease_by_key and self.store.newest(key) == version:
+        if (
+            not lease
+            and key in self.leases.lease_by_key
+            and self.store.newest_version(key) == version
+        ):
             return self.leases.lease_by_key[key]  # written before the store began to record leases
         return lease
 
     def row(self, version: Version) -> Row:
         """Return the row of a version. That of a deletion has the version number 0."""
-        numbers = version[CREATED], version[REVISION], version[VERSION], self.lease(version)
-        return version[KEY], version[VALUE] or b"", *numbers
+        metadata = (
+            version[CREATE_REVISION],
+            version[REVISION],
+            version[VERSION],
+            self.lease(version),
+        )
+        return version[KEY], version[VALUE] or b"", *metadata
 
     def rows(self, read: RangeOp, versions: list[Version]) -> list[Row]:
         """Sort and limit versions as a range asks, and return their rows."""
         rows = map(self.row, _sort_and_limit(read, versions, _VERSION_SORT_FIELDS))
-        return _without_values(rows) if read.keys_only else list(rows)
+        return _strip_values(rows) if read.keys_only else list(rows)
 
 
-def oldest_readable(store: MvccStore) -> int:
+def oldest_readable_revision(store: MvccStore) -> int:
     """Return the lowest revision at which a range can be read."""
-    return max(store.oldest, store.floor or 0)
+    return max(store.oldest, store.compact_revision or 0)
 
 
-def row_bytes(row: Row) -> int:
+def row_size(row: Row) -> int:
     """Return an upper bound on the encoded size of a row."""
-    return text_bytes(row[0]) + len(row[1]) + ITEM_BYTES
+    return utf8_size(row[0]) + len(row[1]) + ITEM_OVERHEAD_BYTES
 
 
-def text_bytes(text: str) -> int:
+def utf8_size(text: str) -> int:
     """Return the size of a text in UTF-8."""
     return len(text) if text.isascii() else len(text.encode())
 
@@ -126,7 +135,7 @@ def filter_versions(read: RangeOp, versions: list[Version]) -> list[Version]:
     """Return the versions that pass the filters of a range."""
     for field, minimum, maximum in (
         (REVISION, read.min_mod_revision, read.max_mod_revision or form.COUNT_MAX),
-        (CREATED, read.min_create_revision, read.max_create_revision or form.COUNT_MAX),
+        (CREATE_REVISION, read.min_create_revision, read.max_create_revision or form.COUNT_MAX),
     ):
         if minimum or maximum != form.COUNT_MAX:
             versions = [each for each in versions if minimum <= cast(int, each[field]) <= maximum]
@@ -141,7 +150,7 @@ def is_in_key_order(read: RangeOp) -> bool:
 def merge_rows(read: RangeOp, rows: list[Row]) -> list[Row]:
     """Sort and limit the rows of consecutive pages, and drop their values if the range asks to."""
     rows = _sort_and_limit(read, rows, _ROW_SORT_FIELDS)
-    return _without_values(rows) if read.keys_only else rows
+    return _strip_values(rows) if read.keys_only else rows
 
 
 def _sort_and_limit(read: RangeOp, items: list[_Item], sort_fields: Sequence[int]) -> list[_Item]:
@@ -151,19 +160,24 @@ def _sort_and_limit(read: RangeOp, items: list[_Item], sort_fields: Sequence[int
     return items[: read.limit] if read.limit > 0 else items
 
 
-def _without_values(rows: Iterable[Row]) -> list[Row]:
+def _strip_values(rows: Iterable[Row]) -> list[Row]:
     return [(row[0], b"", *row[2:]) for row in rows]
 
 
-def sorting_steps(read: RangeOp, versions: Sequence[Version]) -> int:
+def sort_cost(read: RangeOp, versions: Sequence[Version]) -> int:
     """Return the steps that sorting adds. Each value takes part in about ten comparisons."""
     if is_in_key_order(read):
         return 0
-    compared = versions if read.sort_target == SortTarget.VALUE else ()
-    return len(versions) + sum(len(each[VALUE] or b"") for each in compared) * 10 // STEP_BYTES
+    compared_versions = versions if read.sort_target == SortTarget.VALUE else ()
+    return (
+        len(versions)
+        + sum(len(each[VALUE] or b"") for each in compared_versions) * 10 // BYTES_PER_STEP
+    )
 
 
-def page(reader: Reader, read: RangeOp, with_rows: bool, limits: EdgeConfigLimits) -> Fields:
+def read_page(
+    reader: RangeReader, read: RangeOp, with_rows: bool, limits: EdgeConfigLimits
+) -> Fields:
     """Scan the beginning of a range, and return the fields of a PAGE response.
 
     The rows are the first ``read.limit`` matches among the scanned keys, in the requested order.
@@ -172,33 +186,33 @@ def page(reader: Reader, read: RangeOp, with_rows: bool, limits: EdgeConfigLimit
     reader.check_revision(read.revision)
     if with_rows and read.limit > 0 and not is_in_key_order(read):
         # The limit usually discards most rows, so first try to scan without counting their size.
-        rows, *rest = _page(reader, read, with_rows, limits.scan_max, None)
-        if sum(map(row_bytes, rows)) <= limits.answer_bytes_max:
+        rows, *rest = _scan_page(reader, read, with_rows, limits.scan_max, None)
+        if sum(map(row_size, rows)) <= limits.answer_bytes_max:
             return reader.store.revision, rows, *rest
-    fields = _page(reader, read, with_rows, limits.scan_max, limits.answer_bytes_max)
+    fields = _scan_page(reader, read, with_rows, limits.scan_max, limits.answer_bytes_max)
     return reader.store.revision, *fields
 
 
-def _page(
-    reader: Reader, read: RangeOp, with_rows: bool, steps_max: int, bytes_max: int | None
+def _scan_page(
+    reader: RangeReader, read: RangeOp, with_rows: bool, steps_max: int, bytes_max: int | None
 ) -> tuple[list[Row], int, int, str | None]:
     results: list[Version] = []
     results_max = read.limit if read.limit > 0 and is_in_key_order(read) else form.COUNT_MAX
     count = matches = size = reader.steps = 0
-    span = span_of(read.key, read.end)
-    for versions, next_key in reader.scan(span, read.revision, min(_CHUNK_KEYS, steps_max)):
-        matching = filter_versions(read, versions)
-        selected = matching[: results_max - len(results)] if with_rows else []
+    span = to_span(read.key, read.end)
+    for versions, next_key in reader.scan(span, read.revision, min(_KEYS_PER_CHUNK, steps_max)):
+        matching_versions = filter_versions(read, versions)
+        selected = matching_versions[: results_max - len(results)] if with_rows else []
         for index, version in enumerate(() if bytes_max is None else selected):
             key = version[KEY]
             if bytes_max is not None and size >= bytes_max:
                 count += bisect_left(versions, key, key=itemgetter(KEY))
                 return reader.rows(read, results + selected[:index]), count, matches + index, key
-            size += ITEM_BYTES + text_bytes(key)
+            size += ITEM_OVERHEAD_BYTES + utf8_size(key)
             size += 0 if read.keys_only else len(version[VALUE] or b"")
         results += selected
-        count, matches = count + len(versions), matches + len(matching)
-        reader.steps += sorting_steps(read, selected)
+        count, matches = count + len(versions), matches + len(matching_versions)
+        reader.steps += sort_cost(read, selected)
         if reader.steps >= steps_max:
             return reader.rows(read, results), count, matches, next_key
     return reader.rows(read, results), count, matches, None
@@ -206,8 +220,10 @@ def _page(
 
 def check_compaction(store: MvccStore, revision: int) -> None:
     """Validate a compaction, which must advance beyond the previous one."""
-    oldest = max(store.oldest, 0 if store.floor is None else store.floor + 1)
+    oldest = max(store.oldest, 0 if store.compact_revision is None else store.compact_revision + 1)
     if revision < oldest:
-        raise form.compacted_error(max(revision, 0), oldest_readable(store), store.restore_revision)
+        raise form.compacted_error(
+            max(revision, 0), oldest_readable_revision(store), store.restore_revision
+        )
     if revision > max(store.revision, 1):
         raise form.future_revision_error(revision, store.revision)

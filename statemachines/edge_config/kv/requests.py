@@ -8,7 +8,7 @@ Every request starts with ``FORMAT_ANY_KEY``, and every response with ``FORMAT``
     REVOKE, lease                          -> revision
     KEEP_ALIVE, lease                      -> revision, seconds or 0
     TIME_TO_LIVE, lease, with keys         -> revision, seconds left or -1, seconds granted, keys
-    LEASES, only the caller's              -> revision, leases
+    LIST_LEASES, only the caller's         -> revision, leases
 
     READ, transaction without changes      -> revision, result
     PAGE, range, with rows                 -> revision, rows, count, matches, next key or nil
@@ -45,23 +45,23 @@ GRANT: Final = 23
 REVOKE: Final = 24
 KEEP_ALIVE: Final = 25
 TIME_TO_LIVE: Final = 26
-LEASES: Final = 27
-COMMANDS: Final = range(WRITE, LEASES + 1)
+LIST_LEASES: Final = 27
+COMMAND_KINDS: Final = range(WRITE, LIST_LEASES + 1)
 
 READ: Final = 30
 PAGE: Final = 31
 CHANGES: Final = 32
 STATUS: Final = 33
 BRIEF_CHANGES: Final = 34
-QUERIES: Final = range(READ, BRIEF_CHANGES + 1)
-WATCHES: Final = (CHANGES, BRIEF_CHANGES)
+QUERY_KINDS: Final = range(READ, BRIEF_CHANGES + 1)
+WATCH_KINDS: Final = (CHANGES, BRIEF_CHANGES)
 
 RANGE: Final = 0
 PUT: Final = 1
 DELETE: Final = 2
 TXN: Final = 3
 
-NESTED_MAX: Final = 5000
+NESTED_OPERATIONS_MAX: Final = 5000
 """The number of conditions and operations in a transaction, including all nested ones."""
 
 # The beginnings of the error texts by which the client chooses an exception class.
@@ -137,13 +137,13 @@ class TxnOp(NamedTuple):
 
 Op = RangeOp | PutOp | DeleteOp | TxnOp
 
-_RANGE_TYPES = (int, str, str, int, int, int, int, bool, bool, int, int, int, int)
-_PUT_TYPES = (int, str, bytes, int, bool, bool, bool)
-_DELETE_TYPES = (int, str, str, bool)
-_TXN_TYPES = (int, tuple, tuple, tuple)
+_RANGE_FIELD_TYPES = (int, str, str, int, int, int, int, bool, bool, int, int, int, int)
+_PUT_FIELD_TYPES = (int, str, bytes, int, bool, bool, bool)
+_DELETE_FIELD_TYPES = (int, str, str, bool)
+_TXN_FIELD_TYPES = (int, tuple, tuple, tuple)
 
 
-def span_of(key: str, end: str) -> Span:
+def to_span(key: str, end: str) -> Span:
     """Return the span that a key and an end select in etcd's notation."""
     return key, None if end == "\0" else end or key + "\0"
 
@@ -153,7 +153,7 @@ def contains(span: Span, key: str) -> bool:
     return span[0] <= key and (span[1] is None or key < span[1])
 
 
-def arguments(fields: Fields, *types: type) -> Fields:
+def parse_arguments(fields: Fields, *types: type) -> Fields:
     """Validate the types of the fields that follow a request's format and kind, and return them."""
     expect_fields(fields, 2 + len(types))
     if tuple(map(type, fields[2:])) != types:
@@ -163,7 +163,7 @@ def arguments(fields: Fields, *types: type) -> Fields:
 
 def parse_operation(fields: Fields, limits: EdgeConfigLimits) -> Op:
     """Validate an operation with both branches of every transaction, regardless of the state."""
-    operation = _Parser(limits).operation(fields, limits.operations_max)
+    operation = _OperationParser(limits).parse(fields, limits.operations_max)
     if isinstance(operation, TxnOp):
         _write_set(operation)
     return operation
@@ -171,7 +171,7 @@ def parse_operation(fields: Fields, limits: EdgeConfigLimits) -> Op:
 
 def parse_read(fields: Fields, limits: EdgeConfigLimits) -> Op:
     """Validate a READ query, and return its operation."""
-    operation = parse_operation(arguments(fields, tuple)[0], limits)
+    operation = parse_operation(parse_arguments(fields, tuple)[0], limits)
     if has_changes(operation):
         fail_malformed("a query cannot change keys")
     return operation
@@ -179,7 +179,7 @@ def parse_read(fields: Fields, limits: EdgeConfigLimits) -> Op:
 
 def parse_page(fields: Fields, limits: EdgeConfigLimits) -> tuple[RangeOp, bool]:
     """Validate a PAGE query, and return its range and whether it asks for rows."""
-    request, with_rows = arguments(fields, tuple, bool)
+    request, with_rows = parse_arguments(fields, tuple, bool)
     operation = parse_operation(request, limits)
     if not isinstance(operation, RangeOp):
         fail_malformed("unknown operation")
@@ -188,24 +188,26 @@ def parse_page(fields: Fields, limits: EdgeConfigLimits) -> tuple[RangeOp, bool]
 
 def parse_changes(fields: Fields, limits: EdgeConfigLimits) -> tuple[Span, int, int]:
     """Validate a CHANGES query, and return its span, ``after`` and ``skip``."""
-    key, end, after, skip = arguments(fields, str, str, int, int)
+    key, end, after, skip = parse_arguments(fields, str, str, int, int)
     _check_span(key, end, limits)
     form.check_count(after, "the revision")
     form.check_count(skip, "the number")
-    return span_of(key, end), after, skip
+    return to_span(key, end), after, skip
 
 
-def spans(fields: Fields, limits: EdgeConfigLimits) -> Iterator[Span]:
-    """Validate one of the ``QUERIES``, and yield every span that it could read."""
+def query_spans(fields: Fields, limits: EdgeConfigLimits) -> Iterator[Span]:
+    """Validate one of the ``QUERY_KINDS``, and yield every span that it could read."""
     limits = form.any_key_limits(limits)
-    if fields[1] in WATCHES:
+    if fields[1] in WATCH_KINDS:
         yield parse_changes(fields, limits)[0]
     elif fields[1] != STATUS:
         request = parse_read(fields, limits) if fields[1] == READ else parse_page(fields, limits)[0]
-        yield from (span_of(p.key, p.end) for p in parts(request) if not isinstance(p, PutOp))
+        yield from (
+            to_span(p.key, p.end) for p in flatten_operation(request) if not isinstance(p, PutOp)
+        )
 
 
-def parts(operation: Op) -> Iterator[Condition | RangeOp | PutOp | DeleteOp]:
+def flatten_operation(operation: Op) -> Iterator[Condition | RangeOp | PutOp | DeleteOp]:
     """Yield every condition and basic operation in any branch of an operation."""
     pending = [operation]
     while pending:
@@ -219,7 +221,7 @@ def parts(operation: Op) -> Iterator[Condition | RangeOp | PutOp | DeleteOp]:
 
 def has_changes(operation: Op) -> bool:
     """Return whether any branch of an operation has a put or a deletion."""
-    return any(isinstance(part, PutOp | DeleteOp) for part in parts(operation))
+    return any(isinstance(part, PutOp | DeleteOp) for part in flatten_operation(operation))
 
 
 def _check_span(key: str, end: str, limits: EdgeConfigLimits) -> None:
@@ -230,19 +232,19 @@ def _check_span(key: str, end: str, limits: EdgeConfigLimits) -> None:
         form.check_key(key, limits)
 
 
-class _Parser:
+class _OperationParser:
     """Validates one request, and adds up its operations and bytes."""
 
     def __init__(self, limits: EdgeConfigLimits) -> None:
         self._limits = limits
-        self._parts = 0
-        self._bytes = 0
+        self._operation_count = 0
+        self._value_bytes = 0
 
-    def operation(self, fields: Any, operations_max: int) -> Op:
+    def parse(self, fields: Any, operations_max: int) -> Op:
         types = tuple(map(type, fields)) if type(fields) is tuple else ()
-        if types == _PUT_TYPES and fields[0] == PUT:
-            return self._put(PutOp(*fields))
-        if types == _RANGE_TYPES and fields[0] == RANGE:
+        if types == _PUT_FIELD_TYPES and fields[0] == PUT:
+            return self._check_put(PutOp(*fields))
+        if types == _RANGE_FIELD_TYPES and fields[0] == RANGE:
             read = RangeOp(*fields)
             _check_span(read.key, read.end, self._limits)
             if not 0 <= read.sort_order < len(SortOrder):
@@ -250,30 +252,30 @@ class _Parser:
             if not 0 <= read.sort_target < len(SortTarget):
                 fail_malformed("unknown sort target")
             return read
-        if types == _DELETE_TYPES and fields[0] == DELETE:
+        if types == _DELETE_FIELD_TYPES and fields[0] == DELETE:
             _check_span(fields[1], fields[2], self._limits)
             return DeleteOp(*fields)
-        if types == _TXN_TYPES and fields[0] == TXN:
-            return self._transaction(fields, operations_max)
+        if types == _TXN_FIELD_TYPES and fields[0] == TXN:
+            return self._parse_transaction(fields, operations_max)
         fail_malformed("unknown operation")
 
-    def _transaction(self, fields: Fields, operations_max: int) -> TxnOp:
+    def _parse_transaction(self, fields: Fields, operations_max: int) -> TxnOp:
         _, compare, success, failure = fields
         # As in etcd, a nested transaction may have only what its parent left of the limit.
         remaining = operations_max - max(map(len, fields[1:]))
         if remaining < 0:
             raise CommandFailed(f"too many operations: the limit is {self._limits.operations_max}")
-        self._parts += sum(map(len, fields[1:]))
-        if self._parts > NESTED_MAX:
-            raise CommandFailed(f"too many operations: the limit is {NESTED_MAX}")
+        self._operation_count += sum(map(len, fields[1:]))
+        if self._operation_count > NESTED_OPERATIONS_MAX:
+            raise CommandFailed(f"too many operations: the limit is {NESTED_OPERATIONS_MAX}")
         return TxnOp(
             TXN,
-            [self._condition(each) for each in compare],
-            [self.operation(each, remaining) for each in success],
-            [self.operation(each, remaining) for each in failure],
+            [self._parse_condition(each) for each in compare],
+            [self.parse(each, remaining) for each in success],
+            [self.parse(each, remaining) for each in failure],
         )
 
-    def _condition(self, fields: Any) -> Condition:
+    def _parse_condition(self, fields: Any) -> Condition:
         types = tuple(map(type, fields)) if type(fields) is tuple else ()
         if types[:-1] != (str, str, int, int):
             fail_malformed("a field has the wrong type")
@@ -286,25 +288,25 @@ class _Parser:
         if types[-1] is not (bytes if condition.target == CompareTarget.VALUE else int):
             fail_malformed("a field has the wrong type")
         if types[-1] is bytes:
-            self._count(condition.operand)
+            self._charge_value_bytes(condition.operand)
         return condition
 
-    def _put(self, put: PutOp) -> PutOp:
+    def _check_put(self, put: PutOp) -> PutOp:
         _check_span(put.key, "", self._limits)
         if put.ignore_value and put.value:
             raise CommandFailed(VALUE_PROVIDED)
         if put.ignore_lease and put.lease:
             raise CommandFailed(LEASE_PROVIDED)
-        self._count(put.value)
+        self._charge_value_bytes(put.value)
         return put
 
-    def _count(self, value: bytes) -> None:
-        self._bytes += len(value)
-        if self._bytes > self._limits.request_bytes_max:
-            raise request_too_large(self._limits)
+    def _charge_value_bytes(self, value: bytes) -> None:
+        self._value_bytes += len(value)
+        if self._value_bytes > self._limits.request_bytes_max:
+            raise request_too_large_error(self._limits)
 
 
-def request_too_large(limits: EdgeConfigLimits) -> CommandFailed:
+def request_too_large_error(limits: EdgeConfigLimits) -> CommandFailed:
     """Return the error for a request above ``request_bytes_max``."""
     return CommandFailed(f"{REQUEST_TOO_LARGE}: the limit is {limits.request_bytes_max} bytes")
 
@@ -320,7 +322,7 @@ def _write_set(operation: Op) -> tuple[set[str], list[Span]]:
         other_puts, other_deletions = _branch_write_set(operation.failure)
         return puts | other_puts, deletions + other_deletions
     if isinstance(operation, DeleteOp):
-        return set(), [span_of(operation.key, operation.end)]
+        return set(), [to_span(operation.key, operation.end)]
     return {operation.key} if isinstance(operation, PutOp) else set(), []
 
 

@@ -18,7 +18,7 @@ from statemachines.common.fields import Fields
 from statemachines.edge_config import format as form
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.kv import ranges, requests
-from statemachines.edge_config.kv.ranges import Reader, Row
+from statemachines.edge_config.kv.ranges import RangeReader, Row
 from statemachines.edge_config.kv.requests import (
     KEY_NOT_FOUND,
     RESULT_TOO_LARGE,
@@ -29,12 +29,12 @@ from statemachines.edge_config.kv.requests import (
     RangeOp,
     Span,
     TxnOp,
-    span_of,
+    to_span,
 )
 from statemachines.edge_config.kv.types import CompareTarget
 from statemachines.edge_config.mvcc import (
     CONTENT_TYPE,
-    CREATED,
+    CREATE_REVISION,
     KEY,
     REVISION,
     VALUE,
@@ -46,15 +46,15 @@ from statemachines.edge_config.mvcc import (
 
 _COMPARE_FIELDS = (
     VERSION,
-    CREATED,
+    CREATE_REVISION,
     REVISION,
     VALUE,
 )  # by ``CompareTarget``, which ends with the lease
 _OPERATORS = (operator.eq, operator.gt, operator.lt, operator.ne)  # by ``CompareResult``
-_ROW_STEPS = 2  # building and encoding a row
+_STEPS_PER_ROW = 2  # building and encoding a row
 _SHIFTS_PER_STEP = 4096  # list items that an insertion shifts
-_key_of = operator.itemgetter(KEY)
-_ABSENT: Row = ("", b"", 0, 0, 0, 0)
+_get_key = operator.itemgetter(KEY)
+_ABSENT_ROW: Row = ("", b"", 0, 0, 0, 0)
 
 
 class _Branch(NamedTuple):
@@ -67,7 +67,7 @@ class _Branch(NamedTuple):
 _Step = RangeOp | PutOp | DeleteOp | _Branch
 
 
-class Plan:
+class TransactionPlan:
     """The result and the changes of one operation. Creating a plan does not change the store.
 
     Attributes:
@@ -77,30 +77,30 @@ class Plan:
         CommandFailed: The operation cannot run, or exceeds a limit.
     """
 
-    def __init__(self, operation: Op, reader: Reader, limits: EdgeConfigLimits) -> None:
+    def __init__(self, operation: Op, reader: RangeReader, limits: EdgeConfigLimits) -> None:
         self._reader = reader
         self._limits = limits
         self._base_revision = max(reader.store.revision, 1)
         self._changes: list[Version | list[Version]] = []  # a write, or what a deletion removes
-        self._written: dict[str, Version] = {}
-        self._deleted: list[Span] = []
-        self._bytes = 0
+        self._pending_puts: dict[str, Version] = {}
+        self._deleted_spans: list[Span] = []
+        self._result_bytes = 0
         if isinstance(operation, PutOp):
             self._check_lease(operation.lease)  # etcd reports this first, except in a transaction
-        selected = self._select(operation)
-        leaf_steps = list(_leaf_steps(selected))
+        root_step = self._select_branches(operation)
+        leaf_steps = list(_leaf_steps(root_step))
         for step in leaf_steps:
             if isinstance(step, PutOp):
                 self._check_put(step)
         for step in leaf_steps:
             if isinstance(step, RangeOp):
                 reader.check_revision(step.revision)
-        self.result = self._run(selected)
+        self.result = self._plan_step(root_step)
         self._check_lease_key_limit()
 
-    def growth(self) -> int:
+    def growth_bytes(self) -> int:
         """Return the number of bytes that the changes add to the state. It may be negative."""
-        live = self._reader.store.live
+        live = self._reader.store.live_version
         return sum(
             -sum(map(version_bytes, change))
             if isinstance(change, list)
@@ -113,9 +113,9 @@ class Plan:
         store, leases, time = self._reader.store, self._reader.leases, at.calendar
         for change in self._changes:
             if isinstance(change, list):
-                store.stage_deletions(map(_key_of, change), time)
+                store.stage_deletions(map(_get_key, change), time)
                 if leases.lease_by_key:
-                    for key in filter(leases.lease_by_key.__contains__, map(_key_of, change)):
+                    for key in filter(leases.lease_by_key.__contains__, map(_get_key, change)):
                         leases.detach(key)
                 continue
             key, lease = change[KEY], recorded_lease(change)
@@ -127,44 +127,46 @@ class Plan:
 
     # --- conditions and validation ----------------------------------------------------------------
 
-    def _select(self, operation: Op) -> _Step:
+    def _select_branches(self, operation: Op) -> _Step:
         if not isinstance(operation, TxnOp):
             return operation
-        succeeded = all(map(self._evaluate, operation.compare))
+        succeeded = all(map(self._evaluate_condition, operation.compare))
         branch = operation.success if succeeded else operation.failure
-        return _Branch(succeeded, [self._select(each) for each in branch])
+        return _Branch(succeeded, [self._select_branches(each) for each in branch])
 
-    def _evaluate(self, condition: Condition) -> bool:
-        versions = self._versions(span_of(condition.key, condition.end))
+    def _evaluate_condition(self, condition: Condition) -> bool:
+        versions = self._read_versions(to_span(condition.key, condition.end))
         compare, target, operand = _OPERATORS[condition.result], condition.target, condition.operand
         if not versions:
             return target != CompareTarget.VALUE and compare(0, operand)
         if target == CompareTarget.VALUE:
-            self._charge_steps(len(versions) * (len(operand) // ranges.STEP_BYTES))
+            self._charge_steps(len(versions) * (len(operand) // ranges.BYTES_PER_STEP))
         is_lease = target == CompareTarget.LEASE
         field = self._reader.lease if is_lease else operator.itemgetter(_COMPARE_FIELDS[target])
         return all(map(compare, map(field, versions), repeat(operand)))
 
     def _check_put(self, put: PutOp) -> None:
-        if (put.ignore_value or put.ignore_lease) and self._reader.store.live(put.key) is None:
+        if (put.ignore_value or put.ignore_lease) and self._reader.store.live_version(
+            put.key
+        ) is None:
             raise CommandFailed(f"{KEY_NOT_FOUND}: a put cannot keep its value or lease")
         self._check_lease(put.lease)
 
     def _check_lease(self, lease: int) -> None:
         if lease and lease not in self._reader.leases:
-            raise form.lease_ended_error(lease)
+            raise form.lease_expired_error(lease)
 
     def _check_lease_key_limit(self) -> None:
         """Reject the plan if it leaves a lease with too many keys."""
         leases, limit = self._reader.leases, self._limits.lease_keys_max
-        for lease, count in Counter(map(recorded_lease, self._written.values())).items():
+        for lease, count in Counter(map(recorded_lease, self._pending_puts.values())).items():
             if not lease or leases.count(lease) + count <= limit:
                 continue
-            kept = [key for key in leases.keys(lease) if key not in self._written]
-            self._charge_steps(leases.count(lease) * (1 + len(self._deleted)))
-            for span in self._deleted:
-                kept = [key for key in kept if not requests.contains(span, key)]
-            if len(kept) + count > limit:
+            kept_keys = [key for key in leases.keys(lease) if key not in self._pending_puts]
+            self._charge_steps(leases.count(lease) * (1 + len(self._deleted_spans)))
+            for span in self._deleted_spans:
+                kept_keys = [key for key in kept_keys if not requests.contains(span, key)]
+            if len(kept_keys) + count > limit:
                 raise CommandFailed(f"too many keys on one lease: the limit is {limit}")
 
     def _charge_steps(self, steps: int) -> None:
@@ -177,9 +179,9 @@ class Plan:
             )
 
     def _charge_rows(self, rows: Sequence[Row]) -> Sequence[Row]:
-        self._bytes += sum(map(ranges.row_bytes, rows))
-        if self._bytes > self._limits.result_bytes_max:
-            raise result_too_large(self._limits)
+        self._result_bytes += sum(map(ranges.row_size, rows))
+        if self._result_bytes > self._limits.result_bytes_max:
+            raise result_too_large_error(self._limits)
         return rows
 
     # --- operations -------------------------------------------------------------------------------
@@ -188,7 +190,7 @@ class Plan:
     def _revision(self) -> int:
         return self._base_revision + bool(self._changes)
 
-    def _versions(self, span: Span, revision: int = 0) -> list[Version]:
+    def _read_versions(self, span: Span, revision: int = 0) -> list[Version]:
         """Return the keys of a span, in order. The current revision includes planned changes."""
         versions: list[Version] = []
         for chunk, _ in self._reader.scan(span, revision):
@@ -197,65 +199,69 @@ class Plan:
         if revision > 0 or not self._changes:
             return versions
         # These loops cost much less than a step per change.
-        self._charge_steps(len(self._written) // 8 + len(self._deleted))
-        for deleted in self._deleted:
-            del versions[_span_slice(versions, deleted)]
-        for key, version in self._written.items():
+        self._charge_steps(len(self._pending_puts) // 8 + len(self._deleted_spans))
+        for deleted_span in self._deleted_spans:
+            del versions[_span_slice(versions, deleted_span)]
+        for key, version in self._pending_puts.items():
             if requests.contains(span, key):
-                versions[_span_slice(versions, span_of(key, ""))] = (version,)
+                versions[_span_slice(versions, to_span(key, ""))] = (version,)
                 self._charge_steps(1 + len(versions) // _SHIFTS_PER_STEP)
         return versions
 
-    def _run(self, step: _Step) -> Fields:
+    def _plan_step(self, step: _Step) -> Fields:
         if isinstance(step, PutOp):
-            return self._put(step)
+            return self._plan_put(step)
         if isinstance(step, RangeOp):
-            return self._range(step)
+            return self._plan_range(step)
         if isinstance(step, DeleteOp):
-            return self._delete(step)
-        results = [self._run(each) for each in step.steps]
+            return self._plan_delete(step)
+        results = [self._plan_step(each) for each in step.steps]
         return requests.TXN, self._revision, step.succeeded, results
 
-    def _range(self, read: RangeOp) -> Fields:
-        versions = self._versions(span_of(read.key, read.end), read.revision)
+    def _plan_range(self, read: RangeOp) -> Fields:
+        versions = self._read_versions(to_span(read.key, read.end), read.revision)
         matches = [] if read.count_only else ranges.filter_versions(read, versions)
-        self._charge_steps(ranges.sorting_steps(read, matches))
-        self._charge_steps(_ROW_STEPS * len(matches[: read.limit] if read.limit > 0 else matches))
+        self._charge_steps(ranges.sort_cost(read, matches))
+        self._charge_steps(
+            _STEPS_PER_ROW * len(matches[: read.limit] if read.limit > 0 else matches)
+        )
         rows = self._charge_rows(self._reader.rows(read, matches))
         return requests.RANGE, self._revision, rows, len(rows) < len(matches), len(versions)
 
-    def _put(self, put: PutOp) -> Fields:
+    def _plan_put(self, put: PutOp) -> Fields:
         # Validation guarantees that no earlier operation has changed this key.
         key, revision = put.key, self._base_revision + 1
-        current = self._reader.store.live(key)
-        before = _ABSENT if current is None else self._reader.row(current)
-        _, old_value, created, _, count, old_lease = before
+        current = self._reader.store.live_version(key)
+        previous_row = _ABSENT_ROW if current is None else self._reader.row(current)
+        _, old_value, created, _, count, old_lease = previous_row
         if put.ignore_value and current is not None:
             value, content_type = old_value, current[CONTENT_TYPE]
         else:
-            value, content_type = put.value, _content_type(put.value)
+            value, content_type = put.value, _detect_content_type(put.value)
         lease = old_lease if put.ignore_lease else put.lease
         fields = key, value, content_type, created or revision, revision, count + 1, 0, lease
-        self._written[key] = version = cast(Version, fields)
+        self._pending_puts[key] = version = cast(Version, fields)
         self._changes.append(version)
-        previous = self._charge_rows([before])[0] if put.prev_kv and current is not None else None
+        previous = (
+            self._charge_rows([previous_row])[0] if put.prev_kv and current is not None else None
+        )
         return requests.PUT, revision, previous
 
-    def _delete(self, delete: DeleteOp) -> Fields:
-        reader, span = self._reader, span_of(delete.key, delete.end)
-        versions = self._versions(span)
-        self._charge_steps(len(versions) * (1 + _ROW_STEPS * delete.prev_kv))
+    def _plan_delete(self, delete: DeleteOp) -> Fields:
+        reader, span = self._reader, to_span(delete.key, delete.end)
+        versions = self._read_versions(span)
+        self._charge_steps(len(versions) * (1 + _STEPS_PER_ROW * delete.prev_kv))
         previous = self._charge_rows(list(map(reader.row, versions))) if delete.prev_kv else ()
         if versions:
             self._changes.append(versions)
-            self._deleted.append(span)
-            for key in [key for key in self._written if requests.contains(span, key)]:
-                del self._written[key]
-            self._charge_steps(len(self._written) // 8)
+            self._deleted_spans.append(span)
+            for key in [key for key in self._pending_puts if requests.contains(span, key)]:
+                del self._pending_puts[key]
+            self._charge_steps(len(self._pending_puts) // 8)
         return requests.DELETE, self._revision, len(versions), previous
 
 
-def result_too_large(limits: EdgeConfigLimits) -> CommandFailed:
+def result_too_large_error(limits: EdgeConfigLimits) -> CommandFailed:
     """Return the error for a result above ``result_bytes_max``."""
     return CommandFailed(
         f"{RESULT_TOO_LARGE}: its result would exceed {limits.result_bytes_max} bytes; ask for"
@@ -266,8 +272,8 @@ def result_too_large(limits: EdgeConfigLimits) -> CommandFailed:
 def _span_slice(versions: Sequence[Version], span: Span) -> slice:
     """Return the positions of a span among versions in key order."""
     start, stop = span
-    end = None if stop is None else bisect_left(versions, stop, key=_key_of)
-    return slice(bisect_left(versions, start, key=_key_of), end)
+    end = None if stop is None else bisect_left(versions, stop, key=_get_key)
+    return slice(bisect_left(versions, start, key=_get_key), end)
 
 
 def _leaf_steps(step: _Step) -> Iterator[RangeOp | PutOp | DeleteOp]:
@@ -278,7 +284,7 @@ def _leaf_steps(step: _Step) -> Iterator[RangeOp | PutOp | DeleteOp]:
         yield step
 
 
-def _content_type(value: bytes) -> str:
+def _detect_content_type(value: bytes) -> str:
     try:
         value.decode()
     except UnicodeDecodeError:

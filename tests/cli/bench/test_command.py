@@ -35,7 +35,7 @@ FIELDS = {
     [[], ["--awaiting"], ["--read-ratio", "0.5"], ["--read-ratio", "1"]],
     ids=lambda options: " ".join(options) or "writes by callback",
 )
-def test_bench_over_real_replicas_reports_what_it_measured(
+def test_bench_reports_measurements_from_real_replicas(
     cluster: Replicas, options: list[str]
 ) -> None:
     measured = cluster(
@@ -59,7 +59,7 @@ def test_bench_over_real_replicas_reports_what_it_measured(
 
 
 @pytest.mark.slow
-def test_bench_writes_values_of_the_size_asked_for(tcp_cluster: Replicas) -> None:
+def test_bench_writes_values_of_the_requested_size(tcp_cluster: Replicas) -> None:
     done = tcp_cluster("bench", "--duration", "0.2", "--warmup", "0", "--value-size", "333")
     assert done.exit_code == 0
     written = json_lines(tcp_cluster("config", "list", "bench/", "-k", "--json"))

@@ -8,17 +8,24 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxos.cli.bench.measure import Load, Tally, Window, percentile, report, server_cpu
+from paxos.cli.bench.measure import (
+    LoadParameters,
+    MeasurementWindow,
+    OutcomeStats,
+    percentile,
+    report,
+    server_cpu,
+)
 
-LOAD = Load(
+LOAD = LoadParameters(
     connections=8, outstanding=64, value_size=100, duration_s=10, warmup_s=1, read_ratio=0.25
 )
 
 
 def test_report_has_the_documented_fields() -> None:
-    tally = Tally(errors=1, unknown=2, latencies=array("d", [0.001, 0.002, 0.003, 0.004]))
+    tally = OutcomeStats(errors=1, unknown=2, latencies=array("d", [0.001, 0.002, 0.003, 0.004]))
     used = {"a": 0.001, "b": 0.004, "c": 0.002}
-    assert report(LOAD, tally, Window(2.0, 0.5, used, "b")) == {
+    assert report(LOAD, tally, MeasurementWindow(2.0, 0.5, used, "b")) == {
         "ops": 4,
         "errors": 1,
         "unknown": 2,
@@ -39,8 +46,8 @@ def test_report_has_the_documented_fields() -> None:
     }
 
 
-def test_report_of_a_run_in_which_nothing_succeeded_has_no_percentiles() -> None:
-    summed = report(LOAD, Tally(unknown=64), Window(2.0, 0.5, {"a": 0.1}, "a"))
+def test_report_has_no_percentiles_if_all_operations_failed() -> None:
+    summed = report(LOAD, OutcomeStats(unknown=64), MeasurementWindow(2.0, 0.5, {"a": 0.1}, "a"))
     assert summed["ops"] == 0
     assert summed["p50_ms"] is None
     assert summed["srv_cpu_s_per_1000"] is None
@@ -63,7 +70,9 @@ def test_report_separates_leader_and_follower_cpu_when_known(
     led: float | None,
     followed: float | None,
 ) -> None:
-    summed = report(LOAD, Tally(latencies=array("d", [0.1])), Window(2.0, 0.5, used, leader))
+    summed = report(
+        LOAD, OutcomeStats(latencies=array("d", [0.1])), MeasurementWindow(2.0, 0.5, used, leader)
+    )
     assert summed["srv_cpu_s_per_1000"] == together
     assert summed["leader_cpu_s_per_1000"] == led
     assert summed["follower_cpu_s_per_1000"] == followed

@@ -26,7 +26,9 @@ def explained(
     return paxos("explain", "--endpoints", "tcp://127.0.0.1:7001", *options)
 
 
-def test_write_that_waits_for_votes_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_explain_lists_the_missing_votes_of_a_pending_write(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     told = explained(monkeypatch, [answer(1, 7, 7, "leader")], waiting=WAITING)
     assert told.stdout.splitlines() == [
         "slot 812, pending for 4.2 s",

@@ -50,7 +50,7 @@ def test_gateway_starts_before_its_cluster_serves_it_and_exits_on_sigterm(tmp_pa
         (["--advertise", "a:1"], "http://host"),
     ],
 )
-def test_invalid_usage_names_the_fix(arguments, text):
+def test_invalid_gateway_usage_suggests_a_fix(arguments, text):
     result = paxos("gateway", *arguments)
     assert result.exit_code == 2
     assert text in result.stderr
@@ -65,7 +65,7 @@ def test_port_in_use_is_a_usage_error():
 
 
 @pytest.mark.parametrize("module", ["h2", "google.protobuf"])
-def test_missing_extra_names_the_install_command(module, monkeypatch):
+def test_missing_extra_suggests_the_install_command(module, monkeypatch):
     monkeypatch.setitem(sys.modules, module, None)
     result = paxos("gateway")
     assert result.exit_code == 2
@@ -87,7 +87,7 @@ async def test_cluster_below_the_feature_level_is_rejected_at_startup():
     ("url", "warns"),
     [("http://0.0.0.0:1", True), ("https://0.0.0.0:1", False), ("http://[::1]:1", False)],
 )
-def test_plaintext_port_that_other_machines_can_reach_is_logged(url, warns):
+def test_non_loopback_plaintext_port_is_logged(url, warns):
     with capture_logs() as logs:
         gateway._warn_if_exposed(url)
     assert any("NOT ENCRYPTED" in line["event"] for line in logs) == warns

@@ -33,7 +33,7 @@ def test_init_writes_the_documented_cluster_file(tmp_path: Path) -> None:
     assert document["limits"]["command_bytes_max"] > 0
 
 
-def test_init_with_transport_and_base_port_uses_them(tmp_path: Path) -> None:
+def test_init_applies_the_transport_and_base_port_options(tmp_path: Path) -> None:
     made = paxos(
         *("init", str(tmp_path), "--replicas", "2", "--transport", "ws"),
         *("--base-port", "9001", "--json"),

@@ -93,7 +93,7 @@ def test_restarted_serve_recovers_from_its_log(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_serve_on_a_port_in_use_exits_2_and_names_the_address(tmp_path: Path) -> None:
+def test_serve_on_a_port_in_use_exits_2_and_reports_the_address(tmp_path: Path) -> None:
     cluster = bootstrap(tmp_path)
     port = int(cluster.url(1).rpartition(":")[2])
     with socket.create_server(("127.0.0.1", port)):
@@ -105,7 +105,7 @@ def test_serve_on_a_port_in_use_exits_2_and_names_the_address(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_serve_on_another_nodes_directory_exits_2_and_names_both(tmp_path: Path) -> None:
+def test_serve_on_another_nodes_directory_exits_2_and_reports_both_nodes(tmp_path: Path) -> None:
     cluster = bootstrap(tmp_path)
     shutil.rmtree(cluster.data(1))
     cluster.data(2).rename(cluster.data(1))
@@ -115,7 +115,9 @@ def test_serve_on_another_nodes_directory_exits_2_and_names_both(tmp_path: Path)
     assert str(cluster.data(1)) in said
 
 
-def test_serve_on_another_clusters_directory_exits_2_and_names_both(tmp_path: Path) -> None:
+def test_serve_on_another_clusters_directory_exits_2_and_reports_both_clusters(
+    tmp_path: Path,
+) -> None:
     cluster, other = bootstrap(tmp_path / "a"), bootstrap(tmp_path / "b")
     shutil.rmtree(cluster.data(1))
     shutil.copytree(other.data(1), cluster.data(1))
@@ -125,7 +127,7 @@ def test_serve_on_another_clusters_directory_exits_2_and_names_both(tmp_path: Pa
     assert other.founded["cluster_id"] in said
 
 
-def test_serve_without_its_directory_exits_2_and_names_it(tmp_path: Path) -> None:
+def test_serve_reports_a_missing_data_directory_and_exits_2(tmp_path: Path) -> None:
     cluster = bootstrap(tmp_path)
     shutil.rmtree(cluster.data(1))
     status, said = serve(cluster, 1)
@@ -165,7 +167,7 @@ def test_serve_of_an_unknown_node_exits_2_and_lists_valid_ids(tmp_path: Path) ->
         ("collections:OrderedDict", "apply"),
     ],
 )
-def test_serve_of_a_machine_that_cannot_be_loaded_exits_2_and_names_it(
+def test_serve_reports_an_unloadable_state_machine_and_exits_2(
     tmp_path: Path, machine: str, culprit: str
 ) -> None:
     directory = tmp_path / "c"

@@ -59,7 +59,7 @@ def value(cluster: Replicas) -> str:
 
 
 @pytest.mark.parametrize("storage", STORAGES)
-def test_rolled_back_node_stops_when_a_peer_that_saw_its_later_log_returns(
+def test_rolled_back_node_stops_when_a_reconnecting_peer_reveals_the_rollback(
     tmp_path: Path, storage: str
 ) -> None:
     copy = tmp_path / "copy"

@@ -109,7 +109,7 @@ def test_fields_missing_from_an_older_release_are_null() -> None:
     assert (row["part"], row["snapshot"], row["damage"]) == (None, None, None)
 
 
-def test_lag_is_counted_from_the_highest_slot_any_replica_knows_decided() -> None:
+def test_replication_lag_is_measured_from_the_highest_decided_slot() -> None:
     document = cluster_document(None, [answer(1, 9, 9), answer(2, 4, 3), answer(3, 9, 8)])
     assert [node["lag"] for node in document["nodes"]] == [0, 6, 1]
 

@@ -67,7 +67,9 @@ def test_config_put_and_get_print_plain_text_by_default(tcp_cluster: Replicas, p
     assert tcp_cluster("config", "get", f"{prefix}fps").stdout == "25\n"
 
 
-def test_config_put_by_endpoints_needs_no_file(tcp_cluster: Replicas, prefix: str) -> None:
+def test_config_put_with_endpoints_needs_no_cluster_file(
+    tcp_cluster: Replicas, prefix: str
+) -> None:
     urls = ",".join(tcp_cluster.url(node) for node in tcp_cluster.nodes)
     assert paxos("config", "put", f"{prefix}k", "v", "--endpoints", urls).exit_code == 0
     for node in tcp_cluster.nodes:
@@ -75,7 +77,7 @@ def test_config_put_by_endpoints_needs_no_file(tcp_cluster: Replicas, prefix: st
         assert found.stdout == "v\n"
 
 
-def test_config_put_of_bytes_comes_back_as_base64_and_raw(
+def test_binary_config_value_is_readable_as_base64_or_raw(
     tcp_cluster: Replicas, prefix: str, tmp_path: Path
 ) -> None:
     value = bytes(range(256))
@@ -254,7 +256,7 @@ def test_config_watch_never_splits_a_revision(tcp_cluster: Replicas, prefix: str
     assert [event["key"] for event in json_lines(watched)] == list(document)
 
 
-def test_config_watch_present_prints_current_keys_then_changes_without_a_gap(
+def test_config_watch_can_print_current_keys_then_changes_without_a_gap(
     tcp_cluster: Replicas, prefix: str
 ) -> None:
     first, second = put(tcp_cluster, f"{prefix}b", "1"), put(tcp_cluster, f"{prefix}a", "2")

@@ -79,7 +79,9 @@ def test_import_of_an_etcd_export_keeps_the_slash_on_request(
 
 
 @pytest.mark.parametrize(("present", "typed"), [("/h/k", "h/k"), ("h/k", "/h/k"), ("h/k", "h//k")])
-def test_missing_key_hints_at_the_similar_one(store: Replicas, present: str, typed: str) -> None:
+def test_missing_key_error_suggests_a_similar_key(
+    store: Replicas, present: str, typed: str
+) -> None:
     store("config", "put", present, "v")
     for command in ("get", "delete"):
         done = store("config", command, typed)

@@ -40,11 +40,11 @@ def values(text, name):
         ("\n  run = app:main", "\nrun = app:main"),
     ],
 )
-def test_ini_value_loses_only_its_quotes_and_comment(written, value):
+def test_only_quotes_and_comments_are_stripped_from_ini_values(written, value):
     assert values(f"[s]\na = {written}\nb: 1\n", "a.ini") == {"s/a": value, "s/b": "1"}
 
 
-def test_ini_names_lose_their_padding_and_quotes():
+def test_padding_and_quotes_are_stripped_from_ini_names():
     text = '[ cam 3 ] ; [old]\r\n\t"fps" = 25\r\n\tmode=a\r\n[remote "origin"]\r\n  url = x\r\n'
     assert values(text, "a.ini") == {"cam 3/fps": "25", "cam 3/mode": "a", "remote/origin/url": "x"}
 
@@ -99,7 +99,7 @@ def test_yaml_core_tag_sets_the_type(written, value):
         ),
     ],
 )
-def test_toml_time_keeps_its_digits(written, value):
+def test_toml_time_preserves_its_precision(written, value):
     found = values(f"[2026-01-02]\n2026-01-02-x = 00:00:00\na = {written}\n", "a.toml")
     assert json.loads(found.pop("2026-01-02/a")) == value
     assert found == {"2026-01-02/2026-01-02-x": '"00:00:00"'}

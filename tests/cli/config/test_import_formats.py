@@ -150,7 +150,7 @@ site-7:
     }
 
 
-def test_yaml_of_kubernetes_is_read_as_a_config_map() -> None:
+def test_kubernetes_yaml_is_parsed_as_a_config_map() -> None:
     text = (
         "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\ndata:\n  app.conf: |\n    x\n    y\n"
     )

@@ -158,7 +158,7 @@ def test_upgrade_hold_option_requires_feature_level_8(tmp_path: Path) -> None:
         assert "on hold" in cluster("upgrade").stdout
 
 
-def test_upgrade_blocked_by_an_older_member_names_it(
+def test_upgrade_error_identifies_the_outdated_member(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     members = tuple(Member(node, node, url=f"tcp://h:{node}") for node in (1, 2))
@@ -168,7 +168,9 @@ def test_upgrade_blocked_by_an_older_member_names_it(
         for member, known in zip(members, (2, 1), strict=True)
     }
     survey = DiscoveryResult(Governing(1, before), told, {})
-    monkeypatch.setattr("paxos.cli.cluster.upgrade.operate", lambda target, work: (survey, before))
+    monkeypatch.setattr(
+        "paxos.cli.cluster.upgrade.run_admin_operation", lambda target, work: (survey, before)
+    )
     done = paxos("upgrade", "--endpoints", "tcp://h:1")
     assert "the cluster is at feature level 1; nothing was changed" in done.stdout
     assert "to raise it further, upgrade node 2 first" in done.stdout

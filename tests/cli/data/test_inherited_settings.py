@@ -44,9 +44,7 @@ def restore(backup, tmp_path):
         ),
     ],
 )
-def test_restore_keeps_transport_and_storage_unless_they_are_given(
-    restore, old, options, url, storage
-):
+def test_restore_keeps_transport_and_storage_unless_overridden(restore, old, options, url, storage):
     made = restore(f"--replicas 1 {old}", f"--replicas 1 {options}")
     assert (made.nodes[0].url, made.storage) == (url, storage)
 

@@ -81,8 +81,8 @@ def test_demo_that_is_interrupted_cleans_up_and_does_not_exit_0(tmp_path: Path) 
 @pytest.fixture
 def hurried(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the load phases, whose duration does not affect the checks."""
-    monkeypatch.setattr(scenario, "LOAD_BEFORE_S", 0.3)
-    monkeypatch.setattr(scenario, "LOAD_AFTER_S", 0.3)
+    monkeypatch.setattr(scenario, "LOAD_BEFORE_KILL_S", 0.3)
+    monkeypatch.setattr(scenario, "LOAD_AFTER_FAILOVER_S", 0.3)
 
 
 def with_step(

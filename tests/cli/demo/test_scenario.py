@@ -262,7 +262,7 @@ def test_reported_write_pause_is_the_longest_gap_after_the_leader_kill(
     stage = make_stage(FakeCluster())
     stage.killed_at = 1.0
     stage.acknowledged_at = answers
-    scenario.report_pause(stage, recovered=True)
+    scenario.report_failover_time(stage, recovered=True)
     assert f"writes paused for {pause}" in capsys.readouterr().out
 
 
@@ -270,5 +270,5 @@ def test_demo_fails_if_writes_never_resume() -> None:
     stage = make_stage(FakeCluster())
     stage.killed_at = 1.0
     stage.acknowledged_at = [0.5]
-    scenario.report_pause(stage, recovered=False)
+    scenario.report_failover_time(stage, recovered=False)
     assert stage.failures

@@ -168,7 +168,7 @@ def test_task_submit_stores_every_option(task_cluster: Replicas, name: str, tmp_
         (["cancel"], b"", "ID"),
     ],
 )
-def test_task_with_bad_input_exits_2_and_names_it(
+def test_task_command_reports_invalid_input_and_exits_2(
     task_cluster: Replicas, arguments: list[str], stdin: bytes, culprit: str
 ) -> None:
     refused = task_cluster("task", *arguments, stdin=stdin)
@@ -196,9 +196,7 @@ def test_batch_with_an_error_after_the_first_64_tasks_submits_nothing(
     refused([*tasks[:-1], tasks[-1] | {"attempts": 0}], "task 130: ")
 
 
-def test_task_that_no_node_could_ever_run_is_refused_with_the_reason(
-    task_cluster: Replicas, name: str
-) -> None:
+def test_unschedulable_task_is_rejected_with_the_reason(task_cluster: Replicas, name: str) -> None:
     for options, why in (("--on cloud --label gpu=yes", "cloud"), ("--demand 1000", "capacity")):
         arguments = ["--kind", "k", *options.split(), "--json"]
         refused = task_cluster("task", "submit", name, *arguments)

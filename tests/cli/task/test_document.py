@@ -81,12 +81,12 @@ def test_json_lines_and_json_array_parse_identically() -> None:
         ({}, b""),
     ],
 )
-def test_payload_of_each_form_becomes_bytes(member: dict[str, Any], payload: bytes) -> None:
+def test_every_payload_format_is_converted_to_bytes(member: dict[str, Any], payload: bytes) -> None:
     (found,) = parse_tasks(json.dumps({"id": "a", "kind": "k"} | member))
     assert found.payload == payload
 
 
-def test_amount_with_many_digits_is_read_as_written_and_not_as_a_float() -> None:
+def test_high_precision_amount_is_parsed_without_float_rounding() -> None:
     # As floats both would be 123456789.123456.
     text = '{"id": "a", "kind": "k", "size": 123456789.123456, "demand": 0.3}'
     (found,) = parse_tasks(text)

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from paxos.cli.task.fields import (
     NODE_COLUMNS,
     TASK_COLUMNS,
-    amount_number,
     change_fields,
     change_text,
+    micros_to_number,
     node_fields,
     node_row,
     stats_text,
@@ -30,12 +30,12 @@ from statemachines.task_log.format import (
     DEAD,
     DONE,
     EDGE,
-    LAPSED,
+    EXPIRED,
     LIVE,
-    NODE,
-    NUMBER_MAX,
+    NODE_CHANGE,
+    QUANTITY_MAX,
     READY,
-    TASK,
+    TASK_CHANGE,
     WAITING,
     Node,
     NodeChange,
@@ -174,14 +174,17 @@ def test_task_details_omit_unset_fields() -> None:
 
 @given(st.integers(0, 10**15 - 1))
 def test_amount_as_a_json_number_keeps_every_digit(micro: int) -> None:
-    written = json.dumps(amount_number(micro))
+    written = json.dumps(micros_to_number(micro))
     whole, _, rest = f"{float(written):.6f}".partition(".")
     assert int(whole) * 1_000_000 + int(rest) == micro
 
 
 def test_whole_amount_is_formatted_as_an_integer() -> None:
-    assert json.dumps([amount_number(2_000_000), amount_number(NUMBER_MAX)]) == "[2, 1000000000]"
-    assert json.dumps(amount_number(100_000)) == "0.1"
+    assert (
+        json.dumps([micros_to_number(2_000_000), micros_to_number(QUANTITY_MAX)])
+        == "[2, 1000000000]"
+    )
+    assert json.dumps(micros_to_number(100_000)) == "0.1"
 
 
 MEMBER = Node(
@@ -232,18 +235,20 @@ def test_node_json_has_the_documented_fields() -> None:
     }
 
 
-def test_node_row_shows_live_draining_or_lapsed() -> None:
+def test_node_row_shows_live_draining_or_expired() -> None:
     row = node_row(MEMBER, NOON + 7 * SECOND)
     assert len(row) == len(NODE_COLUMNS)
     assert row[:4] == ("edge-1", "edge", "live", "0.5")
     assert row[-1] == "3s"
     assert node_row(MEMBER._replace(drained=True), NOON)[2] == "draining"
-    lapsed = node_row(MEMBER._replace(state=LAPSED, drained=True), NOON)
+    lapsed = node_row(MEMBER._replace(state=EXPIRED, drained=True), NOON)
     assert (lapsed[2], lapsed[-1]) == ("lapsed", "-")
 
 
 def test_task_event_is_formatted_as_json_and_text() -> None:
-    change = TaskChange(12, NOON, TASK, "a", "k", CLAIMED, "edge-1", 2, 12, "exit status 1", b"")
+    change = TaskChange(
+        12, NOON, TASK_CHANGE, "a", "k", CLAIMED, "edge-1", 2, 12, "exit status 1", b""
+    )
     assert change_fields(change) == {
         "revision": 12,
         "time": "2026-11-21T12:00:00Z",
@@ -265,7 +270,7 @@ def test_task_event_is_formatted_as_json_and_text() -> None:
 
 
 def test_node_event_is_formatted_as_json_and_text() -> None:
-    change = NodeChange(12, NOON, NODE, "cloud-1", CLOUD, LAPSED, True)
+    change = NodeChange(12, NOON, NODE_CHANGE, "cloud-1", CLOUD, EXPIRED, True)
     assert change_fields(change) == {
         "revision": 12,
         "time": "2026-11-21T12:00:00Z",

@@ -269,7 +269,7 @@ def submit_anywhere(cluster: Replicas, script: str) -> str:
         (["--node", "n", "--exec", "sh", "--kind", "any"], "--kind"),
     ],
 )
-def test_worker_with_bad_input_exits_2_and_names_it(arguments: list[str], culprit: str) -> None:
+def test_worker_reports_invalid_input_and_exits_2(arguments: list[str], culprit: str) -> None:
     refused = paxos("worker", *arguments, "--endpoints", "tcp://127.0.0.1:1")
     assert refused.exit_code == 2, refused.output
     assert culprit in refused.stderr
@@ -389,7 +389,7 @@ def test_module_worker_runs_a_task_submitted_before_it_started(
         (("json", "--outbox", "out"), "needs --node"),
     ],
 )
-def test_worker_with_unusable_arguments_names_the_fix(
+def test_invalid_worker_arguments_error_suggests_a_fix(
     task_cluster: Replicas, arguments: tuple[str, ...], text: str
 ) -> None:
     done = task_cluster("worker", *arguments)

@@ -93,7 +93,7 @@ def test_missing_executable_raises_program_missing(tmp_path: Path) -> None:
 def test_timed_out_program_is_killed_with_its_children(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(program, "GRACE_S", 0.2)
+    monkeypatch.setattr(program, "KILL_GRACE_S", 0.2)
     mark = str(tmp_path)
     script = f"trap '' TERM; sh -c 'while :; do sleep 1; done; : {mark}' & wait; wait # {mark}"
     failed = failure(["sh", "-c", script], limits=ProgramLimits(seconds=0.3))
@@ -123,7 +123,7 @@ def test_lingering_child_does_not_delay_the_result_and_is_killed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The child holds the pipes open, so waiting for EOF would take this long.
-    monkeypatch.setattr(program, "DRAIN_S", 600.0)
+    monkeypatch.setattr(program, "DRAIN_TIMEOUT_S", 600.0)
     mark = str(tmp_path)
     script = f"sh -c 'while :; do sleep 1; done; : {mark}' & echo done"
     assert run(["sh", "-c", script], limits=ProgramLimits(seconds=590.0)) == b"done\n"

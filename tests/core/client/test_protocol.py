@@ -64,7 +64,7 @@ BACKOFF = (OPTIONS.backoff_min_s / 2, OPTIONS.backoff_min_s)
 # --- requests -----------------------------------------------------------------------------------
 
 
-def test_abandon_ends_sent_commands_as_unknown_and_the_rest_as_refused() -> None:
+def test_abandon_marks_sent_commands_unknown_and_unsent_commands_refused() -> None:
     s = client_with_session()
     (sent,) = s.submit(b"sent")
     watch = s.client.watch("m", b"", FAR_DEADLINE)
@@ -78,7 +78,7 @@ def test_abandon_ends_sent_commands_as_unknown_and_the_rest_as_refused() -> None
     assert s.client.abandon("again") == []
 
 
-def test_hold_delays_only_later_commands_until_it_is_released() -> None:
+def test_hold_commands_delays_only_later_commands_until_released() -> None:
     s = client_with_session()
     s.submit(b"before")
     first = s.client.hold_commands()
@@ -121,7 +121,7 @@ def test_first_request_is_sent_after_connecting_and_opening_a_session() -> None:
     assert s.client.next_deadline() == math.inf
 
 
-def test_flush_batches_consecutive_commands_for_the_same_machine() -> None:
+def test_flush_batches_consecutive_commands_for_the_same_state_machine() -> None:
     s = client_with_session()
     s.submit(b"a")
     s.submit(b"b", b"c")
@@ -197,7 +197,7 @@ def test_requests_over_the_in_flight_limit_are_rejected_immediately() -> None:
 
 
 @pytest.mark.parametrize("ask", ["submit", "read", "watch"])
-def test_overlong_machine_name_raises_value_error(ask: str) -> None:
+def test_overlong_state_machine_name_raises_value_error(ask: str) -> None:
     client, name = ClientDriver().client, "m" * 256
     calls: dict[str, Callable[[], object]] = {
         "submit": lambda: client.submit(name, [b""], FAR_DEADLINE),
@@ -265,9 +265,9 @@ def test_sent_request_has_unknown_outcome_at_its_deadline() -> None:
     s = client_with_session()
     s.submit(b"a", deadline=101.0)
     s.flush()
-    assert s.client.oldest[0] == RequestName(5, 2)
+    assert s.client.oldest_request[0] == RequestName(5, 2)
     [ended] = s.wake()
-    assert s.client.oldest[0] is None
+    assert s.client.oldest_request[0] is None
     assert ended == Ended(
         2, Unknown("it was sent, and no answer came before the deadline", RequestName(5, 2))
     )
@@ -640,7 +640,7 @@ def test_member_endpoints_are_tried_before_nonmembers() -> None:
     assert session.wake() == [Connect(B)]
 
 
-def test_discovered_endpoints_replace_those_discovered_earlier() -> None:
+def test_newly_discovered_endpoints_replace_the_previous_ones() -> None:
     session = ClientDriver(A)
     session.client.update_endpoints([B])
     session.client.update_endpoints([C])
@@ -900,7 +900,7 @@ def numbers_sent(effects: list[ClientEffect]) -> list[int]:
 
 
 @pytest.mark.parametrize("response", [ReadAnswer, partial(FreshAnswer, age=0)])
-def test_reads_beyond_the_limit_of_a_slow_replica_all_complete_on_one_connection(response) -> None:
+def test_reads_over_a_slow_replicas_limit_complete_without_reconnecting(response) -> None:
     """A failover would discard the reads that were already admitted."""
     s = client_with_session()
     waiting = [s.client.read(Level.LINEARIZABLE, "m", b"", FAR_DEADLINE) for _ in range(10)]

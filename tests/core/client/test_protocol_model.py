@@ -84,7 +84,7 @@ class NeverResends(Client):
 
     def _reconnect(self, endpoint: str, dial_at: float) -> None:
         super()._reconnect(endpoint, dial_at)
-        self._resend = False
+        self._needs_resend = False
 
 
 MUTANTS = [

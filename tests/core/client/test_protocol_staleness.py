@@ -83,7 +83,7 @@ def test_bounded_staleness_read_carries_the_last_seen_slot() -> None:
     ]
 
 
-def test_client_resends_reads_after_a_move_and_accepts_an_external_seen_slot() -> None:
+def test_client_resends_reads_on_endpoint_switch_and_tracks_observed_slots() -> None:
     client, sent = client_with_pending_read(0)
     assert client.switch_endpoint("b", 10.5) == [Connect("b")]
     assert client.handle(Connected("b"), 10.6) == [Transmit(sent)]

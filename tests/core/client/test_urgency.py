@@ -7,11 +7,11 @@ import pytest
 from paxos import codec
 from paxos.core.client.events import Connected, Disconnected, Ended, Transmit
 from paxos.core.client.protocol import WINDOW_BYTES
-from paxos.core.client.urgency import Handover, Urgent
-from paxos.core.config import FEATURE_URGENT
+from paxos.core.client.urgency import LockHandoverCommand, UrgentCommand
+from paxos.core.config import FEATURE_URGENT_SUBMIT
 from paxos.core.consensus.proposal_queue import ProposalQueue
 from paxos.core.messages import Level, Overloaded, Read, Results, Submit, UrgentSubmit, Watch
-from paxos.core.serving.backpressure import RESUMED_MAX, Backpressure
+from paxos.core.serving.backpressure import RESUME_BATCH_MAX, Backpressure
 from tests.core.client.driver import FAR_DEADLINE, A, B, client_with_session, done
 from tests.core.consensus.pipeline_model import PipelineModel
 
@@ -30,31 +30,31 @@ def sent(effects):
 
 def test_commands_beyond_the_window_wait_in_order_unless_they_are_urgent():
     s = client_with_session()
-    s.submit(BULK, BULK, BULK, b"small", Urgent(b"renew"), Handover(b"end"))
+    s.submit(BULK, BULK, BULK, b"small", UrgentCommand(b"renew"), LockHandoverCommand(b"end"))
     assert sent(s.flush()) == b"bbRE"
     assert sent(s.answer(Results(5, (done(4), done(5))))) == b""
     assert sent(s.answer(Results(5, (done(2),)))) == b"b"
     assert sent(s.answer(Results(5, (done(3),)))) == b"s"
 
 
-def test_urgent_command_within_the_window_keeps_its_place():
+def test_urgent_command_within_the_window_is_not_reordered():
     s = client_with_session()
-    s.submit(b"a", Urgent(b"renew"), b"c")
+    s.submit(b"a", UrgentCommand(b"renew"), b"c")
     assert sent(s.flush()) == b"aRc"
 
 
 def test_handover_command_does_not_overtake_fire_and_forget_commands():
     s = client_with_session()
-    s.client.submit("m", [BULK] * 3, FAR_DEADLINE, awaited=False)
-    s.submit(Handover(b"end"), Urgent(b"renew"))
+    s.client.submit("m", [BULK] * 3, FAR_DEADLINE, is_awaited=False)
+    s.submit(LockHandoverCommand(b"end"), UrgentCommand(b"renew"))
     assert sent(s.flush()) == b"bbR"
     assert sent(s.answer(Results(5, (done(2), done(3))))) == b"be"
 
 
-def test_hold_delays_a_handover_but_not_a_renewal():
+def test_hold_commands_delays_a_lock_handover_but_not_a_lease_renewal():
     s = client_with_session()
     hold = s.client.hold_commands()
-    s.submit(Handover(b"end"), Urgent(b"renew"))
+    s.submit(LockHandoverCommand(b"end"), UrgentCommand(b"renew"))
     assert sent(s.flush()) == b"R"
     s.client.release_commands(hold)
     assert sent(s.flush()) == b"E"
@@ -65,27 +65,27 @@ def test_renewal_is_sent_while_bulk_writes_back_off():
     s.submit(BULK)
     s.flush()
     s.answer(Overloaded(5, 2, 100, "full"))
-    s.submit(Urgent(b"renew"))
+    s.submit(UrgentCommand(b"renew"))
     assert sent(s.flush()) == b"R"
 
 
 @pytest.mark.parametrize(("limit", "refused"), [("window_max", 0), ("requests_max", 1)])
-def test_renewals_have_a_bounded_reserve_above_each_limit(limit, refused):
+def test_lease_renewals_may_exceed_each_limit_by_a_bounded_reserve(limit, refused):
     s = client_with_session(**{limit: 8})
     s.submit(*[b"a"] * 8)
-    s.submit(Urgent(b"renew"))
-    s.submit(Urgent(b"excess"))
+    s.submit(UrgentCommand(b"renew"))
+    s.submit(UrgentCommand(b"excess"))
     effects = s.flush()
     assert sent(effects) == b"a" * 8 + b"R"
     assert sum(isinstance(each, Ended) for each in effects) == refused
 
 
-def test_node_of_an_earlier_release_gets_a_plain_submit():
+def test_urgent_command_is_sent_as_a_plain_submit_to_an_older_node():
     s = client_with_session()
-    s.submit(Urgent(b"renew"))
+    s.submit(UrgentCommand(b"renew"))
     s.flush()
     s.handle(Disconnected(A, ""))
-    assert sent(s.handle(Connected(B, FEATURE_URGENT - 1))) == b"r"
+    assert sent(s.handle(Connected(B, FEATURE_URGENT_SUBMIT - 1))) == b"r"
 
 
 def test_urgent_submit_is_logged_as_a_plain_one():
@@ -99,9 +99,9 @@ def test_leader_proposes_a_renewal_ahead_of_all_heavy_writers():
     queue = ProposalQueue(len(BULK))
     for client in [*range(1, 9)] * 2:
         queue.add(client, BULK)
-    queue.add(queue.urgent_lane(8), b"renew")
+    queue.add(queue.urgent_queue_id(8), b"renew")
     assert b"renew" in queue.take(0).submissions + queue.take(0).submissions
-    queue.add(queue.urgent_lane(8), b"again")
+    queue.add(queue.urgent_queue_id(8), b"again")
     queue.forget(8)
     assert b"again" not in list(queue)
 
@@ -117,7 +117,7 @@ def test_urgent_submission_bypasses_only_the_queue_of_a_heavy_writer():
 
 def test_deferred_watch_is_resumed_ahead_of_a_backlog_of_reads():
     backpressure, watch = Backpressure(), Watch(1000, "m", b"", 0)
-    reads = [Read(number, Level.LOCAL, "m", b"", 0) for number in range(RESUMED_MAX + 1)]
+    reads = [Read(number, Level.LOCAL, "m", b"", 0) for number in range(RESUME_BATCH_MAX + 1)]
     for request in (*reads, watch):
         backpressure.defer(1, request)
     assert backpressure.resume(1, 0) + backpressure.resume(1, 0) == [watch, *reads]

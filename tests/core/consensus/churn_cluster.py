@@ -87,8 +87,8 @@ class ChurnCluster(SteppedCluster):
                 voters.add(self.identity[node])
         super().make_durable(node, persist)
 
-    def react(self, node: NodeId, event: Event) -> list[Effect]:
-        effects = super().react(node, event)
+    def step_replica(self, node: NodeId, event: Event) -> list[Effect]:
+        effects = super().step_replica(node, event)
         for effect in effects:
             if isinstance(effect, Send) and isinstance(effect.message, Accept):
                 self._check_accept(node, effect.message)
@@ -147,7 +147,7 @@ class ChurnCluster(SteppedCluster):
         for leader in self.leaders():
             wanted = self.some_configuration(self.configuration(leader))
             if wanted is not None:
-                self.enqueue(leader, Reconfigure(self.random.randrange(1000), wanted), client=50)
+                self.send_admin(leader, Reconfigure(self.random.randrange(1000), wanted), client=50)
 
     def some_configuration(self, latest: Configuration) -> Configuration | None:
         """Generate a successor configuration that adds, removes or changes members."""
@@ -189,7 +189,7 @@ class ChurnCluster(SteppedCluster):
                     if node < settled.next_node and settled.member(node) is None:
                         self.wipe(node)
                         self.down.discard(node)
-                        self.held_writes.discard(node)
+                        self.sync_paused_nodes.discard(node)
 
     def crash(self, node: NodeId) -> None:
         """Stop a node; its writes so far are durable."""
@@ -200,7 +200,7 @@ class ChurnCluster(SteppedCluster):
 
     def sync_all(self) -> None:
         """Let every slow disk finish."""
-        for node in sorted(self.held_writes):
+        for node in sorted(self.sync_paused_nodes):
             self.sync(node)
 
     def revive(self) -> None:

@@ -44,7 +44,7 @@ def request_change(cluster: SteppedCluster, parts: RolesByNode, number: int = 1)
     """Ask the leader for these members; return the configuration."""
     (leader,) = cluster.leaders()
     wanted = next_configuration(cluster.configuration(leader), parts)
-    cluster.enqueue(leader, Reconfigure(number, wanted))
+    cluster.send_admin(leader, Reconfigure(number, wanted))
     return wanted
 
 

@@ -52,7 +52,7 @@ def promises(target: Acceptor, ballot: Ballot, after: int = 0) -> list[Promise]:
     return messages  # type: ignore[return-value]
 
 
-def test_duplicate_accept_writes_nothing_but_waits_for_earlier_writes() -> None:
+def test_duplicate_accept_writes_only_waits_for_earlier_writes() -> None:
     target = acceptor()
     accept(target, B1, 1, value())
     assert accept(target, B1, 1, value()) == [Persist((), (Send(1, Accepted(B1, 1, 0)),))]
@@ -120,7 +120,7 @@ def test_watermark_is_recorded_again_after_a_late_accept() -> None:
     assert effects[0].records == (WatermarkRecord(B1, 1), AcceptedRecord(B1, 3, value()))
 
 
-def test_watermark_marks_only_what_was_accepted_at_its_ballot() -> None:
+def test_watermark_covers_only_values_accepted_at_its_ballot() -> None:
     target = acceptor()
     accept(target, B1, 1, value(of=1))
     accept(target, B2, 2, value(of=2))
@@ -154,7 +154,7 @@ def test_promise_omits_slots_before_the_requested_range() -> None:
 
 
 @given(st.sets(st.integers(1, 30)), st.integers(0, 10), st.integers(1, 400))
-def test_promise_parts_cover_every_slot_once_whatever_their_size(
+def test_multipart_promise_covers_every_slot_once_at_any_part_size(
     slots: set[int], after: int, bound: int
 ) -> None:
     """Splitting a promise must not lose a value."""
@@ -173,7 +173,7 @@ def test_promise_parts_cover_every_slot_once_whatever_their_size(
         )
 
 
-def test_decided_run_stops_at_the_first_gap_or_the_size_limit() -> None:
+def test_decided_slot_range_stops_at_the_first_gap_or_the_size_limit() -> None:
     target = acceptor(
         DecidedRecord(1, value(10)),
         DecidedRecord(2, value(10)),
@@ -425,7 +425,7 @@ def assert_equivalent(target: Acceptor, twin: Acceptor) -> None:
     for slot in range(1, 14):
         assert target.held(slot) == (twin.held(slot) if slot > through else None)
     for after in (0, through, through + 2):
-        reports = [Acceptor._reports(each, after)[0][2] for each in (target, twin)]
+        reports = [Acceptor._split_reports(each, after)[0][2] for each in (target, twin)]
         assert list(reports[0]) == [r for r in reports[1] if r.slot > through]
     assert target.decided_run(through, 13) == twin.decided_run(through, 13)
     if through:

@@ -8,7 +8,7 @@ import pytest
 
 from paxos.core.config import Change, Configuration, Configurations, Member, Part
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
-from paxos.core.consensus.elector import Elector, Verdict
+from paxos.core.consensus.elector import ElectionAction, Elector
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.effects import Send
 from paxos.core.errors import ConfigurationInvalid
@@ -50,8 +50,8 @@ def answer(
 def make_campaign_due(elector: Elector, now: float) -> Instant:
     """A moment at which a campaign is due, with fresh answers of both others just before it."""
     number = send_heartbeat(elector, now - 0.01)
-    elector.handle_answer(SECOND, answer(number), at(0.0))
-    elector.handle_answer(THIRD, answer(number), at(0.0))
+    elector.handle_heartbeat_response(SECOND, answer(number), at(0.0))
+    elector.handle_heartbeat_response(THIRD, answer(number), at(0.0))
     return at(now)
 
 
@@ -72,7 +72,7 @@ def test_heartbeat_numbers_do_not_overlap_across_restarts() -> None:
 def test_peer_is_reachable_for_one_timeout_after_an_answered_heartbeat() -> None:
     elector = make_elector()
     number = send_heartbeat(elector, 1.0)
-    elector.handle_answer(SECOND, answer(number), at(0.0))
+    elector.handle_heartbeat_response(SECOND, answer(number), at(0.0))
     assert list(elector.reachable(at(1.0 + TIMEOUT * 0.9))) == [SECOND]
     assert elector.reachable(at(1.0 + TIMEOUT * 1.1)) == {}
 
@@ -82,15 +82,15 @@ def test_response_to_an_unknown_or_expired_heartbeat_is_ignored() -> None:
     old = send_heartbeat(elector, 0.0)
     send_heartbeat(elector, 2.0)
     for number in (old, elector.number + 5):
-        elector.handle_answer(SECOND, answer(number), at(0.0))
+        elector.handle_heartbeat_response(SECOND, answer(number), at(0.0))
     assert elector.reachable(at(2.0)) == {}
 
 
 def test_delayed_response_does_not_replace_a_newer_one() -> None:
     elector = make_elector()
     first, second = send_heartbeat(elector, 0.0), send_heartbeat(elector, 0.1)
-    elector.handle_answer(SECOND, answer(second, decided=9), at(0.0))
-    elector.handle_answer(SECOND, answer(first, decided=3), at(0.0))
+    elector.handle_heartbeat_response(SECOND, answer(second, decided=9), at(0.0))
+    elector.handle_heartbeat_response(SECOND, answer(first, decided=3), at(0.0))
     assert elector.reachable(at(0.2))[SECOND].decided_through == 9
 
 
@@ -98,26 +98,30 @@ def test_clock_reading_in_a_delayed_response_is_ignored() -> None:
     """After a pause, queued responses are as stale as the pause was long."""
     elector = make_elector()
     first, second = send_heartbeat(elector, 1.0), send_heartbeat(elector, 1.1)
-    assert elector.handle_answer(SECOND, answer(first), at(1.0 + TIMEOUT * 0.9))
-    assert not elector.handle_answer(SECOND, answer(first - 1), at(1.2))
-    assert not elector.handle_answer(SECOND, answer(second), at(1.1 + TIMEOUT * 1.1))
+    assert elector.handle_heartbeat_response(SECOND, answer(first), at(1.0 + TIMEOUT * 0.9))
+    assert not elector.handle_heartbeat_response(SECOND, answer(first - 1), at(1.2))
+    assert not elector.handle_heartbeat_response(SECOND, answer(second), at(1.1 + TIMEOUT * 1.1))
 
 
 def test_clock_reading_from_before_a_system_suspend_is_ignored() -> None:
     """The monotonic clock does not advance during suspend."""
     elector = make_elector()
     number = send_heartbeat(elector, 1.0)
-    assert not elector.handle_answer(SECOND, answer(number), Instant(1.1, 0, 60_000_000))
+    assert not elector.handle_heartbeat_response(
+        SECOND, answer(number), Instant(1.1, 0, 60_000_000)
+    )
 
 
 def answered_in_order(elector: Elector, now: float, *voters: Voter) -> None:
     number = send_heartbeat(elector, now)
     for voter in voters:
-        elector.handle_answer(voter, answer(number), at(0.0))
+        elector.handle_heartbeat_response(voter, answer(number), at(0.0))
 
 
 def send_barrier_probe(elector: Elector, now: float) -> list[Send] | None:
-    return elector.heartbeat_quorum(B1, 7, at(now), snapshot=NO_DIGEST, results=lambda _: NO_DIGEST)
+    return elector.send_quorum_heartbeat(
+        B1, 7, at(now), snapshot=NO_DIGEST, results=lambda _: NO_DIGEST
+    )
 
 
 def barrier_probe_targets(elector: Elector, now: float) -> list[int] | None:
@@ -140,9 +144,9 @@ def test_barrier_probe_response_does_not_change_the_voter_ranking() -> None:
     answered_in_order(elector, 0.0, SECOND, THIRD)
     to_all = send_heartbeat(elector, 0.1)
     assert barrier_probe_targets(elector, 0.1) == [2]
-    elector.handle_answer(THIRD, answer(to_all), at(0.0))
-    elector.handle_answer(SECOND, answer(to_all), at(0.0))
-    elector.handle_answer(SECOND, answer(elector.number), at(0.0))
+    elector.handle_heartbeat_response(THIRD, answer(to_all), at(0.0))
+    elector.handle_heartbeat_response(SECOND, answer(to_all), at(0.0))
+    elector.handle_heartbeat_response(SECOND, answer(elector.number), at(0.0))
     assert barrier_probe_targets(elector, 0.15) == [3]
 
 
@@ -153,9 +157,9 @@ def test_barrier_probe_prefers_the_nearer_voter_at_high_latency(near: Voter, far
     for tick in range(9):  # the far one's answers take 0.25 s; the near one's 0.12 s, once it is up
         sent.append(send_heartbeat(elector, 0.1 * tick))
         if tick >= 3:
-            elector.handle_answer(far, answer(sent[tick - 3]), at(0.0))
+            elector.handle_heartbeat_response(far, answer(sent[tick - 3]), at(0.0))
         if tick >= 5:
-            elector.handle_answer(near, answer(sent[tick - 2]), at(0.0))
+            elector.handle_heartbeat_response(near, answer(sent[tick - 2]), at(0.0))
     assert barrier_probe_targets(elector, 0.85) == [near.node]
 
 
@@ -214,7 +218,7 @@ def test_barrier_probe_does_not_delay_the_next_heartbeat() -> None:
     elector = make_elector()
     answered_in_order(elector, 0.0, SECOND, THIRD)
     assert barrier_probe_targets(elector, 0.09) == [2]
-    assert elector.heartbeat_due(at(DEFAULT_TIMING.heartbeat_interval_s))
+    assert elector.is_heartbeat_due(at(DEFAULT_TIMING.heartbeat_interval_s))
 
 
 def test_barrier_probe_goes_to_a_quorum_of_every_active_configuration() -> None:
@@ -229,8 +233,8 @@ def test_barrier_probe_goes_to_a_quorum_of_every_active_configuration() -> None:
 def test_connected_voters_exclude_those_that_promised_a_higher_ballot() -> None:
     elector = make_elector()
     number = send_heartbeat(elector, 0.0)
-    elector.handle_answer(SECOND, answer(number, promised=B2), at(0.0))
-    elector.handle_answer(THIRD, answer(number, promised=B1), at(0.0))
+    elector.handle_heartbeat_response(SECOND, answer(number, promised=B2), at(0.0))
+    elector.handle_heartbeat_response(THIRD, answer(number, promised=B1), at(0.0))
     assert elector.connected(B1, B1, at(0.1)) == {ME, THIRD}
     assert elector.connected(B1, B2, at(0.1)) == {THIRD}
     assert elector.highest_promised == B2
@@ -272,28 +276,29 @@ def test_leader_disconnect_triggers_an_immediate_heartbeat() -> None:
     assert elector.leader(at(1.01)) == B2
     elector.handle_disconnected(SECOND, at(1.01))
     assert elector.leader(at(1.01)) == BALLOT_ZERO
-    assert elector.heartbeat_due(at(1.01))
+    assert elector.is_heartbeat_due(at(1.01))
     assert elector.next_deadline() <= 1.01
 
 
 def test_new_connection_triggers_an_immediate_heartbeat() -> None:
     elector = make_elector()
     send_heartbeat(elector, 1.0)
-    assert not elector.heartbeat_due(at(1.01))
+    assert not elector.is_heartbeat_due(at(1.01))
     elector.handle_connected(at(1.01))
-    assert elector.heartbeat_due(at(1.01))
+    assert elector.is_heartbeat_due(at(1.01))
 
 
 def test_node_campaigns_after_the_timeout_if_the_pre_vote_succeeds() -> None:
     elector = make_elector()
-    assert elector.check_follower(0, make_campaign_due(elector, 5.0)) is Verdict.CAMPAIGN
+    assert elector.check_follower(0, make_campaign_due(elector, 5.0)) is ElectionAction.CAMPAIGN
 
 
 def test_node_does_not_campaign_before_the_timeout() -> None:
     elector = make_elector()
     elector.on_campaign(at(5.0))
     assert (
-        elector.check_follower(0, make_campaign_due(elector, 5.0 + TIMEOUT * 0.9)) is Verdict.WAIT
+        elector.check_follower(0, make_campaign_due(elector, 5.0 + TIMEOUT * 0.9))
+        is ElectionAction.WAIT
     )
     assert not elector.is_campaign_due
 
@@ -301,7 +306,7 @@ def test_node_does_not_campaign_before_the_timeout() -> None:
 def test_campaign_without_a_quorum_waits_and_does_not_spin() -> None:
     elector = make_elector()
     send_heartbeat(elector, 5.0)
-    assert elector.check_follower(0, at(5.01)) is Verdict.WAIT
+    assert elector.check_follower(0, at(5.01)) is ElectionAction.WAIT
     assert elector.is_campaign_due
     assert elector.next_deadline() > 5.01
 
@@ -310,89 +315,89 @@ def test_pre_vote_fails_while_peers_have_a_leader() -> None:
     """The pre-vote: a node that returns must not depose a leader that works."""
     elector = make_elector()
     number = send_heartbeat(elector, 5.0)
-    elector.handle_answer(SECOND, answer(number, leader=B2), at(0.0))
-    elector.handle_answer(THIRD, answer(number, leader=B2), at(0.0))
-    assert elector.check_follower(0, at(5.01)) is Verdict.WAIT
+    elector.handle_heartbeat_response(SECOND, answer(number, leader=B2), at(0.0))
+    elector.handle_heartbeat_response(THIRD, answer(number, leader=B2), at(0.0))
+    assert elector.check_follower(0, at(5.01)) is ElectionAction.WAIT
 
 
 def test_pre_vote_succeeds_if_peers_still_follow_this_node() -> None:
     elector = make_elector()
     number = send_heartbeat(elector, 5.0)
-    elector.handle_answer(SECOND, answer(number, leader=B1), at(0.0))
-    assert elector.check_follower(0, at(5.01)) is Verdict.CAMPAIGN
+    elector.handle_heartbeat_response(SECOND, answer(number, leader=B1), at(0.0))
+    assert elector.check_follower(0, at(5.01)) is ElectionAction.CAMPAIGN
 
 
-def test_node_that_may_not_campaign_never_does() -> None:
+def test_ineligible_node_never_campaigns() -> None:
     elector = make_elector(may_campaign=False)
-    assert elector.check_follower(0, make_campaign_due(elector, 5.0)) is Verdict.WAIT
+    assert elector.check_follower(0, make_campaign_due(elector, 5.0)) is ElectionAction.WAIT
     assert elector.next_deadline() == pytest.approx(4.99 + DEFAULT_TIMING.heartbeat_interval_s)
 
 
 def test_lagging_node_delays_its_campaign_until_catch_up_stalls() -> None:
     elector = make_elector()
     number = send_heartbeat(elector, 5.0)
-    elector.handle_answer(SECOND, answer(number, decided=9), at(0.0))
+    elector.handle_heartbeat_response(SECOND, answer(number, decided=9), at(0.0))
     elector.check_follower(0, at(5.0))
-    assert elector.check_follower(4, at(5.1)) is Verdict.WAIT  # progress
-    assert elector.check_follower(4, at(5.2)) is Verdict.WAIT  # not yet hopeless
+    assert elector.check_follower(4, at(5.1)) is ElectionAction.WAIT  # progress
+    assert elector.check_follower(4, at(5.2)) is ElectionAction.WAIT  # not yet hopeless
     number = send_heartbeat(elector, 5.1 + TIMEOUT)
-    elector.handle_answer(SECOND, answer(number, decided=9), at(0.0))
-    assert elector.check_follower(4, at(5.1 + TIMEOUT)) is Verdict.CAMPAIGN
+    elector.handle_heartbeat_response(SECOND, answer(number, decided=9), at(0.0))
+    assert elector.check_follower(4, at(5.1 + TIMEOUT)) is ElectionAction.CAMPAIGN
 
 
 def test_catch_up_timeout_starts_when_the_lag_is_detected() -> None:
     elector = make_elector()
     number = send_heartbeat(elector, 5.0)
-    elector.handle_answer(SECOND, answer(number, decided=5), at(0.0))
+    elector.handle_heartbeat_response(SECOND, answer(number, decided=5), at(0.0))
     elector.check_follower(5, at(5.0))
     elector.on_campaign(at(5.0))
     number = send_heartbeat(elector, 60.0)
-    elector.handle_answer(SECOND, answer(number, decided=6), at(0.0))
-    assert elector.check_follower(5, at(60.0)) is Verdict.WAIT
+    elector.handle_heartbeat_response(SECOND, answer(number, decided=6), at(0.0))
+    assert elector.check_follower(5, at(60.0)) is ElectionAction.WAIT
 
 
 def test_voter_with_a_full_disk_does_not_count_toward_a_quorum() -> None:
     elector = make_elector()
     number = send_heartbeat(elector, 5.0)
     unsound = HeartbeatAnswer(number, BALLOT_ZERO, BALLOT_ZERO, False, 0, 0)
-    elector.handle_answer(SECOND, unsound, at(0.0))
+    elector.handle_heartbeat_response(SECOND, unsound, at(0.0))
     assert elector.connected(B1, B1, at(5.0)) == {ME}
-    assert elector.check_follower(0, at(5.0)) is Verdict.WAIT
+    assert elector.check_follower(0, at(5.0)) is ElectionAction.WAIT
 
 
 def test_leader_steps_down_if_barriers_complete_but_writes_stall() -> None:
     elector = make_elector()
     elector.on_elected(at(0.0))
     now = TIMEOUT * 4
-    elector.handle_answer(SECOND, answer(send_heartbeat(elector, now)), at(0.0))
+    elector.handle_heartbeat_response(SECOND, answer(send_heartbeat(elector, now)), at(0.0))
     elector.on_reads_confirmed(at(now))
-    assert elector.check_leader(B1, B1, 0, True, True, at(now)) is Verdict.STEP_DOWN
+    assert elector.check_leader(B1, B1, 0, True, True, at(now)) is ElectionAction.STEP_DOWN
 
 
 def test_leader_steps_down_if_writes_complete_but_barriers_stall() -> None:
     elector = make_elector()
     elector.on_elected(at(0.0))
     now = TIMEOUT * 4
-    elector.handle_answer(SECOND, answer(send_heartbeat(elector, now)), at(0.0))
+    elector.handle_heartbeat_response(SECOND, answer(send_heartbeat(elector, now)), at(0.0))
     elector.on_progress(at(now))
-    assert elector.check_leader(B1, B1, 0, True, True, at(now)) is Verdict.STEP_DOWN
+    assert elector.check_leader(B1, B1, 0, True, True, at(now)) is ElectionAction.STEP_DOWN
 
 
 def test_node_that_has_caught_up_campaigns() -> None:
     elector = make_elector()
     number = send_heartbeat(elector, 5.0)
-    elector.handle_answer(SECOND, answer(number, decided=9), at(0.0))
+    elector.handle_heartbeat_response(SECOND, answer(number, decided=9), at(0.0))
     elector.check_follower(3, at(5.0))
-    assert elector.check_follower(9, at(5.01)) is Verdict.CAMPAIGN
+    assert elector.check_follower(9, at(5.01)) is ElectionAction.CAMPAIGN
 
 
 def test_preempted_leader_campaigns_again_unless_a_newer_leader_exists() -> None:
-    for named, expected in ((B1, Verdict.CAMPAIGN), (Ballot(3, 3), Verdict.WAIT)):
+    for named, expected in ((B1, ElectionAction.CAMPAIGN), (Ballot(3, 3), ElectionAction.WAIT)):
         elector = make_elector()
         elector.on_preempted(B1, BALLOT_ZERO, at(5.0))
         number = send_heartbeat(elector, 5.4)
-        elector.handle_answer(SECOND, answer(number, leader=named), at(0.0))
-        elector.handle_answer(THIRD, answer(number, leader=named), at(0.0))
+        elector.handle_heartbeat_response(SECOND, answer(number, leader=named), at(0.0))
+        elector.handle_heartbeat_response(THIRD, answer(number, leader=named), at(0.0))
         assert elector.check_follower(0, at(5.0 + TIMEOUT)) is expected
 
 
@@ -400,17 +405,17 @@ def test_preempted_leader_defers_to_the_leader_named_in_the_rejection() -> None:
     elector = make_elector()
     elector.on_preempted(B1, Ballot(3, 3), at(5.0))
     number = send_heartbeat(elector, 5.4)
-    elector.handle_answer(SECOND, answer(number, leader=Ballot(3, 3)), at(0.0))
-    assert elector.check_follower(0, at(5.0 + TIMEOUT)) is Verdict.WAIT
+    elector.handle_heartbeat_response(SECOND, answer(number, leader=Ballot(3, 3)), at(0.0))
+    assert elector.check_follower(0, at(5.0 + TIMEOUT)) is ElectionAction.WAIT
 
 
-def test_preempted_leader_that_hears_a_leader_follows_it() -> None:
+def test_preempted_leader_follows_a_newly_discovered_leader() -> None:
     elector = make_elector()
     elector.handle_heartbeat(SECOND, Heartbeat(1, B2, True, 0), at(5.0))
     elector.on_preempted(B1, BALLOT_ZERO, at(5.0))
     elector.handle_heartbeat(SECOND, Heartbeat(2, B2, True, 0), at(5.2))
     now = make_campaign_due(elector, 5.0 + TIMEOUT)
-    assert elector.check_follower(0, now) is Verdict.WAIT
+    assert elector.check_follower(0, now) is ElectionAction.WAIT
     assert elector.next_deadline() > now.monotonic
 
 
@@ -419,7 +424,7 @@ def test_preempted_node_waits_for_the_known_leader_to_time_out() -> None:
     elector.handle_heartbeat(SECOND, Heartbeat(1, B2, True, 0), at(5.0))
     elector.on_preempted(B1, B2, at(5.0))
     now = make_campaign_due(elector, 5.0 + TIMEOUT * 0.99)
-    assert elector.check_follower(0, now) is Verdict.WAIT
+    assert elector.check_follower(0, now) is ElectionAction.WAIT
     assert elector.next_deadline() > now.monotonic
 
 
@@ -428,9 +433,12 @@ def test_preempted_leader_campaigns_at_most_once_per_timeout() -> None:
     elector.on_preempted(B1, BALLOT_ZERO, at(5.0))
     elector.on_campaign(at(5.4))
     elector.on_preempted(Ballot(3, 1), BALLOT_ZERO, at(5.4))
-    for now, expected in ((5.4 + TIMEOUT, Verdict.WAIT), (5.5 + TIMEOUT, Verdict.CAMPAIGN)):
+    for now, expected in (
+        (5.4 + TIMEOUT, ElectionAction.WAIT),
+        (5.5 + TIMEOUT, ElectionAction.CAMPAIGN),
+    ):
         number = send_heartbeat(elector, now - 0.01)
-        elector.handle_answer(SECOND, answer(number, leader=B2), at(0.0))
+        elector.handle_heartbeat_response(SECOND, answer(number, leader=B2), at(0.0))
         assert elector.check_follower(0, at(now)) is expected
 
 
@@ -439,35 +447,38 @@ def test_leader_without_a_connected_quorum_steps_down() -> None:
     elector = make_elector()
     elector.on_elected(at(0.0))
     number = send_heartbeat(elector, 0.0)
-    elector.handle_answer(SECOND, answer(number), at(0.0))
-    assert elector.check_leader(B1, B1, 0, False, False, at(0.1)) is Verdict.WAIT
-    assert elector.check_leader(B1, B1, 0, False, False, at(TIMEOUT)) is Verdict.STEP_DOWN
+    elector.handle_heartbeat_response(SECOND, answer(number), at(0.0))
+    assert elector.check_leader(B1, B1, 0, False, False, at(0.1)) is ElectionAction.WAIT
+    assert elector.check_leader(B1, B1, 0, False, False, at(TIMEOUT)) is ElectionAction.STEP_DOWN
 
 
 def test_stalled_leader_steps_down_but_idle_leader_does_not() -> None:
-    for has_work, expected in ((True, Verdict.STEP_DOWN), (False, Verdict.WAIT)):
+    for has_work, expected in ((True, ElectionAction.STEP_DOWN), (False, ElectionAction.WAIT)):
         elector = make_elector()
         elector.on_elected(at(0.0))
         now = TIMEOUT * 4
-        elector.handle_answer(SECOND, answer(send_heartbeat(elector, now)), at(0.0))
+        elector.handle_heartbeat_response(SECOND, answer(send_heartbeat(elector, now)), at(0.0))
         assert elector.check_leader(B1, B1, 0, has_work, False, at(now)) is expected
         elector.on_progress(at(now))
-        assert elector.check_leader(B1, B1, 0, True, False, at(now)) is Verdict.WAIT
+        assert elector.check_leader(B1, B1, 0, True, False, at(now)) is ElectionAction.WAIT
 
 
 def test_leader_that_stepped_down_delays_its_next_campaign() -> None:
     elector = make_elector()
     elector.on_step_down(at(5.0))
-    assert elector.check_follower(0, make_campaign_due(elector, 5.0 + TIMEOUT)) is Verdict.WAIT
     assert (
-        elector.check_follower(0, make_campaign_due(elector, 5.0 + 4 * TIMEOUT)) is Verdict.CAMPAIGN
+        elector.check_follower(0, make_campaign_due(elector, 5.0 + TIMEOUT)) is ElectionAction.WAIT
+    )
+    assert (
+        elector.check_follower(0, make_campaign_due(elector, 5.0 + 4 * TIMEOUT))
+        is ElectionAction.CAMPAIGN
     )
 
 
 def test_sole_voter_that_stepped_down_campaigns_again_immediately() -> None:
     elector = make_elector_for(Configuration(1, Quorums.majority([ME])))
     elector.on_step_down(at(5.0))
-    assert elector.check_follower(0, at(5.0)) is Verdict.CAMPAIGN
+    assert elector.check_follower(0, at(5.0)) is ElectionAction.CAMPAIGN
 
 
 @pytest.mark.parametrize(

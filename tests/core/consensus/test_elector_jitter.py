@@ -26,7 +26,7 @@ def follower(chance: int) -> Elector:
 
 
 def test_election_times_are_jittered_after_a_leader_timeout() -> None:
-    due = {follower(chance)._election_at for chance in range(10)}
+    due = {follower(chance)._election_deadline for chance in range(10)}
     assert len(due) == 10
     timeout = TIMING.election_timeout_s
     assert all(timeout <= each - NOW.monotonic <= 2 * timeout for each in due)
@@ -38,5 +38,5 @@ def test_election_times_are_jittered_after_a_leader_disconnect() -> None:
     for chance in range(10):
         elector = follower(chance)
         elector.handle_disconnected(VOTERS[1], NOW)
-        due.add(elector._election_at)
+        due.add(elector._election_deadline)
     assert len(due) == 10

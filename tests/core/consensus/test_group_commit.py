@@ -7,8 +7,13 @@ import math
 import pytest
 
 from paxos.codec import encode_submission, read_submission
-from paxos.core.consensus.group_commit import BUSY_WINDOW_S, MISSES_MAX, PAUSE_S, WAIT_MAX_S
-from paxos.core.consensus.proposal_queue import SHARE_BYTES, ProposalQueue
+from paxos.core.consensus.group_commit import (
+    BUSY_WINDOW_S,
+    CONSECUTIVE_MISSES_MAX,
+    PAUSE_S,
+    WAIT_MAX_S,
+)
+from paxos.core.consensus.proposal_queue import FAIR_SHARE_BYTES, ProposalQueue
 from paxos.core.events import Submitted
 from paxos.core.messages import OpenSession
 from paxos.testing.stepped import SteppedCluster
@@ -54,7 +59,7 @@ class Leader:
 
 
 @pytest.mark.parametrize("pause_s", [0, SLOT_S, 1.0])
-def test_lone_writer_never_waits(pause_s):
+def test_single_writer_has_no_group_commit_delay(pause_s):
     leader = Leader()
     for _ in range(20):
         assert leader.submit(1)
@@ -62,7 +67,7 @@ def test_lone_writer_never_waits(pause_s):
         leader.sleep(pause_s)
 
 
-def test_pipelining_connection_does_not_wait_for_itself():
+def test_single_pipelining_connection_has_no_group_commit_delay():
     leader = Leader()
     leader.make_busy(1)
     assert leader.submit(1)
@@ -93,7 +98,7 @@ def test_alternating_writers_are_merged_into_one_batch():
 
 
 @pytest.mark.parametrize("slot_s", [0.0001, 0.001, 0.0029])
-def test_connection_that_stops_costs_one_short_wait(slot_s):
+def test_connection_that_stops_writing_causes_only_one_short_delay(slot_s):
     leader = Leader(slot_s)
     leader.make_busy(1, 2)
     assert not leader.submit(1)
@@ -131,11 +136,11 @@ def test_closed_connection_is_not_waited_for():
 def test_large_batch_does_not_wait():
     leader = Leader()
     leader.make_busy(1, 2)
-    assert leader.submit(1, size=SHARE_BYTES)
+    assert leader.submit(1, size=FAIR_SHARE_BYTES)
 
 
 @pytest.mark.parametrize("slot_s", [0, WAIT_MAX_S + 1e-6, 0.1])
-def test_nothing_waits_on_a_frozen_clock_or_with_slow_slots(slot_s):
+def test_group_commit_does_not_wait_with_a_frozen_clock_or_slow_commits(slot_s):
     leader = Leader(slot_s)
     leader.make_busy(1, 2)
     assert leader.submit(1)
@@ -143,7 +148,7 @@ def test_nothing_waits_on_a_frozen_clock_or_with_slow_slots(slot_s):
 
 def test_group_commit_is_suspended_after_repeated_useless_waits():
     leader = Leader()
-    for _ in range(MISSES_MAX):
+    for _ in range(CONSECUTIVE_MISSES_MAX):
         leader.make_busy(1, 2)
         assert not leader.submit(1)
         leader.time_out()
@@ -159,7 +164,7 @@ def test_group_commit_is_suspended_after_repeated_useless_waits():
 
 def test_group_commit_continues_while_waiting_enlarges_batches():
     leader = Leader()
-    for _ in range(2 * MISSES_MAX):
+    for _ in range(2 * CONSECUTIVE_MISSES_MAX):
         leader.make_busy(1, 2, 3)
         assert not leader.submit(1)
         assert not leader.submit(2)

@@ -119,7 +119,7 @@ def test_members_can_be_demoted_and_change_their_urls() -> None:
     latest = cluster.configuration(leader)
     moved = tuple(m._replace(url=f"tcp://h{m.node}:1", priority=0) for m in latest.members)
     wanted = dataclasses.replace(latest, version=latest.version + 1, members=moved)
-    cluster.enqueue(leader, Reconfigure(9, wanted))
+    cluster.send_admin(leader, Reconfigure(9, wanted))
     cluster.run(0.5)
     assert cluster.admin_responses()[-1].status == Status.DONE
     assert cluster.configuration(other) == wanted
@@ -148,7 +148,7 @@ def test_change_completes_only_after_a_quorum_has_persisted_the_earlier_log() ->
     assert answer.slot == below
 
 
-def test_node_replies_settled_only_for_durably_decided_slots() -> None:
+def test_settled_message_is_sent_only_for_durably_decided_slots() -> None:
     cluster, leader = started()
     other = next(node for node in (1, 2, 3) if node != leader)
     cluster.open_session(leader, 7)
@@ -188,9 +188,9 @@ def test_idle_log_is_filled_with_noops_until_the_change_takes_effect() -> None:
 def test_repeated_change_request_is_idempotent() -> None:
     cluster, leader = started()
     wanted = request_change(cluster, member_roles((1, 2, 3)), number=1)
-    cluster.enqueue(leader, Reconfigure(2, wanted), client=78)
+    cluster.send_admin(leader, Reconfigure(2, wanted), client=78)
     cluster.run(0.5)
-    cluster.enqueue(leader, Reconfigure(3, wanted), client=79)
+    cluster.send_admin(leader, Reconfigure(3, wanted), client=79)
     done_by = [
         (client, answer.number, answer.status)
         for _, client, answer in cluster.replies
@@ -204,13 +204,13 @@ def test_repeated_request_waits_for_the_pending_change() -> None:
     cluster, leader = started()
     wanted = request_change(cluster, member_roles((1, 2, 3)), number=1)
     cluster.run(0.5, lambda t: not isinstance(t.message, Settled))
-    cluster.enqueue(leader, Reconfigure(2, wanted), client=78)
+    cluster.send_admin(leader, Reconfigure(2, wanted), client=78)
     assert cluster.admin_responses() == []
     cluster.run(0.5)
     assert [answer.number for answer in cluster.admin_responses()] == [1, 2]
 
 
-def test_change_completes_after_the_administrator_disconnects() -> None:
+def test_membership_change_completes_after_the_administrator_disconnects() -> None:
     cluster, leader = started()
     request_change(cluster, member_roles((1, 2, 3)))
     cluster.handle(leader, ClientGone(77))
@@ -226,7 +226,7 @@ def test_follower_redirects_a_change_request() -> None:
     cluster, leader = started()
     other = next(node for node in (1, 2, 3) if node != leader)
     wanted = next_configuration(cluster.configuration(leader), member_roles((1, 2, 3)))
-    cluster.enqueue(other, Reconfigure(1, wanted))
+    cluster.send_admin(other, Reconfigure(1, wanted))
     assert cluster.replies == [(other, 77, Redirect(leader))]
 
 
@@ -246,7 +246,7 @@ def test_adding_an_unreachable_voter_is_rejected_with_its_name() -> None:
     complete_change(cluster, member_roles((1, 2, 3, 4)))
 
 
-def test_change_waits_for_a_lagging_new_voter_and_reports_the_lag() -> None:
+def test_membership_change_waits_for_a_lagging_new_voter_and_reports_the_lag() -> None:
     cluster, leader = started(alpha=2)
     for client in range(10):
         cluster.submit(leader, client, OpenSession(client))
@@ -265,7 +265,7 @@ def test_change_waits_for_a_lagging_new_voter_and_reports_the_lag() -> None:
     assert cluster.admin_responses()[-1].status == Status.DONE
 
 
-def test_change_is_rejected_if_the_new_quorum_is_unreachable() -> None:
+def test_membership_change_is_rejected_if_the_new_quorum_is_unreachable() -> None:
     """A quorum can be unreachable even if the change adds no member."""
     cluster, leader = started(voters=(1, 2, 3, 4, 5))
     down = [node for node in (1, 2, 3, 4, 5) if node != leader][:2]
@@ -297,7 +297,7 @@ def test_concurrent_second_change_is_rejected() -> None:
     assert [m.node for m in cluster.configuration(leader).members] == [1, 2, 3, 4]
 
 
-def test_change_waits_until_the_previous_one_is_settled() -> None:
+def test_membership_change_waits_for_the_previous_change_to_complete() -> None:
     cluster, leader = started()
     request_change(cluster, member_roles((1, 2, 3), (4,)), number=1)
     cluster.run(0.5, lambda t: not isinstance(t.message, Settled))
@@ -357,13 +357,13 @@ def test_feature_level_is_raised_only_when_all_members_support_it() -> None:
     others = [node for node in (1, 2, 3) if node != leader]
     cluster.handle(leader, PeerConnected(cluster.identity[others[0]], FEATURE))
     cluster.handle(leader, PeerConnected(cluster.identity[others[1]], 1))
-    cluster.enqueue(leader, Reconfigure(1, wanted))
+    cluster.send_admin(leader, Reconfigure(1, wanted))
     (refused,) = cluster.admin_responses()
     assert refused.status == Status.REFUSED
     assert f"n{others[1]}" in refused.text
     assert f"n{others[0]}" not in refused.text
     cluster.handle(leader, PeerConnected(cluster.identity[others[1]], FEATURE))
-    cluster.enqueue(leader, Reconfigure(2, wanted))
+    cluster.send_admin(leader, Reconfigure(2, wanted))
     cluster.run(0.5)
     assert cluster.admin_responses()[-1].status == Status.DONE
     complete_change(cluster, member_roles((1, 2, 3), (4,)))
@@ -413,8 +413,8 @@ def test_pending_admin_requests_are_limited() -> None:
     wanted = next_configuration(cluster.configuration(leader), member_roles((1, 2, 3, 4)))
     target = next(node for node in (1, 2, 3) if node != leader)
     for number in range(WAITERS_MAX + 1):
-        cluster.enqueue(leader, Reconfigure(number, wanted))
-        cluster.enqueue(leader, TransferLeader(1000 + number, target))
+        cluster.send_admin(leader, Reconfigure(number, wanted))
+        cluster.send_admin(leader, TransferLeader(1000 + number, target))
     answers = [(a.number, a.status, a.text[:13]) for a in cluster.admin_responses()]
     assert answers == [
         (WAITERS_MAX, Status.REFUSED, "too many wait"),
@@ -431,6 +431,6 @@ def test_feature_level_of_a_disconnected_peer_is_kept_only_for_members() -> None
         if voter.node != leader:
             cluster.handle(leader, PeerConnected(voter, FEATURE))
             cluster.handle(leader, PeerDisconnected(voter))
-    assert stranger not in cluster.replicas[leader].administration._features
-    cluster.enqueue(leader, Reconfigure(1, wanted))
+    assert stranger not in cluster.replicas[leader].administration._feature_levels
+    cluster.send_admin(leader, Reconfigure(1, wanted))
     assert cluster.admin_responses() == []

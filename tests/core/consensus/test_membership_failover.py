@@ -59,13 +59,13 @@ def fail_over(cluster: SteppedCluster, leader: NodeId) -> NodeId:
 def retry_change(cluster: SteppedCluster, leader: NodeId, wanted: Configuration) -> None:
     """Retry the change and assert that it succeeds."""
     cluster.replies.clear()
-    cluster.enqueue(leader, Reconfigure(2, wanted))
+    cluster.send_admin(leader, Reconfigure(2, wanted))
     cluster.run(1.0)
     assert [a.status for a in cluster.admin_responses()] == [Status.DONE]
     assert cluster.configuration(leader) == wanted
 
 
-def test_change_has_no_effect_if_the_leader_fails_before_proposing_it() -> None:
+def test_membership_change_has_no_effect_if_the_leader_fails_before_proposing_it() -> None:
     cluster, leader = started()
     wanted = request_change(cluster, member_roles((1, 2, 3, 4)))
     cluster.run(0.1)
@@ -76,7 +76,7 @@ def test_change_has_no_effect_if_the_leader_fails_before_proposing_it() -> None:
 
 
 @pytest.mark.parametrize("seen", [0, 1, 2])
-def test_change_in_flight_during_failover_can_be_retried(
+def test_membership_change_in_flight_during_failover_can_be_retried(
     seen: int,
 ) -> None:
     """The Accept reached ``seen`` of the two followers. A retry succeeds in every case."""
@@ -142,7 +142,7 @@ def test_competing_changes_of_two_leaders_converge_on_one_configuration() -> Non
     cluster.run(3.0, lambda t: (t.source in apart) == (t.target in apart))
     new = next(node for node in cluster.leaders() if node != old)
     wanted = next_configuration(cluster.configuration(new), member_roles((1, 2, 3), (5,)))
-    cluster.enqueue(new, Reconfigure(1, wanted), client=78)
+    cluster.send_admin(new, Reconfigure(1, wanted), client=78)
     cluster.run(2.0, lambda t: (t.source in apart) == (t.target in apart))
     assert cluster.configuration(new) == wanted
     cluster.run(2.0)
@@ -150,7 +150,7 @@ def test_competing_changes_of_two_leaders_converge_on_one_configuration() -> Non
     assert [client for _, client, a in cluster.replies if isinstance(a, AdminAnswer)] == [78]
 
 
-def test_change_recovered_from_the_old_leader_wins_over_a_new_request() -> None:
+def test_change_recovered_from_the_old_leader_takes_precedence_over_a_new_request() -> None:
     cluster, old = started()
     helper = next(node for node in (1, 2, 3) if node != old)
     request_change(cluster, member_roles((1, 2, 3), (4,)))
@@ -162,7 +162,7 @@ def test_change_recovered_from_the_old_leader_wins_over_a_new_request() -> None:
         cluster.run(0.01, lambda t: not isinstance(t.message, Accepted))
     (new,) = cluster.leaders()
     wanted = next_configuration(cluster.configuration(new), member_roles((1, 2, 3), (5,)))
-    cluster.enqueue(new, Reconfigure(1, wanted), client=78)
+    cluster.send_admin(new, Reconfigure(1, wanted), client=78)
     cluster.run(2.0)
     (answer,) = cluster.admin_responses()
     assert answer.status == Status.REFUSED
@@ -224,7 +224,7 @@ def test_returning_leader_of_an_old_configuration_cannot_commit() -> None:
     new = next(node for node in cluster.leaders() if node != old)
     ask_at = next_configuration(cluster.configuration(new), member_roles((4, 5, 6)))
     cluster.replies.clear()
-    cluster.enqueue(new, Reconfigure(1, ask_at), client=78)
+    cluster.send_admin(new, Reconfigure(1, ask_at), client=78)
     cluster.run(3.0, without_old)
     assert any(isinstance(a, AdminAnswer) and a.status == Status.DONE for *_, a in cluster.replies)
     for node in others:

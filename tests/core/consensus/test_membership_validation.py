@@ -8,7 +8,12 @@ from collections.abc import Callable
 import pytest
 
 from paxos.core.config import FEATURE, Configuration, Member, Part
-from paxos.core.consensus.membership import Membership, VoterStatus, blockers, change_error
+from paxos.core.consensus.membership import (
+    MembershipChangeTracker,
+    VoterStatus,
+    change_error,
+    find_change_blockers,
+)
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Instant, Voter
 from paxos.core.messages import AdminAnswer, Status
@@ -64,7 +69,7 @@ def test_valid_change_is_accepted() -> None:
     assert change_error(successor(*MEMBERS), LATEST, {}) == ""
 
 
-def test_member_without_the_feature_level_is_named_in_the_rejection() -> None:
+def test_rejection_identifies_the_member_below_the_feature_level() -> None:
     added = Member(9, 109, Part.LEARNER)
     wanted = successor(*LATEST.members, added)
     assert "n9; start this release" in change_error(wanted, LATEST, {added.voter: 1})
@@ -80,19 +85,21 @@ def test_each_unready_new_voter_is_reported_with_the_reason() -> None:
         new[2].voter: HEALTHY._replace(has_higher_promise=True),
         new[3].voter: HEALTHY._replace(lag=17),
     }
-    assert blockers(wanted, LATEST, standings, 16) == [
+    assert find_change_blockers(wanted, LATEST, standings, 16) == [
         "n9 does not answer",
         "n10 does not vote at present: is its disk full?",
         "n11 has promised a higher ballot",
         "n12 is 17 slots behind",
     ]
-    assert blockers(wanted, LATEST, standings | {m.voter: HEALTHY for m in new}, 16) == []
+    assert (
+        find_change_blockers(wanted, LATEST, standings | {m.voter: HEALTHY for m in new}, 16) == []
+    )
 
 
 def test_unreachable_old_voters_block_a_change_only_without_a_quorum() -> None:
     wanted = successor(*LATEST.members)
-    assert blockers(wanted, LATEST, {VOTERS[0]: HEALTHY, VOTERS[1]: HEALTHY}, 16) == []
-    assert blockers(wanted, LATEST, {VOTERS[0]: HEALTHY}, 16) == [
+    assert find_change_blockers(wanted, LATEST, {VOTERS[0]: HEALTHY, VOTERS[1]: HEALTHY}, 16) == []
+    assert find_change_blockers(wanted, LATEST, {VOTERS[0]: HEALTHY}, 16) == [
         "n2 does not answer",
         "n3 does not answer",
     ]
@@ -103,13 +110,13 @@ def test_missing_promises_block_a_change() -> None:
     wanted = successor(*LATEST.members)
     standings = {VOTERS[0]: HEALTHY, VOTERS[1]: silent, VOTERS[2]: silent}
     expected = ["n2 has not promised", "n3 has not promised"]
-    assert blockers(wanted, LATEST, standings, 16) == expected
+    assert find_change_blockers(wanted, LATEST, standings, 16) == expected
 
 
 def test_blocked_change_is_rejected_only_after_the_timeout() -> None:
-    membership = Membership(5.0)
+    membership = MembershipChangeTracker(5.0)
     wanted = successor(*LATEST.members)
-    assert membership.enqueue((7, 1), wanted, LATEST, {}, at(1.0)) is None
+    assert membership.request_change((7, 1), wanted, LATEST, {}, at(1.0)) is None
     assert membership.expire(["n2 does not answer"], 30, at(5.9)) == []
     assert membership.expire([], 30, at(6.1)) == []
     ((client, answer),) = membership.expire(["n2 does not answer"], 30, at(6.1))
@@ -120,21 +127,21 @@ def test_blocked_change_is_rejected_only_after_the_timeout() -> None:
 
 
 def test_pending_change_is_rejected_if_another_is_decided_first() -> None:
-    membership = Membership(5.0)
+    membership = MembershipChangeTracker(5.0)
     wanted = successor(*LATEST.members)
     other = successor(*MEMBERS)
-    membership.enqueue((7, 1), wanted, LATEST, {}, at(1.0))
+    membership.request_change((7, 1), wanted, LATEST, {}, at(1.0))
     ((_, answer),) = membership.on_decided(other, 12)
     assert "another change became configuration 5 first" in answer.text
     assert membership.on_decided(wanted, 12) == []
 
 
-def test_change_settles_with_a_quorum_of_the_new_full_voters() -> None:
+def test_membership_change_completes_with_a_quorum_of_the_new_full_voters() -> None:
     """A witness has no state, and a node that was removed does not count."""
-    membership = Membership(5.0)
-    membership.enqueue((7, 1), LATEST, LATEST, {}, at(1.0))
+    membership = MembershipChangeTracker(5.0)
+    membership.request_change((7, 1), LATEST, LATEST, {}, at(1.0))
     assert not membership.is_settled(4)
-    assert membership.unsettled(LATEST) == list(VOTERS[:2])
+    assert membership.unconfirmed_voters(LATEST) == list(VOTERS[:2])
     for voter in (VOTERS[2], Voter(8, 108), VOTERS[0], VOTERS[0]):
         assert membership.handle_settled(voter, LATEST, 40) == []
     ((client, answer),) = membership.handle_settled(VOTERS[1], LATEST, 40)
@@ -144,10 +151,10 @@ def test_change_settles_with_a_quorum_of_the_new_full_voters() -> None:
 
 
 def test_losing_leadership_drops_the_change_and_returns_the_waiting_clients() -> None:
-    membership = Membership(5.0)
+    membership = MembershipChangeTracker(5.0)
     wanted = dataclasses.replace(LATEST, version=5)
-    membership.enqueue((7, 1), wanted, LATEST, {}, at(1.0))
-    membership.enqueue((8, 1), wanted, LATEST, {}, at(1.0))
+    membership.request_change((7, 1), wanted, LATEST, {}, at(1.0))
+    membership.request_change((8, 1), wanted, LATEST, {}, at(1.0))
     membership.forget(8)
     assert membership.stop() == [7]
     assert membership.requested is None

@@ -107,7 +107,7 @@ def test_two_changes_within_one_window_take_effect_in_order() -> None:
 def test_two_changes_within_one_window_survive_a_restart(snapshot: bool) -> None:
     cluster, leader = changed_twice()
     if snapshot:
-        cluster.enqueue(leader, TakeSnapshot(3))
+        cluster.send_admin(leader, TakeSnapshot(3))
         assert cluster.snapshots[leader][0].through == 19
         assert cluster.compacted_through[leader] == 17
     else:  # what a node knows decided is durable with its next write at the latest

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from paxos.core.consensus.ballot import BALLOT_ZERO
-from paxos.core.consensus.peer_log_positions import PeerLogs
+from paxos.core.consensus.peer_log_positions import PeerLogTracker
 from paxos.core.consensus.records import PeerLogRecord, replay
 from paxos.core.effects import Persist
 from paxos.core.events import DiskFull, PeerConnected, Received
@@ -21,29 +21,33 @@ def report_position(
 ) -> list[Persist]:
     """Deliver a heartbeat with a log position and return the resulting writes."""
     beat = Heartbeat(1, BALLOT_ZERO, False, 0, log_end=end)
-    effects = cluster.react(node, Received(cluster.identity[of], beat))
+    effects = cluster.step_replica(node, Received(cluster.identity[of], beat))
     return [effect for effect in effects if isinstance(effect, Persist)]
 
 
 def test_peer_position_never_decreases() -> None:
-    logs = PeerLogs({B: LATER})
+    logs = PeerLogTracker({B: LATER})
     logs.update(B, EARLIER)
-    assert (logs.position(B), logs.position(C), logs.has_unwritten) == (LATER, NO_LOG_END, False)
+    assert (logs.position(B), logs.position(C), logs.has_pending_records) == (
+        LATER,
+        NO_LOG_END,
+        False,
+    )
     logs.update(C, EARLIER)
     logs.update(C, LATER)
-    assert logs.has_unwritten
+    assert logs.has_pending_records
     assert logs.take() == (PeerLogRecord(C, LATER),)
-    assert (logs.take(), logs.has_unwritten) == ((), False)
+    assert (logs.take(), logs.has_pending_records) == ((), False)
 
 
-def test_only_positions_of_members_are_rewritten() -> None:
-    logs = PeerLogs({A: EARLIER, B: LATER})
+def test_peer_log_positions_are_rewritten_only_for_members() -> None:
+    logs = PeerLogTracker({A: EARLIER, B: LATER})
     logs.schedule_rewrite([B, C])
-    assert logs.has_unwritten
+    assert logs.has_pending_records
     assert logs.take() == (PeerLogRecord(B, LATER),)
     assert logs.position(A) == NO_LOG_END
     logs.schedule_rewrite([C])
-    assert not logs.has_unwritten
+    assert not logs.has_pending_records
 
 
 def test_peer_position_is_written_with_the_next_record_and_survives_restart() -> None:
@@ -65,15 +69,15 @@ def test_first_new_position_on_a_connection_is_written_once_disk_space_allows() 
     cluster, leader = started()
     node, other = others(cluster, leader)
     peer = cluster.identity[other]
-    cluster.react(node, PeerConnected(peer))
+    cluster.step_replica(node, PeerConnected(peer))
     assert report_position(cluster, node, other, EARLIER) == [
         Persist((PeerLogRecord(peer, EARLIER),), ())
     ]
-    cluster.react(node, PeerConnected(peer))
+    cluster.step_replica(node, PeerConnected(peer))
     assert report_position(cluster, node, other, EARLIER) == []
-    cluster.react(node, DiskFull(True))
+    cluster.step_replica(node, DiskFull(True))
     assert report_position(cluster, node, other, LATER) == []
-    assert Persist((PeerLogRecord(peer, LATER),), ()) in cluster.react(node, DiskFull(False))
+    assert Persist((PeerLogRecord(peer, LATER),), ()) in cluster.step_replica(node, DiskFull(False))
 
 
 def test_peer_positions_are_rewritten_after_compaction() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxos.core.consensus.proposal_queue import SHARE_BYTES, WRITER_CLASS_TTL_S, ProposalQueue
+from paxos.core.consensus.proposal_queue import FAIR_SHARE_BYTES, WRITER_CLASS_TTL_S, ProposalQueue
 from paxos.core.ids import ClientId
 from tests.core.consensus.pipeline_model import PipelineModel, median
 
@@ -74,7 +74,7 @@ def test_next_batch_starts_with_the_connection_that_did_not_fit() -> None:
     assert taken == ["ac", "db"]
 
 
-def test_large_and_small_submissions_take_turns() -> None:
+def test_large_and_small_submissions_are_interleaved() -> None:
     submissions = queue((BIG, b"L" * LARGE), (BIG, b"M" * LARGE), (SMALL, b"s"))
     first = submissions.take(0.0)
     assert names(first.submissions) == "L"
@@ -88,7 +88,7 @@ def test_large_and_small_submissions_take_turns() -> None:
 
 
 def test_heavy_writer_gets_full_batches_once_light_writers_are_idle() -> None:
-    chunk = b"x" * (SHARE_BYTES // 2)
+    chunk = b"x" * (FAIR_SHARE_BYTES // 2)
     submissions = queue(*[(BIG, chunk)] * 100, (SMALL, b"s"))
     assert len(submissions.take(0.0).submissions) == 3
     assert not submissions.is_due(0.0)
@@ -100,40 +100,40 @@ def test_connection_is_not_throttled_by_its_own_earlier_small_write() -> None:
     submissions = queue((BIG, b"a"))
     submissions.take(0.0)
     for _ in range(10):
-        submissions.add(BIG, b"x" * SHARE_BYTES)
+        submissions.add(BIG, b"x" * FAIR_SHARE_BYTES)
     assert len(submissions.take(0.001).submissions) == 10
     submissions.add(BIG, b"y")
     assert submissions.is_due(0.002)
 
 
 def test_former_heavy_writer_later_counts_as_light() -> None:
-    submissions = queue((BIG, b"x" * SHARE_BYTES), (BIG, b"y"))
+    submissions = queue((BIG, b"x" * FAIR_SHARE_BYTES), (BIG, b"y"))
     submissions.on_decided(submissions.take(0.0))
     submissions.add(BIG, b"z")
     assert submissions.is_due(WRITER_CLASS_TTL_S / 2)
     submissions.on_decided(submissions.take(WRITER_CLASS_TTL_S / 2))
     submissions.add(BIG, b"z")
-    submissions.add(OTHER, b"x" * 2 * SHARE_BYTES)
+    submissions.add(OTHER, b"x" * 2 * FAIR_SHARE_BYTES)
     assert names(submissions.take(2 * WRITER_CLASS_TTL_S).submissions) == "xz"
 
 
 def test_heavy_writer_share_does_not_grow_while_unused() -> None:
-    submissions = queue((BIG, b"x" * 2 * SHARE_BYTES), (SMALL, b"s"))
+    submissions = queue((BIG, b"x" * 2 * FAIR_SHARE_BYTES), (SMALL, b"s"))
     for now in (0.00, 0.01, 0.02):
         submissions.on_decided(submissions.take(now))
         submissions.add(BIG, b"y")
         submissions.add(SMALL, b"s")
         assert submissions.is_due(now + 0.01)
-        assert submissions._share == 2 * SHARE_BYTES
+        assert submissions._shared_slot_bytes == 2 * FAIR_SHARE_BYTES
 
 
 def test_disconnect_removes_all_queue_state_of_the_connection() -> None:
-    submissions = queue((BIG, b"x" * SHARE_BYTES), (BIG, b"y"), (SMALL, b"s"))
+    submissions = queue((BIG, b"x" * FAIR_SHARE_BYTES), (BIG, b"y"), (SMALL, b"s"))
     batch = submissions.take(0.0)
     submissions.add(BIG, b"z")
     submissions.forget(BIG)
     submissions.forget(OTHER)
     assert (submissions.waiting_bytes, bool(submissions)) == (0, False)
     submissions.on_decided(batch)
-    assert not submissions._outstanding
-    assert not submissions._heavy
+    assert not submissions._outstanding_bytes
+    assert not submissions._heavy_writers

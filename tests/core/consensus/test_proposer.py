@@ -64,7 +64,7 @@ def sent(effects: list[Effect]) -> list[tuple[int, type, bool]]:
     return out
 
 
-def test_phases_go_from_idle_through_preparing_to_leading_and_back() -> None:
+def test_proposer_cycles_through_idle_preparing_and_leading() -> None:
     proposer = make_proposer()
     seen = [proposer.phase]
     proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
@@ -513,7 +513,7 @@ def test_membership_change_gets_its_own_slot_ahead_of_queued_commands() -> None:
     assert not proposer.is_changing
 
 
-def test_change_goes_ahead_of_a_batch_that_waits_for_the_disk() -> None:
+def test_membership_change_overtakes_a_batch_waiting_for_disk_io() -> None:
     proposer, _, wanted = with_change()
     proposer.submit(7, b"a")
     propose(proposer)
@@ -582,7 +582,7 @@ def test_missing_promises_are_requested_only_for_an_active_durable_ballot() -> N
     assert proposer.reach_out(0, at(0.0)) == []
 
 
-def test_snapshot_that_covers_in_flight_slots_ends_the_ballot() -> None:
+def test_snapshot_that_covers_in_flight_slots_aborts_the_ballot() -> None:
     proposer = leading(make_proposer(), Report(1, OLD, V), Report(2, OLD, V))
     assert proposer.handle_installed(9)
     propose(proposer)
@@ -602,7 +602,7 @@ def test_timestamp_after_skipped_slots_continues_from_the_last_decided_one() -> 
     proposer = leading(make_proposer(feature=FEATURE_CALENDAR))
     proposer.start_clock(0, at(0.0))
     # Slot 1 was only reported, and a snapshot covers it. Slot 2 is decided, but not yet applied.
-    proposer._merge(Report(1, OLD, Value(90_000_000, b"lost", None, 0)))
+    proposer._merge_report(Report(1, OLD, Value(90_000_000, b"lost", None, 0)))
     proposer.handle_decided(2, Value(5_000_000, b"decided", None, 0))
     assert proposer.propose(2, 0, at(30.0)) == []
     proposer.submit(7, b"a")

@@ -82,7 +82,7 @@ records = st.lists(
 
 
 @given(records)
-def test_replay_of_a_longer_log_forgets_no_promise_and_no_decision(log: list[Record]) -> None:
+def test_replaying_more_records_never_loses_a_promise_or_decision(log: list[Record]) -> None:
     """For every prefix, invariant 2 holds and decided slots stay decided."""
     before = replay([])
     for end in range(1, len(log) + 1):

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos.core.consensus.ballot import Ballot
-from paxos.core.consensus.replicated_clock import CORRECTION_MIN, Moment, ReplicatedClock
+from paxos.core.consensus.replicated_clock import CORRECTION_THRESHOLD_US, Moment, ReplicatedClock
 from paxos.core.consensus.value import Value
 from paxos.core.ids import Instant, Voter
 
@@ -50,7 +50,7 @@ def test_timestamp_advances_with_the_monotonic_clock_between_readings() -> None:
     assert clock.stamp(voters(3), 0, at(3.5)) == 7_500_000
 
 
-def test_stamp_is_never_negative() -> None:
+def test_timestamp_is_never_negative() -> None:
     clock = ReplicatedClock()
     clock.record_reading(VOTERS[0], 0, at(9.0))
     assert clock.stamp(voters(1), 0, at(1.0)) == 0
@@ -111,10 +111,10 @@ def test_one_wrong_clock_has_no_effect() -> None:
 def test_calendar_time_ignores_small_corrections() -> None:
     clock = start_leading(ReplicatedClock(), [NOON] * 3, at(0.0))
     clock.moment(voters(3), 0, at(0.0))
-    read_clocks(clock, [NOON - CORRECTION_MIN] * 3, at(0.0))
+    read_clocks(clock, [NOON - CORRECTION_THRESHOLD_US] * 3, at(0.0))
     assert clock.moment(voters(3), 0, at(1.0)) == Moment(NOON + S, NOON + S)
-    read_clocks(clock, [NOON - CORRECTION_MIN - 1] * 3, at(0.0))
-    assert clock.moment(voters(3), 0, at(1.0)).calendar == NOON + S - CORRECTION_MIN - 1
+    read_clocks(clock, [NOON - CORRECTION_THRESHOLD_US - 1] * 3, at(0.0))
+    assert clock.moment(voters(3), 0, at(1.0)).calendar == NOON + S - CORRECTION_THRESHOLD_US - 1
 
 
 def test_new_leader_keeps_time_monotonic_after_wall_clocks_step_backward() -> None:
@@ -182,11 +182,11 @@ def test_leaders_that_recover_the_same_batch_choose_different_timestamps() -> No
     assert len(times) == 4
 
 
-def test_first_batch_of_a_cluster_sets_the_time_even_if_its_predecessor_was_lost() -> None:
+def test_first_batch_initializes_the_clock_even_if_its_predecessor_was_lost() -> None:
     assert Moment(0, 0).after(Value(NOON, b"", None, NOON, NOON - S)) == Moment(NOON, NOON)
 
 
-def test_calendar_includes_an_outage_before_a_majority_of_the_clocks_is_read() -> None:
+def test_calendar_time_includes_downtime_even_without_a_majority_of_clocks() -> None:
     clock = ReplicatedClock()
     clock.on_applied(Moment(NOON, NOON), at(0.0))
     clock.record_reading(VOTERS[0], NOON + HOUR, at(0.0))

@@ -6,7 +6,7 @@ import pytest
 
 from paxos.core.config import FEATURE_CHAINED_TIME, Configuration
 from paxos.core.consensus.quorum import Quorums
-from paxos.core.consensus.replicated_clock import CHECKPOINT_US, TIMER_CHECKPOINT_US
+from paxos.core.consensus.replicated_clock import CHECKPOINT_INTERVAL_US, TIMER_CHECKPOINT_US
 from paxos.core.ids import Instant, Voter
 from paxos.core.messages import Accept, OpenSession
 from paxos.core.state_machine import Stamp
@@ -53,7 +53,7 @@ def test_wall_clocks_that_jump_before_a_failover_do_not_change_elapsed_time(erro
     assert calendar == pytest.approx(cluster.now.wall, abs=0.1 * S)
 
 
-def test_outage_of_all_nodes_advances_only_the_calendar() -> None:
+def test_full_cluster_outage_advances_only_calendar_time() -> None:
     cluster = Cluster()
     before, _ = cluster.write()
     cluster.restart(3600)
@@ -70,7 +70,7 @@ def store_with_a_timer() -> EdgeConfig:
 
 @pytest.mark.parametrize(
     ("machine", "interval"),
-    [(EdgeConfig, CHECKPOINT_US), (store_with_a_timer, TIMER_CHECKPOINT_US)],
+    [(EdgeConfig, CHECKPOINT_INTERVAL_US), (store_with_a_timer, TIMER_CHECKPOINT_US)],
 )
 def test_idle_time_up_to_the_last_checkpoint_survives_a_restart(
     machine: type[EdgeConfig], interval: int
@@ -84,7 +84,7 @@ def test_idle_time_up_to_the_last_checkpoint_survives_a_restart(
     assert cluster.write()[0] - before > 2 * interval
 
 
-def test_batch_of_a_deposed_leader_adds_no_time_after_a_newer_batch() -> None:
+def test_stale_batch_of_a_deposed_leader_does_not_advance_the_clock() -> None:
     cluster = Cluster()
     cluster.write()
     cluster.run(40, step=0.1)
@@ -104,7 +104,7 @@ def test_batch_of_a_deposed_leader_adds_no_time_after_a_newer_batch() -> None:
 
 
 @pytest.mark.parametrize("feature", [FEATURE_CHAINED_TIME - 1, FEATURE_CHAINED_TIME])
-def test_only_a_pipelined_batch_at_the_new_feature_level_names_its_predecessor(
+def test_timestamps_are_chained_only_for_pipelined_batches_when_enabled(
     feature: int,
 ) -> None:
     quorums = Quorums.majority({Voter(node, 100 + node) for node in (1, 2, 3)})

@@ -6,7 +6,7 @@ import math
 
 import pytest
 
-from paxos.core.consensus.thrifty import BATCH_MAX, HEDGE_S, Thrifty
+from paxos.core.consensus.thrifty import DEFERRED_ACCEPTS_MAX, HEDGE_DELAY_S, ThriftyRouter
 from paxos.core.effects import Send
 from paxos.core.events import Submitted
 from paxos.core.ids import Instant
@@ -34,12 +34,12 @@ class Cluster(SteppedCluster):
 
     def start(self, node):
         replica = super().start(node)
-        self._nodes[node]._thrifty = Thrifty(replica.agreement, TIMING)
+        self._nodes[node]._thrifty_router = ThriftyRouter(replica.agreement, TIMING)
         return replica
 
     @property
     def deadline(self):
-        return self._nodes[self.leader]._thrifty.deadline
+        return self._nodes[self.leader]._thrifty_router.deadline
 
     def write(self):
         """Propose a slot, and return the nodes to which it was sent."""
@@ -68,7 +68,7 @@ class Cluster(SteppedCluster):
     ("voters", "quorums", "recipients"),
     [(3, None, 1), (5, None, 2), (5, (4, 2), 1), (3, (1, 3), 2)],
 )
-def test_accept_goes_at_once_to_a_phase_2_quorum(voters, quorums, recipients):
+def test_accept_is_sent_immediately_to_a_phase_2_quorum(voters, quorums, recipients):
     cluster = Cluster(range(1, voters + 1), quorums=quorums)
     assert cluster.write() == cluster.followers[:recipients]
     cluster.settle()
@@ -81,7 +81,7 @@ def test_deferred_accepts_are_sent_in_order_within_the_notice_interval():
     for _ in range(3):
         cluster.write()
         cluster.settle()
-    cluster.wake_at(began + HEDGE_S)
+    cluster.wake_at(began + HEDGE_DELAY_S)
     assert cluster.sent_to(cluster.far) == []
     assert cluster.deadline == began + TIMING.notice_interval_s
     cluster.wake_at(cluster.deadline)
@@ -89,7 +89,7 @@ def test_deferred_accepts_are_sent_in_order_within_the_notice_interval():
     assert cluster.deadline == math.inf
 
 
-def test_every_voter_outside_the_quorum_gets_its_batch():
+def test_deferred_accepts_reach_every_voter_outside_the_quorum():
     cluster = Cluster(range(1, 6))
     cluster.write()
     cluster.settle()
@@ -99,17 +99,22 @@ def test_every_voter_outside_the_quorum_gets_its_batch():
 
 def test_lag_is_bounded_even_if_the_clock_is_frozen():
     cluster = Cluster()
-    for _ in range(5 * BATCH_MAX):
+    for _ in range(5 * DEFERRED_ACCEPTS_MAX):
         cluster.write()
         cluster.settle()
-        assert cluster.decided(cluster.leader) - cluster.decided(cluster.far) <= BATCH_MAX + 1
+        assert (
+            cluster.decided(cluster.leader) - cluster.decided(cluster.far)
+            <= DEFERRED_ACCEPTS_MAX + 1
+        )
 
 
 def test_heartbeat_does_not_overtake_deferred_accepts():
     cluster = Cluster()
     cluster.write()
     cluster.settle()
-    cluster._nodes[cluster.leader]._thrifty._send_by = math.inf  # only the heartbeat is due
+    cluster._nodes[
+        cluster.leader
+    ]._thrifty_router._send_deadline = math.inf  # only the heartbeat is due
     cluster.advance(TIMING.notice_interval_s)
     assert [type(m) for _, to, m in cluster.messages if to == cluster.far] == [Accept, Heartbeat]
     cluster.deliver()
@@ -117,11 +122,11 @@ def test_heartbeat_does_not_overtake_deferred_accepts():
     assert cluster.decided(cluster.far) == 2
 
 
-def test_dead_quorum_member_delays_one_write_by_the_hedge_time_and_is_replaced():
+def test_dead_quorum_member_is_replaced_after_one_hedge_delay():
     cluster = Cluster()
     cluster.stop(cluster.near)
     assert cluster.write() == [cluster.near]
-    assert cluster.deadline == cluster.now.monotonic + HEDGE_S
+    assert cluster.deadline == cluster.now.monotonic + HEDGE_DELAY_S
     cluster.wake_at(cluster.deadline)
     cluster.settle()
     assert cluster.decided(cluster.leader) == 2
@@ -131,27 +136,27 @@ def test_dead_quorum_member_delays_one_write_by_the_hedge_time_and_is_replaced()
     assert cluster.write() == [cluster.far]
 
 
-def test_nothing_is_deferred_while_a_slot_is_overdue():
+def test_accepts_are_not_deferred_while_a_slot_is_overdue():
     cluster = Cluster()
     cluster.write()
     cluster.wake_at(cluster.deadline)
     assert cluster.write() == cluster.followers
 
 
-def test_nothing_is_deferred_with_a_distant_quorum():
+def test_accepts_are_not_deferred_if_quorum_latency_is_high():
     cluster = Cluster()
     cluster.write()
     for _ in range(5):
-        cluster.wake_at(cluster.now.monotonic + HEDGE_S)
+        cluster.wake_at(cluster.now.monotonic + HEDGE_DELAY_S)
         cluster.settle()
         assert cluster.write() == cluster.followers
 
 
-def test_faster_voter_joins_the_quorum_when_its_batch_is_sent():
+def test_voter_that_responds_faster_joins_the_preferred_quorum():
     cluster = Cluster()
     cluster.write()
     cluster.settle()
-    cluster.wake_at(cluster.now.monotonic + TIMING.notice_interval_s - HEDGE_S / 2)
+    cluster.wake_at(cluster.now.monotonic + TIMING.notice_interval_s - HEDGE_DELAY_S / 2)
     assert cluster.write() == cluster.followers
     assert cluster.sent_to(cluster.far) == [2, 3]
     cluster.settle(cluster.only(cluster.far))
@@ -185,7 +190,7 @@ def test_write_survives_leader_failure_although_one_follower_never_received_it()
 def test_accept_for_a_decided_slot_is_not_deferred():
     cluster = Cluster()
     replica = cluster.replicas[cluster.leader]
-    thrifty = Thrifty(replica.agreement, TIMING)
+    thrifty = ThriftyRouter(replica.agreement, TIMING)
     accept = Accept(replica.proposer.ballot, 1, replica.acceptor.held(1).value, 0)
     send = Send(cluster.far, accept)
     assert list(thrifty.route(send, cluster.now.monotonic)) == [send]

@@ -71,7 +71,7 @@ class Fleet(SteppedCluster):
 
     def snapshot_all(self):
         for node in self.replicas:
-            self.enqueue(node, TakeSnapshot(1))
+            self.send_admin(node, TakeSnapshot(1))
         self.run(1.0)
 
     def versions(self):
@@ -83,5 +83,5 @@ class Fleet(SteppedCluster):
     def raise_feature_level(self):
         latest = self.configuration(self.leader)
         raised = Configuration(latest.version + 1, latest.quorums, latest.members, FEATURE)
-        self.enqueue(self.leader, Reconfigure(1, raised))
+        self.send_admin(self.leader, Reconfigure(1, raised))
         self.run(2.0)

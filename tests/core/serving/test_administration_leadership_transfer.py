@@ -35,7 +35,7 @@ def not_take_over(transit: InFlightMessage) -> bool:
 def test_leadership_is_transferred_to_the_named_or_an_automatic_target(named: bool) -> None:
     cluster, leader = started()
     target = others(cluster, leader)[1]
-    cluster.enqueue(leader, TransferLeader(1, target if named else 0))
+    cluster.send_admin(leader, TransferLeader(1, target if named else 0))
     cluster.run(0.2)
     (new,) = cluster.leaders()
     assert new == target if named else new != leader
@@ -51,7 +51,7 @@ def test_write_during_a_leadership_transfer_is_decided() -> None:
     """The old leader serves until preempted, and the new one proposes what was in flight."""
     cluster, leader = started()
     target = others(cluster, leader)[0]
-    cluster.enqueue(leader, TransferLeader(1, target))
+    cluster.send_admin(leader, TransferLeader(1, target))
     cluster.submit(leader, 7, OpenSession(1))
     assert cluster.leaders() == [leader]
     cluster.run(0.5)
@@ -61,9 +61,9 @@ def test_write_during_a_leadership_transfer_is_decided() -> None:
 
 def test_transfer_to_the_current_leader_succeeds_immediately() -> None:
     cluster, leader = started()
-    cluster.enqueue(leader, TransferLeader(1, leader))
+    cluster.send_admin(leader, TransferLeader(1, leader))
     assert [answer.status for answer in cluster.admin_responses()] == [Status.DONE]
-    cluster.enqueue(others(cluster, leader)[0], TransferLeader(2, 0))
+    cluster.send_admin(others(cluster, leader)[0], TransferLeader(2, 0))
     assert cluster.replies[-1][2] == Redirect(leader)
 
 
@@ -76,7 +76,7 @@ def test_transfer_to_a_learner_nonmember_or_unreachable_node_is_rejected() -> No
     cluster.run(1.0)
     cluster.replies.clear()
     for number, node in enumerate((4, 9, down)):
-        cluster.enqueue(leader, TransferLeader(number, node))
+        cluster.send_admin(leader, TransferLeader(number, node))
     answers = cluster.admin_responses()
     assert [answer.status for answer in answers] == [Status.REFUSED] * 3
     able = next(node for node in others(cluster, leader) if node != 4)
@@ -90,7 +90,7 @@ def test_transfer_to_a_learner_nonmember_or_unreachable_node_is_rejected() -> No
 def test_transfer_without_an_eligible_target_is_rejected() -> None:
     cluster = SteppedCluster(voters=(1,))
     cluster.run(2.0)
-    cluster.enqueue(1, TransferLeader(1, 0))
+    cluster.send_admin(1, TransferLeader(1, 0))
     (answer,) = cluster.admin_responses()
     assert "nobody could lead instead" in answer.text
 
@@ -98,9 +98,9 @@ def test_transfer_without_an_eligible_target_is_rejected() -> None:
 def test_timed_out_transfer_fails_and_keeps_the_leader() -> None:
     cluster, leader = started()
     first, second = others(cluster, leader)
-    cluster.enqueue(leader, TransferLeader(1, first))
-    cluster.enqueue(leader, TransferLeader(2, second))
-    cluster.enqueue(leader, TransferLeader(3, first), client=78)
+    cluster.send_admin(leader, TransferLeader(1, first))
+    cluster.send_admin(leader, TransferLeader(2, second))
+    cluster.send_admin(leader, TransferLeader(3, first), client=78)
     (refused,) = cluster.admin_responses()
     assert (refused.number, refused.status) == (2, Status.REFUSED)
     assert f"handed over to n{first} already" in refused.text
@@ -115,7 +115,7 @@ def test_timed_out_transfer_fails_and_keeps_the_leader() -> None:
 
 def test_pending_transfer_is_redirected_when_the_leader_steps_down() -> None:
     cluster, leader = started()
-    cluster.enqueue(leader, TransferLeader(1, others(cluster, leader)[0]))
+    cluster.send_admin(leader, TransferLeader(1, others(cluster, leader)[0]))
     cluster.messages.clear()
     cluster.handle(leader, DiskFull(True))
     assert [type(answer) for *_, answer in cluster.replies] == [Redirect]
@@ -144,7 +144,7 @@ def test_take_over_message_that_is_stale_or_not_from_the_leader_is_dropped() -> 
 def test_transfer_is_rejected_below_feature_level_2() -> None:
     voters = [Voter(node, 100 + node) for node in (1, 2, 3)]
     cluster, leader = started(initial=Configuration(1, Quorums.majority(voters), feature=1))
-    cluster.enqueue(leader, TransferLeader(1, 0))
+    cluster.send_admin(leader, TransferLeader(1, 0))
     (answer,) = cluster.admin_responses()
     assert answer.status == Status.REFUSED
     assert "upgrade" in answer.text
@@ -230,7 +230,9 @@ def prefer(cluster: SteppedCluster, leader: NodeId, target: NodeId) -> None:
     """Ask the leader to give one member alone a priority."""
     latest = cluster.configuration(leader)
     members = tuple(m._replace(priority=int(m.node == target)) for m in latest.members)
-    cluster.enqueue(leader, Reconfigure(1, dataclasses.replace(latest, version=2, members=members)))
+    cluster.send_admin(
+        leader, Reconfigure(1, dataclasses.replace(latest, version=2, members=members))
+    )
 
 
 def test_priority_change_moves_leadership() -> None:
@@ -241,7 +243,7 @@ def test_priority_change_moves_leadership() -> None:
     assert cluster.leaders() == [target]
 
 
-def test_priority_change_does_not_move_leadership_until_it_is_settled() -> None:
+def test_priority_change_does_not_move_leadership_until_it_completes() -> None:
     cluster, leader = started()
     target = others(cluster, leader)[0]
     prefer(cluster, leader, target)

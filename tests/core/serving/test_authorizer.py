@@ -16,7 +16,7 @@ from paxos.core.messages import Malformed, OpenSession, Proved, Result, Status, 
 from paxos.core.serving.executor import Executor
 from paxos.core.serving.results import Applied
 from paxos.core.serving.sessions import SessionTable
-from paxos.core.snapshot import SESSIONS
+from paxos.core.snapshot import SESSIONS_SECTION
 from paxos.core.state_machine import CommandFailed, RequiredPermission, Stamp
 
 INITIAL_CONFIGURATION = Configuration(1, Quorums.majority([Voter(1, 1)]))
@@ -202,7 +202,7 @@ def test_full_session_table_evicts_anonymous_sessions_first() -> None:
     assert table.owner(annas) == "anna"
 
 
-def test_machine_without_permission_hooks_uses_machine_wide_grants() -> None:
+def test_state_machine_without_permission_hooks_requires_an_unscoped_grant() -> None:
     log = ExecutorDriver()
     log.begin(Grant("bob", "write", "plain"), Grant("eve", "read", "plain"), BOB)
     bobs, eves = log.open("bob"), log.open("eve")
@@ -263,10 +263,10 @@ def test_snapshot_has_an_acl_section_only_if_grants_exist() -> None:
     def sections(taken: ExecutorDriver) -> list[str]:
         return [part.section for part in taken.executor.snapshot(governing).parts()]
 
-    assert sections(log) == [SESSIONS, "plain", "shelf"]
+    assert sections(log) == [SESSIONS_SECTION, "plain", "shelf"]
     log.begin(BOB)
     bobs = log.open("bob")
-    assert sections(log) == [SESSIONS, ACCESS, "plain", "shelf"]
+    assert sections(log) == [SESSIONS_SECTION, ACCESS, "plain", "shelf"]
     before = log.executor.digest()
     assert before != other.executor.digest()
     assert other.executor.restore(log.executor.snapshot(governing))
@@ -284,6 +284,6 @@ def test_membership_change_is_audited_with_its_requester() -> None:
     assert log.executor.acl.did[-1][2:] == ("anna", "change members to configuration 1")
 
 
-def test_reserved_acl_machine_name_is_rejected() -> None:
+def test_reserved_acl_state_machine_name_is_rejected() -> None:
     with pytest.raises(InvariantBroken, match="can be named"):
         Executor({ACCESS: PathStore()}, lambda _: [], 1, 1)

@@ -177,14 +177,14 @@ def test_only_administrators_can_reconfigure_transfer_leadership_or_snapshot() -
     other = next(node for node in (1, 2, 3) if node != leader)
     wanted = next_configuration(cluster.configuration(leader), member_roles((1, 2, 3)))
     for request in (Reconfigure(1, wanted), TransferLeader(1, 0), TakeSnapshot(1)):
-        cluster.enqueue(leader, request, client=BOB)
+        cluster.send_admin(leader, request, client=BOB)
         refused = world.answers(BOB)[-1]
         assert isinstance(refused, AdminAnswer)
         assert refused.status == Status.REFUSED
         assert "paxos access grant bob administer" in refused.text
-    cluster.enqueue(other, Reconfigure(1, wanted), client=BOB)
+    cluster.send_admin(other, Reconfigure(1, wanted), client=BOB)
     assert world.answers(BOB)[-1] == Redirect(leader)
-    cluster.enqueue(leader, Reconfigure(2, wanted), client=ANNA)
+    cluster.send_admin(leader, Reconfigure(2, wanted), client=ANNA)
     cluster.run(0.5)
     assert world.answers(ANNA)[-1].status == Status.DONE
     assert cluster.configuration(other).version == 2
@@ -203,7 +203,7 @@ def test_membership_change_is_authorized_after_earlier_slots_are_applied() -> No
     revoke = change("revoke", [Grant("bob", ADMINISTER)])
     cluster.submit(leader, ANNA, Submit(world.annas, 2, 0, ACCESS, (revoke,)))
     wanted = next_configuration(cluster.configuration(leader), member_roles((1, 2, 3)))
-    cluster.enqueue(leader, Reconfigure(1, wanted), client=BOB)
+    cluster.send_admin(leader, Reconfigure(1, wanted), client=BOB)
     proposed = {t.message.slot for t in cluster.messages if isinstance(t.message, Accept)}
     assert proposed == {through + 1}, "nothing new is proposed above it"
     cluster.run(0.5)
@@ -218,7 +218,7 @@ def test_change_waiting_for_new_voters_does_not_block_writes() -> None:
     world.begin()
     cluster, leader = world.cluster, world.leader
     wanted = next_configuration(cluster.configuration(leader), member_roles((1, 2, 3, 4)))
-    cluster.enqueue(leader, Reconfigure(1, wanted), client=ANNA)  # node 4 is not there
+    cluster.send_admin(leader, Reconfigure(1, wanted), client=ANNA)  # node 4 is not there
     for number in (2, 3):
         cluster.submit(leader, ANNA, put(world.annas, number, b"x"))
     assert len(cluster.replicas[leader].proposer.in_flight) == 2

@@ -5,7 +5,7 @@ from __future__ import annotations
 from paxos.core.events import ClientGone, ReadsRequested, WatchCancelled, WatchRequested
 from paxos.core.ids import NodeId
 from paxos.core.messages import FreshRead, Level, Read, ReadAnswer, Watch
-from paxos.core.serving.backpressure import RESUMED_MAX, Backpressure
+from paxos.core.serving.backpressure import RESUME_BATCH_MAX, Backpressure
 from paxos.core.serving.reads.staleness import TimedRead
 from paxos.testing.stepped import SteppedCluster
 from tests.core.replica_helpers import put, started
@@ -63,19 +63,19 @@ def test_watches_over_the_window_are_deferred_and_can_be_canceled() -> None:
     assert not backpressure.deferred  # the runtime polls while anything is deferred
 
 
-def test_client_that_disconnects_leaves_nothing_deferred() -> None:
+def test_disconnect_drops_the_clients_deferred_requests() -> None:
     cluster, leader, backpressure = with_large_value()
     cluster.handle(leader, ReadsRequested([(CLIENT, read(number)) for number in (1, 2, 3)]))
     assert backpressure.deferred
     cluster.handle(leader, ClientGone(CLIENT))
-    assert not (backpressure.deferred or backpressure.unsent or backpressure.congested)
+    assert not (backpressure.deferred or backpressure.unsent or backpressure.congested_clients)
 
 
 def test_deferred_requests_are_resumed_unchanged_and_in_order() -> None:
     backpressure = Backpressure()
-    for number in range(RESUMED_MAX):
+    for number in range(RESUME_BATCH_MAX):
         backpressure.defer(CLIENT, read(number))
-    fields = (RESUMED_MAX, Level.LINEARIZABLE, "r", b"q", 7, 500)
+    fields = (RESUME_BATCH_MAX, Level.LINEARIZABLE, "r", b"q", 7, 500)
     backpressure.defer(CLIENT, TimedRead(*fields, 123))
-    assert backpressure.resume(CLIENT, 0) == [read(number) for number in range(RESUMED_MAX)]
+    assert backpressure.resume(CLIENT, 0) == [read(number) for number in range(RESUME_BATCH_MAX)]
     assert backpressure.resume(CLIENT, 0) == [FreshRead(*fields)]

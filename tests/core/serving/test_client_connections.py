@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from paxos.core.limits import Limits
 from paxos.core.messages import Level, Read, Watch
-from paxos.core.serving.client_connections import ClientRouting, Routes
+from paxos.core.serving.client_connections import ClientRouting, ResultRouteTable
 
 LIMITS = Limits(reads_max=2, watches_max=2, routes_max=2)
 
@@ -18,7 +18,7 @@ def watch(number: int) -> Watch:
 
 
 def test_results_are_routed_to_the_latest_connection_of_the_session() -> None:
-    routes = Routes(limit=2)
+    routes = ResultRouteTable(limit=2)
     routes.add(1, 50)
     routes.add(2, 50)
     routes.add(2, 50)
@@ -30,7 +30,7 @@ def test_results_are_routed_to_the_latest_connection_of_the_session() -> None:
 
 
 def test_oldest_route_of_a_connection_is_evicted_at_the_limit() -> None:
-    routes = Routes(limit=2)
+    routes = ResultRouteTable(limit=2)
     for session in (50, 51, 52):
         routes.add(1, session)
     assert [routes.owner(session) for session in (50, 51, 52)] == [None, 1, 1]
@@ -40,8 +40,8 @@ def test_oldest_route_of_a_connection_is_evicted_at_the_limit() -> None:
 def test_nonces_and_session_ids_are_routed_separately() -> None:
     clients = ClientRouting(LIMITS)
     clients.sessions.add(1, 50)
-    clients.pending_opens.add(2, 50)
-    assert (clients.sessions.owner(50), clients.pending_opens.owner(50)) == (1, 2)
+    clients.pending_sessions.add(2, 50)
+    assert (clients.sessions.owner(50), clients.pending_sessions.owner(50)) == (1, 2)
     assert clients.routed_clients() == [2, 1]
     clients.remove_client(2)
     assert clients.routed_clients() == [1]

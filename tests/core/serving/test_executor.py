@@ -13,7 +13,7 @@ from paxos.core.errors import ConfigurationInvalid, InvariantBroken
 from paxos.core.messages import Malformed, OpenSession, Result, Status, Submit
 from paxos.core.serving.executor import RESULTS_WINDOW_SLOTS, SLOT_OVERHEAD_BYTES, Executor
 from paxos.core.serving.sessions import CHUNK_BYTES, SessionTable
-from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotHead, SnapshotPart
+from paxos.core.snapshot import SESSIONS_SECTION, Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import Stamp
 from tests.core.serving.executor_helpers import ACTIVE_CONFIGURATIONS, Tally
 
@@ -107,7 +107,7 @@ def test_apply_all_gives_the_same_results_as_apply(
     assert one.digest() == other.digest()
 
 
-def test_apply_all_gives_commands_the_same_stamps_as_apply() -> None:
+def test_apply_all_gives_commands_the_same_timestamps_as_apply() -> None:
     class Stamped(BatchTally):
         def apply(self, command: bytes, at: Stamp) -> bytes:
             return b"%d %d %d %d" % (*at, at.calendar)
@@ -133,12 +133,12 @@ def test_new_commands_of_a_submission_are_applied_in_one_call() -> None:
     assert (machine.calls, machine.total) == ([(1, 3)], 8)
 
 
-def test_snapshot_lists_sessions_first_and_machines_by_name() -> None:
+def test_snapshot_lists_sessions_first_and_state_machines_by_name() -> None:
     log = ExecutorDriver()
     log.apply(OpenSession(1))
     log.apply(put(1, 1, 1), put(1, 2, 2, "b"))
     taken = snapshot(log.executor)
-    assert [part.section for part in taken.parts()] == [SESSIONS, "a", "b"]
+    assert [part.section for part in taken.parts()] == [SESSIONS_SECTION, "a", "b"]
     assert taken.head == SnapshotHead(2, 1, 130, log.executor.results_digest, ACTIVE_CONFIGURATIONS)
 
 
@@ -203,7 +203,7 @@ def test_header_only_snapshot_is_not_restored() -> None:
     assert log.executor.digest() == before
 
 
-def test_machine_without_snapshot_chunks_is_reset() -> None:
+def test_state_machine_without_snapshot_chunks_is_reset() -> None:
     log, other = ExecutorDriver(), ExecutorDriver()
     log.apply(OpenSession(1))
     other.machines["b"].total = 5
@@ -243,7 +243,7 @@ class OneChunkTally(Tally):
         self.total = int(chunk)
 
 
-def test_restore_rejects_a_snapshot_that_lacks_a_hosted_machine() -> None:
+def test_restore_rejects_a_snapshot_that_lacks_a_hosted_state_machine() -> None:
     log = ExecutorDriver()
     log.apply(OpenSession(1))
     wider = Executor({"a": Tally(), "b": Tally(), "c": OneChunkTally()}, lambda _: [], 10, 100)
@@ -266,7 +266,7 @@ def test_memory_error_in_restore_is_not_reported_as_misconfiguration() -> None:
         wider.restore(snapshot(log.executor))
 
 
-def test_machine_without_a_name_is_refused() -> None:
+def test_state_machine_without_a_name_is_refused() -> None:
     with pytest.raises(InvariantBroken, match="needs a name"):
         Executor({"": Tally()}, lambda _: [], 1, 1)
 
@@ -279,11 +279,11 @@ def test_digest_is_empty_if_the_state_exceeds_the_size_limit() -> None:
     for each in (log, twin):
         each.apply(OpenSession(1))
         each.apply(put(1, 1, 7))
-    sizes = {SESSIONS: 0, "a": 0, "b": 0}
+    sizes = {SESSIONS_SECTION: 0, "a": 0, "b": 0}
     for part in snapshot(log.executor).parts():
         sizes[part.section] += len(part.chunk)
     whole = twin.executor.digest()
-    too_few = (0, sizes[SESSIONS])
+    too_few = (0, sizes[SESSIONS_SECTION])
     assert [log.executor.digest(bytes_max) for bytes_max in too_few] == [b"", b""]
     assert log.executor.digest(sum(sizes.values())) == whole
     assert log.executor.digest(0) == whole  # it is known by now
@@ -428,7 +428,7 @@ def test_finished_session_snapshot_does_not_release_a_newer_one() -> None:
     assert used is not None
     used.acknowledge(5)
     assert list(second) == expected
-    assert table._capture is None
+    assert table._active_snapshot is None
 
 
 @pytest.mark.parametrize(

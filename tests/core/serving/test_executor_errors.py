@@ -92,14 +92,14 @@ def test_memory_error_in_a_hook_propagates(call: str) -> None:
     assert told == []
 
 
-def test_pass_time_fires_a_due_timer_without_a_replica() -> None:
+def test_pass_time_hook_fires_a_due_timer_without_a_replica() -> None:
     alarm = Alarm()
     for time in (9, 10, 11):
         pass_time(alarm, Stamp(1, 0, time))
     assert alarm.rang == [10]
 
 
-def test_pass_time_ignores_a_machine_without_timers() -> None:
+def test_pass_time_hook_skips_a_state_machine_without_timers() -> None:
     machine = Tally()
     pass_time(machine, Stamp(1, 0, 10))
     assert machine.total == 0

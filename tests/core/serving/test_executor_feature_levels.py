@@ -8,7 +8,7 @@ from paxos.core.acl import ACCESS, Grant, change
 from paxos.core.consensus.value import Value
 from paxos.core.messages import OpenSession, Proved, Status, Submit
 from paxos.core.serving.executor import Executor
-from paxos.core.state_machine import Ownership, RequiredPermission, SharedUse, StoredNeed
+from paxos.core.state_machine import Ownership, RequiredPermission, SharedUse, StoredPathPermission
 
 
 class Lockers:
@@ -22,7 +22,7 @@ class Lockers:
 
     def command_needs(self, command):
         if command == b"?":
-            yield StoredNeed("write", "payroll")
+            yield StoredPathPermission("write", "payroll")
         kind = SharedUse if command.startswith(b"+") else Ownership
         yield kind(
             command.decode().removeprefix("+"),
@@ -64,7 +64,9 @@ def results(feature, name, commands, *grants):
     ("feature", "grants", "shown"),
     [(4, [Grant("bob", "write")], b"1 "), (5, [], b"5 "), (5, [Grant("bob", "write")], b"5 bob")],
 )
-def test_stamp_has_the_caller_with_acls_from_feature_level_5(feature, grants, shown, count):
+def test_command_metadata_includes_the_acl_caller_from_feature_level_5(
+    feature, grants, shown, count
+):
     found = results(feature, "bob", [b""] * count, *grants)
     assert [each.data for each in found] == [shown] * count
 
@@ -84,7 +86,7 @@ def test_stamp_has_the_caller_with_acls_from_feature_level_5(feature, grants, sh
         (6, "bob", b"+anna", False),
     ],
 )
-def test_ownership_admits_the_owner_administrators_or_the_fallback(
+def test_ownership_check_allows_owner_administrators_or_fallback_permission(
     feature, name, owner, is_allowed
 ):
     grants = Grant("bob", "read"), Grant("carol", "write", "", "lockers")
@@ -96,7 +98,9 @@ def test_ownership_admits_the_owner_administrators_or_the_fallback(
 @pytest.mark.parametrize(
     ("feature", "readable", "is_named"), [(5, "x", True), (6, "x", False), (6, "payroll", True)]
 )
-def test_denial_reveals_a_stored_path_only_to_its_readers_from_level_6(feature, readable, is_named):
+def test_denial_hides_a_stored_path_from_non_readers_from_feature_level_6(
+    feature, readable, is_named
+):
     (result,) = results(feature, "bob", [b"?"], Grant("bob", "read", "", readable))
     assert result.data.startswith(b"not allowed: ")
     assert (b"payroll" in result.data) == is_named

@@ -16,7 +16,7 @@ from paxos.core.config import FEATURE_STRICT_BATCHES
 from paxos.core.errors import Abort, MachineIncompatible
 from paxos.core.messages import Status
 from paxos.core.serving import hooks
-from paxos.core.state_machine import CRASHED, CommandFailed, RequiredPermission
+from paxos.core.state_machine import CRASH_PREFIX, CommandFailed, RequiredPermission
 from tests.core.serving.executor_helpers import ACTIVE_CONFIGURATIONS
 from tests.core.serving.hook_helpers import (
     ERRORS,
@@ -31,7 +31,7 @@ from tests.core.serving.hook_helpers import (
 
 
 def crashed(error: type[BaseException]) -> tuple[Status, bytes]:
-    return Status.FAILED, f"{CRASHED}{error.__qualname__}".encode()
+    return Status.FAILED, f"{CRASH_PREFIX}{error.__qualname__}".encode()
 
 
 @each_error
@@ -61,7 +61,7 @@ def test_failing_or_invalid_permission_hook_denies_the_request(hook: Callable[..
     replica = Replica(command_needs=hook, query_needs=hook, apply=raising(Abort))
     replica.submit(b"grant\tann\tadminister\t\t", to=".access")
     ((status, data),) = replica.submit(b"a")
-    assert (status, data[: len(CRASHED)]) == (Status.FAILED, CRASHED.encode())
+    assert (status, data[: len(CRASH_PREFIX)]) == (Status.FAILED, CRASH_PREFIX.encode())
     assert replica.executor.query("m", b"", "ann") == (status, data)
 
 
@@ -71,7 +71,7 @@ def test_node_local_exception_propagates_out_of_the_executor(error: type[BaseExc
         Replica(apply=raising(error)).submit(b"a")
 
 
-def test_result_that_only_claims_to_be_bytes_fails_the_command() -> None:
+def test_result_that_spoofs_the_bytes_type_fails_the_command() -> None:
     ((status, data),) = Replica(apply=returning(Mock(spec=bytes))).submit(b"a")
     assert (status, data) == (Status.FAILED, b"the state machine returned Mock, not bytes")
 
@@ -84,7 +84,9 @@ def test_subclass_of_bytes_becomes_plain_bytes() -> None:
 
 
 @pytest.mark.parametrize("given", [[b"1", b"2", b"3"], {b"1": b"x", b"2": b"y"}])
-def test_apply_all_with_extra_results_or_a_mapping_fails_from_level_8(given: object) -> None:
+def test_apply_all_with_extra_results_or_a_mapping_fails_from_feature_level_8(
+    given: object,
+) -> None:
     before = Replica(FEATURE_STRICT_BATCHES - 1, apply_all=returning(given))
     assert before.submit(b"a", b"b") == [(Status.DONE, b"1"), (Status.DONE, b"2")]
     after = Replica(FEATURE_STRICT_BATCHES, apply_all=returning(given))
@@ -152,7 +154,7 @@ def test_exception_from_a_signal_handler_propagates_out_of_the_executor(
         Replica(snapshot=hook).chunks()
 
 
-def test_interrupt_that_the_host_is_handling_does_not_stop_the_node(
+def test_keyboard_interrupt_caught_by_the_application_does_not_stop_the_node(
     handler_of_sigint: Callable[[Any], object],
 ) -> None:
     handler_of_sigint(signal.default_int_handler)
@@ -162,7 +164,7 @@ def test_interrupt_that_the_host_is_handling_does_not_stop_the_node(
         assert Replica(apply=raising(ValueError)).submit(b"a") == [crashed(ValueError)]
 
 
-def test_exception_that_is_its_own_context_fails_the_command() -> None:
+def test_exception_with_a_cyclic_context_fails_the_command() -> None:
     error = ValueError()
     error.__context__ = error
     assert Replica(apply=raising(error)).submit(b"a") == [crashed(ValueError)]
@@ -192,7 +194,7 @@ def test_changed_queries_are_read_once_and_deduplicated() -> None:
     [(1.5, 2), (Decimal(3), 3), (True, 1), (float("-inf"), 0), (float("inf"), None)],
 )
 def test_due_hook_may_return_any_numeric_type(given: object, due: int | None) -> None:
-    assert hooks.checked_due(given) == due
+    assert hooks.validate_due_time(given) == due
 
 
 # --- snapshots ---
@@ -241,7 +243,9 @@ def lazy(*_: object) -> Iterator[None]:
 @pytest.mark.parametrize(
     "hook", [*map(raising, (ValueError, SystemExit, Unprintable, UnprintableRejection)), lazy]
 )
-def test_failing_restore_or_skip_numbers_names_the_method(hook: Callable[..., Any]) -> None:
+def test_restore_or_skip_numbers_error_identifies_the_failing_hook(
+    hook: Callable[..., Any],
+) -> None:
     machine = machine_with(restore=hook, skip_numbers=hook)
     with pytest.raises(MachineIncompatible, match=r"'m'.*restore\(\)"):
         hooks.restore("m", machine, [b"state"])

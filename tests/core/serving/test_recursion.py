@@ -58,6 +58,6 @@ def test_recursion_counter_is_located_at_any_stack_depth() -> None:
 def test_interpreter_without_a_recursion_counter_is_rejected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(recursion, "_FIELDS_SEARCHED", 2)
+    monkeypatch.setattr(recursion, "_SCAN_FIELD_COUNT", 2)
     with pytest.raises(ConfigurationInvalid, match="recursion counter"):
         recursion.locate_counter.__wrapped__()

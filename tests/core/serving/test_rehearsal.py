@@ -24,8 +24,8 @@ from paxos.core.messages import (
 )
 from paxos.core.serving.executor import Executor
 from paxos.core.serving.hooks import rehearse
-from paxos.core.serving.rehearsal import STEP_BYTES, Rehearsals
-from paxos.core.serving.versions import CHECKED_BYTES
+from paxos.core.serving.rehearsal import HASH_STEP_BYTES, RehearsalCoordinator
+from paxos.core.serving.versions import MIGRATION_CHECK_BYTES
 from paxos.core.state_machine import Stamp
 from tests.core.serving.versioned_machines import (
     Broken,
@@ -63,7 +63,7 @@ def typed_2(**members):
 def hold(fleet, is_held=True):
     latest = fleet.configuration(fleet.leader)
     wanted = replace(latest, version=latest.version + 1, holds_versions=is_held)
-    fleet.enqueue(fleet.leader, Reconfigure(1, wanted))
+    fleet.send_admin(fleet.leader, Reconfigure(1, wanted))
 
 
 def held(code):
@@ -80,7 +80,7 @@ def until_rehearsal(fleet, *, is_final):
     before = fleet.replicas[fleet.leader].executor.applied_through
 
     def has_begun():
-        own = rehearsals._local.get("m")
+        own = rehearsals._local_rehearsals.get("m")
         return own is not None and own.slot > before and bool(own.entry.agreed) == is_final
 
     while not has_begun():
@@ -123,13 +123,13 @@ def test_corrected_migration_takes_effect_only_when_every_member_has_it(order):
     for node in order:
         assert fleet.write(b"b") == b"b v1"
         fleet.deploy(Notes2, node)
-        fleet.enqueue(fleet.leader, TransferLeader(1, node))
+        fleet.send_admin(fleet.leader, TransferLeader(1, node))
         fleet.run(2.0)
     assert fleet.write(b"c") == b"c v2"
     assert len(fleet.notes()) == 6
 
 
-def test_migrations_with_different_results_do_not_take_effect_and_can_be_rolled_back():
+def test_diverging_migration_is_not_activated_and_can_be_rolled_back():
     fleet = running(Notes2, Notes2, Notes)
     fleet.deploy(DifferentMigration, 3)
     assert "differs between node 1, 2 and node 3" in fleet.status(fleet.leader).migration_error
@@ -142,7 +142,7 @@ def test_failed_rehearsal_is_repeated_only_on_request():
     fleet = running(Letters, Letters, Letters)
     fleet.deploy(typed_2(migration_error=KeyError("x")))
     fleet.write(b"a")
-    fleet.enqueue(fleet.leader, TransferLeader(1, fleet.follower))
+    fleet.send_admin(fleet.leader, TransferLeader(1, fleet.follower))
     fleet.run(70.0, step=0.1)
     assert [each.rehearsals for each in fleet.machine.values()] == [1, 1, 1]
     for machine in fleet.machine.values():
@@ -160,7 +160,7 @@ def test_result_that_cannot_be_stored_fails_the_rehearsal():
     assert "TypeError" in fleet.status(1).migration_error
 
 
-def test_members_with_conflicting_schemas_rehearse_nothing():
+def test_conflicting_schemas_prevent_the_migration_rehearsal():
     fleet = running(Letters, Letters, Letters)
     fleet.deploy(typed_2(common_schema=lambda *_: None))
     assert (fleet.versions(), fleet.machine[fleet.leader].rehearsals) == ([1, 1, 1], 0)
@@ -172,7 +172,7 @@ def test_large_result_is_hashed_in_steps_while_commands_continue():
     def chunks(self, version, at):
         for _ in range(40):
             read.append(self)
-            yield b"x" * STEP_BYTES
+            yield b"x" * HASH_STEP_BYTES
 
     fleet = running(Letters, Letters, Letters)
     hold(fleet)
@@ -187,20 +187,20 @@ def test_large_result_is_hashed_in_steps_while_commands_continue():
     assert 0 < len(read) < 3 * 40
     fleet.run(3.0)
     assert fleet.versions() == [2, 2, 2]
-    assert len(read) == 3 * (40 + CHECKED_BYTES // STEP_BYTES)
+    assert len(read) == 3 * (40 + MIGRATION_CHECK_BYTES // HASH_STEP_BYTES)
 
 
-def test_rehearsals_of_two_machines_run_concurrently():
+def test_rehearsals_of_two_state_machines_run_concurrently():
     executor = Executor({"a": Notes2(), "b": Notes2()}, codec.unpack_batch, 10, 10)
     apply(executor, OpenSession(1))
-    rehearsals = Rehearsals(Voter(1, 1), executor, 0.5)
+    rehearsals = RehearsalCoordinator(Voter(1, 1), executor, 0.5)
     for name in "ab":
         rehearsals.begin(Rehearse(name, 2, b""))
         assert rehearsals.advance(Instant(1.0, 0, 0))
     assert (rehearsals.passed_version("a"), rehearsals.passed_version("b")) == (2, 2)
 
 
-def test_replay_at_startup_rehearses_nothing():
+def test_startup_replay_skips_migration_rehearsals():
     fleet = running(Letters, Letters, Letters)
     fleet.deploy(typed_2(migration_error=KeyError("x")))
     fleet.write(b"a")
@@ -209,7 +209,7 @@ def test_replay_at_startup_rehearses_nothing():
     assert fleet.machine[3].rehearsals == 0
 
 
-def test_rehearsal_messages_for_an_unknown_machine_or_version_are_ignored():
+def test_rehearsal_messages_for_an_unknown_state_machine_or_version_are_ignored():
     fleet = running(Notes2, Notes2, Notes)
     fleet.handle(1, Received(fleet.identity[2], Rehearsed("other", 2, 1, 1, b"")))
     for node, entry in ((3, Rehearse("m", 2, b"")), (1, Rehearse("m", 2, b"not agreed"))):
@@ -221,7 +221,7 @@ def test_rehearsal_messages_for_an_unknown_machine_or_version_are_ignored():
 # --- between the rehearsal and the switch ---------------------------------------------------------
 
 
-def test_late_data_that_breaks_the_migration_stops_no_node():
+def test_late_write_that_breaks_the_migration_does_not_stop_any_node():
     fleet = held(DataDependentMigration)
     hold(fleet, is_held=False)
     until_rehearsal(fleet, is_final=False)
@@ -241,7 +241,7 @@ def test_commands_are_paused_until_activation_even_across_a_failover():
     until_rehearsal(fleet, is_final=True)
     slot, successor = fleet.replicas[fleet.leader].executor.applied_through, fleet.follower
     fleet.run(0.1, lambda transit: not is_report(transit))
-    fleet.enqueue(fleet.leader, TransferLeader(1, successor))
+    fleet.send_admin(fleet.leader, TransferLeader(1, successor))
     fleet.run(0.1, lambda transit: not is_report(transit))
     assert fleet.leader == successor
     results = send(fleet, b"bad")
@@ -353,14 +353,14 @@ class InPlace(Notes2):
         self.is_migrated = True
 
 
-def test_rehearsal_leaves_a_machine_unchanged_although_its_copy_shares_containers():
+def test_migration_rehearsal_does_not_mutate_containers_shared_with_live_state():
     machine = InPlace()
     machine.notes.append(b"a")
     assert list(rehearse("m", machine, 2, Stamp(5, 0, 0))) == [b"a", b"migrated to 2 at 5"]
     assert vars(machine) == {"notes": deque([b"a"])}
 
 
-def test_rehearsal_skips_restore_for_a_machine_without_a_migration():
+def test_rehearsal_skips_restore_for_a_state_machine_without_a_migration():
     machine = type("Plain", (Notes,), {"machine_version": 2, "restore": None})()
     assert list(rehearse("m", machine, 2, Stamp(5, 0, 0))) == []
 
@@ -410,7 +410,7 @@ def test_restore_that_destroys_the_state_stops_the_node():
 # --- below feature level 8 ------------------------------------------------------------------------
 
 
-def test_leader_rehearses_alone_and_once_below_feature_level_8():
+def test_only_the_leader_rehearses_a_migration_once_below_feature_level_8():
     fleet = running(Letters, Letters, Letters, feature=BEFORE)
     fleet.deploy(typed_2(migration_error=KeyError("x")))
     fleet.run(70.0, lambda transit: not is_report(transit) or pytest.fail("new message"), step=0.1)

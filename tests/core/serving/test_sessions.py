@@ -110,7 +110,7 @@ def test_reused_request_number_returns_the_original_result() -> None:
     assert outcome(log.apply(submit(session, 2, b"c"))) == [(2, Status.DONE, b"2")]
 
 
-def test_acknowledged_request_is_never_applied_again_and_not_answered() -> None:
+def test_retry_of_an_acknowledged_request_is_ignored() -> None:
     log = ExecutorDriver()
     session = log.open()
     log.apply(submit(session, 1, b"a", b"b"))
@@ -202,7 +202,7 @@ def _untraced() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("_untraced")
-def test_recursion_depth_limit_matches_earlier_releases() -> None:
+def test_recursion_depth_limit_matches_older_releases() -> None:
     """A release that gave it another frame would make replicas differ while both run."""
     commands = [b"%d" % deep for deep in range(890, 905)]
     log = ExecutorDriver(Nested(), window=100)
@@ -228,7 +228,7 @@ def test_recursion_depth_limit_is_independent_of_the_caller_stack(above: int) ->
     assert failed == [r.request for r in deeper(0) if r.status == Status.FAILED]
 
 
-def test_command_for_an_unknown_machine_fails_and_names_the_known_ones() -> None:
+def test_unknown_state_machine_error_lists_the_known_ones() -> None:
     log = ExecutorDriver()
     session = log.open()
     ((_, status, data),) = outcome(log.apply(submit(session, 1, b"a", to="x")))
@@ -244,7 +244,7 @@ def test_malformed_submission_is_rejected_without_affecting_others() -> None:
     assert outcome(results) == [(4, Status.REFUSED, b"malformed submission"), (1, 0, b"1")]
 
 
-def test_stamp_has_slot_position_and_monotonic_time() -> None:
+def test_command_metadata_has_slot_position_and_monotonic_time() -> None:
     log = ExecutorDriver()
     session = log.open()
     log.apply(submit(session, 1, b"a", b"b"), stamp=50)
@@ -254,7 +254,7 @@ def test_stamp_has_slot_position_and_monotonic_time() -> None:
     assert log.executor.time == 50
 
 
-def test_stamp_position_counts_applied_commands_across_the_batch() -> None:
+def test_command_position_counts_applied_commands_across_the_batch() -> None:
     log = ExecutorDriver()
     session = log.open()
     log.apply(submit(session, 1, b"a"))
@@ -297,7 +297,7 @@ def test_watch_returns_a_result_once_the_state_changes() -> None:
         log.executor.watch("j", b"out of memory")
 
 
-def test_watch_on_a_machine_without_watch_support_fails() -> None:
+def test_watch_on_a_state_machine_without_watch_support_fails() -> None:
     executor = ExecutorDriver().executor
     assert executor.watch("j", b"0") == (Status.FAILED, b"state machine 'j' cannot be watched")
     assert executor.watch("x", b"0") is not None
@@ -352,7 +352,7 @@ def test_session_table_serialization_is_canonical() -> None:
 
 
 @pytest.mark.parametrize(("feature", "kept"), [(6, ["a", "b", "y"]), (7, ["b", "z", "y"])])
-def test_tie_between_owners_evicts_the_least_recently_used_from_level_7(feature, kept) -> None:
+def test_session_eviction_breaks_owner_ties_by_lru_from_feature_level_7(feature, kept) -> None:
     table = SessionTable(3)
     authorizer = Authorizer({}, table)
     grants = [Grant("a", "administer"), Grant("everyone", "read")]

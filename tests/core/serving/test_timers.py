@@ -101,7 +101,7 @@ def test_due_timer_fires_before_the_commands_of_the_batch() -> None:
     assert (alarm.at, log.executor.due) == (22, 22)
 
 
-def test_next_deadline_is_the_earliest_of_all_machines() -> None:
+def test_next_deadline_is_the_earliest_of_all_state_machines() -> None:
     one, other = Alarm(), Alarm()
     log = ExecutorDriver(one=one, other=other)
     assert log.executor.due is None
@@ -125,7 +125,7 @@ class FailingDue(Alarm):
         raise RuntimeError("no idea")
 
 
-def test_failing_timer_is_reported_and_does_not_block_other_machines() -> None:
+def test_failing_timer_is_reported_and_does_not_block_other_state_machines() -> None:
     sound = Alarm()
     log = ExecutorDriver(broken=FailingPassTime(), clueless=FailingDue(), sound=sound)
     log.set_alarm("broken", 10, 5)

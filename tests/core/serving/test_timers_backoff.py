@@ -11,19 +11,19 @@ import pytest
 from paxos.core.config import FEATURE, Configuration
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Voter
-from paxos.core.serving.timers import BACKOFF_MAX_US, Timers
+from paxos.core.serving.timers import BACKOFF_MAX_US, TimerScheduler
 from paxos.core.state_machine import Stamp
 from paxos.testing.stepped import SteppedCluster
 from tests.core.serving.alarm import SECOND, Alarm, set_alarm
 from tests.core.serving.hook_helpers import each_error, machine_with, raising, returning
 
 
-def timers_of(machine: object) -> tuple[Timers, list[BaseException]]:
+def timers_of(machine: object) -> tuple[TimerScheduler, list[BaseException]]:
     noted: list[BaseException] = []
-    return Timers({"m": machine}, lambda _, error: noted.append(error)), noted
+    return TimerScheduler({"m": machine}, lambda _, error: noted.append(error)), noted
 
 
-def fire(timers: Timers, time: int) -> None:
+def fire(timers: TimerScheduler, time: int) -> None:
     timers.fire(time, lambda *_: Stamp(1, 0, time))
 
 
@@ -47,7 +47,7 @@ def test_exception_from_due_or_pass_time_is_reported(error: type[BaseException])
         assert timers.errors()["m"].endswith(error.__name__)
 
 
-def test_interval_between_attempts_doubles_up_to_a_limit() -> None:
+def test_timer_retries_use_capped_exponential_backoff() -> None:
     timers, _ = timers_of(machine_with(due=returning(0), pass_time=returning(None)))
     fire(timers, 0)
     time, intervals = SECOND, []
@@ -75,7 +75,7 @@ def advance_by(step: int) -> Callable[[Any, Stamp], None]:
     return lambda self, _at: setattr(self, "at", self.at + step)
 
 
-def test_periodic_timer_that_is_catching_up_has_not_failed() -> None:
+def test_periodic_timer_that_is_catching_up_does_not_count_as_failing() -> None:
     alarm = type("Periodic", (Alarm,), {"pass_time": advance_by(SECOND)})()
     alarm.at = 0
     timers, _ = timers_of(alarm)
@@ -85,7 +85,9 @@ def test_periodic_timer_that_is_catching_up_has_not_failed() -> None:
 
 
 @pytest.mark.parametrize("pass_time", [raising(KeyError), returning(None), advance_by(60)])
-def test_leader_backs_off_and_replicas_agree(pass_time: Callable[..., None]) -> None:
+def test_leader_backs_off_a_failing_timer_and_replicas_stay_consistent(
+    pass_time: Callable[..., None],
+) -> None:
     failing = type("Failing", (Alarm,), {"pass_time": pass_time})
     voters = frozenset(Voter(node, 100 + node) for node in (1, 2, 3))
     founding = Configuration(1, Quorums.majority(voters), feature=FEATURE)

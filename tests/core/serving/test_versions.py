@@ -32,11 +32,11 @@ from paxos.core.messages import (
     TakeSnapshot,
 )
 from paxos.core.serving import versions
-from paxos.core.serving.divergence.detector import NOT_COMPUTED
+from paxos.core.serving.divergence.detector import DIGEST_NOT_COMPUTED
 from paxos.core.serving.executor import Executor
-from paxos.core.serving.results import REJECTED
-from paxos.core.serving.version_activation import RECHECK_S, SCHEMA_CACHE_SIZE
-from paxos.core.state_machine import CRASHED, start_at_newest
+from paxos.core.serving.results import REJECTED_PLACEHOLDER
+from paxos.core.serving.version_activation import RECHECK_INTERVAL_S, SCHEMA_CACHE_SIZE
+from paxos.core.state_machine import CRASH_PREFIX, migrate_to_newest
 from paxos.testing.stepped import WITNESS_ROLES
 from tests.core.consensus.membership_helpers import change, member_roles, request_change
 from tests.core.serving.versioned_machines import (
@@ -61,7 +61,7 @@ class Reworded(Notes):
 # --- versions -------------------------------------------------------------------------------------
 
 
-def test_version_rises_at_one_slot_once_the_last_member_supports_it():
+def test_new_version_activates_at_one_slot_once_all_members_support_it():
     fleet = running(Notes, Notes, Notes)
     fleet.deploy(Notes2, 1, 2)
     assert fleet.write(b"b") == b"b v1"
@@ -72,7 +72,7 @@ def test_version_rises_at_one_slot_once_the_last_member_supports_it():
     assert {replica.snapshots.latest.through for replica in fleet.replicas.values()} == {slot}
 
 
-def test_member_that_is_down_delays_the_version_although_it_reported_before():
+def test_offline_member_delays_version_activation_despite_its_previous_report():
     fleet = running(Notes, Notes, Notes)
     fleet.deploy(Notes2, 1, 2)
     fleet.stop(1)
@@ -82,7 +82,7 @@ def test_member_that_is_down_delays_the_version_although_it_reported_before():
     assert fleet.write(b"b") == b"b v1"
 
 
-def test_learner_with_old_code_delays_the_version_and_a_witness_does_not():
+def test_outdated_learner_delays_version_activation_but_a_witness_does_not():
     fleet = running(Notes, Notes, Notes)
     fleet.code |= {4: Notes, 5: Notes}
     fleet.join(4)
@@ -94,7 +94,7 @@ def test_learner_with_old_code_delays_the_version_and_a_witness_does_not():
     assert fleet.write(b"c") == b"c v2"
 
 
-def test_version_waits_for_a_membership_change_that_is_in_progress():
+def test_version_activation_waits_for_a_pending_membership_change():
     fleet = running(Notes2, Notes2, Notes)
     fleet.stop(3)
     fleet.run(2.0)
@@ -105,7 +105,7 @@ def test_version_waits_for_a_membership_change_that_is_in_progress():
     assert fleet.versions() == [2, 2, 2]
 
 
-def test_lost_report_is_requested_again():
+def test_lost_version_report_is_requested_again():
     fleet = running(Notes2, Notes2, Notes)
     fleet.stop(3)
     fleet.code[3] = Notes2
@@ -116,7 +116,7 @@ def test_lost_report_is_requested_again():
     assert fleet.versions() == [2, 2, 2]
 
 
-def test_delayed_report_of_a_previous_process_does_not_block_the_version():
+def test_stale_report_from_before_a_restart_does_not_block_version_activation():
     fleet = running(Notes2, Notes2, Notes)
     fleet.stop(3)
     fleet.run(2.0)
@@ -124,11 +124,11 @@ def test_delayed_report_of_a_previous_process_does_not_block_the_version():
     fleet.start(3)
     fleet.settle()
     fleet.handle(fleet.leader, Received(fleet.identity[3], Supports(False, ())))
-    fleet.run(RECHECK_S + 1.0)
+    fleet.run(RECHECK_INTERVAL_S + 1.0)
     assert fleet.versions() == [2, 2, 2]
 
 
-def test_skipped_version_is_migrated_too():
+def test_upgrade_runs_the_migrations_of_skipped_versions():
     fleet = running(Notes, Notes, Notes)
     fleet.deploy(Notes3)
     assert [note[:13] for note in fleet.notes()[1:]] == [b"migrated to 2", b"migrated to 3"]
@@ -155,10 +155,10 @@ def test_version_stays_at_1_until_the_feature_level_is_raised():
     assert fleet.versions() == [1, 1, 1]
     fleet.raise_feature_level()
     assert fleet.write(b"b") == b"b v2"
-    assert fleet.write(b"crash") == CRASHED.encode() + b"KeyError"
+    assert fleet.write(b"crash") == CRASH_PREFIX.encode() + b"KeyError"
 
 
-def test_no_report_is_sent_to_a_release_that_could_not_decode_it():
+def test_version_report_is_not_sent_to_a_release_that_cannot_decode_it():
     fleet = running(Notes2, Notes2, Notes2)
     effects = fleet.replicas[1].handle(PeerConnected(fleet.identity[2], 5), fleet.now)
     assert not [e for e in effects if isinstance(e, Send) and isinstance(e.message, Supports)]
@@ -203,7 +203,7 @@ def test_member_without_the_old_code_joins_from_a_snapshot():
     assert len(fleet.notes()) == 4
 
 
-def test_peer_past_the_activation_catches_up_from_the_log():
+def test_peer_past_the_version_activation_slot_catches_up_from_the_log():
     fleet = running(Notes, Notes, Notes)
     fleet.deploy(Notes2)
     fleet.write(b"b")
@@ -253,7 +253,7 @@ def test_witness_does_not_serve_catch_up_for_slots_that_a_snapshot_covers():
     request = Received(fleet.identity[3], CatchUp(after))
     (send,) = fleet.replicas[4].handle(request, fleet.now)
     assert isinstance(send.message, Decided)
-    fleet.enqueue(1, TakeSnapshot(1))
+    fleet.send_admin(1, TakeSnapshot(1))
     fleet.run(1.0)
     assert not fleet.replicas[4].handle(request, fleet.now)
 
@@ -261,7 +261,7 @@ def test_witness_does_not_serve_catch_up_for_slots_that_a_snapshot_covers():
 # --- schemas --------------------------------------------------------------------------------------
 
 
-def test_new_command_is_refused_until_every_member_knows_it():
+def test_new_command_is_refused_until_every_member_supports_it():
     fleet = running(Letters, Letters, Letters)
     fleet.deploy(letters(b"ab"), 1, 2)
     assert fleet.write(b"b") == b"unknown"
@@ -277,7 +277,7 @@ def test_unused_command_is_disabled_again_after_a_rollback():
     assert fleet.notes() == (b"a v1",)
 
 
-def test_node_that_stops_during_catch_up_disables_nothing():
+def test_incompatible_node_that_stops_during_catch_up_does_not_disable_commands():
     fleet = running(*[letters(b"ab")] * 3)
     node = fleet.follower
     fleet.stop(node)
@@ -300,7 +300,7 @@ def test_first_schema_of_an_upgraded_cluster_waits_for_every_member():
     assert fleet.status(1).disabled == ["b"]
 
 
-def test_members_with_conflicting_schemas_activate_nothing():
+def test_conflicting_schemas_block_activation():
     fleet = running(Letters, Letters, Letters)
     before = fleet.status(1).activated_at
     fleet.stop(3)
@@ -337,7 +337,7 @@ def test_commands_wait_for_the_schema_of_a_returning_member():
     assert fleet.write(b"b") == b"unknown"
 
 
-def test_leader_drops_its_removed_command_although_a_member_conflicts():
+def test_leader_disables_its_removed_command_despite_a_schema_conflict():
     def common_schema(self, version, described, active, may_widen):
         return None if b"x" in described else b"a"
 
@@ -359,7 +359,7 @@ def test_schema_comparison_cache_is_bounded():
     assert len(fleet.replicas[fleet.leader].activation._schema_cache) <= SCHEMA_CACHE_SIZE
 
 
-def test_new_cluster_whose_members_share_no_version_or_schema_activates_nothing():
+def test_new_cluster_without_a_common_version_or_schema_skips_activation():
     assert Fleet(Letters, Letters, letters(b"b")).status(1).version is None
     assert Fleet(Only3, Only3, Notes).status(1).version is None
 
@@ -385,7 +385,7 @@ def test_outdated_activation_is_ignored(entry):
     assert executor.versions.active == {"m": (Activate("m", 1, 2, b""), 2)}
 
 
-def test_timers_and_batches_see_the_version():
+def test_timers_and_batches_receive_the_active_version():
     class Timed(Notes):
         machine_version = 2  # a change of behavior needs no migration
 
@@ -411,7 +411,7 @@ def test_timers_and_batches_see_the_version():
 @pytest.mark.parametrize(
     ("machine", "why"), [(Notes, "this code is not"), (Letters, "at slot 1: the state differs")]
 )
-def test_code_that_does_not_match_the_schema_stops(machine, why):
+def test_node_stops_if_its_code_does_not_match_the_active_schema(machine, why):
     with pytest.raises(MachineIncompatible, match=why):
         apply(executor_of(machine()), Activate("m", 0, 1, b"!"))
 
@@ -441,12 +441,16 @@ def test_oversized_schemas_and_the_reserved_name_are_rejected():
     with pytest.raises(ConfigurationInvalid, match="delete the code of versions"):
         executor_of(letters(b"a" * (versions.SCHEMA_BYTES_MAX + 1))())
     with pytest.raises(InvariantBroken, match="no state machine can be named"):
-        Executor({versions.VERSIONS: Notes()}, codec.unpack_batch, 10, 10)
+        Executor({versions.VERSIONS_SECTION: Notes()}, codec.unpack_batch, 10, 10)
 
 
-def test_machine_without_a_node_is_brought_to_its_newest_version():
+def test_standalone_state_machine_starts_at_its_newest_version():
     by_hand, typed = Notes3(), letters(b"a", machine_version=3)()
-    assert (start_at_newest(by_hand), start_at_newest(typed), start_at_newest(Notes())) == (3, 3, 1)
+    assert (migrate_to_newest(by_hand), migrate_to_newest(typed), migrate_to_newest(Notes())) == (
+        3,
+        3,
+        1,
+    )
     assert (len(by_hand.notes), typed.notes) == (2, [])
 
 
@@ -454,13 +458,13 @@ def test_results_are_passed_to_the_callback_without_error_texts():
     executor, seen = executor_of(Notes()), []
     executor.on_results = lambda slot, pieces: seen.append((slot, pieces[2:]))
     apply(executor, OpenSession(1), Submit(1, 1, 0, "m", (b"a", b"refuse", b"crash")))
-    assert seen == [(1, [b"a v1", REJECTED, CRASHED.encode() + b"KeyError"])]
+    assert seen == [(1, [b"a v1", REJECTED_PLACEHOLDER, CRASH_PREFIX.encode() + b"KeyError"])]
 
 
 # --- error texts ----------------------------------------------------------------------------------
 
 
-def test_reworded_error_stops_no_node_although_snapshots_store_it():
+def test_changed_error_text_in_snapshots_is_not_treated_as_divergence():
     fleet = running(Notes, Notes, Reworded)
     fleet.write(b"refuse")
     fleet.snapshot_all()
@@ -468,7 +472,7 @@ def test_reworded_error_stops_no_node_although_snapshots_store_it():
     assert len({replica.snapshots.latest.digest for replica in replicas}) == 2
     assert len({(replica.snapshots.digest, replica.digest()) for replica in replicas}) == 1
     fleet.deploy(Reworded)
-    assert not any(replica.snapshots.differing for replica in replicas)
+    assert not any(replica.snapshots.diverged_peers for replica in replicas)
     assert fleet.write(b"refuse", number=2).decode() in (Notes.wording, Reworded.wording)
 
 
@@ -484,7 +488,7 @@ def test_reworded_error_is_still_compared_below_feature_level_6():
 
 
 @pytest.mark.parametrize("outcome", [b"", KeyError()], ids=["success", "crash"])
-def test_refusal_on_one_node_only_is_still_divergence(outcome):
+def test_command_rejected_on_only_one_node_counts_as_divergence(outcome):
     class Other(Notes):
         def apply(self, command, at):
             if command != b"refuse":
@@ -507,8 +511,8 @@ def test_snapshot_that_arrives_too_late_to_be_restored_is_not_compared():
     snapshot = executor.snapshot(())
     fetched = SnapshotFetched(SnapshotName(through, 1, b"x" * 16), snapshot)
     fleet.handle(node, fetched)
-    assert fleet.replicas[node].snapshots.digest == (through, NOT_COMPUTED)
-    fleet.enqueue(other, TakeSnapshot(1))
+    assert fleet.replicas[node].snapshots.digest == (through, DIGEST_NOT_COMPUTED)
+    fleet.send_admin(other, TakeSnapshot(1))
     fleet.run(2.0)
     assert all(not r.status(fleet.now).dropped for r in fleet.replicas.values())
 

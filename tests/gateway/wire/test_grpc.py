@@ -56,7 +56,7 @@ async def test_request_that_arrives_byte_by_byte_is_answered():
         assert (await client.answer(stream)).status == OK
 
 
-async def test_messages_larger_than_the_windows_pass_in_both_directions(monkeypatch):
+async def test_messages_larger_than_the_flow_control_window_round_trip(monkeypatch):
     monkeypatch.setattr(http2_session, "CONNECTION_WINDOW_BYTES", WINDOW_BYTES)
     value = bytes(range(256)) * 4 * 1536
     async with port() as served:
@@ -142,7 +142,7 @@ async def test_stream_that_the_server_ends_is_reset_so_that_the_client_stops_sen
         assert (answer.status[0], answer.reset) == (Code.NOT_FOUND, ErrorCodes.NO_ERROR)
 
 
-async def test_server_stream_gets_its_one_request_even_if_that_is_empty():
+async def test_server_streaming_handler_receives_an_empty_request():
     async with port() as served:
         answer = await (await served.http2()).call(OBSERVE, framed(messages.LeaderRequest()))
         assert (len(answer.parsed(messages.LeaderResponse)), answer.status) == (1, OK)
@@ -203,7 +203,7 @@ async def test_canceled_send_does_not_corrupt_the_stream():
         assert len(large.cancel_reason) == 200_000 and last.canceled
 
 
-async def test_handler_that_does_not_read_stops_the_client_after_one_window():
+async def test_flow_control_blocks_the_client_if_the_handler_does_not_read():
     async with port() as served:
         client = await served.http2()
         stream = client.open(WATCH, watch(b"wait"), end=False)
@@ -217,7 +217,7 @@ async def test_handler_that_does_not_read_stops_the_client_after_one_window():
 
 
 @pytest.mark.parametrize("size", [0, 2**31])
-async def test_headers_are_readable_at_any_table_size_of_the_client(size):
+async def test_headers_are_decodable_at_any_client_hpack_table_size(size):
     async with port() as served:
         client = await served.http2()
         assert (await client.call(PUT, put())).status == OK
@@ -226,7 +226,7 @@ async def test_headers_are_readable_at_any_table_size_of_the_client(size):
             assert (await client.call(PUT, put())).status == OK
 
 
-async def test_repeated_header_block_is_decoded_with_the_current_table():
+async def test_repeated_header_block_is_decoded_with_the_current_hpack_table():
     async with port() as served:
         client = await served.http2()
         tokens = ["a", "a", "a", "b", "b", "b", "a", "c", "c"]

@@ -55,7 +55,9 @@ def post(request):
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-async def test_request_gets_its_status_and_body(post, verb, path, body, status, content):
+async def test_json_endpoint_returns_the_expected_http_status_and_body(
+    post, verb, path, body, status, content
+):
     async with port(request_bytes_max=1000) as served:
         answer = await post(served, path, body, verb)
         assert answer[0] == status and content in answer[1]
@@ -82,7 +84,7 @@ async def test_headers_become_metadata_and_a_deadline(post):
         assert (metadata["authorization"], metadata["hasleader"]) == ("t", "true")
 
 
-async def test_web_page_of_another_origin_cannot_write(post):
+async def test_cross_origin_write_is_rejected(post):
     async with port() as served:
         assert (await post(served, "/v3/kv/put", A, origin="https://example.org"))[0] == 403
         assert served.toys.calls == []
@@ -97,7 +99,7 @@ async def test_stream_sends_one_chunk_per_message_and_keeps_the_connection():
         assert (await client.call("/v3/kv/put", A)).body == ECHO
 
 
-async def test_stream_answers_while_its_chunked_request_is_still_open():
+async def test_stream_responds_while_its_chunked_request_is_still_open():
     async with port() as served:
         socket = await served.connect()
         head = b"POST /v3/lease/keepalive HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -118,7 +120,7 @@ async def test_pipelined_requests_are_answered_in_order_even_after_an_unread_bod
         assert statuses == ["200", "404", "400"] * 2
 
 
-async def test_client_that_expects_100_continue_gets_it():
+async def test_expect_header_gets_a_100_continue_response():
     async with port() as served:
         client = await served.http1()
         await client.socket.send_all(request("/v3/kv/put", A, "Expect: 100-continue")[: -len(A)])
@@ -153,7 +155,7 @@ async def test_grpc_over_http1_is_rejected_with_the_reason():
         assert answer.headers[":status"] == "505" and b"requires HTTP/2" in answer.body
 
 
-def test_decode_accepts_every_spelling_that_clients_use():
+def test_json_decoder_accepts_all_client_encoding_variants():
     text = {
         "compare": [
             {"key": "_-8=", "target": "MOD", "result": 2, "modRevision": "7", "unknown": [{}]},
@@ -211,7 +213,7 @@ def test_decode_rejects_malformed_or_ambiguous_json(text, reason):
     ],
     ids=lambda message: message.DESCRIPTOR.name,
 )
-def test_encoding_equals_that_of_protobuf(message):
+def test_json_encoding_matches_the_protobuf_library(message):
     encoded = json_format.to_object(message)
     assert encoded == MessageToDict(message, preserving_proto_field_name=True)
     assert json_format.decode(type(message), json_format.dump(encoded)) == message
@@ -226,7 +228,7 @@ OBJECTS = st.recursive(
 
 
 @given(st.lists(OBJECTS, max_size=3), st.integers(1, 9))
-def test_splitter_finds_the_objects_wherever_the_body_is_cut(objects, step):
+def test_json_splitter_handles_arbitrary_chunk_boundaries(objects, step):
     body = " ".join(json.dumps(each, ensure_ascii=False) for each in objects).encode()
     splitter, found = json_format.Splitter(10_000), []
     for start in range(0, len(body), step):

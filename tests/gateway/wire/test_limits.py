@@ -11,7 +11,7 @@ from h2.settings import SettingCodes
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from paxos.gateway.wire.http2_session import Session
-from paxos.gateway.wire.limits import CALL_BYTES, Limits
+from paxos.gateway.wire.limits import CALL_OVERHEAD_BYTES, Limits
 from paxos.gateway.wire.rpc import Code
 from tests.gateway.wire.peers import PUT, WATCH, Http2, port, put, request, until, watch
 
@@ -87,7 +87,7 @@ async def test_stream_limit_counts_open_calls_only():
         assert client.goaway[1] == ErrorCodes.PROTOCOL_ERROR
 
 
-def test_session_forgets_finished_streams():
+def test_http2_session_releases_finished_streams():
     client, session = Http2(None), Session(Limits())
     for _ in range(100):
         client.http.reset_stream(client.open(PUT, put()))
@@ -108,7 +108,7 @@ async def test_rapid_resets_start_no_handler_and_pause_only_their_connection():
         assert len(served.toys.calls) == 3
 
 
-async def test_connection_limit_evicts_silent_connections_before_clients():
+async def test_connection_limit_evicts_connections_that_sent_no_data_first():
     async with port(connections_max=4) as served:
         client = await served.http2()
         await client.ping()
@@ -128,25 +128,27 @@ async def test_connection_limit_evicts_the_oldest_connection():
 
 
 async def test_memory_budget_rejects_calls_until_memory_is_released():
-    async with port(buffered_bytes_max=4 * CALL_BYTES) as served:
+    async with port(buffered_bytes_max=4 * CALL_OVERHEAD_BYTES) as served:
         client = await served.http2()
-        assert (await client.call(PUT, put(b"a", bytes(4 * CALL_BYTES)))).status == TOO_MANY
+        assert (
+            await client.call(PUT, put(b"a", bytes(4 * CALL_OVERHEAD_BYTES)))
+        ).status == TOO_MANY
         streams = [client.open(PUT, put(b"wait")) for _ in range(4)]
         assert (await client.answer(streams.pop())).status == TOO_MANY
         served.toys.release.set()
         assert [(await client.answer(each)).status for each in streams] == [OK] * 3
         for _ in range(10):
-            assert (await client.call(PUT, put(b"a", bytes(CALL_BYTES)))).status == OK
+            assert (await client.call(PUT, put(b"a", bytes(CALL_OVERHEAD_BYTES)))).status == OK
 
 
 async def test_memory_budget_is_released_after_each_stream_message():
-    async with port(buffered_bytes_max=4 * CALL_BYTES) as served:
+    async with port(buffered_bytes_max=4 * CALL_OVERHEAD_BYTES) as served:
         client = await served.http2()
         stream = client.open(WATCH, end=False)
         answer = client.answers[stream]
         for _ in range(10):
             answer.body.clear()
-            await client.upload(stream, watch(bytes(CALL_BYTES)), end=False)
+            await client.upload(stream, watch(bytes(CALL_OVERHEAD_BYTES)), end=False)
             await client.until(lambda: answer.body or answer.is_complete)
             assert not answer.is_complete
 

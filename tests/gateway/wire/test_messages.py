@@ -50,7 +50,7 @@ def shapes(files):
     return found
 
 
-def test_messages_equal_those_of_the_etcd_server(etcd):
+def test_protobuf_messages_match_the_etcd_server(etcd):
     ours, theirs = shapes([OURS]), shapes(etcd)
     # etcd 3.4 lacks this field.
     theirs["MemberListRequest"].setdefault(
@@ -59,7 +59,7 @@ def test_messages_equal_those_of_the_etcd_server(etcd):
     assert ours == {name: theirs[name] for name in ours}
 
 
-def test_messages_equal_those_of_a_client_for_etcd_3_5():
+def test_protobuf_messages_match_an_etcd_3_5_client():
     rpc = pytest.importorskip("aetcd.rpc", reason="aetcd is in the extra `dev`")
     modules = rpc.rpc_pb2, rpc.kv_pb2
     theirs = shapes(
@@ -70,7 +70,7 @@ def test_messages_equal_those_of_a_client_for_etcd_3_5():
     assert shared == {name: theirs[name] for name in shared}
 
 
-def test_methods_and_routes_equal_those_of_the_etcd_server(etcd):
+def test_methods_and_routes_match_the_etcd_server(etcd):
     theirs = {
         f"/{file.package}.{service.name}/{method.name}": method
         for file in etcd

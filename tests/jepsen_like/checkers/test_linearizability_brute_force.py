@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from jepsen_like.checkers.depth_first import depth_first
-from jepsen_like.checkers.fast_paths import FAST_PATHS, spans_of
+from jepsen_like.checkers.depth_first import search_depth_first
+from jepsen_like.checkers.fast_paths import FAST_PATHS, build_spans
 from jepsen_like.checkers.linearizability import MODELS, check
 from jepsen_like.checkers.memory_limit import MemoryAccount, MemoryMeter
 from jepsen_like.checkers.operations import ParsedHistory
@@ -58,7 +58,7 @@ def search_violation(history: list[Entry], model: str) -> int | None:
     refuted = []
     for each in operations.keys.values():
         ground = SearchSpace(each, table, MemoryAccount(meter))
-        steps = depth_first(ground, MemoryAccount(meter))
+        steps = search_depth_first(ground, MemoryAccount(meter))
         try:
             while True:
                 next(steps)
@@ -72,7 +72,7 @@ def fast_path_verdict(history: list[Entry], model: str) -> bool | None:
     """Return the verdict of the fast path."""
     operations, table, _ = recorded(history, model)
     decide = FAST_PATHS[type(table.model)]
-    answers = [decide(spans_of(each, table)) for each in operations.keys.values()]
+    answers = [decide(build_spans(each, table)) for each in operations.keys.values()]
     return False if False in answers else None if None in answers else True
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jepsen_like.checkers.leases import check_elections, check_leases
-from jepsen_like.checkers.staleness import UPLOADS_ENTRY, check_outboxes, check_staleness
+from jepsen_like.checkers.staleness import UPLOADS_ENTRY_NAME, check_outboxes, check_staleness
 from jepsen_like.history import NEMESIS, Entry
 
 
@@ -64,7 +64,9 @@ def test_acknowledged_edge_write_must_arrive_exactly_once(applied, kept, wanted)
     ends = {1: {"number": 1}, 2: "info", 3: "fail"}
     offers = history(*((n, "offer", {"number": n}, end) for n, end in ends.items()))
     assert check_outboxes(offers).verdict == "unknown"
-    note = Entry(NEMESIS, "info", UPLOADS_ENTRY, None, {"applied": applied, "kept": kept}, 10**10)
+    note = Entry(
+        NEMESIS, "info", UPLOADS_ENTRY_NAME, None, {"applied": applied, "kept": kept}, 10**10
+    )
     assert verdict_text(check_outboxes([*offers, note])).startswith(wanted)
 
 

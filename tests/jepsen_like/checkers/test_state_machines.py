@@ -88,7 +88,7 @@ def test_model_detects_a_lost_increment() -> None:
 
 
 @pytest.mark.parametrize("command", ["bad", "careless"])
-def test_success_of_a_command_that_the_machine_rejects_is_a_violation(command: str) -> None:
+def test_success_of_a_command_that_the_state_machine_rejects_is_a_violation(command: str) -> None:
     hand = HistoryBuilder().done(1, "append", 1).done(1, "append", command)
     assert check(hand.history, list_model()).verdict == "no"
 

@@ -106,7 +106,7 @@ def test_history_with_retried_and_canceled_tasks_is_valid() -> None:
     assert check_tasks(log.history).verdict == "yes"
 
 
-def test_retried_task_may_show_only_one_token_of_an_unanswered_claim() -> None:
+def test_indeterminate_claim_accounts_for_only_one_token_of_a_retried_task() -> None:
     log = (
         TaskHistoryBuilder()
         .registered()

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from jepsen_like.checkers.transactions import check_transactions
-from jepsen_like.checkers.watches import Delivery, Write, check_watches
+from jepsen_like.checkers.watches import WatchResponse, Write, check_watches
 from jepsen_like.history import NEMESIS, Entry, HistoryError
 from tests.jepsen_like.checkers.history_builder import HistoryBuilder
 
@@ -172,22 +172,22 @@ def test_malformed_operation_raises_history_error(hand: HistoryBuilder) -> None:
 
 def test_contradictory_watches_are_a_violation() -> None:
     unknown = [Write(0, float("inf"), {"a": 1}, {}), Write(0, float("inf"), {"a": 2}, {})]
-    one = Delivery(5, 0, 4, None, [(4, "a", 1)])
-    other = Delivery(6, 0, 4, None, [(4, "a", 2)])
-    silent = Delivery(7, 3, 4, None, [])
+    one = WatchResponse(5, 0, 4, None, [(4, "a", 1)])
+    other = WatchResponse(6, 0, 4, None, [(4, "a", 2)])
+    silent = WatchResponse(7, 3, 4, None, [])
     assert check_watches([one], {}, unknown).verdict == "yes"
     assert check_watches([one, other], {}, unknown).entry == 6
     assert check_watches([one, silent], {}, unknown).entry == 7
 
 
 def test_watch_event_before_the_write_was_invoked_is_a_violation() -> None:
-    delivery = Delivery(5, 0, 4, None, [(4, "a", 1)])
+    delivery = WatchResponse(5, 0, 4, None, [(4, "a", 1)])
     assert check_watches([delivery], {4: Write(1, 9, {"a": 1}, {})}).verdict == "yes"
     assert check_watches([delivery], {4: Write(6, 9, {"a": 1}, {})}).verdict == "no"
 
 
 def test_verdict_is_unknown_if_watches_delivered_no_events() -> None:
-    assert check_watches([Delivery(5, 0, 4, None, [])], {}).verdict == "unknown"
+    assert check_watches([WatchResponse(5, 0, 4, None, [])], {}).verdict == "unknown"
 
 
 def simulated(rng: Random, stale: bool) -> list[Entry]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from math import inf
 
-from jepsen_like.checkers.task_records import Records
+from jepsen_like.checkers.task_records import TaskHistory
 from jepsen_like.history import Entry
 
 ENDED = frozenset({"done", "dead", "cancelled"})
@@ -19,7 +19,7 @@ def unfinished(history: Sequence[Entry]) -> list[str]:
     log at the end should leave none.
     """
     left = []
-    for id_, task in Records(history).tasks.items():
+    for id_, task in TaskHistory(history).tasks.items():
         if any(each.interval.completed != inf for each in task.submissions):
             last = max(task.reads, key=lambda shown: shown.interval.completed, default=None)
             done = any(told.accepted for told in task.completions)

@@ -141,7 +141,7 @@ def test_check_reports_location_in_invalid_file_and_checks_the_other_files(bad: 
     assert lines[0]["reason"].startswith("bad input: ")
 
 
-def test_check_of_a_missing_file_is_bad_input(tmp_path: Path) -> None:
+def test_check_of_a_missing_file_is_a_usage_error(tmp_path: Path) -> None:
     status, (line,), errors = run_check("--model", "counter", tmp_path / "none.jsonl")
     assert status == 3
     assert "No such file" in errors
@@ -206,5 +206,5 @@ def test_check_help_lists_every_model_and_exit_status() -> None:
 
 
 @pytest.mark.parametrize("arguments", [[], ["--model", "counter"], ["--model", "cat", YES]])
-def test_check_without_a_model_or_file_is_bad_input(arguments: list[object]) -> None:
+def test_check_without_a_model_or_file_is_a_usage_error(arguments: list[object]) -> None:
     assert run_check(*arguments)[0] == 3

@@ -61,7 +61,7 @@ def test_exception_in_the_core_is_a_violation(explore, monkeypatch):
     assert "I0 (a replica never raises): n1 raises ZeroDivisionError" in output
 
 
-def test_state_of_an_unknown_type_is_a_harness_failure_and_no_verdict(explore, monkeypatch):
+def test_unknown_state_type_is_reported_as_a_harness_failure(explore, monkeypatch):
     monkeypatch.setattr(Learner, "count_at", lambda self, _: setattr(self, "added", object()))
     status, output = explore("--voters 1")
     assert status == 3
@@ -91,7 +91,7 @@ def test_verdict_is_unknown_when_a_limit_is_exceeded(explore, options, limit):
         ("--ballots 0", "--ballots"),
     ],
 )
-def test_invalid_bounds_are_bad_input(explore, options, message):
+def test_invalid_bounds_are_a_usage_error(explore, options, message):
     status, output = explore(options)
     assert status == 3
     assert message in output

@@ -17,7 +17,7 @@ from jepsen_like.checkers.linearizability import check
 from jepsen_like.checkers.tasks import check_tasks
 from jepsen_like.cli.run import run_command
 from jepsen_like.history import NEMESIS, read_history
-from jepsen_like.live.coverage import CHURN, CORRUPTIONS_MIN
+from jepsen_like.live.coverage import CHURN_KINDS, CORRUPTIONS_MIN
 from jepsen_like.workload.catalog import WORKLOADS
 from tests.architecture.sources import ROOT
 from tests.jepsen_like.checkers.unfinished_tasks import unfinished
@@ -209,7 +209,10 @@ def test_run_under_churn_and_kills_passes_and_reports_membership_changes(tmp_pat
     told = result(out)
     assert told["faults_in_flight"]["churn"] > 0
     changes = told["fault_counts"]["churn"]
-    assert sum(changes[name] for name in set(changes) & set(CHURN[:4])) == told["faults"]["churn"]
+    assert (
+        sum(changes[name] for name in set(changes) & set(CHURN_KINDS[:4]))
+        == told["faults"]["churn"]
+    )
     assert ", ".join(f"{count} {name}" for name, count in changes.items()) in ended.stdout
 
 
@@ -250,7 +253,7 @@ def test_run_of_a_counter_that_loses_updates_reports_a_violation(tmp_path: Path)
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_run_ended_by_a_signal_leaves_its_history_and_no_process(tmp_path: Path) -> None:
+def test_interrupted_run_saves_its_history_and_leaks_no_process(tmp_path: Path) -> None:
     out = tmp_path / "out"
     command = [*RUN, "--workload", "append", "--time", "60", "--no-report", "--out", str(out)]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True) as process:

@@ -75,7 +75,7 @@ def test_violation_exits_1_with_a_working_replay_command(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-def test_simulate_broken_acceptor_is_shrunk_saved_and_replayed_from_the_file(
+def test_failing_run_is_shrunk_saved_and_replayed_from_the_file(
     tmp_path: Path,
 ) -> None:
     saved, page = tmp_path / "case.json", tmp_path / "report.html"
@@ -112,7 +112,7 @@ def test_report_is_written_for_a_passing_seed(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_simulate_violation_as_json_names_seed_invariant_and_replay() -> None:
+def test_json_violation_includes_seed_invariant_and_replay_command() -> None:
     done = run_simulate("--seeds", FAILING_SEEDS, "--replica", MUTANT, "--shrink", "5", "--json")
     *violations, summary = map(json.loads, done.stdout.splitlines())
     assert summary["violations"] == len(violations) > 0
@@ -156,7 +156,7 @@ def test_invalid_arguments_exit_3_with_the_reason(arguments: list[str], complain
 
 
 @pytest.mark.parametrize("last", [5, 40])  # in this process, and in several
-def test_simulate_broken_harness_exits_three_and_names_the_seed(last: int) -> None:
+def test_harness_failure_exits_3_and_reports_the_seed(last: int) -> None:
     done = run_simulate(
         "--seeds", f"4:{last}", "--replica", "tests.jepsen_like.sim.variants:no_replica"
     )

@@ -69,7 +69,7 @@ BUGS = {
     "a download relies on the history": (
         "progress",
         [
-            (resync._Source, "watch", never_watch),
+            (resync._ResyncSource, "watch", never_watch),
             (resync.Resynchronizer, "_fetched", property(lambda _: {}, lambda *_: None)),
             # As at release 0.6.0, or beyond the limits of the history for readers.
             (machine, "changes_from", lambda store, _, first, *__: (store, first)),
@@ -78,20 +78,26 @@ BUGS = {
     "a download ignores concurrent changes": (
         "exact copy",
         [
-            (resync._Source, "watch", never_watch),
-            (resync._Source, "catch_up", ignore_changes),
+            (resync._ResyncSource, "watch", never_watch),
+            (resync._ResyncSource, "catch_up", ignore_changes),
         ],
     ),
     "an invalid certificate stops the edge": (
         "progress",
-        [(follower, "FAILURES", tuple(set(failures.FAILURES) - {failures.CredentialsInvalid}))],
+        [
+            (
+                follower,
+                "RECOVERABLE_ERRORS",
+                tuple(set(failures.RECOVERABLE_ERRORS) - {failures.CredentialsInvalid}),
+            )
+        ],
     ),
 }
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS)
-def test_planted_bug_is_found(bug, monkeypatch):
+def test_edge_simulator_detects_an_injected_bug(bug, monkeypatch):
     violated, patches = BUGS[bug]
     for target, name, value in patches:
         monkeypatch.setattr(target, name, value, raising=name != "_fetched")

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from jepsen_like.explore.bounds import Bounds, voter
-from jepsen_like.explore.fingerprints import Fingerprints, Unordered
+from jepsen_like.explore.fingerprints import FingerprintTable, UnorderedTuple
 from jepsen_like.explore.node import Action, Node
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.messages import Prepare
@@ -19,21 +19,23 @@ def test_fingerprint_of_similar_values_differs():
         *(deque(), deque(maxlen=1), (1, 1), Ballot(1, 1), voter(1)),
         *({1: 0, 2: 0}, {2: 0, 1: 0}, [shared, shared], [[], []]),
     ]
-    table = Fingerprints()
+    table = FingerprintTable()
     fingerprints = [table.fingerprint(value) for value in values]
     assert len(set(fingerprints)) == len(values)
     assert [repr(table.rebuild(each)) for each in fingerprints] == list(map(repr, values))
 
 
 def test_fingerprint_of_a_set_ignores_order_and_duplicates():
-    table = Fingerprints()
+    table = FingerprintTable()
     one, two = Prepare(Ballot(1, 1), 0), Prepare(Ballot(2, 1), 0)
     assert table.fingerprint({0, 8}) == table.fingerprint({8, 0})
-    assert table.fingerprint(Unordered([one, two, one])) == table.fingerprint(Unordered([two, one]))
+    assert table.fingerprint(UnorderedTuple([one, two, one])) == table.fingerprint(
+        UnorderedTuple([two, one])
+    )
 
 
 def test_rebuilt_node_keeps_its_aliases_and_shares_nothing_mutable():
-    table = Fingerprints()
+    table = FingerprintTable()
     fingerprint = table.fingerprint(Node(voter(1), 0, Bounds()))
     first, second = table.rebuild(fingerprint), table.rebuild(fingerprint)
     assert first.agreement.learner._configurations is first.agreement.configurations
@@ -42,7 +44,7 @@ def test_rebuilt_node_keeps_its_aliases_and_shares_nothing_mutable():
 
 
 def test_fingerprint_covers_a_field_that_is_added_to_the_core():
-    table, node = Fingerprints(), Node(voter(1), 0, Bounds())
+    table, node = FingerprintTable(), Node(voter(1), 0, Bounds())
     before = table.fingerprint(node)
     node.agreement.proposer._clock.added = [7]
     assert table.fingerprint(node) != before
@@ -56,13 +58,13 @@ def test_fingerprint_of_an_unknown_type_is_an_error(value):
     node = Node(voter(1), 0, Bounds())
     node.agreement.acceptor.added = value
     with pytest.raises(TypeError, match=f"cannot fingerprint .*{type(value).__name__}"):
-        Fingerprints().fingerprint(node)
+        FingerprintTable().fingerprint(node)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_node_rebuilt_from_its_fingerprint_behaves_like_the_original(seed):
-    rng, table = Random(seed), Fingerprints()
+    rng, table = Random(seed), FingerprintTable()
     bounds = Bounds(slots=3, change_to=(2, 3))
     nodes = [Node(me, 1, bounds) for me in bounds.nodes]
     sent = []
@@ -75,8 +77,8 @@ def test_node_rebuilt_from_its_fingerprint_behaves_like_the_original(seed):
         if events := inbox + actions:
             event, copy = rng.choice(events), table.rebuild(table.fingerprint(node))
             facts = node.step(event, bounds)
-            assert table.fingerprint(Unordered(copy.step(event, bounds))) == table.fingerprint(
-                Unordered(facts)
+            assert table.fingerprint(UnorderedTuple(copy.step(event, bounds))) == table.fingerprint(
+                UnorderedTuple(facts)
             )
             assert table.fingerprint(copy) == table.fingerprint(node)
             sent += [fact for fact in facts if fact not in sent]

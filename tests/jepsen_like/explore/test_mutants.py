@@ -39,7 +39,7 @@ FOUND = {
 @pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.parametrize("name", FOUND)
-def test_mutant_is_found(name):
+def test_model_checker_detects_each_mutant(name):
     options, invariant = FOUND[name]
     (patch,) = read_patches(ROOT / "tests" / "mutants", [name])
     with patched_copy(patch) as tree:

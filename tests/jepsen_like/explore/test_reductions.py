@@ -22,16 +22,19 @@ def reachable(space, successors):
 
 
 def moves_in(space):
-    return lambda state: [space.saturate(each) for _, _, each in space.successors(state)]
+    return lambda state: [space.apply_silent_steps(each) for _, _, each in space.successors(state)]
 
 
 def single_steps_in(space):
     def successors(state):
         *nodes, facts = state
-        campaigns = sum(space._summary(node)[1] for node in nodes)
+        campaigns = sum(space._cached_summary(node)[1] for node in nodes)
         for place, node in enumerate(nodes):
             for event in space.events(node, space.inbox(state, place)):
-                if space.by_bit[event] is not Action.CAMPAIGN or campaigns < space.bounds.ballots:
+                if (
+                    space.item_by_bit[event] is not Action.CAMPAIGN
+                    or campaigns < space.bounds.ballots
+                ):
                     step = space.step(node, event)
                     assert step.violation is None
                     yield (*nodes[:place], step.node, *nodes[place + 1 :], facts | step.facts)
@@ -40,7 +43,7 @@ def single_steps_in(space):
 
 
 @pytest.mark.parametrize("voters", [3, pytest.param(4, marks=pytest.mark.slow)])
-def test_symmetry_leaves_one_state_of_each_orbit(voters):
+def test_symmetry_reduction_keeps_one_state_per_equivalence_class(voters):
     bounds = Bounds(voters=voters, proposers=1, ballots=1)
     space = StateSpace(bounds)
     states = reachable(space, moves_in(space))
@@ -50,7 +53,7 @@ def test_symmetry_leaves_one_state_of_each_orbit(voters):
     assert visit(StateSpace(bounds), lambda: None).states == len(orbits)
 
 
-def test_symmetries_fix_proposers_and_preserve_both_configurations():
+def test_symmetry_permutations_preserve_proposers_and_both_configurations():
     bounds = Bounds(voters=4, proposers=1, change_to=(1, 3, 4, 5))
     (names,) = bounds.symmetries()
     assert {old.node: new.node for old, new in names.items()} == {1: 1, 2: 2, 3: 4, 4: 3, 5: 5}
@@ -66,14 +69,14 @@ def test_symmetries_fix_proposers_and_preserve_both_configurations():
     ],
     ids=str,
 )
-def test_reduced_search_reaches_every_node_state_and_ledger_of_the_full_search(bounds):
+def test_reduced_search_covers_the_same_node_states_as_the_full_search(bounds):
     reduced, full = StateSpace(bounds), StateSpace(bounds, discard_stale=False)
     few, many = reachable(reduced, moves_in(reduced)), reachable(full, single_steps_in(full))
 
     def ledgers(space, states):
         sets = {state[-1] & space.ledger for state in states}
         return {
-            frozenset(reduced.table.fingerprint(space.by_bit[b]) for b in iter_bits(s))
+            frozenset(reduced.table.fingerprint(space.item_by_bit[b]) for b in iter_bits(s))
             for s in sets
         }
 
@@ -85,9 +88,9 @@ def test_reduced_search_reaches_every_node_state_and_ledger_of_the_full_search(b
     assert ledgers(reduced, few) == ledgers(full, many)
 
 
-def test_search_keeps_all_promises_if_a_discarded_one_would_have_had_an_effect(monkeypatch):
+def test_search_disables_promise_pruning_if_it_would_be_unsound(monkeypatch):
     bounds = Bounds(voters=2, proposers=1, ballots=1)
     expected = visit(StateSpace(bounds, discard_stale=False), lambda: None)
-    monkeypatch.setattr(Node, "is_awaiting", lambda _, fact: not isinstance(fact.content, Promise))
+    monkeypatch.setattr(Node, "is_relevant", lambda _, fact: not isinstance(fact.content, Promise))
     assert visit(StateSpace(bounds), lambda: None).states < expected.states
     assert search(bounds, math.inf, math.inf) == expected

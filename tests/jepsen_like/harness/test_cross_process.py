@@ -21,7 +21,7 @@ from tests.jepsen_like.harness import planted
 NAMES = [b"ada", b"bob", b"cy", b"dan", b"eve", b"fay"]
 
 
-def test_correct_machine_behaves_the_same_in_every_process() -> None:
+def test_correct_state_machine_behaves_the_same_in_every_process() -> None:
     check_across_processes(locate_factory(planted.Counter), [b"add", b"fail", b"add"], [b"total"])
 
 

@@ -106,7 +106,7 @@ class SaltsItsSnapshot(planted.Counter):
         (planted.SharesItsState, "the attribute 'totals' of the class SharesItsState"),
     ],
 )
-def test_state_shared_between_instances_is_named_in_the_failure(
+def test_failure_identifies_state_shared_between_instances(
     machine: type[planted.Counter], named: str
 ) -> None:
     run = DeterminismCheck(machine).run(THREE)
@@ -115,7 +115,7 @@ def test_state_shared_between_instances_is_named_in_the_failure(
     assert run.scenario.steps == (Ask(1, b"add"),)
 
 
-def test_list_shared_through_a_factory_is_named_in_the_failure() -> None:
+def test_failure_identifies_a_list_shared_through_a_factory() -> None:
     notes: list[bytes] = []
     run = DeterminismCheck(lambda: OfTheDefault(notes)).run(THREE)
     assert "b'add' changed a machine that did not run it" in run.text
@@ -160,7 +160,7 @@ def test_failure_caused_by_randomness_replays_identically(
 
 
 @pytest.mark.parametrize("machine", [planted.Counter, SharesReadOnlyTable])
-def test_correct_machine_passes_and_the_global_random_state_is_preserved(
+def test_correct_state_machine_passes_and_the_global_random_state_is_preserved(
     machine: type[planted.Counter],
 ) -> None:
     random.seed(3)

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from jepsen_like.harness import PropertyViolated, cluster_test, failure_text, properties
 from jepsen_like.harness.clustertest import ClusterTest
 from jepsen_like.harness.options import Budget, Options
-from jepsen_like.harness.properties import RequestText, side_by_side, use_formatters
+from jepsen_like.harness.properties import RequestText, diff_snapshots, use_formatters
 from paxos.core.state_machine import Stamp
 from paxos.testing.display import format_bytes
 from tests.jepsen_like.harness import planted
@@ -82,11 +82,11 @@ def test_invariant_violation_is_found_and_shrunk_to_one_step(
 @pytest.mark.slow
 def test_invariant_that_mutates_the_state_is_reported() -> None:
     found = failure_of(invariant=lambda bank: bank.balances.setdefault("cy", 1))
-    assert found.run.promise == properties.INVARIANT_CHANGES_NOTHING
+    assert found.run.promise == properties.INVARIANT_IS_READ_ONLY
 
 
 @pytest.mark.slow
-def test_report_shows_commands_in_full_or_through_describe() -> None:
+def test_report_shows_full_commands_or_their_custom_descriptions() -> None:
     plain = failure_of(invariant=no_money_is_made)
     assert str(transfer("ann", "ann")) in " ".join(str(plain).split())
     words = failure_of(
@@ -121,7 +121,7 @@ def test_only_very_long_bytes_are_truncated_in_a_report() -> None:
 
 def test_long_states_are_shown_around_their_first_difference() -> None:
     one, other = (b"x" * 1000 + end + b"y" * 1000 for end in (b"one", b"other"))
-    first, second = map(str, side_by_side(one, other))
+    first, second = map(str, diff_snapshots(one, other))
     assert "xone" in first
     assert "xother" in second
     assert first.endswith("(from byte 981 of 2003)")

@@ -24,19 +24,19 @@ from tests.jepsen_like.harness import planted
 REPORT_STEPS_MAX = 11
 PLANTED_BUGS = (
     (planted.LosesAnUpdateOnSnapshot, properties.SNAPSHOT_COMPLETE),
-    (planted.RestoresOnTop, properties.RESTORE_REPLACES),
+    (planted.RestoresOnTop, properties.RESTORE_REPLACES_STATE),
     (planted.CountsItsCalls, properties.SNAPSHOT_COMPLETE),
-    (planted.CannotRestore, properties.SNAPSHOT_WORKS),
-    (planted.HalfApplies, properties.FAILURE_CHANGES_NOTHING),
-    (planted.QueryCounts, properties.QUERY_CHANGES_NOTHING),
-    (planted.WatchCounts, properties.WATCH_CHANGES_NOTHING),
+    (planted.CannotRestore, properties.SNAPSHOT_SUCCEEDS),
+    (planted.HalfApplies, properties.FAILURE_PRESERVES_STATE),
+    (planted.QueryCounts, properties.QUERY_IS_READ_ONLY),
+    (planted.WatchCounts, properties.WATCH_IS_READ_ONLY),
     (planted.AnswersText, properties.RESULTS_ARE_BYTES),
     (planted.DrawsLots, properties.DETERMINISTIC),
     (planted.SharesItsState, properties.NO_SHARED_STATE),
     (planted.SnapshotsLate, properties.SNAPSHOT_ISOLATED),
     (planted.CopiesReferencesToWhatChanges, properties.SNAPSHOT_ISOLATED),
     (planted.EncodesTheLiveState, properties.SNAPSHOT_ISOLATED),
-    (planted.EmptiesItsChunks, properties.ARGUMENTS_UNTOUCHED),
+    (planted.EmptiesItsChunks, properties.ARGUMENTS_NOT_MUTATED),
     (planted.Names, properties.SAME_ACROSS_PROCESSES),
     (planted.AsksTheClock, properties.SAME_ACROSS_PROCESSES),
     (planted.AsksTheDate, properties.SAME_ACROSS_PROCESSES),
@@ -60,7 +60,7 @@ def make_cluster_test(machine: Factory) -> ClusterTest:
 @pytest.mark.parametrize(
     ("machine", "promise"), PLANTED_BUGS, ids=lambda each: getattr(each, "__name__", "")
 )
-def test_planted_bug_is_found_with_a_short_replayable_report(
+def test_injected_bug_is_found_with_a_short_replayable_report(
     machine: Factory, promise: str
 ) -> None:
     test = make_cluster_test(machine)

@@ -13,15 +13,15 @@ from jepsen_like.harness.history_check import check_history, ignores_stamps
 from jepsen_like.harness.instrumented_machine import (
     InstrumentedMachine,
     Position,
-    add_number,
-    split_number,
+    prepend_command_id,
+    split_command_id,
 )
 from jepsen_like.harness.log_check import LogChecker
 from jepsen_like.harness.log_entries import Command
 from jepsen_like.harness.machine_calls import Answer, Factory
 from jepsen_like.harness.oracle import Oracle
 from jepsen_like.harness.properties import PropertyViolation
-from jepsen_like.harness.reference import Reference
+from jepsen_like.harness.reference import ReferenceMachine
 from jepsen_like.harness.run import Tally
 from jepsen_like.harness.runner import run_scenario
 from jepsen_like.harness.scenario import (
@@ -41,7 +41,7 @@ from jepsen_like.harness.scenario import (
     Wait,
     Watch,
 )
-from jepsen_like.harness.subject import Subject
+from jepsen_like.harness.subject import MachineUnderTest
 from jepsen_like.history import Entry
 from jepsen_like.sim.client_driver import ClientDriver
 from paxos.core.messages import Status
@@ -53,20 +53,20 @@ ONE, TWO = Answer(b"1", False), Answer(b"2", False)
 
 
 def two_adds() -> Oracle:
-    oracle = Oracle(Subject(planted.Watched))
+    oracle = Oracle(MachineUnderTest(planted.Watched))
     oracle.new.run(Command(1, b"add", Stamp(2, 0, 0)))
     oracle.new.run(Command(2, b"add", Stamp(4, 0, 0)))
     return oracle
 
 
 def hosted(machine: Factory) -> InstrumentedMachine:
-    oracle = Oracle(Subject(machine))
+    oracle = Oracle(MachineUnderTest(machine))
     return InstrumentedMachine("n1", oracle, oracle.new, lambda: Position(0, False))
 
 
-def test_reference_answers_queries_at_earlier_log_positions() -> None:
+def test_reference_model_serves_queries_at_past_log_positions() -> None:
     reference = two_adds().new
-    through = [reference.entries_through(slot) for slot in (1, 2, 3, 4, 9)]
+    through = [reference.entry_count_at_slot(slot) for slot in (1, 2, 3, 4, 9)]
     assert through == [0, 1, 1, 2, 2]
     assert [reference.query(b"", count) for count in through[1:4]] == [ONE, ONE, TWO]
     assert [reference.watch(b"2", count) for count in through] == [None, None, None, TWO, TWO]
@@ -79,7 +79,7 @@ def test_log_check_accepts_correct_responses() -> None:
     witness.check_command("c1", 2, b"add", witness.min_slot(), 4, TWO)
     witness.check_watch("c1", b"2", 4, TWO)
     witness.check_pending_watch("c1", b"3")
-    witness.record_refusal(3, b"add")
+    witness.record_rejection(3, b"add")
     witness.check_final()
 
 
@@ -117,7 +117,7 @@ def test_log_check_detects_a_wrong_read_result() -> None:
 
 def test_log_check_detects_a_refused_command_that_was_applied() -> None:
     witness = LogChecker(two_adds())
-    witness.record_refusal(2, b"add")
+    witness.record_rejection(2, b"add")
     with pytest.raises(PropertyViolation, match="definitively refused, but was applied"):
         witness.check_final()
 
@@ -154,31 +154,31 @@ class ReturnsSlot(planted.Counter):
         return b"%d" % at.slot
 
 
-def test_history_check_is_skipped_if_results_depend_on_stamps() -> None:
+def test_history_check_is_skipped_if_results_depend_on_timestamps() -> None:
     for machine, ignores in ((planted.Counter, True), (ReturnsSlot, False)):
-        reference = Reference(machine)
+        reference = ReferenceMachine(machine)
         reference.run(Command(1, b"add", Stamp(2, 0, 0)))
         assert ignores_stamps(reference.log, machine) is ignores
     asked = Scenario(3, 1, (Ask(1, b"add"), Ask(1, b"add"), Read(1, b"total")))
-    assert run_scenario(asked, Subject(ReturnsSlot)).promise == ""
+    assert run_scenario(asked, MachineUnderTest(ReturnsSlot)).promise == ""
 
 
 # --- hosted machines ------------------------------------------------------------------------------
 
 
 def test_numbered_command_round_trips() -> None:
-    assert split_number(add_number(70_000, b"add")) == (70_000, b"add")
+    assert split_command_id(prepend_command_id(70_000, b"add")) == (70_000, b"add")
 
 
-def test_instrumented_machine_supports_watches_only_if_the_wrapped_one_does() -> None:
+def test_instrumented_state_machine_supports_watches_only_if_the_wrapped_one_does() -> None:
     assert hosted(planted.Watched).watch(b"1") is None
     with pytest.raises(CommandFailed, match="has no watches"):
         hosted(planted.Counter).watch(b"1")
 
 
-def test_instrumented_machine_propagates_command_rejections() -> None:
+def test_instrumented_state_machine_propagates_command_rejections() -> None:
     with pytest.raises(CommandFailed, match="only add"):
-        hosted(planted.Counter).apply(add_number(1, b"sub"), Stamp(1, 0, 0))
+        hosted(planted.Counter).apply(prepend_command_id(1, b"sub"), Stamp(1, 0, 0))
 
 
 class DeepRecursion(planted.Counter):
@@ -194,7 +194,9 @@ class DeepRecursion(planted.Counter):
 @pytest.mark.parametrize("depth", range(885, 905, 2))
 def test_command_near_the_recursion_limit_has_the_same_result_everywhere(depth: int) -> None:
     """Callers have different stack depths, but each gives a command the same stack budget."""
-    run = run_scenario(Scenario(3, 1, (Ask(1, b"%d" % depth), Restart(1))), Subject(DeepRecursion))
+    run = run_scenario(
+        Scenario(3, 1, (Ask(1, b"%d" % depth), Restart(1))), MachineUnderTest(DeepRecursion)
+    )
     assert run.promise == ""
 
 
@@ -215,13 +217,13 @@ EVERYTHING = Scenario(
 
 
 def test_scenario_with_every_step_type_is_deterministic() -> None:
-    first, second = (run_scenario(EVERYTHING, Subject(planted.Watched)) for _ in range(2))
+    first, second = (run_scenario(EVERYTHING, MachineUnderTest(planted.Watched)) for _ in range(2))
     assert first.promise == ""
     assert first == second
 
 
 def test_report_marks_steps_that_had_no_effect() -> None:
-    told = format_steps(run_scenario(EVERYTHING, Subject(planted.Watched)))
+    told = format_steps(run_scenario(EVERYTHING, MachineUnderTest(planted.Watched)))
     assert "n1 is killed, but it was already down" in told
     assert "n2 is resumed, but it was not paused" in told
     assert "n1 is down, so it is not restored from a snapshot" in told
@@ -230,7 +232,7 @@ def test_report_marks_steps_that_had_no_effect() -> None:
 
 
 def test_run_counts_effective_faults_and_faults_under_load() -> None:
-    tally = run_scenario(EVERYTHING, Subject(planted.Watched)).tally
+    tally = run_scenario(EVERYTHING, MachineUnderTest(planted.Watched)).tally
     assert tally.told == 1
     assert tally.effects["kill"] == 2
     assert tally.effects["partition"] == 1
@@ -239,13 +241,15 @@ def test_run_counts_effective_faults_and_faults_under_load() -> None:
 
 
 def test_partition_has_no_effect_on_a_single_node() -> None:
-    run = run_scenario(Scenario(1, 1, (Cut(1), Mend(), Ask(1, b"add"))), Subject(planted.Counter))
+    run = run_scenario(
+        Scenario(1, 1, (Cut(1), Mend(), Ask(1, b"add"))), MachineUnderTest(planted.Counter)
+    )
     assert run.promise == ""
     assert run.tally.effects == {}
 
 
-def test_run_of_a_machine_that_raises_system_exit_is_reported_as_a_crash() -> None:
-    run = run_scenario(Scenario(1, 1, (Ask(1, b"add"),)), Subject(planted.Exits))
+def test_run_of_a_state_machine_that_raises_system_exit_is_reported_as_a_crash() -> None:
+    run = run_scenario(Scenario(1, 1, (Ask(1, b"add"),)), MachineUnderTest(planted.Exits))
     assert "SystemExit" in run.text
 
 
@@ -254,7 +258,7 @@ def test_run_detects_replicas_that_serve_stale_reads(
 ) -> None:
     monkeypatch.setattr(Executor, "query", lambda *_, **__: (Status.DONE, b"0"))
     run = run_scenario(
-        Scenario(3, 1, (Ask(1, b"add"), Read(1, b"total"))), Subject(planted.Counter)
+        Scenario(3, 1, (Ask(1, b"add"), Read(1, b"total"))), MachineUnderTest(planted.Counter)
     )
     assert run.promise == properties.SAME_RESULTS
     assert run.text == (
@@ -267,20 +271,22 @@ def test_run_detects_replicas_that_never_deliver_watch_events(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Executor, "watch", lambda *_, **__: None)
-    run = run_scenario(Scenario(1, 1, (Watch(1, b"1"), Ask(1, b"add"))), Subject(planted.Watched))
-    assert run.promise == properties.WATCHES_DELIVER
+    run = run_scenario(
+        Scenario(1, 1, (Watch(1, b"1"), Ask(1, b"add"))), MachineUnderTest(planted.Watched)
+    )
+    assert run.promise == properties.WATCH_DELIVERS_EVENTS
 
 
-def test_exception_in_a_replica_violates_i0(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_runner_reports_a_replica_exception_as_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Executor, "watch", lambda *_, **__: 1 // 0)
-    run = run_scenario(Scenario(1, 1, (Watch(1, b"1"),)), Subject(planted.Watched))
+    run = run_scenario(Scenario(1, 1, (Watch(1, b"1"),)), MachineUnderTest(planted.Watched))
     assert run.promise == "invariant 0: a replica never raises"
     assert "ZeroDivisionError" in run.text
 
 
 def test_run_detects_a_request_that_is_never_answered(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ClientDriver, "flush", lambda self: None)
-    run = run_scenario(Scenario(1, 1, (Ask(1, b"add"),)), Subject(planted.Counter))
+    run = run_scenario(Scenario(1, 1, (Ask(1, b"add"),)), MachineUnderTest(planted.Counter))
     assert run.promise == properties.LIVENESS
     assert run.text == "no progress for 10 s: c1 waits for b'add'"
     assert run.lines[-1].wrong

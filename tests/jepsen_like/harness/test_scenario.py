@@ -103,7 +103,7 @@ def test_invalid_scenario_is_rejected_with_the_reason(text: str, why: str) -> No
         read_scenario(text)
 
 
-def test_file_that_holds_no_scenario_is_refused(tmp_path: Path) -> None:
+def test_file_without_a_scenario_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "saved"
     path.write_text("hello", encoding="utf-8")
     with pytest.raises(BadScenario, match="contains neither"):

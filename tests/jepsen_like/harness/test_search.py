@@ -15,7 +15,7 @@ from jepsen_like.harness import (
     PropertyViolated,
     Scenario,
 )
-from jepsen_like.harness.options import Budget, Options, read_budget
+from jepsen_like.harness.options import Budget, Options, parse_budget
 from jepsen_like.harness.scenario import Ask, Cut, Kill, Pause, Read, Snapshot, Wait
 from jepsen_like.harness.shrinking import shrink
 from tests.jepsen_like.harness import planted
@@ -49,7 +49,7 @@ def test_search_respects_the_example_budget() -> None:
 
 def test_search_respects_the_time_budget() -> None:
     test = counter_test()
-    test.options = Options(seed=1, budget=read_budget("0.4s"))
+    test.options = Options(seed=1, budget=parse_budget("0.4s"))
     try:
         test.run()
     except InsufficientCoverage:
@@ -67,13 +67,13 @@ def test_search_respects_the_time_budget() -> None:
     ],
 )
 def test_budget_is_parsed_as_examples_or_seconds(text: str, budget: Budget) -> None:
-    assert read_budget(text) == budget
+    assert parse_budget(text) == budget
 
 
 @pytest.mark.parametrize("text", ["", "0", "0s", "1.5", "-3", "many", "3 minutes"])
 def test_invalid_budget_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match=r"budget|number of examples"):
-        read_budget(text)
+        parse_budget(text)
 
 
 @pytest.mark.slow
@@ -124,7 +124,7 @@ def test_invalid_option_is_rejected_at_construction(changes: dict[str, Any], why
         counter_test(**changes)
 
 
-def test_watch_strategy_for_a_machine_without_watches_raises_type_error() -> None:
+def test_watch_strategy_for_a_state_machine_without_watches_raises_type_error() -> None:
     with pytest.raises(TypeError, match="Counter has no watch"):
         counter_test(watches=st.just(b"1")).run()
 

@@ -41,7 +41,7 @@ def restored_after(scenario: Scenario) -> Run:
 def test_shrinking_ignores_a_different_bug_that_violates_the_same_property() -> None:
     stage = Stage(lambda scenario: scenario, restored_after)
     first = restored_after(Scenario(1, 1, (Ask(1, b"add"),) * 8))
-    assert first.promise == properties.SNAPSHOT_WORKS
+    assert first.promise == properties.SNAPSHOT_SUCCEEDS
     search = _Search([stage, stage], lambda _: (), None)
     search.best, search.stage, search.found_at = first, stage, time.monotonic()
     search.shrink({Ask: st.just(b"add")})

@@ -20,10 +20,10 @@ from jepsen_like.harness.options import Budget, Options
 from jepsen_like.harness.reporting import build_report_data
 from jepsen_like.harness.runner import run_scenario
 from jepsen_like.harness.scenario import Ask, NextTimer, PowerCut, Read, Scenario, read_scenario
-from jepsen_like.harness.subject import Subject
-from jepsen_like.harness.typed_strategies import values_of
+from jepsen_like.harness.subject import MachineUnderTest
+from jepsen_like.harness.typed_strategies import value_strategy
 from paxos import typed
-from paxos.testing.display import make_display
+from paxos.testing.display import make_formatter
 from paxos.testing.state_machine_suite import (
     Exercise,
     StateMachineBroken,
@@ -90,7 +90,7 @@ class Everything(typed.Command[Shop, None], name="All"):
 
 @pytest.mark.slow
 @settings(max_examples=40)
-@given(values_of(Everything))
+@given(value_strategy(Everything))
 def test_derived_request_of_every_supported_type_can_be_sent(request_: Everything) -> None:
     assert decode_request(typed.Machine(Shop, Everything), encode_request(request_)) == request_
 
@@ -109,11 +109,11 @@ def test_derived_request_of_every_supported_type_can_be_sent(request_: Everythin
 def test_derived_strategy_reaches_edge_values(annotation: object, edges: list[object]) -> None:
     for edge in edges:
         once = settings(derandomize=True, database=None)
-        assert find(values_of(annotation), lambda v, e=edge: v == e, settings=once) == edge
+        assert find(value_strategy(annotation), lambda v, e=edge: v == e, settings=once) == edge
 
 
 @pytest.mark.slow
-def test_correct_machine_passes_with_derived_reads_watches_and_timers() -> None:
+def test_correct_state_machine_passes_with_derived_reads_watches_and_timers() -> None:
     tally = run(typed_shop.machine, examples=12, elsewhere=True).tally
     assert 0 < tally.refusals < tally.commands
     assert tally.reads_of_writes
@@ -129,7 +129,7 @@ def test_given_strategies_may_mix_typed_requests_and_bytes() -> None:
     assert tally.reads_of_writes
 
 
-def test_untyped_machine_requires_a_commands_strategy() -> None:
+def test_untyped_state_machine_requires_a_commands_strategy() -> None:
     with pytest.raises(TypeError, match="pass commands="):
         run(planted.Counter)
 
@@ -154,8 +154,8 @@ def test_report_shows_the_request_and_the_field_that_changed() -> None:
 
 
 def test_html_report_has_decoded_requests_and_results() -> None:
-    subject = Subject(typed_shop.machine)
-    with properties.use_formatters(None, make_display(typed_shop.machine)):
+    subject = MachineUnderTest(typed_shop.machine)
+    with properties.use_formatters(None, make_formatter(typed_shop.machine)):
         done = run_scenario(Scenario(1, 1, (Ask(1, encode_request(Add("a", 2))),)), subject)
         facts = build_report_data("shop", done, "", subject)
     assert [entry.value for entry in facts.history] == ["Add(name='a', count=2)", "2"]
@@ -178,13 +178,15 @@ MANY = {f"item {number}": Item(number) for number in range(3000)}  # several chu
         ({"a": Item(), "b": Item()}, {"b": Item(), "a": Item()}, "list(items)=['a', 'b']"),
     ],
 )
-def test_states_are_shown_where_they_first_differ(one: dict, other: dict, shown: str) -> None:
-    display = make_display(typed_shop.machine)
+def test_report_shows_the_first_difference_between_states(
+    one: dict, other: dict, shown: str
+) -> None:
+    display = make_formatter(typed_shop.machine)
     assert display.difference(snapshot_of(items=one), snapshot_of(items=other)) == shown
 
 
 def test_result_is_decoded_and_malformed_data_stays_bytes() -> None:
-    machine, display = typed_shop.machine(), make_display(typed_shop.machine)
+    machine, display = typed_shop.machine(), make_formatter(typed_shop.machine)
     machine.state.change("a", 2)
     query = encode_request(Find("a"))
     assert display.result(query, machine.query(query)) == "Item(count=2, price=Decimal('0'))"
@@ -193,7 +195,7 @@ def test_result_is_decoded_and_malformed_data_stays_bytes() -> None:
 
 
 @pytest.mark.slow
-def test_command_that_reads_the_date_is_found_in_another_process() -> None:
+def test_cross_process_check_detects_a_command_that_reads_the_system_date() -> None:
     found = failure_of(typed_shop.reads_the_clock, elsewhere=True)
     assert found.run.text.startswith("command 1, Year(), gives 20")
     assert found.run.text.endswith("differ in the clock")
@@ -202,12 +204,12 @@ def test_command_that_reads_the_date_is_found_in_another_process() -> None:
 # --- timers and invariants ------------------------------------------------------------------------
 
 
-def test_distant_timer_fires_without_a_command_and_again_in_a_replay() -> None:
+def test_far_future_timer_fires_in_an_idle_run_and_in_its_replay() -> None:
     add, hold, query = (encode_request(each) for each in (Add("a"), Hold("a"), Find("a")))
     steps = (Ask(1, add), Ask(1, hold), NextTimer(), PowerCut(), Read(1, query), NextTimer())
     scenario = read_scenario(Scenario(3, 1, steps).token())
-    with properties.use_formatters(None, make_display(typed_shop.machine)):
-        done = run_scenario(scenario, Subject(typed_shop.machine))
+    with properties.use_formatters(None, make_formatter(typed_shop.machine)):
+        done = run_scenario(scenario, MachineUnderTest(typed_shop.machine))
     assert (done.promise, done.tally.timers) == ("", 1)
     assert done.lines[3].results[0].startswith("timers fire in slot")
     assert done.lines[5].results[0].startswith("Item(count=1,")
@@ -227,7 +229,7 @@ def no_negative_stock(shop: typed_shop.TakesTwice) -> None:
     ],
     ids=["state", "machine"],
 )
-def test_invariant_that_a_timer_violates_is_found(invariant) -> None:
+def test_invariant_violation_caused_by_a_timer_is_detected(invariant) -> None:
     commands = st.sampled_from([Add("a"), Hold("a")])
     found = failure_of(typed_shop.timer_takes_twice, commands, invariant=invariant, faults=())
     assert found.run.text.startswith("after the timers of slot")
@@ -259,7 +261,9 @@ def test_invariant_without_a_state_annotation_fails_with_a_hint() -> None:
         ),
     ],
 )
-def test_crash_fails_with_its_traceback_and_few_steps(machine, text, source, steps) -> None:
+def test_crash_is_reported_with_its_traceback_and_a_shrunk_scenario(
+    machine, text, source, steps
+) -> None:
     found = failure_of(machine, faults=())
     assert found.run.promise == properties.NO_CRASH
     assert found.run.text.endswith(text)
@@ -277,7 +281,7 @@ ADD_OR_CRASH = st.sampled_from([b"add", b"crash"])
 
 
 @pytest.mark.slow
-def test_crash_of_a_hand_written_machine_warns_once_even_if_warnings_are_errors() -> None:
+def test_untyped_state_machine_crash_warns_once_even_if_warnings_are_errors() -> None:
     with warnings.catch_warnings(record=True) as shown:
         warnings.simplefilter("error")
         run(Crashes, ADD_OR_CRASH, examples=10, faults=())
@@ -288,7 +292,7 @@ def test_crash_of_a_hand_written_machine_warns_once_even_if_warnings_are_errors(
 
 
 @pytest.mark.slow
-def test_fail_on_exception_overrides_the_default_for_typed_and_untyped_machines() -> None:
+def test_fail_on_exception_overrides_the_typed_and_untyped_defaults() -> None:
     found = failure_of(Crashes, ADD_OR_CRASH, fail_on_exception=True, faults=())
     assert found.run.scenario.steps == (Ask(1, b"crash"),)
     with pytest.warns(StateMachineCrashWarning, match="raised KeyError"):
@@ -300,7 +304,7 @@ def test_fail_on_exception_overrides_the_default_for_typed_and_untyped_machines(
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_suite_accepts_typed_requests_and_names_the_field() -> None:
+def test_suite_accepts_typed_requests_and_reports_the_offending_field() -> None:
     name = "tests.jepsen_like.harness.typed_shop:"
     check_state_machine(name + "machine", Exercise([Add("a"), Hold("a")], [Find("a")]))
     with pytest.raises(StateMachineBroken, match=r"items\['a'\].count=1 and items\['a'\].count=-1"):

@@ -12,9 +12,9 @@ from jepsen_like.harness.options import Budget, Options
 from jepsen_like.harness.run import Run
 from jepsen_like.harness.runner import run_scenario
 from jepsen_like.harness.scenario import Ask, Kill, PowerCut, Read, Scenario, Snapshot, Upgrade
-from jepsen_like.harness.subject import Subject
-from paxos.core.serving.version_activation import Activation
-from paxos.testing.display import make_display
+from jepsen_like.harness.subject import MachineUnderTest
+from paxos.core.serving.version_activation import VersionActivator
+from paxos.testing.display import make_formatter
 from paxos.testing.state_machine_suite import Exercise, check_state_machine
 from paxos.testing.typed_requests import encode_request
 from tests.jepsen_like.harness import releases
@@ -38,8 +38,8 @@ PLAIN = rollout([b"add", b"reset", b"add"], [b""])
 
 
 def upgrade(old, new, scenario: Scenario, invariant=None) -> Run:
-    subject = Subject(new, invariant and Invariant(invariant), True, old)
-    with properties.use_formatters(None, make_display(new, old)):
+    subject = MachineUnderTest(new, invariant and Invariant(invariant), True, old)
+    with properties.use_formatters(None, make_formatter(new, old)):
         return run_scenario(scenario, subject)
 
 
@@ -69,7 +69,7 @@ def test_each_release_returns_its_own_error_text() -> None:
     assert "no such command" in errors[-1]
 
 
-def test_added_command_is_refused_until_every_node_knows_it() -> None:
+def test_added_command_is_refused_until_every_node_supports_it() -> None:
     run = upgrade(first, releases.reworded_and_extended, TYPED)
     clears = [line.results[0] for line in run.lines if "submits Clear" in line.text]
     assert [result.startswith("an error") for result in clears] == [True, True, True, False, False]
@@ -85,11 +85,17 @@ SAME_STATE = properties.SAME_STATE
         (first, releases.changed_logic, TYPED, AGREE, "count=3) with 7, but the new code with 5"),
         (first, releases.renamed, TYPED, COMPATIBLE, "Restock"),
         (first, releases.state_changed_without_a_version, TYPED, COMPATIBLE, "total"),
-        (first, releases.migration_crashes, TYPED, properties.MIGRATION_WORKS, "raised KeyError"),
+        (
+            first,
+            releases.migration_crashes,
+            TYPED,
+            properties.MIGRATION_SUCCEEDS,
+            "raised KeyError",
+        ),
         (first, releases.migration_counts_calls, TYPED, SAME_STATE, "has the snapshot total="),
         (Meter, releases.UndeclaredTenths, PLAIN, AGREE, "with b'1', but the new code with b'10'"),
         (Meter, releases.UnstableTenths, PLAIN, SAME_STATE, "after the migration to version 2"),
-        (Meter, releases.CrashingTenths, PLAIN, properties.MIGRATION_WORKS, "raised IndexError"),
+        (Meter, releases.CrashingTenths, PLAIN, properties.MIGRATION_SUCCEEDS, "raised IndexError"),
         (Meter, releases.Hundredths, PLAIN, COMPATIBLE, "supports only version 2 and later"),
         (releases.Tenths, Meter, PLAIN, COMPATIBLE, "cannot be rolled back"),
     ],
@@ -98,7 +104,7 @@ def test_unsafe_upgrade_is_reported(old, new, scenario, promise, text) -> None:
     run = upgrade(old, new, scenario)
     assert properties.are_related(run.promise, promise)
     assert text in run.text
-    assert bool(run.traceback) == (promise == properties.MIGRATION_WORKS)
+    assert bool(run.traceback) == (promise == properties.MIGRATION_SUCCEEDS)
 
 
 def test_invariant_is_checked_right_after_the_migration_that_ends_a_run() -> None:
@@ -110,7 +116,7 @@ def test_invariant_is_checked_right_after_the_migration_that_ends_a_run() -> Non
 
 
 def test_version_that_never_takes_effect_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Activation, "plan", lambda *_: None)
+    monkeypatch.setattr(VersionActivator, "plan", lambda *_: None)
     run = upgrade(Meter, releases.Tenths, Scenario(1, 1, (Upgrade(1),)))
     assert run.promise == properties.UPGRADE_COMPLETES
     assert run.text.endswith("n1 runs version 1 instead of 2")
@@ -142,7 +148,7 @@ def test_safe_upgrades_pass_under_random_faults() -> None:
 
 
 @pytest.mark.slow
-def test_rename_is_found_although_the_given_strategy_has_only_the_new_name() -> None:
+def test_command_rename_is_detected_even_if_the_strategy_has_only_the_new_name() -> None:
     with pytest.raises(PropertyViolated) as found:
         search(releases.renamed, st.just(releases.AddStock("a")), upgrade_from=first, faults=())
     assert found.value.run.promise == COMPATIBLE
@@ -150,7 +156,7 @@ def test_rename_is_found_although_the_given_strategy_has_only_the_new_name() -> 
 
 
 @pytest.mark.slow
-def test_migration_that_depends_on_the_hash_seed_is_found_in_another_process() -> None:
+def test_cross_process_check_detects_a_hash_seed_dependent_migration() -> None:
     commands = st.sampled_from([Restock(name) for name in ("ann", "bob", "cy", "dan")])
     with pytest.raises(PropertyViolated, match="PYTHONHASHSEED") as found:
         search(releases.migration_iterates_a_set, commands, upgrade_from=first, elsewhere=True)
@@ -178,7 +184,7 @@ class NeedsItsMigration(releases.Tenths):
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_plain_tests_of_a_versioned_machine_run_its_newest_version() -> None:
+def test_plain_tests_of_a_versioned_state_machine_run_its_newest_version() -> None:
     test = search(NeedsItsMigration, COMMANDS, examples=6, faults=(), fail_on_exception=True)
     assert 0 < test.tally.refusals < test.tally.commands
     name = "tests.jepsen_like.harness.releases:Hundredths"

@@ -29,7 +29,7 @@ def run(directory: Path, act: Callable[[LiveCluster], Awaitable[None]], **option
     async def guarded() -> None:
         with trio.fail_after(HANG_TIMEOUT_S):
             async with open_cluster(directory, machines=MACHINES, **options) as cluster:
-                await cluster.wait_leader(LEADER_TIMEOUT_S)
+                await cluster.wait_for_leader(LEADER_TIMEOUT_S)
                 await act(cluster)
 
     with unwrap_groups():

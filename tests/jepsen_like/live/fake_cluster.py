@@ -119,8 +119,8 @@ def record(
         driver = Driver(plan.workload, plan.threads, connect, recorder, clock, plan.rng("load"))
         async with trio.open_nursery() as nursery:
             await driver.run(nursery)
-            await driver.drive(TimeLimit(plan.seconds, plan.load()))
-            await driver.drive(plan.final_operations(tuple(driver.keys)))
+            await driver.run_generator(TimeLimit(plan.seconds, plan.load()))
+            await driver.run_generator(plan.final_operations(tuple(driver.keys)))
             nursery.cancel_scope.cancel()
         recorder.close()
         return recorder.entries, driver

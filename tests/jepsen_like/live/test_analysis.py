@@ -9,10 +9,17 @@ from pathlib import Path
 import pytest
 
 from jepsen_like import report
-from jepsen_like.live.analysis import analyze, result_document
+from jepsen_like.live.analysis import analyze, build_result_json
 from jepsen_like.live.plan import Plan
 from jepsen_like.live.report_data import build_report_data
-from jepsen_like.live.run import AFTER_FAULTS, BEFORE_FAULTS, FAULTS, FINAL, HEAL, Run
+from jepsen_like.live.run import (
+    FAULT_PHASE,
+    FINAL_READS_PHASE,
+    HEAL_PHASE,
+    POST_FAULT_PHASE,
+    PRE_FAULT_PHASE,
+    Run,
+)
 from jepsen_like.report.facts import Band, Phase
 from jepsen_like.workload.base import REJECTED_PREFIX
 from jepsen_like.workload.catalog import WORKLOADS
@@ -32,11 +39,11 @@ def good_run(directory: Path) -> Run:
         recorder.end(recorder.invoke(1, "read", "k0", None), "ok", number)
     stop = recorder.entries[-1].time / 1e9
     run.phases += [
-        Phase(BEFORE_FAULTS, 0.0, stop),
-        Phase(FAULTS, stop, stop),
-        Phase(HEAL, stop, stop),
-        Phase(AFTER_FAULTS, stop, stop),
-        Phase(FINAL, stop, stop + 1),
+        Phase(PRE_FAULT_PHASE, 0.0, stop),
+        Phase(FAULT_PHASE, stop, stop),
+        Phase(HEAL_PHASE, stop, stop),
+        Phase(POST_FAULT_PHASE, stop, stop),
+        Phase(FINAL_READS_PHASE, stop, stop + 1),
     ]
     recorder.end(recorder.invoke(0, "read", "k0", None), "ok", 199)
     run.bands.append(Band("kill", "n1", 0.0, stop, 1))
@@ -104,7 +111,7 @@ def refuse_everything(run: Run) -> None:
     start = recorder.entries[-1].time / 1e9
     for _ in range(60):
         recorder.end(recorder.invoke(5, "read", "k0", None), "fail", None, "no leader")
-    run.phases.insert(0, Phase(BEFORE_FAULTS, start, recorder.entries[-1].time / 1e9))
+    run.phases.insert(0, Phase(PRE_FAULT_PHASE, start, recorder.entries[-1].time / 1e9))
 
 
 @pytest.mark.parametrize(
@@ -126,7 +133,7 @@ def test_run_with_too_little_coverage_is_inconclusive(
     assert text in reason
 
 
-def test_run_whose_check_has_no_time_is_inconclusive(tmp_path: Path) -> None:
+def test_run_is_inconclusive_if_the_checker_times_out(tmp_path: Path) -> None:
     run = good_run(tmp_path / "run")
     run.abort_reason = "interrupted while it was checked"
     run.loads[0].recorder.close()
@@ -139,8 +146,8 @@ def test_plan_phases_add_up_to_the_run_duration() -> None:
     workload = WORKLOADS["register"]
     for seconds in (3.0, 9.0, 60.0):
         plan = Plan(workload, workload.machine, ("kill",), seconds, seed=1)
-        assert plan.fault_free_s + plan.faults_s + plan.fault_free_s == pytest.approx(seconds)
-        assert min(plan.fault_free_s, plan.faults_s) >= 1.0
+        assert plan.fault_free_s + plan.fault_phase_s + plan.fault_free_s == pytest.approx(seconds)
+        assert min(plan.fault_free_s, plan.fault_phase_s) >= 1.0
         assert Plan(workload, workload.machine, (), seconds, seed=1).fault_free_s == seconds
 
 
@@ -161,7 +168,7 @@ def test_result_document_has_the_verdict_and_the_operation_and_fault_counts(tmp_
     recorder.end(recorder.invoke(2, "write", "k0", 8), "info", 8, "no answer")
     recorder.invoke(3, "write", "k0", 9)
     recorder.close()
-    told = json.loads(json.dumps(result_document(run, analyze(run))))
+    told = json.loads(json.dumps(build_result_json(run, analyze(run))))
     names = ("verdict", "operations", "ok", "fail", "info", "faults")
     assert {name: told[name] for name in names} == {
         "verdict": "yes",

@@ -22,7 +22,7 @@ from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.records import AcceptedRecord, PromisedRecord, WatermarkRecord
 from paxos.core.consensus.value import Value
 from paxos.storage.base import Identity
-from paxos.storage.directory import IDENTITY_NAME
+from paxos.storage.directory import IDENTITY_FILE_NAME
 from paxos.storage.scrub import scrub
 from paxos.storage.segments import create, open_segments
 
@@ -75,7 +75,7 @@ def _slots_at(directory: Path, place: ByteRange) -> list[int]:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_decided_record_target_is_between_the_snapshot_and_the_log_tail(
+def test_corruption_targets_a_decided_record_between_snapshot_and_log_tail(
     seed: int, directory: Path
 ) -> None:
     place = _target(directory, "decided", seed)
@@ -147,7 +147,7 @@ def test_corrupted_records_and_snapshots_are_not_targeted_again(directory: Path)
 
 def test_snapshot_is_not_targeted_once_the_identity_file_is_corrupt(directory: Path) -> None:
     rng = random.Random(1)
-    corrupt(ByteRange(directory / IDENTITY_NAME, 0, 8, decided=False), rng)
+    corrupt(ByteRange(directory / IDENTITY_FILE_NAME, 0, 8, decided=False), rng)
     assert pick_range(directory, "snapshot", SLOTS, rng) is None
     assert pick_range(directory, "decided", SLOTS, rng) is not None
 
@@ -160,7 +160,7 @@ def test_new_data_directory_has_no_snapshot_or_record_target(tmp_path: Path) -> 
     assert latest_snapshot(tmp_path / "node") == 0
 
 
-def test_corruption_is_gone_once_overwritten_or_deleted(tmp_path: Path) -> None:
+def test_injected_corruption_is_cleared_by_overwrite_or_deletion(tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.write_bytes(b"x" * 100)
     done = corrupt(ByteRange(file, 10, 4, decided=False), random.Random(1))

@@ -109,12 +109,12 @@ def test_killed_run_leaves_no_network_namespace(tmp_path: Path) -> None:
 def test_sweep_removes_only_the_namespaces_of_dead_runs() -> None:
     with subprocess.Popen(["true"]) as ended:
         ended.wait()
-    dead = namespaces.Namespaces([1, 2], ended.pid)
-    mine = namespaces.Namespaces([1], os.getpid())
+    dead = namespaces.NamespaceNetwork([1, 2], ended.pid)
+    mine = namespaces.NamespaceNetwork([1], os.getpid())
     try:
         dead.create()
         mine.create()
-        assert set(namespaces.remove_stale()) == set(dead.names)
+        assert set(namespaces.remove_stale_namespaces()) == set(dead.names)
         assert f"jl{ended.pid}" not in _namespaces_and_links()
         assert f"jl{os.getpid()}" in _namespaces_and_links()
     finally:

@@ -76,7 +76,7 @@ def test_corrupt_node_under_load_is_repaired_or_replaced(
             (old,) = spell.nodes
             assert cluster.nodes == tuple(sorted({1, 2, 3, 4} - {old}))
             assert cluster.unexpected_exits == {}
-        await cluster.wait_converged(LEADER_TIMEOUT_S)
+        await cluster.wait_for_convergence(LEADER_TIMEOUT_S)
 
     run(tmp_path, act, network="direct")
 
@@ -92,8 +92,8 @@ def test_corrupt_node_that_exits_with_intact_promises_fails_the_run(
             spell = await CorruptDisk(("end",)).begin(stage)
             assert spell is not None
             rotten = spell.end.__self__  # type: ignore[attr-defined]
-            assert rotten.may_refuse_start
-            rotten.may_refuse_start = False
+            assert rotten.may_fail_to_start
+            rotten.may_fail_to_start = False
             with pytest.raises(ClusterFailed, match="identity and promises were intact, but"):
                 await spell.follow_up()
 

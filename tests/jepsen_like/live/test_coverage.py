@@ -8,13 +8,13 @@ import pytest
 
 from jepsen_like.history import NEMESIS, Entry, EntryType
 from jepsen_like.live.coverage import (
-    CHURN,
+    CHURN_KINDS,
     DEFAULT_REQUIREMENTS,
     SECONDARY_REQUIREMENTS,
-    Counts,
     Coverage,
-    count,
-    count_between,
+    OperationCounts,
+    count_in_intervals,
+    count_operations,
     coverage_gaps,
     keys_with_final_read,
 )
@@ -23,11 +23,13 @@ from jepsen_like.workload.catalog import WORKLOADS
 REGISTER = WORKLOADS["register"]
 MUTEX = WORKLOADS["mutex"]
 
-FAULT_FREE_COUNTS = Counts(operations=200, ok=195, fail=2, info=3, completed=196)
+FAULT_FREE_COUNTS = OperationCounts(operations=200, ok=195, fail=2, info=3, completed=196)
 ENOUGH = Coverage(
     seconds=60.0,
-    total=Counts(operations=5000, ok=4000, fail=900, info=100, completed=4500, observed=1000),
-    fault_free=FAULT_FREE_COUNTS,
+    total=OperationCounts(
+        operations=5000, ok=4000, fail=900, info=100, completed=4500, observed=1000
+    ),
+    fault_free_counts=FAULT_FREE_COUNTS,
     keys=20,
     keys_read=20,
     effects={"kill": 10, "pause": 5},
@@ -43,7 +45,7 @@ def test_secondary_load_has_lower_but_nonzero_thresholds() -> None:
     few = replace(ENOUGH, total=replace(ENOUGH.total, completed=30, observed=6))
     assert coverage_gaps(few, SECONDARY_REQUIREMENTS) == []
     assert len(coverage_gaps(few)) == 2
-    assert len(coverage_gaps(replace(few, total=Counts()), SECONDARY_REQUIREMENTS)) == 2
+    assert len(coverage_gaps(replace(few, total=OperationCounts()), SECONDARY_REQUIREMENTS)) == 2
 
 
 def test_run_without_faults_requires_no_fault_coverage() -> None:
@@ -53,19 +55,20 @@ def test_run_without_faults_requires_no_fault_coverage() -> None:
 @pytest.mark.parametrize(
     ("evidence", "text"),
     [
-        (replace(ENOUGH, total=Counts()), "only 0 operations completed"),
+        (replace(ENOUGH, total=OperationCounts()), "only 0 operations completed"),
         (replace(ENOUGH, total=replace(ENOUGH.total, completed=299)), "300 required"),
         (
             replace(
                 ENOUGH,
                 seconds=1.0,
-                total=replace(ENOUGH.total, completed=DEFAULT_REQUIREMENTS.done_min - 1),
+                total=replace(ENOUGH.total, completed=DEFAULT_REQUIREMENTS.completed_ops_min - 1),
             ),
             "100 required",
         ),
         (
             replace(
-                ENOUGH, total=replace(ENOUGH.total, observed=DEFAULT_REQUIREMENTS.observed_min - 1)
+                ENOUGH,
+                total=replace(ENOUGH.total, observed=DEFAULT_REQUIREMENTS.observed_writes_min - 1),
             ),
             "only 19 operations observed a write",
         ),
@@ -74,10 +77,13 @@ def test_run_without_faults_requires_no_fault_coverage() -> None:
             replace(ENOUGH, in_flight={"kill": 3}),
             "the fault pause had no effect while operations were in flight",
         ),
-        (replace(ENOUGH, fault_free=None), "no operation began in a calm phase"),
-        (replace(ENOUGH, fault_free=Counts()), "no operation began in a calm phase"),
+        (replace(ENOUGH, fault_free_counts=None), "no operation began in a calm phase"),
         (
-            replace(ENOUGH, fault_free=replace(FAULT_FREE_COUNTS, completed=180)),
+            replace(ENOUGH, fault_free_counts=OperationCounts()),
+            "no operation began in a calm phase",
+        ),
+        (
+            replace(ENOUGH, fault_free_counts=replace(FAULT_FREE_COUNTS, completed=180)),
             "only 180 of 200 operations in calm",
         ),
         (replace(ENOUGH, keys_read=19), "19 of 20 keys were read at the end"),
@@ -89,7 +95,7 @@ def test_each_missed_threshold_is_reported(evidence: Coverage, text: str) -> Non
     assert any(text in each for each in missing), missing
 
 
-CHURNED = dict.fromkeys(CHURN, 1)
+CHURNED = dict.fromkeys(CHURN_KINDS, 1)
 CORRUPTION_COUNTS = {
     "damages": 20,
     "inside decided records": 10,
@@ -120,7 +126,7 @@ def test_run_with_enough_churn_and_corruption_has_no_shortfalls() -> None:
     assert coverage_gaps(short) == ["only 0 of 3 corruptions were inside decided records"]
 
 
-@pytest.mark.parametrize("name", CHURN)
+@pytest.mark.parametrize("name", CHURN_KINDS)
 def test_long_run_reports_a_missing_type_of_membership_change(name: str) -> None:
     told = {sort: count for sort, count in CHURNED.items() if sort != name}
     lacking = replace(CHURN_AND_CORRUPTION, details={"churn": told, "damage": CORRUPTION_COUNTS})
@@ -154,7 +160,8 @@ def test_insufficient_corruption_coverage_is_reported(evidence: Coverage, text: 
 
 def test_fault_free_phase_with_just_over_90_percent_completed_passes() -> None:
     assert (
-        coverage_gaps(replace(ENOUGH, fault_free=replace(FAULT_FREE_COUNTS, completed=181))) == []
+        coverage_gaps(replace(ENOUGH, fault_free_counts=replace(FAULT_FREE_COUNTS, completed=181)))
+        == []
     )
 
 
@@ -190,14 +197,14 @@ HISTORY = [
 
 
 def test_count_includes_every_operation_once() -> None:
-    assert count(HISTORY, REGISTER) == Counts(
+    assert count_operations(HISTORY, REGISTER) == OperationCounts(
         operations=6, ok=2, fail=2, info=2, completed=3, observed=1
     )
 
 
 def test_count_between_includes_operations_that_start_in_the_intervals() -> None:
-    found = count_between(HISTORY, REGISTER, [(0.0, 1.0), (2.15, 2.5)])
-    assert found == Counts(operations=3, ok=1, fail=1, info=1, completed=1, observed=0)
+    found = count_in_intervals(HISTORY, REGISTER, [(0.0, 1.0), (2.15, 2.5)])
+    assert found == OperationCounts(operations=3, ok=1, fail=1, info=1, completed=1, observed=0)
 
 
 def test_read_before_the_final_phase_does_not_count_as_a_final_read() -> None:

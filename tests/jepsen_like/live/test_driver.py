@@ -17,7 +17,7 @@ from jepsen_like.checkers.tasks import check_tasks
 from jepsen_like.checkers.transactions import check_transactions
 from jepsen_like.history import Entry, read_history
 from jepsen_like.live.client import ClientExecutor, OperationOutcome
-from jepsen_like.live.coverage import count, keys_with_final_read, pairs
+from jepsen_like.live.coverage import count_operations, keys_with_final_read, pair_entries
 from jepsen_like.live.generator import Op
 from jepsen_like.live.plan import Plan
 from jepsen_like.workload.base import Reply, Workload
@@ -36,21 +36,21 @@ def plan_of(workload: Workload, machine: str = "", seconds: float = 2.5, seed: i
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", KEYED)
-def test_correct_machine_with_failing_requests_gives_a_linearizable_history(
+def test_correct_state_machine_with_failing_requests_gives_a_linearizable_history(
     name: str, tmp_path: Path
 ) -> None:
     plan = plan_of(WORKLOADS[name])
     entries, driver = record(plan, tmp_path / "h.jsonl", trouble=0.05)
     found = check(entries, plan.workload.model)
     assert (found.verdict, driver.invalid_responses) == ("yes", []), found.reason
-    counts = count(entries, plan.workload)
+    counts = count_operations(entries, plan.workload)
     assert counts.completed > 500
     assert counts.info > 5
     assert counts.observed > 80
     assert keys_with_final_read(entries, plan.workload, plan.seconds) == {e.key for e in entries}
 
 
-def test_correct_machine_passes_the_transaction_and_watch_check(
+def test_correct_state_machine_passes_the_transaction_and_watch_check(
     tmp_path: Path,
 ) -> None:
     beside = plan_of(WORKLOADS["config"]).secondary_load
@@ -70,7 +70,7 @@ def test_correct_task_log_with_failing_requests_passes_the_task_check(tmp_path: 
     entries, driver = record(plan, tmp_path / "h.jsonl", trouble=0.05)
     told = check_tasks(entries)
     assert (told.verdict, driver.invalid_responses) == ("yes", []), told.reason
-    counts = count(entries, plan.workload)
+    counts = count_operations(entries, plan.workload)
     assert counts.completed > 500
     assert counts.info > 5
     assert counts.observed > 80
@@ -79,27 +79,27 @@ def test_correct_task_log_with_failing_requests_passes_the_task_check(tmp_path: 
 
 
 @pytest.mark.slow
-def test_correct_machine_passes_the_fencing_check(tmp_path: Path) -> None:
+def test_correct_state_machine_passes_the_fencing_check(tmp_path: Path) -> None:
     plan = plan_of(WORKLOADS["locks"])
     entries, driver = record(plan, tmp_path / "h.jsonl", trouble=0.05)
     told = check_fencing(entries)
     assert (told.verdict, driver.invalid_responses) == ("yes", []), told.reason
     assert plan.workload.lacking(entries) == []
-    assert count(entries, plan.workload).observed > 80
+    assert count_operations(entries, plan.workload).observed > 80
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "judge"), [("leases", check_leases), ("elections", check_elections)]
 )
-def test_correct_machine_passes_the_lease_and_election_checks(name, judge, tmp_path):
+def test_correct_state_machine_passes_the_lease_and_election_checks(name, judge, tmp_path):
     entries, driver = record(plan_of(WORKLOADS[name]), tmp_path / "h.jsonl", trouble=0.05)
     told = judge(entries)
     assert (told.verdict, driver.invalid_responses) == ("yes", []), told.reason
 
 
 @pytest.mark.slow
-def test_machine_with_a_broken_lock_guard_fails_the_fencing_check(tmp_path: Path) -> None:
+def test_state_machine_with_a_broken_lock_guard_fails_the_fencing_check(tmp_path: Path) -> None:
     plan = plan_of(WORKLOADS["locks"], "tests.jepsen_like.live.broken_machines:Unfenced")
     entries, _ = record(plan, tmp_path / "h.jsonl")
     told = check_fencing(entries)
@@ -195,7 +195,7 @@ def test_operations_per_key_stay_within_the_limit(tmp_path: Path) -> None:
         ("mutex", "GenerousMutex"),
     ],
 )
-def test_broken_machine_fails_the_linearizability_check(
+def test_broken_state_machine_fails_the_linearizability_check(
     name: str, machine: str, tmp_path: Path
 ) -> None:
     plan = plan_of(WORKLOADS[name], f"tests.jepsen_like.live.broken_machines:{machine}")
@@ -206,8 +206,8 @@ def test_broken_machine_fails_the_linearizability_check(
 class ReportsUnknownAsFailed(ClientExecutor):
     """A client with the worst possible bug: it reports an unknown outcome as a failure."""
 
-    async def enqueue(self, op: Op) -> OperationOutcome:
-        ending = await super().enqueue(op)
+    async def execute(self, op: Op) -> OperationOutcome:
+        ending = await super().execute(op)
         return ending._replace(type="fail") if ending.type == "info" else ending
 
 
@@ -246,7 +246,7 @@ def outcome_of(
             return type("Answer", (), {"data": answer})
 
     asker = ClientExecutor(Answering(), workload)  # type: ignore[arg-type]
-    return trio.run(asker.enqueue, Op(1, 0, f, "k", value))
+    return trio.run(asker.execute, Op(1, 0, f, "k", value))
 
 
 def test_invalid_response_is_flagged_and_recorded_as_an_unknown_outcome() -> None:
@@ -262,7 +262,7 @@ def test_invalid_response_is_flagged_and_recorded_as_an_unknown_outcome() -> Non
         assert (ending.type, ending.is_invalid) == ("info", True), answer
 
 
-def test_final_read_of_an_empty_machine_observes_no_write() -> None:
+def test_final_read_of_an_empty_state_machine_observes_no_write() -> None:
     for workload in WORKLOADS.values():
         f, value = workload.final
         (reply,) = _replies(workload, f, value)
@@ -289,7 +289,7 @@ def test_write_with_unknown_outcome_is_recorded_with_its_value_and_error() -> No
 def test_truncated_history_pairs_an_open_operation_with_none() -> None:
     begin = Entry(0, "invoke", "read", "k", None, 5)
     note = Entry("nemesis", "info", "kill", None, 1, 6)
-    assert pairs([begin, note]) == [(begin, None)]
+    assert pair_entries([begin, note]) == [(begin, None)]
 
 
 def test_plan_derives_an_independent_random_stream_per_purpose() -> None:

@@ -12,7 +12,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from jepsen_like.live.etcd_client import EtcdExecutor, OpenWatch
+from jepsen_like.live.etcd_client import EtcdExecutor, WatchStreamCache
 from jepsen_like.live.generator import Op
 from paxos.testing.processes import free_base_port
 
@@ -68,7 +68,7 @@ class ScriptedServer:
                 await nursery.start(trio.serve_listeners, self.serve, listeners)
                 addresses = [listeners[0].socket.getsockname()]
                 with (
-                    closing(OpenWatch()) as stream,
+                    closing(WatchStreamCache()) as stream,
                     closing(EtcdExecutor(addresses, stream, lambda: timeout_s, Random(1))) as asker,
                 ):
                     result = await scenario(asker)
@@ -89,36 +89,38 @@ class ScriptedServer:
     ],
     ids=["no leader", "denied", "timed out", "internal", "connection closed"],
 )
-def test_error_fails_a_read_but_fails_a_write_only_if_it_rules_out_an_effect(reply, outcome):
-    assert ScriptedServer([reply]).run(lambda asker: asker.enqueue(WRITE)).type == outcome
-    assert ScriptedServer([reply]).run(lambda asker: asker.enqueue(READ)).type == "fail"
+def test_error_marks_reads_failed_but_writes_only_if_definitely_not_applied(reply, outcome):
+    assert ScriptedServer([reply]).run(lambda asker: asker.execute(WRITE)).type == outcome
+    assert ScriptedServer([reply]).run(lambda asker: asker.execute(READ)).type == "fail"
 
 
-def test_write_without_a_response_in_time_is_unknown():
-    ending = ScriptedServer([b""]).run(lambda asker: asker.enqueue(WRITE), timeout_s=0.01)
+def test_timed_out_write_has_an_unknown_outcome():
+    ending = ScriptedServer([b""]).run(lambda asker: asker.execute(WRITE), timeout_s=0.01)
     assert (ending.type, ending.error) == ("info", "timed out")
 
 
 def test_write_that_no_gateway_accepts_fails():
-    asker = EtcdExecutor([("127.0.0.1", free_base_port(1))], OpenWatch(), lambda: 60.0, Random(1))
-    ending = trio.run(asker.enqueue, WRITE)
+    asker = EtcdExecutor(
+        [("127.0.0.1", free_base_port(1))], WatchStreamCache(), lambda: 60.0, Random(1)
+    )
+    ending = trio.run(asker.execute, WRITE)
     assert (ending.type, ending.error) == ("fail", "no gateway accepts connections")
 
 
 def test_response_without_a_header_is_reported_as_invalid():
-    ending = ScriptedServer([response(200, {})]).run(lambda asker: asker.enqueue(WRITE))
+    ending = ScriptedServer([response(200, {})]).run(lambda asker: asker.execute(WRITE))
     assert (ending.type, ending.is_invalid) == ("info", True)
 
 
-def test_watch_continues_its_stream_and_resumes_after_the_last_event_when_it_breaks():
+def test_watch_reuses_its_stream_and_resumes_after_a_disconnect():
     script = ScriptedServer([STREAM + chunk(created=True) + event(4), STREAM + event(9)])
 
     async def scenario(asker):
-        endings = [await asker.enqueue(watch(0))]
+        endings = [await asker.execute(watch(0))]
         await wait_all_tasks_blocked()  # the server may not have returned from its own send yet
         await script.streams[0].send_all(event(6))
         await script.streams[0].aclose()
-        return endings + [await asker.enqueue(watch(after)) for after in (4, 6, 6)]
+        return endings + [await asker.execute(watch(after)) for after in (4, 6, 6)]
 
     endings = script.run(scenario)
     assert [each.type for each in endings] == ["ok", "ok", "fail", "ok"]
@@ -130,5 +132,5 @@ def test_watch_of_compacted_revisions_is_recorded_as_compacted():
     script = ScriptedServer(
         [STREAM + chunk(created=True) + chunk(canceled=True, compact_revision="8")]
     )
-    ending = script.run(lambda asker: asker.enqueue(watch(0)))
+    ending = script.run(lambda asker: asker.execute(watch(0)))
     assert ending.value == {"events": [], "through": None, "compacted": True}

@@ -8,17 +8,17 @@ import pytest
 
 from jepsen_like.live.cluster import NetworkKind
 from jepsen_like.live.fault_catalog import (
-    FACTORIES,
+    FAULT_FACTORIES,
+    FAULT_GROUPS,
+    FAULT_INTERVALS_S,
     KINDS,
-    LANES,
-    PERIODS_S,
-    needs_node_program,
-    network_for,
+    needs_fault_points,
+    select_network,
     validate_faults,
 )
 from jepsen_like.live.link_faults import Partition
-from jepsen_like.live.nemesis import pick_next
-from jepsen_like.live.partitions import NODES_MIN, ONE_WAY
+from jepsen_like.live.nemesis import pop_next_fault
+from jepsen_like.live.partitions import NODES_MIN, ONE_WAY_SHAPES
 from jepsen_like.live.process_faults import Kill
 
 
@@ -26,28 +26,28 @@ from jepsen_like.live.process_faults import Kill
 def test_generated_faults_match_their_kind_and_the_cluster_size(kind: str) -> None:
     for nodes in range(2, 8):
         for seed in range(30):
-            for draw in FACTORIES[kind]:
+            for draw in FAULT_FACTORIES[kind]:
                 fault = draw(random.Random(seed), nodes)
                 assert fault.kind == kind
                 if isinstance(fault, Partition):
                     assert nodes >= NODES_MIN.get(fault.shape, 2)
-                    assert fault.mode == "hold" or fault.shape not in ONE_WAY
+                    assert fault.mode == "hold" or fault.shape not in ONE_WAY_SHAPES
 
 
 def test_fault_generation_is_deterministic_for_a_seed() -> None:
-    for draws in FACTORIES.values():
+    for draws in FAULT_FACTORIES.values():
         for draw in draws:
             assert draw(random.Random(5), 3) == draw(random.Random(5), 3)
 
 
 def test_every_second_kill_targets_the_leader() -> None:
-    drawn = [draw(random.Random(1), 3) for draw in FACTORIES["kill"]]
+    drawn = [draw(random.Random(1), 3) for draw in FAULT_FACTORIES["kill"]]
     assert drawn == [Kill("leader"), Kill("any")]
 
 
 def test_every_fault_kind_belongs_to_exactly_one_scheduling_lane() -> None:
-    assert sorted(kind for kinds in LANES.values() for kind in kinds) == sorted(KINDS)
-    assert set(PERIODS_S) == set(LANES)
+    assert sorted(kind for kinds in FAULT_GROUPS.values() for kind in kinds) == sorted(KINDS)
+    assert set(FAULT_INTERVALS_S) == set(FAULT_GROUPS)
 
 
 @pytest.mark.parametrize(
@@ -82,23 +82,30 @@ def test_corruption_fault_requires_three_nodes() -> None:
 
 
 def test_membership_faults_default_to_the_direct_network() -> None:
-    assert network_for(["kill", "churn"], "proxy") == "direct"
-    assert network_for(["damage"], "proxy") == "direct"
-    assert network_for(["kill", "partition"], "proxy") == "proxy"
-    assert network_for(["churn"], "namespaces") == "namespaces"
+    assert select_network(["kill", "churn"], "proxy") == "direct"
+    assert select_network(["damage"], "proxy") == "direct"
+    assert select_network(["kill", "partition"], "proxy") == "proxy"
+    assert select_network(["churn"], "namespaces") == "namespaces"
 
 
-def test_only_in_process_faults_need_the_node_program_with_fault_points() -> None:
-    plain = ("kill", "kill-all", "restart-storm", "pause", *LANES["links"], *LANES["years"])
-    plain += tuple(LANES["gateways"])
-    assert not needs_node_program(plain)
+def test_only_in_process_faults_require_an_instrumented_node() -> None:
+    plain = (
+        "kill",
+        "kill-all",
+        "restart-storm",
+        "pause",
+        *FAULT_GROUPS["links"],
+        *FAULT_GROUPS["years"],
+    )
+    plain += tuple(FAULT_GROUPS["gateways"])
+    assert not needs_fault_points(plain)
     for kind in set(KINDS) - set(plain):
-        assert needs_node_program(["kill", kind])
+        assert needs_fault_points(["kill", kind])
 
 
 def test_fault_kind_that_has_had_no_effect_is_scheduled_first() -> None:
-    kill, pause = FACTORIES["kill"][0], FACTORIES["pause"][0]
+    kill, pause = FAULT_FACTORIES["kill"][0], FAULT_FACTORIES["pause"][0]
     deck = [("kill", kill), ("kill", kill), ("pause", pause)]
-    assert pick_next(deck, {"kill": 2, "pause": 0}) == ("pause", pause)
-    assert pick_next(deck, {"kill": 2, "pause": 1}) == ("kill", kill)
+    assert pop_next_fault(deck, {"kill": 2, "pause": 0}) == ("pause", pause)
+    assert pop_next_fault(deck, {"kill": 2, "pause": 1}) == ("kill", kill)
     assert deck == [("kill", kill)]

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from jepsen_like.live.fault_points import DiskFaults, FaultPoints, FaultyClock, FaultyDisk
+from jepsen_like.live.fault_points import DiskFaults, FaultController, FaultyClock, FaultyDisk
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.records import PromisedRecord
 from paxos.storage.base import Identity, StorageFailed, StorageFull
@@ -115,7 +115,7 @@ def test_clock_jump_changes_only_the_wall_clock() -> None:
 
 
 def test_fault_points_apply_a_change_and_return_their_state() -> None:
-    points = FaultPoints()
+    points = FaultController()
     answer = points.apply({"number": 7, "wall_jump_s": 60, "disk_full": True})
     assert points.disk.full
     assert 60e6 <= answer["wall_us"] - answer["wall_before_us"] < 70e6

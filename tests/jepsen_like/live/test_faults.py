@@ -12,7 +12,7 @@ from jepsen_like.live import namespaces
 from jepsen_like.live.cluster import LiveCluster
 from jepsen_like.live.fault import ActiveFault, Fault, FaultContext
 from jepsen_like.live.injected_faults import ClockJump, ClockRate, DiskFull, FailedSync, SlowSync
-from jepsen_like.live.link_faults import ClientCut, DegradeLinks, Partition
+from jepsen_like.live.link_faults import ClientPartition, DegradeLinks, Partition
 from jepsen_like.live.network import LinkConditions
 from jepsen_like.live.process_faults import Kill, KillAll, Pause, RestartStorm
 from tests.jepsen_like.live.clusters import (
@@ -43,7 +43,7 @@ async def _inject_and_heal(
         await load.wait_progress(writes)
     await stage.end(spell)
     assert stage.reserved.total() == 0
-    await cluster.wait_leader(LEADER_TIMEOUT_S)
+    await cluster.wait_for_leader(LEADER_TIMEOUT_S)
     await load.wait_progress(1)
     assert cluster.unexpected_exits == {}
     return spell
@@ -61,7 +61,7 @@ def test_process_faults_take_effect_and_heal(tmp_path: Path) -> None:
             assert (await _inject_and_heal(RestartStorm(times=2), cluster, load, 0)).effects == 2
             spell = await _inject_and_heal(Pause("leader"), cluster, load)
             assert (spell.effects, spell.on_leader) == (1, True)
-        await cluster.wait_converged(LEADER_TIMEOUT_S)
+        await cluster.wait_for_convergence(LEADER_TIMEOUT_S)
 
     run(tmp_path, act)
 
@@ -73,12 +73,12 @@ def test_network_faults_take_effect_and_heal(tmp_path: Path) -> None:
                 Partition("leader", "hold"),
                 Partition("leader", "reset", clients=True),
                 Partition("mute"),
-                ClientCut("reset"),
+                ClientPartition("reset"),
                 DegradeLinks("delay", LinkConditions(delay_s=0.02), "leader"),
             ]
             for fault in faults:
                 assert (await _inject_and_heal(fault, cluster, load)).effects == 1, fault
-        await cluster.wait_converged(LEADER_TIMEOUT_S)
+        await cluster.wait_for_convergence(LEADER_TIMEOUT_S)
 
     run(tmp_path, act)
 
@@ -96,12 +96,12 @@ def test_disk_and_clock_faults_take_effect_and_heal(tmp_path: Path) -> None:
             ]
             for fault in faults:
                 assert (await _inject_and_heal(fault, cluster, load, 100)).effects == 1, fault
-        await cluster.wait_converged(LEADER_TIMEOUT_S)
+        await cluster.wait_for_convergence(LEADER_TIMEOUT_S)
 
     run(tmp_path, act, program="node")
 
 
-def test_faults_that_change_nothing_count_no_effect(
+def test_no_op_faults_are_not_counted_as_effective(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def act(cluster: LiveCluster) -> None:
@@ -111,7 +111,7 @@ def test_faults_that_change_nothing_count_no_effect(
         monkeypatch.setattr(cluster.network, "set_conditions", lambda *_: None)
         idle: list[Fault] = [
             Partition("leader", "reset"),
-            ClientCut(),
+            ClientPartition(),
             DegradeLinks("loss", LinkConditions(loss=0.5)),
             # Plain replicas have no fault points, and do not answer.
             DiskFull(),
@@ -146,6 +146,6 @@ def test_network_faults_in_namespaces_drop_real_packets_and_heal(tmp_path: Path)
             ]
             for fault in faults:
                 assert (await _inject_and_heal(fault, cluster, load, 5)).effects == 1, fault
-        await cluster.wait_converged(LEADER_TIMEOUT_S)
+        await cluster.wait_for_convergence(LEADER_TIMEOUT_S)
 
     run(tmp_path, act, network="namespaces")

@@ -50,9 +50,9 @@ class EndlessOperations:
     asked: int = 0
 
     def next(self, rng: Random, context: Context) -> Step:
-        if not context.free:
+        if not context.idle_processes:
             return Pending(), self
-        op = Op(context.number, context.free[0], self.f, None, self.asked)
+        op = Op(context.number, context.idle_processes[0], self.f, None, self.asked)
         return op, EndlessOperations(self.f, self.asked + 1)
 
 

@@ -16,7 +16,7 @@ from jepsen_like.live.member_faults import (
     EXTRA_NODES_MAX,
     Churn,
     Step,
-    allowed_step,
+    adjust_step_for_size,
     start_new_node,
 )
 from paxos.operations.join_directory import NewNode
@@ -38,7 +38,7 @@ from tests.jepsen_like.live.clusters import LEADER_TIMEOUT_S, Load, run, under_l
 def test_membership_step_is_adjusted_to_keep_the_cluster_size_in_range(
     step: Step, nodes: int, fits: Step
 ) -> None:
-    assert allowed_step(step, nodes, 3) == fits
+    assert adjust_step_for_size(step, nodes, 3) == fits
 
 
 class NeverReadyCluster:
@@ -107,7 +107,7 @@ def test_cluster_works_after_members_are_added_removed_and_replaced_under_load(
             assert len(cluster.nodes) == 3
             assert cluster.nodes == cluster.processes.running
             assert cluster.unexpected_exits == {}
-        await cluster.wait_converged(LEADER_TIMEOUT_S)
+        await cluster.wait_for_convergence(LEADER_TIMEOUT_S)
         for status in (await cluster.statuses(LEADER_TIMEOUT_S)).values():
             assert status is not None
             assert status["part"] == "voter"
@@ -120,7 +120,7 @@ def test_cluster_works_after_members_are_added_removed_and_replaced_under_load(
 def test_membership_change_without_a_quorum_fails_the_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jepsen_like.live.member_faults.FINISH_TIMEOUT_S", 1.0)
+    monkeypatch.setattr("jepsen_like.live.member_faults.CHANGE_TIMEOUT_S", 1.0)
 
     async def act(cluster: LiveCluster) -> None:
         stage = FaultContext(cluster, random.Random(1))

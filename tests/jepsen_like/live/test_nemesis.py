@@ -139,7 +139,7 @@ class FakeInfrastructure:
         self._told.append(f"start {sorted(nodes)}")
 
 
-def test_heal_all_ends_faults_that_need_a_healthy_cluster_last() -> None:
+def test_heal_all_defers_faults_whose_repair_needs_a_healthy_cluster() -> None:
     async def act() -> None:
         told: list[str] = []
         cluster = _fake_cluster()
@@ -155,7 +155,7 @@ def test_heal_all_ends_faults_that_need_a_healthy_cluster_last() -> None:
             async def begin(self, context: FaultContext) -> ActiveFault | None:
                 spell = await super().begin(context)
                 assert spell is not None
-                spell.ends_last = self.on_leader
+                spell.must_heal_last = self.on_leader
                 spell.reserved = (1,) if self.on_leader else ()
                 context.reserved.update(spell.reserved)
 
@@ -202,7 +202,7 @@ def test_random_faults_under_load_take_effect_and_heal(tmp_path: Path) -> None:
             assert all(nemesis.in_flight_effects[kind] for kind in kinds)
             assert sum(band.effects for band in nemesis.bands) == nemesis.effects.total()
             await load.wait_progress(10)
-        await cluster.wait_converged(LEADER_TIMEOUT_S)
+        await cluster.wait_for_convergence(LEADER_TIMEOUT_S)
 
     run(tmp_path, act)
 
@@ -217,7 +217,7 @@ def test_heal_all_after_simultaneous_faults_restores_a_leader(tmp_path: Path) ->
         cluster.network.cut([Link("n2", "n1")], "hold")
         assert await nemesis.heal_all(LEADER_TIMEOUT_S) in cluster.nodes
         assert cluster.processes.running == cluster.nodes
-        await cluster.wait_converged(LEADER_TIMEOUT_S)
+        await cluster.wait_for_convergence(LEADER_TIMEOUT_S)
 
     run(tmp_path, act, replicas=2)
 
@@ -229,7 +229,7 @@ def test_unexpected_node_exit_is_reported_with_its_last_output(tmp_path: Path) -
         nemesis = Nemesis(cluster, ["kill"], 1)
         assert cluster.unexpected_exits == {}
         async with under_load(cluster):
-            await cluster.processes.enqueue(1, {"sync_fails": True})
+            await cluster.processes.send_request(1, {"sync_fails": True})
             with trio.fail_after(LEADER_TIMEOUT_S):
                 while not cluster.unexpected_exits:
                     await cluster.statuses()

@@ -7,7 +7,12 @@ import random
 import pytest
 
 from jepsen_like.live.network import Endpoint, Link
-from jepsen_like.live.partitions import ONE_WAY, links_between, random_partition, shapes_for
+from jepsen_like.live.partitions import (
+    ONE_WAY_SHAPES,
+    links_between,
+    random_partition,
+    supported_shapes,
+)
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
 SIZES = (2, 3, 4, 5, 7)
@@ -34,12 +39,12 @@ def _reached(nodes: tuple[Endpoint, ...], cut: set[Link], start: Endpoint) -> se
 @pytest.mark.parametrize("size", SIZES)
 def test_every_partition_shape_cuts_some_but_not_all_links(size: int) -> None:
     nodes = tuple(f"n{node}" for node in range(1, size + 1))
-    for shape in shapes_for(size):
+    for shape in supported_shapes(size):
         for seed in range(20):
             links = _links(shape, nodes, seed)
             assert links, shape
             assert size == 2 or len(links) < size * (size - 1), shape
-            if shape not in ONE_WAY:
+            if shape not in ONE_WAY_SHAPES:
                 assert all(Link(link.to, link.sender) in links for link in links), shape
 
 

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from jepsen_like.live.network import NORMAL_CONDITIONS, Link, LinkConditions
-from jepsen_like.live.proxy import RESEND_FIRST_S, FaultProxy, open_proxy
+from jepsen_like.live.proxy import RETRANSMIT_TIMEOUT_MIN_S, FaultProxy, open_proxy
 from paxos.exception_groups import unwrap_groups
 
 THERE, BACK = Link("c0", "n1"), Link("n1", "c0")
@@ -213,7 +213,7 @@ def test_packet_loss_adds_a_retransmission_delay_and_is_counted() -> None:
         while not wire.proxy.counters([THERE]).degraded:
             await _echoed(stream, b"x")
             echoes += 1
-        assert trio.current_time() - began >= RESEND_FIRST_S
+        assert trio.current_time() - began >= RETRANSMIT_TIMEOUT_MIN_S
         assert wire.proxy.counters([THERE]).degraded == 1
         assert echoes < 100
 

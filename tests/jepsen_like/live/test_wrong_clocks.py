@@ -11,7 +11,7 @@ import trio
 from jepsen_like.live.cluster import LiveCluster, open_cluster
 from paxos.exception_groups import unwrap_groups
 from statemachines.task_log.client import TaskLogClient
-from statemachines.task_log.format import MICRO, STATES
+from statemachines.task_log.format import MICRO, STATE_NAMES
 from statemachines.task_log.requests import task_spec
 from tests.jepsen_like.live.clusters import HANG_TIMEOUT_S, LEADER_TIMEOUT_S
 
@@ -31,7 +31,7 @@ def test_task_times_stay_valid_after_clocks_a_year_ahead_are_corrected(tmp_path:
                 open_cluster(tmp_path, machines=machines, program="node") as cluster,
                 cluster.open_client(1, timeout=30.0) as client,
             ):
-                await cluster.wait_leader(LEADER_TIMEOUT_S)
+                await cluster.wait_for_leader(LEADER_TIMEOUT_S)
                 await _check_task_times(cluster, TaskLogClient(client))
 
     with unwrap_groups():
@@ -60,7 +60,7 @@ async def _check_task_times(cluster: LiveCluster, log: TaskLogClient) -> None:
     await log.submit([right])
     await log.tick()
     tasks = {task.spec.id: task async for task in log.tasks()}
-    assert {name: STATES[task.state] for name, task in tasks.items()} == {
+    assert {name: STATE_NAMES[task.state] for name, task in tasks.items()} == {
         "meanwhile": "waiting",
         "due": "ready",
         "later": "waiting",
@@ -72,7 +72,7 @@ async def _check_task_times(cluster: LiveCluster, log: TaskLogClient) -> None:
 
 async def _set_clocks(cluster: LiveCluster, seconds: float) -> None:
     for node in cluster.processes.running:
-        assert await cluster.processes.enqueue(node, {"wall_jump_s": seconds}) is not None
+        assert await cluster.processes.send_request(node, {"wall_jump_s": seconds}) is not None
 
 
 async def _wait_date(log: TaskLogClient, ahead_s: float) -> None:

@@ -14,7 +14,7 @@ from typing import Any
 
 from jepsen_like.history import NEMESIS, Entry
 from jepsen_like.report.facts import Arrow, Band, Phase, ReportData, Slots, Step
-from jepsen_like.report.operations import NANOSECONDS, counts, pair
+from jepsen_like.report.operations import NS_PER_SECOND, counts, pair_entries
 
 KINDS = ("kill", "pause", "partition", "delay", "clock")
 
@@ -75,7 +75,7 @@ class Registers:
             value = [rng.randint(0, 4), rng.randint(0, 4)]
         op = {"client": client, "f": f, "key": key, "value": value, "result": value}
         self.entries.append(
-            Entry(self._processes[client], "invoke", f, key, value, int(now * NANOSECONDS))
+            Entry(self._processes[client], "invoke", f, key, value, int(now * NS_PER_SECOND))
         )
         struck = [each for each in self.bands if each.start_s <= now <= each.stop_s]
         took = rng.lognormvariate(-6.2, 0.5) * (1 + 8 * bool(struck) * rng.random())
@@ -104,7 +104,7 @@ class Registers:
     def _answer(self, now: float, op: dict[str, Any]) -> None:
         process = self._processes[op["client"]]
         said = op["result"] if op["type"] == "ok" else op["value"]
-        time = int(now * NANOSECONDS)
+        time = int(now * NS_PER_SECOND)
         self.entries.append(Entry(process, op["type"], op["f"], op["key"], said, time, op["error"]))
         if op["type"] == "info":
             self._processes[op["client"]] += self._clients
@@ -116,13 +116,13 @@ def history_with_faults(
     """Return a history with the nemesis' entries among the clients'."""
     extra = []
     for band in bands:
-        start, stop = int(band.start_s * NANOSECONDS), int(band.stop_s * NANOSECONDS)
+        start, stop = int(band.start_s * NS_PER_SECOND), int(band.stop_s * NS_PER_SECOND)
         struck = {"target": band.target, "in_flight": 3}
         healed = {"target": band.target, "effects": band.effects}
         extra.append(Entry(NEMESIS, "info", band.kind, None, struck, start))
         extra.append(Entry(NEMESIS, "info", f"heal-{band.kind}", None, healed, stop))
     extra += [
-        Entry(NEMESIS, "info", "phase", None, phase.name, int(phase.start_s * NANOSECONDS))
+        Entry(NEMESIS, "info", "phase", None, phase.name, int(phase.start_s * NS_PER_SECOND))
         for phase in phases
     ]
     return sorted([*entries, *extra], key=lambda entry: entry.time)
@@ -163,14 +163,14 @@ def failing_run(operations: int = 1_000, keys: int = 20, seconds: float = 60.0) 
     history = list(facts.history)
     reads = [
         each
-        for each in pair(history).operations
+        for each in pair_entries(history).operations
         if each.f == "read" and each.outcome == "ok" and each.completed_at is not None
     ]
     stale = reads[len(reads) * 2 // 3]
     assert stale.completed_at is not None
     entry = history[stale.completed_at]
     history[stale.completed_at] = entry._replace(value=7)
-    writes = [each for each in pair(history).operations if each.key == stale.key]
+    writes = [each for each in pair_entries(history).operations if each.key == stale.key]
     old = next(each for each in writes if each.f == "write" and each.outcome == "ok")
     for position in (old.invoked_at, old.completed_at):
         assert position is not None
@@ -195,7 +195,7 @@ def long_run(operations: int, keys: int) -> ReportData:
     """Return a long failing run, built by repeating a short one."""
     short = failing_run(2_500, keys, seconds=15.0)
     times = operations // 2_500
-    length, processes = 15 * NANOSECONDS, 1_000
+    length, processes = 15 * NS_PER_SECOND, 1_000
     history = [
         entry._replace(
             time=entry.time + lap * length,

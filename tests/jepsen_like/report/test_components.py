@@ -11,23 +11,27 @@ from hypothesis import strategies as st
 from jepsen_like.history import Entry
 from jepsen_like.report import escape as escaping
 from jepsen_like.report import keys, operations, page_data, plots, trace, views
-from jepsen_like.report.counterexample import lay_out_window
-from jepsen_like.report.diagram import lay_out
+from jepsen_like.report.counterexample import layout_timeline
+from jepsen_like.report.diagram import layout_diagram
 from jepsen_like.report.facts import Arrow, Band, Step
-from jepsen_like.report.operations import NANOSECONDS, Operation, counts, pair
+from jepsen_like.report.operations import NS_PER_SECOND, Operation, counts, pair_entries
 from jepsen_like.report.quantiles import quantile
 from tests.jepsen_like.report.example_runs import failing_run, good_run
 
 # --- operations ----------------------------------------------------------------------------------
 
 
-def test_operation_without_an_answer_counts_as_info() -> None:
+def test_operation_without_a_response_counts_as_indeterminate() -> None:
     history = [Entry(0, "invoke", "read", "a", None, 1), Entry(1, "invoke", "read", "a", None, 2)]
     history.append(Entry(1, "ok", "read", "a", 7, 3))
     assert counts(history) == {"operations": 2, "ok": 1, "fail": 0, "info": 1}
-    unanswered, answered = pair(history).operations
-    assert (unanswered.outcome, unanswered.stop, unanswered.done_at) == ("info", None, None)
-    assert (answered.answer, answered.latency, answered.done_at) == (7, 1, 2)
+    unanswered, answered = pair_entries(history).operations
+    assert (unanswered.outcome, unanswered.stop, unanswered.known_end_position) == (
+        "info",
+        None,
+        None,
+    )
+    assert (answered.result, answered.latency, answered.known_end_position) == (7, 1, 2)
 
 
 def test_unmatched_entries_are_counted_and_skipped() -> None:
@@ -37,14 +41,14 @@ def test_unmatched_entries_are_counted_and_skipped() -> None:
         Entry(1, "invoke", "read", None, None, 3),
         Entry(1, "ok", "read", None, None, 4),
     ]
-    paired = pair(history)
-    assert paired.unmatched == 2
+    paired = pair_entries(history)
+    assert paired.unmatched_count == 2
     assert [each.outcome for each in paired.operations] == ["info", "ok"]
 
 
 def test_faults_and_phases_are_read_from_nemesis_entries() -> None:
     facts = good_run(200)
-    found = operations.bands(facts.history)
+    found = operations.extract_faults(facts.history)
     assert [(each.kind, each.target, each.effects) for each in found] == [
         (each.kind, each.target, each.effects) for each in facts.bands
     ]
@@ -52,17 +56,17 @@ def test_faults_and_phases_are_read_from_nemesis_entries() -> None:
         abs(a.start_s - b.start_s) < 1e-6 and abs(a.stop_s - b.stop_s) < 1e-6
         for a, b in zip(found, facts.bands, strict=True)
     )
-    assert [each.name for each in operations.phases(facts.history)] == [
+    assert [each.name for each in operations.extract_phases(facts.history)] == [
         each.name for each in facts.phases
     ]
 
 
 def test_fault_that_never_ends_lasts_as_long_as_the_history() -> None:
     history = [
-        Entry("nemesis", "info", "kill", None, {"target": "n1"}, NANOSECONDS),
-        Entry(0, "invoke", "read", None, None, 5 * NANOSECONDS),
+        Entry("nemesis", "info", "kill", None, {"target": "n1"}, NS_PER_SECOND),
+        Entry(0, "invoke", "read", None, None, 5 * NS_PER_SECOND),
     ]
-    assert operations.bands(history) == [Band("kill", "n1", 1.0, 5.0, 0)]
+    assert operations.extract_faults(history) == [Band("kill", "n1", 1.0, 5.0, 0)]
 
 
 # --- values --------------------------------------------------------------------------------------
@@ -71,7 +75,7 @@ def test_fault_that_never_ends_lasts_as_long_as_the_history() -> None:
 def _operation(f: str, value: object, answer: object = None, outcome: str = "ok") -> Operation:
     history = [Entry(0, "invoke", f, None, value, 1)]
     history.append(Entry(0, outcome, f, None, answer, 2, None))  # type: ignore[arg-type]
-    return pair(history).operations[0]
+    return pair_entries(history).operations[0]
 
 
 def test_labels_show_argument_and_result() -> None:
@@ -83,14 +87,14 @@ def test_labels_show_argument_and_result() -> None:
     assert escaping.label(_operation("append", 5, [1, 5])) == "append 5 → [1,5]"
 
 
-def test_long_lists_keep_their_beginning_and_their_end() -> None:
-    text = escaping.value_text(list(range(100_000)), 40)
+def test_long_lists_are_truncated_in_the_middle() -> None:
+    text = escaping.format_value(list(range(100_000)), 40)
     assert len(text) == 40
     assert text.startswith("[0,1,2,")
     assert text.endswith(",99998,99999]")
 
 
-def test_characters_that_hide_or_reorder_are_written_as_escapes() -> None:
+def test_invisible_and_bidi_control_characters_are_escaped() -> None:
     assert escaping.escape_text("a\u202eb\x00c\ud800") == "a\\u202eb\\x00c\\ud800"
     assert escaping.escape_text("é 漢 ✓") == "é 漢 ✓"
 
@@ -107,7 +111,7 @@ def test_quantile_uses_the_nearest_rank_method() -> None:
 
 def test_keys_are_sorted_by_violation_and_then_by_unknown_outcomes() -> None:
     facts = failing_run(2_000)
-    index = keys.index(pair(facts.history).operations, facts.impossible)
+    index = keys.group_by_key(pair_entries(facts.history).operations, facts.impossible)
     assert {index[0].name} == set(facts.impossible)
     assert index[0].violation is not None
     unknown = [key.counts["info"] for key in index[1:]]
@@ -117,7 +121,7 @@ def test_keys_are_sorted_by_violation_and_then_by_unknown_outcomes() -> None:
 
 def test_packed_operations_round_trip() -> None:
     facts = good_run(300)
-    index = keys.index(pair(facts.history).operations, {})
+    index = keys.group_by_key(pair_entries(facts.history).operations, {})
     data = json.loads(page_data.pack(index))
     for key, row in zip(index, data["keys"], strict=True):
         starts, columns = 0, row[8]
@@ -127,10 +131,13 @@ def test_packed_operations_round_trip() -> None:
             assert data["texts"][columns[3][number]] == operation.f
             assert page_data.OUTCOMES[columns[4][number]] == operation.outcome
             begun = columns[7][number]
-            if operation.done_at is None:
+            if operation.known_end_position is None:
                 assert begun == -1
                 continue
-            within = [each.invoked_at < operation.done_at for each in key.operations[number + 1 :]]
+            within = [
+                each.invoked_at < operation.known_end_position
+                for each in key.operations[number + 1 :]
+            ]
             assert sum(within) == begun
 
 
@@ -140,9 +147,12 @@ def test_errors_that_differ_only_in_numbers_are_merged_above_the_limit() -> None
         history.append(Entry(number, "invoke", "read", None, None, number))
         error = f"port {number} is closed" if number < 25 else "overloaded"
         history.append(Entry(number, "fail", "read", None, None, number, error))
-    asked = pair(history).operations
-    assert keys.errors(asked, 20) == [("port # is closed", "fail", 25), ("overloaded", "fail", 5)]
-    assert len(keys.errors(asked, 26)) == 26
+    asked = pair_entries(history).operations
+    assert keys.count_errors(asked, 20) == [
+        ("port # is closed", "fail", 25),
+        ("overloaded", "fail", 5),
+    ]
+    assert len(keys.count_errors(asked, 26)) == 26
 
 
 # --- the window ----------------------------------------------------------------------------------
@@ -150,14 +160,17 @@ def test_errors_that_differ_only_in_numbers_are_merged_above_the_limit() -> None
 
 def test_timeline_bars_overlap_only_for_concurrent_operations() -> None:
     facts = failing_run(3_000, keys=1, seconds=3)
-    index = keys.index(pair(facts.history).operations, facts.impossible)
-    window = lay_out_window(index[0], (), facts.bands)
+    index = keys.group_by_key(pair_entries(facts.history).operations, facts.impossible)
+    window = layout_timeline(index[0], (), facts.bands)
     assert window is not None
     compared = 0
     for one in window.bars:
         for other in window.bars:
             first, second = one.operation, other.operation
-            apart = first.done_at is not None and first.done_at < second.invoked_at
+            apart = (
+                first.known_end_position is not None
+                and first.known_end_position < second.invoked_at
+            )
             assert apart == (one.x + one.width < other.x + 0.001)
             compared += not apart and one is not other
     assert compared > 50
@@ -175,8 +188,8 @@ def test_counterexample_relates_each_operation_to_the_violation() -> None:
         Entry(3, "ok", "read", None, 9, 7),
         Entry(4, "invoke", "read", None, None, 8),
     ]
-    index = keys.index(pair(history).operations, {None: 7})
-    window = lay_out_window(index[0], (), ())
+    index = keys.group_by_key(pair_entries(history).operations, {None: 7})
+    window = layout_timeline(index[0], (), ())
     assert window is not None
     assert [each.relation for each in window.rows] == [
         "before",
@@ -191,8 +204,8 @@ def test_counterexample_relates_each_operation_to_the_violation() -> None:
 
 def test_counterexample_counts_the_operations_that_it_omits() -> None:
     facts = failing_run(2_000, keys=1)
-    index = keys.index(pair(facts.history).operations, facts.impossible)
-    window = lay_out_window(index[0], (), ())
+    index = keys.group_by_key(pair_entries(facts.history).operations, facts.impossible)
+    window = layout_timeline(index[0], (), ())
     assert window is not None
     assert len(window.rows) + sum(window.omitted.values()) == 2_000
     assert window.omitted["before"] > 500
@@ -203,7 +216,7 @@ def test_counterexample_counts_the_operations_that_it_omits() -> None:
 
 def test_diagram_keeps_the_messages_before_the_violation() -> None:
     arrows = [Arrow(time, time + 0.5, "n1", "n2", f"Accept({time})") for time in range(1_000)]
-    diagram = lay_out(arrows, [Step(500.7, "n2", "decides wrongly", wrong=True)])
+    diagram = layout_diagram(arrows, [Step(500.7, "n2", "decides wrongly", wrong=True)])
     assert diagram is not None
     texts = [flight.text for flight in diagram.flights]
     assert "Accept(500)" in texts
@@ -213,13 +226,13 @@ def test_diagram_keeps_the_messages_before_the_violation() -> None:
     assert [note.wrong for note in diagram.notes] == [True]
 
 
-def test_diagram_draws_events_in_the_order_of_their_times() -> None:
+def test_diagram_draws_events_in_chronological_order() -> None:
     arrows = [
         Arrow(1.0, 1.5, "n1", "n2", "Prepare"),
         Arrow(1.2, 1.3, "c1", "n1", "Submit"),
         Arrow(1.5, None, "n2", "n1", "Promise"),
     ]
-    diagram = lay_out(arrows, [])
+    diagram = layout_diagram(arrows, [])
     assert diagram is not None
     prepare, submit, promise = diagram.flights
     assert prepare.y < submit.y < submit.to_y < prepare.to_y < promise.y
@@ -227,10 +240,10 @@ def test_diagram_draws_events_in_the_order_of_their_times() -> None:
     assert promise.fate == "lost"
 
 
-def test_diagram_of_messages_that_all_go_left_is_drawn() -> None:
-    diagram = lay_out([Arrow(1.0, 2.0, "n2", "n1", "Promise")], [])
+def test_diagram_renders_with_only_right_to_left_messages() -> None:
+    diagram = layout_diagram([Arrow(1.0, 2.0, "n2", "n1", "Promise")], [])
     assert diagram is not None
-    assert not diagram.flights[0].rightward
+    assert not diagram.flights[0].points_right
 
 
 values = st.recursive(
@@ -253,21 +266,21 @@ entries = st.builds(
 @pytest.mark.slow
 @given(st.lists(entries, max_size=30), st.data())
 def test_arbitrary_history_can_be_rendered(history: list[Entry], data: st.DataObject) -> None:
-    operations.bands(history)
-    operations.phases(history)
-    paired = pair(history)
+    operations.extract_faults(history)
+    operations.extract_phases(history)
+    paired = pair_entries(history)
     positions = st.integers(0, max(0, len(history) - 1))
     impossible = {entry.key: data.draw(positions) for entry in history[:3]}
-    index = keys.index(paired.operations, impossible)
-    keys.kinds(paired.operations)
+    index = keys.group_by_key(paired.operations, impossible)
+    keys.stats_by_operation(paired.operations)
     packed = json.loads(page_data.pack(index))
     assert sum(row[1] for row in packed["keys"]) == len(paired.operations)
     for key in index:
-        window = lay_out_window(
-            key, data.draw(st.lists(positions, max_size=3)), operations.bands(history)
+        window = layout_timeline(
+            key, data.draw(st.lists(positions, max_size=3)), operations.extract_faults(history)
         )
         if window is not None:
-            views.window(window, paired.has_timestamps)
+            views.timeline_view(window, paired.has_timestamps)
             assert all(bar.width > 0 for bar in window.bars)
 
 
@@ -351,7 +364,7 @@ def test_many_operations_are_drawn_as_a_density_plot_of_bounded_size() -> None:
 
 def test_plot_uses_css_variables_and_embeds_no_fault_names() -> None:
     facts = good_run(300)
-    plot = plots.draw(pair(facts.history).operations, facts.bands, facts.phases)
+    plot = plots.draw(pair_entries(facts.history).operations, facts.bands, facts.phases)
     assert plot is not None
     assert not plot.dense
     assert "var(--ok)" in plot.svg

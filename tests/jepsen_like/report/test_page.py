@@ -101,13 +101,13 @@ def test_rendering_is_deterministic() -> None:
     assert report.render(failing_run(400)) == report.render(failing_run(400))
 
 
-def test_written_page_is_the_rendered_one_in_utf_8(tmp_path: Path) -> None:
+def test_rendered_page_is_written_as_utf_8(tmp_path: Path) -> None:
     facts = evil_facts()
     report.write(facts, tmp_path / "report.html")
     assert (tmp_path / "report.html").read_bytes().decode() == report.render(facts)
 
 
-def test_history_without_times_gives_a_page_without_times() -> None:
+def test_page_omits_times_if_the_history_has_no_timestamps() -> None:
     facts = failing_run(200, keys=1)
     history = [entry._replace(time=0) for entry in facts.history]
     html = report.render(replace(facts, history=history, bands=(), phases=()))
@@ -137,7 +137,7 @@ def test_embedded_json_preserves_hostile_text_without_closing_the_script_tag() -
     assert any("</script><script>bad()" in text for text in data["texts"])
 
 
-def test_page_loads_nothing_and_may_run_its_own_script_only(failing_page: str) -> None:
+def test_csp_blocks_external_resources_and_foreign_scripts(failing_page: str) -> None:
     assert not re.search(r"""(?:src|href)\s*=\s*["']?\s*(?:https?:)?//""", failing_page)
     assert not re.search(r"@import|url\(\s*[\"']?(?:https?:)?//", failing_page)
     policy = re.search(r'Content-Security-Policy" content="([^"]*)"', failing_page)
@@ -152,7 +152,7 @@ def test_page_loads_nothing_and_may_run_its_own_script_only(failing_page: str) -
 # --- sizes ---------------------------------------------------------------------------------------
 
 
-def test_page_of_lists_that_grow_with_every_read_stays_small() -> None:
+def test_page_size_stays_small_for_reads_of_growing_lists() -> None:
     history: list[Entry] = []
     for number in range(1_000):
         history.append(Entry(0, "invoke", "read", None, None, 2 * number))
@@ -164,7 +164,7 @@ def test_page_of_lists_that_grow_with_every_read_stays_small() -> None:
 def test_truncated_page_data_keeps_the_operations_around_the_violation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(page_data, "CHARS_MAX", 20_000)
+    monkeypatch.setattr(page_data, "JSON_CHARS_MAX", 20_000)
     facts = failing_run(3_000, keys=2)
     data = embedded_data(report.render(facts))
     worst = data["keys"][0]
@@ -185,11 +185,11 @@ def test_keys_over_the_limit_are_counted_as_omitted(monkeypatch: pytest.MonkeyPa
 # --- where the libraries are missing -------------------------------------------------------------
 
 
-def test_missing_dependency_is_reported_by_available_and_render(
+def test_availability_check_and_render_report_a_missing_dependency(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     assert report.available() is None
-    monkeypatch.setattr(libraries, "REQUIRED", ("jinja2", "matplotlib_that_nobody_has"))
+    monkeypatch.setattr(libraries, "REQUIRED_LIBRARIES", ("jinja2", "matplotlib_that_nobody_has"))
     said = "a report needs matplotlib_that_nobody_has: pip install matplotlib_that_nobody_has"
     assert report.available() == said
     with pytest.raises(report.ReportUnavailable, match="pip install matplotlib_"):

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 import pytest
 
 from jepsen_like.sim.clock import Clock
-from jepsen_like.sim.invariants import Invariants, Violation
-from jepsen_like.workload.registers import REGISTERS, make_machines, operation
+from jepsen_like.sim.invariants import InvariantMonitor, Violation
+from jepsen_like.workload.registers import REGISTERS_MACHINE, make_machines, operation
 from paxos.core.config import Configuration, Configurations
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.quorum import Quorums
@@ -48,7 +48,7 @@ class ScriptedCluster:
         configurations = Configurations(Configuration(1, Quorums.majority(VOTERS)), alpha)
         machines = make_machines(edge_config=False)
         self.configurations = configurations
-        self.checks = Invariants(configurations, machines, limits)
+        self.checks = InvariantMonitor(configurations, machines, limits)
         self.facts = {voter.node: self.checks.add(voter) for voter in VOTERS}
         self.clocks = {voter.node: Clock(1.0, 0.0) for voter in VOTERS}
         for node, clock in self.clocks.items():
@@ -107,7 +107,9 @@ class ScriptedCluster:
     def runs(self, node: int, slot: int, *words: bytes, result: bytes = b"") -> None:
         command = operation(*words)
         at = Stamp(slot, 0, 1)
-        self.checks.machines.on_apply(self.facts[node], REGISTERS, at, command, result, False)
+        self.checks.machines.on_apply(
+            self.facts[node], REGISTERS_MACHINE, at, command, result, False
+        )
 
 
 @contextmanager

@@ -9,7 +9,7 @@ import random
 import sys
 from collections.abc import Iterator
 
-from jepsen_like.workload.registers import EDGE_CONFIG, REGISTERS, Registers, operation
+from jepsen_like.workload.registers import EDGE_CONFIG, REGISTERS_MACHINE, Registers, operation
 from paxos import codec
 from paxos.core.consensus.value import Value
 from paxos.core.messages import OpenSession, Submit
@@ -33,11 +33,13 @@ def lines() -> Iterator[str]:
     """Run seeded random commands and yield their output."""
     rng = random.Random(1)
     machines = {name: EdgeConfig() for name in (EDGE_CONFIG, "other", "third")}
-    executor = Executor({**machines, REGISTERS: Registers()}, codec.unpack_batch, 100, 10_000)
+    executor = Executor(
+        {**machines, REGISTERS_MACHINE: Registers()}, codec.unpack_batch, 100, 10_000
+    )
     opened = codec.wrap_submission(codec.encode_submission(OpenSession(7)))
     session = executor.apply(1, Value(1, opened)).opened[0][1]
     for number in range(1, COMMANDS + 1):
-        machine = rng.choice((EDGE_CONFIG, EDGE_CONFIG, REGISTERS, "third", "nobody"))
+        machine = rng.choice((EDGE_CONFIG, EDGE_CONFIG, REGISTERS_MACHINE, "third", "nobody"))
         submit = Submit(session, number, number - 1, machine, (command(rng, machine, number),))
         wrapped = codec.wrap_submission(codec.encode_submission(submit))
         applied = executor.apply(number + 1, Value(number, wrapped))
@@ -52,7 +54,7 @@ def command(rng: random.Random, machine: str, number: int) -> bytes:
     """Generate a command; transactions change several keys."""
     key, other, third = (f"site/{name}-{rng.randrange(KEYS)}" for name in ("a", "b", "c"))
     value = b"%d" % number
-    if machine == REGISTERS:
+    if machine == REGISTERS_MACHINE:
         return operation(rng.choice((b"p", b"a", b"i", b"x")), key.encode(), value)
     kind = rng.randrange(4)
     if kind == 0:

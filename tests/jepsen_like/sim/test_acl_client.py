@@ -43,7 +43,7 @@ class Stale(AccessControlList):
 
 
 @pytest.mark.slow
-def test_permission_that_outlives_its_revocation_violates_i19(
+def test_checker_detects_permission_that_outlives_its_revocation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(authorizer, "AccessControlList", Stale)

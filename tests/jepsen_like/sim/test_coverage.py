@@ -8,11 +8,11 @@ import pytest
 
 from jepsen_like.sim.coverage import (
     COVERAGE_POINTS,
-    EXPECTED,
-    REACHABLE,
+    REACHABLE_POINTS,
+    REQUIRED_POINTS,
     CoverageCounters,
-    never_hit,
-    total,
+    find_missed_points,
+    sum_counts,
 )
 from paxos.core.config import Configuration, Configurations
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
@@ -107,18 +107,22 @@ def test_coverage_points_have_unique_names_and_descriptions() -> None:
     names = [mark.name for mark in COVERAGE_POINTS]
     assert len(set(names)) == len(names)
     assert all(mark.rationale for mark in COVERAGE_POINTS)
-    assert len(REACHABLE) < len(COVERAGE_POINTS)
+    assert len(REACHABLE_POINTS) < len(COVERAGE_POINTS)
 
 
 def test_coverage_is_summed_across_runs_and_unreached_points_are_listed() -> None:
     first, second = CoverageCounters(), CoverageCounters()
-    first.hit(REACHABLE[0])
-    second.hit(REACHABLE[0])
-    second.hit(REACHABLE[2])
-    counts = total([first.counts, second.counts])
-    assert REACHABLE[:3] == EXPECTED[:3]
-    assert (counts[REACHABLE[0]], counts[REACHABLE[1]], counts[REACHABLE[2]]) == (2, 0, 1)
-    assert never_hit(counts) == [EXPECTED[1], *EXPECTED[3:]]
+    first.hit(REACHABLE_POINTS[0])
+    second.hit(REACHABLE_POINTS[0])
+    second.hit(REACHABLE_POINTS[2])
+    counts = sum_counts([first.counts, second.counts])
+    assert REACHABLE_POINTS[:3] == REQUIRED_POINTS[:3]
+    assert (
+        counts[REACHABLE_POINTS[0]],
+        counts[REACHABLE_POINTS[1]],
+        counts[REACHABLE_POINTS[2]],
+    ) == (2, 0, 1)
+    assert find_missed_points(counts) == [REQUIRED_POINTS[1], *REQUIRED_POINTS[3:]]
 
 
 def test_coverage_counts_conflicting_partial_and_late_promises(scene: CoverageCluster) -> None:
@@ -306,6 +310,6 @@ def test_coverage_counts_a_torn_log_tail(scene: CoverageCluster) -> None:
 
 
 def test_coverage_counts_unknown_outcomes_and_resumed_watches(scene: CoverageCluster) -> None:
-    scene.checks.histories.record_unknown()
-    scene.checks.histories.record_resume()
+    scene.checks.histories.record_unknown_outcome()
+    scene.checks.histories.record_watch_resume()
     assert scene.hit == ["outcome was unknown", "watch resumed over a reconnect"]

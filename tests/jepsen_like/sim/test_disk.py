@@ -121,10 +121,10 @@ def test_log_recovers_all_durable_records_after_crashes_during_writes(
         disk.crash(rng, power_cut)
         found = disk.load()
         disk.has_space()
-        survivors += len(found.survived)
-        torn += found.torn
-        assert list(found.records) == durable + list(found.survived)
-        durable += found.survived
+        survivors += len(found.surviving_records)
+        torn += found.has_torn_write
+        assert list(found.records) == durable + list(found.surviving_records)
+        durable += found.surviving_records
     assert 0 < survivors < 59
     assert torn > 0 or not power_cut
 
@@ -158,9 +158,9 @@ def test_unreported_record_loss_is_a_violation_unless_the_record_was_rewritten()
     disk = opened_log()
     record = AcceptedRecord(Ballot(1, 1), 1, Value(1, b"x"))
     write_durably(disk, Persist((record,), ()))
-    disk._compare_corrupt([], [record], 0, ())
+    disk._check_corrupt_log([], [record], 0, ())
     with pytest.raises(Violation, match="does not report the loss"):
-        disk._compare_corrupt([], [], 0, ())
+        disk._check_corrupt_log([], [], 0, ())
 
 
 def test_full_disk_is_reported_before_a_write_fails() -> None:

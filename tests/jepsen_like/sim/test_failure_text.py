@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 
 from jepsen_like.sim.failure_text import explain_violation
-from jepsen_like.sim.invariants.differences import difference
+from jepsen_like.sim.invariants.differences import describe_difference
 from jepsen_like.sim.invariants.requests import find_evicted_session_use
 from jepsen_like.sim.invariants.violation import Violation
-from jepsen_like.workload.registers import REGISTERS, operation
+from jepsen_like.workload.registers import REGISTERS_MACHINE, operation
 from paxos.codec import encode_submission, wrap_submission
 from paxos.core.consensus.value import Value
 from paxos.core.messages import OpenSession, Submit
-from paxos.core.snapshot import SESSIONS, Snapshot, SnapshotHead, SnapshotPart
+from paxos.core.snapshot import SESSIONS_SECTION, Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import Stamp
 from tests.jepsen_like.sim.scripted_cluster import LOW, ScriptedCluster
 
@@ -34,7 +34,7 @@ def test_report_of_a_log_gap_shows_the_message_with_the_watermark() -> None:
     )
 
 
-def test_report_of_a_liveness_violation_blames_no_step() -> None:
+def test_liveness_violation_report_omits_trace_steps() -> None:
     (end,) = report_lines(
         "0.5 n3 | deadline",
         "9.0 VIOLATION I13 (the cluster makes progress once faults end): no progress for 8.0 s",
@@ -64,21 +64,21 @@ def batch(*submissions: Submit | OpenSession) -> Value:
 
 def test_report_of_a_command_applied_twice_identifies_the_request(stage: ScriptedCluster) -> None:
     command = operation(b"a", b"k", b"x")
-    value = batch(Submit(5, 7, 0, REGISTERS, (b"other", command)))
+    value = batch(Submit(5, 7, 0, REGISTERS_MACHINE, (b"other", command)))
     stage.wins(LOW)
     for slot in (1, 2):
         stage.chooses(LOW, slot, value)
     stage.runs(1, 1, b"a", b"k", b"x", result=b"1")
     with pytest.raises(Violation) as found:
         stage.checks.machines.on_apply(
-            stage.facts[1], REGISTERS, Stamp(2, 0, 1), command, b"2", False
+            stage.facts[1], REGISTERS_MACHINE, Stamp(2, 0, 1), command, b"2", False
         )
     assert "applies in slot 2 a command already applied in slot 1" in found.value.text
     assert "request 8 of session 5, retried" in found.value.text
 
 
 def test_report_of_a_reused_session_shows_when_it_was_evicted() -> None:
-    use = Submit(1, 1, 0, REGISTERS, ())
+    use = Submit(1, 1, 0, REGISTERS_MACHINE, ())
     chosen = {
         1: batch(OpenSession(1), OpenSession(2)),
         2: batch(use),
@@ -86,14 +86,14 @@ def test_report_of_a_reused_session_shows_when_it_was_evicted() -> None:
         4: batch(use),
     }
     assert find_evicted_session_use(chosen, 2) == ""
-    chosen[5] = batch(Submit(2, 1, 0, REGISTERS, ()))
+    chosen[5] = batch(Submit(2, 1, 0, REGISTERS_MACHINE, ()))
     assert find_evicted_session_use(chosen, 2) == (
         "session 2 was evicted in slot 3, when session 3 was opened, but submits again in slot 5"
     )
 
 
 HEAD = SnapshotHead(5, 1, 10, b"", ())
-PARTS = (SnapshotPart(SESSIONS, b"one"), SnapshotPart("m", b"a" * 90 + b"b"))
+PARTS = (SnapshotPart(SESSIONS_SECTION, b"one"), SnapshotPart("m", b"a" * 90 + b"b"))
 
 
 @pytest.mark.parametrize(
@@ -103,7 +103,7 @@ PARTS = (SnapshotPart(SESSIONS, b"one"), SnapshotPart("m", b"a" * 90 + b"b"))
         (HEAD, PARTS[:1], "it has a piece of the state of 'm' where the other has nothing more"),
         (
             HEAD,
-            (SnapshotPart(SESSIONS, b"two"), PARTS[1]),
+            (SnapshotPart(SESSIONS_SECTION, b"two"), PARTS[1]),
             "in the table of sessions it has b'one'",
         ),
         (HEAD, (PARTS[0], SnapshotPart("m", b"a" * 91)), "aab', and not b'aaaa"),
@@ -113,4 +113,4 @@ PARTS = (SnapshotPart(SESSIONS, b"one"), SnapshotPart("m", b"a" * 90 + b"b"))
 def test_report_describes_how_two_snapshots_differ(
     head: SnapshotHead, parts: tuple[SnapshotPart, ...], text: str
 ) -> None:
-    assert text in difference(Snapshot(HEAD, lambda: PARTS), Snapshot(head, lambda: parts))
+    assert text in describe_difference(Snapshot(HEAD, lambda: PARTS), Snapshot(head, lambda: parts))

@@ -12,11 +12,11 @@ from jepsen_like.sim.cluster import Cluster
 from jepsen_like.sim.fault_budget import FaultBudget
 from jepsen_like.sim.frame_corruption import FrameCorruptor
 from jepsen_like.sim.invariants import Violation
-from jepsen_like.sim.nemesis import KINDS
+from jepsen_like.sim.nemesis import FAULT_INJECTORS
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.plan import (
-    BACKGROUND,
-    CHURN,
+    ADMIN_TASKS,
+    BACKGROUND_FAULTS,
     INTERVAL_FAULTS,
     REAL_LOG_LIMITS,
     Plan,
@@ -62,8 +62,8 @@ def test_each_fault_takes_effect_and_violates_no_invariant(kind: str) -> None:
 
 
 def test_nemesis_implements_every_fault_that_plans_generate() -> None:
-    assert set(KINDS) == {*INTERVAL_FAULTS, *CHURN}
-    assert not set(INTERVAL_FAULTS) & set(BACKGROUND)
+    assert set(FAULT_INJECTORS) == {*INTERVAL_FAULTS, *ADMIN_TASKS}
+    assert not set(INTERVAL_FAULTS) & set(BACKGROUND_FAULTS)
 
 
 def fault_budget_of(count: int, beyond: bool = False) -> tuple[FaultBudget, list[SimNode]]:
@@ -78,36 +78,36 @@ def fault_budget_of(count: int, beyond: bool = False) -> tuple[FaultBudget, list
 
 def test_fault_budget_preserves_a_quorum() -> None:
     fault_budget, nodes = fault_budget_of(5)
-    spent = [fault_budget.spend(nodes[number - 1]) for number in (2, 2, 4, 5)]
+    spent = [fault_budget.try_reserve_data_loss(nodes[number - 1]) for number in (2, 2, 4, 5)]
     assert spent == [True, False, True, False]
     assert [node.voter.node for node in fault_budget.intact_nodes] == [1, 3, 5]
 
 
 def test_unlimited_fault_budget_allows_losing_every_node() -> None:
     fault_budget, nodes = fault_budget_of(3, beyond=True)
-    assert all(fault_budget.spend(node) for node in nodes)
+    assert all(fault_budget.try_reserve_data_loss(node) for node in nodes)
     assert fault_budget.intact_nodes == []
 
 
 def test_fault_budget_is_replenished_once_a_node_is_repaired() -> None:
     fault_budget, nodes = fault_budget_of(3)
-    assert fault_budget.spend(nodes[0])
-    assert not fault_budget.spend(nodes[1])
+    assert fault_budget.try_reserve_data_loss(nodes[0])
+    assert not fault_budget.try_reserve_data_loss(nodes[1])
     nodes[0].start()
     nodes[0].facts.corrupt_slots[7] = None
     assert nodes[0] not in fault_budget.intact_nodes
     nodes[0].facts.corrupt_slots.clear()
     assert nodes[0] in fault_budget.intact_nodes
-    assert fault_budget.spend(nodes[1])
+    assert fault_budget.try_reserve_data_loss(nodes[1])
 
 
 def test_fault_budget_rejects_a_configuration_that_needs_a_lost_node() -> None:
     fault_budget, nodes = fault_budget_of(3)
     voters = frozenset(node.voter for node in nodes)
     everyone = Configuration(2, Quorums(voters, 3, 1))
-    assert fault_budget.allows(everyone)
-    assert fault_budget.spend(nodes[2])
-    assert not fault_budget.allows(everyone)
+    assert fault_budget.allows_configuration(everyone)
+    assert fault_budget.try_reserve_data_loss(nodes[2])
+    assert not fault_budget.allows_configuration(everyone)
 
 
 @pytest.mark.slow

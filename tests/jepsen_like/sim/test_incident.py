@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 
 from jepsen_like.sim import incident, replay
-from jepsen_like.sim.faults.recorded import CUT, DOWN, PAUSE
+from jepsen_like.sim.faults.recorded import CRASH_KIND, PARTITION_KIND, PAUSE_KIND
 from jepsen_like.sim.incident import (
     Fault,
     InsufficientEvents,
-    has_elections,
     reconstruct,
     reproduce,
+    reproduces_elections,
 )
 from paxos.core.limits import Timing
 from paxos.logging.flight_recorder import FlightRecorder, read_events
@@ -75,16 +75,20 @@ RESTARTED_NODE = [
 @pytest.mark.parametrize(
     ("files", "faults", "leaders"),
     [
-        (PAUSED_LEADER, [Fault(PAUSE, (6,), 10.0, 14.0)], (6, 1)),
+        (PAUSED_LEADER, [Fault(PAUSE_KIND, (6,), 10.0, 14.0)], (6, 1)),
         (
             PARTITIONED_LEADER,
-            [Fault(CUT, (1, 6), 10.0, 13.0), Fault(CUT, (2, 6), 10.1, 13.0)],
+            [Fault(PARTITION_KIND, (1, 6), 10.0, 13.0), Fault(PARTITION_KIND, (2, 6), 10.1, 13.0)],
             (6, 1),
         ),
-        (NEW_LEADER_SEEN_FIRST, [Fault(CUT, (1, 6), 10, 13), Fault(CUT, (2, 6), 10.1, 13)], (6, 1)),
+        (
+            NEW_LEADER_SEEN_FIRST,
+            [Fault(PARTITION_KIND, (1, 6), 10, 13), Fault(PARTITION_KIND, (2, 6), 10.1, 13)],
+            (6, 1),
+        ),
         (LEADERSHIP_TRANSFER, [], (6, 1)),
-        (LOST_CONNECTION, [Fault(CUT, (1, 2), 19.5, 25.0)], (6,)),
-        (RESTARTED_NODE, [Fault(DOWN, (2,), 20.0, 28.0)], (6,)),
+        (LOST_CONNECTION, [Fault(PARTITION_KIND, (1, 2), 19.5, 25.0)], (6,)),
+        (RESTARTED_NODE, [Fault(CRASH_KIND, (2,), 20.0, 28.0)], (6,)),
     ],
 )
 def test_faults_and_leaders_are_inferred_from_events(
@@ -128,7 +132,7 @@ def test_incident_is_reproduced_with_the_same_elections_and_minimal_faults(
     replay.save(found.case, tmp_path / "case.json")
     again = replay.load(tmp_path / "case.json")
     assert again == found.case
-    assert has_elections(again, (3, 1))
+    assert reproduces_elections(again, (3, 1))
 
 
 @pytest.mark.slow

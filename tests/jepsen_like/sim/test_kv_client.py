@@ -12,7 +12,7 @@ from jepsen_like.sim.coverage import COVERAGE_POINTS
 from jepsen_like.sim.plan import PROFILES, generate_plan, generate_profile_plan
 from jepsen_like.sim.simulation import simulate
 from paxos.core.config import FEATURE, FEATURE_KV
-from statemachines.edge_config.leases import Leases
+from statemachines.edge_config.leases import LeaseTable
 
 
 def kv_plans():
@@ -28,7 +28,7 @@ def test_only_the_default_profile_has_the_etcd_workload():
 
 
 @pytest.mark.slow
-def test_etcd_workload_reaches_upgrades_outages_and_compactions():
+def test_etcd_workload_covers_upgrades_outages_and_compactions():
     wanted = [mark.name for mark in COVERAGE_POINTS if "etcd_workload" in mark.example]
     seen = Counter()
     for seed, plan in islice(kv_plans(), 40):
@@ -49,8 +49,8 @@ def test_etcd_workload_reaches_upgrades_outages_and_compactions():
         ("over", lambda *_: None, "has not expired"),
     ],
 )
-def test_broken_lease_table_is_found(monkeypatch, method, broken, text):
-    monkeypatch.setattr(Leases, method, broken)
+def test_simulator_detects_a_broken_lease_table(monkeypatch, method, broken, text):
+    monkeypatch.setattr(LeaseTable, method, broken)
     outcomes = (
         simulate(seed, plan=replace(plan, feature=FEATURE)) for seed, plan in islice(kv_plans(), 10)
     )

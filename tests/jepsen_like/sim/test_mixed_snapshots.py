@@ -63,6 +63,6 @@ def test_chunks_of_different_snapshots_are_not_mixed() -> None:
     assert sum(outcome.coverage[MARK] for outcome in outcomes) > 0
 
 
-def test_mixing_chunks_of_two_snapshots_violates_i6() -> None:
+def test_checker_detects_mixing_chunks_of_two_snapshots() -> None:
     outcomes = [run_case(mixing(seed), MixesSnapshots) for seed in SEEDS]
     assert 6 in [outcome.number for outcome in outcomes]

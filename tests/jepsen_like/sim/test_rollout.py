@@ -19,7 +19,7 @@ def rollouts(seeds):
 
 
 @pytest.mark.slow
-def test_rollouts_reach_every_situation_around_a_version_change(request):
+def test_rollouts_reach_every_version_change_coverage_point(request):
     wanted = {mark.name for mark in COVERAGE_POINTS if mark.example == request.node.name}
     reached = {name for each in rollouts(SEEDS) for name, count in each.coverage.items() if count}
     assert len(wanted) == 11

@@ -11,7 +11,7 @@ from jepsen_like.sim.failure_text import STEPS_MAX
 from jepsen_like.sim.replay import Case, CaseInvalid, from_json, load, save, to_json
 from jepsen_like.sim.setup import ReplicaFactory
 from jepsen_like.sim.shrink import (
-    RATES,
+    FAULT_RATE_FIELDS,
     RUNS_DEFAULT,
     NothingToShrink,
     background_faults,
@@ -61,7 +61,7 @@ def test_shrunk_run_of_a_broken_replica_is_small_and_violates_the_same_invariant
         fewer = replace(least, schedule=replace(least.schedule, spells=rest))
         assert run_case(fewer, factory, until_s=shrunk.outcome.seconds).number != number
     for fault in background_faults(least.plan):
-        plan = replace(least.plan, **{RATES[fault]: 0.0})  # type: ignore[arg-type]
+        plan = replace(least.plan, **{FAULT_RATE_FIELDS[fault]: 0.0})  # type: ignore[arg-type]
         calmer = run_case(replace(least, plan=plan), factory, until_s=shrunk.outcome.seconds)
         assert calmer.number != number
 
@@ -110,6 +110,6 @@ def test_saved_run_round_trips(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "[]", "{}", '{"format": 2}', to_json(generate_case(1))[:-40]])
-def test_file_that_holds_no_run_is_refused(text: str) -> None:
+def test_file_without_a_saved_run_is_rejected(text: str) -> None:
     with pytest.raises(CaseInvalid):
         from_json(text)

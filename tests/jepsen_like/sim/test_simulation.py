@@ -16,10 +16,10 @@ from typing import Any
 import pytest
 
 from jepsen_like.sim.cluster import Cluster
-from jepsen_like.sim.coverage import EXPECTED
+from jepsen_like.sim.coverage import REQUIRED_POINTS
 from jepsen_like.sim.plan import (
-    BACKGROUND,
-    EFFECTS,
+    BACKGROUND_FAULTS,
+    FAULT_EFFECT_NAMES,
     INTERVAL_FAULTS,
     Plan,
     generate_plan,
@@ -27,7 +27,7 @@ from jepsen_like.sim.plan import (
 )
 from jepsen_like.sim.schedule import Schedule, generate_schedule
 from jepsen_like.sim.simulation import Simulation, simulate
-from jepsen_like.sim.sweep import LONG_SWEEP_SEEDS, PRODUCTION, Summary, sweep
+from jepsen_like.sim.sweep import DEFAULT_REPLICA_FACTORY, LONG_SWEEP_SEEDS, Summary, sweep
 from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import make_machines
 from paxos.core.config import FEATURE
@@ -88,7 +88,7 @@ def simulate_in_subprocess(seeds: range) -> dict[str, Any]:
     *violations, last = map(json.loads, done.stdout.splitlines())
     assert violations == []
     assert done.returncode == last["status"], done.stderr
-    assert set(last["effects"]) <= set(EFFECTS)
+    assert set(last["effects"]) <= set(FAULT_EFFECT_NAMES)
     return dict(last)
 
 
@@ -107,11 +107,11 @@ def test_production_replica_passes_with_full_coverage() -> None:
     further = [range(first, first + 100) for first in range(SEEDS, LONG_SWEEP_SEEDS, 100)]
     seen = Counter(last["effects"]) + Counter(last["marks"])
     for seeds in (*rare, *further):
-        if all(seen[name] for name in (*EFFECTS, *EXPECTED)):
+        if all(seen[name] for name in (*FAULT_EFFECT_NAMES, *REQUIRED_POINTS)):
             break
         last = simulate_in_subprocess(seeds)
         seen += Counter(last["effects"]) + Counter(last["marks"])
-    assert [name for name in (*EFFECTS, *EXPECTED) if not seen[name]] == []
+    assert [name for name in (*FAULT_EFFECT_NAMES, *REQUIRED_POINTS) if not seen[name]] == []
 
 
 @pytest.mark.nightly
@@ -178,7 +178,7 @@ def test_removing_a_fault_leaves_the_trace_before_it_unchanged() -> None:
 
 
 @pytest.mark.slow
-def test_schedule_that_skips_operations_leaves_the_others_as_they_are() -> None:
+def test_skipping_an_operation_does_not_change_the_other_operations() -> None:
     plan = replace(generate_plan(3), faults=(), watchers=0)
     # Every element that is written names its client and operation.
     whole = commands_of(3, plan, Schedule((), operations_max=6))
@@ -224,7 +224,7 @@ def test_seed_that_caused_a_false_positive_passes(seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_client_with_more_reads_than_a_distant_replica_admits_makes_progress() -> None:
+def test_client_over_the_read_limit_of_a_high_latency_replica_makes_progress() -> None:
     assert generate_plan(5855).limits.reads_max == 2
     assert simulate(5855).number is None
 
@@ -273,10 +273,10 @@ def test_outcome_lists_effective_faults_and_counts_operations() -> None:
 
 def test_long_sweep_requires_every_fault_and_coverage_point() -> None:
     summary = Summary(seeds=LONG_SWEEP_SEEDS)
-    for name in EFFECTS:
+    for name in FAULT_EFFECT_NAMES:
         summary.effects[name] = summary.faults = 3 * LONG_SWEEP_SEEDS
     summary.effects["pause"] = 0
-    summary.coverage = dict.fromkeys(EXPECTED, 1) | {"no-op was chosen": 0}
+    summary.coverage = dict.fromkeys(REQUIRED_POINTS, 1) | {"no-op was chosen": 0}
     summary.deliveries = summary.commands = summary.leader_changes = 10**9
     assert summary.coverage_gaps() == [
         "fault effect never occurred: pause",
@@ -306,7 +306,7 @@ def test_tracing_does_not_change_the_outcome() -> None:
 
 
 @pytest.mark.slow
-def test_simulate_other_seed_gives_another_trace() -> None:
+def test_different_seeds_give_different_traces() -> None:
     traces: list[list[str]] = [[], []]
     for seed, trace in enumerate(traces):
         simulate(seed, sink=trace.append)
@@ -315,13 +315,13 @@ def test_simulate_other_seed_gives_another_trace() -> None:
 
 @pytest.mark.slow
 def test_sweep_summary_is_independent_of_the_job_count() -> None:
-    sums = [sweep(range(7), jobs, PRODUCTION, lambda _: None) for jobs in (1, 2)]
+    sums = [sweep(range(7), jobs, DEFAULT_REPLICA_FACTORY, lambda _: None) for jobs in (1, 2)]
     assert sums[0] == sums[1]
 
 
 def test_plans_cover_every_fault_and_cluster_size() -> None:
     plans = [generate_plan(seed) for seed in range(500)]
-    assert set().union(*(plan.faults for plan in plans)) == {*INTERVAL_FAULTS, *BACKGROUND}
+    assert set().union(*(plan.faults for plan in plans)) == {*INTERVAL_FAULTS, *BACKGROUND_FAULTS}
     assert {plan.nodes for plan in plans} == set(range(1, 8))
     assert any(not plan.faults for plan in plans)
     assert 1 in {plan.alpha for plan in plans}

@@ -8,7 +8,7 @@ from jepsen_like.sim.simulation import simulate
 
 
 @pytest.mark.parametrize("seed", [1, 4])
-def test_simulated_cluster_works_and_violates_nothing(seed: int) -> None:
+def test_simulated_cluster_runs_without_invariant_violations(seed: int) -> None:
     outcome = simulate(seed)
     assert (outcome.number, outcome.text) == (None, "")
     assert outcome.commands > 0

@@ -12,7 +12,7 @@ from paxos.core.effects import Effect, Persist
 from paxos.core.ids import Instant, Slot, Voter
 from paxos.core.messages import Accept, Prepare, Report, SnapshotChunk
 from paxos.core.replica import Replica
-from paxos.core.serving.snapshots.fetcher import Fetcher
+from paxos.core.serving.snapshots.fetcher import SnapshotFetcher
 
 
 class _LaxAcceptor(Acceptor):
@@ -82,7 +82,7 @@ class HastyInTwoWays(Replica):
         self.acceptor.__class__ = _TwiceHasty
 
 
-class _CarelessFetcher(Fetcher):
+class _CarelessFetcher(SnapshotFetcher):
     def handle_chunk(
         self, sender: Voter, chunk: SnapshotChunk, others: Iterable[Voter], now: Instant
     ) -> list[Effect]:
@@ -100,9 +100,9 @@ class MixesSnapshots(Replica):
 
 
 class _DeafProposer(Proposer):
-    def _merge(self, report: Report) -> None:
+    def _merge_report(self, report: Report) -> None:
         if report.ballot is None:
-            super()._merge(report)
+            super()._merge_report(report)
 
 
 class IgnoresReports(Replica):

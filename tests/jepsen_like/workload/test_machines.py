@@ -29,7 +29,7 @@ ARGUMENTS: dict[str, dict[str, list[Any]]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ARGUMENTS)
-def test_workload_machine_passes_the_conformance_suite(name: str) -> None:
+def test_workload_state_machine_passes_the_conformance_suite(name: str) -> None:
     rng = Random(1)
     commands = []
     for _ in range(150):
@@ -41,7 +41,7 @@ def test_workload_machine_passes_the_conformance_suite(name: str) -> None:
     check_state_machine(f"jepsen_like.workload.machines:{name}", Exercise(commands, queries))
 
 
-def test_argument_table_covers_every_machine_command() -> None:
+def test_argument_table_covers_every_state_machine_command() -> None:
     named = {name: set(table) for name, table in ARGUMENTS.items()}
     defined = {
         name: set(each.data_type.commands)
@@ -73,12 +73,12 @@ def test_failed_compare_and_set_leaves_the_register_unchanged() -> None:
     assert run_operations(machines.Register(), *steps) == [None, no, None, 3, None, no, 4]
 
 
-def test_key_deleted_from_key_value_reads_as_absent() -> None:
+def test_deleted_key_reads_as_absent() -> None:
     steps = (("write", 1), ("delete", None), READ, ("delete", None), ("cas", [None, 2]), READ)
     assert run_operations(machines.KeyValue(), *steps) == [None, None, None, None, None, 2]
 
 
-def test_texts_put_and_appended_are_joined_in_order() -> None:
+def test_append_concatenates_and_put_replaces_the_value() -> None:
     get = ("get", None)
     steps = (get, ("append", "a"), ("append", "b"), get, ("put", "c"), ("append", "d"), get)
     assert run_operations(machines.KeyValueAppend(), *steps) == [
@@ -113,9 +113,9 @@ def test_dequeue_returns_the_oldest_item_or_null_when_empty() -> None:
     assert run_operations(machines.Queue(), *steps) == [None, None, None, 1, 2, None]
 
 
-def test_mutex_acquired_again_gives_a_higher_token_and_refuses_the_old_one() -> None:
+def test_reacquired_mutex_issues_a_higher_token_and_rejects_the_old_one() -> None:
     acquire = ("acquire", None)
-    held, not_the_holder = machines.HELD, machines.NOT_THE_HOLDER
+    held, not_the_holder = machines.MUTEX_HELD_ERROR, machines.WRONG_TOKEN_ERROR
     steps = (acquire, acquire, ("release", 2), ("release", 1), acquire, ("release", 1))
     assert run_operations(machines.Mutex(), *steps) == [
         1,

@@ -12,7 +12,7 @@ from jepsen_like.history import Entry
 from jepsen_like.workload.base import InvalidResponse, View
 from jepsen_like.workload.catalog import find
 from jepsen_like.workload.task_operations import NODES
-from jepsen_like.workload.tasks import TASKS, TaskLogView, drain_generator
+from jepsen_like.workload.tasks import TASK_WORKLOAD, TaskLogView, drain_generator
 from paxos.core.state_machine import Stamp
 from statemachines.task_log.machine import TaskLog
 from tests.jepsen_like.checkers.history_builder import HistoryBuilder
@@ -30,7 +30,7 @@ POPULATED_VIEW = TaskLogView(
 def generate_operations(known: TaskLogView | None, count: int = 400) -> list[tuple[str, Any]]:
     rng = Random(1)
     views = [View(None, number, (0, 1), known, {}) for number in range(1, count)]
-    return [TASKS.draw(rng, view)[1:] for view in views]
+    return [TASK_WORKLOAD.draw(rng, view)[1:] for view in views]
 
 
 def list_entry(*tasks: list[Any], next_: int | None = None) -> Entry:
@@ -39,12 +39,12 @@ def list_entry(*tasks: list[Any], next_: int | None = None) -> Entry:
 
 
 def final_operation(known: TaskLogView | None) -> tuple[str, Any]:
-    assert TASKS.closing is not None
-    return TASKS.closing(Random(1), View(None, 1, (4, 5), known, {}))[1:]
+    assert TASK_WORKLOAD.closing is not None
+    return TASK_WORKLOAD.closing(Random(1), View(None, 1, (4, 5), known, {}))[1:]
 
 
 def test_task_workload_is_found_by_name() -> None:
-    assert find("tasks") is TASKS
+    assert find("tasks") is TASK_WORKLOAD
 
 
 def test_workload_registers_nodes_first() -> None:
@@ -57,7 +57,7 @@ def test_workload_generates_and_encodes_every_kind_of_operation() -> None:
     assert kinds.keys() >= {"submit", "claim", "complete", "fail", "extend", "report", "show"}
     assert kinds.keys() >= {"list", "watch", "cancel", "retry", "tick", "drain", "leave"}
     for f, value in asked:
-        assert TASKS.request(f, None, value).data
+        assert TASK_WORKLOAD.request(f, None, value).data
     stale = [value for f, value in asked if f == "complete" and value["token"] == 5]
     assert 0 < len(stale) < kinds["complete"] / 2
     drained = {value["node"] for f, value in asked if f in ("drain", "leave")}
@@ -75,10 +75,10 @@ def test_workload_decodes_responses_through_a_task_lifecycle() -> None:
 
     def ask(f: str, value: Any) -> Any:
         nonlocal known
-        request = TASKS.request(f, None, value)
+        request = TASK_WORKLOAD.request(f, None, value)
         run = machine.query if request.kind == "query" else apply
-        reply = TASKS.reply(f, value, run(request.data))
-        known = TASKS.learn(known, f, value, reply.value)
+        reply = TASK_WORKLOAD.reply(f, value, run(request.data))
+        known = TASK_WORKLOAD.learn(known, f, value, reply.value)
         return reply.value
 
     def apply(command: bytes) -> bytes:
@@ -102,19 +102,21 @@ def test_workload_decodes_responses_through_a_task_lifecycle() -> None:
 
 def test_malformed_response_is_rejected() -> None:
     with pytest.raises(InvalidResponse):
-        TASKS.reply("show", {"id": "a"}, b"\x93\x01\x02\x03")
+        TASK_WORKLOAD.reply("show", {"id": "a"}, b"\x93\x01\x02\x03")
 
 
 def test_expired_registration_is_dropped_so_the_node_registers_again() -> None:
-    refused = TASKS.refusal("report", "registration 1 of node n1 is no longer valid")
+    refused = TASK_WORKLOAD.refusal("report", "registration 1 of node n1 is no longer valid")
     assert refused.happened
-    known = TASKS.learn(POPULATED_VIEW, "report", {"node": "n1", "registration": 1}, refused.value)
+    known = TASK_WORKLOAD.learn(
+        POPULATED_VIEW, "report", {"node": "n1", "registration": 1}, refused.value
+    )
     assert "n1" not in known.registrations
     assert (
         "n1"
-        in TASKS.learn(POPULATED_VIEW, "report", {"node": "n1", "registration": 0}, refused.value)[
-            0
-        ]
+        in TASK_WORKLOAD.learn(
+            POPULATED_VIEW, "report", {"node": "n1", "registration": 0}, refused.value
+        )[0]
     )
 
 
@@ -122,22 +124,22 @@ def test_coverage_requires_a_stale_token_a_reclaim_and_a_reregistration() -> Non
     log = HistoryBuilder().done(0, "register", {"node": "n1", "lease": 1}, {"registration": 1})
     log.done(0, "claim", {"node": "n1"}, {"claims": [["a", 3, 1, 9]]})
     log.done(0, "complete", {"id": "a", "token": 3, "result": 1}, {"revision": 4})
-    assert len(TASKS.lacking(log.history)) == 3
+    assert len(TASK_WORKLOAD.lacking(log.history)) == 3
     log.done(0, "complete", {"id": "a", "token": 2, "result": 1}, {"refused": "old"})
-    assert TASKS.lacking(log.history) == [
+    assert TASK_WORKLOAD.lacking(log.history) == [
         "no task was claimed a second time",
         "no node registered a second time",
     ]
     log.done(0, "register", {"node": "n1", "lease": 1}, {"registration": 5})
     log.done(0, "claim", {"node": "n1"}, {"claims": [["b", 6, 2, 9]]})
-    assert TASKS.lacking(log.history) == []
+    assert TASK_WORKLOAD.lacking(log.history) == []
 
 
 def test_final_phase_completes_claimed_tasks_and_then_lists_all_tasks() -> None:
-    busy = POPULATED_VIEW._replace(since_list=5)
+    busy = POPULATED_VIEW._replace(ops_since_list=5)
     assert final_operation(busy) == ("complete", {"id": "t1", "token": 9, "result": 1})
     assert final_operation(busy._replace(claims={}))[0] == "claim"
-    assert final_operation(busy._replace(claims={}, since_list=99)) == (
+    assert final_operation(busy._replace(claims={}, ops_since_list=99)) == (
         "list",
         {"after": 0, "limit": None},
     )
@@ -145,7 +147,7 @@ def test_final_phase_completes_claimed_tasks_and_then_lists_all_tasks() -> None:
 
 
 def test_final_phase_cancels_remaining_tasks_after_too_many_rounds() -> None:
-    known = POPULATED_VIEW._replace(claims={}, since_list=5, rounds=3)
+    known = POPULATED_VIEW._replace(claims={}, ops_since_list=5, rounds=3)
     view = View(None, 1, (0,), known, {})
     assert drain_generator(3)(Random(1), view).f == "cancel"
     assert drain_generator(4)(Random(1), view).f != "cancel"
@@ -153,17 +155,17 @@ def test_final_phase_cancels_remaining_tasks_after_too_many_rounds() -> None:
 
 def test_final_listing_counts_only_when_every_task_has_finished() -> None:
     done, ready = ["a", 1, "done", 3, 1], ["b", 2, "ready", 0, 0]
-    assert TASKS.settled(list_entry(done))
-    assert not TASKS.settled(list_entry(done, ready))
-    assert not TASKS.settled(list_entry(done, next_=1))
+    assert TASK_WORKLOAD.settled(list_entry(done))
+    assert not TASK_WORKLOAD.settled(list_entry(done, ready))
+    assert not TASK_WORKLOAD.settled(list_entry(done, next_=1))
 
 
-def test_page_without_unfinished_tasks_is_followed_by_the_next_one() -> None:
+def test_listing_continues_past_a_page_of_finished_tasks() -> None:
     asked = {"after": 0, "limit": None}
     sound, more = list_entry(["a", 1, "done", 3, 1], next_=1).value, list_entry(next_=1).value
-    assert TASKS.learn(POPULATED_VIEW, "list", asked, sound).list_cursor == 1
+    assert TASK_WORKLOAD.learn(POPULATED_VIEW, "list", asked, sound).list_cursor == 1
     unsound = list_entry(["a", 1, "ready", 3, 1], next_=1).value
-    known = TASKS.learn(POPULATED_VIEW, "list", asked, unsound)
+    known = TASK_WORKLOAD.learn(POPULATED_VIEW, "list", asked, unsound)
     assert known.list_cursor == 0
     assert known.open["a"] == 1
-    assert TASKS.learn(POPULATED_VIEW, "list", asked, more).rounds == 1
+    assert TASK_WORKLOAD.learn(POPULATED_VIEW, "list", asked, more).rounds == 1

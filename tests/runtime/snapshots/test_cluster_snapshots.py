@@ -132,8 +132,8 @@ async def test_node_with_corrupt_slots_starts_and_is_repaired_from_peers(
             await cluster.caught_up()
             await cluster.kill(1)
             damaged = Damaged(storages[1].identity)
-            damaged._medium = storages[1]._medium
-            damaged._medium.user = damaged
+            damaged._disk = storages[1]._disk
+            damaged._disk.open_storage = damaged
             await cluster.start(1, storage=damaged)
             await cluster.caught_up()
             assert cluster.ledgers[1].commands == commands(9)
@@ -178,7 +178,7 @@ async def test_backup_matches_its_digest_and_contains_the_state(
             assert chunks == commands(20)
 
 
-async def test_backup_without_a_leader_is_refused_unless_a_node_is_named(
+async def test_backup_without_a_leader_is_refused_unless_a_node_is_specified(
     memory_cluster: Any, ledger_name: str
 ) -> None:
     async with memory_cluster() as cluster:

@@ -13,8 +13,8 @@ from paxos.core.messages import SnapshotChunk, SnapshotName
 from paxos.runtime.options import NodeOptions
 from paxos.runtime.snapshots import server
 from paxos.runtime.snapshots.server import (
-    CHUNK_FIRST_BYTES,
     CHUNK_MIN_BYTES,
+    INITIAL_CHUNK_BYTES,
     Fetcher,
     SnapshotServer,
 )
@@ -102,7 +102,7 @@ async def test_chunk_size_grows_on_a_fast_connection() -> None:
     async with running_server(storage) as world:
         got, sizes = await world.fetch(PEER, name)
     assert got == data
-    assert sizes[0] == CHUNK_FIRST_BYTES
+    assert sizes[0] == INITIAL_CHUNK_BYTES
     assert max(sizes) == CHUNK_MAX
 
 
@@ -136,7 +136,7 @@ async def test_slow_fetcher_does_not_block_the_others() -> None:
         assert got == data
         assert all(to != PEER for _, to, _ in world.sent)
         world.unsent[PEER] = 0
-        assert (await world.chunk(PEER)).data == data[:CHUNK_FIRST_BYTES]
+        assert (await world.chunk(PEER)).data == data[:INITIAL_CHUNK_BYTES]
 
 
 async def test_request_for_a_missing_snapshot_gets_an_empty_chunk() -> None:
@@ -161,8 +161,8 @@ async def test_disconnected_fetchers_pending_requests_are_dropped() -> None:
     async with running_server(storage) as world:
         for offset in (0, 100):
             world.server.enqueue(PEER, name, offset)
-        world.server.forget(PEER)
-        world.server.forget(OTHER)
+        world.server.remove_fetcher(PEER)
+        world.server.remove_fetcher(OTHER)
         got, _ = await world.fetch(OTHER, name)
         assert got == data
         assert all(to != PEER for _, to, _ in world.sent)

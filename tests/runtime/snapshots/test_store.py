@@ -27,7 +27,7 @@ from paxos.core.messages import SnapshotName
 from paxos.core.snapshot import Snapshot, SnapshotHead, SnapshotPart
 from paxos.runtime.options import NodeOptions
 from paxos.runtime.snapshots import store as snapshots
-from paxos.runtime.snapshots.store import SnapshotFetcher, SnapshotSaver, stored_snapshot
+from paxos.runtime.snapshots.store import SnapshotFetcher, SnapshotSaver, open_stored_snapshot
 from paxos.storage.base import Identity, StorageFailed
 from paxos.storage.memory import MemoryStorage
 
@@ -116,7 +116,7 @@ async def test_saved_snapshot_is_readable_once_reported() -> None:
     assert isinstance(event, SnapshotSaved)
     assert storage.snapshots == (event.name,)
     assert event.name == encoded(parts)[0]
-    assert chunks_of(stored_snapshot(storage, event.name)) == parts
+    assert chunks_of(open_stored_snapshot(storage, event.name)) == parts
     assert saver.progress is None
     assert saver.last_error == ""
 
@@ -185,7 +185,7 @@ async def test_disk_failure_during_a_snapshot_stops_the_node() -> None:
             await trio.sleep_forever()
 
 
-async def test_second_snapshot_while_one_is_being_saved_breaks_an_invariant() -> None:
+async def test_concurrent_snapshot_save_raises_an_invariant_error() -> None:
     async with saving(loaded(MemoryStorage(IDENTITY))) as (saver, _):
         saver.save(snapshot([b"x"]))
         with pytest.raises(InvariantBroken):
@@ -297,11 +297,11 @@ async def test_fetcher_applies_backpressure_until_its_backlog_is_written() -> No
     name, data = encoded([b"x" * 200_000])
     room = trio.Event()
     async with fetching(storage, room.set) as (fetcher, heard):
-        congested = [fetcher.congested]
+        congested = [fetcher.is_backlog_full]
         for piece in pieces(name, data)[: snapshots.BACKLOG_MAX]:
             fetcher.store(piece)
-            congested.append(fetcher.congested)
+            congested.append(fetcher.is_backlog_full)
         await room.wait()
-        congested.append(fetcher.congested)
+        congested.append(fetcher.is_backlog_full)
         assert congested == [False] * snapshots.BACKLOG_MAX + [True, False]
         assert heard.pending == 0

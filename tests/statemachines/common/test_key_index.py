@@ -12,7 +12,7 @@ from statemachines.common import key_index
 from statemachines.common.key_index import KeyIndex
 
 
-def test_key_index_of_given_keys_scans_them_in_order() -> None:
+def test_key_index_scans_its_initial_keys_in_order() -> None:
     keys = [f"{number:05}" for number in range(5000)]
     index = KeyIndex(keys)
     assert list(index.scan()) == keys
@@ -25,7 +25,7 @@ def test_key_index_of_given_keys_scans_them_in_order() -> None:
     before=st.sets(st.integers(0, 40)),
     moves=st.lists(st.tuples(st.booleans(), st.integers(0, 40)), max_size=100),
 )
-def test_key_index_capture_is_unaffected_by_later_changes(
+def test_key_index_snapshot_is_unaffected_by_later_changes(
     before: set[int], moves: list[tuple[bool, int]]
 ) -> None:
     with pytest.MonkeyPatch.context() as patch:

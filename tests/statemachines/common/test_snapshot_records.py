@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from statemachines.common import snapshot_records
-from statemachines.common.snapshot_records import SnapshotDamaged, cut_records, read_records
+from statemachines.common.snapshot_records import SnapshotDamaged, encode_chunks, read_records
 
 records = st.lists(
     st.tuples(st.integers(0, 2**63 - 1), st.text(max_size=3), st.binary(max_size=40)), max_size=12
@@ -20,7 +20,7 @@ records = st.lists(
 def cut_small(source: list[tuple[Any, ...]], size: int) -> list[bytes]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(snapshot_records, "CHUNK_BYTES_MAX", size)
-        return list(cut_records(source))
+        return list(encode_chunks(source))
 
 
 @given(source=records, size=st.integers(5, 60))

@@ -56,7 +56,11 @@ def test_full_index_evicts_the_least_recently_used_watch() -> None:
     index.wait(b"5", "d", False, 0)
     # Evicted watches leave no entries.
     assert set(index._prefixes) == {"c", "d"}
-    assert (index._keys, index._lengths, index._sorted_lengths) == ({}, {1: 2}, (1,))
+    assert (index._keys, index._prefix_length_counts, index._sorted_prefix_lengths) == (
+        {},
+        {1: 2},
+        (1,),
+    )
 
 
 def test_change_marks_every_watch_of_its_prefix() -> None:

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from paxos.core.state_machine import CommandFailed, Stamp
-from statemachines.config_copy.machine import REPLACE, UPDATE, ConfigCopy
+from statemachines.config_copy.machine import MODE_REPLACE, MODE_UPDATE, ConfigCopy
 from statemachines.config_copy.requests import (
     CopyPosition,
     apply_changes_command,
-    decode_since,
+    changes_since_query,
+    decode_changes,
     decode_status,
-    since_query,
     status_query,
-    switch_commands,
+    switch_state_commands,
 )
 from statemachines.edge_config import client
 from statemachines.edge_config.client import KeyValue
@@ -34,14 +34,14 @@ def follow(source: EdgeConfig, copy: ConfigCopy, life: str = "one") -> bool:
     known = (present.cluster_id, present.scope) == (life, SCOPE)
     if known:
         try:
-            query = since_query(SCOPE, present.revision)
+            query = changes_since_query(SCOPE, present.revision)
             while True:
-                through, items = decode_since(source.query(query))
+                through, items = decode_changes(source.query(query))
                 copy.apply(apply_changes_command(present, through, items), at())
                 if not items:
                     return True
                 present = present._replace(revision=through)
-                query = since_query(SCOPE, through)
+                query = changes_since_query(SCOPE, through)
         except CommandFailed as failure:
             assert isinstance(client.decode_failure(failure), client.RevisionCompacted)
     revision = client.decode_stats(source.query(client.stats_query())).revision
@@ -53,7 +53,9 @@ def follow(source: EdgeConfig, copy: ConfigCopy, life: str = "one") -> bool:
         if before.get(v.key) != v
     ]
     gone = [(key, None, "", 0, 0, 0, 0) for key in before if key not in there]
-    how = UPDATE if known else REPLACE
-    for command in switch_commands(CopyPosition(life, SCOPE, revision), [*changed, *gone], how):
+    how = MODE_UPDATE if known else MODE_REPLACE
+    for command in switch_state_commands(
+        CopyPosition(life, SCOPE, revision), [*changed, *gone], how
+    ):
         copy.apply(command, at())
     return False

@@ -9,20 +9,20 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from benchmarks.call_counter import CallCounter
 from paxos.core.state_machine import CommandFailed, StateMachine, Watchable
 from statemachines.common.snapshot_records import SnapshotDamaged
-from statemachines.config_copy.machine import REPAIR, REPLACE, UPDATE, ConfigCopy
+from statemachines.config_copy.machine import MODE_REPAIR, MODE_REPLACE, MODE_UPDATE, ConfigCopy
 from statemachines.config_copy.requests import (
     CopyPosition,
     KeyInfo,
     apply_changes_command,
+    changes_since_query,
+    decode_changes,
     decode_digest,
-    decode_names,
-    decode_since,
+    decode_key_infos,
     decode_status,
     digest_query,
-    names_query,
-    since_query,
+    key_info_query,
     status_query,
-    switch_commands,
+    switch_state_commands,
 )
 from statemachines.edge_config import client
 from statemachines.edge_config.client import Delete, Put
@@ -39,7 +39,7 @@ def copy_of(source: EdgeConfig) -> ConfigCopy:
     return copy
 
 
-def test_copy_is_a_watchable_state_machine() -> None:
+def test_config_copy_is_a_watchable_state_machine() -> None:
     assert isinstance(ConfigCopy(), StateMachine)
     assert isinstance(ConfigCopy(), Watchable)
 
@@ -57,7 +57,7 @@ def test_read_before_the_first_sync_fails_instead_of_reporting_absent() -> None:
         client.get_query("b/1"),
         client.range_query("b/"),
         client.history_query("b/1"),
-        since_query(("a/", "b/"), 0),
+        changes_since_query(("a/", "b/"), 0),
     ],
 )
 def test_read_outside_the_scope_fails_instead_of_reporting_absent(query: bytes) -> None:
@@ -68,12 +68,12 @@ def test_read_outside_the_scope_fails_instead_of_reporting_absent(query: bytes) 
         copy.watch(client.watch_query("b/", 0))
 
 
-def test_listing_all_keys_fails_and_names_the_available_prefixes() -> None:
+def test_listing_all_keys_fails_and_reports_the_available_prefixes() -> None:
     with pytest.raises(CommandFailed, match="a part only: name a prefix, such as a/, g/"):
         copy_of(EdgeConfig()).query(client.range_query(""))
 
 
-def test_changes_with_a_gap_before_them_are_refused() -> None:
+def test_changes_after_a_revision_gap_are_rejected() -> None:
     copy = copy_of(EdgeConfig())
     for of in (
         CopyPosition("one", SCOPE, 5),
@@ -87,7 +87,7 @@ def test_changes_with_a_gap_before_them_are_refused() -> None:
 def test_resync_with_a_missing_or_misordered_chunk_is_rejected() -> None:
     copy = copy_of(EdgeConfig())
     item = ("a/1", b"v", client.BYTES, 1, 1, 1, 5)
-    first, last = switch_commands(CopyPosition("one", SCOPE, 7), [item], UPDATE)
+    first, last = switch_state_commands(CopyPosition("one", SCOPE, 7), [item], MODE_UPDATE)
     with pytest.raises(CommandFailed, match="parts are missing"):
         copy.apply(last, at())
     copy.apply(first, at())
@@ -102,7 +102,7 @@ def test_copy_rejects_an_older_revision_of_the_same_cluster() -> None:
     for _ in range(5):
         source.apply(client.put_command("a/1", b""), at())
     copy = copy_of(source)
-    commands = list(switch_commands(CopyPosition("one", SCOPE, 3), [], REPLACE))
+    commands = list(switch_state_commands(CopyPosition("one", SCOPE, 3), [], MODE_REPLACE))
     copy.apply(commands[0], at())
     with pytest.raises(CommandFailed, match="has a later revision"):
         copy.apply(commands[1], at())
@@ -122,15 +122,15 @@ def test_range_digests_match_exactly_when_the_replicated_keys_do() -> None:
     assert decode_digest(source.query(digest_query("a/", "", stop, 4)))[1] == digest
 
 
-def test_names_query_at_an_edge_excludes_pending_writes() -> None:
+def test_key_listing_at_an_edge_excludes_pending_writes() -> None:
     source = EdgeConfig()
     source.apply(client.put_command("a/1", b"v"), at())
     copy = copy_of(source)
     copy.apply(client.put_command("a/1", b"waits"), at())
     copy.apply(client.put_command("a/2", b"waits"), at())
-    query = names_query("a/", "", 9, None)
-    assert decode_names(copy.query(query)) == decode_names(source.query(query))
-    assert decode_names(copy.query(query)) == (1, [KeyInfo("a/1", 1, 1)], None)
+    query = key_info_query("a/", "", 9, None)
+    assert decode_key_infos(copy.query(query)) == decode_key_infos(source.query(query))
+    assert decode_key_infos(copy.query(query)) == (1, [KeyInfo("a/1", 1, 1)], None)
 
 
 def test_repair_rolls_the_copy_back_and_cancels_watches_ahead_of_it() -> None:
@@ -139,7 +139,7 @@ def test_repair_rolls_the_copy_back_and_cancels_watches_ahead_of_it() -> None:
         source.apply(client.put_command("a/1", b""), at())
     copy = copy_of(source)
     item = ("a/1", b"v", client.BYTES, 1, 3, 3, 5)
-    for command in switch_commands(CopyPosition("one", SCOPE, 3), [item], REPAIR):
+    for command in switch_state_commands(CopyPosition("one", SCOPE, 3), [item], MODE_REPAIR):
         copy.apply(command, at())
     assert [each.value for each in items_of(copy, "a/")] == [b"v"]
     with pytest.raises(CommandFailed, match="compacted"):
@@ -252,14 +252,14 @@ def test_scope_watch_reports_exactly_the_changes_in_scope() -> None:
     told = []
     through = 1
     for number, key in enumerate(("a/1", "c/1", "b/1", "c/2", "a/2")):
-        query = since_query(("a/", "b/"), through)
+        query = changes_since_query(("a/", "b/"), through)
         assert cluster.watch(query) is None
         cluster.apply(client.put_command(key, b"%d" % number), at())
         answer = cluster.watch(query)
         assert (answer is None) == key.startswith("c/")
         if answer is not None:
             assert answer == cluster.query(query)
-            through, items = decode_since(answer)
+            through, items = decode_changes(answer)
             told += [item[0] for item in items]
     assert told == ["a/1", "b/1", "a/2"]
 
@@ -267,15 +267,15 @@ def test_scope_watch_reports_exactly_the_changes_in_scope() -> None:
 def test_skipping_revisions_without_changes_has_constant_cost() -> None:
     def calls(through: int) -> int:
         copy = ConfigCopy(EdgeConfigLimits(keep_revisions=100))
-        for command in switch_commands(CopyPosition("one", SCOPE, 1), [], REPLACE):
+        for command in switch_state_commands(CopyPosition("one", SCOPE, 1), [], MODE_REPLACE):
             copy.apply(command, at())
-        assert copy.watch(since_query(SCOPE, 1)) is None
+        assert copy.watch(changes_since_query(SCOPE, 1)) is None
         item = ("a/1", b"new", "t", through, through, 1, 0)
         with CallCounter() as counter:
             copy.apply(apply_changes_command(CopyPosition("one", SCOPE, 1), through, [item]), at())
-            told = copy.watch(since_query(SCOPE, 1))
+            told = copy.watch(changes_since_query(SCOPE, 1))
         assert told is not None
-        assert decode_since(told) == (through, [item])
+        assert decode_changes(told) == (through, [item])
         return counter.calls
 
     assert calls(1_000) == calls(1_000_000)

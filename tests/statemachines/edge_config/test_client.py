@@ -65,7 +65,7 @@ class OneNode:
             await changed.wait()
 
 
-def test_client_requests_return_typed_answers_with_their_slot() -> None:
+def test_client_requests_return_typed_responses_with_their_slot() -> None:
     async def scenario() -> None:
         config = EdgeConfigClient(OneNode())
         assert await config.put("a", b"1") == client.PutResult(1, slot=1)
@@ -129,7 +129,7 @@ def test_client_items_read_every_page_at_one_revision() -> None:
     trio.run(scenario)
 
 
-def test_watch_from_the_revision_of_a_listing_misses_and_repeats_nothing() -> None:
+def test_watch_from_a_listing_revision_has_no_gaps_or_duplicates() -> None:
     async def scenario() -> None:
         config = EdgeConfigClient(OneNode())
         await config.put("a", b"1")
@@ -146,7 +146,7 @@ def test_watch_from_the_revision_of_a_listing_misses_and_repeats_nothing() -> No
     trio.run(scenario)
 
 
-def test_client_watch_follows_in_order_and_resumes_without_gap_or_repeat() -> None:
+def test_client_watch_delivers_in_order_and_resumes_without_gaps_or_duplicates() -> None:
     async def scenario() -> None:
         config = EdgeConfigClient(OneNode(EdgeConfigLimits(answer_items_max=2)))
         await config.put("before", b"")
@@ -189,7 +189,7 @@ def test_client_watch_yields_single_events_of_one_key() -> None:
     trio.run(scenario)
 
 
-def test_client_watch_answered_without_progress_ends_with_an_error() -> None:
+def test_client_watch_raises_if_a_response_makes_no_progress() -> None:
     class Stuck(OneNode):
         async def watch_once(self, machine: str, query: bytes) -> tuple[int, bytes]:
             await trio.lowlevel.checkpoint()

@@ -9,7 +9,7 @@ import pytest
 from paxos.core.config import FEATURE_DELETIONS
 from paxos.core.state_machine import CommandFailed
 from statemachines.common import reader_history
-from statemachines.common.reader_history import PERIOD, RETENTION_FACTOR
+from statemachines.common.reader_history import PIN_PERIOD_US, RETENTION_FACTOR
 from statemachines.edge_config import client, deletions
 from statemachines.edge_config.kv import calls, requests
 from statemachines.edge_config.kv.types import DeleteRange, LargeEvent, Put, Range, Txn
@@ -44,7 +44,7 @@ def assert_compacted(node, prefix):
         events(node, prefix)
 
 
-def test_watcher_lagging_past_history_quota_loses_nothing_and_replicas_stay_equal():
+def test_watch_lagging_past_the_history_quota_causes_no_loss_or_divergence():
     watched, other = started(), started()
     assert events(watched, "big") == []
     burst(watched)
@@ -69,7 +69,7 @@ def test_history_is_kept_while_it_is_read_and_freed_afterward():
     events(node, "big")
     burst(node)
     for is_read in (True, True, True, False, False):
-        node.time += PERIOD
+        node.time += PIN_PERIOD_US
         write(node, Put(b"other"))
         assert not is_read or len(events(node, "big")) == 20
     assert not node.machine._store.readers.log
@@ -107,10 +107,10 @@ def test_explicit_compaction_also_applies_to_readers():
 def test_snapshot_below_the_feature_level_has_no_deletions():
     node = started(feature=FEATURE_DELETIONS - 1)
     burst(node)
-    assert deletions.RECORD.encode() not in b"".join(node.machine.snapshot())
+    assert deletions.DELETION_RECORD_TAG.encode() not in b"".join(node.machine.snapshot())
 
 
-def test_brief_changes_omit_only_large_values():
+def test_changes_query_in_brief_mode_omits_only_large_values():
     node = started()
     write(node, Put(b"a", bytes(20_000)), Put(b"b", b"small"))
     large, small = node.call("changes", b"a", b"c", 2, wait=True, brief=True).events
@@ -118,7 +118,7 @@ def test_brief_changes_omit_only_large_values():
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_reads_match_a_store_that_never_compacts_or_report_the_compaction(seed, monkeypatch):
+def test_reads_match_an_uncompacted_store_or_fail_as_compacted(seed, monkeypatch):
     monkeypatch.setattr(deletions, "DELETIONS_MAX", 5)
     rng, served = random.Random(seed), 0
     node, whole = KvNode(keep_revisions=2, history_bytes_max=900), KvNode()
@@ -128,7 +128,7 @@ def test_reads_match_a_store_that_never_compacts_or_report_the_compaction(seed, 
             rng.choice([Put(key, b"%d" % step), Put(key), DeleteRange(key)])
             for key in rng.sample(keys, rng.choice([1, 1, 3]))
         ]
-        node.time = whole.time = step * PERIOD // 20
+        node.time = whole.time = step * PIN_PERIOD_US // 20
         for each in (node, whole):
             write(each, Txn(success=operations))
         if rng.random() < 0.02:
@@ -140,7 +140,7 @@ def test_reads_match_a_store_that_never_compacts_or_report_the_compaction(seed, 
             calls.changes_query(*span, at),
             calls.encode(requests.PAGE, calls.to_range_op(Range(*span, revision=at)), True),
             client.range_query(f"{path}/", revision=at),
-            client.since_query([f"{path}/", "d/1"], at),
+            client.changes_since_query([f"{path}/", "d/1"], at),
         ):
             try:
                 answer = node.machine.query(query)

@@ -6,7 +6,7 @@ import pytest
 
 from benchmarks.call_counter import CallCounter
 from paxos.core.state_machine import Stamp
-from statemachines.config_copy.requests import decode_since, since_query
+from statemachines.config_copy.requests import changes_since_query, decode_changes
 from statemachines.edge_config import client
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.machine import EdgeConfig
@@ -105,13 +105,13 @@ def test_watch_does_not_scan_the_log_before_its_first_match() -> None:
 def test_since_query_cost_is_independent_of_unrelated_changes() -> None:
     def calls(writes: int) -> int:
         machine = EdgeConfig()
-        query = since_query(("site-1/", "global/"), 0)
+        query = changes_since_query(("site-1/", "global/"), 0)
         assert machine.watch(query) is None
         for number in range(writes):
             machine.apply(client.put_command(f"site-2/{number}", b"1"), AT)
         assert machine.watch(query) is None  # as after each batch: each change is looked at once
         with CallCounter() as counter:
-            assert decode_since(machine.query(query)) == (writes, [])
+            assert decode_changes(machine.query(query)) == (writes, [])
         return counter.calls
 
     assert calls(10) == calls(1000)
@@ -121,12 +121,12 @@ def test_idle_watch_resumed_at_a_later_revision_scans_no_unrelated_changes() -> 
     def calls(writes: int) -> int:
         machine, scope = EdgeConfig(), ("site-1/", "global/")
         machine.apply(client.put_command("global/fps", b"1"), AT)
-        assert machine.watch(since_query(scope, 1)) is None
+        assert machine.watch(changes_since_query(scope, 1)) is None
         for number in range(writes):
             machine.apply(client.put_command(f"site-2/{number}", b"1"), AT)
-        assert len(decode_since(machine.watch(since_query(scope, 0)))[1]) == 1
+        assert len(decode_changes(machine.watch(changes_since_query(scope, 0)))[1]) == 1
         with CallCounter() as counter:
-            assert machine.watch(since_query(scope, 5)) is None
+            assert machine.watch(changes_since_query(scope, 5)) is None
         return counter.calls
 
     assert calls(10) == calls(1000)

@@ -48,7 +48,7 @@ def small_machine() -> EdgeConfig:
 
 
 @given(data=st.binary(max_size=64) | commands)
-def test_machine_given_any_bytes_raises_nothing_but_command_failed(data: bytes) -> None:
+def test_state_machine_raises_only_command_failed_on_arbitrary_bytes(data: bytes) -> None:
     machine = small_machine()
     before = list(machine.snapshot())
     for ask in (machine.query, machine.watch):
@@ -80,14 +80,14 @@ DECODERS: list[Callable[[bytes], object]] = [
     data=st.binary(max_size=40)
     | st.lists(trees, max_size=6).map(lambda fields: bytes(packb((1, *fields))))
 )
-def test_decoders_given_any_bytes_raise_nothing_but_answer_invalid(data: bytes) -> None:
+def test_decoders_raise_only_invalid_response_errors_on_arbitrary_bytes(data: bytes) -> None:
     for decode in DECODERS:
         with contextlib.suppress(client.AnswerInvalid):
             decode(data)
 
 
 @given(position=st.integers(0), change=st.integers(1, 255))
-def test_restore_with_any_byte_changed_is_refused(position: int, change: int) -> None:
+def test_restore_rejects_a_snapshot_with_any_corrupt_byte(position: int, change: int) -> None:
     (chunk,) = small_machine().snapshot()
     damaged = bytearray(chunk)
     damaged[position % len(chunk)] ^= change
@@ -96,7 +96,7 @@ def test_restore_with_any_byte_changed_is_refused(position: int, change: int) ->
 
 
 @given(chunks=st.lists(st.binary(max_size=30), max_size=4))
-def test_restore_of_any_bytes_is_refused(chunks: list[bytes]) -> None:
+def test_restore_rejects_arbitrary_bytes(chunks: list[bytes]) -> None:
     with pytest.raises(SnapshotDamaged):
         EdgeConfig().restore(chunks)
 
@@ -117,7 +117,7 @@ json_trees = st.recursive(
 
 
 @given(document=json_trees)
-def test_flatten_of_any_document_gives_entries_or_refuses(document: object) -> None:
+def test_arbitrary_document_is_flattened_or_rejected_without_a_crash(document: object) -> None:
     try:
         entries = flatten(document)
     except client.RequestInvalid:
@@ -126,7 +126,7 @@ def test_flatten_of_any_document_gives_entries_or_refuses(document: object) -> N
 
 
 @given(text=st.text(max_size=30) | st.binary(max_size=30))
-def test_parse_document_of_any_text_gives_entries_or_refuses(text: str | bytes) -> None:
+def test_arbitrary_text_is_parsed_or_rejected_without_a_crash(text: str | bytes) -> None:
     with contextlib.suppress(client.RequestInvalid):
         parse_document(text)
 
@@ -145,7 +145,7 @@ def test_parse_document_of_any_text_gives_entries_or_refuses(text: str | bytes) 
         b"\x92\x01\x80",
     ],
 )
-def test_machine_given_absurd_lengths_refuses_without_reserving_memory(bomb: bytes) -> None:
+def test_huge_declared_lengths_are_rejected_without_allocating_memory(bomb: bytes) -> None:
     machine = EdgeConfig()
     tracemalloc.start()
     try:

@@ -14,7 +14,7 @@ from statemachines.edge_config.format import BYTES, JSON, TEXT
 from statemachines.edge_config.import_export import export_document, flatten, parse_document
 
 
-def test_flatten_of_tree_and_of_flat_map_is_the_same() -> None:
+def test_nested_and_flat_documents_flatten_to_the_same_entries() -> None:
     tree = {"site-7": {"cam-3": {"fps": 25, "model": "people-v4"}}, "on": True}
     flat = {"site-7/cam-3/fps": 25, "site-7/cam-3": {"model": "people-v4"}, "on": True}
     expected = [
@@ -25,7 +25,7 @@ def test_flatten_of_tree_and_of_flat_map_is_the_same() -> None:
     assert flatten(tree) == flatten(flat) == expected
 
 
-def test_flatten_of_literals_keeps_objects_text_and_bytes() -> None:
+def test_flatten_preserves_literal_objects_text_and_bytes() -> None:
     document = {
         "object": {"$json": {"b": None, "a": {"$json": 1}}},
         "text": {"$text": "grüß"},
@@ -77,7 +77,7 @@ def test_flatten_preserves_docker_and_azure_settings() -> None:
         ('{"a": {"$text": "x", "$content_type": 1}}', "a: .content_type is not text"),
     ],
 )
-def test_invalid_document_error_names_the_offending_part(text: str, culprit: str) -> None:
+def test_invalid_document_error_identifies_the_offending_part(text: str, culprit: str) -> None:
     with pytest.raises(RequestInvalid, match=culprit):
         parse_document(text)
 
@@ -102,7 +102,7 @@ def test_export_and_import_round_trip(
     assert parse_document(document) == [Put(key, *entries[key]) for key in sorted(entries)]
 
 
-def test_fleet_document_of_the_demo_is_a_realistic_import() -> None:
+def test_demo_fleet_document_parses_to_the_expected_keys_and_sites() -> None:
     entries = parse_document(files("paxos.cli.demo").joinpath("fleet.json").read_bytes())
     assert 180 <= len(entries) <= 250
     assert len({entry.key.split("/")[0] for entry in entries if "site-" in entry.key}) == 4

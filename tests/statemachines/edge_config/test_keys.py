@@ -10,10 +10,10 @@ from hypothesis import strategies as st
 
 from statemachines.edge_config.format import DEFAULT_LIMITS
 from statemachines.edge_config.keys import (
-    key_problem,
+    find_key_error,
+    find_path_error,
+    find_prefix_error,
     parse_key,
-    path_problem,
-    prefix_problem,
     printable_key,
 )
 from statemachines.edge_config.kv.keys import key_to_text
@@ -23,8 +23,8 @@ from statemachines.edge_config.kv.keys import key_to_text
     "key", ["site-7/fps", "$edgeAgent", "a b/ü", "-5", "x" * 1024, "/a", "/a/b"]
 )
 def test_valid_key_passes_validation(key: str) -> None:
-    assert key_problem(key, DEFAULT_LIMITS) is None
-    assert prefix_problem(key, DEFAULT_LIMITS) is None
+    assert find_key_error(key, DEFAULT_LIMITS) is None
+    assert find_prefix_error(key, DEFAULT_LIMITS) is None
 
 
 @pytest.mark.parametrize(
@@ -44,11 +44,11 @@ def test_valid_key_passes_validation(key: str) -> None:
     ],
 )
 def test_invalid_key_error_gives_the_reason_or_a_correction(key: str, fault: str) -> None:
-    assert fault in str(key_problem(key, DEFAULT_LIMITS))
+    assert fault in str(find_key_error(key, DEFAULT_LIMITS))
 
 
 def test_path_has_no_leading_slash() -> None:
-    assert "it begins with a slash; write 'a/b'" in str(path_problem("/a/b", DEFAULT_LIMITS))
+    assert "it begins with a slash; write 'a/b'" in str(find_path_error("/a/b", DEFAULT_LIMITS))
 
 
 @given(st.binary(min_size=1) | st.text("a/%\n\x85ü", min_size=1).map(str.encode), st.booleans())
@@ -60,7 +60,7 @@ def test_printable_key_has_no_control_character_and_parses_back(key: bytes, esca
 
 @pytest.mark.parametrize("prefix", ["", "site-7", "site-7/", "-", " ", "/", "/site-7/"])
 def test_valid_prefix_passes_validation(prefix: str) -> None:
-    assert prefix_problem(prefix, DEFAULT_LIMITS) is None
+    assert find_prefix_error(prefix, DEFAULT_LIMITS) is None
 
 
 @pytest.mark.parametrize(
@@ -71,4 +71,4 @@ def test_valid_prefix_passes_validation(prefix: str) -> None:
     ],
 )
 def test_invalid_prefix_error_gives_the_reason_or_a_correction(prefix: str, fault: str) -> None:
-    assert re.search(fault, str(prefix_problem(prefix, DEFAULT_LIMITS)))
+    assert re.search(fault, str(find_prefix_error(prefix, DEFAULT_LIMITS)))

@@ -8,7 +8,7 @@ from hypothesis.stateful import Bundle, RuleBasedStateMachine, invariant, rule
 from msgpack import packb
 
 from paxos.core.state_machine import CommandFailed, Stamp, Timed
-from statemachines.common.snapshot_records import SnapshotDamaged, cut_records, read_records
+from statemachines.common.snapshot_records import SnapshotDamaged, encode_chunks, read_records
 from statemachines.edge_config import client
 from statemachines.edge_config import lease_requests as leases
 from statemachines.edge_config.client import Condition, Delete, Put
@@ -42,13 +42,13 @@ class Store:
             assert due is None or due > self.now
 
     def grant(self, seconds: float) -> int:
-        return leases.decode_granted(self.run(leases.grant_command(seconds))).lease
+        return leases.decode_grant_response(self.run(leases.grant_command(seconds))).lease
 
     def renew(self, lease: int) -> None:
-        leases.decode_renewed(self.run(leases.renew_command(lease)))
+        leases.decode_renew_response(self.run(leases.renew_command(lease)))
 
     def end(self, lease: int) -> int:
-        return leases.decode_revoked(self.run(leases.end_command(lease))).deleted
+        return leases.decode_revoke_response(self.run(leases.revoke_command(lease))).deleted
 
     def write(self, *operations: Put | Delete) -> int:
         return client.decode_transaction(
@@ -105,7 +105,7 @@ def test_leases_expire_in_deadline_order_with_one_revision_each() -> None:
     assert store.events(revision) == [("delete", "b", revision + 1), ("delete", "a", revision + 2)]
 
 
-def test_using_an_expired_lease_raises_lease_ended_and_changes_nothing() -> None:
+def test_using_an_expired_lease_fails_and_changes_nothing() -> None:
     store = Store()
     lease = store.grant(1)
     store.wait(1)
@@ -207,7 +207,7 @@ def test_lease_ids_are_not_reused_after_a_restore() -> None:
         (leases.grant_command(1), "malformed: unknown command"),
         (add_command("a", 1), "malformed: unknown command"),
         (leases.renew_command(1), "malformed: unknown command"),
-        (leases.end_command(1), "malformed: unknown command"),
+        (leases.revoke_command(1), "malformed: unknown command"),
         (
             client.transaction_command((), [Put("a", b"", lease=1)]),
             "malformed: unknown operation",
@@ -226,7 +226,7 @@ def test_lease_commands_are_rejected_while_older_replicas_may_be_members(
 def test_snapshot_with_corrupt_lease_records_is_rejected(records: list[tuple[object, ...]]) -> None:
     head = next(read_records(EdgeConfig().snapshot()))
     with pytest.raises(SnapshotDamaged):
-        EdgeConfig().restore(cut_records([head, *records]))
+        EdgeConfig().restore(encode_chunks([head, *records]))
 
 
 def test_snapshot_format_without_leases_is_unchanged() -> None:
@@ -265,7 +265,7 @@ class LeasesMatchModel(RuleBasedStateMachine):
     def grant(self, seconds: int) -> int:
         answer = self.both(leases.grant_command(seconds))
         assert answer is not None
-        lease = leases.decode_granted(answer).lease
+        lease = leases.decode_grant_response(answer).lease
         assert lease not in self.ends
         self.ends[lease] = (seconds * SECOND, self.store.now + seconds * SECOND)
         return lease
@@ -280,7 +280,7 @@ class LeasesMatchModel(RuleBasedStateMachine):
 
     @rule(lease=granted)
     def end(self, lease: int) -> None:
-        assert self.both(leases.end_command(lease)) is not None
+        assert self.both(leases.revoke_command(lease)) is not None
         self.forget(lease)
 
     @rule(key=KEYS, lease=granted)

@@ -64,7 +64,7 @@ def transact(machine: EdgeConfig, *arguments: object) -> client.TransactionResul
     return client.decode_transaction(machine.apply(command, AT))
 
 
-def test_edge_config_is_a_watchable_state_machine_without_inheriting() -> None:
+def test_edge_config_implements_the_watchable_protocol_without_inheritance() -> None:
     assert isinstance(EdgeConfig(), StateMachine)
     assert isinstance(EdgeConfig(), Watchable)
     assert EdgeConfig.__mro__ == (EdgeConfig, object)
@@ -73,7 +73,7 @@ def test_edge_config_is_a_watchable_state_machine_without_inheriting() -> None:
 # --- put, get, delete -----------------------------------------------------------------------------
 
 
-def test_put_of_new_key_makes_revision_one() -> None:
+def test_first_put_creates_revision_1() -> None:
     machine = EdgeConfig()
     assert put(machine, "site-7/cam-3/fps", b"25") == 1
     item = client.decode_get(machine.query(client.get_query("site-7/cam-3/fps"))).item
@@ -100,7 +100,7 @@ def test_put_after_delete_resets_the_create_revision_and_version() -> None:
     assert (item.create_revision, item.mod_revision, item.version) == (3, 3, 1)
 
 
-def test_delete_of_absent_key_makes_no_revision() -> None:
+def test_deleting_an_absent_key_does_not_create_a_revision() -> None:
     machine = EdgeConfig()
     put(machine, "a")
     assert delete(machine, "b") == client.DeleteResult(1, False)
@@ -135,7 +135,7 @@ def test_get_at_a_future_revision_fails_with_the_current_revision() -> None:
     ("expected", "succeeds"),
     [(b"v", True), (b"w", False), (None, False), (1, True), (2, False), (0, False)],
 )
-def test_compare_and_set_of_present_key_writes_only_if_as_expected(
+def test_compare_and_set_overwrites_a_key_only_if_the_comparison_matches(
     expected: int | bytes | None, succeeds: bool
 ) -> None:
     machine = EdgeConfig()
@@ -225,14 +225,14 @@ def test_condition_on_present_key_compares_its_field(
         ("created", "<", 1, True), ("version", ">", 0, False),
     ],
 )  # fmt: skip
-def test_condition_on_absent_key_sees_nil_and_zero(
+def test_condition_treats_an_absent_key_as_null_and_zero(
     field: str, comparison: str, operand: bytes | int | None, holds: bool
 ) -> None:
     machine = EdgeConfig()
     assert transact(machine, [Condition("k", field, comparison, operand)], []).succeeded is holds
 
 
-def test_transaction_that_reads_too_much_is_refused_and_changes_nothing() -> None:
+def test_transaction_over_the_read_limit_is_refused_and_changes_nothing() -> None:
     machine = EdgeConfig(EdgeConfigLimits(answer_bytes_max=100))
     put(machine, "a", b"x" * 60)
     before = list(machine.snapshot())
@@ -379,7 +379,7 @@ def test_revision_skip_after_a_restore_drops_history_but_keeps_values() -> None:
     assert history(machine, "c")[-1][0] == 1008
 
 
-def test_compact_of_deleted_key_leaves_nothing() -> None:
+def test_compaction_purges_a_deleted_key() -> None:
     machine = EdgeConfig()
     put(machine, "keep")
     put(machine, "secret/key", b"secret value")
@@ -452,7 +452,7 @@ def watch(
     return None if answer is None else client.decode_watch(answer)
 
 
-def test_watch_with_nothing_new_returns_none_until_something_matches() -> None:
+def test_watch_returns_none_until_a_matching_change() -> None:
     machine = EdgeConfig()
     put(machine, "a/1")
     assert watch(machine, "a/", 1) is None
@@ -465,7 +465,7 @@ def test_watch_with_nothing_new_returns_none_until_something_matches() -> None:
     assert watch(machine, "a/", 3) is None
 
 
-def test_watch_of_exact_key_ignores_keys_that_begin_with_it() -> None:
+def test_exact_key_watch_ignores_prefix_matches() -> None:
     machine = EdgeConfig()
     put(machine, "a")
     assert watch(machine, "a", 1, exact=True) is None
@@ -585,7 +585,7 @@ def test_watch_without_matches_limits_the_scan_per_response() -> None:
     assert watch(machine, "b", 20) is None
 
 
-def test_watch_after_restore_answers_as_before() -> None:
+def test_watch_returns_the_same_events_after_a_restore() -> None:
     machine, copy = EdgeConfig(), EdgeConfig()
     for key in ("a/1", "b/1", "a/2"):
         put(machine, key)
@@ -693,7 +693,7 @@ def test_key_with_lone_surrogate_is_refused_by_the_builder() -> None:
         ((1, "put", "k", b"", form.BYTES), "kind is not a number"),
     ],
 )
-def test_command_beyond_limits_or_malformed_is_refused_and_changes_nothing(
+def test_oversized_or_malformed_command_is_rejected_without_side_effects(
     command: tuple[object, ...], text: str
 ) -> None:
     machine = EdgeConfig()
@@ -719,7 +719,7 @@ def test_command_beyond_limits_or_malformed_is_refused_and_changes_nothing(
         ((1, form.STATS, 1), "3 fields instead of 2"),
     ],
 )
-def test_query_that_is_malformed_is_refused(query: tuple[object, ...], text: str) -> None:
+def test_malformed_query_is_rejected(query: tuple[object, ...], text: str) -> None:
     with pytest.raises(CommandFailed, match=text):
         EdgeConfig().query(packb(query))
 
@@ -735,7 +735,7 @@ def test_query_that_is_malformed_is_refused(query: tuple[object, ...], text: str
         ((1, form.WATCH, "k", False), "4 fields instead of 5"),
     ],
 )
-def test_watch_that_is_malformed_is_refused(query: tuple[object, ...], text: str) -> None:
+def test_malformed_watch_is_rejected(query: tuple[object, ...], text: str) -> None:
     with pytest.raises(CommandFailed, match=text):
         EdgeConfig().watch(packb(query))
 
@@ -761,7 +761,7 @@ def busy_machine() -> EdgeConfig:
     return machine
 
 
-def test_snapshot_restored_gives_the_same_chunks_history_and_reads() -> None:
+def test_snapshot_round_trip_preserves_chunks_history_and_reads() -> None:
     machine, copy = busy_machine(), EdgeConfig()
     chunks = list(machine.snapshot())
     copy.restore(chunks)
@@ -829,8 +829,8 @@ def test_corrupt_snapshot_is_rejected_and_changes_nothing(
     assert list(machine.snapshot()) == before
 
 
-def test_restore_of_snapshot_of_another_machine_is_refused() -> None:
-    from statemachines.common.snapshot_records import cut_records
+def test_restore_rejects_a_snapshot_of_another_state_machine() -> None:
+    from statemachines.common.snapshot_records import encode_chunks
 
     for records in (
         [("task_log", 1, 0, 0, 1)],
@@ -842,7 +842,7 @@ def test_restore_of_snapshot_of_another_machine_is_refused() -> None:
         [],
     ):
         with pytest.raises(SnapshotDamaged):
-            EdgeConfig().restore(cut_records(records))
+            EdgeConfig().restore(encode_chunks(records))
 
 
 def test_command_query_and_snapshot_encodings_match_golden_bytes() -> None:

@@ -220,7 +220,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
         answer = self.apply(lease_requests.grant_command(length / 1e6))
         self.twin.granted += 1
         self.twin.leases[self.twin.granted] = self.slot * 10 + length, length
-        assert lease_requests.decode_granted(answer).lease == self.twin.granted
+        assert lease_requests.decode_grant_response(answer).lease == self.twin.granted
 
     @rule(lease=leases)
     def renew(self, lease: int) -> None:
@@ -232,7 +232,9 @@ class StoreAgainstModel(RuleBasedStateMachine):
 
     @rule(lease=leases)
     def end(self, lease: int) -> None:
-        ended = lease_requests.decode_revoked(self.apply(lease_requests.end_command(lease)))
+        ended = lease_requests.decode_revoke_response(
+            self.apply(lease_requests.revoke_command(lease))
+        )
         assert ended.deleted == self.twin.end(lease, self.slot * 10)
 
     @precondition(lambda self: self.twin.leases)

@@ -74,10 +74,10 @@ def test_streamed_snapshot_is_unaffected_by_concurrent_writes(seed: int) -> None
 def test_snapshot_capture_is_freed_once_read_or_abandoned(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    captures: list[weakref.ref[mvcc.Capture]] = []
+    captures: list[weakref.ref[mvcc.StoreCapture]] = []
     capture_now = mvcc.MvccStore.capture
 
-    def capture_and_look(store: mvcc.MvccStore) -> mvcc.Capture:
+    def capture_and_look(store: mvcc.MvccStore) -> mvcc.StoreCapture:
         capture = capture_now(store)
         captures.append(weakref.ref(capture))
         return capture

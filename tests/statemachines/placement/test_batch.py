@@ -78,7 +78,7 @@ weights_of = st.builds(Weights, amounts, amounts, amounts)
 
 @pytest.mark.parametrize("cells_max", [-1, 1_000], ids=["as-many", "as-few"])
 @given(job=jobs_of, nodes=fleets(), now=st.integers(0, SECOND), weights=weights_of)
-def test_place_many_of_one_task_chooses_as_well_as_place_one(
+def test_batch_placement_of_one_task_is_as_good_as_single_placement(
     cells_max: int, job: Job, nodes: dict[str, Node], now: int, weights: Weights
 ) -> None:
     with pytest.MonkeyPatch.context() as patch:

@@ -178,7 +178,7 @@ def test_place_one_breaks_ties_by_node_name(policy: Policy) -> None:
     assert place_one(Job(policy=policy), nodes, 0) == "a10"
 
 
-def test_latency_policy_runs_deadline_tasks_at_their_data_and_others_in_the_cloud() -> None:
+def test_latency_policy_places_deadline_tasks_near_data_and_others_in_the_cloud() -> None:
     nodes = fleet(
         Node("cloud", "cloud", speed=10 * UNIT, delay=50_000),
         Node("edge-a", "edge", speed=UNIT, delay=1_000),

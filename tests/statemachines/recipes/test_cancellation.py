@@ -183,7 +183,7 @@ RECIPES = {
 
 @pytest.mark.parametrize("recipe", RECIPES)
 @pytest.mark.parametrize(("way", "how"), CANCELLATIONS)
-def test_cancelled_recipe_holds_nothing(way: str, how: Any, recipe: str) -> None:
+def test_canceled_recipe_call_releases_its_resources(way: str, how: Any, recipe: str) -> None:
     async def scenario(client: Any) -> None:
         for moment in MOMENTS:
             for number in count():
@@ -196,7 +196,7 @@ def test_cancelled_recipe_holds_nothing(way: str, how: Any, recipe: str) -> None
 
 
 @pytest.mark.parametrize(("way", "how"), CANCELLATIONS)
-def test_cancelled_take_leaves_the_item_unless_its_block_ran(way: str, how: Any) -> None:
+def test_canceled_take_keeps_the_item_queued_unless_its_with_block_ran(way: str, how: Any) -> None:
     async def scenario(client: Any) -> None:
         queue, worked = client.queue("q"), []
 
@@ -220,7 +220,7 @@ def test_cancelled_take_leaves_the_item_unless_its_block_ran(way: str, how: Any)
 
 
 @pytest.mark.parametrize(("way", "how"), CANCELLATIONS)
-def test_cancelled_put_and_add_are_applied_at_most_once(way: str, how: Any) -> None:
+def test_canceled_put_and_add_are_applied_at_most_once(way: str, how: Any) -> None:
     async def both(faulty: Any) -> None:
         await faulty.queue("q").put("it")
         await faulty.counter("n").add()
@@ -240,7 +240,7 @@ DELETE = 5
 
 
 @pytest.mark.parametrize("moment", ["unsent", "applied"])
-def test_item_that_another_consumer_got_meanwhile_is_not_restored(moment: str) -> None:
+def test_item_taken_by_another_consumer_is_not_requeued(moment: str) -> None:
     async def scenario(client: Any) -> None:
         queue, got = client.queue("q"), []
 
@@ -260,7 +260,7 @@ def test_item_that_another_consumer_got_meanwhile_is_not_restored(moment: str) -
 
 
 @pytest.mark.parametrize("number", [0, 1])
-def test_restore_of_unknown_outcome_is_retried_and_applied_once(number: int) -> None:
+def test_requeue_with_unknown_outcome_is_retried_and_applied_once(number: int) -> None:
     async def scenario(client: Any) -> None:
         queue, got, sent = client.queue("q"), [], count()
         execute = client.execute
@@ -288,13 +288,13 @@ def test_restore_of_unknown_outcome_is_retried_and_applied_once(number: int) -> 
     FLAVORS["trio"](scenario)
 
 
-def test_cancelling_the_client_together_with_get_loses_no_item() -> None:
+def test_canceling_the_client_together_with_get_loses_no_item() -> None:
     async def main() -> None:
         async with paxos.open_local(MACHINES, replicas=1) as other:
 
             async def call(fault: Any) -> None:
                 async with running(
-                    other.endpoints, other._transport_for, random.Random(1), timeout_s=10
+                    other.endpoints, other._get_transport, random.Random(1), timeout_s=10
                 ) as client:
                     await Queue(FaultyClient(client, DELETE, "applied", fault), "q").get()
 
@@ -306,7 +306,7 @@ def test_cancelling_the_client_together_with_get_loses_no_item() -> None:
 
 
 @pytest.mark.parametrize("answered", [False, True])
-def test_asyncio_cancel_while_an_answer_crosses_threads_loses_no_item(answered: bool) -> None:
+def test_asyncio_cancellation_during_cross_thread_delivery_loses_no_item(answered: bool) -> None:
     async def scenario(client: Any) -> None:
         queue, note = client.queue("q"), client._queue_result
         await queue.put("it")

@@ -13,7 +13,7 @@ from tests.client.flavors import FLAVORS
 pytestmark = pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)
 
 
-def test_lock_is_held_for_a_block_and_free_afterwards(run: Any) -> None:
+def test_lock_context_manager_acquires_and_releases(run: Any) -> None:
     async def scenario(client: Any) -> None:
         lock = client.lock("calibration")
         assert not lock.held
@@ -37,7 +37,7 @@ def test_lock_is_held_for_a_block_and_free_afterwards(run: Any) -> None:
     run(scenario)
 
 
-def test_lock_taken_and_released_without_a_block_can_be_taken_again(run: Any) -> None:
+def test_explicitly_released_lock_can_be_reacquired(run: Any) -> None:
     async def scenario(client: Any) -> None:
         lock = client.lock("calibration", wait=0)
         await lock.release()  # no error
@@ -51,7 +51,7 @@ def test_lock_taken_and_released_without_a_block_can_be_taken_again(run: Any) ->
     run(scenario)
 
 
-def test_error_in_a_block_is_raised_and_frees_the_lock(run: Any) -> None:
+def test_exception_in_a_with_block_propagates_and_releases_the_lock(run: Any) -> None:
     async def scenario(client: Any) -> None:
         with pytest.raises(KeyError):
             async with client.lock("calibration"):
@@ -134,7 +134,7 @@ def test_election_leader_is_visible_to_observers(run: Any) -> None:
     run(scenario)
 
 
-def test_meet_returns_for_one_caller_blocks_for_two_and_validates_the_count(run: Any) -> None:
+def test_barrier_waits_for_its_party_size_and_rejects_invalid_sizes(run: Any) -> None:
     async def scenario(client: Any) -> None:
         await client.meet("start", 1)
         with pytest.raises(TimeoutError):
@@ -146,7 +146,7 @@ def test_meet_returns_for_one_caller_blocks_for_two_and_validates_the_count(run:
     run(scenario)
 
 
-def test_barrier_with_a_name_waits_for_count_callers(run: Any) -> None:
+def test_named_barrier_waits_for_the_given_number_of_callers(run: Any) -> None:
     async def scenario(client: Any) -> None:
         assert await client.barrier("start", 1, seconds=5) is None
         with pytest.raises(TimeoutError, match="start"):
@@ -168,7 +168,7 @@ def test_barrier_rejects_incomplete_or_mixed_arguments(run: Any) -> None:
     run(scenario)
 
 
-def test_queue_gives_each_value_once_in_order(run: Any) -> None:
+def test_queue_delivers_each_value_once_in_order(run: Any) -> None:
     async def scenario(client: Any) -> None:
         queue = client.queue("uploads")
         with pytest.raises(TimeoutError):

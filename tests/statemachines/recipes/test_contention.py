@@ -53,7 +53,7 @@ class ListingClient(CountingClient):
     """A client of a node without the position query. It lists all waiters, as release 0.4.0 did."""
 
     async def query(self, machine: str, query: bytes, level: str) -> Any:
-        if query[2] == form.POSITION:
+        if query[2] == form.QUEUE_POSITION:
             query = query[:2] + b"\x7f" + query[3:]  # unknown to this node too
         return await super().query(machine, query, level)
 
@@ -67,7 +67,7 @@ def run(scenario: Any) -> None:
     trio.run(main)
 
 
-def test_lock_serves_in_order_and_wakes_only_the_next() -> None:
+def test_lock_is_fifo_and_wakes_only_the_next_waiter() -> None:
     async def scenario(client: Any) -> None:
         watched = CountingClient(client)
         served: list[tuple[int, int]] = []
@@ -101,7 +101,7 @@ RECIPES = {
 
 
 @pytest.mark.parametrize("recipe", RECIPES)
-def test_ten_times_the_waiters_read_at_most_fifteen_times_the_bytes(recipe: str) -> None:
+def test_bytes_read_scale_linearly_with_the_number_of_waiters(recipe: str) -> None:
     read = []
 
     async def scenario(client: Any) -> None:
@@ -193,7 +193,7 @@ def test_lock_is_free_after_a_request_with_unknown_outcome(unheard: int) -> None
     run(scenario)
 
 
-def test_writers_and_readers_take_turns_in_order() -> None:
+def test_readers_and_writers_acquire_the_lock_in_fifo_order() -> None:
     async def scenario(client: Any) -> None:
         order: list[str] = []
         readers = 0
@@ -245,7 +245,7 @@ def test_semaphore_admits_no_more_holders_than_its_permits() -> None:
     run(scenario)
 
 
-def test_barrier_of_four_blocks_three_callers_and_releases_sixteen() -> None:
+def test_barrier_releases_callers_only_in_full_groups() -> None:
     async def scenario(client: Any) -> None:
         gone = 0
 
@@ -285,11 +285,11 @@ def barrier_bytes_read(callers: int, size: int) -> int:
     return read[0]
 
 
-def test_barrier_for_ten_times_the_callers_reads_at_most_fifteen_times_the_bytes() -> None:
+def test_barrier_bytes_read_scale_linearly_with_the_number_of_callers() -> None:
     assert barrier_bytes_read(120, 120) <= 15 * barrier_bytes_read(12, 12)
 
 
-def test_barrier_with_a_burst_of_many_groups_reads_a_bounded_amount_per_caller() -> None:
+def test_barrier_reads_per_caller_stay_bounded_during_a_burst() -> None:
     # The number of lost races depends on trio's random scheduling: a caller reads 3 to 6 kB on
     # average. If all callers compete for the first group, each reads about 350 kB.
     assert barrier_bytes_read(300, 3) <= 300 * 15_000

@@ -52,7 +52,9 @@ def simulate(monkeypatch: pytest.MonkeyPatch) -> Any:
 
 @pytest.mark.parametrize("wait", [0, 3, 25])
 @pytest.mark.parametrize("call", CALLS)
-def test_call_without_a_cluster_ends_at_its_deadline(simulate: Any, call: str, wait: int) -> None:
+def test_call_to_an_unreachable_cluster_times_out_at_its_deadline(
+    simulate: Any, call: str, wait: int
+) -> None:
     async def scenario(client: Any, _start: Any) -> None:
         began = trio.current_time()
         with pytest.raises(TimeoutError, match="'it'") as raised:
@@ -65,7 +67,7 @@ def test_call_without_a_cluster_ends_at_its_deadline(simulate: Any, call: str, w
 
 
 @pytest.mark.parametrize("call", CALLS)
-def test_outage_while_waiting_ends_the_call_at_its_deadline(simulate: Any, call: str) -> None:
+def test_waiting_call_times_out_at_its_deadline_during_an_outage(simulate: Any, call: str) -> None:
     async def scenario(client: Any, start: Any) -> None:
         node = await start()
         if call in {"lock", "election", "semaphore"}:
@@ -80,7 +82,7 @@ def test_outage_while_waiting_ends_the_call_at_its_deadline(simulate: Any, call:
 
 
 @pytest.mark.parametrize("call", CALLS)
-def test_call_outlasts_an_outage_that_is_shorter_than_its_wait(simulate: Any, call: str) -> None:
+def test_call_survives_an_outage_shorter_than_its_timeout(simulate: Any, call: str) -> None:
     async def scenario(client: Any, start: Any) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(CALLS[call], client, 60)
@@ -106,7 +108,7 @@ def test_wait_deadline_works_with_every_client_api(way: str) -> None:
 
 @pytest.mark.parametrize(("callers", "available"), [(4, 20), (30, 30), (12, 5)])
 @pytest.mark.parametrize("recipe", ["queue", "semaphore"])
-def test_concurrent_calls_that_do_not_wait_fail_only_if_nothing_is_available(
+def test_concurrent_nonblocking_calls_fail_only_if_nothing_is_available(
     simulate: Any, recipe: str, callers: int, available: int
 ) -> None:
     async def scenario(client: Any, start: Any) -> None:
@@ -217,7 +219,7 @@ def test_barrier_caller_that_was_paused_past_its_lease_is_counted_once(
     simulate(scenario)
 
 
-def test_barrier_caller_that_is_counted_at_its_deadline_returns(simulate: Any) -> None:
+def test_barrier_wait_succeeds_if_the_group_completes_before_it_times_out(simulate: Any) -> None:
     class Late(Paused):
         async def watch_once(self, *_arguments: Any, timeout: float) -> Any:  # noqa: ASYNC109
             await self._client.barrier("it", 2)

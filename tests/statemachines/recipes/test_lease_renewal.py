@@ -120,7 +120,7 @@ def test_renewal_with_unknown_outcome_is_retried() -> None:
 
         cluster.answer = unknown
         await trio.sleep(5)
-        assert cluster.renewals[1] - cluster.renewals[0] == pytest.approx(leases.RETRY_S)
+        assert cluster.renewals[1] - cluster.renewals[0] == pytest.approx(leases.RETRY_DELAY_S)
         await trio.sleep(100)
         assert not kept.lost
 
@@ -152,7 +152,7 @@ def test_lease_is_lost_during_system_suspend(elapsed: SimpleNamespace) -> None:
         elapsed.seconds = 9.5
         assert kept.lost  # before anything else was done
         await told.wait()
-        assert trio.current_time() <= 0.5 + leases.SLEEP_MAX_S
+        assert trio.current_time() <= 0.5 + leases.SUSPEND_CHECK_INTERVAL_S
         assert cluster.renewals == []
 
     run_scenario(story)

@@ -60,7 +60,7 @@ def test_client_follows_a_task_from_submission_to_its_result() -> None:
         (known,) = (await log.nodes()).nodes
         assert (known.spec, known.drained, known.load) == (EDGE, True, MICRO)
         await log.leave("edge-1", registration)
-        assert (await log.nodes()).nodes[0].state == form.LAPSED
+        assert (await log.nodes()).nodes[0].state == form.EXPIRED
         assert (await log.retain(1)).count == 1
         assert (await log.get("a")).task is None  # the task that finished first is deleted
         assert not (await log.tick()).more

@@ -56,7 +56,7 @@ node_fields = st.just(tuple(node_spec("n1")))
 valid_requests = st.one_of(
     st.tuples(st.just(form.SUBMIT), st.lists(specs, max_size=3)),
     st.tuples(st.just(form.REGISTER), node_fields, st.integers(0, 3)),
-    st.tuples(st.just(form.REPORT), st.just("n1"), st.integers(1, 3), st.integers(0, 9)),
+    st.tuples(st.just(form.HEARTBEAT), st.just("n1"), st.integers(1, 3), st.integers(0, 9)),
     st.tuples(st.just(form.LEAVE), st.just("n1"), st.integers(1, 3)),
     st.tuples(st.just(form.DRAIN), st.just("n1"), st.booleans()),
     st.tuples(
@@ -86,7 +86,7 @@ valid_requests = st.one_of(
         st.integers(0, 9),
         st.integers(1, 9),
     ),
-    st.tuples(st.just(form.NODES)),
+    st.tuples(st.just(form.LIST_NODES)),
     st.tuples(st.just(form.STATS)),
     st.tuples(st.just(form.EXPLAIN), ids),
     st.tuples(
@@ -129,7 +129,7 @@ def small_log() -> Driver:
     | st.lists(trees, max_size=7).map(lambda fields: bytes(packb((1, *fields)))),
     late=st.sampled_from([0, 5, 10_000_000_000]),
 )
-def test_task_log_given_any_bytes_raises_nothing_but_command_failed(data: bytes, late: int) -> None:
+def test_task_log_raises_only_command_failed_on_arbitrary_bytes(data: bytes, late: int) -> None:
     log = small_log().log
     before = list(log.snapshot())
     for ask in (log.query, log.watch):
@@ -155,7 +155,7 @@ DECODERS.remove(responses.decode_failure)  # type: ignore[arg-type]
     data=st.binary(max_size=40)
     | st.lists(trees, max_size=9).map(lambda fields: bytes(packb((1, *fields))))
 )
-def test_decoders_of_the_task_log_given_any_bytes_raise_nothing_but_answer_invalid(
+def test_decoders_raise_only_invalid_response_errors_on_arbitrary_bytes(
     data: bytes,
 ) -> None:
     assert len(DECODERS) == 20
@@ -165,7 +165,7 @@ def test_decoders_of_the_task_log_given_any_bytes_raise_nothing_but_answer_inval
 
 
 @given(position=st.integers(0), change=st.integers(1, 255))
-def test_restore_of_a_task_log_with_any_byte_changed_is_refused(position: int, change: int) -> None:
+def test_restore_rejects_a_snapshot_with_any_corrupt_byte(position: int, change: int) -> None:
     (chunk,) = small_log().log.snapshot()
     damaged = bytearray(chunk)
     damaged[position % len(chunk)] ^= change
@@ -174,7 +174,7 @@ def test_restore_of_a_task_log_with_any_byte_changed_is_refused(position: int, c
 
 
 @given(chunks=st.lists(st.binary(max_size=30), max_size=4))
-def test_restore_of_a_task_log_from_any_bytes_is_refused(chunks: list[bytes]) -> None:
+def test_restore_rejects_arbitrary_bytes(chunks: list[bytes]) -> None:
     with pytest.raises(SnapshotDamaged):
         TaskLog().restore(chunks)
 
@@ -190,7 +190,7 @@ def test_restore_of_a_task_log_from_any_bytes_is_refused(chunks: list[bytes]) ->
         b"\x93\x01\x01" + b"\xdc\x04\x00" * 300_000,
     ],
 )
-def test_task_log_given_absurd_lengths_refuses_without_reserving_memory(bomb: bytes) -> None:
+def test_huge_declared_lengths_are_rejected_without_allocating_memory(bomb: bytes) -> None:
     log = TaskLog()
     tracemalloc.start()
     try:
@@ -202,7 +202,7 @@ def test_task_log_given_absurd_lengths_refuses_without_reserving_memory(bomb: by
     assert peak < 16 * 1024 * 1024
 
 
-def test_micro_converts_exact_decimals_and_rejects_other_values() -> None:
+def test_micro_unit_conversion_accepts_only_exact_decimals() -> None:
     assert requests.micro("0.1") == 100_000
     assert requests.micro(3) == 3_000_000
     assert requests.micro("-1.5000000000") == -1_500_000

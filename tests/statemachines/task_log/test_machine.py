@@ -27,7 +27,7 @@ from tests.statemachines.task_log.driver import LEASE, Driver
 HOUR = 3600 * MICRO
 
 
-def test_task_log_is_a_watchable_state_machine_without_inheriting() -> None:
+def test_task_log_implements_the_watchable_protocol_without_inheritance() -> None:
     assert isinstance(TaskLog(), StateMachine)
     assert isinstance(TaskLog(), Watchable)
     assert TaskLog.__mro__ == (TaskLog, object)
@@ -65,7 +65,7 @@ def test_identical_resubmission_is_idempotent() -> None:
     assert log.stats().revision == 2
 
 
-def test_submission_repeated_after_its_deadline_gives_the_same_answer() -> None:
+def test_resubmission_after_the_deadline_returns_the_same_response() -> None:
     log = Driver()
     spec = task_spec("a", "k", deadline=log.time + 5)
     first = log.submit(spec)
@@ -143,7 +143,7 @@ def test_submission_over_the_limit_of_tasks_is_refused() -> None:
 # --- order and claims -----------------------------------------------------------------------------
 
 
-def test_claim_takes_higher_priorities_first_and_then_the_order_of_submission() -> None:
+def test_tasks_are_claimed_by_priority_then_submission_order() -> None:
     log = Driver()
     registration = log.node("n1")
     for name, priority in (("a", 0), ("b", -5), ("c", 5), ("d", 0), ("e", 5)):
@@ -162,7 +162,7 @@ def test_claim_returns_the_task_spec_and_increasing_tokens() -> None:
     assert first.token == log.get("a").token == log.get("a").revision
 
 
-def test_claim_stops_where_the_capacity_of_the_node_is_used_up() -> None:
+def test_claim_is_limited_by_node_capacity() -> None:
     log = Driver()
     registration = log.node("n1", capacity=3 * MICRO)
     log.task("a", demand=2 * MICRO)
@@ -304,7 +304,7 @@ def test_completion_after_node_expiry_is_rejected_even_before_a_tick() -> None:
         log.complete("a", claim.token)
 
 
-def test_completion_after_the_deadline_is_refused_and_the_task_dead() -> None:
+def test_completion_after_the_deadline_is_rejected_and_the_task_is_marked_dead() -> None:
     log = Driver()
     registration = log.node("n1")
     log.task("a", deadline=log.time + 5)

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from paxos.core.state_machine import CommandFailed
-from statemachines.task_log.format import BACKOFF_MAX, MICRO, TaskSpec
+from statemachines.task_log.format import BACKOFF_US_MAX, MICRO, TaskSpec
 from statemachines.task_log.requests import task_spec
 from statemachines.task_log.responses import RegistrationInvalid, TaskUnknown, TokenInvalid
 from tests.statemachines.task_log.driver import STATE_NAMES, Driver
@@ -336,7 +336,9 @@ class TaskLogAgainstModel(RuleBasedStateMachine):
         self.log.fail(task_id, token, retry=retry)
         task.state = "dead"
         if retry:
-            self.twin.try_again(task, min(task.spec.backoff * 2 ** (task.attempt - 1), BACKOFF_MAX))
+            self.twin.try_again(
+                task, min(task.spec.backoff * 2 ** (task.attempt - 1), BACKOFF_US_MAX)
+            )
         self.twin.let_time_pass()
 
     def is_refused(self, task: ModelTask | None, token: int, again: bool, act: object) -> bool:

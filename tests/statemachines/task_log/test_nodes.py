@@ -7,10 +7,10 @@ import pytest
 from paxos.core.state_machine import CommandFailed
 from statemachines.task_log.format import (
     COUNT_MAX,
-    LAPSED,
+    EXPIRED,
     LIVE,
     MICRO,
-    NUMBER_MAX,
+    QUANTITY_MAX,
     TaskLogLimits,
 )
 from statemachines.task_log.requests import Policy, task_spec
@@ -33,7 +33,7 @@ def test_expired_node_loses_its_claimed_and_queued_tasks_to_other_nodes() -> Non
     (claim,) = log.claim("n1", first, lease=HOUR)
     second = log.node("n2", lease=HOUR)
     log.wait(LEASE)
-    assert log.nodes()["n1"].state == LAPSED
+    assert log.nodes()["n1"].state == EXPIRED
     assert (log.get("a").node, log.get("a").attempt) == ("n2", 1)
     assert (log.get("b").node, log.get("b").attempt) == ("n2", 0)
     assert log.claimed("n2", second) == ["a", "b"]
@@ -76,7 +76,7 @@ def test_next_report_is_due_immediately_while_deferred_work_remains() -> None:
     assert {log.get(name).node for name in names} == {"n2"}
 
 
-def test_node_that_registers_again_loses_what_it_claimed() -> None:
+def test_reregistered_node_loses_its_claims() -> None:
     log = Driver()
     old = log.node("n1")
     log.task("a")
@@ -88,7 +88,7 @@ def test_node_that_registers_again_loses_what_it_claimed() -> None:
     assert log.claimed("n1", new) == ["a"]
 
 
-def test_node_that_updates_its_registration_keeps_what_it_claimed() -> None:
+def test_registration_update_preserves_the_nodes_claims() -> None:
     log = Driver()
     registration = log.node("n1", price=1)
     log.task("a")
@@ -100,7 +100,7 @@ def test_node_that_updates_its_registration_keeps_what_it_claimed() -> None:
         log.update(node_spec("n1", labels={"gpu": "yes"}), registration)
 
 
-def test_node_that_leaves_gives_its_tasks_back_at_once() -> None:
+def test_deregistered_node_releases_its_tasks_immediately() -> None:
     log = Driver()
     registration = log.node("n1")
     log.task("a")
@@ -109,7 +109,7 @@ def test_node_that_leaves_gives_its_tasks_back_at_once() -> None:
     assert (log.state("a"), log.get("a").node) == ("ready", "")
 
 
-def test_drained_node_finishes_what_it_has_claimed_and_gets_nothing_new() -> None:
+def test_drained_node_finishes_claimed_tasks_and_gets_no_new_ones() -> None:
     log = Driver()
     registration = log.node("n1")
     log.submit(task_spec("a", "k"), task_spec("b", "k"))
@@ -127,7 +127,7 @@ def test_drained_node_finishes_what_it_has_claimed_and_gets_nothing_new() -> Non
     assert log.claimed("n1", again) == ["b", "c"]
 
 
-def test_drained_node_gets_nothing_new_while_it_still_has_a_queue() -> None:
+def test_drained_node_with_queued_tasks_gets_no_new_tasks() -> None:
     log = Driver(TaskLogLimits(steps_max=4))
     registration = log.node("n1")
     for number in range(20):
@@ -194,7 +194,7 @@ def test_unplaceable_tasks_do_not_block_placement_of_others() -> None:
     assert log.nodes()["n1"].queued == 20
 
 
-def test_replan_moves_waiting_tasks_to_a_node_that_came_later() -> None:
+def test_replan_moves_waiting_tasks_to_a_newly_registered_node() -> None:
     log = Driver()
     log.node("n1", capacity=MICRO)
     for number in range(10):
@@ -226,7 +226,7 @@ def test_explain_lists_candidates_with_costs_and_ineligible_nodes() -> None:
 @pytest.mark.parametrize("policy", ["balanced", "cost", "latency", "energy"])
 def test_overflowing_estimates_saturate_and_survive_a_snapshot(policy: Policy) -> None:
     log = Driver()
-    most = NUMBER_MAX
+    most = QUANTITY_MAX
     spec = node_spec(
         "n1", speed=1, price=most, delay=most, bandwidth=1, capacity=most, energy=(most, most, most)
     )

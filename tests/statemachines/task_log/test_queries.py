@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from statemachines.common.reader_history import PERIOD
+from statemachines.common.reader_history import PIN_PERIOD_US
 from statemachines.task_log.format import (
     MICRO,
     NodeChange,
@@ -159,7 +159,7 @@ def submit_tasks(log: Driver, prefix: str, count: int) -> list[str]:
     return ids
 
 
-def test_watch_that_keeps_reading_loses_nothing_in_a_burst() -> None:
+def test_active_watch_loses_no_events_in_a_burst() -> None:
     limits = TaskLogLimits(keep_changes=8, answer_items_max=3)
     log, unwatched = Driver(limits), Driver(limits)
     assert log.watch(0) is None
@@ -182,12 +182,12 @@ def test_watch_that_lags_too_far_fails_and_does_not_affect_another() -> None:
     assert [change.id for change in log.watch(0, "task", "t1").changes] == ["t1"]
 
 
-def test_history_of_a_watch_that_stopped_reading_is_freed() -> None:
+def test_history_retained_for_an_abandoned_watch_is_freed() -> None:
     log = Driver(TaskLogLimits(keep_changes=8))
     assert log.watch(0) is None
     for prefix in "ab":
         submit_tasks(log, prefix, 10)
-        log.wait(PERIOD)
+        log.wait(PIN_PERIOD_US)
     with pytest.raises(ChangesCompacted):
         log.watch(0)
 

@@ -95,7 +95,7 @@ def test_worker_with_all_slots_in_use_gets_no_reservation(log: Driver) -> None:
     assert log.claimed(*other) == ["t2"]
 
 
-def test_task_waits_for_its_data_only_while_the_estimate_holds(log: Driver) -> None:
+def test_task_waits_for_its_busy_data_node_until_the_time_estimate_is_exceeded(log: Driver) -> None:
     near, far = worker(log, "a"), worker(log, "b")
     log.task("running", size=3 * MICRO)
     token = log.token(*near)
@@ -129,7 +129,7 @@ def test_large_task_is_not_starved_by_a_stuck_node_or_by_small_tasks(log: Driver
     assert len(log.ids(state="done")) >= 10
 
 
-def test_task_may_wait_for_a_node_that_does_not_exist_and_shows_in_the_backlog(log: Driver) -> None:
+def test_task_without_an_eligible_node_may_wait_in_the_backlog(log: Driver) -> None:
     worker(log, "cpu")
     spec = requests.task_spec("t", "train", labels={"gpu": "yes"})
     with pytest.raises(CommandFailed, match="cannot be met"):

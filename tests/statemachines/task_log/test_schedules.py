@@ -11,8 +11,8 @@ import pytest
 from cronsim import CronSim
 from msgpack import packb
 
-from paxos.core.state_machine import FROM_FEATURE_EXACT, CommandFailed, RequiredPermission
-from paxos.tasks.schedule import Schedule, recurrence_of
+from paxos.core.state_machine import EXACT_REQUESTS_GATE, CommandFailed, RequiredPermission
+from paxos.tasks.schedule import Schedule, to_recurrence
 from statemachines.task_log import requests
 from statemachines.task_log.format import MICRO, SCHEDULE, ScheduleSpec, TaskLogLimits
 from statemachines.task_log.recurrence import latest_occurrence, next_occurrence
@@ -24,7 +24,7 @@ MINUTE = 60 * MICRO
 def command(kind: str = "work", **fields: Any) -> bytes:
     when, task = Schedule("s", **fields), requests.task_spec("s", kind)
     return requests.schedule_command(
-        ScheduleSpec(task, recurrence_of(when), when.missed, when.overlap)
+        ScheduleSpec(task, to_recurrence(when), when.missed, when.overlap)
     )
 
 
@@ -58,8 +58,8 @@ def test_daily_schedule_runs_once_a_day_across_daylight_saving_changes(
 @pytest.mark.parametrize(
     "cron", ["30 0,1,2,23 * * 6,0", "*/30 0-3,23 * * 0", "0 9 L * *", "5 4 13 * fri", "0 0 * * 1#2"]
 )
-def test_timetable_has_the_occurrences_of_cronsim(cron: str, zone: str) -> None:
-    table = recurrence_of(Schedule("s", cron=cron, zone=zone))
+def test_schedule_run_times_match_the_cronsim_library(cron: str, zone: str) -> None:
+    table = to_recurrence(Schedule("s", cron=cron, zone=zone))
     start = datetime(2027, 1, 1, tzinfo=ZoneInfo(zone))
     dates = [int(each.timestamp()) * MICRO for each in islice(CronSim(cron, start), 550)]
     assert [next_occurrence(table, each) for each in dates[:-1]] == dates[1:]
@@ -70,7 +70,9 @@ def test_timetable_has_the_occurrences_of_cronsim(cron: str, zone: str) -> None:
     ("missed", "expected"),
     [("all", ["00:01", "00:02", "00:03"]), ("latest", ["00:03"]), ("skip", [])],
 )
-def test_occurrences_in_an_outage_follow_the_missed_rule(missed: str, expected: list[str]) -> None:
+def test_runs_missed_during_an_outage_follow_the_missed_run_policy(
+    missed: str, expected: list[str]
+) -> None:
     log = scheduled(every=60, missed=missed)
     log.time += 210 * MICRO
     log.apply(command(every=60, missed=missed))  # a restarted service defines it again
@@ -81,7 +83,7 @@ def test_occurrences_in_an_outage_follow_the_missed_rule(missed: str, expected: 
 @pytest.mark.parametrize(
     ("overlap", "during", "after"), [("allow", 2, 2), ("skip", 1, 1), ("wait", 1, 2)]
 )
-def test_occurrence_during_an_unfinished_task_follows_the_overlap_rule(
+def test_overlapping_scheduled_run_follows_the_overlap_policy(
     overlap: str, during: int, after: int
 ) -> None:
     log = scheduled(every=60, overlap=overlap)
@@ -93,7 +95,7 @@ def test_occurrence_during_an_unfinished_task_follows_the_overlap_rule(
     assert len(log.ids()) == after
 
 
-def test_wall_clock_jumping_back_repeats_no_occurrence() -> None:
+def test_backward_clock_jump_does_not_repeat_scheduled_run() -> None:
     log = scheduled(every=60)
     log.idle(MINUTE)
     log.retain(0)
@@ -104,7 +106,7 @@ def test_wall_clock_jumping_back_repeats_no_occurrence() -> None:
     assert log.ids() == []
 
 
-def test_full_log_postpones_an_occurrence() -> None:
+def test_full_task_log_postpones_a_scheduled_run() -> None:
     log = scheduled(every=60, missed="all", tasks_max=1)
     log.idle(2 * MINUTE)
     log.retain(0)
@@ -113,10 +115,10 @@ def test_full_log_postpones_an_occurrence() -> None:
     assert times(log) == ["00:02"]
 
 
-def test_replacing_a_schedule_needs_permission_for_both_kinds() -> None:
+def test_replacing_a_schedule_needs_permission_for_old_and_new_task_kinds() -> None:
     needs = scheduled(every=60).log.command_needs(command("other", every=1))
     assert list(needs) == [
-        FROM_FEATURE_EXACT,
+        EXACT_REQUESTS_GATE,
         RequiredPermission("submit", "other"),
         RequiredPermission("submit", "work"),
     ]
@@ -124,8 +126,8 @@ def test_replacing_a_schedule_needs_permission_for_both_kinds() -> None:
 
 @pytest.mark.parametrize("field", ["minutes", "days", "offsets"])
 @pytest.mark.parametrize("value", [None, b"", bytes(180), b"\xff" * 1279, b"\xff" * 6])
-def test_malformed_timetable_is_rejected(field: str, value: object) -> None:
-    table = recurrence_of(Schedule("s", cron="0 0 1 1 *"))._replace(**{field: value})
+def test_malformed_schedule_is_rejected(field: str, value: object) -> None:
+    table = to_recurrence(Schedule("s", cron="0 0 1 1 *"))._replace(**{field: value})
     spec = requests.task_spec("s", "work"), table, "all", "allow"
     with pytest.raises(CommandFailed, match="malformed: the timetable"):
         Driver(lead=0, feature=8).apply(packb((1, SCHEDULE, spec)))

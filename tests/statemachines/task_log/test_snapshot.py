@@ -20,7 +20,7 @@ from statemachines.task_log.format import (
     DONE,
     LIVE,
     READY,
-    STATES,
+    STATE_NAMES,
     WAITING,
     TaskChange,
     TaskLogLimits,
@@ -124,7 +124,7 @@ def test_random_commands_preserve_the_invariants(seed: int, lead: int | None) ->
         check_state(driver)
     while responses.decode_tick(driver.apply(requests.tick_command())).more:
         check_state(driver)
-    for state in STATES:
+    for state in STATE_NAMES:
         assert watcher.seen[state] > 0
 
 
@@ -166,7 +166,7 @@ def check_state(driver: Driver) -> None:
     tasks = [task for name in IDS if (task := driver.find(name)) is not None]
     nodes = driver.nodes()
     assert driver.stats().states == tuple(
-        sum(task.state == state for task in tasks) for state in STATES
+        sum(task.state == state for task in tasks) for state in STATE_NAMES
     )
     queued: Counter[int] = Counter()
     committed: Counter[int] = Counter()
@@ -198,10 +198,10 @@ def check_state(driver: Driver) -> None:
 def test_snapshot_capture_is_freed_once_read_or_abandoned(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    captures: list[weakref.ref[task_store.Capture]] = []
+    captures: list[weakref.ref[task_store.TaskStoreCapture]] = []
     capture_now = task_store.TaskStore.capture
 
-    def capture_and_look(store: task_store.TaskStore) -> task_store.Capture:
+    def capture_and_look(store: task_store.TaskStore) -> task_store.TaskStoreCapture:
         capture = capture_now(store)
         captures.append(weakref.ref(capture))
         return capture

@@ -22,7 +22,7 @@ HOUR = 3600 * MICRO
 # --- failure, attempts and backoff ----------------------------------------------------------------
 
 
-def test_failure_waits_for_the_backoff_which_doubles_up_to_an_hour() -> None:
+def test_failed_task_retries_with_exponential_backoff_capped_at_one_hour() -> None:
     log = Driver()
     registration = log.node("n1", lease=24 * HOUR)
     log.task("a", attempts=9, backoff=1000 * MICRO)
@@ -38,7 +38,7 @@ def test_failure_waits_for_the_backoff_which_doubles_up_to_an_hour() -> None:
         assert log.state("a") == "ready"
 
 
-def test_failure_without_backoff_is_ready_at_once() -> None:
+def test_failed_task_without_backoff_is_ready_immediately() -> None:
     log = Driver()
     registration = log.node("n1")
     log.task("a", backoff=0)
@@ -54,7 +54,7 @@ def test_failure_of_the_last_attempt_makes_the_task_dead() -> None:
     assert log.get("a").reason == "all 2 attempts are used up: broken"
 
 
-def test_failure_without_retry_makes_the_task_dead_at_once() -> None:
+def test_non_retryable_failure_marks_the_task_dead_immediately() -> None:
     log = Driver()
     registration = log.node("n1")
     log.task("a")
@@ -75,7 +75,7 @@ def test_expired_claim_uses_an_attempt_and_skips_the_backoff() -> None:
     assert log.get("a").reason == "all 2 attempts are used up: the lease of node n1 ran out"
 
 
-def test_task_with_not_before_waits_for_it() -> None:
+def test_task_is_delayed_until_its_not_before_time() -> None:
     log = Driver()
     registration = log.node("n1")
     log.task("a", not_before=log.time + 5)
@@ -89,7 +89,7 @@ def test_task_with_not_before_waits_for_it() -> None:
 # --- dependencies ---------------------------------------------------------------------------------
 
 
-def test_task_is_blocked_until_all_that_it_depends_on_are_done() -> None:
+def test_task_is_blocked_until_all_dependencies_are_done() -> None:
     log = Driver()
     registration = log.node("n1")
     log.submit(task_spec("a", "k"), task_spec("b", "k"), task_spec("c", "k", depends_on=["a", "b"]))
@@ -152,7 +152,7 @@ def test_finished_task_is_retained_while_it_has_unfinished_dependents() -> None:
 # --- cancel, retry, retention ---------------------------------------------------------------------
 
 
-def test_cancelled_task_loses_its_claim() -> None:
+def test_canceled_task_loses_its_claim() -> None:
     log = Driver()
     registration = log.node("n1")
     log.task("a")
@@ -249,7 +249,7 @@ def test_retention_limits_finished_tasks_by_count_and_age() -> None:
     assert log.ids() == ["d"]
 
 
-def test_retention_lets_an_id_be_used_again() -> None:
+def test_task_id_can_be_reused_after_retention_expires() -> None:
     log = Driver()
     log.task("a")
     log.cancel("a")

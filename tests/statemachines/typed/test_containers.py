@@ -14,7 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos import CommandFailed, typed
-from statemachines.typed.layout import Layout
+from statemachines.typed.layout import StateLayout
 from statemachines.typed.transactional_store import TransactionalStore
 
 
@@ -142,7 +142,7 @@ def filled():
 @given(st.lists(st.tuples(steps, st.booleans()), max_size=6))
 def test_containers_behave_like_builtins_and_roll_back_when_a_command_fails(commands):
     model = filled()
-    store = TransactionalStore(Layout(Shelves), model)
+    store = TransactionalStore(StateLayout(Shelves), model)
     for script, fails in commands:
         trial, expected, seen = copy.deepcopy(model), [], []
         run(trial, script, False, expected)
@@ -158,8 +158,8 @@ def test_containers_behave_like_builtins_and_roll_back_when_a_command_fails(comm
 
 
 @given(steps)
-def test_query_reads_like_plain_python_or_fails_and_never_changes_the_state(script):
-    store = TransactionalStore(Layout(Shelves), filled())
+def test_queries_can_read_containers_but_never_mutate_the_state(script):
+    store = TransactionalStore(StateLayout(Shelves), filled())
     trial, expected, seen = filled(), [], []
     run(trial, script, False, expected)
     try:
@@ -173,13 +173,13 @@ def test_query_reads_like_plain_python_or_fails_and_never_changes_the_state(scri
 
 
 @pytest.mark.parametrize("step", range(-4, 0))
-def test_json_and_asdict_see_the_items(step):
-    store = TransactionalStore(Layout(Shelves), filled())
+def test_containers_work_with_json_and_dataclasses_asdict(step):
+    store = TransactionalStore(StateLayout(Shelves), filled())
     assert store.read(STEPS[step], 0, 0) == STEPS[step](filled(), 0, 0)
 
 
-def test_heap_operation_does_not_copy_a_larger_list():
-    store = TransactionalStore(Layout(Shelves), Shelves(row=[1, 2], stack=[Box(0)] * 100))
+def test_heap_operation_does_not_copy_a_large_list():
+    store = TransactionalStore(StateLayout(Shelves), Shelves(row=[1, 2], stack=[Box(0)] * 100))
 
     def push(state):
         heapq.heappush(state.row, 0)
@@ -191,7 +191,7 @@ def test_heap_operation_does_not_copy_a_larger_list():
 
 def test_snapshot_of_many_batches_restores_and_ignores_later_commands():
     source = Shelves(boxes={n: Box(n) for n in range(9000)}, row=list(range(20_000)))
-    store = TransactionalStore(Layout(Shelves), source)
+    store = TransactionalStore(StateLayout(Shelves), source)
     chunks = store.snapshot()
     store.write(lambda state: (state.boxes.pop(5), state.row.append(1)))
     restored = TransactionalStore.restore(store.layout, chunks)

@@ -35,7 +35,7 @@ def restarted(made, **values):
 
 
 @BASES
-def test_counter_without_an_annotation_is_refused(base):
+def test_unannotated_counter_attribute_is_rejected(base):
     @dataclass
     class Orders(base):
         last_id = 0
@@ -45,7 +45,7 @@ def test_counter_without_an_annotation_is_refused(base):
 
 
 @BASES
-def test_table_without_an_annotation_is_refused(base):
+def test_unannotated_table_attribute_is_rejected(base):
     @dataclass
     class Orders(base):
         orders = {}  # noqa: RUF012
@@ -69,7 +69,7 @@ def test_subclass_without_the_decorator_is_refused(base, default):
 
 
 @BASES
-def test_constants_are_accepted(base):
+def test_state_class_may_define_constants(base):
     @dataclass
     class Fees(base):
         LIMIT = 100
@@ -105,7 +105,7 @@ def test_snapshot_of_a_plain_state_with_an_undeclared_attribute_is_refused(name)
         restarted(Total, **{name: 5})
 
 
-def test_state_with_a_cache_or_a_derived_attribute_or_frozen_is_refused():
+def test_state_class_that_is_frozen_or_has_derived_attributes_is_rejected():
     @dataclass
     class Cached(typed.State):
         @cached_property
@@ -215,7 +215,7 @@ def test_request_with_a_missing_or_invalid_handler_method_is_rejected(kind, memb
         typed.Machine(Total, dataclass(frozen=True)(type("Request", (Base,), members)))
 
 
-def test_request_for_another_state_is_refused_unless_this_state_has_its_fields():
+def test_request_declared_for_another_state_class_requires_matching_fields():
     @dataclass(frozen=True)
     class Reset(typed.Command[Total, None]):
         def apply(self, state, at):

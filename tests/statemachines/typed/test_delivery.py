@@ -10,13 +10,13 @@ import pytest
 from hypothesis import given
 
 import paxos
-from jepsen_like.harness.typed_strategies import values_of
+from jepsen_like.harness.typed_strategies import value_strategy
 from paxos import CommandFailed, RequiredPermission, Stamp, typed
 from paxos.core.config import FEATURE
 from paxos.core.serving.authorizer import Authorizer
 from paxos.core.serving.sessions import SessionTable
 from paxos.errors import RequestFailed, RequestForbidden
-from statemachines.typed.client import FALLBACK_CALLS
+from statemachines.typed.client import FALLBACK_CALL_COUNT
 from statemachines.typed.defaults import make_default_adder, make_default_resolver
 from statemachines.typed.rejections import SEPARATOR
 from statemachines.typed.requests import Encoding, encode
@@ -91,7 +91,7 @@ KINDS = pytest.mark.parametrize("kind", [typed.Command, typed.Query, typed.Watch
 @KINDS
 @pytest.mark.parametrize("feature", [6, 7, FEATURE])
 @pytest.mark.parametrize("value", [60, 600, 5])
-def test_field_arrives_although_the_defaults_differ(kind, feature, value):
+def test_field_value_is_preserved_when_client_and_replica_defaults_differ(kind, feature, value):
     client = client_of(echo(kind, int, default=60), feature=feature)
     assert call(client, echo(kind, int, default=600)(value)) == value
 
@@ -115,7 +115,7 @@ SHAPES = {
 @KINDS
 @pytest.mark.parametrize(("annotate", "wrap"), SHAPES.values(), ids=SHAPES)
 @pytest.mark.parametrize("value", [60, 600, 5])
-def test_nested_record_arrives_and_returns_although_the_defaults_differ(
+def test_nested_record_round_trips_when_client_and_replica_defaults_differ(
     kind, annotate, wrap, value
 ):
     theirs, ours, seen = record("Limit", seconds=60), record("Limit", seconds=600), []
@@ -124,7 +124,7 @@ def test_nested_record_arrives_and_returns_although_the_defaults_differ(
     assert seen == [wrap(theirs(value))]
 
 
-def test_default_that_is_a_record_arrives_with_its_own_defaults():
+def test_default_nested_record_keeps_the_clients_field_defaults():
     theirs, ours = record("Limit", seconds=60), record("Limit", seconds=600)
     client = client_of(echo(typed.Command, theirs, default=theirs()))
     assert client.submit(echo(typed.Command, ours, default=ours())()) == ours(600)
@@ -140,13 +140,13 @@ def test_field_unknown_to_the_replica_is_accepted_only_at_its_default(kind, feat
         call(client, echo(kind, ours)(ours(5, 2)))
 
 
-def test_changed_default_arrives_along_with_a_field_unknown_to_the_replica():
+def test_changed_default_is_preserved_despite_a_field_unknown_to_the_replica():
     ours = record("Limit", seconds=600, tries=1)
     client = client_of(echo(typed.Command, record("Limit", seconds=60)))
     assert client.submit(echo(typed.Command, ours)(ours())) == ours()
 
 
-def test_result_is_the_same_on_a_replica_whose_later_version_has_more_fields():
+def test_result_is_unchanged_on_a_replica_with_additional_fields():
     old = echo(typed.Command, record("Limit", seconds=60))
     new = echo(typed.Command, record("Limit", seconds=60, tries=1))
     machines = [typed.Machine(Empty, old), typed.Machine(Empty, new, version=2)]
@@ -165,29 +165,29 @@ Nested = tuple[
 ]
 
 
-@given(values_of(Nested))
-def test_resolving_the_added_defaults_gives_back_the_packed_value(value):
+@given(value_strategy(Nested))
+def test_adding_and_resolving_defaults_round_trips(value):
     form = typed.form_of(Nested)
     plain = form.pack(value)
     assert make_default_resolver(form.schema)(make_default_adder(form.schema)(plain)) == plain
     assert form.unpack(make_default_adder(form.schema, "")(plain)) == value
 
 
-def test_client_falls_back_below_level_8_and_returns_to_format_2_after_the_upgrade():
+def test_client_uses_format_2_only_once_the_cluster_reaches_feature_level_8():
     made = echo(typed.Command, int)
     connection = DirectConnection(typed.Machine(Empty, made), 7)
     client = typed.BlockingClient(connection, "m")
-    for number in range(FALLBACK_CALLS + 1):
+    for number in range(FALLBACK_CALL_COUNT + 1):
         assert client.submit(made(number)) == number
-    assert connection.commands == FALLBACK_CALLS + 2
+    assert connection.commands == FALLBACK_CALL_COUNT + 2
     connection.at.feature = FEATURE
     client.submit(made(0))
     with pytest.raises(typed.RequestNotKnown, match="no class matches"):
         client_of().submit(made(0))
-    assert connection.commands == FALLBACK_CALLS + 3
+    assert connection.commands == FALLBACK_CALL_COUNT + 3
 
 
-def test_command_below_level_6_omits_its_defaults_so_that_mixed_replicas_agree():
+def test_command_omits_default_values_below_feature_level_6():
     made = echo(typed.Command, int, default=1)
     connection, sent = DirectConnection(typed.Machine(Empty, made), 5), []
     execute = connection.execute
@@ -196,7 +196,7 @@ def test_command_below_level_6_omits_its_defaults_so_that_mixed_replicas_agree()
     assert sent[-1] == typed.request_bytes(made())
 
 
-def test_client_falls_back_if_an_old_replica_denies_what_it_cannot_decode():
+def test_client_falls_back_if_an_old_replica_denies_an_undecodable_request():
     made = echo(typed.Command, int)
     connection = DirectConnection(typed.Machine(Empty, made), 7)
     execute = connection.execute
@@ -213,7 +213,7 @@ def test_client_falls_back_if_an_old_replica_denies_what_it_cannot_decode():
         client.submit(made(2))
 
 
-def test_permission_hook_of_a_format_2_command_does_not_run_below_level_8():
+def test_permission_hook_of_a_format_2_command_does_not_run_below_feature_level_8():
     @dataclass(frozen=True)
     class Guarded(typed.Command[Empty, None]):
         def needs(self, state):
@@ -292,7 +292,7 @@ def test_decoded_record_has_the_attributes_that_its_constructor_derives():
     assert client_of(request).submit(request(Money(6))).currency == "EUR"
 
 
-def test_logged_command_of_an_earlier_release_replays_with_its_conversion():
+def test_logged_command_of_an_older_release_replays_with_its_conversion():
     seen = []
     request = echo(typed.Command, OwnInit, seen)
     typed.Machine(Empty, request).apply(typed.request_bytes(request(OwnInit(6))), Stamp(1, 0, 0))
@@ -383,7 +383,7 @@ def raising(kind, error):
 
 
 @KINDS
-def test_rejection_arrives_with_its_class_message_and_plain_attributes(kind):
+def test_rejection_preserves_its_class_message_and_plain_attributes(kind):
     request = raising(kind, lambda: NoFunds("ann", Decimal(5)))
     with pytest.raises(NoFunds) as caught:
         call(client_of(request), request())
@@ -400,7 +400,7 @@ def test_rejection_keeps_its_arguments():
     assert (caught.value.args, str(caught.value)) == (("ann", 5), "('ann', 5)")
 
 
-def test_rejection_of_a_class_that_the_client_lacks_arrives_as_its_base():
+def test_exception_class_unknown_to_the_client_is_raised_as_its_base_class():
     made = type("OnlyOnTheReplica", (Refusal,), {})
     request = raising(typed.Command, lambda: made("no"))
     connection = DirectConnection(typed.Machine(Empty, request))
@@ -417,7 +417,7 @@ def test_rejection_of_a_class_that_the_client_lacks_arrives_as_its_base():
     assert not isinstance(caught.value, made)
 
 
-def test_rejection_matches_each_copy_of_its_class():
+def test_rejection_is_an_instance_of_every_exception_class_with_its_name():
     copies = [type("SoldOut", (CommandFailed,), {}) for _ in range(2)]
     request = raising(typed.Command, copies[0])
     with pytest.raises(copies[1]) as caught:
@@ -433,7 +433,7 @@ def test_plain_rejection_keeps_its_text(text):
     assert (type(caught.value), str(caught.value)) == (RequestFailed, text)
 
 
-def test_client_of_an_earlier_release_gets_the_bare_message():
+def test_older_client_receives_only_the_rejection_message():
     request = raising(typed.Command, lambda: Refusal("no"))
     with pytest.raises(Refusal, match=r"^no$"):
         typed.Machine(Empty, request).apply(typed.request_bytes(request()), Stamp(1, 0, 0))

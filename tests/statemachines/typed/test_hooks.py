@@ -79,7 +79,7 @@ def machine() -> typed.Machine[Seats]:
     return typed.Machine(Seats, Hold, Tickets, Free)
 
 
-def test_timer_fires_when_due_and_ends_a_watch() -> None:
+def test_timer_fires_when_due_and_completes_a_watch() -> None:
     seats, watch = machine(), typed.request_bytes(Free("a"))
     seats.apply(typed.request_bytes(Hold("a", 10)), AT)
     seats.restore(seats.snapshot())
@@ -112,7 +112,7 @@ def test_requests_declare_their_permissions() -> None:
 @pytest.mark.parametrize(
     "data", [b"", to_bytes(("Hold", {})), to_bytes(("Hold", {"seat": ""})), to_bytes(("New", {}))]
 )
-def test_undecodable_request_requires_permission_on_the_whole_machine(data: bytes) -> None:
+def test_undecodable_request_requires_permission_on_the_whole_state_machine(data: bytes) -> None:
     assert list(machine().command_needs(data)) == [RequiredPermission("write")]
     assert list(machine().query_needs(data)) == [RequiredPermission("read")]
 
@@ -121,7 +121,7 @@ def state_with(**members: Any) -> type:
     return dataclasses.make_dataclass("State", [], namespace=members)
 
 
-def test_members_that_only_share_a_name_with_a_hook_are_ignored() -> None:
+def test_non_hook_attributes_with_a_hook_name_are_ignored() -> None:
     with_field = dataclasses.make_dataclass("State", [("due", int, 5)])
     helpers = state_with(due=lambda self, invoice: 1, watch=lambda self, user: 1)
     for state in (with_field, helpers, state_with(due=property(lambda self: 1))):
@@ -180,7 +180,7 @@ def test_async_client_has_watches_timeouts_and_bounded_staleness(run: Any) -> No
     run(main)
 
 
-def test_blocking_client_has_watches_and_names_an_unknown_request() -> None:
+def test_blocking_client_supports_watches_and_reports_an_unknown_request() -> None:
     machines = {"seats": machine, "empty": lambda: typed.Machine(Seats)}
     with paxos.blocking.open_local(machines, replicas=1) as client:
         seats = typed.BlockingClient(client, "seats")
@@ -221,7 +221,7 @@ def test_unknown_request_error_has_the_detail_and_the_causes() -> None:
     )
 
 
-def test_minimal_connection_works_without_the_new_options() -> None:
+def test_client_on_a_minimal_connection_reads_but_rejects_a_timeout_option() -> None:
     seats = typed.BlockingClient(MinimalConnection(), "seats")
     assert seats.read(Tickets()) == 3
     with pytest.raises(TypeError, match=r"timeout requires read\(\)"):

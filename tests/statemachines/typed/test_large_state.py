@@ -33,7 +33,7 @@ def bytes_for_first_chunk(machine):
 
 
 @pytest.mark.parametrize("state", [Plain, Transactional])
-def test_start_of_a_digest_needs_no_more_memory_for_a_larger_state(state):
+def test_first_digest_chunk_uses_memory_independent_of_state_size(state):
     machine, costs = typed.Machine(state), []
     for count in (ENTRIES // 5, ENTRIES):
         machine.state = state(dict.fromkeys(range(count), 1), [1] * count)

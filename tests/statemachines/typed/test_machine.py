@@ -36,7 +36,7 @@ def exercise() -> Exercise:
     return Exercise([typed.request_bytes(each) for each in commands], queries)
 
 
-def test_typed_machine_passes_the_conformance_suite() -> None:
+def test_typed_state_machine_passes_the_conformance_suite() -> None:
     check_state_machine("tests.statemachines.typed.typed_stock:machine", exercise())
 
 
@@ -85,7 +85,7 @@ def test_value_round_trips_with_its_exact_type(pair: tuple[Any, Any]) -> None:
 
 
 @given(values, values)
-def test_stored_schema_accepts_exactly_what_the_decoder_does(first, second) -> None:
+def test_stored_schema_and_decoder_accept_the_same_values(first, second) -> None:
     (annotation, _), (other, value) = first, second
     schema = json.loads(json.dumps(schema_of(annotation)))
     plain = from_bytes(to_bytes(form_of(other).pack(value)))
@@ -187,7 +187,7 @@ def test_unknown_or_malformed_request_is_rejected_with_a_fixed_message(command: 
     assert stocked.state == Stock()
 
 
-def test_later_release_reads_what_the_earlier_one_wrote() -> None:
+def test_newer_release_reads_data_written_by_the_previous_release() -> None:
     old, new = machine(), next_release()
     for command in exercise().commands[4:6]:
         assert new.apply(command, AT) == old.apply(command, AT)
@@ -270,7 +270,7 @@ def test_unsupported_annotation_is_rejected_with_the_reason(annotation: Any, tex
         (Stock, (Item,), "each request must be a Command or a Query"),
     ],
 )
-def test_machine_with_an_invalid_state_or_request_class_is_rejected(
+def test_state_machine_with_an_invalid_state_or_request_class_is_rejected(
     state: Any, requests: Any, text: str
 ) -> None:
     with pytest.raises(TypeError, match=text):
@@ -305,7 +305,7 @@ def test_asyncio_client_validates_field_types_before_sending() -> None:
     asyncio.run(main())
 
 
-def test_undecodable_result_raises_answer_invalid() -> None:
+def test_undecodable_result_raises_an_invalid_response_error() -> None:
     class Other:
         def execute(self, machine: str, command: bytes) -> tuple[int, bytes]:
             return 1, to_bytes("text")

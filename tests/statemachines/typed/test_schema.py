@@ -19,8 +19,8 @@ from hypothesis import strategies as st
 
 from paxos import typed
 from statemachines.typed.schema import (
-    conflict,
-    differences,
+    find_conflict,
+    find_difference,
     intersect,
     schema_of,
     state_schema,
@@ -177,8 +177,8 @@ def test_schema_functions_agree_with_the_serializer(pair: tuple[Type, Type], dat
     assert json.dumps(both) == json.dumps(intersect(after, before))
     assert intersect(before, before) == before
     assert both is None or intersect(both, both) == both == intersect(both, before)
-    assert conflict(before, before, "v") == differences(before, before, "v") == ""
-    assert differences(before, after, "v") or json.dumps(before) == json.dumps(after)
+    assert find_conflict(before, before, "v") == find_difference(before, before, "v") == ""
+    assert find_difference(before, after, "v") or json.dumps(before) == json.dumps(after)
 
     for value in data.draw(st.lists(old.values, min_size=3, max_size=3)):
         plain = encoded(old, value)
@@ -190,17 +190,17 @@ def test_schema_functions_agree_with_the_serializer(pair: tuple[Type, Type], dat
         is_same = read is not None and agree(read, meaning(value))
         if both is not None and accepts(both, plain):
             assert is_same
-        if not conflict(before, after, "v"):
+        if not find_conflict(before, after, "v"):
             assert is_same
             assert accepts(both, plain)
-        if not conflict(before, after, "v", removals_ok=True):
+        if not find_conflict(before, after, "v", allow_removals=True):
             assert is_same or read is None
 
 
 # --- known edits ----------------------------------------------------------------------------------
 
 
-def test_schema_of_previously_supported_types_is_golden() -> None:
+def test_schema_of_previously_supported_types_is_unchanged() -> None:
     assert json.dumps(schema_of(Add)) == (
         '{"fields": {"name": ["str", null], "item": [{"fields": {"count": ["int", null],'
         ' "price": ["float", "cb3ff8000000000000"], "tags": [{"items": "str"}, "90"]}}, null]}}'
@@ -227,9 +227,9 @@ Card, Cash, Refund = record("Card", number=str), record("Cash", sum=int), record
         (record(x=[int, 1], y=int), record(y=int, x=[int, 1])),
     ],
 )
-def test_widening_is_a_difference_but_no_conflict(old: Any, new: Any) -> None:
-    assert conflict(schema_of(old), schema_of(new), "v") == ""
-    assert differences(schema_of(old), schema_of(new), "v")
+def test_type_widening_is_a_compatible_schema_change(old: Any, new: Any) -> None:
+    assert find_conflict(schema_of(old), schema_of(new), "v") == ""
+    assert find_difference(schema_of(old), schema_of(new), "v")
 
 
 @pytest.mark.parametrize(
@@ -250,10 +250,10 @@ def test_widening_is_a_difference_but_no_conflict(old: Any, new: Any) -> None:
         (Literal["a", "b"], Literal["a"], "v no longer accepts 'b'", True),
     ],
 )
-def test_conflict_names_the_cause(old: Any, new: Any, text: str, is_removal: bool) -> None:
+def test_schema_conflict_reports_its_cause(old: Any, new: Any, text: str, is_removal: bool) -> None:
     before, after = schema_of(old), schema_of(new)
-    assert text in conflict(before, after, "v")
-    assert (conflict(before, after, "v", removals_ok=True) == "") == is_removal
+    assert text in find_conflict(before, after, "v")
+    assert (find_conflict(before, after, "v", allow_removals=True) == "") == is_removal
 
 
 @pytest.mark.parametrize(
@@ -268,7 +268,9 @@ def test_conflict_names_the_cause(old: Any, new: Any, text: str, is_removal: boo
         (AB, str, None),
     ],
 )
-def test_intersection_keeps_what_both_decode_alike(a: Any, b: Any, both: Any) -> None:
+def test_schema_intersection_keeps_only_types_that_both_sides_decode_identically(
+    a: Any, b: Any, both: Any
+) -> None:
     assert intersect(schema_of(a), schema_of(b)) == (both and schema_of(both))
 
 
@@ -287,7 +289,7 @@ def test_intersection_requires_a_field_whose_nested_default_has_changed() -> Non
         ({}, "Put.x is required"),
     ],
 )
-def test_validator_names_the_field(plain: Any, text: str) -> None:
+def test_validation_error_identifies_the_field(plain: Any, text: str) -> None:
     with pytest.raises(Mismatch, match=text):
         validator(schema_of(record(x=list[AB])))(plain, "Put")
 
@@ -314,11 +316,11 @@ class Renamed:
         ([("names", tuple[str, ...], ()), "count"], "from list[str] to tuple[str, ...]"),
     ],
 )
-def test_differences_finds_edits_of_the_state(fields: list[Any], text: str) -> None:
+def test_schema_diff_detects_changes_to_the_state_class(fields: list[Any], text: str) -> None:
     same = {
         "names": ("names", list[str], field(default_factory=list)),
         "count": ("count", int, 0),
     }
     edited = dataclasses.make_dataclass("Shelf", [same.get(each, each) for each in fields])
-    assert text in differences(state_schema(Shelf), state_schema(edited), "state")
-    assert differences(state_schema(Shelf), state_schema(Renamed), "state") == ""
+    assert text in find_difference(state_schema(Shelf), state_schema(edited), "state")
+    assert find_difference(state_schema(Shelf), state_schema(Renamed), "state") == ""

@@ -19,7 +19,7 @@ from msgpack import ExtType
 import paxos
 from paxos import typed
 from statemachines.common.requests import RequestInvalid
-from statemachines.typed.schema import differences, schema_of
+from statemachines.typed.schema import find_difference, schema_of
 from statemachines.typed.serialization import Mismatch, form_of, from_bytes, to_bytes
 
 AT = paxos.Stamp(1, 0, 0)
@@ -87,7 +87,7 @@ def test_rename_with_wire_names_keeps_commands_results_and_snapshots_identical()
     assert typed.request_bytes(AddStock("nut", Batch(3, "m4"))) == command
     assert old.apply(command, AT) == new.apply(command, AT)
     assert list(old.snapshot()) == list(new.snapshot())
-    assert differences(schema_of(Restock), schema_of(AddStock), "command") == ""
+    assert find_difference(schema_of(Restock), schema_of(AddStock), "command") == ""
     restored = typed.Machine(Inventory, AddStock)
     restored.restore(old.snapshot())
     assert restored.state == Inventory({"nut": Batch(3, "m4")}, 3)
@@ -233,7 +233,7 @@ def test_value_that_would_not_round_trip_is_rejected(annotation: Any, value: Any
 
 @pytest.mark.parametrize("code", range(2, 9))
 @pytest.mark.parametrize("data", [b"", b"sNaN", b" 1", b"\xff" * 8, b"\xff" * 12, b"\x01" * 20])
-def test_malformed_extension_is_a_mismatch(code: int, data: bytes) -> None:
+def test_malformed_msgpack_extension_raises_a_mismatch_error(code: int, data: bytes) -> None:
     with pytest.raises(Mismatch):
         from_bytes(to_bytes(ExtType(code, data)))
 
@@ -278,7 +278,7 @@ def test_mutable_default_is_not_shared_between_commands_or_replicas() -> None:
     assert (two.state.names, NO_OPTIONS.extra) == (["first"], [])
 
 
-def test_factory_of_a_request_runs_in_the_client_and_its_value_is_sent() -> None:
+def test_request_default_factory_runs_in_the_client_and_its_value_is_sent() -> None:
     request = Replace()
     assert from_bytes(typed.request_bytes(request)) == ("Replace", {"key": request.key})
 
@@ -306,7 +306,7 @@ def test_unsafe_state_field_is_rejected_with_an_alternative(annotation, factory,
         typed.Machine(state)
 
 
-def test_mutable_value_stored_against_its_annotation_fails_the_snapshot() -> None:
+def test_mutable_value_that_violates_its_annotation_fails_the_snapshot() -> None:
     machine: Any = typed.Machine(Names)
     machine.state.names.append(["nested"])
     with pytest.raises(Mismatch, match=r"Names\.names: \['nested'\] is not str"):

@@ -95,7 +95,7 @@ def change_everything(state):
 
 @pytest.mark.parametrize("hook", ["apply", "pass_time", "skip_numbers"])
 @pytest.mark.parametrize("error", [CommandFailed, ZeroDivisionError, TypeError, SystemExit])
-def test_call_that_raises_changes_nothing(hook, error):
+def test_exception_in_a_call_rolls_back_the_state(hook, error):
     def action(state):
         change_everything(state)
         raise error
@@ -123,7 +123,7 @@ def test_call_that_raises_changes_nothing(hook, error):
         (lambda s: "text", "the result of Do: 'text' is not int"),
     ],
 )
-def test_invalid_write_fails_the_command_and_names_the_field(mistake, message):
+def test_invalid_write_fails_the_command_and_identifies_the_field(mistake, message):
     machine, calls = ledger(lambda state: change_everything(state) or mistake(state))
     before = repr(vars(machine.state))
     with pytest.raises(typed.StateError, match=message):
@@ -176,7 +176,7 @@ def test_copies_of_the_state_are_ordinary_dataclasses():
     assert dataclasses.replace(machine.state, count=5).count == 5
 
 
-def test_snapshot_of_another_state_is_refused():
+def test_snapshot_of_another_state_class_is_refused():
     @dataclass
     class Other(typed.State):
         money: dict[str, int] = field(default_factory=dict)
@@ -188,7 +188,7 @@ def test_snapshot_of_another_state_is_refused():
             typed.Machine(Other).restore(source.snapshot())
 
 
-def test_wrong_type_reaches_the_client_as_a_crash_that_names_the_field():
+def test_wrong_field_type_raises_command_crashed_with_the_field_name():
     @dataclass(frozen=True)
     class Sum(typed.Command[Ledger, None]):
         def apply(self, state, at):
@@ -281,7 +281,7 @@ def test_base_class_cannot_change_without_a_new_version():
 
 @pytest.mark.parametrize("new", [Plain, Adopted])
 @pytest.mark.parametrize("moves", [False, True])
-def test_migration_from_a_state_keeps_its_items(new, moves):
+def test_migration_from_a_typed_state_preserves_its_items(new, moves):
     def move(old, at):
         made = new(old.numbers, old.total)
         old.numbers = {}

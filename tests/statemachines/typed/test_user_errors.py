@@ -211,7 +211,7 @@ def exercise(app):
 @example({})
 @example({"due": "return datetime(2030, 1, 1)"})
 @example({"pass_time": "s.money.clear(); sys.exit(1)"})
-def test_buggy_machine_is_rejected_at_creation_or_fails_only_one_call(mistakes):
+def test_buggy_state_machine_is_rejected_at_creation_or_fails_only_one_call(mistakes):
     app = types.ModuleType(f"ledger_{next(_numbers)}")
     sys.modules[app.__name__] = app
     try:

@@ -122,7 +122,9 @@ def states(fleet):
     ],
     ids=["command", "field", "enum member", "wider type"],
 )
-def test_addition_is_refused_until_every_member_knows_it(release, edit, request_, disabled, detail):
+def test_schema_addition_is_rejected_until_every_member_supports_it(
+    release, edit, request_, disabled, detail
+):
     fleet = running(release())
     fleet.deploy(release(edit), 1, 2)
     refusal = fleet.write(request_).decode()
@@ -144,7 +146,7 @@ def test_addition_is_refused_until_every_member_knows_it(release, edit, request_
     ],
     ids=["command", "field"],
 )
-def test_rollback_works_unless_the_log_uses_the_addition(release, edit, request_, why):
+def test_rollback_works_unless_the_log_uses_the_schema_addition(release, edit, request_, why):
     fleet = running(release(edit))
     fleet.deploy(release(), 3)
     assert fleet.write(request_).startswith(typed.NOT_KNOWN.encode())
@@ -165,7 +167,7 @@ def test_malformed_command_is_rejected_during_a_rolling_upgrade(release, junk):
     assert fleet.write(junk) == typed.NOT_KNOWN.encode()
 
 
-def test_renames_with_wire_names_change_nothing(release):
+def test_renames_that_keep_wire_names_are_compatible(release):
     renamed = release(
         (
             "Add(typed.Command[Shop, Level])",
@@ -221,13 +223,13 @@ def test_undeclared_change_is_refused_at_startup_and_loses_nothing(release, edit
 
 
 @pytest.mark.parametrize(("edit", "why"), [(WITH_TIMER, "timers were"), (WITH_NEEDS, "needs was")])
-def test_removed_hook_needs_the_old_classes(release, edit, why):
+def test_removing_a_hook_without_keeping_the_old_classes_is_rejected(release, edit, why):
     fleet = running(release(edit))
     with pytest.raises(MachineIncompatible, match=f"{why} removed. Keep the old classes"):
         fleet.deploy(release(VERSION_2), 3)
 
 
-def test_same_classes_serve_both_versions_and_their_additions_wait_for_the_switch(release):
+def test_additions_to_classes_shared_by_two_versions_wait_for_activation(release):
     def migrate(shop, at):
         shop.owner = f"since version {at.version}"
 
@@ -250,7 +252,7 @@ def migrating(release, body):
     return release(RENAMED_STOCK, ("Shop, Add", declared), old=release())
 
 
-def test_previous_classes_run_until_the_switch_and_can_be_deleted_after_it(release):
+def test_previous_classes_run_until_version_activation_and_can_be_deleted_after_it(release):
     new = migrating(release, "Shop(old.stock)")
     fleet = running(release())
     fleet.snapshot_all()
@@ -307,7 +309,7 @@ def test_new_cluster_starts_at_the_newest_version_without_a_migration(release):
     assert states(fleet) == [{"shelves": {"a": 10}, "sold": 0}] * 3
 
 
-def test_hooks_that_earlier_releases_ignore_wait_for_feature_level_6(release):
+def test_hooks_that_older_releases_ignore_wait_for_feature_level_6(release):
     fleet = running(release(WITH_TIMER, WITH_NEEDS), feature=FEATURE_VERSIONS - 1)
     assert states(fleet)[0]["sold"] == 0
     assert list(fleet.machine[1].command_needs(command())) == [RequiredPermission("write")]
@@ -318,13 +320,13 @@ def test_hooks_that_earlier_releases_ignore_wait_for_feature_level_6(release):
 # --- without a node -------------------------------------------------------------------------------
 
 
-def test_machine_without_a_node_is_at_its_newest_version(release):
+def test_standalone_state_machine_starts_at_its_newest_version(release):
     machine = migrating(release, "1 / 0")()
     assert from_bytes(machine.apply(command(), Stamp(1, 0, 0))) == {"count": 1, "version": 2}
     assert repr(machine) == "<typed.Machine of Shop, version 2: Add, Clear>"
 
 
-def test_permissions_are_checked_as_on_members_that_lack_the_field(release):
+def test_old_and_new_code_require_the_same_permissions_for_an_inactive_field(release):
     old, new = release(WITH_NEEDS)(), release(WITH_NEEDS, WITH_NOTE)()
     schema = new.common_schema(1, [old.describe(), new.describe()], b"", True)
     for machine in (old, new):
@@ -338,7 +340,7 @@ def test_permissions_are_checked_as_on_members_that_lack_the_field(release):
 
 
 @pytest.mark.parametrize("described", [b"", b"{", b"[]", b"[1]", b'[{"first":1,"last":1}]'])
-def test_description_that_cannot_be_read_activates_nothing(release, described):
+def test_unreadable_schema_description_blocks_activation(release, described):
     machine = release()()
     assert machine.common_schema(1, [machine.describe(), described], b"", True) is None
 

@@ -65,7 +65,7 @@ def test_worker_runs_every_kind_of_handler_and_stops() -> None:
     assert threads == {threading.current_thread()}
 
 
-def test_cancelled_worker_cancels_its_handlers_before_it_ends() -> None:
+def test_canceled_worker_cancels_its_handlers_before_it_exits() -> None:
     async def main() -> None:
         started, ended = asyncio.Event(), asyncio.Event()
 
@@ -88,7 +88,7 @@ def test_cancelled_worker_cancels_its_handlers_before_it_ends() -> None:
     asyncio.run(main())
 
 
-def test_worker_that_was_stopped_before_it_ran_returns() -> None:
+def test_worker_stopped_before_starting_returns_from_run() -> None:
     async def main() -> None:
         async with task_log() as log:
             worker = TaskWorker(log, NODE, {})

@@ -46,7 +46,7 @@ def test_outbox_keeps_unacknowledged_reports_in_order(kind: type) -> None:
     assert list(outbox.pending) == [failure, done(1), done(5)]
 
 
-def test_outbox_reopened_after_a_kill_or_power_cut_holds_what_was_written() -> None:
+def test_outbox_contents_survive_a_kill_or_power_loss() -> None:
     disk = ModelDisk()
     reports: list[Report] = [done(1), Failed("b", 2, "", retry=False)]
     opened(disk).write(reports)

@@ -220,7 +220,7 @@ def test_edge_to_cloud_pipeline_passes_references_instead_of_data() -> None:
     on_virtual_time(scenario)
 
 
-def test_pipeline_whose_first_step_dies_ends_with_the_reason() -> None:
+def test_pipeline_fails_with_the_reason_if_its_first_step_fails() -> None:
     async def refuse(_work: Work) -> bytes:
         await trio.lowlevel.checkpoint()
         raise TaskFailed("no such camera", retry=False)

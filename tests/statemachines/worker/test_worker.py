@@ -38,7 +38,7 @@ from tests.statemachines.worker.testbed import (
 # --- running --------------------------------------------------------------------------------------
 
 
-def test_worker_with_every_sort_of_handler_reports_each_result() -> None:
+def test_worker_reports_results_from_every_handler_type() -> None:
     def square(job: Job) -> bytes:
         return b"%d" % int(job.payload) ** 2
 
@@ -181,7 +181,7 @@ def test_drained_worker_does_not_request_replanning() -> None:
             await stage.log.submit([task_spec(f"t{number}", "sleep") for number in range(5)])
             await pass_time(10)
             nursery.cancel_scope.cancel()
-        assert form.REPORT in kinds
+        assert form.HEARTBEAT in kinds
         assert form.REPLAN not in kinds
 
     on_virtual_time(scenario)
@@ -243,7 +243,7 @@ def test_worker_with_a_long_lease_starts_delayed_tasks_on_time(
         worker = TaskWorker(TaskLogClient(link), spec, {"k": fail_first})
         await work_until_finished(stage, worker, "a")
         assert begun <= last[0] < begun + 0.5
-        assert kinds.count(form.REPORT) < 5
+        assert kinds.count(form.HEARTBEAT) < 5
 
     on_virtual_time(scenario)
 
@@ -328,7 +328,7 @@ class Unprintable(Exception):
         Unprintable,
     ],
 )
-def test_worker_whose_handler_raises_anything_fails_the_attempt_and_continues(
+def test_any_handler_exception_fails_the_attempt_and_the_worker_continues(
     where: str, kind: type[BaseException]
 ) -> None:
     def blocking(_: object) -> bytes:

@@ -68,7 +68,7 @@ async def work(file: ClusterFile, name: str, events: list[WorkerEvent]) -> None:
         await TaskWorker(TaskLogClient(client), node, handlers, observe=events.append).run()
 
 
-def test_workers_whose_cluster_loses_its_leader_finish_every_task_once() -> None:
+def test_workers_finish_every_task_once_across_a_leader_failover() -> None:
     events: list[WorkerEvent] = []
 
     async def scenario() -> None:

@@ -113,7 +113,7 @@ async def outcome(fleet: Fleet) -> list[TaskChange]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
-def test_tasks_of_a_fleet_under_faults_have_one_result_each(seed: int) -> None:
+def test_each_task_has_exactly_one_result_under_faults(seed: int) -> None:
     async def scenario() -> None:
         fleet = Fleet(Random(seed))
         changes = await outcome(fleet)

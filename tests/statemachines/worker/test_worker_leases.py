@@ -32,7 +32,7 @@ from tests.statemachines.worker.testbed import (
 # --- leases ---------------------------------------------------------------------------------------
 
 
-def test_worker_whose_work_outlasts_many_leases_keeps_its_claim() -> None:
+def test_worker_keeps_its_claim_during_a_task_longer_than_its_lease() -> None:
     async def scenario() -> None:
         stage = WorkerTestbed()
         await stage.log.submit([task_spec(f"t{n}", "sleep") for n in range(3)])
@@ -47,7 +47,7 @@ def test_worker_whose_work_outlasts_many_leases_keeps_its_claim() -> None:
     on_virtual_time(scenario)
 
 
-def test_worker_whose_task_is_cancelled_cancels_the_work_and_reports_nothing() -> None:
+def test_task_cancellation_stops_the_handler_without_reporting_a_result() -> None:
     async def scenario() -> None:
         stage = WorkerTestbed()
         await stage.log.submit([task_spec("a", "sleep"), task_spec("b", "sleep")])
@@ -67,7 +67,7 @@ def test_worker_whose_task_is_cancelled_cancels_the_work_and_reports_nothing() -
     on_virtual_time(scenario)
 
 
-def test_worker_whose_report_is_held_up_for_many_leases_keeps_its_claim() -> None:
+def test_worker_keeps_its_claim_while_its_result_report_is_delayed() -> None:
     async def scenario() -> None:
         stage = WorkerTestbed()
         link = FakeConnection(stage.replica)
@@ -173,7 +173,7 @@ def test_fully_busy_worker_cancels_its_tasks_when_its_registration_expires() -> 
 
 
 @pytest.mark.parametrize("work_s", [1.5, 100 * LEASE_S])
-def test_only_worker_registers_again_after_a_disconnect_past_its_lease(work_s: float) -> None:
+def test_sole_worker_registers_again_after_a_disconnect_past_its_lease(work_s: float) -> None:
     """No command from another client makes the task log notice that the lease has expired."""
 
     async def scenario() -> None:
@@ -252,7 +252,7 @@ def test_worker_stops_when_another_worker_registers_its_node_name() -> None:
     on_virtual_time(scenario)
 
 
-def test_worker_whose_own_lost_registration_arrives_late_registers_again() -> None:
+def test_worker_reregisters_if_its_own_stale_registration_arrives_late() -> None:
     late: list[bytes] = []
 
     class Slow(FakeConnection):
@@ -290,7 +290,7 @@ def test_stopped_worker_finishes_running_tasks_and_releases_queued_ones() -> Non
             await pass_time(1)
             worker.stop()
         (left,) = (await stage.log.nodes()).nodes
-        assert left.state == form.LAPSED
+        assert left.state == form.EXPIRED
         assert [(await stage.task(f"t{number}")).state for number in range(4)] == [
             form.DONE,
             form.READY,
@@ -367,9 +367,7 @@ def test_worker_drops_stale_results_from_its_outbox() -> None:
 
 
 @pytest.mark.parametrize(("cluster", "client"), [(5, 64), (5, 5)])
-def test_worker_whose_result_is_over_the_limits_of_the_cluster_fails_the_task(
-    cluster: int, client: int
-) -> None:
+def test_oversized_result_fails_the_task(cluster: int, client: int) -> None:
     """The worker's limits differ from the cluster's, now or before its last restart."""
 
     async def scenario() -> None:
@@ -394,7 +392,7 @@ def test_worker_whose_result_is_over_the_limits_of_the_cluster_fails_the_task(
     on_virtual_time(scenario)
 
 
-def test_worker_whose_outbox_fails_ends_with_its_error() -> None:
+def test_outbox_failure_stops_the_worker_with_the_error() -> None:
     async def scenario() -> None:
         stage = WorkerTestbed()
         disk = ModelDisk()

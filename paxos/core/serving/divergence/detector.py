@@ -14,10 +14,10 @@ from paxos.core.config import Configuration
 from paxos.core.ids import Slot, Voter
 from paxos.core.messages import NO_DIGEST, SnapshotName, StateDigest
 
-SNAPSHOTS_COMPARED = 4
+SNAPSHOT_DIGESTS_MAX = 4
 """The number of recent snapshot digests to keep for each node, including this one."""
 
-NOT_COMPUTED = b"\0"
+DIGEST_NOT_COMPUTED = b"\0"
 """Stands for the digest of a snapshot that a node stores but has neither written nor restored."""
 
 BISECTION_STEPS_MAX = 256
@@ -28,11 +28,11 @@ all slots whose result digests are kept. It assumes six peers, that only every s
 halves the range, and that some heartbeats are lost.
 """
 
-ResultsAt = Callable[[Slot], bytes | None]
+DigestLookup = Callable[[Slot], bytes | None]
 """Returns the digest of all results up to a slot, or None if it is no longer kept."""
 
 
-class Divergence:
+class DivergenceDetector:
     """Compares the peers' state digests with this node's.
 
     Args:
@@ -47,67 +47,74 @@ class Divergence:
         self._snapshot_mismatches: set[Voter] = (
             set()
         )  # peers with a different snapshot at the same slot
-        # ``_agreed`` holds each peer's last slot known to match. ``_differing`` holds its first
-        # slot known to differ, and its digest at that slot. ``_comparisons`` counts the comparisons
-        # made while results differ.
-        self._agreed: dict[Voter, Slot] = {}
-        self._differing: dict[Voter, StateDigest] = {}
-        self._comparisons = 0
+        # ``_last_matching_slots`` holds each peer's last slot known to match. ``_first_mismatches``
+        # holds its first slot known to differ, and its digest at that slot. ``_comparison_count``
+        # counts the comparisons made while results differ.
+        self._last_matching_slots: dict[Voter, Slot] = {}
+        self._first_mismatches: dict[Voter, StateDigest] = {}
+        self._comparison_count = 0
         self._send_midpoint: dict[
             Voter | None, bool
         ] = {}  # alternates per recipient; None means all
-        self._last_sent = NO_DIGEST  # the last digest sent while no results differed
-        self._rolled_back: dict[Voter, None] = {}  # peers whose data directory was rolled back
+        self._last_sent_digest = NO_DIGEST  # the last digest sent while no results differed
+        self._rolled_back_peers: dict[
+            Voter, None
+        ] = {}  # peers whose data directory was rolled back
         if latest is not None:
             self.on_saved(latest)
 
     @property
-    def differing(self) -> dict[Voter, Slot]:
+    def diverged_peers(self) -> dict[Voter, Slot]:
         """The peers whose results differ, each with the first slot known to differ."""
-        return {voter: mismatch.slot for voter, mismatch in self._differing.items()}
+        return {voter: mismatch.slot for voter, mismatch in self._first_mismatches.items()}
 
     @property
     def agreed_through(self) -> Slot:
         """The last slot through which a connected peer is known to have this node's results."""
-        return max(self._agreed.values(), default=0)
+        return max(self._last_matching_slots.values(), default=0)
 
-    def first_differing_slot(self, voter: Voter) -> Slot:
+    def first_diverged_slot(self, voter: Voter) -> Slot:
         """Return the first slot whose results differ from ``voter``'s, or 0 if not yet found."""
-        slot = self._differing[voter].slot if voter in self._differing else 0
-        return slot if slot == self._agreed.get(voter, 0) + 1 else 0
+        slot = self._first_mismatches[voter].slot if voter in self._first_mismatches else 0
+        return slot if slot == self._last_matching_slots.get(voter, 0) + 1 else 0
 
     def on_saved(self, name: SnapshotName) -> None:
         """Record this node's new durable snapshot, and compare it with the peers' snapshots."""
-        if name.digest == NOT_COMPUTED:
+        if name.digest == DIGEST_NOT_COMPUTED:
             return
         _store_digest(self._local_digests, name.through, name.digest)
         for voter, peer_digests in self._peer_digests.items():
             self._compare_snapshots(voter, peer_digests)
 
     def on_digests(
-        self, voter: Voter, snapshot: StateDigest, results: StateDigest, digest_at: ResultsAt
+        self, voter: Voter, snapshot: StateDigest, results: StateDigest, get_digest: DigestLookup
     ) -> bool:
         """Compare the digests in a heartbeat with this node's.
 
         Returns:
             Whether the sender's state is known to differ.
         """
-        if snapshot.slot and snapshot.digest != NOT_COMPUTED:
+        if snapshot.slot and snapshot.digest != DIGEST_NOT_COMPUTED:
             peer_digests = self._peer_digests.setdefault(voter, {})
             if peer_digests.get(snapshot.slot) != snapshot.digest:
                 _store_digest(peer_digests, snapshot.slot, snapshot.digest)
                 self._compare_snapshots(voter, peer_digests)
-        local_digest = digest_at(results.slot) if results.slot else None
+        local_digest = get_digest(results.slot) if results.slot else None
         if local_digest is not None:
-            mismatch, agreed = self._differing.get(voter), self._agreed.get(voter, 0)
+            mismatch, matching_slot = (
+                self._first_mismatches.get(voter),
+                self._last_matching_slots.get(voter, 0),
+            )
             if local_digest != results.digest:
                 if mismatch is None or results.slot < mismatch.slot:
-                    self._differing[voter] = results
-            elif results.slot > agreed and (mismatch is None or results.slot < mismatch.slot):
-                self._agreed[voter] = results.slot
-        if self._differing:
-            self._comparisons += 1
-        return voter in self._differing or voter in self._snapshot_mismatches
+                    self._first_mismatches[voter] = results
+            elif results.slot > matching_slot and (
+                mismatch is None or results.slot < mismatch.slot
+            ):
+                self._last_matching_slots[voter] = results.slot
+        if self._first_mismatches:
+            self._comparison_count += 1
+        return voter in self._first_mismatches or voter in self._snapshot_mismatches
 
     def _compare_snapshots(self, voter: Voter, peer_digests: Mapping[Slot, bytes]) -> None:
         """Compare a peer's snapshot digests with this node's, after either has changed."""
@@ -120,18 +127,18 @@ class Divergence:
 
     def on_rollback(self, voter: Voter) -> None:
         """Record that a peer lost votes in a rollback, so slots may have been decided twice."""
-        self._rolled_back[voter] = None
+        self._rolled_back_peers[voter] = None
 
     def forget(self, voter: Voter) -> None:
         """Forget a disconnected peer. It resends its digests when it reconnects."""
         self._peer_digests.pop(voter, None)
         self._snapshot_mismatches.discard(voter)
-        self._agreed.pop(voter, None)
-        self._differing.pop(voter, None)
+        self._last_matching_slots.pop(voter, None)
+        self._first_mismatches.pop(voter, None)
         self._send_midpoint.pop(voter, None)
 
     def digest_to_send(
-        self, voter: Voter | None, applied_through: Slot, digest_at: ResultsAt
+        self, voter: Voter | None, applied_through: Slot, get_digest: DigestLookup
     ) -> StateDigest:
         """Return the results digest for a heartbeat, or for a response to ``voter``.
 
@@ -140,20 +147,23 @@ class Divergence:
         slot known to differ. When the bisection is complete, the midpoint is the last matching
         slot.
         """
-        if not self._differing:
-            if applied_through != self._last_sent.slot:
-                digest = digest_at(applied_through)
-                self._last_sent = (
+        if not self._first_mismatches:
+            if applied_through != self._last_sent_digest.slot:
+                digest = get_digest(applied_through)
+                self._last_sent_digest = (
                     NO_DIGEST if digest is None else StateDigest(applied_through, digest)
                 )
-            return self._last_sent
+            return self._last_sent_digest
         send_midpoint = self._send_midpoint[voter] = not self._send_midpoint.get(voter, False)
-        peer = voter if voter in self._differing else next(iter(self._differing))
-        agreed, differing = self._agreed.get(peer, 0), self._differing[peer].slot
-        slot = (agreed + differing) // 2 if send_midpoint else differing
-        while slot < differing and digest_at(slot) is None:
-            slot = (slot + differing + 1) // 2  # that slot's digest is no longer kept
-        digest = digest_at(slot)
+        peer = voter if voter in self._first_mismatches else next(iter(self._first_mismatches))
+        matching_slot, diverged_slot = (
+            self._last_matching_slots.get(peer, 0),
+            self._first_mismatches[peer].slot,
+        )
+        slot = (matching_slot + diverged_slot) // 2 if send_midpoint else diverged_slot
+        while slot < diverged_slot and get_digest(slot) is None:
+            slot = (slot + diverged_slot + 1) // 2  # that slot's digest is no longer kept
+        digest = get_digest(slot)
         return NO_DIGEST if digest is None else StateDigest(slot, digest)
 
     def stop_reason(self, live: Iterable[Configuration]) -> str:
@@ -167,12 +177,12 @@ class Divergence:
         then stops as soon as any other node differs, because each side may hold values that were
         really decided.
         """
-        if self._rolled_back and (text := self._describe_rollback()):
+        if self._rolled_back_peers and (text := self._describe_rollback()):
             return text
         configurations = list(live)
-        for slot in sorted({mismatch.slot for mismatch in self._differing.values()}):
-            majority = opposing_majority(
-                self._results_at(slot), self._matching_at(slot), configurations
+        for slot in sorted({mismatch.slot for mismatch in self._first_mismatches.values()}):
+            majority = find_opposing_majority(
+                self._mismatched_digests(slot), self._matching_voters(slot), configurations
             )
             if majority and self._suspect_range(majority) == (slot, slot):
                 return self._describe_divergence(majority, slot)
@@ -180,51 +190,62 @@ class Divergence:
             peer_digests = {
                 v: digests[slot] for v, digests in self._peer_digests.items() if slot in digests
             }
-            matching = self._local_voters | {
+            matching_voters = self._local_voters | {
                 voter for voter, digest in peer_digests.items() if digest == local_digest
             }
             others = {
                 voter: digest for voter, digest in peer_digests.items() if digest != local_digest
             }
-            majority = opposing_majority(others, matching, configurations)
+            majority = find_opposing_majority(others, matching_voters, configurations)
             if majority and (
-                self._comparisons > BISECTION_STEPS_MAX or not self._is_bisecting(majority)
+                self._comparison_count > BISECTION_STEPS_MAX or not self._is_bisecting(majority)
             ):
                 return self._describe_divergence(majority, slot)
         return ""
 
-    def _results_at(self, slot: Slot) -> dict[Voter, bytes]:
+    def _mismatched_digests(self, slot: Slot) -> dict[Voter, bytes]:
         return {
-            v: mismatch.digest for v, mismatch in self._differing.items() if mismatch.slot == slot
+            v: mismatch.digest
+            for v, mismatch in self._first_mismatches.items()
+            if mismatch.slot == slot
         }
 
-    def _matching_at(self, slot: Slot) -> set[Voter]:
+    def _matching_voters(self, slot: Slot) -> set[Voter]:
         return self._local_voters | {
-            voter for voter, agreed in self._agreed.items() if agreed >= slot
+            voter
+            for voter, matching_slot in self._last_matching_slots.items()
+            if matching_slot >= slot
         }
 
     def _suspect_range(self, voters: Iterable[Voter]) -> tuple[Slot, Slot] | None:
         """Return the range that contains the first slot whose results differ from ``voters``."""
         majority = list(voters)
-        slots = [self._differing[voter].slot for voter in majority if voter in self._differing]
-        agreed = max(self._agreed.get(voter, 0) for voter in majority)
-        return (agreed + 1, min(slots)) if slots else None
+        slots = [
+            self._first_mismatches[voter].slot
+            for voter in majority
+            if voter in self._first_mismatches
+        ]
+        matching_slot = max(self._last_matching_slots.get(voter, 0) for voter in majority)
+        return (matching_slot + 1, min(slots)) if slots else None
 
     def _is_bisecting(self, majority: Iterable[Voter]) -> bool:
         bounds = self._suspect_range(majority)
         return bounds is not None and bounds[0] < bounds[1]
 
     def _describe_rollback(self) -> str:
-        rolled_back = ", ".join(str(voter.node) for voter in self._rolled_back)
+        rolled_back_ids = ", ".join(str(voter.node) for voter in self._rolled_back_peers)
         others = sorted(
-            self._snapshot_mismatches.union(self._differing).difference(self._rolled_back)
+            self._snapshot_mismatches.union(self._first_mismatches).difference(
+                self._rolled_back_peers
+            )
         )
-        diverged = ", ".join(str(voter.node) for voter in others)
-        if not diverged:
+        diverged_ids = ", ".join(str(voter.node) for voter in others)
+        if not diverged_ids:
             return ""
         return (
-            f"node {rolled_back} went back to an older copy of its data directory, or its disk lost"
-            f" fsynced writes; with its votes, node {diverged} decided values that conflict"
+            f"node {rolled_back_ids} went back to an older copy of its data directory, or its"
+            " disk lost"
+            f" fsynced writes; with its votes, node {diverged_ids} decided values that conflict"
             " with this"
             " node's"
         )
@@ -242,22 +263,25 @@ class Divergence:
         return f"{text}; slot {bounds[0]} is the first to differ"
 
 
-def opposing_majority(
-    differing: Mapping[Voter, bytes], matching: Set[Voter], live: Iterable[Configuration]
+def find_opposing_majority(
+    diverged_digests: Mapping[Voter, bytes],
+    matching_voters: Set[Voter],
+    live: Iterable[Configuration],
 ) -> tuple[Voter, ...]:
     """Return a group of agreeing voters that outvotes this node's state, or an empty tuple.
 
     Args:
-        differing: The digest of each voter whose state differs.
-        matching: The voters that have this node's state, including this node.
-        live: The group must form a phase-2 quorum, and outnumber ``matching``, in each of these.
+        diverged_digests: The digest of each voter whose state differs.
+        matching_voters: The voters that have this node's state, including this node.
+        live: The group must form a phase-2 quorum, and outnumber ``matching_voters``, in each of
+            these.
     """
     configurations = list(live)
-    for digest in sorted(set(differing.values())):
-        group = {voter for voter, other in differing.items() if other == digest}
+    for digest in sorted(set(diverged_digests.values())):
+        group = {voter for voter, other in diverged_digests.items() if other == digest}
         if all(
             each.quorums.is_phase2(group)
-            and len(each.quorums.voters & group) > len(each.quorums.voters & matching)
+            and len(each.quorums.voters & group) > len(each.quorums.voters & matching_voters)
             for each in configurations
         ):
             return tuple(sorted(group))
@@ -266,5 +290,5 @@ def opposing_majority(
 
 def _store_digest(digests: dict[Slot, bytes], slot: Slot, digest: bytes) -> None:
     digests[slot] = digest
-    while len(digests) > SNAPSHOTS_COMPARED:
+    while len(digests) > SNAPSHOT_DIGESTS_MAX:
         del digests[min(digests)]

@@ -16,7 +16,7 @@ The buffer has two generations. When the newer one exceeds half this size, it re
 one. If a large batch takes it past this size, both generations are discarded.
 """
 
-_END = 2**32 - 1
+_END_OF_SLOT_MARKER = 2**32 - 1
 """Marks the end of one slot's entries in the array of lengths. No stored string is this long."""
 
 
@@ -24,7 +24,7 @@ class RecentResults:
     """The results of the latest slots.
 
     Each slot is stored as a list of byte strings, called *pieces*. A piece is either a header or
-    the result of one command; see ``result_pieces``.
+    the result of one command; see ``result_digest_inputs``.
     """
 
     def __init__(self) -> None:
@@ -34,9 +34,9 @@ class RecentResults:
         self._previous_generation = bytearray(), array("I")
 
     def add(self, pieces: Sequence[bytes], joined: bytes) -> None:
-        """Store one slot's pieces. The first piece identifies the slot; see ``result_pieces``."""
+        """Store one slot's ``result_digest_inputs``, of which the first identifies the slot."""
         try:
-            self._lengths += array("I", [*map(len, pieces), _END])
+            self._lengths += array("I", [*map(len, pieces), _END_OF_SLOT_MARKER])
         except OverflowError:
             return  # a result of 4 GiB or more is too large to keep anyway
         self._buffer += joined
@@ -50,17 +50,17 @@ class RecentResults:
     def find_by_prefix(self, prefix: bytes) -> list[bytes]:
         """Return the pieces of the slot whose data starts with the bytes ``prefix``, if kept."""
         for joined, lengths in ((self._buffer, self._lengths), self._previous_generation):
-            for start, stop, offset in _slots(lengths):
+            for start, stop, offset in _iter_slot_spans(lengths):
                 if joined.startswith(prefix, offset):
-                    return _split(joined, lengths[start:stop], offset)
+                    return _split_buffer(joined, lengths[start:stop], offset)
         return []
 
 
-def _slots(lengths: array[int]) -> Iterator[tuple[int, int, int]]:
+def _iter_slot_spans(lengths: array[int]) -> Iterator[tuple[int, int, int]]:
     """Yield each slot's start and end index in ``lengths``, and its offset in the buffer."""
     start = offset = next_offset = 0
     for position, length in enumerate(lengths):
-        if length == _END:
+        if length == _END_OF_SLOT_MARKER:
             yield start, position, offset
             start, offset = position + 1, next_offset - 1
             next_offset = offset
@@ -68,7 +68,7 @@ def _slots(lengths: array[int]) -> Iterator[tuple[int, int, int]]:
             next_offset += length + 1
 
 
-def _split(joined: bytearray, lengths: array[int], offset: int) -> list[bytes]:
+def _split_buffer(joined: bytearray, lengths: array[int], offset: int) -> list[bytes]:
     pieces = []
     for length in lengths:
         pieces.append(bytes(joined[offset : offset + length]))

@@ -25,7 +25,7 @@ RESULT_BYTES_MAX = 1024
 RESULTS_MAX = 16 * 1024
 """The maximum number of results compared in one slot."""
 
-RESULT_REPEATS = 3
+RESULT_SEND_COUNT = 3
 """How many times the differing result is sent to a peer.
 
 It is repeated because a message can be lost, or can still be queued when the node stops.
@@ -57,7 +57,7 @@ class Difference(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Exchange:
+class _ResultExchange:
     """The state of the comparison with one peer.
 
     The slot's submissions and results are copied at the start, because the log and the buffer of
@@ -76,7 +76,7 @@ class _Exchange:
     @property
     def is_active(self) -> bool:
         has_sent_enough = (
-            self.results_sent >= RESULT_REPEATS if self.position else self.messages_sent > 0
+            self.results_sent >= RESULT_SEND_COUNT if self.position else self.messages_sent > 0
         )
         return (
             not (self.is_peer_done and has_sent_enough)
@@ -84,27 +84,27 @@ class _Exchange:
         )
 
 
-class Differences:
+class ResultComparator:
     """The result comparisons with all diverging peers.
 
     Args:
-        results_at: Returns a slot's results in the format of ``result_pieces``, or an empty list if
-            they are no longer kept.
-        submissions_at: Returns the submissions in a slot, or none if they are no longer kept.
+        get_results: Returns a slot's results in the format of ``result_digest_inputs``, or an empty
+            list if they are no longer kept.
+        get_submissions: Returns the submissions in a slot, or none if they are no longer kept.
     """
 
     def __init__(
         self,
-        results_at: Callable[[Slot], list[bytes]],
-        submissions_at: Callable[[Slot], Submissions],
+        get_results: Callable[[Slot], list[bytes]],
+        get_submissions: Callable[[Slot], Submissions],
     ) -> None:
-        self._results_at = results_at
-        self._submissions_at = submissions_at
-        self._exchanges: dict[Voter, _Exchange] = {}
+        self._get_results = get_results
+        self._get_submissions = get_submissions
+        self._exchanges: dict[Voter, _ResultExchange] = {}
         self._heartbeats_waited = 0  # the number of heartbeats for which stopping was delayed
 
     @property
-    def by_peer(self) -> dict[Voter, Difference]:
+    def differences_by_peer(self) -> dict[Voter, Difference]:
         """The first command with a different result, by peer."""
         exchanges = self._exchanges.items()
         return {voter: each.difference for voter, each in exchanges if each.difference is not None}
@@ -126,7 +126,7 @@ class Differences:
             return None
         exchange.messages_sent += 1
         if not exchange.position:
-            return GaveResults(slot, _digests(exchange.results), 0, b"")
+            return GaveResults(slot, _hash_results(exchange.results), 0, b"")
         exchange.results_sent += 1
         result = exchange.results[exchange.position][:RESULT_BYTES_MAX]
         return GaveResults(slot, b"", exchange.position, result)
@@ -138,9 +138,11 @@ class Differences:
         if 0 < m.position < len(local):
             exchange.position = m.position
             local_result = local[m.position][:RESULT_BYTES_MAX]
-            exchange.difference = Difference(m.slot, *_command(exchange), local_result, m.result)
+            exchange.difference = Difference(
+                m.slot, *_find_diverged_command(exchange), local_result, m.result
+            )
         elif not exchange.position:
-            exchange.position = _first_difference(_digests(local), m.digests)
+            exchange.position = _first_difference(_hash_results(local), m.digests)
         if exchange.difference or not (m.digests and local):
             exchange.is_peer_done = True
 
@@ -148,16 +150,16 @@ class Differences:
         """Forget a disconnected peer."""
         self._exchanges.pop(voter, None)
 
-    def _get_exchange(self, voter: Voter, slot: Slot) -> _Exchange:
+    def _get_exchange(self, voter: Voter, slot: Slot) -> _ResultExchange:
         exchange = self._exchanges.get(voter)
         if exchange is None or exchange.slot != slot:
-            exchange = self._exchanges[voter] = _Exchange(
-                slot, self._results_at(slot), list(self._submissions_at(slot))
+            exchange = self._exchanges[voter] = _ResultExchange(
+                slot, self._get_results(slot), list(self._get_submissions(slot))
             )
         return exchange
 
 
-def _command(exchange: _Exchange) -> tuple[RequestName | None, bytes]:
+def _find_diverged_command(exchange: _ResultExchange) -> tuple[RequestName | None, bytes]:
     """Return the request name and the command whose result differs.
 
     The command can be identified only if every command that its session has in the slot has a
@@ -168,13 +170,13 @@ def _command(exchange: _Exchange) -> tuple[RequestName | None, bytes]:
         session, count, *name = exchange.results[index].split(b" ", 2)
         if position <= index + int(count):
             sender = name[0].decode() if name else ""
-            commands = list(_commands(exchange.submissions, int(session), sender))
+            commands = list(_iter_session_commands(exchange.submissions, int(session), sender))
             return commands[position - index - 1] if len(commands) == int(count) else (None, b"")
         index += int(count) + 1
     return None, b""
 
 
-def _commands(
+def _iter_session_commands(
     submissions: Submissions, session: SessionId, sender: str
 ) -> Iterator[tuple[RequestName, bytes]]:
     """Yield the commands that the client named ``sender`` sent in a session, in order."""
@@ -189,7 +191,7 @@ def _commands(
         name = ""
 
 
-def _digests(results: list[bytes]) -> bytes:
+def _hash_results(results: list[bytes]) -> bytes:
     prefix = results[:RESULTS_MAX]
     return b"".join([blake2b(each, digest_size=DIGEST_BYTES).digest() for each in prefix])
 

@@ -12,8 +12,8 @@ from hashlib import blake2b
 
 from paxos.core.config import FEATURE_VERSIONS, Governing
 from paxos.core.ids import Slot
-from paxos.core.serving.divergence.detector import SNAPSHOTS_COMPARED
-from paxos.core.snapshot import SESSIONS, SnapshotHead, SnapshotPart
+from paxos.core.serving.divergence.detector import SNAPSHOT_DIGESTS_MAX
+from paxos.core.snapshot import SESSIONS_SECTION, SnapshotHead, SnapshotPart
 
 
 def omits_error_texts(timeline: Iterable[Governing]) -> bool:
@@ -37,7 +37,7 @@ class SnapshotDigest:
     def hash_parts(self, parts: Iterable[SnapshotPart]) -> Iterator[SnapshotPart]:
         """Yield the parts, and hash all but the session table."""
         for part in parts:
-            if part.section != SESSIONS:
+            if part.section != SESSIONS_SECTION:
                 self._sections_hash.update(b"%b %d " % (part.section.encode(), len(part.chunk)))
                 self._sections_hash.update(part.chunk)
             yield part
@@ -49,18 +49,18 @@ class SnapshotDigest:
         ).digest()
 
 
-class SnapshotDigests:
+class SnapshotDigestCache:
     """The digests of the latest snapshots that this node wrote or restored."""
 
     def __init__(self) -> None:
-        self._by_slot: dict[Slot, bytes] = {}
+        self._digests_by_slot: dict[Slot, bytes] = {}
 
     def add(self, through: Slot, digest: bytes) -> None:
         """Record a finished digest."""
-        self._by_slot[through] = digest
-        if len(self._by_slot) > SNAPSHOTS_COMPARED:
-            del self._by_slot[min(self._by_slot)]
+        self._digests_by_slot[through] = digest
+        if len(self._digests_by_slot) > SNAPSHOT_DIGESTS_MAX:
+            del self._digests_by_slot[min(self._digests_by_slot)]
 
     def get(self, through: Slot) -> bytes | None:
         """Return the digest of the snapshot at ``through``, or None if it is not known."""
-        return self._by_slot.get(through)
+        return self._digests_by_slot.get(through)

@@ -21,7 +21,7 @@ from paxos.core.config import Configuration
 from paxos.core.ids import ClientId, NodeId, Slot, Voter
 from paxos.core.messages import Read
 
-Reader = tuple[ClientId, Read]
+PendingRead = tuple[ClientId, Read]
 
 
 class RemoteRequest(NamedTuple):
@@ -35,48 +35,48 @@ class ReadBarrier:
     """The reads that are waiting for a quorum to confirm this node's leadership."""
 
     def __init__(self) -> None:
-        self._waiting: list[Reader] = []  # arrived after the current round began
+        self._queued_reads: list[PendingRead] = []  # arrived after the current round began
         self._round: int | None = None  # the number of the heartbeat that began the round
-        self._readers: list[Reader] = []  # served by the current round
+        self._round_reads: list[PendingRead] = []  # served by the current round
         # Barrier requests from replicas, for the next round and the current round. One per node is
         # enough, because the response to a later request also serves the earlier ones.
         self._requests: dict[NodeId, RemoteRequest] = {}
         self._round_requests: dict[NodeId, RemoteRequest] = {}
-        self._required: Slot = 0  # the slot that the current round's reads must reflect
-        self._confirmed: set[Voter] = set()
+        self._required_slot: Slot = 0  # the slot that the current round's reads must reflect
+        self._confirmed_voters: set[Voter] = set()
 
     def __len__(self) -> int:
-        reads = len(self._waiting) + len(self._readers)
+        reads = len(self._queued_reads) + len(self._round_reads)
         return reads + len(self._requests) + len(self._round_requests)
 
     @property
-    def in_round(self) -> bool:
+    def is_round_active(self) -> bool:
         """Whether a round is in progress."""
         return self._round is not None
 
     @property
-    def wants_round(self) -> bool:
+    def needs_round(self) -> bool:
         """Whether reads are waiting and no round is in progress."""
-        return self._round is None and bool(self._waiting or self._requests)
+        return self._round is None and bool(self._queued_reads or self._requests)
 
-    def add(self, reader: Reader) -> None:
+    def add(self, reader: PendingRead) -> None:
         """Queue a read for the next round."""
-        self._waiting.append(reader)
+        self._queued_reads.append(reader)
 
-    def enqueue(self, request: RemoteRequest) -> None:
+    def add_remote_request(self, request: RemoteRequest) -> None:
         """Queue a replica's barrier request for the next round."""
         self._requests[request.node] = request
 
-    def begin(self, number: int, required: Slot) -> None:
+    def begin(self, number: int, required_slot: Slot) -> None:
         """Begin a round. ``number`` must identify a heartbeat that has not been sent yet."""
-        self._round, self._required = number, required
-        self._readers, self._waiting = self._waiting, []
+        self._round, self._required_slot = number, required_slot
+        self._round_reads, self._queued_reads = self._queued_reads, []
         self._round_requests, self._requests = self._requests, {}
-        self._confirmed = set()
+        self._confirmed_voters = set()
 
     def confirm(
         self, voter: Voter, number: int, live: tuple[Configuration, ...]
-    ) -> tuple[Slot, list[Reader | RemoteRequest]]:
+    ) -> tuple[Slot, list[PendingRead | RemoteRequest]]:
         """Count a voter that responded to heartbeat ``number`` and has promised no higher ballot.
 
         Returns:
@@ -85,24 +85,27 @@ class ReadBarrier:
         """
         if self._round is None or number < self._round:
             return 0, []
-        self._confirmed.add(voter)
-        if not all(c.quorums.is_phase2(self._confirmed) for c in live):
+        self._confirmed_voters.add(voter)
+        if not all(c.quorums.is_phase2(self._confirmed_voters) for c in live):
             return 0, []
-        served: list[Reader | RemoteRequest] = [*self._readers, *self._round_requests.values()]
-        self._readers, self._round_requests, self._round = [], {}, None
-        return self._required, served
+        confirmed_reads: list[PendingRead | RemoteRequest] = [
+            *self._round_reads,
+            *self._round_requests.values(),
+        ]
+        self._round_reads, self._round_requests, self._round = [], {}, None
+        return self._required_slot, confirmed_reads
 
     def forget(self, client: ClientId) -> None:
         """Drop the reads of a disconnected client."""
-        self._waiting = [reader for reader in self._waiting if reader[0] != client]
-        self._readers = [reader for reader in self._readers if reader[0] != client]
+        self._queued_reads = [reader for reader in self._queued_reads if reader[0] != client]
+        self._round_reads = [reader for reader in self._round_reads if reader[0] != client]
 
-    def abandon(self) -> list[Reader]:
+    def abandon(self) -> list[PendingRead]:
         """Reset after losing leadership, and return all waiting reads.
 
         Barrier requests are dropped. Their senders retry with the next leader.
         """
-        readers = self._readers + self._waiting
+        readers = self._round_reads + self._queued_reads
         self._requests, self._round_requests = {}, {}
-        self._waiting, self._readers, self._round = [], [], None
+        self._queued_reads, self._round_reads, self._round = [], [], None
         return readers

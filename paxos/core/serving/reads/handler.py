@@ -39,12 +39,12 @@ from paxos.core.messages import (
     Status,
     Watch,
 )
-from paxos.core.serving.backpressure import SMALL_ANSWER_BYTES_MAX, Backpressure
+from paxos.core.serving.backpressure import SMALL_RESPONSE_BYTES_MAX, Backpressure
 from paxos.core.serving.client_connections import ClientRouting
 from paxos.core.serving.executor import Executor
 from paxos.core.serving.reads.barrier import ReadBarrier, RemoteRequest
-from paxos.core.serving.reads.staleness import Staleness, TimedRead, with_arrival_time
-from paxos.core.serving.snapshots.coordinator import Snapshots
+from paxos.core.serving.reads.staleness import StalenessTracker, TimedRead, with_arrival_time
+from paxos.core.serving.snapshots.coordinator import SnapshotCoordinator
 
 POLL_ALL_WATCHES_MAX = 32
 """Up to this many pending watches are all polled when one of them may have an event.
@@ -80,7 +80,7 @@ class ReadHandler:
         agreement: Agreement,
         elector: Elector,
         executor: Executor,
-        snapshots: Snapshots,
+        snapshots: SnapshotCoordinator,
         clients: ClientRouting,
         *,
         is_executor: bool,
@@ -101,7 +101,7 @@ class ReadHandler:
         self._send_heartbeats = send_heartbeats
         self._redirect = redirect
         self.barrier = ReadBarrier()
-        self.staleness = Staleness(elector.number, timing)
+        self.staleness = StalenessTracker(elector.number, timing)
         self.backpressure = Backpressure()
         self._last_poll = (executor.acl.version, 0)  # the ACL and slot of the last watch poll
 
@@ -109,27 +109,27 @@ class ReadHandler:
 
     def on_reads(self, event: ReadsRequested, now: Instant, out: list[Effect]) -> None:
         """Serve, queue, redirect or refuse each read, according to its consistency level."""
-        redirected: list[ClientId] = []
+        clients_to_redirect: list[ClientId] = []
         for client, read in event.reads:
             is_fresh = type(read) is FreshRead and (
                 self._has_follower_reads or self._proposer.can_confirm_reads
             )
             linearizable = read.level is Level.LINEARIZABLE and not is_fresh
             if linearizable and not self._proposer.can_confirm_reads:
-                redirected.append(client)
+                clients_to_redirect.append(client)
             elif not self._is_executor:
                 self._redirect_or_refuse(client, read.number, now, out)
             elif isinstance(read, FreshRead):
                 self._on_fresh_read(client, read, now, out)
             elif not linearizable and self._is_fresh_enough(read):
-                self._serve(client, read, out)
+                self._serve_read(client, read, out)
             elif not self._clients.admit_read(client):
                 self._refuse(client, read.number, b"too many reads of this client wait", out)
             elif linearizable:
                 self.barrier.add((client, read))
             else:
                 self._clients.await_slot(read.at_least, client, read)
-        self._redirect(redirected, now, out)
+        self._redirect(clients_to_redirect, now, out)
 
     def _is_fresh_enough(self, read: Read) -> bool:
         return read.level is Level.LOCAL or read.at_least <= self._executor.applied_through
@@ -141,7 +141,7 @@ class ReadHandler:
         applied = self._executor.applied_through
         timed_read = with_arrival_time(read, now)
         if self.staleness.is_fresh_enough(timed_read, applied) and read.at_least <= applied:
-            self._serve(client, timed_read, out)
+            self._serve_read(client, timed_read, out)
         elif self._clients.admit_read(client):
             self.staleness.wait(client, timed_read)
         else:
@@ -162,7 +162,7 @@ class ReadHandler:
         through = self._learner.decided_through
         heartbeats = None
         if self._proposer.leading:
-            heartbeats = self._elector.heartbeat_quorum(
+            heartbeats = self._elector.send_quorum_heartbeat(
                 self._proposer.ballot,
                 through,
                 now,
@@ -179,18 +179,18 @@ class ReadHandler:
     def confirm(self, voter: Voter, number: int, now: Instant, out: list[Effect]) -> None:
         """Count a voter's confirmation of heartbeat ``number``. With a quorum, serve the reads."""
         live = self._configurations.live(self._learner.decided_through)
-        required, served = self.barrier.confirm(voter, number, live)
-        if not served:
+        required_slot, confirmed_reads = self.barrier.confirm(voter, number, live)
+        if not confirmed_reads:
             return
         self._elector.on_reads_confirmed(now)
-        for each in served:
+        for each in confirmed_reads:
             if isinstance(each, RemoteRequest):
-                answer = BarrierAnswer(each.number, self._proposer.ballot, required)
-                out.append(Send(each.node, answer))
+                response = BarrierAnswer(each.number, self._proposer.ballot, required_slot)
+                out.append(Send(each.node, response))
             else:
-                self._clients.await_slot(required, *each)
-        self.serve_ready(out)
-        if self.barrier.wants_round:
+                self._clients.await_slot(required_slot, *each)
+        self.serve_ready_reads(out)
+        if self.barrier.needs_round:
             self.begin_round(now, out)
 
     def on_barrier_request(self, sender: Voter, m: BarrierRequest, out: list[Effect]) -> None:
@@ -209,7 +209,7 @@ class ReadHandler:
         ):
             out.append(Send(sender.node, BarrierAnswer(m.number, self._proposer.ballot, through)))
         else:
-            self.barrier.enqueue(RemoteRequest(sender.node, m.number))
+            self.barrier.add_remote_request(RemoteRequest(sender.node, m.number))
 
     def abandon(self) -> list[ClientId]:
         """Reset the barrier after losing leadership, and return the clients to redirect."""
@@ -230,7 +230,7 @@ class ReadHandler:
         )
         may_request = leader == self._me.node or self._has_follower_reads
         if leader and may_request and not self.staleness.is_overdue(now):
-            out.extend(self.staleness.enqueue(leader, self._acceptor.promised, now))
+            out.extend(self.staleness.request_barrier(leader, self._acceptor.promised, now))
             return
         problem = self.staleness.describe_failure(leader, now, self._executor.applied_through)
         reason = f"n{self._me.node} {problem}".encode()
@@ -241,11 +241,11 @@ class ReadHandler:
             else:
                 self._redirect([client], now, out)
 
-    def on_barrier_answer(self, m: BarrierAnswer, out: list[Effect]) -> None:
+    def on_barrier_response(self, m: BarrierAnswer, out: list[Effect]) -> None:
         """Serve the reads that waited for this response, once its slot is applied."""
         for client, read in self.staleness.on_response(m.number, m.decided_through):
             self._clients.await_slot(max(m.decided_through, read.at_least), client, read)
-        self.serve_ready(out)
+        self.serve_ready_reads(out)
 
     @property
     def _has_follower_reads(self) -> bool:
@@ -273,13 +273,17 @@ class ReadHandler:
         (acl, through), clients = self._last_poll, self._clients
         self._last_poll = (self._executor.acl.version, self._executor.applied_through)
         acl_changed = acl != self._executor.acl.version
-        has_many = clients.watch_counts.total() > POLL_ALL_WATCHES_MAX
-        changed = self._executor.changed_watches(by_query=has_many)
-        has_new = acl_changed or clients.max_watch_slot > through
-        if not has_new and not any(changed.get(machine, True) for machine in clients.watch_counts):
+        has_many_watches = clients.watch_counts.total() > POLL_ALL_WATCHES_MAX
+        changed = self._executor.changed_watches(by_query=has_many_watches)
+        needs_full_poll = acl_changed or clients.max_watch_slot > through
+        if not needs_full_poll and not any(
+            changed.get(machine, True) for machine in clients.watch_counts
+        ):
             return  # fast path: this runs for every slot
         pending = (
-            clients.matching_watches(changed) if has_many and not has_new else clients.watches()
+            clients.matching_watches(changed)
+            if has_many_watches and not needs_full_poll
+            else clients.watches()
         )
         for client, watch in pending:
             is_new = acl_changed or watch.at_least > through
@@ -290,28 +294,28 @@ class ReadHandler:
         slot = self._executor.applied_through
         if slot < watch.at_least:
             return
-        if client in self.backpressure.congested:
+        if client in self.backpressure.congested_clients:
             self._clients.drop_watch(client, watch.number)
             self.backpressure.defer(client, watch)
             return
         name = self._clients.name(client) if self._executor.acl.grants else ""
-        answer = self._executor.watch(watch.machine, watch.query, name, is_new=is_new)
-        if answer is not None:
+        response = self._executor.watch(watch.machine, watch.query, name, is_new=is_new)
+        if response is not None:
             self._clients.drop_watch(client, watch.number)
-            if len(answer[1]) > SMALL_ANSWER_BYTES_MAX:
-                self.backpressure.count(client, len(answer[1]))
-            out.append(Reply(client, ReadAnswer(watch.number, answer[0], slot, answer[1])))
+            if len(response[1]) > SMALL_RESPONSE_BYTES_MAX:
+                self.backpressure.count(client, len(response[1]))
+            out.append(Reply(client, ReadAnswer(watch.number, response[0], slot, response[1])))
 
     # --- responses ---
 
-    def serve_ready(self, out: list[Effect]) -> None:
+    def serve_ready_reads(self, out: list[Effect]) -> None:
         """Serve the waiting reads whose required slot is applied."""
         for client, read in self._clients.take_ready_reads(self._executor.applied_through):
-            self._serve(client, read, out)
+            self._serve_read(client, read, out)
 
-    def _serve(self, client: ClientId, read: Read, out: list[Effect]) -> None:
+    def _serve_read(self, client: ClientId, read: Read, out: list[Effect]) -> None:
         # A read of no state machine is a health probe or a barrier, and has a small response.
-        if client in self.backpressure.congested and read.machine:
+        if client in self.backpressure.congested_clients and read.machine:
             self.backpressure.defer(client, read)
             return
         name = ""
@@ -319,14 +323,14 @@ class ReadHandler:
             name = self._clients.name(client)
         status, data = self._executor.query(read.machine, read.query, name)
         slot = self._executor.applied_through
-        if len(data) > SMALL_ANSWER_BYTES_MAX:
+        if len(data) > SMALL_RESPONSE_BYTES_MAX:
             self.backpressure.count(client, len(data))
-        answer = ReadAnswer(read.number, status, slot, data)
+        response = ReadAnswer(read.number, status, slot, data)
         if isinstance(read, TimedRead):
-            answer = FreshAnswer(
+            response = FreshAnswer(
                 read.number, status, slot, data, self.staleness.age(read.arrived_at, slot)
             )
-        out.append(Reply(client, answer))
+        out.append(Reply(client, response))
 
     def _redirect_or_refuse(
         self, client: ClientId, number: int, now: Instant, out: list[Effect]

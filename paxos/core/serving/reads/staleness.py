@@ -33,7 +33,7 @@ longer than that, the response to an earlier request is still used.
 BARRIER_RESPONSES_MAX = 16
 """The maximum number of barrier responses kept while a lagging replica applies their slots."""
 
-NEVER = -(2**62)
+NEVER_SYNCED_US = -(2**62)
 """The note before any barrier response has arrived. It is earlier than any clock reading."""
 
 
@@ -50,7 +50,7 @@ def with_arrival_time(read: FreshRead, now: Instant) -> TimedRead:
     return TimedRead(*fields, now.elapsed)
 
 
-class Staleness:
+class StalenessTracker:
     """The known age of one replica's state, and the reads that wait for a fresher state.
 
     Args:
@@ -60,28 +60,29 @@ class Staleness:
     """
 
     def __init__(self, number: int, timing: Timing = DEFAULT_TIMING) -> None:
-        self._number = number  # of the last request sent
-        self._resend_s = timing.resend_interval_s
+        self._request_number = number  # of the last request sent
+        self._resend_interval_s = timing.resend_interval_s
         self._timeout_us = int(timing.election_timeout_s * 1e6)
         self._leader: NodeId = 0  # its recipient
         self._requested_at = -math.inf  # its send time, in monotonic seconds
         self._request_times: dict[int, int] = {}  # the note of each unanswered request, by number
         # (slot, note) pairs in ascending order. A note takes effect once its slot is applied.
         self._responses: deque[tuple[Slot, int]] = deque()
-        self._fresh_as_of = NEVER  # the latest note that the state reflects
+        self._fresh_as_of = NEVER_SYNCED_US  # the latest note that the state reflects
         # Each waiting read, with the number of the first request sent after it arrived.
-        self._waiting: list[tuple[int, ClientId, TimedRead]] = []
-        self._refreshing = False  # the state will soon be too stale for reads like the last one
+        self._pending_reads: list[tuple[int, ClientId, TimedRead]] = []
+        self._needs_refresh = False  # the state will soon be too stale for reads like the last one
 
     @property
-    def wants_barrier(self) -> bool:
+    def needs_barrier(self) -> bool:
         """Whether a barrier is needed. A request for it may already be in flight."""
-        return self._refreshing or bool(self._waiting)
+        return self._needs_refresh or bool(self._pending_reads)
 
     def is_overdue(self, now: Instant) -> bool:
         """Whether a read has waited for a barrier for more than an election timeout."""
         return (
-            bool(self._waiting) and now.elapsed - self._waiting[0][2].arrived_at > self._timeout_us
+            bool(self._pending_reads)
+            and now.elapsed - self._pending_reads[0][2].arrived_at > self._timeout_us
         )
 
     def age(self, at: int, applied_through: Slot) -> int:
@@ -96,7 +97,7 @@ class Staleness:
     def describe_failure(self, leader: NodeId, now: Instant, applied_through: Slot) -> str:
         """Describe why the state cannot be refreshed. ``leader`` is 0 if none is known."""
         age = self.age(now.elapsed, applied_through)
-        age_text = "of unknown age" if age >= -NEVER else f"up to {age / 1e6:.1f} s old"
+        age_text = "of unknown age" if age >= -NEVER_SYNCED_US else f"up to {age / 1e6:.1f} s old"
         leader_text = f"has no answer from leader n{leader}" if leader else "hears no leader"
         return f"{leader_text}, and its state is {age_text}"
 
@@ -108,14 +109,16 @@ class Staleness:
         if age > read.max_age:
             return False
         if 2 * age > read.max_age:
-            self._refreshing = True  # refresh early, so that a steady stream of reads never waits
+            self._needs_refresh = (
+                True  # refresh early, so that a steady stream of reads never waits
+            )
         return True
 
     def wait(self, client: ClientId, read: TimedRead) -> None:
         """Queue a read for the response to the next barrier request."""
-        self._waiting.append((self._number + 1, client, read))
+        self._pending_reads.append((self._request_number + 1, client, read))
 
-    def enqueue(self, leader: NodeId, promised: Ballot, now: Instant) -> list[Send]:
+    def request_barrier(self, leader: NodeId, promised: Ballot, now: Instant) -> list[Send]:
         """Request a barrier, unless a recent request to the same leader is still in flight.
 
         Args:
@@ -123,16 +126,16 @@ class Staleness:
             promised: This node's promised ballot as of ``now``.
             now: This node's clocks.
         """
-        is_recent = now.monotonic - self._requested_at < self._resend_s
+        is_recent = now.monotonic - self._requested_at < self._resend_interval_s
         if self._request_times and is_recent and leader == self._leader:
             return []
         if len(self._request_times) == BARRIER_REQUESTS_MAX:
             del self._request_times[next(iter(self._request_times))]
-        self._number += 1
-        self._request_times[self._number] = now.elapsed
+        self._request_number += 1
+        self._request_times[self._request_number] = now.elapsed
         self._leader, self._requested_at = leader, now.monotonic
-        self._refreshing = False
-        return [Send(leader, BarrierRequest(self._number, promised))]
+        self._needs_refresh = False
+        return [Send(leader, BarrierRequest(self._request_number, promised))]
 
     def on_response(self, number: int, through: Slot) -> list[tuple[ClientId, TimedRead]]:
         """Handle a barrier response. ``through`` covers all writes acknowledged before the request.
@@ -146,22 +149,24 @@ class Staleness:
         self._request_times = {
             pending: at for pending, at in self._request_times.items() if pending > number
         }
-        self._refreshing = False
+        self._needs_refresh = False
         while self._responses and self._responses[-1][0] >= through:
             self._responses.pop()  # superseded by this response
         if len(self._responses) == BARRIER_RESPONSES_MAX:
             self._responses.pop()
         self._responses.append((through, requested_at))
-        served = [(client, read) for first, client, read in self._waiting if first <= number]
-        self._waiting = [each for each in self._waiting if each[0] > number]
-        return served
+        ready_reads = [
+            (client, read) for first, client, read in self._pending_reads if first <= number
+        ]
+        self._pending_reads = [each for each in self._pending_reads if each[0] > number]
+        return ready_reads
 
     def forget(self, client: ClientId) -> None:
         """Drop the reads of a disconnected client."""
-        self._waiting = [each for each in self._waiting if each[1] != client]
+        self._pending_reads = [each for each in self._pending_reads if each[1] != client]
 
     def abandon(self) -> list[tuple[ClientId, TimedRead]]:
         """Remove and return all waiting reads, when no leader responds."""
-        waiting, self._waiting = self._waiting, []
-        self._refreshing = False
+        waiting, self._pending_reads = self._pending_reads, []
+        self._needs_refresh = False
         return [(client, read) for _, client, read in waiting]

@@ -17,23 +17,23 @@ from paxos.core.messages import SnapshotName
 PIN_TIMEOUT_S = 60.0
 """A peer that makes no progress for this many seconds no longer blocks compaction."""
 
-AMPLIFICATION_MAX = 8
+WRITE_AMPLIFICATION_MAX = 8
 """The most bytes of snapshot that are written per byte of log.
 
 Replaying a byte of small commands takes about this many times as long as restoring one. A restart
 therefore spends about as long on the log as on the snapshot.
 """
 
-SNAPSHOTS_KEPT = 2
+SNAPSHOT_RETENTION_COUNT = 2
 """The number of durable snapshots kept: the latest, and one that a peer may still be fetching."""
 
 
-class Compaction:
+class CompactionScheduler:
     """One node's durable snapshots, and the schedule for the next one.
 
     A snapshot is due when the cumulative log size passes a multiple of ``snapshot_log_bytes``, or
     when the slot number passes a multiple of ``snapshot_entries``. Both intervals are doubled until
-    the last snapshot is within ``AMPLIFICATION_MAX`` times the byte interval.
+    the last snapshot is within ``WRITE_AMPLIFICATION_MAX`` times the byte interval.
     All these inputs are replicated.
 
     Args:
@@ -44,29 +44,29 @@ class Compaction:
 
     def __init__(self, limits: Limits, latest: SnapshotName | None, log_bytes: int) -> None:
         self._limits = limits
-        self._names: list[SnapshotName] = [] if latest is None else [latest]
-        self.covered: Slot = 0 if latest is None else latest.through
+        self._snapshot_names: list[SnapshotName] = [] if latest is None else [latest]
+        self.covered_slot: Slot = 0 if latest is None else latest.through
         """The highest slot that is covered by durable snapshots, on this node or on its peers."""
-        self._saving: Slot = 0
-        self._due_slot: Slot = 0
-        self._due_bytes = 0
-        self._skipped = 0  # the snapshots that came due since the last one began
+        self._saving_slot: Slot = 0
+        self._next_snapshot_slot: Slot = 0
+        self._next_snapshot_log_bytes = 0
+        self._skipped_count = 0  # the snapshots that came due since the last one began
         self._pins: dict[Voter, tuple[Slot, float]] = {}  # snapshot slot and last request time
-        self._schedule_next(self.covered, log_bytes)
+        self._schedule_next(self.covered_slot, log_bytes)
 
     @property
     def latest(self) -> SnapshotName | None:
         """The latest durable snapshot that holds state."""
-        return self._names[-1] if self._names else None
+        return self._snapshot_names[-1] if self._snapshot_names else None
 
     @property
-    def saving(self) -> Slot:
+    def saving_slot(self) -> Slot:
         """The slot of the snapshot that is being written, 0 for none."""
-        return self._saving
+        return self._saving_slot
 
-    def has(self, name: SnapshotName) -> bool:
+    def has_snapshot(self, name: SnapshotName) -> bool:
         """Whether this snapshot is durable here and can be served."""
-        return name in self._names
+        return name in self._snapshot_names
 
     # --- scheduling ---
 
@@ -76,28 +76,32 @@ class Compaction:
         A due snapshot is skipped while another is being saved, or while a peer is fetching an older
         snapshot that the new one would replace.
         """
-        if slot < self._due_slot and log_bytes < self._due_bytes and not is_forced:
+        if (
+            slot < self._next_snapshot_slot
+            and log_bytes < self._next_snapshot_log_bytes
+            and not is_forced
+        ):
             return False
         self._schedule_next(slot, log_bytes)
-        self._skipped += 1
-        return self._may_begin()
+        self._skipped_count += 1
+        return self._can_start_snapshot()
 
     @property
     def is_overdue(self) -> bool:
         """Whether the last save took so long that a restart would replay several intervals."""
-        return self._skipped > 1 and self._may_begin()
+        return self._skipped_count > 1 and self._can_start_snapshot()
 
-    def _may_begin(self) -> bool:
-        latest = self._names[-1].through if self._names else 0
-        return not self._saving and all(pinned >= latest for pinned, _ in self._pins.values())
+    def _can_start_snapshot(self) -> bool:
+        latest = self._snapshot_names[-1].through if self._snapshot_names else 0
+        return not self._saving_slot and all(slot >= latest for slot, _ in self._pins.values())
 
     def on_save_started(self, through: Slot) -> None:
         """Record that a snapshot at ``through`` is being written."""
-        self._saving, self._skipped = through, 0
+        self._saving_slot, self._skipped_count = through, 0
 
     def on_save_ended(self) -> None:
         """Record that the write has finished or failed."""
-        self._saving = 0
+        self._saving_slot = 0
 
     def on_saved(self, name: SnapshotName, slot: Slot, log_bytes: int) -> None:
         """Record a durable snapshot. ``slot`` and ``log_bytes`` are the current applied position.
@@ -108,7 +112,7 @@ class Compaction:
         self.mark_covered(name.through)
         latest = self.latest
         if latest is None or name.through > latest.through:
-            self._names = [*self._names, name][-SNAPSHOTS_KEPT:]
+            self._snapshot_names = [*self._snapshot_names, name][-SNAPSHOT_RETENTION_COUNT:]
             self._schedule_next(slot, log_bytes)
 
     def mark_covered(self, through: Slot) -> None:
@@ -117,25 +121,25 @@ class Compaction:
         Before this call, the membership configurations for the slots after ``through`` must be
         durable on this node.
         """
-        self.covered = max(self.covered, through)
+        self.covered_slot = max(self.covered_slot, through)
 
     def discard_corrupt(self, name: SnapshotName) -> bool:
         """Forget an unreadable snapshot. Return whether it was one of the durable snapshots."""
-        if name not in self._names:
+        if name not in self._snapshot_names:
             return False
-        self._names.remove(name)
+        self._snapshot_names.remove(name)
         return True
 
     def _schedule_next(self, slot: Slot, log_bytes: int) -> None:
-        size = self._names[-1].size if self._names else 0
+        size = self._snapshot_names[-1].size if self._snapshot_names else 0
         interval_bytes, interval_slots = (
             self._limits.snapshot_log_bytes,
             self._limits.snapshot_entries,
         )
-        while interval_bytes * AMPLIFICATION_MAX < size:
+        while interval_bytes * WRITE_AMPLIFICATION_MAX < size:
             interval_bytes, interval_slots = 2 * interval_bytes, 2 * interval_slots
-        self._due_bytes = (log_bytes // interval_bytes + 1) * interval_bytes
-        self._due_slot = (slot // interval_slots + 1) * interval_slots
+        self._next_snapshot_log_bytes = (log_bytes // interval_bytes + 1) * interval_bytes
+        self._next_snapshot_slot = (slot // interval_slots + 1) * interval_slots
 
     # --- snapshots that peers are fetching ---
 
@@ -151,7 +155,7 @@ class Compaction:
         """
         if peer not in self._pins:
             return False
-        if decided_through >= self.covered:
+        if decided_through >= self.covered_slot:
             self.unpin(peer)
         elif decided_through > self._pins[peer][0]:
             self.pin(peer, decided_through, now)
@@ -161,7 +165,7 @@ class Compaction:
         """Release the pin of a peer that has caught up or disconnected."""
         self._pins.pop(peer, None)
 
-    def pinned(self, now: Instant) -> Slot | None:
+    def lowest_pinned_slot(self, now: Instant) -> Slot | None:
         """Expire idle pins, and return the lowest pinned slot, or None."""
         since = now.monotonic - PIN_TIMEOUT_S
         for peer in [
@@ -171,23 +175,27 @@ class Compaction:
         return min((through for through, _ in self._pins.values()), default=None)
 
 
-def covered_by_voters(saved: Mapping[Voter, Slot], live: Iterable[Configuration]) -> Slot:
+def quorum_snapshot_slot(
+    snapshot_slots: Mapping[Voter, Slot], live: Iterable[Configuration]
+) -> Slot:
     """Return the highest slot that a quorum of full voters has in durable snapshots.
 
     In every live configuration, the full voters whose snapshots reach that slot form a phase-2
     quorum. A node that keeps no state machine, such as a witness, may compact only up to that slot.
 
     Args:
-        saved: The slot of each voter's latest durable snapshot.
+        snapshot_slots: The slot of each voter's latest durable snapshot.
         live: The live configurations.
     """
     bounds: list[Slot] = []
     for configuration in live:
-        slots = {v: saved[v] for v in sorted(configuration.full_voters) if v in saved}
-        covered = 0
+        slots = {
+            v: snapshot_slots[v] for v in sorted(configuration.full_voters) if v in snapshot_slots
+        }
+        covered_slot = 0
         for slot in sorted(set(slots.values()), reverse=True):
             if configuration.quorums.is_phase2({v for v, s in slots.items() if s >= slot}):
-                covered = slot
+                covered_slot = slot
                 break
-        bounds.append(covered)
+        bounds.append(covered_slot)
     return min(bounds)

@@ -1,8 +1,8 @@
 """Coordination of saving, serving, fetching and installing snapshots.
 
-``Snapshots`` connects ``agreement`` and the executor to ``compaction``, ``fetcher`` and divergence
-detection. It compacts only slots that a durable snapshot covers, and never installs a snapshot at
-or below this node's decided prefix.
+``SnapshotCoordinator`` connects ``agreement`` and the executor to ``compaction``, ``fetcher`` and
+divergence detection. It compacts only slots that a durable snapshot covers, and never installs a
+snapshot at or below this node's decided prefix.
 
 A witness runs no state machine, so its snapshots consist only of a header (the *head*) with the
 configurations. Even after fetching a later snapshot, a witness compacts only slots that full voters
@@ -11,7 +11,7 @@ have in their own snapshots. A witness never serves snapshots.
 
 from __future__ import annotations
 
-from paxos.core.config import FEATURE_MEMBERSHIP, FEATURE_RESULTS, FEATURE_VERSIONS
+from paxos.core.config import FEATURE_MEMBERSHIP, FEATURE_RESULT_DIFF, FEATURE_VERSIONS
 from paxos.core.consensus.agreement import Agreement, Decisions
 from paxos.core.consensus.records import Recovered
 from paxos.core.effects import Effect, Reply, SaveSnapshot, Send, ServeSnapshot
@@ -39,11 +39,11 @@ from paxos.core.messages import (
     Status,
     TakeSnapshot,
 )
-from paxos.core.serving.divergence.detector import NOT_COMPUTED, Divergence
-from paxos.core.serving.divergence.result_diff import Difference, Differences
+from paxos.core.serving.divergence.detector import DIGEST_NOT_COMPUTED, DivergenceDetector
+from paxos.core.serving.divergence.result_diff import Difference, ResultComparator
 from paxos.core.serving.executor import Executor, Submissions
-from paxos.core.serving.snapshots.compaction import Compaction, covered_by_voters
-from paxos.core.serving.snapshots.fetcher import CHUNK_RETRY_TIMEOUTS, Fetcher
+from paxos.core.serving.snapshots.compaction import CompactionScheduler, quorum_snapshot_slot
+from paxos.core.serving.snapshots.fetcher import CHUNK_TIMEOUT_FACTOR, SnapshotFetcher
 from paxos.core.snapshot import Snapshot, SnapshotHead
 
 REQUESTS_MAX = 64
@@ -56,7 +56,7 @@ DIVERGENCE_ADVICE = (
 """The advice for the operator in a divergence error."""
 
 
-class Snapshots:
+class SnapshotCoordinator:
     """The snapshot handling of one node.
 
     Args:
@@ -90,28 +90,32 @@ class Snapshots:
         self._executor = executor
         self._limits = limits
         self.must_stop = False
-        self._captured: Snapshot | None = None  # captured, but not yet passed to the runtime
+        self._captured_snapshot: Snapshot | None = (
+            None  # captured, but not yet passed to the runtime
+        )
         # The requests for a snapshot, each with the slot that the snapshot must reach.
-        self._waiting: list[tuple[ClientId, TakeSnapshot, Slot]] = []
+        self._pending_requests: list[tuple[ClientId, TakeSnapshot, Slot]] = []
         self._is_requested = False  # whether an unscheduled snapshot is needed
         self._peer_snapshot_slots: dict[Voter, Slot] = {}  # the slot of each peer's latest snapshot
-        self._head_through: Slot = 0  # on a witness, the slot of the latest durable head
+        self._header_slot: Slot = 0  # on a witness, the slot of the latest durable head
         name, log_bytes = None, 0
         if recovered.snapshot is not None:
             stored_name, snapshot = recovered.snapshot
             if not self._is_executor or executor.restore(snapshot):
                 agreement.install(stored_name.through, snapshot.head.governing)
-                self._head_through = stored_name.through
+                self._header_slot = stored_name.through
                 if self._is_executor:
                     name, log_bytes = stored_name, snapshot.head.log_bytes
-        self._compaction = Compaction(limits, name, log_bytes)
+        self._compaction = CompactionScheduler(limits, name, log_bytes)
         if not self._is_executor:
             self._compaction.mark_covered(recovered.compacted_through)
-        self._fetcher = Fetcher(CHUNK_RETRY_TIMEOUTS * timing.election_timeout_s)
-        self._divergence = Divergence(
+        self._fetcher = SnapshotFetcher(CHUNK_TIMEOUT_FACTOR * timing.election_timeout_s)
+        self._divergence = DivergenceDetector(
             local_voter, None if name is None else self._comparable_name(name)
         )
-        self._differences = Differences(executor.recent_results_at, self._submissions_at)
+        self._result_comparator = ResultComparator(
+            executor.recent_results_at, self._get_submissions
+        )
 
     # --- state ---
 
@@ -127,14 +131,14 @@ class Snapshots:
         return self._compaction.latest
 
     @property
-    def fetcher(self) -> Fetcher:
+    def fetcher(self) -> SnapshotFetcher:
         """The snapshot download, for status and progress checks."""
         return self._fetcher
 
     @property
-    def differing(self) -> dict[Voter, Slot]:
+    def diverged_peers(self) -> dict[Voter, Slot]:
         """The peers whose results differ, each with the first slot known to differ."""
-        return self._divergence.differing
+        return self._divergence.diverged_peers
 
     @property
     def agreed_through(self) -> Slot:
@@ -144,7 +148,7 @@ class Snapshots:
     @property
     def differences(self) -> dict[Voter, Difference]:
         """The first command with a different result, by peer."""
-        return self._differences.by_peer
+        return self._result_comparator.differences_by_peer
 
     @property
     def digest(self) -> StateDigest:
@@ -160,7 +164,7 @@ class Snapshots:
         if digest is not None:
             return name._replace(digest=digest)
         if self._configurations.at(name.through + 1).feature >= FEATURE_VERSIONS:
-            return name._replace(digest=NOT_COMPUTED)
+            return name._replace(digest=DIGEST_NOT_COMPUTED)
         return name
 
     def results(self, to: Voter | None) -> StateDigest:
@@ -180,18 +184,24 @@ class Snapshots:
         # the code that came before it.
         has_changed = self._executor.versions.changed_at == slot
         if self._compaction.is_due(slot, self._executor.log_bytes, has_changed):
-            self._captured = self._executor.snapshot(self._configurations.recorded(slot))
+            self._captured_snapshot = self._executor.snapshot(self._configurations.recorded(slot))
 
     def flush(self, out: list[Effect]) -> None:
         """Emit ``SaveSnapshot`` for a captured or requested snapshot, if any."""
-        if self._is_requested and not self._compaction.saving and self._captured is None:
+        if (
+            self._is_requested
+            and not self._compaction.saving_slot
+            and self._captured_snapshot is None
+        ):
             through = self._executor.applied_through
-            self._captured = self._executor.snapshot(self._configurations.recorded(through))
-        if self._captured is not None:
+            self._captured_snapshot = self._executor.snapshot(
+                self._configurations.recorded(through)
+            )
+        if self._captured_snapshot is not None:
             self._is_requested = False
-            self._compaction.on_save_started(self._captured.head.through)
-            out.append(SaveSnapshot(self._captured))
-            self._captured = None
+            self._compaction.on_save_started(self._captured_snapshot.head.through)
+            out.append(SaveSnapshot(self._captured_snapshot))
+            self._captured_snapshot = None
 
     def on_take_snapshot(self, client: ClientId, request: TakeSnapshot, out: list[Effect]) -> None:
         """Handle an administrator's request for a snapshot."""
@@ -207,40 +217,44 @@ class Snapshots:
             self._refuse(client, request, text, out)
         elif latest is not None and latest.through == through:
             out.append(Reply(client, SnapshotOffer(latest, through)))
-        elif len(self._waiting) >= REQUESTS_MAX:
+        elif len(self._pending_requests) >= REQUESTS_MAX:
             self._refuse(client, request, "too many wait for a snapshot: ask later", out)
         else:
-            self._waiting.append((client, request, through))
+            self._pending_requests.append((client, request, through))
             self._is_requested = True
 
     def on_client_closed(self, client: ClientId) -> None:
         """Drop the snapshot requests of a disconnected client."""
-        self._waiting = [each for each in self._waiting if each[0] != client]
+        self._pending_requests = [each for each in self._pending_requests if each[0] != client]
 
     def on_saved(self, event: SnapshotSaved, now: Instant, out: list[Effect]) -> None:
         """Respond to waiting clients and compact the log, now that the snapshot is durable."""
         name = event.name
         self._compaction.on_save_ended()
         if self._is_executor:
-            self._record_saved(name)
-            served = [each for each in self._waiting if each[2] <= name.through]
-            self._waiting = [each for each in self._waiting if each[2] > name.through]
-            offered = SnapshotOffer(name, name.through)
-            out.extend(Reply(client, offered) for client, _, _ in served)
+            self._record_saved_snapshot(name)
+            ready_requests = [each for each in self._pending_requests if each[2] <= name.through]
+            self._pending_requests = [
+                each for each in self._pending_requests if each[2] > name.through
+            ]
+            offer = SnapshotOffer(name, name.through)
+            out.extend(Reply(client, offer) for client, _, _ in ready_requests)
             has_changed = self._executor.versions.changed_at > name.through
-            self._is_requested = bool(self._waiting) or has_changed or self._compaction.is_overdue
+            self._is_requested = (
+                bool(self._pending_requests) or has_changed or self._compaction.is_overdue
+            )
         else:
-            self._head_through = max(self._head_through, name.through)
+            self._header_slot = max(self._header_slot, name.through)
             self._compaction.mark_covered(name.through)
             self._compact_witness(now, out)
         self._compact(now, out)
 
-    def on_not_saved(self, event: SnapshotNotSaved, now: Instant, out: list[Effect]) -> None:
+    def on_save_failed(self, event: SnapshotNotSaved, now: Instant, out: list[Effect]) -> None:
         """Refuse the waiting requests, because the disk is full or a state machine failed."""
         self._compaction.on_save_ended()
         self._executor.release_snapshot()
         self._is_requested = False
-        waiting, self._waiting = self._waiting, []
+        waiting, self._pending_requests = self._pending_requests, []
         reason = "there is no room on its disk, or snapshot() failed; `paxos status` says which"
         for client, request, _ in waiting:
             self._refuse(client, request, reason, out)
@@ -249,12 +263,12 @@ class Snapshots:
 
     def _compact(self, now: Instant, out: list[Effect]) -> None:
         """Compact the covered slots, except those that lagging or fetching peers need."""
-        covered = self._compaction.covered
+        covered_slot = self._compaction.covered_slot
         entries_max, bytes_max = self._limits.kept_entries, self._limits.kept_bytes
-        through = self._acceptor.kept_from(covered, entries_max, bytes_max)
-        pinned = self._compaction.pinned(now)
-        if pinned is not None:
-            through = min(through, pinned)
+        through = self._acceptor.kept_from(covered_slot, entries_max, bytes_max)
+        pinned_slot = self._compaction.lowest_pinned_slot(now)
+        if pinned_slot is not None:
+            through = min(through, pinned_slot)
         self._agreement.compact(through, out)
 
     def _compact_witness(self, now: Instant, out: list[Effect]) -> None:
@@ -264,31 +278,31 @@ class Snapshots:
         """
         decided_through = self._learner.decided_through
         live = self._configurations.live(decided_through)
-        through = min(covered_by_voters(self._peer_snapshot_slots, live), decided_through)
-        if through <= self._head_through:
+        through = min(quorum_snapshot_slot(self._peer_snapshot_slots, live), decided_through)
+        if through <= self._header_slot:
             self._compaction.mark_covered(through)
             self._compact(now, out)
-        elif not self._compaction.saving:
+        elif not self._compaction.saving_slot:
             timeline = self._configurations.recorded(through)
-            self._captured = Snapshot(SnapshotHead(through, 0, 0, b"", timeline), tuple)
+            self._captured_snapshot = Snapshot(SnapshotHead(through, 0, 0, b"", timeline), tuple)
 
     # --- serving ---
 
-    def should_send_snapshot(self, after: Slot, may_lack_code: bool) -> bool:
+    def should_send_snapshot(self, after: Slot, may_be_incompatible: bool) -> bool:
         """Whether a peer that needs the slots above ``after`` should get a snapshot instead.
 
         Slots that a snapshot covers may need a version or a command that the peer's code has
         dropped. A witness cannot tell, so it leaves such a peer to the nodes that have a snapshot.
         """
         if not self._is_executor:
-            return may_lack_code and any(
+            return may_be_incompatible and any(
                 slot > after for slot in self._peer_snapshot_slots.values()
             )
         latest, versions = self._compaction.latest, self._executor.versions
         if latest is None or latest.through <= after:
             return False
         is_new = not after and bool(versions.supported)  # it may not have reported its code yet
-        return may_lack_code or is_new or versions.changed_at > after
+        return may_be_incompatible or is_new or versions.changed_at > after
 
     def offer(self, peer: Voter, after: Slot, out: list[Effect]) -> None:
         """Offer the latest snapshot to a peer that requested compacted slots."""
@@ -299,7 +313,7 @@ class Snapshots:
 
     def on_request(self, peer: Voter, m: SnapshotRequest, now: Instant, out: list[Effect]) -> None:
         """Serve a chunk, and keep the log after that snapshot for the peer."""
-        if not self._compaction.has(m.name):
+        if not self._compaction.has_snapshot(m.name):
             self._compaction.unpin(peer)
             out.append(Send(peer.node, SnapshotChunk(m.name, m.offset, b"")))
         elif m.offset < m.name.size:
@@ -332,7 +346,7 @@ class Snapshots:
             self._fetcher.drop()
         if (
             self._is_executor
-            and self._compaction.covered < self._acceptor.compacted_through <= through
+            and self._compaction.covered_slot < self._acceptor.compacted_through <= through
         ):
             self._is_requested = True
 
@@ -361,7 +375,7 @@ class Snapshots:
         if through > self._learner.decided_through:
             decisions = self._agreement.install(through, snapshot.head.governing)
         if not self._is_executor:
-            self._head_through = max(self._head_through, through)
+            self._header_slot = max(self._header_slot, through)
             return decisions
         if decisions is not None:
             if event.restored is not None:
@@ -370,11 +384,11 @@ class Snapshots:
                 has_state = self._executor.restore(snapshot)
                 ensure(has_state, f"the snapshot at slot {through} has no state")
             self._agreement.compact(through, out)  # no-op if the log is compacted further
-        self._record_saved(name)
+        self._record_saved_snapshot(name)
         self._compact(now, out)
         return decisions
 
-    def _record_saved(self, name: SnapshotName) -> None:
+    def _record_saved_snapshot(self, name: SnapshotName) -> None:
         executor = self._executor
         self._compaction.on_saved(name, executor.applied_through, executor.log_bytes)
         self._divergence.on_saved(self._comparable_name(name))
@@ -397,7 +411,7 @@ class Snapshots:
             StatesDiffer: This node has diverged and must stop.
         """
         if self._fetcher.name is not None:
-            out.extend(self._fetcher.handle_alive(peer, now))
+            out.extend(self._fetcher.handle_peer_alive(peer, now))
         if m.snapshot.slot != self._peer_snapshot_slots.get(peer, 0):
             self._peer_snapshot_slots[peer] = m.snapshot.slot
             if not self._is_executor:
@@ -406,31 +420,31 @@ class Snapshots:
             return False
         if self._compaction.advance_pin(peer, m.decided_through, now):
             self._compact(now, out)
-        digest_at = self._executor.results_digest_at
-        differs = self._divergence.on_digests(peer, m.snapshot, m.results, digest_at)
-        if differs:
-            if self._configurations.latest.feature >= FEATURE_RESULTS:
+        get_digest = self._executor.results_digest_at
+        has_diverged = self._divergence.on_digests(peer, m.snapshot, m.results, get_digest)
+        if has_diverged:
+            if self._configurations.latest.feature >= FEATURE_RESULT_DIFF:
                 self._send_results(peer, out)
             live = self._configurations.live(self._learner.decided_through)
             reason = self._divergence.stop_reason(live)
             self.must_stop = bool(reason)
-            if reason and not self._differences.wait():
+            if reason and not self._result_comparator.wait():
                 raise StatesDiffer(f"{reason}. {DIVERGENCE_ADVICE}")
-        return differs
+        return has_diverged
 
     def _send_results(self, peer: Voter, out: list[Effect]) -> None:
         """Exchange results to identify the differing command, once its slot is known."""
-        slot = self._divergence.first_differing_slot(peer)
-        message = self._differences.next_message(peer, slot) if slot else None
+        slot = self._divergence.first_diverged_slot(peer)
+        message = self._result_comparator.next_message(peer, slot) if slot else None
         if message is not None:
             out.append(Send(peer.node, message))
 
     def on_results(self, peer: Voter, m: GaveResults, now: Instant, out: list[Effect]) -> None:
         """Handle the results sent by a diverging peer."""
         if self._is_executor:
-            self._differences.on_results(peer, m)
+            self._result_comparator.on_results(peer, m)
 
-    def _submissions_at(self, slot: Slot) -> Submissions:
+    def _get_submissions(self, slot: Slot) -> Submissions:
         entry = self._acceptor.held(slot)
         return () if entry is None else self._executor.submissions_in(entry.value)
 
@@ -444,14 +458,14 @@ class Snapshots:
         """Forget a disconnected peer, and move any download from it to another peer."""
         self._compaction.unpin(peer)
         self._divergence.forget(peer)
-        self._differences.forget(peer)
+        self._result_comparator.forget(peer)
         self._peer_snapshot_slots.pop(peer, None)
         out.extend(self._fetcher.handle_disconnected(peer, reachable, now))
 
     def on_deadline(self, reachable: list[Voter], now: Instant, out: list[Effect]) -> None:
         """Retry an overdue chunk and expire pins. Called at least once per heartbeat."""
         out.extend(self._fetcher.retry(reachable, now))
-        self._compaction.pinned(now)
+        self._compaction.lowest_pinned_slot(now)
 
     def _is_enabled(self, slot: Slot) -> bool:
         return self._configurations.at(slot).feature >= FEATURE_MEMBERSHIP

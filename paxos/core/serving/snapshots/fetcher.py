@@ -15,13 +15,13 @@ from paxos.core.effects import Effect, Send, StoreChunk
 from paxos.core.ids import Instant, Slot, Voter
 from paxos.core.messages import SnapshotChunk, SnapshotName, SnapshotRequest
 
-CHUNK_RETRY_TIMEOUTS = 10
+CHUNK_TIMEOUT_FACTOR = 10
 """A chunk is requested again after this many election timeouts, preferably from another peer.
 
 This is longer than a large chunk takes on a shared 1 Mbit/s link.
 """
 
-STALL_ALLOWANCE = 2
+STALL_TIMEOUT_FACTOR = 2
 """The total time that a download may stall, as a multiple of the timeout for one chunk.
 
 After that, a download that was mostly stalled is replaced if another peer offers a newer snapshot.
@@ -35,7 +35,7 @@ FAILURE_PAUSE_S = 5.0
 """The pause in seconds after a download was corrupt or did not fit on disk."""
 
 
-class Fetcher:
+class SnapshotFetcher:
     """One node's snapshot download. There is at most one at a time.
 
     Args:
@@ -49,18 +49,18 @@ class Fetcher:
         self._offset = 0  # the number of bytes received
         self._source: Voter | None = None  # the peer that was asked for the next chunk
         self._requested_at = -math.inf
-        self._stalled = False  # whether a request has timed out since the last chunk
+        self._is_stalled = False  # whether a request has timed out since the last chunk
         # The seconds spent stalled and spent transferring. Both are reset once chunks have arrived
         # steadily for ``timeout_s``. ``_steady_since`` is when the first chunk after the last stall
         # arrived, if any has.
         self._stall_s = self._transfer_s = 0.0
         self._steady_since: float | None = None
-        self._stall_allowance = STALL_ALLOWANCE
+        self._stall_timeout_factor = STALL_TIMEOUT_FACTOR
         self._peers_without_snapshot: list[
             Voter
         ] = []  # peers that reported not having the snapshot
-        self._not_before = -math.inf
-        self._fetched = 0  # total bytes of all downloads
+        self._paused_until = -math.inf
+        self._fetched_bytes = 0  # total bytes of all downloads
 
     @property
     def offset(self) -> int:
@@ -75,7 +75,7 @@ class Fetcher:
     @property
     def progress(self) -> int:
         """The total bytes fetched since startup, over all snapshots."""
-        return self._fetched
+        return self._fetched_bytes
 
     @property
     def is_complete(self) -> bool:
@@ -96,10 +96,10 @@ class Fetcher:
         A download that makes progress is not replaced, because the later slots will be in the log.
         A mostly stalled download is replaced if another peer offers a newer snapshot.
         """
-        if name.through <= decided_through or now.monotonic < self._not_before:
+        if name.through <= decided_through or now.monotonic < self._paused_until:
             return []
-        if self.name is None or (self.name != name and self._should_switch_to(sender, name)):
-            self._begin(name)
+        if self.name is None or (self.name != name and self._should_switch_snapshot(sender, name)):
+            self._start_download(name)
         if self.name != name:
             return []
         if sender in self._peers_without_snapshot:
@@ -128,7 +128,7 @@ class Fetcher:
         if chunk.offset != self._offset or len(chunk.data) > name.size - self._offset:
             return []
         self._offset += len(chunk.data)
-        self._fetched += len(chunk.data)
+        self._fetched_bytes += len(chunk.data)
         self._record_transfer(now)
         # After the last chunk, this request releases the pin of a helper that runs 0.6.0 or older.
         return [StoreChunk(name, chunk.offset, chunk.data), *self._request_chunk(sender, now)]
@@ -146,11 +146,11 @@ class Fetcher:
         """Retry an overdue chunk with another peer, or with the next peer that is heard from."""
         if now.monotonic < self.next_deadline():
             return []
-        self._stalled = True
+        self._is_stalled = True
         self._record_stall(now)
         return self._switch_source([other for other in others if other != self._source], now)
 
-    def handle_alive(self, peer: Voter, now: Instant) -> list[Effect]:
+    def handle_peer_alive(self, peer: Voter, now: Instant) -> list[Effect]:
         """Request the next chunk from a live peer if the download has no helper."""
         if self.name is None or self._source is not None or peer in self._peers_without_snapshot:
             return []
@@ -160,41 +160,43 @@ class Fetcher:
         """Abandon a download that is corrupt or does not fit on disk, and pause."""
         if name == self.name:
             self.drop()
-            self._not_before = now.monotonic + FAILURE_PAUSE_S
+            self._paused_until = now.monotonic + FAILURE_PAUSE_S
 
     def drop(self) -> None:
         """End the download, because the snapshot is installed or no longer needed."""
         self._clear()
-        self._stall_allowance = STALL_ALLOWANCE
+        self._stall_timeout_factor = STALL_TIMEOUT_FACTOR
 
-    def _begin(self, name: SnapshotName) -> None:
+    def _start_download(self, name: SnapshotName) -> None:
         """Replace the current download with ``name``, starting at offset 0."""
-        allowance = (
-            2 * self._stall_allowance if self._is_mostly_stalled() else self._stall_allowance
+        timeout_factor = (
+            2 * self._stall_timeout_factor
+            if self._is_mostly_stalled()
+            else self._stall_timeout_factor
         )
         self._clear()
-        self.name, self._stall_allowance = name, allowance
+        self.name, self._stall_timeout_factor = name, timeout_factor
 
     def _clear(self) -> None:
-        self.name, self._offset, self._source, self._stalled = None, 0, None, False
+        self.name, self._offset, self._source, self._is_stalled = None, 0, None, False
         self._stall_s = self._transfer_s = 0.0
         self._steady_since = None
         self._peers_without_snapshot.clear()
 
-    def _should_switch_to(self, sender: Voter, name: SnapshotName) -> bool:
+    def _should_switch_snapshot(self, sender: Voter, name: SnapshotName) -> bool:
         """Whether to abandon the current download for the snapshot that ``sender`` offers."""
         assert self.name is not None
         if self.is_complete:
             return False
-        if self._source is None or self._stalled:
+        if self._source is None or self._is_stalled:
             return True
         is_newer = name.through > self.name.through
         return is_newer and sender != self._source and self._is_mostly_stalled()
 
     def _is_mostly_stalled(self) -> bool:
         """Whether the download is mostly stalled and has used up its stall allowance."""
-        too_long = self._stall_s >= self._stall_allowance * self._timeout_s
-        return too_long and self._stall_s >= STALL_RATIO * self._transfer_s
+        is_over_limit = self._stall_s >= self._stall_timeout_factor * self._timeout_s
+        return is_over_limit and self._stall_s >= STALL_RATIO * self._transfer_s
 
     def _record_stall(self, now: Instant) -> None:
         """Count the time since the last request as stall time."""
@@ -203,7 +205,7 @@ class Fetcher:
 
     def _record_transfer(self, now: Instant) -> None:
         """Count transfer time. Reset both totals after ``timeout_s`` without a stall."""
-        self._stalled = False
+        self._is_stalled = False
         self._transfer_s += now.monotonic - self._requested_at
         if self._steady_since is None:
             self._steady_since = now.monotonic

@@ -11,9 +11,9 @@ from paxos.core.messages import GaveResults, Malformed, OpenSession, Proved, Sub
 from paxos.core.serving.divergence.result_diff import (
     EXCHANGE_MESSAGES_MAX,
     RESULT_BYTES_MAX,
-    RESULT_REPEATS,
+    RESULT_SEND_COUNT,
     Difference,
-    Differences,
+    ResultComparator,
 )
 
 A, B = Voter(1, 101), Voter(2, 102)
@@ -28,11 +28,11 @@ SUBMISSIONS = (
 RESULTS = [b"8 [(3, 7)]", b"5 3", b"1", b"2", b"3", b"6 1 anna", b"4"]
 
 
-def node(*results: bytes, submissions: Iterable[object] = SUBMISSIONS) -> Differences:
-    return Differences(lambda _: list(results), lambda _: submissions)  # type: ignore[arg-type]
+def node(*results: bytes, submissions: Iterable[object] = SUBMISSIONS) -> ResultComparator:
+    return ResultComparator(lambda _: list(results), lambda _: submissions)  # type: ignore[arg-type]
 
 
-def exchange(one: Differences, other: Differences, times: int = 10) -> int:
+def exchange(one: ResultComparator, other: ResultComparator, times: int = 10) -> int:
     """Exchange pending messages in both directions and return how many were sent."""
     said = 0
     for _ in range(times):
@@ -48,19 +48,19 @@ def exchange(one: Differences, other: Differences, times: int = 10) -> int:
     ("position", "name", "command"),
     [(3, RequestName(5, 2), b"b"), (4, RequestName(5, 3), b"d"), (6, RequestName(6, 9), b"c")],
 )
-def test_both_nodes_learn_the_first_command_that_differs_and_both_results(
+def test_both_nodes_learn_the_first_diverged_command_and_its_results(
     position: int, name: RequestName, command: bytes
 ) -> None:
     other_results = [*RESULTS[:position], b"x" * 2 * RESULT_BYTES_MAX, *RESULTS[position + 1 :]]
     one, other = node(*RESULTS), node(*other_results)
-    assert exchange(one, other) <= 2 * RESULT_REPEATS + 2
+    assert exchange(one, other) <= 2 * RESULT_SEND_COUNT + 2
     there = b"x" * RESULT_BYTES_MAX
-    assert one.by_peer == {B: Difference(8, name, command, RESULTS[position], there)}
-    assert other.by_peer == {A: Difference(8, name, command, there, RESULTS[position])}
+    assert one.differences_by_peer == {B: Difference(8, name, command, RESULTS[position], there)}
+    assert other.differences_by_peer == {A: Difference(8, name, command, there, RESULTS[position])}
     assert not one.wait()
     assert not other.wait()
     one.forget(B)
-    assert one.by_peer == {}
+    assert one.differences_by_peer == {}
 
 
 def test_differing_results_are_reported_even_if_the_command_is_unknown() -> None:
@@ -68,19 +68,19 @@ def test_differing_results_are_reported_even_if_the_command_is_unknown() -> None
         one = node(*RESULTS, submissions=submissions)
         other = node(*RESULTS[:2], b"x", *RESULTS[3:], submissions=submissions)
         exchange(one, other)
-        assert one.by_peer == {B: Difference(8, None, b"", b"1", b"x")}
+        assert one.differences_by_peer == {B: Difference(8, None, b"", b"1", b"x")}
 
 
 def test_differing_result_counts_are_reported_without_a_command() -> None:
     one, other = node(*RESULTS), node(RESULTS[0], b"5 1", b"1")
     exchange(one, other)
-    assert one.by_peer == {B: Difference(8, None, b"", b"5 3", b"5 1")}
+    assert one.differences_by_peer == {B: Difference(8, None, b"", b"5 3", b"5 1")}
 
 
 def test_exchange_ends_if_the_peer_no_longer_has_its_results() -> None:
     one, other = node(*RESULTS), node()
     exchange(one, other, 1)
-    assert one.by_peer == other.by_peer == {}
+    assert one.differences_by_peer == other.differences_by_peer == {}
     assert not one.wait()
     assert not other.wait()
 
@@ -106,4 +106,4 @@ def test_invalid_message_does_not_break_the_next_exchange(nonsense: GaveResults)
     one.on_results(B, nonsense)
     one.next_message(B, 7)
     exchange(one, other)
-    assert one.by_peer[B].there == b"x"
+    assert one.differences_by_peer[B].there == b"x"

@@ -24,8 +24,8 @@ def test_quorum_confirmation_releases_all_waiting_reads() -> None:
     barrier = ReadBarrier()
     barrier.add(reader(1))
     barrier.add(reader(2))
-    assert barrier.wants_round
-    barrier.begin(7, required=5)
+    assert barrier.needs_round
+    barrier.begin(7, required_slot=5)
     assert barrier.confirm(VOTERS[0], 7, LIVE) == (0, [])
     required, readers = barrier.confirm(VOTERS[1], 7, LIVE)
     assert (required, numbers(readers)) == (5, [1, 2])
@@ -38,10 +38,10 @@ def test_read_that_arrives_during_a_round_waits_for_the_next() -> None:
     barrier.add(reader(1))
     barrier.begin(7, 0)
     barrier.add(reader(2))
-    assert not barrier.wants_round
+    assert not barrier.needs_round
     barrier.confirm(VOTERS[0], 7, LIVE)
     assert numbers(barrier.confirm(VOTERS[1], 7, LIVE)[1]) == [1]
-    assert barrier.wants_round
+    assert barrier.needs_round
 
 
 def test_response_to_an_earlier_heartbeat_does_not_confirm_the_barrier() -> None:
@@ -68,7 +68,7 @@ def test_duplicate_responses_from_one_voter_do_not_form_a_quorum() -> None:
         assert barrier.confirm(VOTERS[0], 7, LIVE) == (0, [])
 
 
-def test_answer_without_a_round_is_ignored() -> None:
+def test_response_is_ignored_when_no_barrier_round_is_in_flight() -> None:
     assert ReadBarrier().confirm(VOTERS[0], 1, LIVE) == (0, [])
 
 
@@ -89,5 +89,5 @@ def test_abandon_returns_pending_reads_and_resets_the_barrier() -> None:
     barrier.begin(7, 0)
     barrier.add(reader(2))
     assert numbers(barrier.abandon()) == [1, 2]
-    assert not barrier.wants_round
+    assert not barrier.needs_round
     assert barrier.confirm(VOTERS[0], 9, LIVE) == (0, [])

@@ -37,7 +37,7 @@ def set_disk_full(cluster: SteppedCluster, *nodes: NodeId, full: bool = True) ->
 
 
 @pytest.mark.parametrize(("followers", "leader_too"), [(2, False), (1, True), (2, True)])
-def test_leader_answers_reads_while_too_many_disks_are_full_to_decide(
+def test_leader_serves_reads_while_full_disks_block_writes(
     followers: int, leader_too: bool
 ) -> None:
     cluster, leader = started()

@@ -26,8 +26,8 @@ from paxos.core.serving.reads.barrier import ReadBarrier, RemoteRequest
 from paxos.core.serving.reads.staleness import (
     BARRIER_REQUESTS_MAX,
     BARRIER_RESPONSES_MAX,
-    NEVER,
-    Staleness,
+    NEVER_SYNCED_US,
+    StalenessTracker,
     TimedRead,
 )
 from paxos.testing.stepped import InFlightMessage, SteppedCluster
@@ -288,10 +288,10 @@ def pending_read(number: int, max_age: int = 0, at: int = 0) -> TimedRead:
 
 
 def request_barrier(
-    ages: Staleness, seconds: float, leader: NodeId = 1, slept: int = 0
+    ages: StalenessTracker, seconds: float, leader: NodeId = 1, slept: int = 0
 ) -> int | None:
     """Send a barrier request and return its number, or None if one is still pending."""
-    for send in ages.enqueue(leader, B, Instant(seconds, 0, slept)):
+    for send in ages.request_barrier(leader, B, Instant(seconds, 0, slept)):
         assert isinstance(send.message, BarrierRequest)
         assert (send.to, send.message.promised) == (leader, B)
         return send.message.number
@@ -299,7 +299,7 @@ def request_barrier(
 
 
 def test_barrier_request_is_retried_on_timeout_or_failover_and_any_response_counts() -> None:
-    ages = Staleness(100)
+    ages = StalenessTracker(100)
     ages.wait(5, pending_read(1))
     assert [request_barrier(ages, 1.0), request_barrier(ages, 1.1), request_barrier(ages, 1.3)] == [
         101,
@@ -309,16 +309,16 @@ def test_barrier_request_is_retried_on_timeout_or_failover_and_any_response_coun
     assert request_barrier(ages, 1.4, leader=2) == 103
     ages.wait(5, pending_read(2))
     assert [read.number for _, read in ages.on_response(101, 7)] == [1]
-    assert ages.age(2_000_000, 6) > -NEVER
+    assert ages.age(2_000_000, 6) > -NEVER_SYNCED_US
     assert ages.age(2_000_000, 7) == 1_000_000
     assert ages.on_response(101, 9) == []
     assert ages.on_response(103, 8) == []
-    assert ages.wants_barrier
+    assert ages.needs_barrier
     assert ages.age(2_000_000, 8) == 600_000
 
 
 def test_staleness_includes_system_suspend_time() -> None:
-    ages = Staleness(0)
+    ages = StalenessTracker(0)
     number = request_barrier(ages, 1.0, slept=5_000_000)
     assert number is not None
     ages.on_response(number, 1)
@@ -326,14 +326,14 @@ def test_staleness_includes_system_suspend_time() -> None:
 
 
 def test_unsolicited_barrier_response_is_ignored() -> None:
-    ages = Staleness(0)
+    ages = StalenessTracker(0)
     ages.wait(5, pending_read(1))
     assert ages.on_response(1, 0) == []
     assert not ages.is_fresh_enough(pending_read(2, 10**9), 0)
 
 
 def test_newer_barrier_for_the_same_slot_reduces_staleness() -> None:
-    ages = Staleness(0)
+    ages = StalenessTracker(0)
     for second in (1.0, 2.0):
         number = request_barrier(ages, second)
         assert number is not None
@@ -342,7 +342,7 @@ def test_newer_barrier_for_the_same_slot_reduces_staleness() -> None:
 
 
 def test_lagging_replica_keeps_its_oldest_and_newest_barrier() -> None:
-    ages = Staleness(0)
+    ages = StalenessTracker(0)
     for second in range(3 * BARRIER_RESPONSES_MAX):
         number = request_barrier(ages, float(second))
         assert number is not None
@@ -355,7 +355,7 @@ def test_lagging_replica_keeps_its_oldest_and_newest_barrier() -> None:
 
 
 def test_outstanding_barrier_requests_are_limited() -> None:
-    ages = Staleness(0)
+    ages = StalenessTracker(0)
     ages.wait(5, pending_read(1))
     numbers = [request_barrier(ages, float(second)) for second in range(BARRIER_REQUESTS_MAX + 1)]
     first, second, *_ = numbers
@@ -377,14 +377,14 @@ def test_follower_read_messages_have_a_short_string_form(message: object, text: 
     assert str(message) == text
 
 
-def test_barrier_answers_only_the_latest_request_of_each_replica() -> None:
+def test_barrier_responds_only_to_the_latest_request_of_each_replica() -> None:
     """The response to the latest request also serves the reads that waited for earlier ones."""
     voter, barrier = Voter(1, 101), ReadBarrier()
     for question in (RemoteRequest(2, 7), RemoteRequest(3, 7), RemoteRequest(2, 8)):
-        barrier.enqueue(question)
-    assert (len(barrier), barrier.wants_round) == (2, True)
+        barrier.add_remote_request(question)
+    assert (len(barrier), barrier.needs_round) == (2, True)
     barrier.begin(1, 5)
-    barrier.enqueue(RemoteRequest(3, 8))
+    barrier.add_remote_request(RemoteRequest(3, 8))
     alone = (Configuration(1, Quorums.majority([voter])),)
     assert barrier.confirm(voter, 1, alone) == (5, [RemoteRequest(2, 8), RemoteRequest(3, 7)])
     assert barrier.abandon() == []
@@ -392,7 +392,7 @@ def test_barrier_answers_only_the_latest_request_of_each_replica() -> None:
 
 
 def test_reads_use_the_staleness_tracker_assigned_to_the_replica() -> None:
-    class FixedAge(Staleness):
+    class FixedAge(StalenessTracker):
         def age(self, at: int, applied_through: int) -> int:
             return 7
 

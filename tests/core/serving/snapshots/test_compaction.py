@@ -15,7 +15,11 @@ from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Instant, Voter
 from paxos.core.limits import Limits
 from paxos.core.messages import SnapshotName
-from paxos.core.serving.snapshots.compaction import PIN_TIMEOUT_S, Compaction, covered_by_voters
+from paxos.core.serving.snapshots.compaction import (
+    PIN_TIMEOUT_S,
+    CompactionScheduler,
+    quorum_snapshot_slot,
+)
 
 LIMITS = Limits(snapshot_log_bytes=1000, snapshot_entries=10)
 VOTERS = [Voter(n, 100 + n) for n in (1, 2, 3)]
@@ -29,7 +33,9 @@ def at(seconds: float) -> Instant:
     return Instant(seconds, 0)
 
 
-def due(compaction: Compaction, last: int, slot_bytes: int = 1, first: int = 1) -> list[int]:
+def due(
+    compaction: CompactionScheduler, last: int, slot_bytes: int = 1, first: int = 1
+) -> list[int]:
     slots = range(first, last + 1)
     return [slot for slot in slots if compaction.is_due(slot, slot * slot_bytes)]
 
@@ -41,12 +47,12 @@ def test_zero_snapshot_interval_is_rejected(name_of_limit: str) -> None:
 
 
 def test_snapshot_is_due_at_every_multiple_of_entries_or_bytes() -> None:
-    assert due(Compaction(LIMITS, None, 0), 35) == [10, 20, 30]
-    assert due(Compaction(LIMITS, None, 0), 20, slot_bytes=300) == [4, 7, 10, 14, 17, 20]
+    assert due(CompactionScheduler(LIMITS, None, 0), 35) == [10, 20, 30]
+    assert due(CompactionScheduler(LIMITS, None, 0), 20, slot_bytes=300) == [4, 7, 10, 14, 17, 20]
 
 
 def test_large_snapshots_are_taken_less_often() -> None:
-    compaction = Compaction(LIMITS, None, 0)
+    compaction = CompactionScheduler(LIMITS, None, 0)
     compaction.on_saved(name(10, size=12_000), 10, 10)
     assert due(compaction, 50, first=11) == [20, 40]
     compaction.on_saved(name(40, size=12_000), 40, 40)
@@ -54,7 +60,7 @@ def test_large_snapshots_are_taken_less_often() -> None:
 
 
 def test_snapshot_is_skipped_while_another_is_being_saved() -> None:
-    compaction = Compaction(LIMITS, None, 0)
+    compaction = CompactionScheduler(LIMITS, None, 0)
     compaction.on_save_started(1)
     assert due(compaction, 19) == []
     compaction.on_save_ended()
@@ -66,23 +72,23 @@ def test_snapshot_is_skipped_while_another_is_being_saved() -> None:
 
 
 def test_fetched_snapshot_does_not_cancel_a_save_in_progress() -> None:
-    compaction = Compaction(LIMITS, None, 0)
+    compaction = CompactionScheduler(LIMITS, None, 0)
     compaction.on_save_started(10)
     compaction.on_saved(name(20), 20, 20)
-    assert compaction.saving == 10
+    assert compaction.saving_slot == 10
     compaction.on_saved(name(10), 20, 20)  # same slot, but the write continues
-    assert (compaction.saving, compaction.latest) == (10, name(20))
+    assert (compaction.saving_slot, compaction.latest) == (10, name(20))
     compaction.on_save_ended()
-    assert compaction.saving == 0
+    assert compaction.saving_slot == 0
 
 
 @given(st.integers(0, 72_000), st.integers(1, 200))
-def test_interval_grows_with_the_snapshot_and_gives_the_same_slots_everywhere(
+def test_snapshot_interval_grows_deterministically_with_snapshot_size(
     size: int, start: int
 ) -> None:
     """A node that joins late snapshots at the same slots, given the same snapshot size."""
-    early = Compaction(LIMITS, name(1, size), 100)
-    late = Compaction(LIMITS, name(start, size), 100 * start)
+    early = CompactionScheduler(LIMITS, name(1, size), 100)
+    late = CompactionScheduler(LIMITS, name(start, size), 100 * start)
     slots = due(early, 1000, slot_bytes=100, first=2)
     assert [slot for slot in slots if slot > start] == due(
         late, 1000, slot_bytes=100, first=start + 1
@@ -92,36 +98,36 @@ def test_interval_grows_with_the_snapshot_and_gives_the_same_slots_everywhere(
 
 
 def test_latest_two_snapshots_are_retained() -> None:
-    compaction = Compaction(LIMITS, name(10), 10)
+    compaction = CompactionScheduler(LIMITS, name(10), 10)
     compaction.on_saved(name(20), 20, 20)
     compaction.on_saved(name(30), 30, 30)
-    assert [compaction.has(name(slot)) for slot in (10, 20, 30)] == [False, True, True]
-    assert (compaction.latest, compaction.covered) == (name(30), 30)
+    assert [compaction.has_snapshot(name(slot)) for slot in (10, 20, 30)] == [False, True, True]
+    assert (compaction.latest, compaction.covered_slot) == (name(30), 30)
     assert compaction.discard_corrupt(name(30))
     assert not compaction.discard_corrupt(name(30))
     assert compaction.latest == name(20)
 
 
 def test_peer_fetching_the_previous_snapshot_delays_new_snapshots() -> None:
-    compaction = Compaction(LIMITS, name(10), 10)
+    compaction = CompactionScheduler(LIMITS, name(10), 10)
     compaction.pin(VOTERS[0], 10, at(0.0))
     compaction.pin(VOTERS[1], 10, at(5.0))
-    assert compaction.pinned(at(1.0)) == 10
+    assert compaction.lowest_pinned_slot(at(1.0)) == 10
     assert due(compaction, 20, first=11) == [20]
     compaction.on_saved(name(20), 20, 20)
     assert due(compaction, 30, first=21) == []
     compaction.unpin(VOTERS[1])
-    assert compaction.pinned(at(PIN_TIMEOUT_S + 0.1)) is None
+    assert compaction.lowest_pinned_slot(at(PIN_TIMEOUT_S + 0.1)) is None
     assert due(compaction, 40, first=31) == [40]
 
 
 def test_witness_tracks_snapshot_coverage_without_a_snapshot_of_its_own() -> None:
-    compaction = Compaction(LIMITS, None, 0)
+    compaction = CompactionScheduler(LIMITS, None, 0)
     compaction.on_save_started(10)
     compaction.on_save_ended()
     compaction.mark_covered(10)
     compaction.mark_covered(5)
-    assert (compaction.latest, compaction.covered, compaction.saving) == (None, 10, 0)
+    assert (compaction.latest, compaction.covered_slot, compaction.saving_slot) == (None, 10, 0)
 
 
 def configuration(phase2: int, witnesses: tuple[int, ...] = ()) -> Configuration:
@@ -135,17 +141,17 @@ def configuration(phase2: int, witnesses: tuple[int, ...] = ()) -> Configuration
 def test_snapshot_coverage_needs_a_quorum_of_full_voters_in_every_configuration() -> None:
     a, b, c = VOTERS
     saved = {a: 30, b: 20, c: 10}
-    assert covered_by_voters(saved, [configuration(2)]) == 20
-    assert covered_by_voters(saved, [configuration(2), configuration(3)]) == 10
-    assert covered_by_voters({a: 30, c: 10}, [configuration(2, witnesses=(3,))]) == 0
-    assert covered_by_voters({a: 30, b: 5, c: 10}, [configuration(2, witnesses=(3,))]) == 5
+    assert quorum_snapshot_slot(saved, [configuration(2)]) == 20
+    assert quorum_snapshot_slot(saved, [configuration(2), configuration(3)]) == 10
+    assert quorum_snapshot_slot({a: 30, c: 10}, [configuration(2, witnesses=(3,))]) == 0
+    assert quorum_snapshot_slot({a: 30, b: 5, c: 10}, [configuration(2, witnesses=(3,))]) == 5
 
 
 @given(st.dictionaries(st.sampled_from(VOTERS), st.integers(0, 50)), st.integers(1, 3))
 def test_snapshot_coverage_is_the_highest_slot_saved_by_a_quorum(
     saved: dict[Voter, int], phase2: int
 ) -> None:
-    covered = covered_by_voters(saved, [configuration(phase2)])
+    covered = quorum_snapshot_slot(saved, [configuration(phase2)])
     holders = [voter for voter in VOTERS if saved.get(voter, 0) >= covered]
     assert covered == 0 or len(holders) >= phase2
     more = [voter for voter in VOTERS if saved.get(voter, 0) > covered]
@@ -153,16 +159,16 @@ def test_snapshot_coverage_is_the_highest_slot_saved_by_a_quorum(
 
 
 def test_log_pin_advances_with_the_peer_until_it_reaches_the_latest_snapshot() -> None:
-    compaction = Compaction(Limits(), SnapshotName(30, 1, b""), 0)
+    compaction = CompactionScheduler(Limits(), SnapshotName(30, 1, b""), 0)
     compaction.pin(VOTERS[0], 10, at(0.0))
     for decided_through, pinned in ((3, 10), (20, 20), (30, None)):
         assert compaction.advance_pin(VOTERS[0], decided_through, at(1.0)) is (pinned is None)
-        assert compaction.pinned(at(1.0)) == pinned
+        assert compaction.lowest_pinned_slot(at(1.0)) == pinned
 
 
-def test_save_that_outlasts_two_intervals_is_followed_by_another() -> None:
+def test_next_snapshot_is_overdue_if_a_save_takes_two_intervals() -> None:
     for last, is_overdue in ((29, False), (30, True)):
-        compaction = Compaction(LIMITS, None, 0)
+        compaction = CompactionScheduler(LIMITS, None, 0)
         assert compaction.is_due(10, 0)
         compaction.on_save_started(10)
         assert not any(compaction.is_due(slot, 0) for slot in range(11, last + 1))

@@ -155,8 +155,8 @@ class SnapshotCluster(SteppedCluster):
     def run_effects(self, node: NodeId, kind: type[AnEffect]) -> list[AnEffect]:
         return [effect for of, effect in self.seen if of == node and isinstance(effect, kind)]
 
-    def react(self, node: NodeId, event: Event) -> list[Effect]:
-        effects = super().react(node, event)
+    def step_replica(self, node: NodeId, event: Event) -> list[Effect]:
+        effects = super().step_replica(node, event)
         of_snapshots = (SaveSnapshot, Compact, ServeSnapshot, StoreChunk)
         self.seen += [(node, effect) for effect in effects if isinstance(effect, of_snapshots)]
         return effects
@@ -204,7 +204,7 @@ def test_no_snapshots_are_taken_at_feature_level_1() -> None:
         founding=Configuration(1, Quorums.majority(voters), feature=FEATURE_FIRST)
     )
     world.put(25)
-    world.enqueue(world.leader, TakeSnapshot(5))
+    world.send_admin(world.leader, TakeSnapshot(5))
     assert not world.seen
     (answer,) = world.admin_responses()
     assert (answer.status, "upgrade" in answer.text) == (Status.REFUSED, True)
@@ -262,8 +262,8 @@ def test_requested_snapshot_covers_the_last_applied_slot() -> None:
     world.put(3)
     node = world.follower
     through = world.replicas[node].executor.applied_through
-    world.enqueue(node, TakeSnapshot(5), client=77)
-    world.enqueue(node, TakeSnapshot(6), client=78)
+    world.send_admin(node, TakeSnapshot(5), client=77)
+    world.send_admin(node, TakeSnapshot(6), client=78)
     offers = [(c, m) for _, c, m in world.replies if isinstance(m, SnapshotOffer)]
     assert [(c, m.name.through) for c, m in offers] == [(77, through), (78, through)]
     assert len(world.run_effects(node, SaveSnapshot)) == 1
@@ -323,8 +323,8 @@ def test_snapshot_request_is_rejected_with_an_empty_log_or_too_many_waiters() ->
 def test_snapshot_request_reuses_an_up_to_date_snapshot() -> None:
     world = SnapshotCluster()
     world.put(2)
-    world.enqueue(1, TakeSnapshot(5))
-    world.enqueue(1, TakeSnapshot(6))
+    world.send_admin(1, TakeSnapshot(5))
+    world.send_admin(1, TakeSnapshot(6))
     assert len(world.run_effects(1, SaveSnapshot)) == 1
     assert len([m for _, _, m in world.replies if isinstance(m, SnapshotOffer)]) == 2
 
@@ -440,7 +440,7 @@ def test_log_after_a_downloaded_snapshot_is_kept_until_the_peer_has_caught_up() 
 
 
 @pytest.mark.parametrize("feature", [5, 8])
-def test_snapshot_restored_in_a_blank_executor_installs_the_same_state(monkeypatch, feature):
+def test_snapshot_restored_in_an_empty_executor_installs_the_same_state(monkeypatch, feature):
     founding = SnapshotCluster().replicas[1].agreement.configurations.latest
     world = SnapshotCluster(founding=replace(founding, feature=feature))
     node = world.follower
@@ -453,7 +453,7 @@ def test_snapshot_restored_in_a_blank_executor_installs_the_same_state(monkeypat
     snapshot = snapshot_format.read(len(data), lambda at, length: data[at : at + length])
     blank = executor.empty_copy()
     blank.restore(snapshot)
-    world.react(node, SnapshotFetched(name, Snapshot(snapshot.head, tuple), blank))
+    world.step_replica(node, SnapshotFetched(name, Snapshot(snapshot.head, tuple), blank))
     assert executor.digest() == blank.digest()
     assert world.replicas[node].snapshots.digest == world.replicas[world.leader].snapshots.digest
 
@@ -642,7 +642,7 @@ def test_node_that_rebuilds_a_lost_snapshot_from_the_log_saves_a_new_one() -> No
     world = SnapshotCluster()
     world.put(6)
     node = world.follower
-    world.enqueue(node, TakeSnapshot(1))
+    world.send_admin(node, TakeSnapshot(1))
     world.stop(node)
     del world.snapshots[node]
     replica = world.start(node)
@@ -653,7 +653,7 @@ def test_node_that_rebuilds_a_lost_snapshot_from_the_log_saves_a_new_one() -> No
     assert replica.acceptor.held(replica.acceptor.compacted_through) is None
 
 
-def test_node_with_a_corrupt_snapshot_confirms_no_change_until_a_new_one_is_saved() -> None:
+def test_corrupt_snapshot_blocks_membership_change_confirmation_until_replaced() -> None:
     """Removed members may be wiped after that, so state that is only in memory does not count."""
     world = SnapshotCluster()
     node = world.follower
@@ -880,7 +880,7 @@ def test_witness_restarts_from_its_snapshot_header_and_keeps_voting() -> None:
     world.stop(next(node for node in (1, 2) if node != world.leader))
     world.put(2)
     assert world.entries(world.leader).endswith(b"c14")
-    world.enqueue(3, TakeSnapshot(1))
+    world.send_admin(3, TakeSnapshot(1))
     assert "state machine" in world.admin_responses()[-1].text
 
 
@@ -982,7 +982,7 @@ def test_all_nodes_identify_the_diverged_command_before_the_faulty_node_stops() 
         assert replica.status(world.now).differences == {}
 
 
-def test_diverged_node_does_not_answer_clients_while_stopping() -> None:
+def test_diverged_node_does_not_respond_to_clients_while_stopping() -> None:
     world = SnapshotCluster()
     world.put(6)
     replica = world.replicas[world.follower]
@@ -1032,7 +1032,7 @@ def test_node_stops_on_one_mismatch_after_a_third_node_was_rolled_back() -> None
         world.handle(node, Received(world.identity[leader], beat))
 
 
-def test_leader_whose_state_differs_stops_too() -> None:
+def test_diverged_leader_stops() -> None:
     world = SnapshotCluster()
     world.put(4)
     corrupt_state(world, world.leader)
@@ -1117,7 +1117,7 @@ def test_nodes_converge_after_random_restarts_fetches_and_snapshot_losses(
         elif step == "pause":
             world.run(0.1 * number, lambda t: node not in (t.source, t.target))  # noqa: B023
         elif step == "take":
-            world.enqueue(node, TakeSnapshot(1))
+            world.send_admin(node, TakeSnapshot(1))
         else:  # deliver only part of what is in flight
             world.deliver(lambda t: t.target == node)  # noqa: B023
     world.run(5.0)

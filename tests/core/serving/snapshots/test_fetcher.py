@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from paxos.core.effects import Effect, Send, StoreChunk
 from paxos.core.ids import Instant, Voter
 from paxos.core.messages import SnapshotChunk, SnapshotName, SnapshotRequest
-from paxos.core.serving.snapshots.fetcher import FAILURE_PAUSE_S, Fetcher
+from paxos.core.serving.snapshots.fetcher import FAILURE_PAUSE_S, SnapshotFetcher
 
 TIMEOUT_S = 5.0
 A, B, C = Voter(1, 1), Voter(2, 2), Voter(3, 3)
@@ -33,8 +33,8 @@ def chunk(offset: int, data: bytes, name: SnapshotName = NAME) -> SnapshotChunk:
     return SnapshotChunk(name, offset, data)
 
 
-def started_fetcher() -> Fetcher:
-    fetcher = Fetcher(TIMEOUT_S)
+def started_fetcher() -> SnapshotFetcher:
+    fetcher = SnapshotFetcher(TIMEOUT_S)
     assert fetcher.handle_offer(A, NAME, 0, at(0.0)) == [request(A, 0)]
     return fetcher
 
@@ -52,7 +52,7 @@ def test_fetch_requests_chunks_in_order_and_acknowledges_the_last() -> None:
 
 
 def test_offer_is_ignored_if_outdated_or_a_fetch_is_in_progress() -> None:
-    fetcher = Fetcher(TIMEOUT_S)
+    fetcher = SnapshotFetcher(TIMEOUT_S)
     assert fetcher.handle_offer(A, NAME, 50, at(0.0)) == []
     fetcher = started_fetcher()
     assert fetcher.handle_offer(B, OTHER, 0, at(0.1)) == []
@@ -72,7 +72,7 @@ def test_duplicate_misplaced_foreign_or_oversized_chunks_are_ignored() -> None:
     ):
         assert fetcher.handle_chunk(A, wrong, [], at(0.2)) == []
     assert fetcher.offset == 4
-    assert Fetcher(TIMEOUT_S).handle_chunk(A, chunk(0, b"0"), [], at(0.0)) == []
+    assert SnapshotFetcher(TIMEOUT_S).handle_chunk(A, chunk(0, b"0"), [], at(0.0)) == []
 
 
 def test_fetch_resumes_at_another_peer_if_the_source_lacks_the_snapshot() -> None:
@@ -83,7 +83,7 @@ def test_fetch_resumes_at_another_peer_if_the_source_lacks_the_snapshot() -> Non
     assert fetcher.source == B
 
 
-def test_only_a_disconnect_of_the_source_moves_the_fetch() -> None:
+def test_fetch_switches_peers_on_disconnect_only_if_the_source_disconnected() -> None:
     fetcher = started_fetcher()
     assert fetcher.handle_disconnected(B, [A], at(0.1)) == []
     assert fetcher.handle_disconnected(A, [A, B], at(0.1)) == [request(B, 0)]
@@ -94,10 +94,10 @@ def test_only_a_disconnect_of_the_source_moves_the_fetch() -> None:
 
 def test_fetch_without_a_source_tries_live_peers_and_then_a_new_offer() -> None:
     fetcher = started_fetcher()
-    assert fetcher.handle_alive(B, at(0.1)) == []  # it already has a source
+    assert fetcher.handle_peer_alive(B, at(0.1)) == []  # it already has a source
     fetcher.handle_chunk(A, chunk(0, b""), [], at(0.2))
-    assert fetcher.handle_alive(A, at(0.3)) == []  # it said that it lacks it
-    assert fetcher.handle_alive(B, at(0.3)) == [request(B, 0)]
+    assert fetcher.handle_peer_alive(A, at(0.3)) == []  # it said that it lacks it
+    assert fetcher.handle_peer_alive(B, at(0.3)) == [request(B, 0)]
     fetcher.handle_chunk(B, chunk(0, b""), [A, B], at(0.4))
     assert fetcher.handle_offer(B, OTHER, 0, at(0.5)) == [request(B, 0, OTHER)]
     assert fetcher.name == OTHER
@@ -115,7 +115,7 @@ def test_chunk_timeout_retries_at_another_or_the_next_live_peer() -> None:
     assert fetcher.next_deadline() == TIMEOUT_S
     assert fetcher.retry([A, B], at(TIMEOUT_S)) == [request(B, 0)]
     assert fetcher.retry([B], at(2 * TIMEOUT_S)) == []
-    assert fetcher.handle_alive(B, at(2 * TIMEOUT_S)) == [request(B, 0)]
+    assert fetcher.handle_peer_alive(B, at(2 * TIMEOUT_S)) == [request(B, 0)]
 
 
 def test_newer_offer_replaces_only_a_stalled_fetch() -> None:
@@ -128,11 +128,11 @@ def test_newer_offer_replaces_only_a_stalled_fetch() -> None:
     assert (fetcher.name, fetcher.offset) == (OTHER, 0)
 
 
-def trickle(fetcher: Fetcher, since: float, offset: int) -> None:
+def trickle(fetcher: SnapshotFetcher, since: float, offset: int) -> None:
     """Let the only source, A, stall for one timeout and then send one chunk."""
     now = since + TIMEOUT_S
     fetcher.retry([A], at(now))
-    fetcher.handle_alive(A, at(now))
+    fetcher.handle_peer_alive(A, at(now))
     assert fetcher.handle_chunk(A, chunk(offset, b"0"), [A], at(now)) != []
 
 
@@ -151,7 +151,7 @@ def test_fetch_on_a_flapping_connection_is_replaced_by_a_newer_offer() -> None:
         broken = (TIMEOUT_S - 0.1) * (number + 1)
         assert fetcher.handle_offer(B, OTHER, 0, at(broken)) == []
         assert fetcher.handle_disconnected(A, [], at(broken)) == []
-        assert fetcher.handle_alive(A, at(broken)) == [request(A, number)]
+        assert fetcher.handle_peer_alive(A, at(broken)) == [request(A, number)]
         assert fetcher.handle_chunk(A, chunk(number, b"0"), [A], at(broken)) != []
     older = SnapshotName(NAME.through - 1, 10, bytes(16))
     assert fetcher.handle_offer(B, older, 0, at(3 * TIMEOUT_S)) == []
@@ -163,7 +163,7 @@ def test_fetch_keeps_its_progress_across_brief_disconnects() -> None:
     for number in range(5):
         fetcher.handle_chunk(A, chunk(number, b"0"), [A], at(number))
         assert fetcher.handle_disconnected(A, [], at(number + 0.1)) == []
-        assert fetcher.handle_alive(A, at(number + 0.2)) == [request(A, number + 1)]
+        assert fetcher.handle_peer_alive(A, at(number + 0.2)) == [request(A, number + 1)]
     assert fetcher.handle_offer(B, OTHER, 0, at(5.0)) == []
 
 
@@ -183,7 +183,7 @@ def test_fetch_that_progresses_a_third_of_the_time_is_not_replaced() -> None:
         assert fetcher.handle_chunk(A, chunk(number, b"0"), [A], at(now)) != []
         now += 4.0  # no progress
         assert fetcher.handle_disconnected(A, [], at(now)) == []
-        assert fetcher.handle_alive(A, at(now)) == [request(A, number + 1)]
+        assert fetcher.handle_peer_alive(A, at(now)) == [request(A, number + 1)]
         assert fetcher.handle_offer(B, OTHER, 0, at(now)) == []
 
 
@@ -207,7 +207,7 @@ def test_stall_tolerance_doubles_after_each_replaced_fetch() -> None:
         while fetcher.name == name:
             now += TIMEOUT_S
             fetcher.retry([helper], at(now))
-            fetcher.handle_alive(helper, at(now))
+            fetcher.handle_peer_alive(helper, at(now))
             fetcher.handle_chunk(helper, chunk(count, b"0", name), [helper], at(now))
             count += 1
             fetcher.handle_offer(other, later, 0, at(now))
@@ -276,7 +276,12 @@ VOTERS = [A, B, C]
 
 
 def act(
-    world: SnapshotSources, fetcher: Fetcher, action: str, index: int, length: int, now: Instant
+    world: SnapshotSources,
+    fetcher: SnapshotFetcher,
+    action: str,
+    index: int,
+    length: int,
+    now: Instant,
 ) -> list[Effect]:
     """Apply one action and return the fetcher's effects."""
     voter = VOTERS[index % 3]
@@ -295,7 +300,7 @@ def act(
         return fetcher.handle_disconnected(voter, VOTERS, now)
     if action == "wait":
         return fetcher.retry(VOTERS, now)
-    return fetcher.handle_alive(voter, now) if action == "alive" else []
+    return fetcher.handle_peer_alive(voter, now) if action == "alive" else []
 
 
 ACTIONS = st.lists(
@@ -313,7 +318,7 @@ def test_fetch_stores_each_byte_once_and_completes_after_faults_end(
     data: bytes, actions: list[tuple[str, int, int]]
 ) -> None:
     name = SnapshotName(9, len(data), bytes(16))
-    world, fetcher, now = SnapshotSources(data, {1, 2, 3}), Fetcher(TIMEOUT_S), 0.0
+    world, fetcher, now = SnapshotSources(data, {1, 2, 3}), SnapshotFetcher(TIMEOUT_S), 0.0
     world.run(fetcher.handle_offer(A, name, 0, at(now)))
     for action, index, length in actions:
         now += TIMEOUT_S if action == "wait" else 0
@@ -322,7 +327,7 @@ def test_fetch_stores_each_byte_once_and_completes_after_faults_end(
     for _ in range(4 * len(data) + 40):
         now += TIMEOUT_S
         world.run(fetcher.retry(VOTERS, at(now)))
-        world.run(fetcher.handle_alive(C, at(now)))
+        world.run(fetcher.handle_peer_alive(C, at(now)))
         world.run(fetcher.handle_offer(C, name, 0, at(now)))
         while world.on_way:
             world.serve(0, 5)

@@ -7,10 +7,10 @@ from collections.abc import Callable
 
 import pytest
 
-from jepsen_like.sim.invariants.leadership import HEALED_LEADERS_MAX
+from jepsen_like.sim.invariants.leadership import LEADERS_AFTER_HEAL_MAX
 from jepsen_like.sim.invariants.quorums import require_intersection
 from jepsen_like.sim.plan import generate_plan
-from jepsen_like.sim.world import STEPS_AT_ONE_INSTANT_MAX, World
+from jepsen_like.sim.world import EVENTS_PER_INSTANT_MAX, World
 from paxos.codec import wrap_submission
 from paxos.core.config import Configuration, Configurations
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
@@ -65,7 +65,7 @@ def recovered(stage: ScriptedCluster, state: Recovered) -> Replica:
 # --- restarts and disks ---
 
 
-def test_restart_that_loses_an_issued_ballot_violates_i2(stage: ScriptedCluster) -> None:
+def test_checker_detects_restart_that_loses_an_issued_ballot(stage: ScriptedCluster) -> None:
     stage.writes(1, IssuedRecord(LOW))
     with violates(2):
         stage.checks.on_start(stage.facts[1], recovered(stage, Recovered()))
@@ -74,7 +74,7 @@ def test_restart_that_loses_an_issued_ballot_violates_i2(stage: ScriptedCluster)
 @pytest.mark.parametrize(
     "held", [{}, {1: Held(LOW, TWO, False)}, {1: Held(BALLOT_ZERO, ONE, False)}]
 )
-def test_restart_that_loses_an_accepted_value_violates_i10(
+def test_checker_detects_restart_that_loses_an_accepted_value(
     stage: ScriptedCluster, held: dict[int, Held]
 ) -> None:
     stage.wins(LOW)
@@ -84,7 +84,7 @@ def test_restart_that_loses_an_accepted_value_violates_i10(
         stage.checks.on_start(stage.facts[1], recovered(stage, Recovered(LOW, LOW, held)))
 
 
-def test_restart_that_loses_nothing_passes(stage: ScriptedCluster) -> None:
+def test_checker_accepts_a_restart_without_data_loss(stage: ScriptedCluster) -> None:
     stage.wins(LOW)
     stage.proposes(LOW, 1, ONE)
     stage.writes(1, AcceptedRecord(LOW, 1, ONE))
@@ -92,19 +92,19 @@ def test_restart_that_loses_nothing_passes(stage: ScriptedCluster) -> None:
     stage.checks.on_start(stage.facts[1], recovered(stage, Recovered(LOW, LOW, held)))
 
 
-def test_record_persisted_out_of_order_violates_i7(stage: ScriptedCluster) -> None:
+def test_checker_detects_record_persisted_out_of_order(stage: ScriptedCluster) -> None:
     first, second = PromisedRecord(LOW), PromisedRecord(HIGH)
     stage.checks.on_staged(stage.facts[1], (first, second), stage.replica)
     with violates(7):
         stage.checks.on_durable(stage.facts[1], (second,))
 
 
-def test_persisting_a_record_that_was_never_staged_violates_i7(stage: ScriptedCluster) -> None:
+def test_checker_detects_persisting_a_record_that_was_never_staged(stage: ScriptedCluster) -> None:
     with violates(7):
         stage.checks.on_durable(stage.facts[1], (PromisedRecord(LOW),))
 
 
-def test_vote_of_a_node_barred_from_voting_violates_i14(stage: ScriptedCluster) -> None:
+def test_checker_detects_vote_of_a_node_barred_from_voting(stage: ScriptedCluster) -> None:
     stage.wins(LOW)
     stage.proposes(LOW, 1, ONE)
     stage.writes(2, PromisedRecord(LOW), AcceptedRecord(LOW, 1, ONE))
@@ -127,13 +127,13 @@ class Disjoint(Quorums):
 
 
 @pytest.mark.parametrize(("phase1", "phase2"), [(1, 2), (2, 1), (1, 1)])
-def test_nonintersecting_quorums_violate_i8(phase1: int, phase2: int) -> None:
+def test_checker_detects_nonintersecting_quorums(phase1: int, phase2: int) -> None:
     with violates(8):
         require_intersection(Configuration(1, Disjoint(frozenset(VOTERS), phase1, phase2)))
 
 
 @pytest.mark.parametrize(("phase1", "phase2"), [(1, 3), (3, 1), (2, 2), (3, 3)])
-def test_intersecting_quorums_pass(phase1: int, phase2: int) -> None:
+def test_checker_accepts_intersecting_quorums(phase1: int, phase2: int) -> None:
     require_intersection(Configuration(1, Quorums(frozenset(VOTERS), phase1, phase2)))
 
 
@@ -184,7 +184,7 @@ def hold_watches(stage: ScriptedCluster) -> None:
 @pytest.mark.parametrize(
     "hold", [hold_submissions, hold_sessions, hold_slots, hold_votes, hold_reads, hold_watches]
 )
-def test_exceeding_a_resource_limit_violates_i16(
+def test_checker_detects_exceeding_a_resource_limit(
     stage: ScriptedCluster, hold: Callable[[ScriptedCluster], None]
 ) -> None:
     with violates(16):
@@ -203,17 +203,17 @@ def test_canceled_watches_do_not_count_toward_the_limit(stage: ScriptedCluster) 
 # --- leaders, clients, time ---
 
 
-def test_repeated_leader_changes_without_faults_violate_i13(stage: ScriptedCluster) -> None:
-    for round_ in range(1, HEALED_LEADERS_MAX + 1):
+def test_checker_detects_repeated_leader_changes_without_faults(stage: ScriptedCluster) -> None:
+    for round_ in range(1, LEADERS_AFTER_HEAL_MAX + 1):
         stage.checks.leadership.on_new_leader(Ballot(round_, 1))
     stage.checks.leadership.on_heal()
-    for round_ in range(1, HEALED_LEADERS_MAX + 1):
+    for round_ in range(1, LEADERS_AFTER_HEAL_MAX + 1):
         stage.checks.leadership.on_new_leader(Ballot(100 + round_, 1))
     with violates(13):
         stage.checks.leadership.on_new_leader(Ballot(200, 1))
 
 
-def test_nonmonotonic_session_read_violates_i11(
+def test_checker_detects_nonmonotonic_session_read(
     stage: ScriptedCluster,
 ) -> None:
     histories = stage.checks.histories
@@ -224,7 +224,7 @@ def test_nonmonotonic_session_read_violates_i11(
         histories.check_read(b"p\0k", histories.session_slot(4), 2, b"", False, 4)
 
 
-def test_livelock_at_one_simulated_instant_violates_i13() -> None:
+def test_checker_detects_livelock_at_one_simulated_instant() -> None:
     world = World(1, generate_plan(1), None)
 
     def spin() -> None:
@@ -234,7 +234,7 @@ def test_livelock_at_one_simulated_instant_violates_i13() -> None:
     with violates(13):
         world.advance(1.0)
     assert world.now == 0.0
-    assert STEPS_AT_ONE_INSTANT_MAX < 10**6
+    assert EVENTS_PER_INSTANT_MAX < 10**6
 
 
 def test_advance_stops_after_the_first_event_at_or_past_the_target_time() -> None:

@@ -26,7 +26,7 @@ from tests.jepsen_like.sim.scripted_cluster import (
 )
 
 
-def test_two_values_chosen_for_one_slot_violates_i1(stage: ScriptedCluster) -> None:
+def test_checker_detects_two_values_chosen_for_one_slot(stage: ScriptedCluster) -> None:
     stage.wins(LOW)
     stage.wins(HIGH)
     stage.proposes(LOW, 1, ONE)
@@ -38,33 +38,35 @@ def test_two_values_chosen_for_one_slot_violates_i1(stage: ScriptedCluster) -> N
         stage.checks.ledger.on_accepted(VOTERS[2], AcceptedRecord(LOW, 1, ONE))
 
 
-def test_deciding_a_value_other_than_the_chosen_one_violates_i1(stage: ScriptedCluster) -> None:
+def test_checker_detects_deciding_a_value_other_than_the_chosen_one(stage: ScriptedCluster) -> None:
     stage.wins(LOW)
     stage.chooses(LOW, 1, ONE)
     with violates(1):
         stage.writes(3, DecidedRecord(1, TWO))
 
 
-def test_deciding_an_unchosen_value_violates_i8(stage: ScriptedCluster) -> None:
+def test_checker_detects_deciding_an_unchosen_value(stage: ScriptedCluster) -> None:
     with violates(8):
         stage.writes(3, DecidedRecord(1, ONE))
 
 
-def test_two_values_at_one_ballot_violates_i3(stage: ScriptedCluster) -> None:
+def test_checker_detects_two_values_at_one_ballot(stage: ScriptedCluster) -> None:
     stage.wins(LOW)
     stage.proposes(LOW, 1, ONE)
     with violates(3):
         stage.proposes(LOW, 1, TWO)
 
 
-def test_changing_the_timestamp_within_a_ballot_violates_i3(stage: ScriptedCluster) -> None:
+def test_checker_detects_changing_the_timestamp_within_a_ballot(stage: ScriptedCluster) -> None:
     stage.wins(LOW)
     stage.proposes(LOW, 1, ONE)
     with violates(3):
         stage.proposes(LOW, 1, Value(2, b"one"))
 
 
-def test_proposing_over_a_chosen_value_violates_i4(stage: ScriptedCluster) -> None:
+def test_checker_detects_a_proposal_that_conflicts_with_the_chosen_value(
+    stage: ScriptedCluster,
+) -> None:
     stage.wins(LOW)
     stage.wins(HIGH)
     stage.chooses(LOW, 1, ONE)
@@ -72,7 +74,7 @@ def test_proposing_over_a_chosen_value_violates_i4(stage: ScriptedCluster) -> No
         stage.proposes(HIGH, 1, TWO)
 
 
-def test_accepting_below_the_promise_violates_i2(stage: ScriptedCluster) -> None:
+def test_checker_detects_accepting_below_the_promise(stage: ScriptedCluster) -> None:
     stage.wins(LOW)
     stage.proposes(LOW, 1, ONE)
     stage.writes(3, PromisedRecord(HIGH))
@@ -80,13 +82,13 @@ def test_accepting_below_the_promise_violates_i2(stage: ScriptedCluster) -> None
         stage.writes(3, AcceptedRecord(LOW, 1, ONE))
 
 
-def test_issuing_a_ballot_twice_violates_i2(stage: ScriptedCluster) -> None:
+def test_checker_detects_issuing_a_ballot_twice(stage: ScriptedCluster) -> None:
     stage.writes(1, IssuedRecord(LOW))
     with violates(2):
         stage.writes(1, IssuedRecord(LOW))
 
 
-def test_losing_a_promise_at_restart_violates_i2(stage: ScriptedCluster) -> None:
+def test_checker_detects_losing_a_promise_at_restart(stage: ScriptedCluster) -> None:
     stage.writes(1, PromisedRecord(HIGH))
     with violates(2):
         stage.checks.on_start(stage.facts[1], stage.replica)
@@ -101,14 +103,14 @@ def test_losing_a_promise_at_restart_violates_i2(stage: ScriptedCluster) -> None
     ],
     ids=str,
 )
-def test_vote_without_a_durable_record_violates_i7(
+def test_checker_detects_vote_without_a_durable_record(
     stage: ScriptedCluster, message: Prepare | Promise | Accepted
 ) -> None:
     with violates(7):
         stage.leaves(1, message)
 
 
-def test_vote_with_only_a_staged_record_violates_i7(stage: ScriptedCluster) -> None:
+def test_checker_detects_vote_with_only_a_staged_record(stage: ScriptedCluster) -> None:
     records = (PromisedRecord(LOW),)
     stage.checks.on_staged(stage.facts[1], records, stage.replica)
     with violates(7):
@@ -117,14 +119,14 @@ def test_vote_with_only_a_staged_record_violates_i7(stage: ScriptedCluster) -> N
     stage.leaves(1, Promise(LOW, 0, None, 0, 0, 0, ()))
 
 
-def test_vote_after_a_failed_sync_violates_i14(stage: ScriptedCluster) -> None:
+def test_checker_detects_vote_after_a_failed_sync(stage: ScriptedCluster) -> None:
     stage.writes(1, PromisedRecord(LOW))
     stage.facts[1].sync_failed = True
     with violates(14):
         stage.leaves(1, Promise(LOW, 0, None, 0, 0, 0, ()))
 
 
-def test_promise_that_omits_an_accepted_slot_violates_i10(stage: ScriptedCluster) -> None:
+def test_checker_detects_promise_that_omits_an_accepted_slot(stage: ScriptedCluster) -> None:
     stage.wins(LOW)
     stage.chooses(LOW, 1, ONE)
     stage.writes(2, PromisedRecord(HIGH))
@@ -132,7 +134,7 @@ def test_promise_that_omits_an_accepted_slot_violates_i10(stage: ScriptedCluster
         stage.leaves(2, Promise(HIGH, 0, None, 0, 0, 0, ()))
 
 
-def test_accept_without_a_phase_1_quorum_violates_i8(stage: ScriptedCluster) -> None:
+def test_checker_detects_accept_without_a_phase_1_quorum(stage: ScriptedCluster) -> None:
     stage.writes(1, IssuedRecord(LOW))
     stage.leaves(1, Prepare(LOW, 0))
     stage.arrives(1, VOTERS[0], Promise(LOW, 0, None, 0, 0, 0, ()))
@@ -141,7 +143,7 @@ def test_accept_without_a_phase_1_quorum_violates_i8(stage: ScriptedCluster) -> 
         stage.proposes(LOW, 1, ONE)
 
 
-def test_accept_after_an_incomplete_promise_violates_i8(stage: ScriptedCluster) -> None:
+def test_checker_detects_accept_after_an_incomplete_promise(stage: ScriptedCluster) -> None:
     stage.writes(1, IssuedRecord(LOW))
     stage.leaves(1, Prepare(LOW, 0))
     stage.arrives(1, VOTERS[0], Promise(LOW, 0, None, 0, 0, 0, ()))
@@ -162,19 +164,19 @@ def test_partial_promise_does_not_invalidate_an_earlier_complete_one(
     stage.proposes(LOW, 1, ONE)
 
 
-def test_accept_beyond_the_window_violates_i8(stage: ScriptedCluster) -> None:
+def test_checker_detects_accept_beyond_the_window(stage: ScriptedCluster) -> None:
     stage.wins(LOW)
     with violates(8):
         stage.proposes(LOW, 5, ONE)
 
 
-def test_accept_above_a_gap_violates_i5(stage: ScriptedCluster) -> None:
+def test_checker_detects_accept_above_a_gap(stage: ScriptedCluster) -> None:
     stage.wins(LOW)
     with violates(5):
         stage.proposes(LOW, 2, ONE)
 
 
-def test_reusing_a_ballot_after_a_restart_violates_i3(stage: ScriptedCluster) -> None:
+def test_checker_detects_reusing_a_ballot_after_a_restart(stage: ScriptedCluster) -> None:
     stage.writes(1, IssuedRecord(LOW))
     stage.leaves(1, Prepare(LOW, 0))
     stage.facts[1].start_count += 1
@@ -182,7 +184,7 @@ def test_reusing_a_ballot_after_a_restart_violates_i3(stage: ScriptedCluster) ->
         stage.leaves(1, Prepare(LOW, 0))
 
 
-def test_applying_a_command_above_a_gap_violates_i5(stage: ScriptedCluster) -> None:
+def test_checker_detects_applying_a_command_above_a_gap(stage: ScriptedCluster) -> None:
     stage.wins(LOW)
     stage.proposes(LOW, 1, ONE)
     stage.chooses(LOW, 2, TWO)
@@ -190,12 +192,12 @@ def test_applying_a_command_above_a_gap_violates_i5(stage: ScriptedCluster) -> N
         stage.runs(1, 2, b"p", b"k", b"x")
 
 
-def test_applying_an_unchosen_slot_violates_i8(stage: ScriptedCluster) -> None:
+def test_checker_detects_applying_an_unchosen_slot(stage: ScriptedCluster) -> None:
     with violates(8):
         stage.runs(1, 1, b"p", b"k", b"x")
 
 
-def test_applying_a_command_twice_violates_i9(stage: ScriptedCluster) -> None:
+def test_checker_detects_applying_a_command_twice(stage: ScriptedCluster) -> None:
     stage.wins(LOW)
     stage.chooses(LOW, 1, ONE)
     stage.chooses(LOW, 2, TWO)
@@ -205,7 +207,9 @@ def test_applying_a_command_twice_violates_i9(stage: ScriptedCluster) -> None:
 
 
 @pytest.mark.parametrize("result", [b"", b"y"])
-def test_different_results_on_two_nodes_violates_i6(stage: ScriptedCluster, result: bytes) -> None:
+def test_checker_detects_different_results_on_two_nodes(
+    stage: ScriptedCluster, result: bytes
+) -> None:
     stage.wins(LOW)
     stage.chooses(LOW, 1, ONE)
     stage.runs(1, 1, b"i", b"k", b"x", result=b"1")
@@ -213,7 +217,7 @@ def test_different_results_on_two_nodes_violates_i6(stage: ScriptedCluster, resu
         stage.runs(2, 1, b"i", b"k", b"x", result=result)
 
 
-def test_result_that_differs_from_the_model_violates_i6(stage: ScriptedCluster) -> None:
+def test_checker_detects_result_that_differs_from_the_model(stage: ScriptedCluster) -> None:
     stage.wins(LOW)
     stage.chooses(LOW, 1, ONE)
     with violates(6):
@@ -249,7 +253,7 @@ def read(query: bytes, floor: int, slot: int, data: bytes) -> Callable[[Scripted
         (12, lambda stage: stage.checks.histories.check_watch(b"k", 0, [])),
     ],
 )
-def test_incorrect_client_response_violates_the_matching_invariant(
+def test_checker_detects_each_incorrect_client_response(
     stage: ScriptedCluster, number: int, told: Callable[[ScriptedCluster], None]
 ) -> None:
     put_in_slot_one(stage)
@@ -257,23 +261,23 @@ def test_incorrect_client_response_violates_the_matching_invariant(
         told(stage)
 
 
-def test_correct_client_responses_pass(stage: ScriptedCluster) -> None:
+def test_checker_accepts_correct_client_responses(stage: ScriptedCluster) -> None:
     put_in_slot_one(stage)
     read(b"a\0k", stage.checks.histories.min_slot(), 1, b"x")(stage)
     read(b"a\0k", 0, 0, b"")(stage)
     stage.checks.histories.check_watch(b"k", 0, [b"x"])
-    stage.checks.histories.check_final()
+    stage.checks.histories.check_rejected_commands()
     stage.checks.check_recoverable()
 
 
-def test_applying_a_refused_command_violates_i11(stage: ScriptedCluster) -> None:
+def test_checker_detects_applying_a_refused_command(stage: ScriptedCluster) -> None:
     put_in_slot_one(stage)
     stage.checks.histories.record_refusal(operation(b"a", b"k", b"x"))
     with violates(11):
-        stage.checks.histories.check_final()
+        stage.checks.histories.check_rejected_commands()
 
 
-def test_losing_a_chosen_value_from_disk_violates_i10(stage: ScriptedCluster) -> None:
+def test_checker_detects_losing_a_chosen_value_from_disk(stage: ScriptedCluster) -> None:
     stage.wins(LOW)
     stage.chooses(LOW, 1, ONE)
     stage.checks.check_recoverable()

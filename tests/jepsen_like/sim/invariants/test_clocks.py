@@ -35,7 +35,7 @@ class ScriptedClocks:
         )
 
 
-def test_timestamps_that_track_real_time_pass() -> None:
+def test_checker_accepts_timestamps_that_track_real_time() -> None:
     stage = ScriptedClocks()
     for second in range(20):
         stage.stamp(second, second * S)
@@ -43,7 +43,7 @@ def test_timestamps_that_track_real_time_pass() -> None:
 
 
 @pytest.mark.parametrize("time", [10 * S, 10 * S + YEAR])
-def test_time_that_stalls_or_jumps_under_one_leader_violates_i17(time: int) -> None:
+def test_checker_detects_a_clock_stall_or_jump_under_one_leader(time: int) -> None:
     stage = ScriptedClocks()
     stage.stamp(10, 10 * S)
     with pytest.raises(Violation, match=r"I17.*the leader's clock by 1000000 us"):
@@ -77,14 +77,14 @@ def test_time_after_catching_up_advances_at_most_by_the_leaders_clock() -> None:
         stage.stamp(3, 10 * S + 1000)
 
 
-def test_new_leader_that_loses_time_violates_i17() -> None:
+def test_checker_detects_a_replicated_clock_that_lags_after_failover() -> None:
     stage = ScriptedClocks()
     stage.stamp(10, 10 * S)
     with pytest.raises(Violation, match=r"I17.*drifted by -8000000 us"):
         stage.stamp(20, 12 * S, node=2)
 
 
-def test_new_leader_that_gains_time_violates_i17() -> None:
+def test_checker_detects_a_replicated_clock_that_jumps_ahead_after_failover() -> None:
     stage = ScriptedClocks()
     stage.stamp(1, 1 * S, node=3)
     stage.stamp(10, 10 * S)
@@ -104,7 +104,7 @@ def test_time_may_jump_only_to_a_previously_proposed_timestamp() -> None:
 def test_calendar_time_must_be_correct_only_after_a_grace_period() -> None:
     stage = ScriptedClocks()
     for clock in stage.clocks.values():
-        clock.set_wall(0, 10.0)
+        clock.set_wall_clock_error(0, 10.0)
     stage.stamp(15, 15 * S, EPOCH_US + YEAR)
     with pytest.raises(Violation, match=r"I17.*enough clocks are correct"):
         stage.stamp(17, 17 * S, EPOCH_US + YEAR)
@@ -114,18 +114,18 @@ def test_calendar_time_must_be_correct_only_after_a_grace_period() -> None:
 def test_calendar_time_is_not_checked_if_too_many_clocks_are_wrong(nodes: int, wrong: int) -> None:
     stage = ScriptedClocks(nodes)
     for node in range(2, 2 + wrong):
-        stage.clocks[node].set_wall(-YEAR, 0.0)
+        stage.clocks[node].set_wall_clock_error(-YEAR, 0.0)
     stage.stamp(17, 17 * S, EPOCH_US - YEAR)
 
 
-def test_calendar_time_that_follows_one_wrong_clock_of_five_violates_i17() -> None:
+def test_checker_detects_calendar_time_that_follows_one_wrong_clock_of_five() -> None:
     stage = ScriptedClocks(5)
-    stage.clocks[2].set_wall(-YEAR, 0.0)
+    stage.clocks[2].set_wall_clock_error(-YEAR, 0.0)
     with pytest.raises(Violation, match=r"I17.*enough clocks are correct"):
         stage.stamp(17, 17 * S, EPOCH_US - YEAR)
 
 
-def test_new_leader_may_lose_only_the_time_before_it_saw_the_last_batch() -> None:
+def test_clock_lag_after_failover_is_bounded_by_the_delay_of_the_last_batch() -> None:
     def resume_at(time: int) -> None:
         stage = ScriptedClocks()
         stage.stamp(10, 10 * S)
@@ -139,7 +139,7 @@ def test_new_leader_may_lose_only_the_time_before_it_saw_the_last_batch() -> Non
         resume_at(11 * S)
 
 
-def test_chosen_timestamp_that_outruns_real_time_violates_i17() -> None:
+def test_checker_detects_chosen_timestamp_that_outruns_real_time() -> None:
     stage = ScriptedClocks()
     stage.stamp(1, 1 * S, 0)
     stage.stamp(2, 3 * S, 0, node=2)

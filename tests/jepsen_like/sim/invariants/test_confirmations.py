@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from jepsen_like.workload.registers import REGISTERS
+from jepsen_like.workload.registers import REGISTERS_MACHINE
 from paxos.core.consensus.ballot import BALLOT_ZERO
 from paxos.core.effects import Reply
 from paxos.core.events import ReadsRequested
@@ -10,7 +10,7 @@ from paxos.core.messages import HeartbeatAnswer, Level, Read, ReadAnswer, Status
 from tests.jepsen_like.sim.scripted_cluster import HIGH, VOTERS, ScriptedCluster, violates
 
 CLIENT = 1
-EVENT = ReadsRequested([(CLIENT, Read(1, Level.LINEARIZABLE, REGISTERS, b"", 0))])
+EVENT = ReadsRequested([(CLIENT, Read(1, Level.LINEARIZABLE, REGISTERS_MACHINE, b"", 0))])
 ANSWER = HeartbeatAnswer(7, BALLOT_ZERO, BALLOT_ZERO, True, 0, 0)
 
 
@@ -23,13 +23,13 @@ def read_is_answered(stage: ScriptedCluster, status: Status = Status.DONE) -> No
     stage.checks.on_reply(stage.facts[1], EVENT, reply)
 
 
-def test_read_confirmed_after_its_arrival_passes(stage: ScriptedCluster) -> None:
+def test_checker_accepts_read_confirmed_after_its_arrival(stage: ScriptedCluster) -> None:
     read_comes(stage)
     stage.confirms(ANSWER)
     read_is_answered(stage)
 
 
-def test_read_confirmed_by_an_earlier_response_violates_i11(stage: ScriptedCluster) -> None:
+def test_checker_detects_read_confirmed_by_a_stale_response(stage: ScriptedCluster) -> None:
     stage.leaves(2, ANSWER)
     read_comes(stage)
     stage.arrives(1, VOTERS[1], ANSWER)
@@ -37,7 +37,7 @@ def test_read_confirmed_by_an_earlier_response_violates_i11(stage: ScriptedClust
         read_is_answered(stage)
 
 
-def test_read_confirmed_by_a_duplicate_of_an_earlier_response_violates_i11(
+def test_checker_detects_read_confirmed_by_a_duplicated_stale_response(
     stage: ScriptedCluster,
 ) -> None:
     stage.leaves(2, ANSWER)
@@ -47,7 +47,7 @@ def test_read_confirmed_by_a_duplicate_of_an_earlier_response_violates_i11(
         read_is_answered(stage)
 
 
-def test_read_confirmed_by_a_voter_with_a_higher_promise_violates_i11(
+def test_checker_detects_read_confirmed_by_a_voter_with_a_higher_promise(
     stage: ScriptedCluster,
 ) -> None:
     read_comes(stage)
@@ -56,7 +56,7 @@ def test_read_confirmed_by_a_voter_with_a_higher_promise_violates_i11(
         read_is_answered(stage)
 
 
-def test_read_that_counts_the_vote_of_a_preempted_leader_violates_i11(
+def test_checker_detects_read_that_counts_the_vote_of_a_preempted_leader(
     stage: ScriptedCluster,
 ) -> None:
     stage.facts[1].promised = HIGH
@@ -66,7 +66,7 @@ def test_read_that_counts_the_vote_of_a_preempted_leader_violates_i11(
         read_is_answered(stage)
 
 
-def test_read_that_misses_an_applied_slot_violates_i11(stage: ScriptedCluster) -> None:
+def test_checker_detects_read_that_misses_an_applied_slot(stage: ScriptedCluster) -> None:
     stage.facts[3].applied_through = 5
     read_comes(stage)
     stage.confirms(ANSWER)

@@ -43,7 +43,7 @@ def deliver(
     stage.checks.histories.check_config_watch(pattern, after, WatchBatch(events, revision))
 
 
-def test_watch_that_delivers_complete_revisions_passes(written: ScriptedCluster) -> None:
+def test_checker_accepts_watch_that_delivers_complete_revisions(written: ScriptedCluster) -> None:
     deliver(written, 0, 3, *EVENTS)
     assert not written.checks.coverage.counts["watch was told in parts"]
     deliver(written, 0, 2, *EVENTS[:3])
@@ -63,7 +63,7 @@ def test_watch_that_delivers_complete_revisions_passes(written: ScriptedCluster)
         (2, 2, ()),  # no progress
     ],
 )
-def test_missing_duplicate_or_reordered_watch_events_violate_i12(
+def test_checker_detects_missing_duplicate_or_reordered_watch_events(
     written: ScriptedCluster, after: int, revision: int, events: tuple[Event, ...]
 ) -> None:
     with violates(12):

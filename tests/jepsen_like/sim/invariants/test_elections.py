@@ -33,14 +33,14 @@ def campaigns(stage: ScriptedCluster) -> None:
     stage.checks.on_staged(stage.facts[1], [IssuedRecord(LOW)], stage.replica)
 
 
-def test_campaign_with_a_pre_vote_quorum_passes(stage: ScriptedCluster) -> None:
+def test_checker_accepts_campaign_with_a_pre_vote_quorum(stage: ScriptedCluster) -> None:
     send_heartbeat(stage, 1)
     receive_response(stage, 1)
     receive_response(stage, 1, hears=HIGH, voter=3)
     campaigns(stage)
 
 
-def test_campaign_against_a_live_leader_violates_i13(stage: ScriptedCluster) -> None:
+def test_checker_detects_campaign_against_a_live_leader(stage: ScriptedCluster) -> None:
     send_heartbeat(stage, 1)
     receive_response(stage, 1, hears=HIGH)
     receive_response(stage, 1, hears=HIGH, voter=3)
@@ -48,13 +48,13 @@ def test_campaign_against_a_live_leader_violates_i13(stage: ScriptedCluster) -> 
         campaigns(stage)
 
 
-def test_campaign_without_pre_votes_violates_i13(stage: ScriptedCluster) -> None:
+def test_checker_detects_campaign_without_pre_votes(stage: ScriptedCluster) -> None:
     send_heartbeat(stage, 1)
     with violates(13):
         campaigns(stage)
 
 
-def test_campaign_with_a_pre_vote_from_before_a_restart_violates_i13(
+def test_checker_detects_campaign_with_a_pre_vote_from_before_a_restart(
     stage: ScriptedCluster,
 ) -> None:
     send_heartbeat(stage, 1)
@@ -70,20 +70,20 @@ def test_former_leader_may_campaign_to_regain_leadership(stage: ScriptedCluster)
     stage.checks.on_staged(stage.facts[1], [IssuedRecord(Ballot(3, 1))], stage.replica)
 
 
-def test_leader_with_a_responsive_quorum_passes(stage: ScriptedCluster) -> None:
+def test_checker_accepts_leader_with_a_responsive_quorum(stage: ScriptedCluster) -> None:
     for number in range(1, 100):
         send_heartbeat(stage, number, LOW, at=number * DEFAULT_TIMING.heartbeat_interval_s)
         receive_response(stage, number)
 
 
-def test_isolated_leader_that_keeps_leading_violates_i13(stage: ScriptedCluster) -> None:
+def test_checker_detects_isolated_leader_that_keeps_leading(stage: ScriptedCluster) -> None:
     send_heartbeat(stage, 1, LOW)
     receive_response(stage, 1)
     with violates(13):
         send_heartbeat(stage, 2, LOW, at=LONG_S)
 
 
-def test_isolated_leader_that_steps_down_passes(stage: ScriptedCluster) -> None:
+def test_checker_accepts_isolated_leader_that_steps_down(stage: ScriptedCluster) -> None:
     send_heartbeat(stage, 1, LOW)
     send_heartbeat(stage, 2, at=LONG_S)
     send_heartbeat(stage, 3, at=2 * LONG_S)

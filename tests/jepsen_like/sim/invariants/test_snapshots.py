@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from jepsen_like.sim.invariants import NodeFacts
+from jepsen_like.sim.invariants import ObservedNodeState
 from paxos.core.config import Change, Configuration, Governing, Member, Part
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.quorum import Quorums
@@ -71,12 +71,14 @@ def stage() -> ScriptedCluster:
 # --- snapshots -----------------------------------------------------------------------------------
 
 
-def test_snapshot_of_an_unapplied_slot_violates_i5(stage: ScriptedCluster) -> None:
+def test_checker_detects_snapshot_of_an_unapplied_slot(stage: ScriptedCluster) -> None:
     with violates(5):
         stage.checks.snapshots.on_save(stage.facts[1], head(1), stage.replica)
 
 
-def test_snapshot_that_omits_an_active_configuration_violates_i8(stage: ScriptedCluster) -> None:
+def test_checker_detects_snapshot_that_omits_an_active_configuration(
+    stage: ScriptedCluster,
+) -> None:
     choose_change(stage, 1, JOINED)
     stage.facts[1].executes = False
     stage.replica.learner.install(2)
@@ -86,7 +88,7 @@ def test_snapshot_that_omits_an_active_configuration_violates_i8(stage: Scripted
         stage.checks.snapshots.on_save(stage.facts[1], head(2), stage.replica)
 
 
-def test_different_snapshots_of_one_slot_violate_i6(stage: ScriptedCluster) -> None:
+def test_checker_detects_different_snapshots_of_one_slot(stage: ScriptedCluster) -> None:
     snapshots, other = stage.checks.snapshots, NAME._replace(digest=b"b" * 16)
     snapshots.on_durable(stage.facts[1], NAME, True)
     snapshots.on_durable(stage.facts[2], NAME, True)
@@ -95,7 +97,7 @@ def test_different_snapshots_of_one_slot_violate_i6(stage: ScriptedCluster) -> N
         snapshots.on_durable(stage.facts[3], other, True)
 
 
-def test_compaction_above_the_durable_snapshot_violates_i5(stage: ScriptedCluster) -> None:
+def test_checker_detects_compaction_above_the_durable_snapshot(stage: ScriptedCluster) -> None:
     stage.replica.learner.install(4)
     stage.checks.snapshots.on_durable(stage.facts[1], NAME, True)
     stage.checks.snapshots.on_compact(stage.facts[1], 3, stage.replica)
@@ -103,7 +105,7 @@ def test_compaction_above_the_durable_snapshot_violates_i5(stage: ScriptedCluste
         stage.checks.snapshots.on_compact(stage.facts[1], 4, stage.replica)
 
 
-def test_witness_compaction_without_a_quorum_of_snapshots_violates_i5(
+def test_checker_detects_witness_compaction_without_a_quorum_of_snapshots(
     stage: ScriptedCluster,
 ) -> None:
     stage.replica.learner.install(3)
@@ -115,7 +117,7 @@ def test_witness_compaction_without_a_quorum_of_snapshots_violates_i5(
     stage.checks.snapshots.on_compact(stage.facts[3], 3, stage.replica)
 
 
-def test_witness_may_compact_what_was_covered_when_it_saved_its_header(
+def test_witness_compaction_is_checked_against_snapshot_coverage_at_save_time(
     stage: ScriptedCluster,
 ) -> None:
     """A later configuration may require more, but that is satisfied before its change completes."""
@@ -136,7 +138,7 @@ def test_catch_up_by_snapshot_is_counted_for_coverage(stage: ScriptedCluster) ->
     assert stage.facts[1].restoring_through == 3
 
 
-def test_promise_that_hides_a_compacted_slot_violates_i10(stage: ScriptedCluster) -> None:
+def test_checker_detects_promise_omitting_compacted_slot(stage: ScriptedCluster) -> None:
     stage.chooses(LOW, 1, ONE)
     stage.writes(1, IssuedRecord(Ballot(3, 1)))
     stage.replica.learner.install(1)
@@ -147,7 +149,7 @@ def test_promise_that_hides_a_compacted_slot_violates_i10(stage: ScriptedCluster
         stage.leaves(2, Promise(HIGH, 0, None, 1, 0, 0, ()))
 
 
-def test_promise_that_hides_a_corrupt_slot_violates_i10(stage: ScriptedCluster) -> None:
+def test_checker_detects_promise_omitting_corrupt_slot(stage: ScriptedCluster) -> None:
     stage.chooses(LOW, 1, ONE)
     stage.facts[2].durable_promised = HIGH
     stage.leaves(2, Promise(HIGH, 0, None, 0, 0, 0, (), ((1, 3),)))
@@ -223,15 +225,15 @@ def test_change_based_on_an_outdated_version_is_ignored(stage: ScriptedCluster) 
     assert stage.checks.coverage.counts["change was void"] == 1
 
 
-def test_change_that_reuses_a_node_id_violates_i8(stage: ScriptedCluster) -> None:
+def test_checker_detects_change_that_reuses_a_node_id(stage: ScriptedCluster) -> None:
     voters = (*VOTERS[:2], Voter(3, 99))
     with violates(8):
         choose_change(stage, 1, Configuration(2, Quorums.majority(voters), next_node=4))
 
 
-def test_node_with_a_different_configuration_violates_i8(stage: ScriptedCluster) -> None:
+def test_checker_detects_node_with_a_different_configuration(stage: ScriptedCluster) -> None:
     choose_change(stage, 1, JOINED)
-    facts: NodeFacts = stage.facts[1]
+    facts: ObservedNodeState = stage.facts[1]
     facts.configurations = stage.configurations
     with violates(8):
         stage.checks.timeline.check_node(facts.voter, 1, stage.configurations)
@@ -250,13 +252,15 @@ def answer(stage: ScriptedCluster, status: Status) -> None:
     stage.checks.on_reply(stage.facts[1], event, reply)
 
 
-def test_acknowledging_a_change_before_it_is_chosen_violates_i10(stage: ScriptedCluster) -> None:
+def test_checker_detects_membership_change_acknowledged_before_it_is_chosen(
+    stage: ScriptedCluster,
+) -> None:
     ask(stage, JOINED)
     with violates(10):
         answer(stage, Status.DONE)
 
 
-def test_acknowledging_a_change_before_the_new_voters_catch_up_violates_i10(
+def test_checker_detects_membership_change_acknowledged_before_voters_catch_up(
     stage: ScriptedCluster,
 ) -> None:
     ask(stage, JOINED)
@@ -271,7 +275,9 @@ def test_acknowledging_a_change_before_the_new_voters_catch_up_violates_i10(
     answer(stage, Status.DONE)
 
 
-def test_sending_settled_before_the_slots_are_durable_violates_i7(stage: ScriptedCluster) -> None:
+def test_checker_detects_settled_message_sent_before_the_slots_are_durable(
+    stage: ScriptedCluster,
+) -> None:
     stage.facts[2].snapshot_through = 4
     stage.leaves(2, Settled(4))
     with violates(7):
@@ -320,7 +326,7 @@ def test_removed_voters_may_be_wiped_once_the_new_voters_have_the_state(
     assert stage.checks.needed_configurations() != []
 
 
-def test_campaign_of_a_removed_voter_violates_i13(stage: ScriptedCluster) -> None:
+def test_checker_detects_campaign_of_a_removed_voter(stage: ScriptedCluster) -> None:
     gone = Configuration(
         2, Quorums.majority(VOTERS[:2]), tuple(Member(*voter) for voter in VOTERS[:2]), next_node=4
     )

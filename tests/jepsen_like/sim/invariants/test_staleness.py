@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from jepsen_like.sim.clock import Clock
-from jepsen_like.workload.registers import REGISTERS
+from jepsen_like.workload.registers import REGISTERS_MACHINE
 from paxos.core.effects import Reply
 from paxos.core.events import ReadsRequested, Received
 from paxos.core.messages import (
@@ -30,7 +30,7 @@ def answered(
 ) -> None:
     """Let node 1 receive a read at time ``at`` and answer it on a message from ``sender``."""
     stage.clocks[1].read(at)
-    read = FreshRead(1, Level.LINEARIZABLE, REGISTERS, b"", 0, max_age)
+    read = FreshRead(1, Level.LINEARIZABLE, REGISTERS_MACHINE, b"", 0, max_age)
     stage.checks.before_event(stage.facts[1], ReadsRequested([(CLIENT, read)]), stage.replica)
     event = Received(VOTERS[sender - 1], BarrierAnswer(1, LOW, slot))
     reply = Reply(CLIENT, FreshAnswer(1, Status.DONE.value, slot, b"", age))
@@ -44,18 +44,18 @@ def test_read_may_miss_writes_within_its_reported_age(stage: ScriptedCluster) ->
     assert stage.checks.coverage.counts["follower confirmed a read with the leader"] == 1
 
 
-def test_read_staler_than_reported_violates_i18(stage: ScriptedCluster) -> None:
+def test_checker_detects_read_staler_than_reported(stage: ScriptedCluster) -> None:
     slot_five_was_run_at(stage, 10.0)
     with violates(18):
         answered(stage, at=12.0, max_age=4 * S, age=1 * S, slot=4)
 
 
-def test_read_staler_than_requested_violates_i18(stage: ScriptedCluster) -> None:
+def test_checker_detects_read_staler_than_requested(stage: ScriptedCluster) -> None:
     with violates(18):
         answered(stage, at=12.0, max_age=1 * S, age=2 * S, slot=4)
 
 
-def test_stale_linearizable_follower_read_violates_i18(stage: ScriptedCluster) -> None:
+def test_checker_detects_stale_linearizable_follower_read(stage: ScriptedCluster) -> None:
     slot_five_was_run_at(stage, 11.9)
     with violates(18):
         answered(stage, at=12.0, max_age=0, age=0, slot=4)
@@ -76,10 +76,10 @@ def test_client_side_age_is_checked_with_a_drift_allowance(stage: ScriptedCluste
         stage.checks.staleness.check_reported_age(4, 1.5, now=12.0, drift=0.0)
 
 
-def test_refused_read_passes(stage: ScriptedCluster) -> None:
+def test_checker_accepts_refused_read(stage: ScriptedCluster) -> None:
     slot_five_was_run_at(stage, 10.0)
     stage.clocks[1].read(12.0)
-    read = FreshRead(1, Level.LINEARIZABLE, REGISTERS, b"", 0, 0)
+    read = FreshRead(1, Level.LINEARIZABLE, REGISTERS_MACHINE, b"", 0, 0)
     event = ReadsRequested([(CLIENT, read)])
     stage.checks.before_event(stage.facts[1], event, stage.replica)
     refusal = ReadAnswer(1, Status.REFUSED.value, 0, b"hears no leader")

@@ -35,7 +35,7 @@ NEW = Voter(4, 44)
     ],
     ids=lambda message: type(message).__name__,
 )
-def test_message_that_overstates_the_decided_slots_violates_i5(
+def test_checker_detects_message_that_overstates_the_decided_slots(
     stage: ScriptedCluster, message: PeerMessage
 ) -> None:
     assert stage.replica.learner.decided_through == 0
@@ -45,11 +45,11 @@ def test_message_that_overstates_the_decided_slots_violates_i5(
 
 def propose_new_voter(stage: ScriptedCluster, known: int, part: Part = Part.VOTER) -> None:
     """Let node 1 propose adding node 4, which has reported ``known`` decided slots."""
-    facts, elections = stage.facts[1], stage.checks._elections
+    facts, elections = stage.facts[1], stage.checks._election_checker
     for number in range(1, 9):  # the leader has known 20 slots for long
         facts.now = 0.1 * number
         elections.on_heartbeat_sent(facts, Heartbeat(number, LOW, True, 20), stage.replica)
-    elections.on_heartbeat_answer(facts, NEW, HeartbeatAnswer(8, LOW, LOW, True, known, 0))
+    elections.on_heartbeat_response(facts, NEW, HeartbeatAnswer(8, LOW, LOW, True, known, 0))
     stage.wins(LOW)
     voters = (*VOTERS, NEW) if part is Part.VOTER else VOTERS
     members = (*(Member(*voter) for voter in VOTERS), Member(*NEW, part))
@@ -58,14 +58,16 @@ def propose_new_voter(stage: ScriptedCluster, known: int, part: Part = Part.VOTE
 
 
 @pytest.mark.parametrize("known", [16, 20])
-def test_new_voter_lagging_within_the_window_passes(stage: ScriptedCluster, known: int) -> None:
+def test_checker_accepts_new_voter_lagging_within_the_window(
+    stage: ScriptedCluster, known: int
+) -> None:
     propose_new_voter(stage, known)
 
 
-def test_new_voter_lagging_beyond_the_window_violates_i13(stage: ScriptedCluster) -> None:
+def test_checker_detects_new_voter_lagging_beyond_the_window(stage: ScriptedCluster) -> None:
     with violates(13):
         propose_new_voter(stage, 15)
 
 
-def test_lagging_new_learner_passes(stage: ScriptedCluster) -> None:
+def test_checker_accepts_lagging_new_learner(stage: ScriptedCluster) -> None:
     propose_new_voter(stage, 0, Part.LEARNER)

@@ -25,15 +25,15 @@ def mixed(**limits):
 
 @pytest.mark.parametrize("scan_max", [1, 2, 3, 100])
 @pytest.mark.parametrize(("number", "keys"), [(1, PATHS), (2, sorted(PATHS + OTHERS))])
-def test_listing_in_format_1_has_only_paths_and_resumes_at_valid_bounds(number, keys, scan_max):
+def test_format_1_listing_returns_only_path_keys_and_paginates_correctly(number, keys, scan_max):
     node, found, start = mixed(scan_max=scan_max), [], ""
     while start is not None:
-        _, names, start = node.enqueue(number, form.NAMES, "", start, 100, None)
+        _, names, start = node.ask(number, form.LIST_KEYS, "", start, 100, None)
         found += [name[0] for name in names]
     assert found == keys
 
 
-def test_format_1_encoded_in_two_bytes_selects_format_2_for_queries_only():
+def test_two_byte_format_1_tag_selects_format_2_only_for_queries():
     node = mixed()
     query, command = (
         b"%c\xcc\x01%s" % (data[0], data[2:])
@@ -44,7 +44,7 @@ def test_format_1_encoded_in_two_bytes_selects_format_2_for_queries_only():
         node.apply(command)
 
 
-def test_format_1_cannot_overwrite_a_key_that_it_hides():
+def test_format_1_client_cannot_overwrite_a_key_hidden_from_it():
     node, command = mixed(), packb((1, form.PUT, "/a", b"", form.TEXT))
     assert "bad key" in str(node.machine.apply_all([command], node.stamp())[0])
     with pytest.raises(CommandFailed, match="bad key"):
@@ -64,31 +64,31 @@ def test_only_format_3_has_the_lease_in_its_items():
     node.call("txn", Txn(success=[Put(b"a", lease=9), Put(b"/a", lease=9)]))
     for number, rest in ((1, []), (2, []), (3, [9])):
         items = [
-            node.enqueue(number, form.GET, "a", None)[1],
-            node.enqueue(number, form.RANGE, "a", "", None, 1, None, False)[1][0],
-            node.enqueue(number, form.HISTORY, "a", 0, 1)[1][0],
-            node.enqueue(number, form.SINCE, ["a"], 0)[1][0],
+            node.ask(number, form.GET, "a", None)[1],
+            node.ask(number, form.RANGE, "a", "", None, 1, None, False)[1][0],
+            node.ask(number, form.HISTORY, "a", 0, 1)[1][0],
+            node.ask(number, form.CHANGES_SINCE, ["a"], 0)[1][0],
         ]
         assert [item[7:] for item in items] == [rest] * 4
     assert len(node.command(1, form.TRANSACTION, [], [(form.GET, "a")], [])[2][0]) == 7
     assert len(node.command(1, form.COMPARE_AND_SET, "a", form.VERSION, 0, b"", form.TEXT)[2]) == 7
-    assert [node.enqueue(number, form.LEASE, 9)[2] for number in (1, 2)] == [["a"], ["/a", "a"]]
+    assert [node.ask(number, form.LEASE, 9)[2] for number in (1, 2)] == [["a"], ["/a", "a"]]
 
 
-def test_large_revision_is_compacted_for_an_old_edge_and_paged_for_a_new_one():
+def test_large_revision_is_paged_for_new_edges_and_reported_compacted_to_old():
     node = KvNode()
     for part in range(11):
         puts = [Put(b"%d/%d" % (part, number)) for number in range(100)]
         node.machine.apply(calls.write_command(Txn(success=puts)), node.stamp())
     revision = node.call("delete", DeleteRange(**ALL)).revision
-    assert node.enqueue(1, form.SINCE, [""], revision - 2)[0] == revision - 1
+    assert node.ask(1, form.CHANGES_SINCE, [""], revision - 2)[0] == revision - 1
     with pytest.raises(CommandFailed, match=f"compacted: .* oldest kept revision is {revision}"):
-        node.enqueue(1, form.SINCE, [""], revision - 1)
+        node.ask(1, form.CHANGES_SINCE, [""], revision - 1)
     watched = node.machine.watch(packb((1, form.WATCH, "", False, revision - 1)))
     assert len(unpackb(watched)[2]) == 1100
     for number in (2, 3):
-        through, items, skip = node.enqueue(number, form.SINCE, [""], revision - 1)
-        last, rest = node.enqueue(number, form.SINCE, [""], through, skip)
+        through, items, skip = node.ask(number, form.CHANGES_SINCE, [""], revision - 1)
+        last, rest = node.ask(number, form.CHANGES_SINCE, [""], through, skip)
         assert (through, last) == (revision - 1, revision)
         assert len({item[0] for item in items + rest}) == len(items + rest) == 1100
 

@@ -30,6 +30,6 @@ def test_native_key_that_resembles_an_escape_is_reported_as_utf8():
     assert text_to_key(text) == text.encode()
 
 
-def test_only_keys_of_format_1_are_paths():
+def test_is_path_accepts_only_well_formed_path_keys():
     assert is_path("a/b")
     assert not any(map(is_path, ["/a", "a/", "a//b", "a\n", "", "a" * 1025]))

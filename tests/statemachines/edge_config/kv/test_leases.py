@@ -8,7 +8,7 @@ from paxos.core.state_machine import CommandFailed
 from statemachines.edge_config import format as form
 from statemachines.edge_config.kv import types
 from statemachines.edge_config.kv.types import DeleteRange, Put, Range, Txn
-from statemachines.edge_config.leases import RESTARTS_MAX
+from statemachines.edge_config.leases import TTL_RESETS_MAX
 from tests.statemachines.kv_node import SECOND, KvNode
 
 
@@ -52,7 +52,7 @@ def test_generated_lease_ids_skip_client_chosen_ids():
     assert node.call("grant", 5)[1] == 10**9 + 1
 
 
-def test_native_holder_of_an_ended_lease_cannot_use_a_new_lease_with_its_id():
+def test_holder_of_an_expired_native_lease_cannot_use_a_reused_lease_id():
     node = KvNode()
     _, lease = node.command(1, form.GRANT, SECOND)
     node.wait(1)
@@ -65,8 +65,8 @@ def test_native_holder_of_an_ended_lease_cannot_use_a_new_lease_with_its_id():
     ):
         with pytest.raises(CommandFailed, match="has ended"):
             node.command(1, *fields)
-    assert node.command(1, form.END, lease) == [2, 0]
-    assert node.enqueue(1, form.LEASE, lease) == [2, None, []]
+    assert node.command(1, form.REVOKE, lease) == [2, 0]
+    assert node.ask(1, form.LEASE, lease) == [2, None, []]
     assert node.keys() == [b"a"]
 
 
@@ -83,9 +83,9 @@ def test_outage_restarts_the_ttl_of_etcd_leases_but_not_native_leases():
     assert node.keys() == []
 
 
-def test_lease_survives_repeated_outages_but_ends_even_if_every_tick_is_late():
+def test_lease_survives_repeated_outages_but_expires_even_if_every_tick_is_late():
     node = leased(2)
-    node.wait(100 * (RESTARTS_MAX + 2), step=100)
+    node.wait(100 * (TTL_RESETS_MAX + 2), step=100)
     node.restart()
     assert node.keys() == [b"\xff"]
     node.wait(6, step=2)
@@ -110,7 +110,7 @@ def test_native_lease_appears_in_key_history_only_after_the_first_etcd_command()
     put = (1, form.TRANSACTION, [], [(form.PUT, "a", b"", form.TEXT, 1)], [])
     node.command(*put)
     assert node.call("range", Range(b"a")).kvs[0].lease == 1
-    assert len(node.enqueue(3, form.GET, "a", None)[1]) == 7
+    assert len(node.ask(3, form.GET, "a", None)[1]) == 7
     node.call("keep_alive", 1)
     node.command(*put)
     node.wait(1)

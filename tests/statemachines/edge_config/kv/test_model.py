@@ -15,10 +15,10 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
 
 from jepsen_like.checkers.kv_commands import Grant, LeaseCommand, NativeCommand, encode
-from jepsen_like.checkers.kv_leases import SECOND
+from jepsen_like.checkers.kv_leases import SECOND_US
 from jepsen_like.checkers.kv_model import Rejected
 from jepsen_like.checkers.kv_oracle import KvOracle, check_read
-from jepsen_like.sim.kv_requests import ENDS, KEYS, RequestGenerator
+from jepsen_like.sim.kv_requests import KEYS, RANGE_ENDS, RequestGenerator
 from paxos.client.sync.wrappers import run_sync
 from paxos.core.config import FEATURE_KV
 from paxos.core.state_machine import CommandFailed, Stamp
@@ -134,7 +134,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
     @rule(gap=st.sampled_from([0.2, 0.5, 0.7, 1.1, 10]), count=st.integers(1, 6))
     def pass_time(self, gap, count):
         for _ in range(count):
-            at = self.next_slot(int(gap * SECOND))
+            at = self.next_slot(int(gap * SECOND_US))
         self.apply([LeaseCommand(requests.TIME_TO_LIVE, each) for each in self.oracle.terms], at)
 
     # --- etcd's queries ---
@@ -158,7 +158,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
         except Rejected as rejected:
             assert type(found) in rejected.errors
 
-    @rule(key=st.sampled_from(KEYS), end=st.sampled_from(ENDS), back=st.integers(0, 12))
+    @rule(key=st.sampled_from(KEYS), end=st.sampled_from(RANGE_ENDS), back=st.integers(0, 12))
     def start_watch(self, key, end, back):
         self.watchers.append([key, end, max(0, len(self.model.states) - 1 - back)])
         self.poll_watches(wait=False)
@@ -209,10 +209,10 @@ class StoreAgainstModel(RuleBasedStateMachine):
         assert found == expected
         start = ""
         while start is not None:
-            _, items, start = self.native(version, form.NAMES, prefix, start, 9, revision)
+            _, items, start = self.native(version, form.LIST_KEYS, prefix, start, 9, revision)
             names += items
         assert names == [[key, changed, len(value)] for key, value, _, changed, _ in expected]
-        for lease in self.oracle.terms.keys() - self.oracle._reused - {-1}:
+        for lease in self.oracle.terms.keys() - self.oracle._reused_lease_ids - {-1}:
             keys = [key for key in self.model.attached_keys(lease) if version == 2 or nameable(key)]
             assert self.native(version, form.LEASE, lease)[2] == list(map(key_to_text, keys))
 
@@ -230,7 +230,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
         expected = [[key, value, at] for (key, at), value in net.items() if key.startswith(prefix)]
         found = []
         while after < latest:
-            after, items = self.native(version, form.SINCE, (prefix,), after)
+            after, items = self.native(version, form.CHANGES_SINCE, (prefix,), after)
             found += [[key, value, revision] for key, value, _, _, revision, _, _ in items]
         assert found == expected
 
@@ -262,7 +262,7 @@ def test_store_agrees_with_a_model_of_etcd():
 
 
 @pytest.mark.slow
-def test_store_agrees_with_a_model_of_etcd_in_many_more_runs():
+def test_store_matches_the_etcd_model_in_an_extended_run():
     run(settings().max_examples * 3)
 
 
@@ -288,7 +288,7 @@ def test_key_of_a_native_client_is_its_utf8_encoding(text):
 def test_oracle_handles_simultaneous_lease_expiry_in_an_empty_store():
     store, oracle = EdgeConfig(), KvOracle()
     for position in range(2):
-        command, at = NativeCommand(form.GRANT, SECOND), Stamp(1, position, 0, 0)
+        command, at = NativeCommand(form.GRANT, SECOND_US), Stamp(1, position, 0, 0)
         at.feature = FEATURE_KV - 1
         oracle.check_command(command, at, store.apply(encode(command), at))
     ended = []

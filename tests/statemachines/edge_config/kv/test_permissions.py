@@ -67,18 +67,18 @@ def test_lease_is_used_by_its_owner_and_visible_to_readers_of_its_keys():
         time_to_live,
         calls.encode(requests.KEEP_ALIVE, -1),
         calls.encode(requests.REVOKE, -1),
-        calls.encode(requests.LEASES, False),
+        calls.encode(requests.LIST_LEASES, False),
         calls.encode(requests.COMPACT, 1),
         calls.write_command(Put(b"/b", lease=-1)),
     ):
         assert is_denied(cluster, "bob", command)
     for name, only_own, leases in (("bob", True, (-2,)), ("admin", False, (-1, -2))):
-        answer = cluster.run(name, "config", calls.encode(requests.LEASES, only_own))
+        answer = cluster.run(name, "config", calls.encode(requests.LIST_LEASES, only_own))
         assert calls.decode(answer, 2)[1] == leases
 
 
 @pytest.mark.parametrize("command", [calls.write_command(Put(b"x")), packb((2, "kind"))])
-def test_below_level_7_format_2_fails_as_on_older_nodes_even_without_permission(command):
+def test_unknown_format_error_precedes_the_acl_check_below_feature_level_7(command):
     cluster = AclCluster(Grant("ann", "read", "config", "a"), feature=6)
     expected = "malformed: unknown format; this node knows format 1"
     assert cluster.refusal("ann", "config", command) == expected

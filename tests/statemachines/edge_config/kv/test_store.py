@@ -39,7 +39,7 @@ def filled(**limits):
     return node
 
 
-def test_empty_store_is_at_revision_1_and_no_write_takes_that_revision():
+def test_empty_store_starts_at_revision_1_and_writes_get_later_revisions():
     node = KvNode()
     assert node.call("range", Range(b"a", revision=1), serializable=True).revision == 1
     assert node.call("txn", Txn()).revision == 1
@@ -71,7 +71,7 @@ def test_below_feature_level_7_reads_work_and_writes_ask_for_an_upgrade():
         ({"min_mod_revision": 3, "max_create_revision": 4, "limit": 2}, b"ad", False),
     ],
 )
-def test_range_is_the_same_in_pages_and_in_a_transaction(limits, options, keys, more):
+def test_paged_and_transactional_range_reads_return_the_same_result(limits, options, keys, more):
     node = filled(**limits)
     found = node.call("range", Range(**ALL, **options))
     assert (b"".join(kv.key for kv in found.kvs), found.more, found.count) == (keys, more, 4)
@@ -97,7 +97,7 @@ def test_range_compacted_between_pages_restarts_only_after_a_failover(fails_over
     assert b"".join(node.keys()) == (b"0abcdz" if fails_over else b"abcd")
 
 
-def test_transaction_reads_its_own_changes_but_conditions_and_old_revisions_do_not():
+def test_transaction_writes_are_hidden_only_from_conditions_and_historical_reads():
     node = filled()
     exists = Compare(b"a", result=CompareResult.GREATER)
     steps = [
@@ -160,13 +160,13 @@ def test_largest_key_and_value_are_accepted():
     assert node.call("range", Range(put.key)).kvs == (KeyValue(put.key, put.value, 2, 2, 1),)
 
 
-def test_nested_deletion_after_a_nested_put_gives_two_events_but_one_native_change():
+def test_nested_put_then_delete_emits_two_etcd_events_and_one_native_change():
     node = filled()
     node.call("txn", Txn(success=[Txn(success=[Put(b"a")]), Txn(success=[DeleteRange(b"a")])]))
     node.restart()
     events = node.call("changes", b"a", b"", 7, wait=False).events
     assert [(e.deleted, e.prev_kv.value) for e in events] == [(False, b"3"), (True, b"3")]
-    assert [item[:2] for item in node.enqueue(1, form.SINCE, [""], 7)[1]] == [["a", None]]
+    assert [item[:2] for item in node.ask(1, form.CHANGES_SINCE, [""], 7)[1]] == [["a", None]]
     assert node.keys(revision=7) == [b"a", b"b", b"c", b"d"]
 
 
@@ -199,7 +199,7 @@ def test_compaction_keeps_the_events_of_its_revision_but_not_the_state_before():
 
 
 @pytest.mark.parametrize("wait", [False, True])
-def test_revision_larger_than_a_response_is_joined_from_pages(wait):
+def test_revision_larger_than_a_response_is_reassembled_from_pages(wait):
     node = filled(answer_bytes_max=100)
     node.call("delete", DeleteRange(**ALL))
     node.answers.clear()
@@ -228,7 +228,7 @@ def test_revision_above_the_history_quota_survives_later_writes_for_a_minute():
 
 
 @pytest.mark.parametrize(("key", "end"), [(b"/a/", b"/a0"), (b"/a/b", b""), (b"/a", b"/c")])
-def test_pending_watch_costs_the_same_however_long_it_has_waited(key, end):
+def test_pending_watch_cost_is_independent_of_its_age(key, end):
     node, query, costs = KvNode(), calls.changes_query(key, end, 1), []
     for _ in range(200):
         node.machine.apply(calls.write_command(Put(b"/x")), node.stamp())
@@ -275,13 +275,13 @@ def test_restore_from_backup_compacts_history_and_continues_above_it():
 
 
 @pytest.mark.parametrize("gone", [range(3000), range(100, 2900), range(0, 3000, 97), range(0)])
-def test_bulk_removal_updates_the_key_index_but_not_an_earlier_capture(gone):
+def test_bulk_removal_updates_the_key_index_but_not_an_earlier_snapshot(gone):
     index = KeyIndex(range(3000))
     capture = index.capture()
     index.remove_all(gone)
     left = [key for key in range(3000) if key not in gone]
     assert (list(index.scan()), len(index)) == (left, len(left))
-    assert index.between(50, 2950, 600) == [key for key in left if 50 <= key < 2950][:600]
+    assert index.keys_between(50, 2950, 600) == [key for key in left if 50 <= key < 2950][:600]
     assert sum(map(len, capture)) == 3000
 
 
@@ -306,10 +306,10 @@ OPERATIONS = st.recursive(
     st.tuples(st.sampled_from([requests.WRITE, requests.READ]), OPERATIONS)
     | st.tuples(st.just(requests.PAGE), OPERATIONS, FLAGS)
     | st.tuples(st.just(requests.CHANGES), TEXTS, TEXTS, NUMBERS, NUMBERS)
-    | st.tuples(st.sampled_from(requests.COMMANDS), NUMBERS | FLAGS)
-    | st.tuples(st.sampled_from(requests.COMMANDS), NUMBERS, NUMBERS | FLAGS)
+    | st.tuples(st.sampled_from(requests.COMMAND_KINDS), NUMBERS | FLAGS)
+    | st.tuples(st.sampled_from(requests.COMMAND_KINDS), NUMBERS, NUMBERS | FLAGS)
 )
-def test_request_with_extreme_fields_raises_nothing_but_command_failed(fields):
+def test_request_with_extreme_fields_raises_only_command_failed(fields):
     node = KvNode()
     node.apply(calls.write_command(Put(b"a")))
     data, machine = calls.encode(*fields), node.machine
@@ -321,7 +321,7 @@ def test_request_with_extreme_fields_raises_nothing_but_command_failed(fields):
     node.restart()
 
 
-def test_deepest_transaction_runs():
+def test_transaction_at_the_maximum_nesting_depth_succeeds():
     txn = Put(b"a")
     for _ in range(128):
         txn = Txn(success=[txn])
