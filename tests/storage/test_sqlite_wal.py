@@ -144,8 +144,8 @@ def test_older_database_detects_a_missing_wal_after_the_feature_level_is_raised(
     left = killed(directory)
     log.close()
     (left / SQLITE_WAL_NAME).unlink()
-    with pytest.raises(DataDamaged, match="is missing"):
-        open_sqlite(left).load()
+    with closing(open_sqlite(left)) as log, pytest.raises(DataDamaged, match="is missing"):
+        log.load()
     log = open_sqlite(directory)
     assert log.load().records[-1] == record
     save(log, 11)
