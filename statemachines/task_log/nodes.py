@@ -1,6 +1,6 @@
 """The task log's table of worker nodes, with their registrations and assigned tasks.
 
-A ``WorkerState`` holds the tasks that are placed on or claimed under one registration. When a
+A *seat* (``WorkerState``) holds the tasks placed on or claimed under one registration. When a
 node's registration ends (lapses) or the node registers again, its old seat becomes void
 immediately, however many tasks it holds. Those tasks are then reassigned in order, a few per
 command. Snapshots hold the node records and what is known about each worker; the rest is derived

@@ -90,8 +90,11 @@ class MessageCoverage:
     def on_redirect_sent(
         self, facts: ObservedNodeState, event: Event, reply: Reply, message: Redirect
     ) -> None:
-        """Forget a redirected client's pending linearizable reads."""
+        """Forget a redirected client's linearizable reads, or on a witness all its requests."""
         reads = facts.reads.get(reply.client)
+        if not facts.executes:
+            facts.reads.pop(reply.client, None)
+            facts.watches.pop(reply.client, None)
         if not reads or type(event) is Submitted:
             return
         lost = [n for n, read in reads.items() if read.level is Level.LINEARIZABLE]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from contextlib import nullcontext
 
 import pytest
 
@@ -23,6 +24,7 @@ from paxos.core.consensus.records import (
     PromisedRecord,
     Recovered,
 )
+from paxos.core.effects import Reply
 from paxos.core.events import (
     ClientGone,
     DeadlinePassed,
@@ -34,7 +36,7 @@ from paxos.core.events import (
 )
 from paxos.core.ids import Instant
 from paxos.core.limits import Limits
-from paxos.core.messages import Accepted, Level, Promise, Read, Watch
+from paxos.core.messages import Accepted, Level, Promise, Read, Redirect, Watch
 from paxos.core.replica import Replica
 from tests.jepsen_like.sim.scripted_cluster import (
     HIGH,
@@ -172,6 +174,19 @@ def hold_reads(stage: ScriptedCluster) -> None:
     reads = ReadsRequested([(1, Read(n, Level.LINEARIZABLE, "m", b"", 0)) for n in (1, 2)])
     stage.checks.before_event(stage.facts[1], reads, stage.replica)
     stage.checks.after_event(stage.facts[1], reads, stage.replica)
+
+
+@pytest.mark.parametrize("is_witness", [False, True])
+def test_redirect_ends_session_reads_only_on_a_witness(
+    stage: ScriptedCluster, is_witness: bool
+) -> None:
+    facts = stage.facts[1]
+    facts.executes = not is_witness
+    reads = ReadsRequested([(1, Read(n, Level.SESSION, "m", b"", 9)) for n in (1, 2)])
+    stage.checks.before_event(facts, reads, stage.replica)
+    stage.checks.on_reply(facts, reads, Reply(1, Redirect(0)))
+    with nullcontext() if is_witness else violates(16):
+        stage.checks.after_event(facts, reads, stage.replica)
 
 
 def hold_watches(stage: ScriptedCluster) -> None:
