@@ -347,7 +347,7 @@ def test_node_not_yet_added_catches_up_without_campaigning() -> None:
 def old_cluster() -> tuple[SteppedCluster, NodeId]:
     """Return a cluster that was bootstrapped at feature level 1."""
     voters = [Voter(node, 100 + node) for node in (1, 2, 3)]
-    return started(initial=Configuration(1, Quorums.majority(voters), feature=1))
+    return started(initial_configuration=Configuration(1, Quorums.majority(voters), feature=1))
 
 
 def test_feature_level_is_raised_only_when_all_members_support_it() -> None:

@@ -31,11 +31,11 @@ def with_witness(limits: Limits | None = None) -> tuple[SteppedCluster, NodeId]:
         Member(node, 100 + node, Part.WITNESS if node == 3 else Part.VOTER) for node in (1, 2, 3)
     )
     founding = Configuration(1, Quorums.majority([m.voter for m in members]), members)
-    return started(initial=founding, limits=limits)
+    return started(initial_configuration=founding, limits=limits)
 
 
 def test_leader_and_one_of_five_peers_can_commit_with_a_phase_2_quorum_of_two() -> None:
-    cluster, leader = started(initial=Configuration(1, Quorums(frozenset(SIX), 5, 2)))
+    cluster, leader = started(initial_configuration=Configuration(1, Quorums(frozenset(SIX), 5, 2)))
     friend = next(node for node in range(1, 7) if node != leader)
     for node in range(1, 7):
         if node not in (leader, friend):
@@ -46,7 +46,7 @@ def test_leader_and_one_of_five_peers_can_commit_with_a_phase_2_quorum_of_two() 
 
 
 def test_election_needs_the_phase_1_quorum_of_five_out_of_six() -> None:
-    cluster, leader = started(initial=Configuration(1, Quorums(frozenset(SIX), 5, 2)))
+    cluster, leader = started(initial_configuration=Configuration(1, Quorums(frozenset(SIX), 5, 2)))
     rest = [node for node in range(1, 7) if node != leader]
     cluster.stop(leader)
     cluster.stop(rest[0])
@@ -62,7 +62,7 @@ def test_grid_quorum_commits_with_one_row() -> None:
     rows = [frozenset(SIX[2 * row : 2 * row + 2]) for row in range(3)]
     columns = [frozenset(SIX[column::2]) for column in range(2)]
     system = QuorumSets(frozenset(SIX), frozenset(columns), frozenset(rows))
-    cluster, leader = started(initial=Configuration(1, system))
+    cluster, leader = started(initial_configuration=Configuration(1, system))
     row = next(each for each in rows if cluster.identity[leader] in each)
     for voter in SIX:
         if voter not in row:

@@ -143,7 +143,9 @@ def test_take_over_message_that_is_stale_or_not_from_the_leader_is_dropped() -> 
 
 def test_transfer_is_rejected_below_feature_level_2() -> None:
     voters = [Voter(node, 100 + node) for node in (1, 2, 3)]
-    cluster, leader = started(initial=Configuration(1, Quorums.majority(voters), feature=1))
+    cluster, leader = started(
+        initial_configuration=Configuration(1, Quorums.majority(voters), feature=1)
+    )
     cluster.send_admin(leader, TransferLeader(1, 0))
     (answer,) = cluster.admin_responses()
     assert answer.status == Status.REFUSED
@@ -163,13 +165,13 @@ def with_priorities(*priorities: int) -> Configuration:
 
 @pytest.mark.parametrize("seed", range(6))
 def test_node_of_the_highest_priority_is_elected_first(seed: int) -> None:
-    assert started(initial=with_priorities(0, 1, 2), seed=seed)[1] == 3
+    assert started(initial_configuration=with_priorities(0, 1, 2), seed=seed)[1] == 3
 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_node_of_lower_priority_campaigns_when_the_higher_one_does_not(seed: int) -> None:
     """The preferred node is healthy but never campaigns, so the others wait for one timeout."""
-    cluster, leader = started(initial=with_priorities(0, 0, 2), seed=seed)
+    cluster, leader = started(initial_configuration=with_priorities(0, 0, 2), seed=seed)
     assert leader == 3
     cluster.handle(3, DiskFull(True))  # it steps down, and then its disk recovers
     cluster.handle(3, DiskFull(False))

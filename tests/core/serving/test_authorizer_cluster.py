@@ -123,7 +123,7 @@ def test_results_go_only_to_the_session_owner() -> None:
 
 def test_acl_changes_are_rejected_below_feature_level_3() -> None:
     voters = Quorums.majority([Voter(node, 100 + node) for node in (1, 2, 3)])
-    world = AclCluster(initial=Configuration(1, voters, feature=2))
+    world = AclCluster(initial_configuration=Configuration(1, voters, feature=2))
     grants = change("grant", [Grant("anna", ADMINISTER)])
     assert world.submit(ANNA, Submit(world.annas, 1, 0, ACCESS, (grants,))) == []
     refused = world.answers(ANNA)[-1]

@@ -145,10 +145,10 @@ def test_heal_all_defers_faults_whose_repair_needs_a_healthy_cluster() -> None:
         cluster = _fake_cluster()
         rest = FakeInfrastructure(told)
 
-        async def wait_leader(_: float) -> int:
+        async def wait_for_leader(_: float) -> int:
             return 2
 
-        vars(cluster).update(processes=rest, network=rest, wait_leader=wait_leader)
+        vars(cluster).update(processes=rest, network=rest, wait_for_leader=wait_for_leader)
         nemesis = Nemesis(cluster, ["kill"], 1)
 
         class Lasting(FakeFault):
