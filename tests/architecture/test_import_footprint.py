@@ -51,7 +51,8 @@ def loaded_after(modules: list[str], of: tuple[str, ...]) -> list[str]:
 def test_importing_the_core_loads_no_heavy_modules() -> None:
     modules = [source.module for source in load_below("paxos.core")]
     assert "paxos.core.consensus.acceptor" in modules
-    assert loaded_after(modules, HEAVY) == []
+    # In Python 3.14, ctypes itself imports threading.
+    assert loaded_after(modules, HEAVY) == loaded_after(["ctypes"], ("threading",))
 
 
 def test_importing_the_top_level_package_loads_no_heavy_modules() -> None:
