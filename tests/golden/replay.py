@@ -8,7 +8,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from paxos.core.value import Value
 from statemachines.edge_config_format import EdgeConfigLimits
 from statemachines.task_log_format import TaskLogLimits
 
@@ -17,11 +16,7 @@ from paxos import codec, typed
 from statemachines.config_copy import ConfigCopy
 from statemachines.edge_config import EdgeConfig
 from statemachines.task_log import TaskLog
-
-try:
-    from paxos.core.serving.executor import Executor
-except ModuleNotFoundError:  # a release before 0.7.0 is being recorded
-    from paxos.core.executor import Executor
+from tests.golden.any_release import Executor, Value, results_by_sender
 
 CONFIG_LIMITS = EdgeConfigLimits(
     key_bytes_max=40,
@@ -84,9 +79,7 @@ class Replica:
         """Apply the next slot; return its results, and the digest of the state after it."""
         slot = self._executor.applied_through + 1
         applied = self._executor.apply(slot, Value(stamp, batch, calendar=calendar), feature)
-        is_old_release = hasattr(applied, "of_names")
-        by_sender = applied.of_names if is_old_release else applied.results_by_sender
-        sessions = [*applied.results.values(), *(by_sender or {}).values()]
+        sessions = [*applied.results.values(), *results_by_sender(applied).values()]
         return {
             "results": [
                 [int(result.status), result.data.decode("latin-1")]

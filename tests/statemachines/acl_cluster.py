@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from paxos.core.acl import ACCESS, Grant, change
 from paxos.core.config import FEATURE, Configuration, Governing
-from paxos.core.consensus.quorum import Quorums
-from paxos.core.consensus.value import Value
 from paxos.core.ids import Voter
 from paxos.core.messages import OpenSession, Proved, Status, Submit
-from paxos.core.serving.executor import Executor
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.task_log.machine import TaskLog
+from tests.golden.any_release import Executor, Quorums, Value, results_by_sender
 
 
 class AclCluster:
@@ -34,7 +32,7 @@ class AclCluster:
     def attempt(self, name: str, machine: str, command: bytes):
         session = self._apply(Proved(name), OpenSession(1)).opened[0][1]
         applied = self._apply(Proved(name), Submit(session, 1, 0, machine, (command,)))
-        return applied.results_by_sender[session, name][0]
+        return results_by_sender(applied)[session, name][0]
 
     def run(self, name: str, machine: str, command: bytes) -> bytes:
         result = self.attempt(name, machine, command)
