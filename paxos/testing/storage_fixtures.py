@@ -1,6 +1,6 @@
-"""Fault injection fixtures ("benches") for the three storage back ends.
+"""Fault injection fixtures ("fixtures") for the three storage back ends.
 
-A bench is a data directory that a check can crash, fill and corrupt. It defines the states that a
+A fixture is a data directory that a check can crash, fill and corrupt. It defines the states that a
 crash can leave. To write one for a new back end, follow ``SegmentFixture`` if the back end accepts
 a simulated disk, or ``SqliteFixture`` if it uses real files.
 """
@@ -31,7 +31,7 @@ from paxos.storage.snapshots import snapshot_file_name
 from paxos.testing.disk import Crashed, ModelDisk
 
 IDENTITY = Identity("c0ffee00c0ffee00c0ffee00c0ffee00", 3, 1234567890123)
-"""The identity of the directories that these benches create."""
+"""The identity of the directories that these fixtures create."""
 
 EXHAUSTIVE_SUBSETS_MAX = 7
 """The largest number of unsynced changes for which every subset is tested, not just a sample."""
@@ -64,7 +64,7 @@ class StorageFixture(Protocol):
         """Open and load the log, run the operations in ``acts``, and crash at every point.
 
         Yields:
-            A bench in each possible post-crash state, and the number of operations that had
+            A fixture in each possible post-crash state, and the number of operations that had
                 completed. The crash is a SIGKILL or a power loss between any two writes. After a
                 power loss, any subset of the unsynced data may survive.
         """
@@ -79,7 +79,7 @@ class StorageFixture(Protocol):
         """Make the disk full, or free its space again."""
 
     def flips(self) -> Iterator[tuple[str, StorageFixture]]:
-        """Yield a description and a bench for each of several single-bit corruptions."""
+        """Yield a description and a fixture for each of several single-bit corruptions."""
 
 
 def subsets(
@@ -139,7 +139,7 @@ class SegmentFixture:
         self.disk.power_cut()
 
     def on(self, disk: ModelDisk) -> SegmentFixture:
-        """Return the same bench on another disk."""
+        """Return the same fixture on another disk."""
         return SegmentFixture(segment_bytes=self.segment_bytes, disk=disk)
 
     def crashes(self, acts: Sequence[StorageOperation]) -> Iterator[tuple[StorageFixture, int]]:

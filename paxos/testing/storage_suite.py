@@ -3,20 +3,21 @@
 It checks the contract of ``paxos.storage.base``: synced records survive SIGKILL and power loss, a
 write torn by a crash is discarded, and corruption is always reported.
 
-Each check takes a factory of *benches*, which are data directories with fault injection, and raises
-``StorageBroken`` on failure. With pytest::
+Each check takes a factory of *fixtures*, which are data directories with fault injection, and
+raises ``StorageBroken`` on failure. With pytest::
 
     @pytest.mark.parametrize("check", storage_suite.CHECKS, ids=lambda check: check.__name__)
     def test_my_storage_keeps_the_contract(check, tmp_path):
         check(lambda: MyBench(tmp_path / secrets.token_hex(4)))
 
-Without pytest, call ``storage_suite.check_storage(MyBench)``. Example benches are in
+Without pytest, call ``storage_suite.check_storage(MyBench)``. Example fixtures are in
 ``paxos.testing.storage_fixtures``, and the snapshot checks in ``paxos.testing.snapshot_checks``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import closing
 from functools import partial
 from random import Random
 
@@ -282,9 +283,8 @@ def check_bit_flip_is_reported(make: Callable[[], StorageFixture]) -> None:
         storage.close()
     for description, corrupt_fixture in fixture.flips():
         try:
-            storage = corrupt_fixture.open()
-            damage = storage.load().damage
-            storage.close()
+            with closing(corrupt_fixture.open()) as storage:
+                damage = storage.load().damage
         except StorageError as error:
             expect(str(error), f"{description}: the error has an empty message")
             continue
@@ -336,7 +336,7 @@ def check_storage(make: Callable[[], StorageFixture]) -> None:
     """Run all checks on a back end.
 
     Args:
-        make: Returns a bench with a new data directory on each call.
+        make: Returns a fixture with a new data directory on each call.
 
     Raises:
         StorageBroken: A check failed.

@@ -147,7 +147,7 @@ def run_seed(seed: int) -> None:
     runner._r.seed(seed)
     day = FaultSchedule(seed)
     # Most of the time nothing happens.
-    with mock.patch.multiple(follower, POLL_INTERVAL_S=30.0, SCAN_MAX=SCAN):
+    with mock.patch.multiple(follower, POLL_INTERVAL_S=30.0, SCAN_REVISIONS_MAX=SCAN):
         trio.run(day.play, clock=MockClock(autojump_threshold=0))
 
 

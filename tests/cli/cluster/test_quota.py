@@ -7,7 +7,7 @@ import re
 import pytest
 
 from paxos.core.config import FEATURE
-from tests.cli.replicas import json_lines, replicas
+from tests.cli.replicas import json_lines, replicas, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
@@ -17,7 +17,11 @@ def test_status_warns_until_the_upgrade_and_then_reports_a_full_quota(tmp_path):
         text = cluster.config.read_text()
         cluster.config.write_text(re.sub(rf"(?m)^feature = {FEATURE}", "feature = 4", text))
         cluster.start(1, 2, 3)
-        cluster.leader()
+        # The upgrade is refused until every node has connected to the leader.
+        wait_until(
+            lambda: {row["leader"] for row in cluster.status().values()} == {cluster.leader()},
+            "all replicas follow one leader",
+        )
         pending = cluster("status", "--check")
         assert pending.exit_code == 0
         assert "paxos upgrade" in " ".join(pending.stderr.split())
@@ -25,7 +29,8 @@ def test_status_warns_until_the_upgrade_and_then_reports_a_full_quota(tmp_path):
         assert refused.exit_code == 1
         assert "paxos upgrade" in refused.stderr
 
-        assert cluster("upgrade").exit_code == 0
+        upgraded = cluster("upgrade")
+        assert upgraded.exit_code == 0, upgraded.output
         assert "upgrade" not in cluster("status").stderr
         assert (
             json_lines(cluster("quota", "--state", "1KiB", "--json"))[0]["state_bytes_max"] == 1024

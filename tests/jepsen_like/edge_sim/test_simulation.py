@@ -24,7 +24,7 @@ def command(*arguments):
 @pytest.mark.slow
 def test_same_seed_gives_the_same_trace(tmp_path):
     for name in "ab":
-        assert command("--seeds", "3:4", "--trace", tmp_path / name).return_value == 2  # coverage
+        assert command("--seeds", "3:4", "--trace", tmp_path / name).return_value == 0
     assert "write acknowledged" in (tmp_path / "a").read_text()
     assert (tmp_path / "a").read_text() == (tmp_path / "b").read_text()
 

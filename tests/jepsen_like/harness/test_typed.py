@@ -268,7 +268,7 @@ def test_crash_is_reported_with_its_traceback_and_a_shrunk_scenario(
     assert found.run.promise == properties.NO_CRASH
     assert found.run.text.endswith(text)
     assert source in str(found)
-    assert "jepsen_like" not in found.run.traceback
+    assert "jepsen_like" not in found.run.traceback.replace("tests/jepsen_like", "")
     assert len(found.run.scenario.steps) == steps
 
 

@@ -46,7 +46,7 @@ def test_etcd_workload_covers_upgrades_outages_and_compactions():
     ("method", "broken", "text"),
     [
         ("renew", lambda *_: None, "expired early"),
-        ("over", lambda *_: None, "has not expired"),
+        ("first_expired", lambda *_: None, "has not expired"),
     ],
 )
 def test_simulator_detects_a_broken_lease_table(monkeypatch, method, broken, text):
