@@ -150,6 +150,7 @@ def check_latest_two_snapshots_are_kept(factory: Callable[[], StorageFixture]) -
         storage.load().snapshot == storage.snapshots[-1], "load did not return the latest snapshot"
     )
     expect([each.through for each in storage.snapshots] == [18, 19], f"kept {storage.snapshots}")
+    storage.close()
 
 
 def check_unfinished_snapshot_is_discarded(factory: Callable[[], StorageFixture]) -> None:
@@ -186,6 +187,7 @@ def check_unfinished_snapshot_is_discarded(factory: Callable[[], StorageFixture]
         )
         # disk_bytes is not compared here, because a restart may add segments.
         expect(storage.snapshots == (kept,), f"kept {storage.snapshots}")
+    storage.close()
 
 
 class _History:
@@ -315,6 +317,7 @@ def check_log_continues_after_snapshot_install(factory: Callable[[], StorageFixt
             f"above the installed snapshot: {slots}",
         )
         expect(replay(loaded.records).promised == Ballot(10**6, 1), "the promise is lost")
+    storage.close()
 
 
 def check_new_directory_can_begin_with_a_snapshot(factory: Callable[[], StorageFixture]) -> None:
@@ -330,6 +333,7 @@ def check_new_directory_can_begin_with_a_snapshot(factory: Callable[[], StorageF
     loaded = storage.load()
     expect(loaded == Loaded(loaded.records, None, name, 77), f"loaded {loaded}")
     expect(not _slot_records(loaded.records), "a new log has unexpected records")
+    storage.close()
 
 
 def check_crash_during_snapshot_loses_no_data(factory: Callable[[], StorageFixture]) -> None:
@@ -453,6 +457,7 @@ def check_corrupt_snapshot_is_reported_and_replaced(factory: Callable[[], Storag
         expect(loaded.damage is None, f"a fetched snapshot did not repair the log: {loaded.damage}")
         expect((loaded.snapshot, loaded.compacted_through) == (fetched_snapshot, 15), f"{loaded}")
         expect_compacted(loaded, written, "from a fetched one")
+        storage.close()
 
 
 def _expect_corruption_report(loaded: Loaded, context: str) -> None:

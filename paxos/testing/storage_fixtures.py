@@ -1,4 +1,4 @@
-"""Fault injection fixtures ("fixtures") for the three storage back ends.
+"""Fault injection fixtures for the three storage back ends.
 
 A fixture is a data directory that a check can crash, fill and corrupt. It defines the states that a
 crash can leave. To write one for a new back end, follow ``SegmentFixture`` if the back end accepts

@@ -8,9 +8,9 @@ raises ``StorageBroken`` on failure. With pytest::
 
     @pytest.mark.parametrize("check", storage_suite.CHECKS, ids=lambda check: check.__name__)
     def test_my_storage_keeps_the_contract(check, tmp_path):
-        check(lambda: MyBench(tmp_path / secrets.token_hex(4)))
+        check(lambda: MyFixture(tmp_path / secrets.token_hex(4)))
 
-Without pytest, call ``storage_suite.check_storage(MyBench)``. Example fixtures are in
+Without pytest, call ``storage_suite.check_storage(MyFixture)``. Example fixtures are in
 ``paxos.testing.storage_fixtures``, and the snapshot checks in ``paxos.testing.snapshot_checks``.
 """
 

@@ -17,9 +17,10 @@ def test_status_warns_until_the_upgrade_and_then_reports_a_full_quota(tmp_path):
         text = cluster.config.read_text()
         cluster.config.write_text(re.sub(rf"(?m)^feature = {FEATURE}", "feature = 4", text))
         cluster.start(1, 2, 3)
+        cluster.leader()
         # The upgrade is refused until every node has connected to the leader.
         wait_until(
-            lambda: {row["leader"] for row in cluster.status().values()} == {cluster.leader()},
+            lambda: len({row["ballot"] for row in cluster.status().values()}) == 1,
             "all replicas follow one leader",
         )
         pending = cluster("status", "--check")
