@@ -177,7 +177,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.machine = EdgeConfig(LIMITS)
-        self.twin = ReferenceModel()
+        self.model = ReferenceModel()
         self.watchers: list[Watcher] = []
         self.submission: object = OpenSession(1)
         self.executor = Executor({"config": self.machine}, lambda _: [self.submission], 10, 10_000)
@@ -207,7 +207,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
 
     def tick(self) -> int:
         self.slot += 1
-        self.twin.expire(self.slot * 10)
+        self.model.expire(self.slot * 10)
         return self.slot * 10
 
     @initialize()
@@ -218,26 +218,26 @@ class StoreAgainstModel(RuleBasedStateMachine):
     @rule(length=st.sampled_from([10, 40, 400]))
     def grant(self, length: int) -> None:
         answer = self.apply(lease_requests.grant_command(length / 1e6))
-        self.twin.granted += 1
-        self.twin.leases[self.twin.granted] = self.slot * 10 + length, length
-        assert lease_requests.decode_grant_response(answer).lease == self.twin.granted
+        self.model.granted += 1
+        self.model.leases[self.model.granted] = self.slot * 10 + length, length
+        assert lease_requests.decode_grant_response(answer).lease == self.model.granted
 
     @rule(lease=leases)
     def renew(self, lease: int) -> None:
         (result,) = self.submit([lease_requests.renew_command(lease)])
-        assert (result.status is Status.DONE) == (lease in self.twin.leases)
-        if lease in self.twin.leases:
-            _, length = self.twin.leases[lease]
-            self.twin.leases[lease] = self.slot * 10 + length, length
+        assert (result.status is Status.DONE) == (lease in self.model.leases)
+        if lease in self.model.leases:
+            _, length = self.model.leases[lease]
+            self.model.leases[lease] = self.slot * 10 + length, length
 
     @rule(lease=leases)
     def end(self, lease: int) -> None:
         ended = lease_requests.decode_revoke_response(
             self.apply(lease_requests.revoke_command(lease))
         )
-        assert ended.deleted == self.twin.end(lease, self.slot * 10)
+        assert ended.deleted == self.model.end(lease, self.slot * 10)
 
-    @precondition(lambda self: self.twin.leases)
+    @precondition(lambda self: self.model.leases)
     @rule(attached=st.sets(keys, min_size=1), lease=leases)
     def attach(self, attached: set[str], lease: int) -> None:
         self.transaction([], [Put(key, b"", lease=lease) for key in sorted(attached)], [])
@@ -245,8 +245,8 @@ class StoreAgainstModel(RuleBasedStateMachine):
     @rule(key=keys, value=values)
     def put(self, key: str, value: bytes) -> None:
         result = client.decode_put(self.apply(client.put_command(key, value)))
-        self.twin.change([Put(key, value)], self.slot * 10)
-        assert result.revision == self.twin.revision
+        self.model.change([Put(key, value)], self.slot * 10)
+        assert result.revision == self.model.revision
 
     @rule(
         writes=st.lists(st.tuples(keys, st.none() | values), min_size=1, max_size=12),
@@ -259,26 +259,26 @@ class StoreAgainstModel(RuleBasedStateMachine):
         ]
         answers = [result.data for result in self.submit(commands, repeated)]
         for (key, value), answer in zip(writes, answers, strict=True):
-            self.twin.change([Delete(key) if value is None else Put(key, value)], self.slot * 10)
+            self.model.change([Delete(key) if value is None else Put(key, value)], self.slot * 10)
             decode = client.decode_delete if value is None else client.decode_put
-            assert decode(answer).revision == self.twin.revision
+            assert decode(answer).revision == self.model.revision
 
     @rule(key=keys)
     def delete(self, key: str) -> None:
         result = client.decode_delete(self.apply(client.delete_command(key)))
-        assert [result.deleted] == self.twin.change([Delete(key)], self.slot * 10)
-        assert result.revision == self.twin.revision
+        assert [result.deleted] == self.model.change([Delete(key)], self.slot * 10)
+        assert result.revision == self.model.revision
 
     @rule(key=keys, expected=st.none() | values | st.integers(0, 12), value=values)
     def compare_and_set(self, key: str, expected: int | bytes | None, value: bytes) -> None:
         command = client.compare_and_set_command(key, expected, value)
         result = client.decode_compare_and_set(self.apply(command))
         name = "revision" if isinstance(expected, int) else "value"
-        succeeds = self.twin.holds(Condition(key, name, "==", expected))
-        current = None if succeeds else self.twin.present.get(key)
+        succeeds = self.model.holds(Condition(key, name, "==", expected))
+        current = None if succeeds else self.model.present.get(key)
         if succeeds:
-            self.twin.change([Put(key, value)], self.slot * 10)
-        assert result == client.CompareAndSetResult(succeeds, self.twin.revision, current)
+            self.model.change([Put(key, value)], self.slot * 10)
+        assert result == client.CompareAndSetResult(succeeds, self.model.revision, current)
 
     @rule(conditions=conditions, then=operations, otherwise=operations)
     def transaction(
@@ -289,41 +289,41 @@ class StoreAgainstModel(RuleBasedStateMachine):
     ) -> None:
         command = client.transaction_command(conditions, then, otherwise)
         (answer,) = self.submit([command])
-        succeeds = all(map(self.twin.holds, conditions))
+        succeeds = all(map(self.model.holds, conditions))
         branch = then if succeeds else otherwise
-        reads = [self.twin.present.get(o.key) for o in branch if isinstance(o, Get)]
+        reads = [self.model.present.get(o.key) for o in branch if isinstance(o, Get)]
         # After a failure, the invariants show that nothing has changed.
         if sum(len(item.value) for item in reads if item) > LIMITS.answer_bytes_max:
             assert b"reads too much" in answer.data
             return
-        if {o.lease for o in branch if isinstance(o, Put)} - {0, *self.twin.leases}:
+        if {o.lease for o in branch if isinstance(o, Put)} - {0, *self.model.leases}:
             assert answer.data.endswith(b"has ended")
             return
         result = client.decode_transaction(answer.data)
-        results = self.twin.change(branch, self.slot * 10)
+        results = self.model.change(branch, self.slot * 10)
         assert result == client.TransactionResult(
             succeeds,
-            self.twin.revision,
+            self.model.revision,
             tuple(results),  # type: ignore[arg-type]
         )
 
     @rule(back=st.integers(-1, 10))
     def compact(self, back: int) -> None:
-        revision = max(0, self.twin.revision - back)
+        revision = max(0, self.model.revision - back)
         command = client.compact_command(revision)
         (result,) = self.submit([command])
-        if revision > self.twin.revision:
+        if revision > self.model.revision:
             assert b"future revision" in result.data
             return
-        self.twin.oldest = max(self.twin.oldest, revision)
-        assert client.decode_retention(result.data).oldest_revision == self.twin.oldest
+        self.model.oldest = max(self.model.oldest, revision)
+        assert client.decode_retention(result.data).oldest_revision == self.model.oldest
 
     @rule(keep=st.integers(1, 12))
     def retain(self, keep: int) -> None:
         answer = self.apply(client.retain_command(keep))
-        self.twin.keep = keep
-        self.twin.oldest = max(self.twin.oldest, self.twin.revision - keep)
-        assert client.decode_retention(answer).oldest_revision == self.twin.oldest
+        self.model.keep = keep
+        self.model.oldest = max(self.model.oldest, self.model.revision - keep)
+        assert client.decode_retention(answer).oldest_revision == self.model.oldest
 
     @rule()
     def restore(self) -> None:
@@ -332,11 +332,18 @@ class StoreAgainstModel(RuleBasedStateMachine):
         self.machine.restore(chunks)
         assert list(self.machine.snapshot()) == chunks
 
+    def is_pinned(self, prefix: str, revision: int) -> bool:
+        """Return whether the node claims to retain a revision for a watch or a paged read."""
+        return any(
+            not exact and prefix.startswith(text) and pin.since <= revision
+            for (text, exact), pin in self.machine._store.readers.pins.items()
+        )
+
     @rule(prefix=st.sampled_from(PATTERNS), back=st.integers(0, 8), limit=st.integers(1, 5))
     def read_range(self, prefix: str, back: int, limit: int) -> None:
-        revision = max(0, self.twin.revision - back)
-        if revision < self.twin.oldest:
-            with pytest.raises(CommandFailed, match=rf"kept revision is {self.twin.oldest}$"):
+        revision = max(0, self.model.revision - back)
+        if revision < self.model.oldest and not self.is_pinned(prefix, revision):
+            with pytest.raises(CommandFailed, match=rf"kept revision is {self.model.oldest}$"):
                 self.machine.query(client.range_query(prefix, revision=revision))
             return
         found: list[KeyValue] = []
@@ -347,7 +354,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
             assert page.revision == revision
             found += page.items
             start = page.next_key
-        state = self.twin.states[revision]
+        state = self.model.states[revision]
         assert found == [state[key] for key in sorted(state) if key.startswith(prefix)]
 
     @rule(key=keys)
@@ -358,19 +365,19 @@ class StoreAgainstModel(RuleBasedStateMachine):
             page = client.decode_history(self.machine.query(client.history_query(key, after)))
             found += page.events
             after = page.next_after
-        assert found == self.twin.history(key)
+        assert found == self.model.history(key)
 
     @rule(pattern=st.sampled_from(PATTERNS), exact=st.booleans(), back=st.integers(0, 8))
     def begin_watch(self, pattern: str, exact: bool, back: int) -> None:
         if len(self.watchers) < 6:
-            after = max(0, self.twin.revision - back)
+            after = max(0, self.model.revision - back)
             exact = exact and pattern in KEYS
             self.watchers.append(Watcher(pattern, exact, after))
 
     def matching(self, watcher: Watcher) -> list[Event]:
         return [
             event
-            for events in self.twin.events[watcher.after + 1 :]
+            for events in self.model.events[watcher.after + 1 :]
             for event in events
             if (
                 event.key == watcher.pattern
@@ -395,7 +402,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
         if failure is not None:
             # Correct only if the revision was compacted, which ends the watch.
             assert isinstance(failure, client.RevisionCompacted)
-            assert watcher.after < self.twin.oldest == failure.oldest
+            assert watcher.after < self.model.oldest == failure.oldest
             self.watchers.remove(watcher)
             return
         watcher.is_waiting = answer is None
@@ -421,22 +428,22 @@ class StoreAgainstModel(RuleBasedStateMachine):
 
     @invariant()
     def leases_are_right(self) -> None:
-        for lease in range(1, self.twin.granted + 1):
+        for lease in range(1, self.model.granted + 1):
             found = lease_requests.decode_lease(
                 self.machine.query(lease_requests.lease_query(lease))
             )
             assert (bool(found), found.keys) == (
-                lease in self.twin.leases,
-                self.twin.attached(lease),
+                lease in self.model.leases,
+                self.model.attached(lease),
             )
         assert self.machine.due() == min(
-            (end for end, _ in self.twin.leases.values()), default=None
+            (end for end, _ in self.model.leases.values()), default=None
         )
 
     @invariant()
     def wait_queue_is_right(self) -> None:
         queued = sorted(
-            (item.create_revision, key) for key, item in self.twin.present.items() if "@" in key
+            (item.create_revision, key) for key, item in self.model.present.items() if "@" in key
         )
         for created, key in queued:
             query = lease_requests.position_query(key, "b/@/")
@@ -446,26 +453,42 @@ class StoreAgainstModel(RuleBasedStateMachine):
             assert lease_requests.decode_position(
                 self.machine.query(query)
             ) == lease_requests.Position(
-                self.twin.revision, len(ahead), ahead[-1] if ahead else None, len(queued)
+                self.model.revision, len(ahead), ahead[-1] if ahead else None, len(queued)
             )
 
     @invariant()
     def counts_are_right(self) -> None:
         stats = client.decode_stats(self.machine.query(client.stats_query()))
-        twin = self.twin
-        kept = sum(map(len, twin.events[twin.oldest + 1 :])) + len(twin.states[twin.oldest])
-        expected = (twin.revision, twin.oldest, len(twin.present), kept, twin.keep)
+        model = self.model
+        kept = sum(map(len, model.events[model.oldest + 1 :])) + len(model.states[model.oldest])
+        expected = (model.revision, model.oldest, len(model.present), kept, model.keep)
         assert stats == client.Stats(*expected)
 
     @invariant()
     def present_is_right(self) -> None:
         for key in KEYS:
             found = client.decode_get(self.machine.query(client.get_query(key)))
-            assert found.item == self.twin.present.get(key)
+            assert found.item == self.model.present.get(key)
 
 
 def test_store_agrees_with_its_model() -> None:
     run_state_machine_as_test(StoreAgainstModel, settings=settings(stateful_step_count=60))
+
+
+def test_paged_read_keeps_its_revision_readable_after_compaction() -> None:
+    state = StoreAgainstModel()
+    state.start_with_leases()
+    state.attach(attached={"a", "a/1"}, lease=1)
+    state.retain(keep=1)
+    revision = state.model.revision
+    state.read_range(prefix="a", back=0, limit=1)
+    state.delete(key="a")
+    state.delete(key="a/1")
+    assert revision < state.model.oldest
+    assert state.is_pinned("a/", revision)
+    assert not state.is_pinned("", revision)
+    for prefix in PATTERNS:
+        state.read_range(prefix=prefix, back=2, limit=1)
 
 
 @given(
