@@ -5,8 +5,6 @@ from __future__ import annotations
 import itertools
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from paxos.core.config import Configuration, Configurations
 from paxos.core.consensus.quorum import Quorums
@@ -27,7 +25,7 @@ def subsets(members: frozenset[Voter]) -> list[frozenset[Voter]]:
     ]
 
 
-@given(st.integers(1, 5), st.integers(0, 6), st.integers(0, 6))
+@pytest.mark.parametrize(("n", "q1", "q2"), [*itertools.product(range(1, 6), range(7), range(7))])
 def test_quorum_sizes_are_accepted_only_if_the_phases_always_intersect(
     n: int, q1: int, q2: int
 ) -> None:
