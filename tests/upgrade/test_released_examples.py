@@ -15,7 +15,7 @@ import paxos
 from paxos import cluster
 from paxos.testing.processes import free_base_port
 from tests.cli.launcher import directory_with_paxos
-from tests.client import test_web_applications as web
+from tests.client import web_applications as web
 from tests.golden import release
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
@@ -86,13 +86,11 @@ def test_released_web_example_runs_unchanged(framework, tmp_path, monkeypatch):
         tmp_path / "cluster", replicas=1, machines=machines, base_port=free_base_port(1)
     )
     with paxos.blocking.open_node(made, 1):
-        web.test_web_application_reads_and_writes_settings_and_detects_conflicts(
+        web.check_settings_api(
             framework, getattr(web, f"{framework}_served"), made.path, monkeypatch
         )
 
 
 @pytest.mark.usefixtures("released_web_examples")
 def test_released_web_example_with_an_embedded_replica_runs_unchanged(tmp_path, monkeypatch):
-    web.test_web_applications_with_embedded_replicas_share_state(
-        tmp_path, monkeypatch, has_health=False
-    )
+    web.check_embedded_replicas(tmp_path, monkeypatch, has_health=False)
