@@ -204,7 +204,7 @@ class SteppedNode(Node):
     def _make_connections(self, machines: Mapping[str, StateMachine]) -> _FakeConnections:
         return _FakeConnections(
             identity=self._setup.identity,
-            boot=self._me.node,
+            boot_id=self._me.node,
             members=self._setup.members,
             poller=self._poller,
             transport_for=self._setup.transport_for,

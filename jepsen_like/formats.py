@@ -41,18 +41,18 @@ class Format(NamedTuple):
     Attributes:
         entries: Parses numbered lines into entries.
         suffix: The file name extension.
-        first_line: Matches the first non-blank line.
-        process_reused: Whether a process may invoke another operation after ``info``.
+        first_line_pattern: Matches the first non-blank line.
+        allows_process_reuse: Whether a process may invoke another operation after ``info``.
     """
 
     entries: Callable[[Lines], Iterator[tuple[int, Entry]]]
     suffix: str
-    first_line: re.Pattern[str]
-    process_reused: bool = True
+    first_line_pattern: re.Pattern[str]
+    allows_process_reuse: bool = True
 
 
 FORMATS: Mapping[str, Format] = {
-    "jsonl": Format(json_entries, ".jsonl", re.compile(r'\{\s*["}]'), process_reused=False),
+    "jsonl": Format(json_entries, ".jsonl", re.compile(r'\{\s*["}]'), allows_process_reuse=False),
     "jepsen-edn": Format(parse_edn_history, ".edn", re.compile(r"[\[(]|#|\{(?!.*:key\b)")),
     "jepsen-log": Format(parse_jepsen_log, ".log", re.compile(r"[A-Z]+\s|\d{4}-")),
     "jepsen-txt": Format(parse_text_history, ".txt", re.compile(r"[^{\s]+\s+:\w+\s")),
@@ -85,10 +85,10 @@ def read_file(path: Path, format_name: str | None = None) -> HistoryFile:
     if first is None:
         return HistoryFile([], [])
     text = first[1].strip()
-    matches = (each for each in candidates if FORMATS[each].first_line.match(text))
+    matches = (each for each in candidates if FORMATS[each].first_line_pattern.match(text))
     chosen = FORMATS[candidates[0] if len(candidates) == 1 else next(matches, candidates[-1])]
     return collect(
-        name, chosen.entries(chain([first], lines)), process_reused=chosen.process_reused
+        name, chosen.entries(chain([first], lines)), process_reused=chosen.allows_process_reuse
     )
 
 

@@ -102,7 +102,7 @@ FIELDS: Final = ("process", "type", "f", "key", "value", "time")
 
 TYPES: Final = frozenset(get_args(EntryType))
 
-TOLD_BY_NEMESIS: Final = ("type", "key", "time", "error")
+NEMESIS_FIELDS: Final = ("type", "key", "time", "error")
 """The fields of a nemesis entry that reports use, in addition to ``f`` and ``value``."""
 
 Lines = Iterable[tuple[int, str]]
@@ -203,11 +203,11 @@ def parse_line(text: str) -> Entry:
     entry = Entry(process, type_, f, key, value, time, fields.get("error"))
     invalid = next((name for name, is_valid in _field_validity(entry) if not is_valid), None)
     if invalid is not None:
-        raise ValueError(f"{invalid} is {fields[invalid]!r}, not {MEANING[invalid]}")
+        raise ValueError(f"{invalid} is {fields[invalid]!r}, not {FIELD_DESCRIPTIONS[invalid]}")
     return entry
 
 
-MEANING: Final = {
+FIELD_DESCRIPTIONS: Final = {
     "process": "an integer or the string 'nemesis'",
     "type": "invoke, ok, fail or info",
     "f": "a string",
@@ -232,9 +232,9 @@ def _parse_nemesis_entry(fields: dict[str, Any]) -> Entry:
     A field with an unexpected type or value is replaced by its default.
     """
     entry = Entry(NEMESIS, "info", str(fields.get("f")), None, fields.get("value"), 0)
-    parsed = entry._replace(**{name: fields[name] for name in TOLD_BY_NEMESIS if name in fields})
+    parsed = entry._replace(**{name: fields[name] for name in NEMESIS_FIELDS if name in fields})
     invalid = {name for name, is_valid in _field_validity(parsed) if not is_valid}.intersection(
-        TOLD_BY_NEMESIS
+        NEMESIS_FIELDS
     )
     return parsed._replace(**{name: getattr(entry, name) for name in invalid})
 
@@ -340,3 +340,8 @@ def answers(history: Sequence[Entry], *names: str) -> Iterator[tuple[int, Entry,
             invocations[entry.process] = entry
         elif entry.type == "ok" and entry.f in names:
             yield position, invocations[entry.process], entry
+
+
+# Names from earlier releases.
+MEANING = FIELD_DESCRIPTIONS
+TOLD_BY_NEMESIS = NEMESIS_FIELDS

@@ -181,7 +181,7 @@ class _MemberSupervisor:
                 probes.listen,
                 to_tls_url(self._settings.listen) if file.tls else self._settings.listen,
                 transport_for,
-                lambda may_form: formation.answer(may_form=may_form),
+                lambda may_bootstrap: formation.answer(may_bootstrap=may_bootstrap),
                 lambda: driver.reason,
             )
             self._log.info("no log yet", peers=list(self._settings.placement.peers))

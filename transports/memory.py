@@ -249,9 +249,9 @@ class MemoryChannel:
 
     def sever(self, why: str) -> None:
         """Close both ends, as a network failure would. Delivered frames can still be read."""
-        for direction in (self._outgoing, self._incoming):
-            if direction.receiver is not None:
-                direction.receiver.end(why)
+        for pipe in (self._outgoing, self._incoming):
+            if pipe.receiver is not None:
+                pipe.receiver.end(why)
 
     def end(self, why: str) -> None:
         """Mark this end as closed."""

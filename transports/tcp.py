@@ -35,7 +35,7 @@ BACKLOG = 1024
 ACCEPTS_MAX = 64
 """Maximum number of connections accepted per event loop iteration, so frames are not delayed."""
 
-BUFFERS_MAX = 64
+BUFFERS_PER_SEND_MAX = 64
 """Maximum number of buffers per ``sendmsg`` call, well below the kernel's limit."""
 
 _FD_LIMIT_ERRNOS = (errno.EMFILE, errno.ENFILE)
@@ -157,7 +157,7 @@ class TcpChannel:
     def _flush(self) -> None:
         """Send more of the send buffer. The poller calls this when the socket is writable."""
         try:
-            sent = self._sock.sendmsg(list(islice(self._send_buffer, BUFFERS_MAX)))
+            sent = self._sock.sendmsg(list(islice(self._send_buffer, BUFFERS_PER_SEND_MAX)))
         except BlockingIOError:
             return
         except OSError as error:

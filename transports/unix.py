@@ -38,7 +38,7 @@ class UnixTransport:
         """See ``Transport.connect``."""
         await trio.lowlevel.checkpoint()
         try:
-            sock = _connect_socket(path_of(url))
+            sock = _connect_socket(parse_socket_path(url))
         except OSError as error:
             raise TransportError(f"{url}: cannot connect: {error.strerror or error}") from error
         return TcpChannel(sock, doorbell, self._buffer, self._frame_bytes_max)
@@ -64,7 +64,7 @@ class UnixTransport:
                 poller.forget(listener)
 
 
-def path_of(url: str) -> Path:
+def parse_socket_path(url: str) -> Path:
     """Return the socket path of ``url``: everything after ``unix://``, without decoding.
 
     Raises:
@@ -91,7 +91,7 @@ def _connect_socket(path: Path) -> socket.socket:
 
 @contextlib.contextmanager
 def _open_listener(url: str) -> Iterator[socket.socket]:
-    path = path_of(url)
+    path = parse_socket_path(url)
     with socket.socket(socket.AF_UNIX) as listener:
         try:
             _remove_stale_socket(path)

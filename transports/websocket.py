@@ -51,13 +51,13 @@ CLOSE_TIMEOUT_S = 1.0
 BACKLOG = 1024
 """The listen backlog. It is large because all clients may reconnect at once."""
 
-MESSAGE_BYTES = 256 * 1024
+BATCH_BYTES_MAX = 256 * 1024
 """Pending frames are batched into messages of up to this size. A larger frame is sent alone."""
 
 WINDOW_BYTES = 256 * 1024
 """A channel stops reading at this many unconsumed bytes, so that TCP applies backpressure."""
 
-READ_BYTES = 64 * 1024
+READ_BUFFER_BYTES = 64 * 1024
 """The size of one socket read."""
 
 _CLOSE_MESSAGE_TOO_BIG = 1009
@@ -128,7 +128,7 @@ class WebSocketChannel:
     @property
     def is_amid_frame(self) -> bool:
         """Whether a partial message is larger than one read."""
-        return self._partial_bytes > READ_BYTES
+        return self._partial_bytes > READ_BUFFER_BYTES
 
     def gather(self, count: int) -> None:
         """Count received bytes, which the library buffers until their message is complete."""
@@ -208,7 +208,7 @@ class WebSocketChannel:
         size = len(frames[0]) + HEADER_BYTES_MAX
         while self._send_queue:
             size += len(self._send_queue[0]) + HEADER_BYTES_MAX
-            if size > MESSAGE_BYTES:
+            if size > BATCH_BYTES_MAX:
                 break
             frames.append(self._send_queue.popleft())
         return frames
@@ -448,7 +448,7 @@ class _CountingStream(trio.abc.Stream):
 
 def message_bytes_max(frame_bytes_max: int) -> int:
     """Return the maximum message size for a given maximum frame size."""
-    return max(frame_bytes_max + HEADER_BYTES_MAX, MESSAGE_BYTES)
+    return max(frame_bytes_max + HEADER_BYTES_MAX, BATCH_BYTES_MAX)
 
 
 async def _run_connection(
@@ -536,7 +536,7 @@ async def _dial(
         path,
         message_queue_size=1,
         max_message_size=bytes_max,
-        receive_buffer_size=READ_BYTES,
+        receive_buffer_size=READ_BUFFER_BYTES,
     )
 
 
@@ -559,7 +559,7 @@ async def _accept(
         stream,
         message_queue_size=1,
         max_message_size=policy.message_bytes_max,
-        receive_buffer_size=READ_BYTES,
+        receive_buffer_size=READ_BUFFER_BYTES,
     )
     headers = [(name.lower(), value.decode("latin-1")) for name, value in request.headers]
     for name, value in headers:

@@ -7,7 +7,7 @@ from typing import Any
 
 from jepsen_like.checkers.models import (
     IMPOSSIBLE,
-    NEVER,
+    IMPOSSIBLE_ACTION,
     Action,
     BadOperation,
     Kind,
@@ -63,7 +63,7 @@ class AppendList:
         if not known:
             return None
         if not isinstance(result, list | tuple):
-            return NEVER
+            return IMPOSSIBLE_ACTION
         seen = self.initial
         for each in result:
             seen = seen.with_element(hashable_key(each))
@@ -87,10 +87,10 @@ class GrowOnlySet:
         if not known:
             return None
         if not isinstance(result, list | tuple):
-            return NEVER
+            return IMPOSSIBLE_ACTION
         seen = frozenset(map(hashable_key, result))
         if len(seen) < len(result):
-            return NEVER
+            return IMPOSSIBLE_ACTION
         return Action(read_action(seen).step, Kind.READ, seen.issuperset)
 
 

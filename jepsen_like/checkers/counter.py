@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from jepsen_like.checkers.models import NEVER, Action, BadOperation, Kind, read_action
+from jepsen_like.checkers.models import IMPOSSIBLE_ACTION, Action, BadOperation, Kind, read_action
 
 
 def is_number(value: Any) -> bool:
@@ -34,7 +34,7 @@ class Counter:
         if not known:
             return None
         if not is_number(result):
-            return NEVER
+            return IMPOSSIBLE_ACTION
         return Action(
             read_action(result).step,
             Kind.READ,

@@ -35,24 +35,24 @@ class SearchResult(NamedTuple):
     response: int
 
 
-Search = Generator[None, None, SearchResult]
+ResumableSearch = Generator[None, None, SearchResult]
 """A search in progress, which yields after each quantum of work."""
 
 
 def search_depth_first(
     space: SearchSpace, account: MemoryAccount
-) -> Search:  # one loop, kept flat for speed
+) -> ResumableSearch:  # one loop, kept flat for speed
     """Search for a linearization of one key's operations."""
     table, classes = space.table, space.operations.classes
     steps, step = table.steps, table.step
-    frames, isolated, count = space.frames, space.isolated, len(classes)
+    frames, is_isolated, count = space.frames, space.is_isolated, len(classes)
     backtrack_stack: list[tuple[int, int, int]] = []
     seen: set[tuple[int, int, int]] = set()
     response = state = mask = deepest_response = states_explored = 0
     is_new_response = True  # whether operations invoked before this response are yet to be opened
     while True:
         while response < count:
-            if isolated[response]:
+            if is_isolated[response]:
                 class_ = classes[response]
                 after = steps[class_].get(state)
                 if after is None:
@@ -64,9 +64,9 @@ def search_depth_first(
                 continue
             frame = frames[response]
             if frame is None:
-                frame = space.build(response)
+                frame = space.build_frame(response)
             if is_new_response:
-                state, mask = space.enter(response, frame, state, mask)
+                state, mask = space.enter_frame(response, frame, state, mask)
                 if state < 0:
                     break
             else:

@@ -34,7 +34,7 @@ from jepsen_like.checkers.transition_cache import Signature, TransitionTable
 from jepsen_like.checkers.values import hashable_key
 
 
-class Span(NamedTuple):
+class OperationSpan(NamedTuple):
     """An operation with its interval, argument and result.
 
     ``completed`` is infinite if the outcome is unknown.
@@ -68,15 +68,15 @@ class RankedOperation(NamedTuple):
     has_fixed_rank: bool = True
 
 
-FastPath = Callable[[list[Span]], bool | None]
+FastPath = Callable[[list[OperationSpan]], bool | None]
 
 
-def build_spans(operations: Operations, table: TransitionTable) -> list[Span]:
+def build_spans(operations: Operations, table: TransitionTable) -> list[OperationSpan]:
     """Return the operations of one key as spans, those with a known outcome first."""
     signatures = table.signatures
     known = zip(operations.invoked, operations.completed, operations.classes, strict=True)
-    spans = [Span(start, end, signatures[class_]) for start, end, class_ in known]
-    spans += [Span(start, inf, signatures[class_]) for start, class_ in operations.unknown]
+    spans = [OperationSpan(start, end, signatures[class_]) for start, end, class_ in known]
+    spans += [OperationSpan(start, inf, signatures[class_]) for start, class_ in operations.unknown]
     return spans
 
 
@@ -100,15 +100,15 @@ def ranks_respect_real_time(ranked_ops: Iterable[RankedOperation]) -> bool:
     return find_rank_inversion(ranked_ops) is None
 
 
-def check_list_history(spans: list[Span]) -> bool | None:
+def check_list_history(spans: list[OperationSpan]) -> bool | None:
     """Check an append-only list. Returns None if an element was appended twice.
 
     Every read must be a prefix of the longest read, which determines the order of the elements. An
     append whose element is missing from the longest read must come after all reads. If the outcome
     of that append is unknown, it may also not have happened at all.
     """
-    appends: dict[Hashable, Span] = {}
-    reads: list[tuple[Span, list[Hashable]]] = []
+    appends: dict[Hashable, OperationSpan] = {}
+    reads: list[tuple[OperationSpan, list[Hashable]]] = []
     for span in spans:
         if span.signature.f == "append":
             element = hashable_key(span.signature.argument)
@@ -140,7 +140,7 @@ def check_list_history(spans: list[Span]) -> bool | None:
     return ranks_respect_real_time(ranked_ops)
 
 
-def check_set_history(spans: list[Span]) -> bool | None:
+def check_set_history(spans: list[OperationSpan]) -> bool | None:
     """Check a grow-only set. Always returns a result.
 
     The reads must form a chain of subsets, so the size of a read is its rank. An add ranks just
@@ -148,8 +148,8 @@ def check_set_history(spans: list[Span]) -> bool | None:
     that was invoked first takes that rank, because it has the fewest predecessors. The other adds
     change nothing, and may be linearized at any later point.
     """
-    adds: dict[Hashable, list[Span]] = {}
-    reads: list[tuple[Span, frozenset[Hashable]]] = []
+    adds: dict[Hashable, list[OperationSpan]] = {}
+    reads: list[tuple[OperationSpan, frozenset[Hashable]]] = []
     for span in spans:
         if span.signature.f == "add":
             adds.setdefault(hashable_key(span.signature.argument), []).append(span)
@@ -184,7 +184,7 @@ def check_set_history(spans: list[Span]) -> bool | None:
     return ranks_respect_real_time(ranked_ops)
 
 
-def check_counter_history(spans: list[Span]) -> bool | None:
+def check_counter_history(spans: list[OperationSpan]) -> bool | None:
     """Check a counter whose increments are all the same positive integer; else return None.
 
     The value of a read is its rank, and fixes the number of adds in each gap between reads. Real
@@ -213,47 +213,49 @@ def check_counter_history(spans: list[Span]) -> bool | None:
     return _adds_fit_between_reads(adds, counts, reads)
 
 
-def _adds_fit_between_reads(adds: list[Span], counts: list[int], reads: list[Span]) -> bool:
+def _adds_fit_between_reads(
+    adds: list[OperationSpan], counts: list[int], reads: list[OperationSpan]
+) -> bool:
     """Return whether the adds fit between the reads. Gap i precedes the i-th distinct count."""
-    levels = sorted(set(counts))
-    level_by_count = {count: level for level, count in enumerate(levels)}
-    first_response: list[float] = [inf] * len(levels)
-    last_invoke: list[float] = [-1] * len(levels)
+    distinct_counts = sorted(set(counts))
+    level_by_count = {count: level for level, count in enumerate(distinct_counts)}
+    first_response: list[float] = [inf] * len(distinct_counts)
+    last_invocation: list[float] = [-1] * len(distinct_counts)
     for count, span in zip(counts, reads, strict=True):
         level = level_by_count[count]
         first_response[level] = min(first_response[level], span.completed)
-        last_invoke[level] = max(last_invoke[level], span.invoked)
+        last_invocation[level] = max(last_invocation[level], span.invoked)
     # A level is a distinct count that was read. For each level, compute the earliest response of a
     # read at that level or above, and the latest invocation of a read at that level or below.
     first_response = list(accumulate(reversed(first_response), min))[::-1]
-    last_invoke = list(accumulate(last_invoke, max))
-    jobs = []
+    last_invocation = list(accumulate(last_invocation, max))
+    gap_ranges = []
     for span in adds:
         begin = bisect_left(first_response, span.invoked)  # after all levels that precede it
-        end = inf if span.completed == inf else bisect_right(last_invoke, span.completed)
-        jobs.append((begin, end))
-    demands = [level - before for before, level in pairwise([0, *levels])]
-    return _can_meet_demands(sorted(jobs), demands)
+        end = inf if span.completed == inf else bisect_right(last_invocation, span.completed)
+        gap_ranges.append((begin, end))
+    adds_per_gap = [level - before for before, level in pairwise([0, *distinct_counts])]
+    return _can_fill_gaps(sorted(gap_ranges), adds_per_gap)
 
 
-def _can_meet_demands(jobs: list[tuple[int, float]], demands: list[int]) -> bool:
+def _can_fill_gaps(gap_ranges: list[tuple[int, float]], adds_per_gap: list[int]) -> bool:
     """Return whether the jobs, given as (first gap, last gap), can meet each demand exactly."""
     waiting: list[float] = []
-    next_job = 0
-    for gap, demand in enumerate(demands):
-        while next_job < len(jobs) and jobs[next_job][0] <= gap:
-            heappush(waiting, jobs[next_job][1])
-            next_job += 1
-        if len(waiting) < demand:
+    next_range = 0
+    for gap, add_count in enumerate(adds_per_gap):
+        while next_range < len(gap_ranges) and gap_ranges[next_range][0] <= gap:
+            heappush(waiting, gap_ranges[next_range][1])
+            next_range += 1
+        if len(waiting) < add_count:
             return False
-        for _ in range(demand):
+        for _ in range(add_count):
             if heappop(waiting) < gap:
                 return False
-    earliest_deadline = min([*waiting, *(end for _, end in jobs[next_job:])], default=inf)
-    return earliest_deadline >= len(demands)
+    earliest_deadline = min([*waiting, *(end for _, end in gap_ranges[next_range:])], default=inf)
+    return earliest_deadline >= len(adds_per_gap)
 
 
-def check_register_history(spans: list[Span]) -> bool | None:
+def check_register_history(spans: list[OperationSpan]) -> bool | None:
     """Check a read/write register. Returns None if there is a cas or a value is written twice.
 
     This follows Gibbons and Korach, "Testing shared memories" (1997), section 4. A write and the
@@ -267,7 +269,7 @@ def check_register_history(spans: list[Span]) -> bool | None:
     groups = {hashable_key(span.signature.argument): [span] for span in writes}
     if len(groups) < len(writes) or len(writes) + len(reads) < len(spans) or None in groups:
         return None
-    groups[None] = [Span(-1, -1, Signature("write", None, None))]  # the initial value
+    groups[None] = [OperationSpan(-1, -1, Signature("write", None, None))]  # the initial value
     for span in reads:
         group = groups.get(hashable_key(span.signature.result))
         if group is None or span.completed < group[0].invoked:
@@ -276,16 +278,16 @@ def check_register_history(spans: list[Span]) -> bool | None:
     return _groups_can_be_ordered(groups.values())
 
 
-def _groups_can_be_ordered(groups: Iterable[list[Span]]) -> bool:
+def _groups_can_be_ordered(groups: Iterable[list[OperationSpan]]) -> bool:
     """Return whether the groups, each a write with its reads, can be ordered one after another."""
     forward_zones, backward_zones = [], []
     for group in groups:
         first_response = min(span.completed for span in group)
-        last_invoke = max(span.invoked for span in group)
-        if first_response < last_invoke:
-            forward_zones.append((first_response, last_invoke))
+        last_invocation = max(span.invoked for span in group)
+        if first_response < last_invocation:
+            forward_zones.append((first_response, last_invocation))
         elif first_response < inf:
-            backward_zones.append((last_invoke, first_response))
+            backward_zones.append((last_invocation, first_response))
     forward_zones.sort()
     if any(before[1] > after[0] for before, after in pairwise(forward_zones)):
         return False
@@ -297,7 +299,7 @@ def _groups_can_be_ordered(groups: Iterable[list[Span]]) -> bool:
     return True
 
 
-def check_queue_history(spans: list[Span]) -> bool | None:
+def check_queue_history(spans: list[OperationSpan]) -> bool | None:
     """Check a FIFO queue. Returns None if a value was enqueued twice.
 
     This follows Henzinger, Sezgin and Vafeiadis, "Aspect-oriented linearizability proofs" (2013).
@@ -317,7 +319,7 @@ def check_queue_history(spans: list[Span]) -> bool | None:
     put = {hashable_key(span.signature.argument): span for span in puts}
     if len(put) < len(puts):
         return None
-    dequeued: dict[Hashable, Span] = {}
+    dequeued: dict[Hashable, OperationSpan] = {}
     empty_dequeues, unknown = [], []
     for span in spans:
         if span.signature.f == "enqueue":
@@ -340,7 +342,7 @@ def check_queue_history(spans: list[Span]) -> bool | None:
     return _is_fifo(put, dequeued) and _empty_dequeues_are_valid(put, dequeued, empty_dequeues)
 
 
-def _is_fifo(put: dict[Hashable, Span], dequeued: dict[Hashable, Span]) -> bool:
+def _is_fifo(put: dict[Hashable, OperationSpan], dequeued: dict[Hashable, OperationSpan]) -> bool:
     """Return whether values were dequeued in an order consistent with their enqueues."""
     values_by_invocation = sorted(put, key=lambda value: put[value].invoked)
     starts = [put[value].invoked for value in values_by_invocation]
@@ -357,7 +359,9 @@ def _is_fifo(put: dict[Hashable, Span], dequeued: dict[Hashable, Span]) -> bool:
 
 
 def _empty_dequeues_are_valid(
-    put: dict[Hashable, Span], dequeued: dict[Hashable, Span], empty_dequeues: list[Span]
+    put: dict[Hashable, OperationSpan],
+    dequeued: dict[Hashable, OperationSpan],
+    empty_dequeues: list[OperationSpan],
 ) -> bool:
     """Return whether the queue could have been empty during each dequeue that returned null."""
     merged_intervals: list[list[float]] = []

@@ -52,17 +52,17 @@ class FencingChecker:
 
 def check_fencing(history: Sequence[Entry]) -> CheckResult:
     """Check a history of the ``locks`` workload; see ``workload.locks`` for its operations."""
-    fence = FencingChecker()
+    checker = FencingChecker()
     for _, invocation, entry in answers(history, "take", "write"):
         if entry.value.get("done"):
             revision = entry.value["revision"]
             if entry.f == "take":
-                fence.record_acquire(revision)
+                checker.record_acquire(revision)
             else:
-                fence.record_write(revision, invocation.value["token"])
-    violation = fence.find_violation()
+                checker.record_write(revision, invocation.value["token"])
+    violation = checker.find_violation()
     if violation:
         return CheckResult("no", violation)
-    if not fence.fenced_writes:
+    if not checker.fenced_writes:
         return CheckResult("unknown", "no lock holder made a successful write")
     return CheckResult("yes", "no write with a stale fencing token succeeded")

@@ -6,14 +6,14 @@ from dataclasses import dataclass
 from typing import assert_never
 
 from statemachines.common.requests import request
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.kv import calls, requests
 from statemachines.edge_config.kv import types as kv
 from statemachines.edge_config.kv.keys import key_to_text
 
 
 @dataclass(frozen=True, slots=True)
-class Grant:
+class LeaseGrant:
     """etcd's LeaseGrant. A lease ID of 0 lets the store choose."""
 
     seconds: int
@@ -53,7 +53,7 @@ class NativeCommand:
     argument: int
 
 
-Command = kv.Operation | Grant | LeaseCommand | Compact | NativeWrite | NativeCommand
+Command = kv.Operation | LeaseGrant | LeaseCommand | Compact | NativeWrite | NativeCommand
 
 
 def encode(command: Command) -> bytes:
@@ -61,7 +61,7 @@ def encode(command: Command) -> bytes:
     match command:
         case kv.Range() | kv.Put() | kv.DeleteRange() | kv.Txn():
             return calls.write_command(command)
-        case Grant(seconds, lease):
+        case LeaseGrant(seconds, lease):
             return calls.encode(requests.GRANT, seconds, lease)
         case LeaseCommand(kind, lease):
             return calls.encode(kind, lease, *[True] * (kind == requests.TIME_TO_LIVE))
@@ -70,7 +70,7 @@ def encode(command: Command) -> bytes:
         case NativeWrite():
             return _encode_write(command)
         case NativeCommand(kind, argument):
-            return request(form.FORMAT, kind, argument)
+            return request(fmt.FORMAT, kind, argument)
         case _:
             assert_never(command)
 
@@ -78,8 +78,8 @@ def encode(command: Command) -> bytes:
 def _encode_write(write: NativeWrite) -> bytes:
     key = key_to_text(write.key)
     if write.value is None:
-        return request(write.format, form.DELETE, key)
-    put = (form.PUT, key, write.value, form.BYTES)
+        return request(write.format, fmt.DELETE, key)
+    put = (fmt.PUT, key, write.value, fmt.BYTES)
     if write.lease:
-        return request(write.format, form.TRANSACTION, (), ((*put, write.lease),), ())
+        return request(write.format, fmt.TRANSACTION, (), ((*put, write.lease),), ())
     return request(write.format, *put)

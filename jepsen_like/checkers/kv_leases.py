@@ -25,8 +25,8 @@ class LeaseTerm:
         ttl: The granted TTL.
         survives_outages: Whether outages extend it.
         renewed_at: When it was last granted or renewed.
-        earliest: It must not expire before this time.
-        latest: It must expire in the first slot that reaches this time.
+        earliest_expiry: It must not expire before this time.
+        latest_expiry: It must expire in the first slot that reaches this time.
         outages_min: The number of gaps that the store must have noticed.
         outages_max: The number of gaps that the store may have noticed.
     """
@@ -34,8 +34,8 @@ class LeaseTerm:
     ttl: int
     survives_outages: bool
     renewed_at: int
-    earliest: int
-    latest: int
+    earliest_expiry: int
+    latest_expiry: int
     outages_min: int = 0
     outages_max: int = 0
 
@@ -49,13 +49,15 @@ class LeaseTerm:
         gap, reset_expiry = now - before, now + self.ttl
         if not self.survives_outages or gap <= IGNORED_GAP_MAX_US:
             return
-        self.latest = (
+        self.latest_expiry = (
             reset_expiry
             if self.outages_min < TTL_RESETS_MAX
-            else min(reset_expiry, self.latest + gap)
+            else min(reset_expiry, self.latest_expiry + gap)
         )
         if gap > OUTAGE_GAP_MIN_US:
-            extended_expiry = min(reset_expiry, self.earliest + gap - IGNORED_GAP_MAX_US)
-            self.earliest = reset_expiry if self.outages_max < TTL_RESETS_MAX else extended_expiry
+            extended_expiry = min(reset_expiry, self.earliest_expiry + gap - IGNORED_GAP_MAX_US)
+            self.earliest_expiry = (
+                reset_expiry if self.outages_max < TTL_RESETS_MAX else extended_expiry
+            )
             self.outages_min += 1
         self.outages_max += 1

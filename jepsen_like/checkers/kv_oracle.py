@@ -15,8 +15,8 @@ import msgpack
 from jepsen_like.checkers.kv_commands import (
     Command,
     Compact,
-    Grant,
     LeaseCommand,
+    LeaseGrant,
     NativeCommand,
     NativeWrite,
 )
@@ -24,14 +24,14 @@ from jepsen_like.checkers.kv_leases import SECOND_US, LeaseTerm
 from jepsen_like.checkers.kv_model import KvModel, Rejected
 from paxos.core.config import FEATURE_KV
 from paxos.core.state_machine import CommandFailed, Stamp
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.kv import calls, requests
 from statemachines.edge_config.kv import types as kv
 from statemachines.edge_config.kv.keys import text_to_key
 from statemachines.edge_config.machine import EdgeConfig
 
 TTL_MIN_S = 2
-COUNTER_ID_MAX = 2**20
+SEQUENTIAL_LEASE_ID_MAX = 2**20
 """Workloads choose lease IDs well below this number, or far out of the counter's way."""
 
 UNKNOWN_FORMAT_ERROR = "malformed: unknown format; this node knows format 1"
@@ -44,7 +44,7 @@ class Mismatch(Exception):
     """The store differs from the model."""
 
 
-def expect(request: object, found: object, expected: object) -> None:
+def expect_equal(request: object, found: object, expected: object) -> None:
     """Raise ``Mismatch`` unless the two are equal."""
     if found != expected:
         raise Mismatch(f"{request} returned {found!r}, but the model has {expected!r}")
@@ -73,7 +73,7 @@ def check_read(model: KvModel, read: kv.Operation, response: Response) -> None:
 
     def check(data: bytes) -> None:
         expected = model.run(read)
-        expect(read, data and calls.decode_result(data), expected)
+        expect_equal(read, data and calls.decode_result(data), expected)
 
     check_response(read, response, check)
 
@@ -81,7 +81,7 @@ def check_read(model: KvModel, read: kv.Operation, response: Response) -> None:
 def is_native(command: Command) -> bool:
     """Return whether release 0.5.0 knows a command."""
     return isinstance(command, NativeCommand) or (
-        isinstance(command, NativeWrite) and command.format == form.FORMAT
+        isinstance(command, NativeWrite) and command.format == fmt.FORMAT
     )
 
 
@@ -90,13 +90,13 @@ class KvOracle:
 
     Attributes:
         model: The keys and their history.
-        terms: The live leases.
+        lease_terms: The live leases.
         now: The latest timestamp.
     """
 
     def __init__(self) -> None:
         self.model = KvModel()
-        self.terms: dict[int, LeaseTerm] = {}
+        self.lease_terms: dict[int, LeaseTerm] = {}
         self.now = 0
         self._issued_lease_ids: set[int] = set()  # every lease ID so far
         self._reused_lease_ids: set[int] = (
@@ -121,14 +121,14 @@ class KvOracle:
         """
         before, self.now = self.now, max(self.now, now)
         # No query lists the leases, and the command that does would change an unused store.
-        live = self.terms if store is None else store._leases
-        for lease, term in self.terms.items():
+        live = self.lease_terms if store is None else store._leases
+        for lease, term in self.lease_terms.items():
             term.apply_gap(before, self.now)
-            if lease in live and self.now >= term.latest:
+            if lease in live and self.now >= term.latest_expiry:
                 raise Mismatch(f"lease {lease} has not expired at {self.now}: {term}")
-            if lease not in live and self.now < term.earliest:
+            if lease not in live and self.now < term.earliest_expiry:
                 raise Mismatch(f"lease {lease} expired early, at {self.now}: {term}")
-        expired = [lease for lease in self.terms if lease not in live]
+        expired = [lease for lease in self.lease_terms if lease not in live]
         if len(expired) > 1 and store is not None:
             order = self._lease_deletion_order(store)
             expired.sort(key=lambda lease: order.index(lease) if lease in order else -1)
@@ -156,7 +156,7 @@ class KvOracle:
             Mismatch: The response is wrong.
         """
         if at.feature < FEATURE_KV and not is_native(command):
-            expect(command, repr(response), repr(CommandFailed(UNKNOWN_FORMAT_ERROR)))
+            expect_equal(command, repr(response), repr(CommandFailed(UNKNOWN_FORMAT_ERROR)))
             return
         check_response(command, response, lambda data: self._check(command, data))
         self._strip_superseded_leases()
@@ -171,12 +171,12 @@ class KvOracle:
     def _check(self, command: Command, data: bytes) -> None:
         if isinstance(command, kv.Operation):
             result = self.model.run(command)
-            expect(command, data and calls.decode_result(data), result)
+            expect_equal(command, data and calls.decode_result(data), result)
             return
         found: list[Any] = msgpack.unpackb(data)[1:] if data else []
         expected: list[Any]
         match command:
-            case Grant(seconds, requested_id):
+            case LeaseGrant(seconds, requested_id):
                 seconds = max(seconds, TTL_MIN_S)
                 lease = self._grant_lease(
                     requested_id, found, seconds * SECOND_US, survives_outages=True
@@ -191,26 +191,28 @@ class KvOracle:
                 expected = self._apply_native_write(command)
             case NativeCommand():
                 expected = self._apply_native_command(command, found)
-        expect(command, found, expected)
+        expect_equal(command, found, expected)
 
     def _grant_lease(
         self, requested_id: int, found: list[Any], ttl: int, *, survives_outages: bool
     ) -> int:
-        if requested_id in self.terms:
+        if requested_id in self.lease_terms:
             raise Rejected(kv.LeaseExists)
         lease: int = requested_id or (found[1] if found else 0)
         if not requested_id and (lease <= 0 or lease in self._issued_lease_ids):
             raise Mismatch(f"the store assigned the lease ID {lease}, which is not a new one")
-        if any(0 < requested_id <= each < COUNTER_ID_MAX for each in self._issued_lease_ids):
+        if any(
+            0 < requested_id <= each < SEQUENTIAL_LEASE_ID_MAX for each in self._issued_lease_ids
+        ):
             self._reused_lease_ids.add(lease)
         self._issued_lease_ids.add(lease)
         self.model.leases.add(lease)
-        self.terms[lease] = LeaseTerm.start(self.now, ttl, survives_outages)
+        self.lease_terms[lease] = LeaseTerm.start(self.now, ttl, survives_outages)
         return lease
 
     def _apply_lease_command(self, command: LeaseCommand, found: list[Any]) -> list[Any]:
         lease, model = command.lease, self.model
-        term = self.terms.get(lease)
+        term = self.lease_terms.get(lease)
         if command.kind == requests.REVOKE:
             if term is None:
                 raise Rejected(kv.LeaseNotFound)
@@ -223,7 +225,9 @@ class KvOracle:
             return [model.revision, granted_ttl_s]
         if term is None or not found:
             return [model.revision, -1, 0, []]
-        low, high = ((end - self.now) // SECOND_US for end in (term.earliest, term.latest))
+        low, high = (
+            (end - self.now) // SECOND_US for end in (term.earliest_expiry, term.latest_expiry)
+        )
         found[3] = list(map(text_to_key, found[3]))
         return [
             model.revision,
@@ -244,18 +248,18 @@ class KvOracle:
 
     def _apply_native_command(self, command: NativeCommand, found: list[Any]) -> list[Any]:
         number = command.argument
-        if command.kind == form.GRANT:
+        if command.kind == fmt.GRANT:
             return [
                 self._native_revision,
                 self._grant_lease(0, found, number, survives_outages=False),
             ]
-        if command.kind == form.COMPACT:
+        if command.kind == fmt.COMPACT:
             if number > self._native_revision:
                 raise Rejected(kv.FutureRevision)
             self.model.oldest = max(self.model.oldest, number)
             return [self.model.oldest]
-        is_held = number in self.terms and number not in self._reused_lease_ids
-        if command.kind == form.RENEW:
+        is_held = number in self.lease_terms and number not in self._reused_lease_ids
+        if command.kind == fmt.RENEW:
             if not is_held:
                 raise Rejected(kv.LeaseNotFound)
             self._renew_lease(number)
@@ -270,14 +274,14 @@ class KvOracle:
         return len(self.model.states) - 1
 
     def _renew_lease(self, lease: int) -> None:
-        term = self.terms[lease]
-        self.terms[lease] = LeaseTerm.start(self.now, term.ttl, term.survives_outages)
+        term = self.lease_terms[lease]
+        self.lease_terms[lease] = LeaseTerm.start(self.now, term.ttl, term.survives_outages)
 
     def _revoke_lease(self, lease: int) -> LeaseTerm:
         self.model.revoke_lease(lease)
         self._reused_lease_ids.discard(lease)
         self._strip_superseded_leases()
-        return self.terms.pop(lease)
+        return self.lease_terms.pop(lease)
 
     def _strip_superseded_leases(self) -> None:
         """Versions from before etcd's first command lose their lease when they are superseded."""

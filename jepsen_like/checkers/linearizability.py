@@ -181,9 +181,9 @@ def _check_keys(
 
 def _violation_outcome(history: Sequence[Entry], key: str | None, entry: int) -> _Outcome:
     process, _, f, _, value, _, _ = history[entry]
-    where = "" if key is None else f"key {key!r}: "
+    key_label = "" if key is None else f"key {key!r}: "
     response = f"the {f} of process {process} returned {json.dumps(value)[:80]}"
-    reason = f"{where}{response} (entry {entry + 1}), which cannot be linearized"
+    reason = f"{key_label}{response} (entry {entry + 1}), which cannot be linearized"
     return _Outcome("no", reason, key, entry)
 
 

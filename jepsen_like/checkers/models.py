@@ -116,7 +116,7 @@ class Model(Protocol):
         """
 
 
-NEVER = Action(lambda _: IMPOSSIBLE)
+IMPOSSIBLE_ACTION = Action(lambda _: IMPOSSIBLE)
 """An action that is impossible in every state."""
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from jepsen_like.checkers.models import IMPOSSIBLE, NEVER, Action, BadOperation
+from jepsen_like.checkers.models import IMPOSSIBLE, IMPOSSIBLE_ACTION, Action, BadOperation
 
 
 class Lock(NamedTuple):
@@ -50,7 +50,7 @@ def _is_token(value: Any) -> bool:
 
 def _acquire_action(token: Any) -> Action:
     if not _is_token(token):
-        return NEVER
+        return IMPOSSIBLE_ACTION
 
     def step(lock: Lock) -> Any:
         if lock.held or (lock.floor is not None and token <= lock.floor):

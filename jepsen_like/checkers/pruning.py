@@ -23,7 +23,7 @@ from collections.abc import Callable
 
 from jepsen_like.checkers.models import Kind
 from jepsen_like.checkers.operations import Operations
-from jepsen_like.checkers.transition_cache import NO_STATE, UNSEEN_STATE, TransitionTable
+from jepsen_like.checkers.transition_cache import NO_STATE, UNOBSERVED_STATE, TransitionTable
 
 
 class Lookahead:
@@ -84,7 +84,7 @@ class Lookahead:
         ] = {}  # by read: (last useful overwrite, scanned to)
 
     def prune(self, response: int, state: int, is_pending: Callable[[int], bool]) -> int:
-        """Return the next state: ``state``, ``UNSEEN_STATE``, or ``NO_STATE`` if pruned.
+        """Return the next state: ``state``, ``UNOBSERVED_STATE``, or ``NO_STATE`` if pruned.
 
         Args:
             response: The index of the current response.
@@ -96,18 +96,18 @@ class Lookahead:
         while read < count and not is_pending(read):
             read = self._next_read[read + 1]
         if read == count:
-            return UNSEEN_STATE if self._can_merge_states else state
+            return UNOBSERVED_STATE if self._can_merge_states else state
         classes, can_reach = self._operations.classes, self._table.can_reach
-        if state != UNSEEN_STATE and can_reach(classes[read], state):
+        if state != UNOBSERVED_STATE and can_reach(classes[read], state):
             return state
         if self._last_useful_overwrite(read, response) < response:
             return NO_STATE
-        if state == UNSEEN_STATE or not self._can_merge_states:
+        if state == UNOBSERVED_STATE or not self._can_merge_states:
             return state
         for other in self._concurrent_reads[read]:
             if is_pending(other) and can_reach(classes[other], state):
                 return state
-        return UNSEEN_STATE
+        return UNOBSERVED_STATE
 
     def _last_useful_overwrite(self, read: int, response: int) -> int:
         """Return the index of the last overwrite that can lead to the value that ``read`` saw.

@@ -6,7 +6,7 @@ from typing import Any
 
 from jepsen_like.checkers.models import (
     IMPOSSIBLE,
-    NEVER,
+    IMPOSSIBLE_ACTION,
     Action,
     BadOperation,
     Kind,
@@ -70,7 +70,7 @@ class TextRegister:
             if not known:
                 return None
             if not isinstance(result, str):
-                return NEVER
+                return IMPOSSIBLE_ACTION
             text: str = result
             read = read_action(text)
             return Action(read.step, Kind.READ, text.startswith)

@@ -51,7 +51,11 @@ from jepsen_like.checkers.memory_limit import MemoryAccount
 from jepsen_like.checkers.models import Kind
 from jepsen_like.checkers.operations import Operations
 from jepsen_like.checkers.pruning import Lookahead
-from jepsen_like.checkers.transition_cache import TRANSITION_BYTES, UNSEEN_STATE, TransitionTable
+from jepsen_like.checkers.transition_cache import (
+    TRANSITION_BYTES,
+    UNOBSERVED_STATE,
+    TransitionTable,
+)
 
 FRAME_BYTES = 500
 OPEN_OPERATION_BYTES = 220
@@ -65,10 +69,10 @@ class Frame(NamedTuple):
         taken_bit: The taken bit of the operation that completes.
         owed_bits: Its owed bit.
         mutates: Whether it can change the state.
-        new_bits: The owed bits of the operations invoked since the previous response.
+        new_op_bits: The owed bits of the operations invoked since the previous response.
         mutators: For each class that can change the state: the class, whether it overwrites, and
             the taken bits of its open operations in completion order, unknown outcomes last.
-        hidden_bits: The owed bits of the open operations that are possible in every state.
+        blind_write_bits: The owed bits of the open operations that are possible in every state.
         known: For each class, the owed bits of its open operations with a known outcome.
         noop_cache: A cache, filled by ``SearchSpace.noop_bits``, that maps a state to the owed bits
             of the open operations that leave it unchanged.
@@ -77,9 +81,9 @@ class Frame(NamedTuple):
     taken_bit: int
     owed_bits: int
     mutates: bool
-    new_bits: int
+    new_op_bits: int
     mutators: list[Mutator]
-    hidden_bits: int
+    blind_write_bits: int
     known: list[tuple[int, int]]
     noop_cache: dict[int, int]
 
@@ -94,11 +98,11 @@ def _find_isolated_ops(operations: Operations) -> list[bool]:
     completed, starts = operations.completed, sorted(operations.invoked)
     last = operations.unknown[0][0] if operations.unknown else inf
     is_idle = [response < start for response, start in zip(completed, starts[1:], strict=False)]
-    isolated = [a and b for a, b in zip([True, *is_idle], [*is_idle, True], strict=True)]
+    is_isolated = [a and b for a, b in zip([True, *is_idle], [*is_idle, True], strict=True)]
     if last < inf:
         first = bisect_left(completed, last)
-        isolated[first:] = [False] * (len(isolated) - first)
-    return isolated
+        is_isolated[first:] = [False] * (len(is_isolated) - first)
+    return is_isolated
 
 
 Mutator = tuple[int, bool, tuple[int, ...]]
@@ -128,37 +132,37 @@ class SearchSpace:
         """The owed bit of each operation with a known outcome, once it has been opened."""
         self.frames: list[Frame | None] = [None] * known
         """The frame of each response, or None if it is not built yet or not needed."""
-        self.isolated = _find_isolated_ops(operations)
+        self.is_isolated = _find_isolated_ops(operations)
         """For each response, whether its operation overlaps no other."""
         self._lookahead = Lookahead(operations, table)
         self._has_lookahead = self._lookahead.is_active
 
-    def build(self, response: int) -> Frame:
+    def build_frame(self, response: int) -> Frame:
         """Build and cache the frame of a response.
 
-        Each earlier response must already have a frame, or be flagged in ``isolated``.
+        Each earlier response must already have a frame, or be flagged in ``is_isolated``.
         """
         if not self._open_bits:
             self._opened_count = response
-        new_bits = self._open_completed_ops(response)
+        new_op_bits = self._open_completed_ops(response)
         if self._opened_unknown_count < len(self.operations.unknown):
             self._open_unknown_ops(response)
-        frame = self.frames[response] = self._make_frame(response, new_bits)
+        frame = self.frames[response] = self._make_frame(response, new_op_bits)
         self._free_bits.append(self._open_bits.pop(response))
         return frame
 
     def _open_completed_ops(self, response: int) -> int:
         order, invoked = self._order, self.operations.invoked
         before = self.operations.completed[response]
-        new_bits, position = 0, self._opened_count
+        new_op_bits, position = 0, self._opened_count
         while position < len(order) and invoked[order[position]] < before:
             taken_bit = self._allocate_bit()
             self._open_bits[order[position]] = taken_bit
             self.owed_bits[order[position]] = taken_bit << 1
-            new_bits |= taken_bit << 1
+            new_op_bits |= taken_bit << 1
             position += 1
         self._opened_count = position
-        return new_bits
+        return new_op_bits
 
     def _open_unknown_ops(self, response: int) -> None:
         before = self.operations.completed[response]
@@ -178,12 +182,12 @@ class SearchSpace:
         self._bit_pair_count += 1
         return 1 << (2 * self._bit_pair_count - 2)
 
-    def _make_frame(self, response: int, new_bits: int) -> Frame:
+    def _make_frame(self, response: int, new_op_bits: int) -> Frame:
         table, open_bits = self.table, self._open_bits
         reads, blind, overwrites = table.reads, table.blind, table.overwrites
         by_class: dict[int, tuple[int, ...]] = {}
         known: dict[int, int] = {}
-        hidden_bits = 0
+        blind_write_bits = 0
         classes = self.operations.classes
         for number in sorted(open_bits):  # in completion order
             taken_bit, class_ = open_bits[number], classes[number]
@@ -191,7 +195,7 @@ class SearchSpace:
             if not reads[class_]:
                 by_class[class_] = (*by_class.get(class_, ()), taken_bit)
                 if blind[class_]:
-                    hidden_bits |= taken_bit << 1
+                    blind_write_bits |= taken_bit << 1
         for class_, (_, _, bits) in self._unknown_mutators.items():
             by_class[class_] = by_class.get(class_, ()) + bits
         self._account.add(FRAME_BYTES + OPEN_OPERATION_BYTES * (len(known) + len(by_class)))
@@ -202,9 +206,9 @@ class SearchSpace:
             taken_bit,
             taken_bit << 1,
             mutates,
-            new_bits,
+            new_op_bits,
             mutators,
-            hidden_bits,
+            blind_write_bits,
             [*known.items()],
             {},
         )
@@ -248,7 +252,7 @@ class SearchSpace:
             if cleared_bits is None:
                 cleared_bits = self.noop_bits(frame, after)
             if overwrites:
-                cleared_bits |= frame.hidden_bits
+                cleared_bits |= frame.blind_write_bits
             tried_statuses = 0
             for taken_bit in bits:
                 if mask & taken_bit:
@@ -268,12 +272,12 @@ class SearchSpace:
             found.append((state, mask | frame.taken_bit))
         return found
 
-    def enter(self, response: int, frame: Frame, state: int, mask: int) -> tuple[int, int]:
+    def enter_frame(self, response: int, frame: Frame, state: int, mask: int) -> tuple[int, int]:
         """Advance to a response. Return the state (``NO_STATE`` if pruned) and the marks."""
         noop_bits = frame.noop_cache.get(state)
         if noop_bits is None:
             noop_bits = self.noop_bits(frame, state)
-        return self._prune(response, frame, state, (mask | frame.new_bits) & ~noop_bits)
+        return self._prune(response, frame, state, (mask | frame.new_op_bits) & ~noop_bits)
 
     def _prune(self, response: int, frame: Frame, state: int, mask: int) -> tuple[int, int]:
         """Apply lookahead pruning. Return the state (``NO_STATE`` if pruned) and the marks."""
@@ -282,7 +286,7 @@ class SearchSpace:
         next_state = self._lookahead.prune(
             response, state, lambda read: self.is_pending(read, response, mask)
         )
-        if next_state == UNSEEN_STATE != state:
-            noop_bits = frame.noop_cache.get(UNSEEN_STATE)
-            mask &= ~(self.noop_bits(frame, UNSEEN_STATE) if noop_bits is None else noop_bits)
+        if next_state == UNOBSERVED_STATE != state:
+            noop_bits = frame.noop_cache.get(UNOBSERVED_STATE)
+            mask &= ~(self.noop_bits(frame, UNOBSERVED_STATE) if noop_bits is None else noop_bits)
         return next_state, mask

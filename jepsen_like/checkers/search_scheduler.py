@@ -9,7 +9,7 @@ from time import perf_counter
 
 from jepsen_like.checkers.depth_first import (
     STATES_PER_QUANTUM,
-    Search,
+    ResumableSearch,
     SearchResult,
     search_depth_first,
 )
@@ -64,7 +64,7 @@ class KeySearch:
         self._table = table
         self._meter = meter
         self._accounts: tuple[MemoryAccount, ...] = ()
-        self._search: Search | None = None
+        self._search: ResumableSearch | None = None
         self._quanta_used = 0  # in quanta
         # An easy history needs about one search state per response.
         self._quanta_per_slice = 1 + len(operations.completed) // STATES_PER_QUANTUM

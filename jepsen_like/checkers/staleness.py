@@ -87,11 +87,11 @@ def check_outboxes(history: Sequence[Entry]) -> CheckResult:
     if found is None:
         return CheckResult("unknown", "the edges did not upload all their pending writes")
     counts = Counter(found["applied"] + found["kept"])
-    allowed = {"ok": (1,), "fail": (0,), "info": (0, 1)}
+    allowed_counts = {"ok": (1,), "fail": (0,), "info": (0, 1)}
     for position, each in enumerate(history):
-        if each.f == "offer" and each.type in allowed:
+        if each.f == "offer" and each.type in allowed_counts:
             number = each.value["number"]
-            if counts[number] not in allowed[each.type]:
+            if counts[number] not in allowed_counts[each.type]:
                 reason = f"write {number} ended as {each.type}, and arrived {counts[number]} times"
                 return CheckResult("no", reason, position)
     if not counts:

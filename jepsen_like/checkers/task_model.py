@@ -47,7 +47,7 @@ PHASE_BY_STATE = {
 ACTIVE_PHASES = (OPEN, CLAIMED, EXPIRED)
 
 
-class Phase(NamedTuple):
+class TaskState(NamedTuple):
     """The model state of one task.
 
     Attributes:
@@ -72,7 +72,7 @@ class TaskModel:
     """The model of one task, initially absent. ``project_tasks`` generates its operations."""
 
     name = "task"
-    initial = Phase()
+    initial = TaskState()
     split_by_key = True
     functions = frozenset(
         {"submit", "claim", "hold", "lose", "complete", "refuse", "fail", "cancel", "retry", "show"}
@@ -81,24 +81,24 @@ class TaskModel:
 
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
         """Return the action for an operation. Its argument also contains the observed result."""
-        make = _ACTION_FACTORIES.get(f)
-        if make is None or not isinstance(argument, list):
+        factory = _ACTION_FACTORIES.get(f)
+        if factory is None or not isinstance(argument, list):
             raise BadOperation(f"{f} of a task takes a list, not {argument!r}")
-        return make(*argument)
+        return factory(*argument)
 
 
 def _submit_action() -> Action:
-    def step(task: Phase) -> Any:
-        return Phase(OPEN) if task.name == ABSENT else task
+    def step(task: TaskState) -> Any:
+        return TaskState(OPEN) if task.name == ABSENT else task
 
     return Action(step, Kind.BLIND)
 
 
 def _claim_action(token: int, attempt: int) -> Action:
-    def step(task: Phase) -> Any:
+    def step(task: TaskState) -> Any:
         if task.name not in ACTIVE_PHASES or token <= task.token or attempt <= task.attempt:
             return IMPOSSIBLE
-        return Phase(CLAIMED, token, attempt)
+        return TaskState(CLAIMED, token, attempt)
 
     return Action(step)
 
@@ -110,7 +110,7 @@ def _extend_action(token: int) -> Action:
 def _reject_token(token: int) -> Action:
     """Return the action for a rejected token, which can never become valid again."""
 
-    def step(task: Phase) -> Any:
+    def step(task: TaskState) -> Any:
         return task._replace(name=EXPIRED) if _is_held_by(task, token) else task
 
     return Action(step)
@@ -119,9 +119,9 @@ def _reject_token(token: int) -> Action:
 def _complete_action(token: int, result: Any) -> Action:
     value = hashable_key(result)
 
-    def step(task: Phase) -> Any:
+    def step(task: TaskState) -> Any:
         if _is_held_by(task, token):
-            return Phase(DONE, token, task.attempt, value)
+            return TaskState(DONE, token, task.attempt, value)
         return task if task.name == DONE and task[1::2] == (token, value) else IMPOSSIBLE
 
     return Action(step)
@@ -132,7 +132,7 @@ def _reject_completion(token: int, result: Any) -> Action:
     value = hashable_key(result)
     reject_token = _reject_token(token).step
 
-    def step(task: Phase) -> Any:
+    def step(task: TaskState) -> Any:
         if task.name == DONE and task[1::2] == (token, value):
             return IMPOSSIBLE
         return reject_token(task)
@@ -141,14 +141,14 @@ def _reject_completion(token: int, result: Any) -> Action:
 
 
 def _fail_action(token: int) -> Action:
-    def step(task: Phase) -> Any:
+    def step(task: TaskState) -> Any:
         return task._replace(name=OPEN) if _is_held_by(task, token) else IMPOSSIBLE
 
     return Action(step)
 
 
 def _cancel_action() -> Action:
-    def step(task: Phase) -> Any:
+    def step(task: TaskState) -> Any:
         return IMPOSSIBLE if task.name in (ABSENT, DONE) else task._replace(name=CANCELLED)
 
     return Action(step)
@@ -157,9 +157,11 @@ def _cancel_action() -> Action:
 def _retry_action() -> Action:
     """Return the action for a retry. The task may have died without any client observing it."""
 
-    def step(task: Phase) -> Any:
+    def step(task: TaskState) -> Any:
         return (
-            IMPOSSIBLE if task.name in (ABSENT, DONE) else Phase(OPEN, task.token, was_retried=True)
+            IMPOSSIBLE
+            if task.name in (ABSENT, DONE)
+            else TaskState(OPEN, task.token, was_retried=True)
         )
 
     return Action(step)
@@ -169,13 +171,13 @@ def _show_action(state: str | None, token: int, attempt: int, *result: Any) -> A
     name = ABSENT if state is None else PHASE_BY_STATE.get(state, "")
     values = tuple(map(hashable_key, result))  # empty for a list query, which omits results
 
-    def step(task: Phase) -> Any:
+    def step(task: TaskState) -> Any:
         if token > task.token and attempt > task.attempt and task.name not in (ABSENT, DONE):
             # Assume that a claim with an unknown outcome took the task before it finished.
             phase = CLAIMED if task.name in ACTIVE_PHASES else task.name
-            task = Phase(phase, token, attempt)
+            task = TaskState(phase, token, attempt)
         elif task.was_retried:
-            task = Phase(task.name, max(token, task.token))
+            task = TaskState(task.name, max(token, task.token))
         if (token, attempt) != (task.token, task.attempt):
             return IMPOSSIBLE
         if name == task.name or (name == CLAIMED and task.name == EXPIRED):
@@ -187,7 +189,7 @@ def _show_action(state: str | None, token: int, attempt: int, *result: Any) -> A
     return Action(step)
 
 
-def _is_held_by(task: Phase, token: int) -> bool:
+def _is_held_by(task: TaskState, token: int) -> bool:
     return task.name == CLAIMED and task.token == token
 
 

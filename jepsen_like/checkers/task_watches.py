@@ -34,10 +34,10 @@ def check_task_watches(records: TaskHistory) -> Violation | None:
         )
         if violation is not None:
             return violation, delivery.interval
-    invalid = _find_invalid_transition(events)
-    if invalid is None:
+    bad_transition = _find_invalid_transition(events)
+    if bad_transition is None:
         return None
-    revision, text = invalid
+    revision, text = bad_transition
     interval = next(
         each.interval for each in records.deliveries if each.after < revision <= each.through
     )

@@ -255,11 +255,11 @@ def _replay(
         ):
             read = sorted_reads[position]
             position += 1
-            mismatch = _find_mismatch(read, state)
-            if mismatch is None:
+            mismatched_key = _find_mismatch(read, state)
+            if mismatched_key is None:
                 continue
-            if not _may_explain_mismatch(read, mismatch, unknown_writes):
-                return _mismatch_result(read, mismatch, state)
+            if not _may_explain_mismatch(read, mismatched_key, unknown_writes):
+                return _mismatch_result(read, mismatched_key, state)
             is_inconclusive = True
         if revision is None or write is None:
             break
@@ -282,14 +282,14 @@ def _find_mismatch(read: Observation, state: Mapping[str, Any]) -> str | None:
     A transaction whose guards failed contradicts ``state`` if all its guards hold. Any one of its
     keys is then returned.
     """
-    mismatch = [
+    mismatched_keys = [
         key
         for key, value in read.values.items()
         if hashable_key(state.get(key)) != hashable_key(value)
     ]
     if read.guard_failed:
-        return None if mismatch else next(iter(read.values), "")
-    return mismatch[0] if mismatch else None
+        return None if mismatched_keys else next(iter(read.values), "")
+    return mismatched_keys[0] if mismatched_keys else None
 
 
 def _may_explain_mismatch(read: Observation, key: str, unknown_writes: Sequence[Write]) -> bool:

@@ -18,7 +18,7 @@ from jepsen_like.checkers.values import SCALAR_TYPES, hashable_key
 NO_STATE: Final = -1
 """The state number that results from an impossible operation."""
 
-UNSEEN_STATE: Final = 1
+UNOBSERVED_STATE: Final = 1
 """The state number that stands for every state that is overwritten before a read observes it.
 
 Such states are equivalent, so the search merges them; see ``pruning``.
@@ -110,20 +110,20 @@ class TransitionTable:
 
     def step(self, class_: int, state: int) -> int:
         """Compute and memoize a transition. Return the next state, or ``NO_STATE``."""
-        if state == UNSEEN_STATE:
-            return self._step_from_unseen_state(class_)
+        if state == UNOBSERVED_STATE:
+            return self._step_from_unobserved_state(class_)
         after = self._actions[class_].step(self._states[state])
         number = NO_STATE if after is IMPOSSIBLE else self._intern(after)
         self.steps[class_][state] = number
         self._meter.add(TRANSITION_BYTES)
         return number
 
-    def _step_from_unseen_state(self, class_: int) -> int:
+    def _step_from_unobserved_state(self, class_: int) -> int:
         if self.overwrites[class_]:
             number = self.step(class_, 0)
         else:
-            number = UNSEEN_STATE if self.blind[class_] else NO_STATE
-        self.steps[class_][UNSEEN_STATE] = number
+            number = UNOBSERVED_STATE if self.blind[class_] else NO_STATE
+        self.steps[class_][UNOBSERVED_STATE] = number
         return number
 
     def _intern(self, state: Hashable) -> int:

@@ -290,7 +290,7 @@ def _adapt_for_gateways(workload: Workload) -> Workload:
             f" {', '.join(etcd_operations.WORKLOADS)}",
             param_hint="--gateways",
         )
-    return replace(workload, machine=etcd_operations.MACHINE)
+    return replace(workload, machine=etcd_operations.GATEWAY_MACHINE)
 
 
 def _run_preflight_checks(
@@ -377,7 +377,7 @@ def _print_summary(run: Run, analysis: Analysis, out: Path, with_report: bool) -
             click.echo(f"  {check.history}, as {check.model}: {check.verdict}: {check.reason}")
     click.echo(
         f"  {counts.operations} operations: {counts.ok} ok, {counts.fail} fail, {counts.info} info;"
-        f" {counts.observed} saw a write; {analysis.keys[1]} of {analysis.keys[0]} keys read"
+        f" {counts.observed_writes} saw a write; {analysis.keys[1]} of {analysis.keys[0]} keys read"
         " at the end"
     )
     for kind in plan.kinds:

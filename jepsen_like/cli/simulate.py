@@ -28,7 +28,7 @@ from jepsen_like.sim.plan import PROFILES
 from jepsen_like.sim.replay import Case
 from jepsen_like.sim.report_data import case_report, sweep_report
 from jepsen_like.sim.setup import ReplicaFactory
-from jepsen_like.sim.shrink import RUNS_DEFAULT, ShrinkResult, generate_case, run_case, shrink
+from jepsen_like.sim.shrink import DEFAULT_RUNS_MAX, ShrinkResult, generate_case, run_case, shrink
 from jepsen_like.sim.simulation import Outcome
 from jepsen_like.sim.sweep import DEFAULT_REPLICA_FACTORY, Summary, load_factory, sweep
 from jepsen_like.time_limit import time_limit
@@ -54,7 +54,7 @@ class Settings:
     Attributes:
         factory_name: The replica factory, as ``module:Class``.
         as_json: Whether to print one JSON object per line instead of text.
-        shrink: The maximum number of simulations for shrinking the first violation; 0 disables
+        shrink_runs: The maximum number of simulations for shrinking the first violation; 0 disables
             shrinking.
         report_path: The path of the HTML report, if any.
         save_path: The path for the shrunk case, if any.
@@ -63,7 +63,7 @@ class Settings:
 
     factory_name: str
     as_json: bool
-    shrink: int
+    shrink_runs: int
     report_path: Path | None
     save_path: Path | None
     profile: str = PROFILES[0]
@@ -141,7 +141,7 @@ OUTPUT_PATH_TYPE = click.Path(dir_okay=False, writable=True, path_type=Path)
     "--shrink",
     "shrink_runs",
     type=click.IntRange(min=1),
-    default=RUNS_DEFAULT,
+    default=DEFAULT_RUNS_MAX,
     show_default=True,
     help="Maximum number of simulations for shrinking the first violation.",
 )
@@ -295,7 +295,9 @@ def _print_violations(violations: list[Outcome], settings: Settings) -> None:
     first, *others = violations
     line = _replay_command(first.seed, settings)
     case = generate_case(first.seed, settings.profile)
-    shrink_result = shrink(case, settings.factory, settings.shrink) if settings.shrink else None
+    shrink_result = (
+        shrink(case, settings.factory, settings.shrink_runs) if settings.shrink_runs else None
+    )
     if shrink_result is not None:
         case = shrink_result.case
         if settings.save_path is not None:
@@ -393,10 +395,10 @@ def _write_passing_report(
     if len(seeds) == 1:
         data = case_report(generate_case(seeds[0], settings.profile), settings.factory, line)
     else:
-        sentence = f"{summary.seeds} seeds violate no invariant."
+        headline = f"{summary.seeds} seeds violate no invariant."
         if verdict == "unknown":
-            sentence += " Coverage was insufficient, so the result is inconclusive."
-        data = sweep_report(summary, verdict, sentence, line)
+            headline += " Coverage was insufficient, so the result is inconclusive."
+        data = sweep_report(summary, verdict, headline, line)
     report.write(data, settings.report_path)
 
 
@@ -418,8 +420,8 @@ def _format_speed(summary: Summary, seconds: float) -> str:
 
 
 def _format_coverage(summary: Summary) -> str:
-    hit = [f"{name}={count}" for name, count in summary.coverage.items() if count]
-    return f"marks: {'; '.join(hit) or 'none'}"
+    hit_counts = [f"{name}={count}" for name, count in summary.coverage.items() if count]
+    return f"marks: {'; '.join(hit_counts) or 'none'}"
 
 
 def _format_summary(

@@ -18,7 +18,7 @@ from jepsen_like.outcome import Outcome
 from jepsen_like.time_limit import time_limit
 
 SIMULATORS = {"edges": edges, "formation": formation}
-"""Each has ``simulate``, ``summary`` and ``EXPECTED``."""
+"""Each has ``simulate``, ``summary`` and ``REQUIRED_EVENTS``."""
 
 SEEDS_PER_CHUNK = 5
 """Seeds per work item."""
@@ -38,7 +38,7 @@ def simulate_model(
         if outcome.name:
             violations += 1
             _print_violation(profile, outcome, as_json)
-    expected = simulator.EXPECTED if len(seeds) > 1 else ()
+    expected = simulator.REQUIRED_EVENTS if len(seeds) > 1 else ()
     gaps = [f"never reached: {event}" for event in expected if not hits[event]]
     status = ExitCode.NO if violations else ExitCode.UNKNOWN if gaps else ExitCode.YES
     seconds = round(time.perf_counter() - started_at, 1)

@@ -34,7 +34,7 @@ from statemachines.edge_config.mvcc import KEY, REVISION, VALUE
 
 SITE_KEY_COUNT: Final = 8
 SITE_VALUES: Final = (b"open", b"open", b"shut", None)
-AGE_TOLERANCE_US: Final = 10
+STALENESS_TOLERANCE_US: Final = 10
 SHARED_KEYS: Final = ("shared/a", "shared/b")
 
 
@@ -61,16 +61,16 @@ class SiteWorkload:
         ] = {}  # the key of each acknowledged shared value
         self._revision = 0
         edge.check = self._check_revision
-        edge.check_age = self._check_age
+        edge.check_staleness = self._check_staleness
 
-    def _copy_status(self) -> CopyStatus:
+    def _edge_status(self) -> CopyStatus:
         return decode_status(self.edge.machine.query(status_query()))
 
     async def run(self) -> None:
         """Write and read until ``is_writing`` is cleared."""
         while self.is_writing:
             if (
-                self._copy_status().position.cluster_id
+                self._edge_status().position.cluster_id
             ):  # an edge accepts no clients before its first copy
                 if "disk full" not in self.edge.faults:
                     self._rng.choice(
@@ -138,7 +138,7 @@ class SiteWorkload:
 
     def _check_revision(self) -> None:
         """Check that the copy never goes back, and equals the cluster's state at its revision."""
-        metadata, site = self._copy_status().position, self.edge.site
+        metadata, site = self._edge_status().position, self.edge.site
         if metadata.revision < self._revision:
             raise Violation("exact copy", f"{site} went back from revision {self._revision}")
         if metadata.revision == self._revision:
@@ -153,14 +153,14 @@ class SiteWorkload:
             if self._key_revisions(prefix) != {key: at for key, at in state.items() if at}:
                 raise Violation("exact copy", f"{prefix} at {site} is wrong at {metadata.revision}")
 
-    def _check_age(self, age: int) -> None:
+    def _check_staleness(self, age: int) -> None:
         """Check that the copy has every setting that was written more than ``age`` us ago."""
-        metadata, cluster, site = self._copy_status().position, self.edge.cluster, self.edge.site
+        metadata, cluster, site = self._edge_status().position, self.edge.cluster, self.edge.site
         for revision in range(metadata.revision + 1, len(cluster.revisions)):
             keys = [item[KEY] for item in cluster.revisions[revision]]
             if any(key.startswith(metadata.scope) and is_setting(key) for key in keys):
                 actual = elapsed_us() - cluster.acknowledged_at[revision]
-                if actual > age + AGE_TOLERANCE_US:
+                if actual > age + STALENESS_TOLERANCE_US:
                     text = f"{site} reports an age of {age} us, but lacks revision {revision}"
                     raise Violation("bounded staleness", f"{text}, written {actual} us ago")
                 self.edge.run.record(site, "age checked while behind")
@@ -177,7 +177,7 @@ class SiteWorkload:
 
     def has_converged(self) -> bool:
         """Return whether the edge has uploaded every write, and has every change of a setting."""
-        copy = self._copy_status()
+        copy = self._edge_status()
         return (
             bool(copy.position.cluster_id)
             and not copy.pending_count
@@ -212,12 +212,12 @@ class SiteWorkload:
             conflict_keys = {
                 each.kept_as for each in self.edge.results if each.wanted == {key: value}
             }
-            saved = [
+            saved_conflicts = [
                 run_sync(read_conflict(client.EdgeConfigClient(reader), at))
                 for at in sorted(conflict_keys)
                 if at
             ]
-            if len(conflict_keys) != 1 or counts[value] + saved.count({key: value}) != 1:
+            if len(conflict_keys) != 1 or counts[value] + saved_conflicts.count({key: value}) != 1:
                 text = f"{value[:12]!r} was applied {counts[value]} times"
                 raise Violation(
                     "exactly-once upload", f"{text}, and reported as {sorted(conflict_keys)}"

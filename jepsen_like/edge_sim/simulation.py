@@ -29,10 +29,10 @@ ETCD_SEED_FRACTION: Final = 0.3
 BULK_SEED_FRACTION: Final = 0.04
 """The fractions of seeds with an etcd client, and with a large revision from that client."""
 
-SETTLE_TIMEOUT_S: Final = 600.0
+CONVERGENCE_TIMEOUT_S: Final = 600.0
 """How long edges may take after the last fault, while unrelated keys keep being written."""
 
-EXPECTED: Final = (
+REQUIRED_EVENTS: Final = (
     *("write acknowledged", "read checked", "equal writes in one batch", "crash", "compaction"),
     *("answer lost", "command arrived late", "upload postponed", "copy brought up to date"),
     *("a write of this site was refused", "a write of this site was put aside"),
@@ -90,28 +90,29 @@ async def _run_scenario(run: Run, etcd_rng: random.Random) -> None:
     ]
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_write_unrelated_keys, run, cluster)
-        for program in workloads:
-            nursery.start_soon(_serve, program)
-        async with trio.open_nursery() as etcd:
+        for workload in workloads:
+            nursery.start_soon(_serve, workload)
+        async with trio.open_nursery() as etcd_nursery:
             if (sample := etcd_rng.random()) < ETCD_SEED_FRACTION:
-                etcd.start_soon(
+                etcd_nursery.start_soon(
                     etcd_writer.write, run, cluster, etcd_rng, sample < BULK_SEED_FRACTION
                 )
             await _inject_faults(run, cluster, workloads)
-            etcd.cancel_scope.cancel()
-        for program in workloads:
-            program.is_writing = False
-        with trio.move_on_after(SETTLE_TIMEOUT_S) as timeout:
-            while not all(program.has_converged() for program in workloads):  # noqa: ASYNC110
+            etcd_nursery.cancel_scope.cancel()
+        for workload in workloads:
+            workload.is_writing = False
+        with trio.move_on_after(CONVERGENCE_TIMEOUT_S) as timeout:
+            while not all(workload.has_converged() for workload in workloads):  # noqa: ASYNC110
                 await trio.sleep(2)
         if timeout.cancelled_caught:
             raise Violation(
-                "progress", f"an edge has not caught up {SETTLE_TIMEOUT_S:.0f} s after all faults"
+                "progress",
+                f"an edge has not caught up {CONVERGENCE_TIMEOUT_S:.0f} s after all faults",
             )
         await trio.sleep(30)  # commands that are still in flight must have no effect
-        for program in workloads:
-            program.check_uploads()
-            etcd_writer.check_reads(program.edge)
+        for workload in workloads:
+            workload.check_uploads()
+            etcd_writer.check_reads(workload.edge)
         nursery.cancel_scope.cancel()
 
 
@@ -123,13 +124,13 @@ async def _inject_faults(run: Run, cluster: Cluster, workloads: list[SiteWorkloa
             faults.start_soon(_inject_fault, run, cluster, rng.choice(workloads).edge)
 
 
-async def _serve(program: SiteWorkload) -> None:
+async def _serve(workload: SiteWorkload) -> None:
     try:
-        await program.edge.serve(program.run)
+        await workload.edge.serve(workload.run)
     except* Violation:
         raise
     except* Exception as errors:
-        raise Violation("progress", f"{program.edge.site} stopped: {errors!r}") from errors
+        raise Violation("progress", f"{workload.edge.site} stopped: {errors!r}") from errors
 
 
 async def _write_unrelated_keys(run: Run, cluster: Cluster) -> None:

@@ -140,7 +140,7 @@ class _StalenessChecker(EdgeStalenessTracker):
 
     def mark_synced(self, timestamp: int) -> None:
         super().mark_synced(timestamp)
-        self._edge.check_age(self.age(elapsed_us(), 0))
+        self._edge.check_staleness(self.age(elapsed_us(), 0))
 
 
 class Edge(StateMachineHost):
@@ -149,19 +149,19 @@ class Edge(StateMachineHost):
     Attributes:
         faults: The active faults: "link down", "lossy link", "disk full" and "bad certificate".
         results: Every ``UploadResult`` that the edge has reported.
-        check_age: Called with the reported staleness in microseconds, whenever it drops.
+        check_staleness: Called with the reported staleness in microseconds, whenever it drops.
         check: Called after each slot.
     """
 
-    def __init__(self, run: Run, cluster: Cluster, site: str, rule: str) -> None:
+    def __init__(self, run: Run, cluster: Cluster, site: str, conflict_rule: str) -> None:
         super().__init__(ConfigCopy(EDGE_LIMITS))
         self.run, self.cluster, self.site = run, cluster, site
         self.scope = (f"{site}/", "shared/", "defaults/")
         self.faults: set[str] = set()
         self.results: list[UploadResult] = []
         self.check: Callable[[], None] = lambda: None
-        self.check_age: Callable[[int], None] = lambda _: None
-        self._rules = Rules({"shared/": rule})
+        self.check_staleness: Callable[[int], None] = lambda _: None
+        self._conflict_rules = Rules({"shared/": conflict_rule})
         self._snapshot = list(self.machine.snapshot())
         self._log: list[tuple[bytes, Stamp]] = []
         self._process_scope = trio.CancelScope()
@@ -216,7 +216,7 @@ class Edge(StateMachineHost):
             uplink=Uplink(log),
             log=log,
             rng=self.run.rng,
-            rules=self._rules,
+            rules=self._conflict_rules,
             on_result=self.results.append,
         )
 

@@ -33,7 +33,7 @@ class Bounds:
         crashes: The maximum number of crashes, of all nodes together.
         alpha: The maximum number of slots in flight.
         quorums: The sizes of the phase-1 and phase-2 quorums at bootstrap, or None for majorities.
-        change_to: The voters of a second configuration, which any leader may propose.
+        next_voters: The voters of a second configuration, which any leader may propose.
     """
 
     voters: int = 3
@@ -43,12 +43,12 @@ class Bounds:
     crashes: int = 0
     alpha: int = 2
     quorums: tuple[int, int] | None = None
-    change_to: tuple[NodeId, ...] = ()
+    next_voters: tuple[NodeId, ...] = ()
 
     def __str__(self) -> str:
         quorums = self.initial_configuration.quorums
         assert isinstance(quorums, Quorums)
-        change = f", change to {','.join(map(str, self.change_to))}" if self.change_to else ""
+        change = f", change to {','.join(map(str, self.next_voters))}" if self.next_voters else ""
         return (
             f"voters {self.voters}, quorums {quorums.phase1} and {quorums.phase2},"
             f" proposers {self.proposers}, ballots {self.ballots}, slots {self.slots},"
@@ -58,7 +58,7 @@ class Bounds:
     @cached_property
     def nodes(self) -> tuple[Voter, ...]:
         """All nodes, in the order of their IDs."""
-        return tuple(map(voter, range(1, max(self.voters, self.proposers, *self.change_to) + 1)))
+        return tuple(map(voter, range(1, max(self.voters, self.proposers, *self.next_voters) + 1)))
 
     @cached_property
     def initial_configuration(self) -> Configuration:
@@ -69,8 +69,8 @@ class Bounds:
 
     @cached_property
     def next_configuration(self) -> Configuration:
-        """The configuration with the voters ``change_to``."""
-        quorums = Quorums.majority(set(map(voter, self.change_to)))
+        """The configuration with the voters ``next_voters``."""
+        quorums = Quorums.majority(set(map(voter, self.next_voters)))
         return Configuration(2, quorums, next_node=len(self.nodes) + 1, feature=_FEATURE_LEVEL)
 
     def symmetries(self) -> Iterable[dict[Voter, Voter]]:
@@ -81,7 +81,7 @@ class Bounds:
         """
         classes: dict[object, list[Voter]] = {}
         for each in self.nodes:
-            memberships = (each.node <= self.voters, each.node in self.change_to)
+            memberships = (each.node <= self.voters, each.node in self.next_voters)
             classes.setdefault(
                 each.node if each.node <= self.proposers else memberships, []
             ).append(each)

@@ -36,7 +36,7 @@ class UnorderedTuple(tuple[Any, ...]):
     """A set of unhashable items. Its fingerprint ignores their order and any duplicates."""
 
 
-class _Alias:
+class _BackReference:
     """Marks a further reference to a mutable object, which is identified by its visit number."""
 
 
@@ -125,15 +125,15 @@ class FingerprintTable:
                 memo[fingerprint] = self._intern(kind, label, permuted_children)
         return memo[fingerprint]
 
-    def _visit(self, value: Any, visits: dict[int, int]) -> Fingerprint:
+    def _visit(self, value: Any, visit_order: dict[int, int]) -> Fingerprint:
         kind: type = type(value)
         shape, is_mutable, slots = _classify(kind)
         if shape is _Shape.ATOM:
             return self._intern(kind, repr(value), [], value)
         if is_mutable:
-            if id(value) in visits:
-                return self._intern(_Alias, visits[id(value)], [])
-            visits[id(value)] = len(visits)
+            if id(value) in visit_order:
+                return self._intern(_BackReference, visit_order[id(value)], [])
+            visit_order[id(value)] = len(visit_order)
         label: Any = None
         if shape is _Shape.OBJECT:
             fields = getattr(value, "__dict__", {})
@@ -144,7 +144,9 @@ class FingerprintTable:
         else:
             items, label = value, value.maxlen if kind is deque else None
         fingerprint_by_id = self._fingerprint_by_id
-        children = [fingerprint_by_id.get(id(item)) or self._visit(item, visits) for item in items]
+        children = [
+            fingerprint_by_id.get(id(item)) or self._visit(item, visit_order) for item in items
+        ]
         return self._intern(kind, label, children)
 
     def _intern(
@@ -167,7 +169,7 @@ class FingerprintTable:
 
     def _build(self, term: _Term, built_objects: list[Any]) -> Any:
         kind: Any = term.kind
-        if kind is _Alias:
+        if kind is _BackReference:
             return built_objects[term.label]
         shape, is_mutable, _ = _classify(kind)
         value: Any = None

@@ -83,19 +83,19 @@ class StepChecker:
     Args:
         me: The node.
         agreement: Its state before the step.
-        log: Its records, of which the first ``durable`` are durable.
-        durable: See ``log``.
+        log: Its records, of which the first ``durable_count`` are durable.
+        durable_count: See ``log``.
     """
 
     def __init__(
-        self, me: Voter, agreement: Agreement, log: Sequence[Record], durable: int
+        self, me: Voter, agreement: Agreement, log: Sequence[Record], durable_count: int
     ) -> None:
         self._me = me
         self._agreement = agreement
         self._facts: list[Fact] = []
         self._prev_decided_through = self._applied_through = agreement.learner.decided_through
         self._history = ObservedNodeState(me, promised=agreement.acceptor.promised)
-        for record in log[:durable]:
+        for record in log[:durable_count]:
             self._record_durable(record)
 
     def on_restart(self) -> None:
@@ -150,7 +150,7 @@ class StepChecker:
         require(through == self._applied_through, 5, text, self._me, through, self._applied_through)
         decided = {}
         for slot in acceptor.slots_above(0):
-            if (stored := acceptor.held(slot)) is not None and stored.decided:
+            if (stored := acceptor.entry_at(slot)) is not None and stored.decided:
                 decided[slot] = stored.value
                 self._add_entry(DecidedRecord(slot, stored.value))
         if through != self._prev_decided_through:

@@ -60,10 +60,10 @@ class Node:
     Attributes:
         crashes: How often this node may still crash. Once that is 0, its writes complete at once.
             Without a crash, a slow write only delays messages, which the network does anyway.
-        campaigns: How often it has campaigned.
-        log: Its records, of which the first ``durable`` survive a crash.
-        deferred_messages: Messages that wait for an fsync, each with the value of ``durable`` that
-            it needs.
+        campaign_count: How often it has campaigned.
+        log: Its records, of which the first ``durable_count`` survive a crash.
+        deferred_messages: Messages that wait for an fsync, each with the value of ``durable_count``
+            that it needs.
         is_disk_stalled: Whether nothing more becomes durable before the next crash. A step that
             writes behind an unfinished write stalls the disk. If that write is to survive, it can
             complete before the step instead.
@@ -72,13 +72,13 @@ class Node:
     def __init__(self, me: Voter, crashes: int, bounds: Bounds) -> None:
         self.me = me
         self.crashes = crashes
-        self.campaigns = 0
+        self.campaign_count = 0
         self.log: tuple[Record, ...] = (PromisedRecord(BALLOT_ZERO),)
-        self.durable = 1
+        self.durable_count = 1
         self._start(bounds)
 
     def _start(self, bounds: Bounds) -> Decisions:
-        self.log = self.log[: self.durable]
+        self.log = self.log[: self.durable_count]
         self.deferred_messages = UnorderedTuple()
         self.is_disk_stalled = False
         self._drop_counts: Counter[str] = Counter()
@@ -99,11 +99,11 @@ class Node:
         enabled_by_action = {
             Action.CAMPAIGN: is_proposer and agreement.may_campaign,
             Action.SUBMIT: proposer.leading,
-            Action.CHANGE: proposer.leading and has_initial_config and bool(bounds.change_to),
+            Action.CHANGE: proposer.leading and has_initial_config and bool(bounds.next_voters),
             Action.RESEND: is_proposer,
             Action.RECONNECT: is_proposer,
             Action.ANNOUNCE: agreement.acceptor.highest > 0,
-            Action.SYNC: self.durable < len(self.log),
+            Action.SYNC: self.durable_count < len(self.log),
             Action.CRASH: self.crashes > 0,
         }
         return [action for action in Action if enabled_by_action[action]]
@@ -134,17 +134,17 @@ class Node:
         if event is Action.CRASH:
             self.crashes -= 1
             decisions = self._start(bounds)
-        observer = StepChecker(self.me, self.agreement, self.log, self.durable)
+        checker = StepChecker(self.me, self.agreement, self.log, self.durable_count)
         if event is Action.CRASH:
-            observer.on_restart()
+            checker.on_restart()
         elif event is Action.SYNC:
-            self._sync(observer)
+            self._sync(checker)
         elif isinstance(event, Action):
             self._perform_action(event, bounds, out)
         else:
             decisions = self._receive(event.sender or self.me, event.content, out)
         if decisions is not None:
-            observer.on_learn(decisions.ready)
+            checker.on_learn(decisions.ready)
             out += decisions.writes
         self.agreement.start_leading(Moment(0, 0), FROZEN_INSTANT)
         self.agreement.propose(0, FROZEN_INSTANT, out)
@@ -152,22 +152,24 @@ class Node:
         self.agreement.proposer.forget(CLIENT_ID)
         self.agreement.proposer.submit_change(None)
         self._drop_counts.clear()  # statistics, which the core never reads
-        if self.durable < len(self.log) and any(isinstance(e, Persist) and e.records for e in out):
+        if self.durable_count < len(self.log) and any(
+            isinstance(e, Persist) and e.records for e in out
+        ):
             self.is_disk_stalled, self.log, self.deferred_messages = (
                 True,
-                self.log[: self.durable],
+                self.log[: self.durable_count],
                 UnorderedTuple(),
             )
         for effect in out:
-            self._execute(effect, observer)
-        while not self.crashes and self.durable < len(self.log):
-            self._sync(observer)
-        facts = observer.finish(bounds)
+            self._execute(effect, checker)
+        while not self.crashes and self.durable_count < len(self.log):
+            self._sync(checker)
+        facts = checker.finish(bounds)
         if not self.crashes:
             # No recovery will read the log again, so keep only what the invariants read.
             kept = [r for r in self.log if isinstance(r, IssuedRecord | AcceptedRecord)]
             self.log = (*kept, PromisedRecord(self.agreement.acceptor.promised))
-            self.durable = len(self.log)
+            self.durable_count = len(self.log)
         return facts
 
     def _perform_action(self, action: Action, bounds: Bounds, out: list[Effect]) -> None:
@@ -175,7 +177,7 @@ class Node:
         all_nodes = bounds.nodes
         peers = [each for each in all_nodes if each != self.me]
         if action is Action.CAMPAIGN:
-            self.campaigns += 1
+            self.campaign_count += 1
             out += agreement.campaign(BALLOT_ZERO, FROZEN_INSTANT)
         elif action is Action.SUBMIT:
             last = max([agreement.learner.decided_through, *proposer.in_flight])
@@ -217,34 +219,34 @@ class Node:
         raise NotImplementedError(f"the model checker cannot deliver {message}")
 
     def _stop_if_preempted(self) -> None:
-        if self.agreement.proposer.is_outbid_by(self.agreement.acceptor.promised):
+        if self.agreement.proposer.is_preempted_by(self.agreement.acceptor.promised):
             self.agreement.stop()
 
-    def _execute(self, effect: Effect, observer: StepChecker) -> None:
+    def _execute(self, effect: Effect, checker: StepChecker) -> None:
         if isinstance(effect, Persist):
             for record in effect.records:
-                observer.on_append(record)
+                checker.on_append(record)
             if self.is_disk_stalled:
                 return
             self.log += effect.records
             deferred_sends = [(len(self.log), voter(send.to), send.message) for send in effect.then]
             self.deferred_messages = UnorderedTuple((*self.deferred_messages, *deferred_sends))
-            self._send_deferred_messages(observer)
+            self._send_deferred_messages(checker)
         elif not isinstance(effect, Send):
             raise NotImplementedError(f"the model checker cannot execute {effect}")
         elif not isinstance(effect.message, Nack):  # only leader election reads a Nack
-            observer.on_send(voter(effect.to), effect.message)
+            checker.on_send(voter(effect.to), effect.message)
 
-    def _sync(self, observer: StepChecker) -> None:
+    def _sync(self, checker: StepChecker) -> None:
         """Make one more record durable, so that a crash can keep any prefix of the log."""
-        self.durable += 1
-        observer.on_sync(self.log[self.durable - 1])
-        self._send_deferred_messages(observer)
+        self.durable_count += 1
+        checker.on_sync(self.log[self.durable_count - 1])
+        self._send_deferred_messages(checker)
 
-    def _send_deferred_messages(self, observer: StepChecker) -> None:
+    def _send_deferred_messages(self, checker: StepChecker) -> None:
         for required, to, message in self.deferred_messages:
-            if required <= self.durable:
-                observer.on_send(to, message)
+            if required <= self.durable_count:
+                checker.on_send(to, message)
         self.deferred_messages = UnorderedTuple(
-            each for each in self.deferred_messages if each[0] > self.durable
+            each for each in self.deferred_messages if each[0] > self.durable_count
         )

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from jepsen_like.explore.bounds import Bounds
 from jepsen_like.explore.invariants import Fact
-from jepsen_like.explore.space import Bits, Move, State, StateSpace, iter_bits
+from jepsen_like.explore.space import Bitset, Move, State, StateSpace, iter_bits
 from jepsen_like.sim.invariants import Violation
 from paxos.core.consensus.records import AcceptedRecord, DecidedRecord
 
@@ -57,18 +57,18 @@ def search(bounds: Bounds, seconds: float, memory_bytes: float) -> Result:
     """
     check_limits = partial(_exceeded_limit, time.monotonic() + seconds, memory_bytes)
     space = StateSpace(bounds)
-    result = visit(space, check_limits)
+    result = visit_states(space, check_limits)
     if result.violation is not None or result.exceeded_limit is not None:
         return result
-    for had_effect in space.stale_deliveries():
+    for had_effect in space.deliver_stale_promises():
         if had_effect:
-            return visit(StateSpace(bounds, discard_stale=False), check_limits)
+            return visit_states(StateSpace(bounds, discard_stale=False), check_limits)
         if limit := check_limits():
             return replace(result, exceeded_limit=limit)
     return result
 
 
-def visit(space: StateSpace, check_limits: Callable[[], str | None]) -> Result:
+def visit_states(space: StateSpace, check_limits: Callable[[], str | None]) -> Result:
     """Visit the states in the order of their depth, until ``check_limits`` names a limit."""
     # Only the keys are canonical. Each link holds states that were really reached, so a trace needs
     # no renaming.
@@ -112,13 +112,13 @@ def _exceeded_limit(deadline: float, memory_bytes: float) -> str | None:
 
 def _format_trace(space: StateSpace, link: _PathNode) -> tuple[str, ...]:
     """Describe the steps that lead to ``link``, and the silent steps that they need."""
-    steps: list[tuple[int, Bits]] = []
+    steps: list[tuple[int, Bitset]] = []
     while link.parent is not None:
         steps[:0] = [(link.node_index, event) for event in link.move.events]
         link = link.parent
     *nodes, facts = link.state
     executed_steps: list[
-        tuple[int, Bits, Bits, bool]
+        tuple[int, Bitset, Bitset, bool]
     ] = []  # node index, event, new facts, whether silent
     for node_index, event in steps:
         step = space.step(nodes[node_index], event)

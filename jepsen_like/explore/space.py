@@ -17,7 +17,7 @@ Neither hides a violation or lengthens its trace:
   all executed and checked, but the cluster states between them are not stored.
 
 A third reduction discards *stale* promises, which their proposer no longer awaits. That the core
-ignores them is not assumed: ``stale_deliveries`` verifies it after the search.
+ignores them is not assumed: ``deliver_stale_promises`` verifies it after the search.
 """
 
 from __future__ import annotations
@@ -35,29 +35,29 @@ from jepsen_like.explore.node import Action, Node
 from jepsen_like.sim.invariants import Violation
 
 State = tuple[int, ...]
-Bits = int
+Bitset = int
 """A set of actions and facts. Each has one bit; see ``StateSpace.item_by_bit``."""
 
 
 class Step(NamedTuple):
     """A node's reaction to an event: its next state and its facts, or a violation."""
 
-    event: Bits
+    event: Bitset
     node: Fingerprint
-    facts: Bits
+    facts: Bitset
     violation: Violation | None = None
 
 
 class Move(NamedTuple):
     """A node's private steps, followed by one step that adds facts or violates an invariant."""
 
-    events: tuple[Bits, ...]
+    events: tuple[Bitset, ...]
     node: Fingerprint
-    facts: Bits
+    facts: Bitset
     violation: Violation | None = None
 
 
-def iter_bits(bits: Bits) -> Iterator[Bits]:
+def iter_bits(bits: Bitset) -> Iterator[Bitset]:
     """Yield the bits of a set, lowest first."""
     while bits:
         lowest_bit = bits & -bits
@@ -80,14 +80,14 @@ class StateSpace:
     def __init__(self, bounds: Bounds, discard_stale: bool = True) -> None:
         self.bounds = bounds
         self.table = FingerprintTable()
-        self.item_by_bit: dict[Bits, Action | Fact] = {}
-        self.ledger: Bits = 0
-        self._bits: dict[Fingerprint, Bits] = {}
+        self.item_by_bit: dict[Bitset, Action | Fact] = {}
+        self.ledger: Bitset = 0
+        self._bit_by_fingerprint: dict[Fingerprint, Bitset] = {}
         self._inbox_masks = [0] * len(bounds.nodes)  # the messages to each node
         self._outbox_masks = [0] * len(bounds.nodes)  # the facts that each node may add
         self._campaign_bit = self._get_bit(self.table.fingerprint(Action.CAMPAIGN))
         self._discard_stale = discard_stale
-        self._stale_promises: dict[tuple[Fingerprint, Bits], Bits] = {}  # by node and inbox
+        self._stale_promises: dict[tuple[Fingerprint, Bitset], Bitset] = {}  # by node and inbox
         self._successors: defaultdict[Fingerprint, set[Fingerprint]] = defaultdict(set)
         self._symmetries = list(bounds.symmetries())
         self._permutation_caches: list[dict[Fingerprint, Fingerprint]] = [
@@ -106,20 +106,20 @@ class StateSpace:
     def initial(self) -> Iterator[State]:
         """Yield one state for each way to distribute the crashes among the nodes."""
         bounds = self.bounds
-        for victims in combinations_with_replacement(bounds.nodes, bounds.crashes):
+        for crashing_nodes in combinations_with_replacement(bounds.nodes, bounds.crashes):
             yield (
                 *(
-                    self.table.fingerprint(Node(me, victims.count(me), bounds))
+                    self.table.fingerprint(Node(me, crashing_nodes.count(me), bounds))
                     for me in bounds.nodes
                 ),
                 0,
             )
 
-    def inbox(self, state: State, node_index: int) -> Bits:
+    def inbox(self, state: State, node_index: int) -> Bitset:
         """Return the messages that the node at index ``node_index`` can receive."""
         return state[-1] & self._inbox_masks[node_index]
 
-    def events(self, node: Fingerprint, inbox: Bits) -> Iterator[Bits]:
+    def events(self, node: Fingerprint, inbox: Bitset) -> Iterator[Bitset]:
         """Yield the actions and messages that a node can handle, whatever the campaign limit."""
         return iter_bits(self._cached_summary(node)[0] | inbox)
 
@@ -151,7 +151,7 @@ class StateSpace:
                 facts &= ~self._find_stale_promises(node, facts & self._inbox_masks[node_index])
         return state if facts == state[-1] else (*nodes, facts)
 
-    def stale_deliveries(self) -> Iterator[bool]:
+    def deliver_stale_promises(self) -> Iterator[bool]:
         """Deliver each discarded promise to every later state of its recipient.
 
         Yields:
@@ -190,7 +190,7 @@ class StateSpace:
                 min_state = min(min_state, (*nodes, self._cached_permute_facts(state[-1], number)))
         return min_state
 
-    def _permute_facts(self, facts: Bits, number: int) -> Bits:
+    def _permute_facts(self, facts: Bitset, number: int) -> Bitset:
         if facts & (facts - 1):
             return sum([self._cached_permute_facts(bit, number) for bit in iter_bits(facts)])
         if not facts:
@@ -203,7 +203,7 @@ class StateSpace:
             fingerprint, self._symmetries[number], self._permutation_caches[number]
         )
 
-    def _find_stale_promises(self, fingerprint: Fingerprint, inbox: Bits) -> Bits:
+    def _find_stale_promises(self, fingerprint: Fingerprint, inbox: Bitset) -> Bitset:
         if (fingerprint, inbox) not in self._stale_promises:
             node = self._cached_node(fingerprint)
             facts = {bit: self.item_by_bit[bit] for bit in iter_bits(inbox)}
@@ -214,26 +214,26 @@ class StateSpace:
             )
         return self._stale_promises[fingerprint, inbox]
 
-    def _get_bit(self, fingerprint: Fingerprint) -> Bits:
-        if fingerprint not in self._bits:
-            bit = self._bits[fingerprint] = 1 << len(self._bits)
+    def _get_bit(self, fingerprint: Fingerprint) -> Bitset:
+        if fingerprint not in self._bit_by_fingerprint:
+            bit = self._bit_by_fingerprint[fingerprint] = 1 << len(self._bit_by_fingerprint)
             item = self.item_by_bit[bit] = self.table.rebuild(fingerprint)
             if isinstance(item, Fact):
                 self.ledger |= bit if item.to is None else 0
                 for node_index, node in enumerate(self.bounds.nodes):
                     self._inbox_masks[node_index] |= bit if item.to == node else 0
                     self._outbox_masks[node_index] |= bit if item.sender in (node, None) else 0
-        return self._bits[fingerprint]
+        return self._bit_by_fingerprint[fingerprint]
 
-    def _summarize(self, fingerprint: Fingerprint) -> tuple[Bits, int]:
+    def _summarize(self, fingerprint: Fingerprint) -> tuple[Bitset, int]:
         """Return a node's possible actions, and how often it has campaigned."""
         node = self._cached_node(fingerprint)
         actions = sum(
             self._get_bit(self.table.fingerprint(action)) for action in node.actions(self.bounds)
         )
-        return actions, node.campaigns
+        return actions, node.campaign_count
 
-    def _step(self, fingerprint: Fingerprint, event: Bits) -> Step:
+    def _step(self, fingerprint: Fingerprint, event: Bitset) -> Step:
         node: Node = self.table.rebuild(fingerprint)
         try:
             facts = node.step(self.item_by_bit[event], self.bounds)
@@ -250,14 +250,14 @@ class StateSpace:
         self._successors[fingerprint].add(result)
         return Step(event, result, sum(bits))
 
-    def _find_silent_facts(self, node: Fingerprint, inbox: Bits) -> Bits:
+    def _find_silent_facts(self, node: Fingerprint, inbox: Bitset) -> Bitset:
         facts = 0
         for event in self.events(node, inbox):
             if event != self._campaign_bit and (step := self.step(node, event)).node == node:
                 facts |= step.facts
         return facts
 
-    def _find_steps(self, node: Fingerprint, inbox: Bits, ballots_exhausted: bool) -> list[Step]:
+    def _find_steps(self, node: Fingerprint, inbox: Bitset, ballots_exhausted: bool) -> list[Step]:
         """Return the steps that are not silent, each with the facts of the silent ones after it."""
         steps = []
         for event in self.events(node, inbox):
@@ -273,7 +273,7 @@ class StateSpace:
         return steps
 
     def _find_moves(
-        self, start: Fingerprint, inbox: Bits, known: Bits, ballots_exhausted: bool
+        self, start: Fingerprint, inbox: Bitset, known: Bitset, ballots_exhausted: bool
     ) -> list[Move]:
         """Search one node's private steps breadth-first.
 
@@ -307,7 +307,7 @@ class StateSpace:
                             moves.append(move._replace(facts=new & ~self._campaign_bit))
         return moves
 
-    def _check_ledger(self, ledger: Bits, node_index: int) -> Violation | None:
+    def _check_ledger(self, ledger: Bitset, node_index: int) -> Violation | None:
         entries = [self.item_by_bit[bit] for bit in iter_bits(ledger)]
         try:
             facts = [each for each in entries if isinstance(each, Fact)]

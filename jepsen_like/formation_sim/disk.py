@@ -42,7 +42,7 @@ class Disk:
         crash_point: Called at each crash point with its name. It may raise ``Crash``.
 
     Attributes:
-        clusters: The ID of every cluster that it was ever bound to.
+        cluster_ids: The ID of every cluster that it was ever bound to.
     """
 
     def __init__(self, mounted_at: int, crash_point: Callable[[str], None]) -> None:
@@ -50,7 +50,7 @@ class Disk:
         self._crash_point = crash_point
         self.texts: dict[str, str] = {}
         self.logs: dict[str, Log] = {}
-        self.clusters: set[str] = set()
+        self.cluster_ids: set[str] = set()
 
     def names(self) -> list[str]:
         """See ``NodeFileSystem``."""

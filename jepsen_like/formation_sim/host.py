@@ -72,7 +72,7 @@ class Process:
                 self.log = log
         self.formation = directory.formation()
         if self.cluster:
-            self._disk.clusters.add(self.cluster)
+            self._disk.cluster_ids.add(self.cluster)
 
 
 @dataclass(slots=True)

@@ -23,7 +23,7 @@ _DURABLE_WRITE_NAMES = (
     *("removing joining", "removing a log", "renaming a log"),
 )
 
-EXPECTED: Final = (
+REQUIRED_EVENTS: Final = (
     *(f"{size} nodes" for size in CLUSTER_SIZES),
     *(f"crash {when} {what}" for what in _DURABLE_WRITE_NAMES for when in ("before", "after")),
     *("crash while creating a log", "outdated answer", "write acknowledged", "healed"),
@@ -47,7 +47,7 @@ def simulate(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
 
 def summary(hits: Counter[str]) -> str:
     """Describe what a range of seeds did."""
-    crashes = sum(hits[event] for event in EXPECTED if event.startswith("crash"))
+    crashes = sum(hits[event] for event in REQUIRED_EVENTS if event.startswith("crash"))
     return (
         f"{hits['write acknowledged']} writes, {crashes} crashes at durable writes,"
         f" {hits['wipe'] + hits['unmount']} wipes, {hits['take over the']} replacements"
@@ -65,14 +65,16 @@ class _Run:
         self._fault_after_write_rate = rng.choice((0.0, 0.1, 0.5, 0.5))
         self._may_reconfigure = rng.random() < 0.4
         # Unrestricted faults usually destroy the quorum before anything is replaced.
-        focus = rng.choice(("any", "any", "first record", "straggler", *["one at a time"] * 4))
-        self._has_single_victim = focus == "one at a time"  # after the cluster has formed
+        fault_pattern = rng.choice(
+            ("any", "any", "first record", "straggler", *["one at a time"] * 4)
+        )
+        self._has_single_victim = fault_pattern == "one at a time"  # after the cluster has formed
         self._victim: Host | None = None
-        self._has_straggler = focus == "straggler"
+        self._has_straggler = fault_pattern == "straggler"
         self._has_fair_rounds = self._has_single_victim or self._has_straggler  # of fair rounds
-        if focus == "straggler":
+        if fault_pattern == "straggler":
             self._faults_max, self._fault_after_write_rate = 8, 0.0
-        elif focus == "first record":
+        elif fault_pattern == "first record":
             self._faults_max, self._fault_after_write_rate = 1, 0.7
         world.crash_rate = rng.choice((0.0, 0.05, 0.2))
         world.after_write = self._after_write
@@ -115,7 +117,7 @@ class _Run:
                 each.is_partitioned = False
 
     def _after_write(self, host: Host) -> None:
-        unbound_hosts = [each for each in self.world.hosts.values() if not each.disk.clusters]
+        unbound_hosts = [each for each in self.world.hosts.values() if not each.disk.cluster_ids]
         if self._has_straggler and unbound_hosts:
             # It has told the first peer that it is empty, and has yet to store the record.
             self._rng.choice(unbound_hosts).is_partitioned, self._has_straggler = True, False

@@ -24,7 +24,7 @@ class Probe:
     formation: Formation
     url: str
     epoch: int
-    may_form: bool
+    may_bootstrap: bool
     response: bytes | str | None = None
 
 
@@ -109,7 +109,7 @@ class World:
             probed_urls = [each.url for each in self.probes if each.formation is formation]
             for url in formation.targets(view):
                 if url not in probed_urls:
-                    probe = Probe(host, formation, url, formation.epoch, formation.may_form)
+                    probe = Probe(host, formation, url, formation.epoch, formation.may_bootstrap)
                     self.probes.append(probe)
             return
         self.record(type(step).__name__.lower(), host)
@@ -156,7 +156,7 @@ class World:
         if host is not probe.sender and (host.is_partitioned or probe.sender.is_partitioned):
             return "timed out"
         if process.log is None:
-            return encode_response(process.formation.answer(may_form=probe.may_form))
+            return encode_response(process.formation.answer(may_bootstrap=probe.may_bootstrap))
         incarnation, record, _ = process.directory.me
         return encode_response(Answer(probe.url, incarnation, (), record, self._view(process)))
 
@@ -202,8 +202,10 @@ class World:
             old_urls = [each.url for each in old.history[0].members]
             for member in self.clusters[name].history[0].members:
                 disk = self.hosts[member.url].disk
-                is_old = other in disk.clusters or (member.url in old_urls and not disk.mounted_at)
-                if is_old and disk.mounted_at < self._created_at[name]:
+                was_in_old_cluster = other in disk.cluster_ids or (
+                    member.url in old_urls and not disk.mounted_at
+                )
+                if was_in_old_cluster and disk.mounted_at < self._created_at[name]:
                     raise Violation(
                         "one cluster",
                         f"{other} and {name} have both served, although {member.url} has its disk",

@@ -20,7 +20,12 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from jepsen_like.harness import properties
-from jepsen_like.harness.properties import PropertyViolation, RequestText, diff_snapshots, display
+from jepsen_like.harness.properties import (
+    PropertyViolation,
+    RequestText,
+    current_formatter,
+    diff_snapshots,
+)
 from paxos.core.errors import PaxosError
 
 _EXIT_TIMEOUT_S = 5.0
@@ -276,5 +281,8 @@ def _describe_difference(
         return (
             f"the snapshot{when} is {baseline_state} in one process and {variant_state} in another"
         )
-    one, other = display().outcome(request, baseline), display().outcome(request, variant)
+    one, other = (
+        current_formatter().outcome(request, baseline),
+        current_formatter().outcome(request, variant),
+    )
     return f"{what} gives {one} in one process and {other} in another"

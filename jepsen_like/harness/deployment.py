@@ -100,12 +100,12 @@ class Deployment:
         up = [node for node in nodes if node.up]
         acceptors = [node.replica.acceptor for node in up]
         last = max(
-            (logged.entry.at.slot for logged in self._oracle.latest_reference.log), default=0
+            (record.entry.at.slot for record in self._oracle.latest_reference.log), default=0
         )
         rows = []
         for slot in range(1, last + 1):
             entries = {
-                n.voter: acceptor.held(slot) for n, acceptor in zip(up, acceptors, strict=True)
+                n.voter: acceptor.entry_at(slot) for n, acceptor in zip(up, acceptors, strict=True)
             }
             cells = []
             for node in nodes:

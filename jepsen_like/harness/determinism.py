@@ -175,11 +175,11 @@ class _MachinePair:
         shared = self._shared_state.find_change() or find_shared_attribute(
             self._first, self._second
         )
-        one, two = diff_snapshots(before, after)
+        first_diff, second_diff = diff_snapshots(before, after)
         text = (
             f"{RequestText(command)} changed a machine that did not run it: its snapshot went"
-            f" from {one}"
-            f" to {two}. They share {shared or 'some external state'}{_FIX_HINT}"
+            f" from {first_diff}"
+            f" to {second_diff}. They share {shared or 'some external state'}{_FIX_HINT}"
         )
         raise PropertyViolation(properties.NO_SHARED_STATE, text)
 
@@ -187,17 +187,18 @@ class _MachinePair:
         state = snapshot_bytes(self._first)
         if state != self._state:
             self._check_snapshot_stable(self._state)
-            one, two = diff_snapshots(state, self._state)
-            text = f"{what} different snapshots, {one} and {two}"
+            first_diff, second_diff = diff_snapshots(state, self._state)
+            text = f"{what} different snapshots, {first_diff} and {second_diff}"
             raise PropertyViolation(properties.DETERMINISTIC, text)
 
     def _check_snapshot_stable(self, state: bytes) -> None:
         """Check that a second snapshot of the unchanged state machine still equals ``state``."""
         rerun = snapshot_bytes(self._second)
         if rerun != state:
-            one, two = diff_snapshots(state, rerun)
+            first_diff, second_diff = diff_snapshots(state, rerun)
             text = (
-                f"snapshot is not deterministic: for the same state it returned {one}, then {two}"
+                "snapshot is not deterministic: for the same state it returned"
+                f" {first_diff}, then {second_diff}"
             )
             raise PropertyViolation(properties.DETERMINISTIC, text)
 

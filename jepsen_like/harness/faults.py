@@ -184,10 +184,10 @@ class FaultInjector:
         partitions, self._partitions = self._partitions, []
         for cut_links, cut in partitions:
             self._cluster.network.repair(cut_links, cut)
-            self.injected_counts["partition"] += cut.episode.effects > 0
-            start, stop = cut.episode.start_s, self._cluster.world.now
+            self.injected_counts["partition"] += cut.fault_record.effects > 0
+            start, stop = cut.fault_record.start_s, self._cluster.world.now
             target = " ".join(f"n{sender}->n{to}" for sender, to in cut_links)
-            self.bands.append(Band("partition", target, start, stop, cut.episode.effects))
+            self.bands.append(Band("partition", target, start, stop, cut.fault_record.effects))
         return "all partitions heal" if partitions else "there is no partition to heal"
 
 

@@ -25,8 +25,8 @@ from jepsen_like.harness.oracle import Oracle
 from jepsen_like.harness.properties import (
     PropertyViolation,
     RequestText,
+    current_formatter,
     diff_snapshots,
-    display,
     require,
 )
 from jepsen_like.harness.reference import ReferenceMachine
@@ -187,7 +187,7 @@ class InstrumentedMachine:
         if violation:
             text = "after {}, {} has the snapshot {}, and {} {}"
             message = text.format(
-                entry, node_label, display().state(state), invariant.name, violation
+                entry, node_label, current_formatter().state(state), invariant.name, violation
             )
             raise PropertyViolation(invariant.property_name, message, text)
         after = snapshot_bytes(self._machine)

@@ -6,7 +6,12 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from jepsen_like.harness import properties
-from jepsen_like.harness.properties import PropertyViolation, diff_snapshots, display, require
+from jepsen_like.harness.properties import (
+    PropertyViolation,
+    current_formatter,
+    diff_snapshots,
+    require,
+)
 from paxos.core.serving.hooks import as_exception
 from paxos.core.serving.recursion import set_recursion_budget
 from paxos.core.serving.results import describe_failure
@@ -46,7 +51,7 @@ class Answer:
     def __str__(self) -> str:
         if self.failed:
             return f"an error ({self.data.decode(errors='backslashreplace')})"
-        return display().result(self.request, self.data)
+        return current_formatter().result(self.request, self.data)
 
 
 def snapshot_bytes(machine: StateMachine) -> bytes:

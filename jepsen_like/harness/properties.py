@@ -86,15 +86,15 @@ def require(condition: bool, property_name: str, text: str, *args: object) -> No
 Describe = Callable[[bytes], object]
 """Formats a command or query for failure reports."""
 
-_BYTES_DISPLAY = BytesFormatter()
+_DEFAULT_FORMATTER = BytesFormatter()
 _FORMATTERS: ContextVar[tuple[Describe | None, BytesFormatter]] = ContextVar(
-    "format", default=(None, _BYTES_DISPLAY)
+    "format", default=(None, _DEFAULT_FORMATTER)
 )
 
 
 @contextmanager
 def use_formatters(
-    describe: Describe | None, fallback: BytesFormatter = _BYTES_DISPLAY
+    describe: Describe | None, fallback: BytesFormatter = _DEFAULT_FORMATTER
 ) -> Iterator[None]:
     """Within this context, format requests with ``describe``, and all else with ``fallback``."""
     token = _FORMATTERS.set((describe, fallback))
@@ -104,7 +104,7 @@ def use_formatters(
         _FORMATTERS.reset(token)
 
 
-def display() -> BytesFormatter:
+def current_formatter() -> BytesFormatter:
     """Return the display of the state machine under test."""
     return _FORMATTERS.get()[1]
 
@@ -132,7 +132,7 @@ class SnapshotDiff(NamedTuple):
     other: bytes
 
     def __str__(self) -> str:
-        return display().difference(self.data, self.other)
+        return current_formatter().difference(self.data, self.other)
 
 
 def diff_snapshots(one: bytes, other: bytes) -> tuple[SnapshotDiff, SnapshotDiff]:

@@ -11,7 +11,7 @@ import re
 from pathlib import Path
 
 from jepsen_like import report
-from jepsen_like.harness.properties import display
+from jepsen_like.harness.properties import current_formatter
 from jepsen_like.harness.run import Run
 from jepsen_like.harness.runner import run_scenario
 from jepsen_like.harness.subject import MachineUnderTest
@@ -50,7 +50,7 @@ def write(
 
 def _decode_history(history: list[Entry]) -> list[Entry]:
     """Decode the requests and results in the history of a typed state machine."""
-    formatter = display()
+    formatter = current_formatter()
     if not isinstance(formatter, TypedFormatter):
         return history
     requests: dict[int | str, bytes] = {}  # the latest request of each process

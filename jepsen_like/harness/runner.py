@@ -20,7 +20,12 @@ from jepsen_like.harness.log_check import LogChecker
 from jepsen_like.harness.log_entries import Command, Migration, Timers
 from jepsen_like.harness.machine_calls import Answer
 from jepsen_like.harness.oracle import Oracle
-from jepsen_like.harness.properties import PropertyViolation, RequestText, diff_snapshots, display
+from jepsen_like.harness.properties import (
+    PropertyViolation,
+    RequestText,
+    current_formatter,
+    diff_snapshots,
+)
 from jepsen_like.harness.run import APPLY, QUERY, WATCH, Line, Run, Tally
 from jepsen_like.harness.scenario import (
     Ask,
@@ -243,7 +248,7 @@ class _Runner:
                 f"{name}'s state machine is replaced by a fresh one, restored from its snapshot"
             )
             machine = self._deployment.get_machine(node)
-            self._line.results.append(display().state(machine.round_trip_snapshot()))
+            self._line.results.append(current_formatter().state(machine.round_trip_snapshot()))
             self._faults.injected_counts["snapshot"] += machine.applied > 0
 
     def _advance_to_next_timer(self, number: int) -> None:
@@ -458,7 +463,7 @@ class _Runner:
         return applied + sum(operation.is_done for operation in self._operations)
 
     def _last_command_slot(self) -> Slot:
-        entries = (logged.entry for logged in reversed(self._oracle.latest_reference.log))
+        entries = (record.entry for record in reversed(self._oracle.latest_reference.log))
         return next((entry.at.slot for entry in entries if isinstance(entry, Command)), 0)
 
     def _check_states(self) -> None:
@@ -498,7 +503,7 @@ class _Runner:
         run, effects = self._run, self._world.effects
         self._record_log_events()
         run.log = self._oracle.latest_reference.log
-        run.tally.timers = sum(isinstance(logged.entry, Timers) for logged in run.log)
+        run.tally.timers = sum(isinstance(record.entry, Timers) for record in run.log)
         run.tally.crashes = self._oracle.crashes
         run.tally.before_upgrade, run.tally.after_upgrade = self._oracle.upgrade_coverage()
         run.bands = sorted(self._faults.bands, key=lambda band: band.start_s)

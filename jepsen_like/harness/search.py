@@ -39,16 +39,16 @@ class Stage(NamedTuple):
     """One of the checks that are run for each scenario.
 
     Attributes:
-        derive: Reduces a scenario to the part that this stage checks.
+        derive_scenario: Reduces a scenario to the part that this stage checks.
         run: Runs the derived scenario.
     """
 
-    derive: Callable[[Scenario], Scenario]
+    derive_scenario: Callable[[Scenario], Scenario]
     run: Callable[[Scenario], Run]
 
     def evaluate(self, scenario: Scenario) -> Run:
         """Derive this stage's scenario and run it."""
-        return self.run(self.derive(scenario))
+        return self.run(self.derive_scenario(scenario))
 
 
 class SmallestFailure(NamedTuple):
@@ -81,7 +81,7 @@ class _Search:
     started_at: float = field(default_factory=time.monotonic)
     found_at: float = 0.0
 
-    def fails(self, scenario: Scenario) -> bool:
+    def finds_violation(self, scenario: Scenario) -> bool:
         """Return whether a generated scenario violates a property. The result is cached."""
         if scenario in self.results:
             return self.results[scenario]
@@ -124,17 +124,17 @@ class _Search:
         runs: dict[Scenario, Run | None] = {best.scenario: best}
 
         def still_fails(scenario: Scenario) -> bool:
-            derived = stage.derive(scenario)
-            if derived not in runs:
+            stage_scenario = stage.derive_scenario(scenario)
+            if stage_scenario not in runs:
                 if time.monotonic() - self.found_at > SHRINK_TIMEOUT_S:
                     return False
                 self.shrink_runs += 1
-                run = stage.run(derived)
-                runs[derived] = run if _is_same_failure(run, best) else None
-            return runs[derived] is not None
+                run = stage.run(stage_scenario)
+                runs[stage_scenario] = run if _is_same_failure(run, best) else None
+            return runs[stage_scenario] is not None
 
         minimal_scenario = shrink(best.scenario, still_fails, sources)
-        self.best = runs[stage.derive(minimal_scenario)]
+        self.best = runs[stage.derive_scenario(minimal_scenario)]
 
 
 def _is_same_failure(one: Run, other: Run) -> bool:
@@ -172,7 +172,7 @@ def search(
 
     def explore(scenario: Scenario) -> None:
         state.check_deadline()
-        if state.fails(scenario):
+        if state.finds_violation(scenario):
             raise _ViolationFoundError
 
     explore.__name__ = explore.__qualname__ = re.sub(r"\W", "_", f"explore {name}")

@@ -45,54 +45,58 @@ PAYLOAD_EXAMPLES_MAX = 100
 """The number of alternative payloads tried for the remaining steps."""
 
 
-def shrink(scenario: Scenario, fails: FailurePredicate, sources: PayloadStrategies) -> Scenario:
+def shrink(
+    scenario: Scenario, still_fails: FailurePredicate, sources: PayloadStrategies
+) -> Scenario:
     """Return the smallest failing scenario that can be found.
 
     Args:
         scenario: A failing scenario.
-        fails: Runs a candidate and returns whether it still fails.
+        still_fails: Runs a candidate and returns whether it still fails.
         sources: The strategies that generate alternative payloads.
     """
-    reduced_scenario = _minimize_scenario(scenario, fails)
+    reduced_scenario = _minimize_scenario(scenario, still_fails)
     # Hypothesis prefers fewer draws, so a payload that may be kept is rarely replaced. Allow that
     # only if replacing all of them loses the failure.
-    candidate = _shrink_payloads(reduced_scenario, fails, sources, allow_original=False)
+    candidate = _shrink_payloads(reduced_scenario, still_fails, sources, allow_original=False)
     candidate = (
         candidate
-        or _shrink_payloads(reduced_scenario, fails, sources, allow_original=True)
+        or _shrink_payloads(reduced_scenario, still_fails, sources, allow_original=True)
         or reduced_scenario
     )
     return (
-        reduced_scenario if candidate == reduced_scenario else _minimize_scenario(candidate, fails)
+        reduced_scenario
+        if candidate == reduced_scenario
+        else _minimize_scenario(candidate, still_fails)
     )
 
 
-def _minimize_scenario(scenario: Scenario, fails: FailurePredicate) -> Scenario:
+def _minimize_scenario(scenario: Scenario, still_fails: FailurePredicate) -> Scenario:
     """Remove steps and simplify, one change at a time, while the scenario still fails."""
-    scenario = _drop_steps(scenario, fails)
+    scenario = _drop_steps(scenario, still_fails)
     improved = True
     while improved:
         improved = False
         for candidate in _simplifications(scenario):
-            if fails(candidate):
-                scenario, improved = _drop_steps(candidate, fails), True
+            if still_fails(candidate):
+                scenario, improved = _drop_steps(candidate, still_fails), True
                 break
     return scenario
 
 
-def _drop_steps(scenario: Scenario, fails: FailurePredicate) -> Scenario:
+def _drop_steps(scenario: Scenario, still_fails: FailurePredicate) -> Scenario:
     length = max(1, len(scenario.steps) // 2)
     while True:
-        scenario, dropped = _drop_step_groups(scenario, length, fails)
+        scenario, dropped = _drop_step_groups(scenario, length, still_fails)
         if length == 1 and not dropped:
-            candidate = _drop_step_pair(scenario, fails)
+            candidate = _drop_step_pair(scenario, still_fails)
             if candidate is None:
                 return scenario
             scenario = candidate
         length = max(1, length // 2)
 
 
-def _drop_step_pair(scenario: Scenario, fails: FailurePredicate) -> Scenario | None:
+def _drop_step_pair(scenario: Scenario, still_fails: FailurePredicate) -> Scenario | None:
     """Remove two steps that can only be removed together. Return None if there is no such pair."""
     steps = scenario.steps
     if len(steps) > PAIR_REMOVAL_STEPS_MAX:
@@ -100,13 +104,13 @@ def _drop_step_pair(scenario: Scenario, fails: FailurePredicate) -> Scenario | N
     for one, other in itertools.combinations(range(len(steps)), 2):
         kept = steps[:one] + steps[one + 1 : other] + steps[other + 1 :]
         candidate = replace(scenario, steps=kept)
-        if fails(candidate):
+        if still_fails(candidate):
             return candidate
     return None
 
 
 def _drop_step_groups(
-    scenario: Scenario, length: int, fails: FailurePredicate
+    scenario: Scenario, length: int, still_fails: FailurePredicate
 ) -> tuple[Scenario, bool]:
     """Remove groups of steps, starting at the end, since steps after the failure are irrelevant."""
     start, dropped = len(scenario.steps) - length, False
@@ -114,7 +118,7 @@ def _drop_step_groups(
         steps = scenario.steps
         kept = steps[: max(start, 0)] + steps[max(start + length, 0) :]
         candidate = replace(scenario, steps=kept)
-        if len(kept) < len(steps) and fails(candidate):
+        if len(kept) < len(steps) and still_fails(candidate):
             scenario, dropped = candidate, True
         start -= length
     return scenario, dropped
@@ -192,7 +196,11 @@ def _step_simplifications(step: Step) -> Iterator[Step]:
 
 
 def _shrink_payloads(
-    scenario: Scenario, fails: FailurePredicate, sources: PayloadStrategies, *, allow_original: bool
+    scenario: Scenario,
+    still_fails: FailurePredicate,
+    sources: PayloadStrategies,
+    *,
+    allow_original: bool,
 ) -> Scenario | None:
     """Use Hypothesis to find the simplest failing payloads for the same steps, or return None."""
     payloads = [_payload(step) for step in scenario.steps]
@@ -212,7 +220,7 @@ def _shrink_payloads(
         candidate = replace(
             scenario, steps=tuple(_with_payload(step, payload) for step, payload in steps)
         )
-        if fails(candidate):
+        if still_fails(candidate):
             best = candidate
             raise _FailureReproducedError
 

@@ -13,7 +13,7 @@ from functools import partial
 from jepsen_like.harness import properties
 from jepsen_like.harness.cross_process import FactoryLocation, check_across_processes
 from jepsen_like.harness.machine_calls import Factory
-from jepsen_like.harness.properties import PropertyViolation, RequestText, display
+from jepsen_like.harness.properties import PropertyViolation, RequestText, current_formatter
 from jepsen_like.harness.run import Line, Run
 from jepsen_like.harness.scenario import Ask, Read, Scenario, Snapshot, Step, Watch
 from jepsen_like.sim.exception_site import exception_site
@@ -155,7 +155,7 @@ def _record_steps(
     run.lines.clear()
     for number, (command, result) in enumerate(zip(commands, results, strict=True), 1):
         line = Line(number, 0.0, "machine", f"a standalone machine applies {RequestText(command)}")
-        line.results += [] if result is None else [display().outcome(command, result)]
+        line.results += [] if result is None else [current_formatter().outcome(command, result)]
         run.lines.append(line)
     for query in queries:
         number = len(run.lines) + 1

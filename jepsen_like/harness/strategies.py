@@ -128,8 +128,8 @@ def scenarios(
         if fault not in omitted_faults and sources.get(kind, commands) is not None
     ]
     step = _step_strategy(kinds + _TIMER_KINDS if timers else kinds, sources, nodes, clients)
-    round_ = st.lists(step, max_size=ROUND_STEPS_MAX)
-    rounds = draw(st.lists(round_, min_size=ROUNDS_MIN, max_size=ROUNDS_MAX))
+    round_strategy = st.lists(step, max_size=ROUND_STEPS_MAX)
+    rounds = draw(st.lists(round_strategy, min_size=ROUNDS_MIN, max_size=ROUNDS_MAX))
     steps: list[Step] = [Ask(1, encode_request(draw(commands))) for _ in range(warm_up)]
     steps += [step for steps in rounds for step in steps]
     if upgrade:

@@ -108,18 +108,18 @@ def analyze(run: Run, check_seconds: float = CHECK_TIMEOUT_S) -> Analysis:
         run: The run.
         check_seconds: The checker's time budget per history.
     """
-    histories = [read_history(load.recorder.path) for load in run.loads]
+    histories = [read_history(load.recorder.path) for load in run.load_runners]
     checks = [
         each
-        for load, entries in zip(run.loads, histories, strict=True)
+        for load, entries in zip(run.load_runners, histories, strict=True)
         for each in _run_checkers(load, entries, Budget(seconds=check_seconds))
     ]
     missing: list[str] = []
     coverages = []
-    for load, entries in zip(run.loads, histories, strict=True):
+    for load, entries in zip(run.load_runners, histories, strict=True):
         coverage = _collect_coverage(run, load, entries)
         coverages.append(coverage)
-        if load is run.loads[0]:
+        if load is run.load_runners[0]:
             missing += coverage_gaps(coverage)
             missing += load.plan.workload.lacking(entries)
         else:
@@ -131,7 +131,7 @@ def analyze(run: Run, check_seconds: float = CHECK_TIMEOUT_S) -> Analysis:
     if run.abort_reason:
         missing.insert(0, run.abort_reason)
     violations = [
-        f"invalid response: {each}" for load in run.loads for each in load.invalid_responses
+        f"invalid response: {each}" for load in run.load_runners for each in load.invalid_responses
     ]
     violations += run.anomalies
     verdict, reason = _compute_verdict(checks, violations, missing)
@@ -228,10 +228,14 @@ def _collect_coverage(run: Run, load: LoadRunner, entries: Sequence[Entry]) -> C
         for each in run.phases
         if each.name in (PRE_FAULT_PHASE, POST_FAULT_PHASE)
     ]
-    final = next((each.start_s for each in run.phases if each.name == FINAL_READS_PHASE), None)
+    final_start_s = next(
+        (each.start_s for each in run.phases if each.name == FINAL_READS_PHASE), None
+    )
     keys = {entry.key for entry in entries if entry.type == "invoke"}
-    final_read_keys = set() if final is None else keys_with_final_read(entries, workload, final)
-    main = load is run.loads[0]
+    final_read_keys = (
+        set() if final_start_s is None else keys_with_final_read(entries, workload, final_start_s)
+    )
+    main = load is run.load_runners[0]
     return Coverage(
         seconds=run.seconds,
         total=count_operations(entries, workload),
@@ -264,7 +268,7 @@ def build_result_json(run: Run, analysis: Analysis) -> dict[str, Any]:
         "fail": counts.fail,
         "info": counts.info,
         "done": counts.completed,
-        "observed": counts.observed,
+        "observed": counts.observed_writes,
         "calm": None
         if fault_free_counts is None
         else {

@@ -166,7 +166,7 @@ class LiveCluster:
         *,
         timeout: float,  # noqa: ASYNC109 - of each request, not of this call
         rng: random.Random | None = None,
-        near: NodeId | None = None,
+        read_node: NodeId | None = None,
     ) -> AsyncIterator[Client]:
         """Open a client whose connections use the network links of one site.
 
@@ -174,15 +174,15 @@ class LiveCluster:
             site: The site to connect from.
             timeout: The request timeout, in seconds.
             rng: Randomness for jitter and the session.
-            near: The node to use for follower reads, or None to read from the leader.
+            read_node: The node to use for follower reads, or None to read from the leader.
         """
         current = replace(self.file, nodes=tuple(self._entries[node] for node in self.nodes))
         if self.network_kind == "direct":
-            context = service.open_client(current, timeout=timeout, rng=rng, near=near)
+            context = service.open_client(current, timeout=timeout, rng=rng, near=read_node)
         else:
             transport = _SiteTransport(self, self.sites[site])
             context = service.open_client(
-                current, timeout=timeout, transport_for=lambda _: transport, rng=rng, near=near
+                current, timeout=timeout, transport_for=lambda _: transport, rng=rng, near=read_node
             )
         async with context as client:
             yield client

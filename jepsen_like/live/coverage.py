@@ -64,7 +64,7 @@ class OperationCounts:
         fail: Operations that certainly did not take effect.
         info: Operations with an unknown outcome, including those that never ended.
         completed: Operations that the state machine accepted or rejected.
-        observed: Operations that observed another operation's write.
+        observed_writes: Operations that observed another operation's write.
     """
 
     operations: int = 0
@@ -72,7 +72,7 @@ class OperationCounts:
     fail: int = 0
     info: int = 0
     completed: int = 0
-    observed: int = 0
+    observed_writes: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,8 +111,8 @@ def coverage_gaps(
     )
     if coverage.total.completed < required:
         missing.append(f"only {coverage.total.completed} operations completed; {required} required")
-    if coverage.total.observed < requirements.observed_writes_min:
-        text = f"only {coverage.total.observed} operations observed a write"
+    if coverage.total.observed_writes < requirements.observed_writes_min:
+        text = f"only {coverage.total.observed_writes} operations observed a write"
         missing.append(f"{text}; {requirements.observed_writes_min} required")
     missing += _fault_free_gaps(coverage.fault_free_counts)
     for kind, effects in coverage.effects.items():
@@ -177,9 +177,9 @@ def count_in_intervals(
     """Count the operations started within ``spans``, given in seconds since the run began."""
     limits = [(int(start * 1e9), int(stop * 1e9)) for start, stop in spans]
     chosen = [
-        (invoke, end)
-        for invoke, end in pair_entries(history)
-        if any(start <= invoke.time < stop for start, stop in limits)
+        (invocation, end)
+        for invocation, end in pair_entries(history)
+        if any(start <= invocation.time < stop for start, stop in limits)
     ]
     return _count_outcomes(chosen, workload)
 
@@ -213,11 +213,14 @@ def keys_with_final_read(
     history: Sequence[Entry], workload: Workload, since_s: float
 ) -> set[str | None]:
     """Return the keys with a conclusive final operation started after ``since_s``."""
-    since, (final, _) = int(since_s * 1e9), workload.final
+    since, (final_function, _) = int(since_s * 1e9), workload.final
     return {
-        invoke.key
-        for invoke, end in pair_entries(history)
-        if invoke.time >= since and invoke.f == final and end is not None and workload.settled(end)
+        invocation.key
+        for invocation, end in pair_entries(history)
+        if invocation.time >= since
+        and invocation.f == final_function
+        and end is not None
+        and workload.settled(end)
     }
 
 
@@ -232,7 +235,7 @@ def _count_outcomes(
         fail=kinds.count("fail"),
         info=kinds.count("info"),
         completed=sum(has_response(end) for end in completions),
-        observed=sum(
+        observed_writes=sum(
             end is not None and end.type == "ok" and workload.observed(end.f, end.value)
             for end in completions
         ),

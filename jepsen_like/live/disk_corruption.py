@@ -29,7 +29,7 @@ from paxos.storage.segment_format import (
     decode_segment_header,
     is_zero,
 )
-from paxos.storage.snapshots import SnapshotCorrupt, snapshot_name
+from paxos.storage.snapshots import SnapshotCorrupt, parse_snapshot_name
 
 TargetKind = Literal["decided", "snapshot", "anywhere", "end"]
 """The target of corruption.
@@ -226,7 +226,7 @@ def _pick_range_in_file(files: Sequence[Path], rng: random.Random) -> ByteRange 
 
 
 def _is_intact(file: Path) -> bool:
-    name = snapshot_name(file.name)
+    name = parse_snapshot_name(file.name)
     if name is None:
         return True  # the identity file is intact, since the node is running
     try:

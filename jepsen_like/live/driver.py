@@ -95,7 +95,7 @@ class Driver:
 
     def _make_context(self) -> Context:
         return Context(
-            now_s=self._clock.seconds(),
+            now_s=self._clock.elapsed_s(),
             number=self._next_op_number,
             idle_processes=tuple(
                 sorted(self._process_by_thread[thread] for thread in self._idle_threads)
@@ -115,7 +115,7 @@ class Driver:
         self._channels[thread].send_nowait(op)
 
     async def _wait(self, until_s: float) -> None:
-        with trio.move_on_after(max(WAIT_MIN_S, until_s - self._clock.seconds())):
+        with trio.move_on_after(max(WAIT_MIN_S, until_s - self._clock.elapsed_s())):
             await self._operation_done.wait()
 
     # --- threads ---

@@ -121,7 +121,9 @@ async def open_edges(
 
 
 def _make_relay_proxy(routes: Mapping[str, str]) -> RelayProxy:
-    async def dial(scheme: str, url: str, _: address.Address, limit_s: float) -> trio.SocketStream:
-        return await address.dial(url, address.parse(routes[url], scheme), limit_s)
+    async def dial(
+        scheme: str, url: str, _: address.Address, timeout_s: float
+    ) -> trio.SocketStream:
+        return await address.dial(url, address.parse(routes[url], scheme), timeout_s)
 
     return RelayProxy(LOCAL_COPY_ADDRESS, routes.keys, lambda scheme: partial(dial, scheme))

@@ -18,7 +18,7 @@ Json = dict[str, Any]
 WORKLOADS = ("config", "register", "kv")
 """The workloads whose operations exist in etcd's API."""
 
-MACHINE = config.MACHINE_CLASS_PATH
+GATEWAY_MACHINE = config.MACHINE_CLASS_PATH
 """The state machine that gateways use."""
 
 

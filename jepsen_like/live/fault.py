@@ -26,7 +26,7 @@ from paxos.core.ids import NodeId
 Target = Literal["leader", "any"]
 """A fault's target: the current leader (any node if there is none), or a random node."""
 
-LOAD_TIMEOUT_S = 0.5
+WAIT_FOR_LOAD_TIMEOUT_S = 0.5
 """Maximum time that a fault waits for an operation to be in flight.
 
 The wait is needed because, even under load, there are many moments when no operation is in flight.
@@ -47,11 +47,11 @@ class ActiveFault:
         kind: The fault type.
         target: A description of the target, for reports.
         nodes: The target nodes.
-        on_leader: Whether the targets included the leader when they were selected.
+        targets_leader: Whether the targets included the leader when they were selected.
         in_flight: Number of operations in flight when the fault was injected.
         effects: Number of confirmed effects. Final once the fault has ended.
         is_injected: Whether the fault was injected.
-        reserved: The nodes reserved by this fault, which other faults must not select.
+        reserved_nodes: The nodes reserved by this fault, which other faults must not select.
         counts: Additional counters, by name.
         must_heal_last: Whether this fault can end only after the other faults have ended.
         follow_up: Work that continues after injection. If it is canceled, ``end`` completes it.
@@ -61,11 +61,11 @@ class ActiveFault:
     kind: str
     target: str
     nodes: tuple[NodeId, ...]
-    on_leader: bool = False
+    targets_leader: bool = False
     in_flight: int = 0
     effects: int = 0
     is_injected: bool = False
-    reserved: tuple[NodeId, ...] = ()
+    reserved_nodes: tuple[NodeId, ...] = ()
     counts: Counter[str] = field(default_factory=Counter)
     must_heal_last: bool = False
     follow_up: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
@@ -81,15 +81,15 @@ class FaultContext:
         rng: Selects targets.
         in_flight: Returns the number of operations in flight.
         on_inject: Called when a fault is injected.
-        reserved: For each node, the number of active faults that reserve it. A ``Nemesis`` creates
-            several ``FaultContext`` objects, which all share this counter.
+        reservations: For each node, the number of active faults that reserve it. A ``Nemesis``
+            creates several ``FaultContext`` objects, which all share this counter.
     """
 
     cluster: LiveCluster
     rng: random.Random
     in_flight: Callable[[], int] = lambda: 0
     on_inject: Callable[[ActiveFault], None] = field(default=lambda _: None)
-    reserved: Counter[NodeId] = field(default_factory=Counter)
+    reservations: Counter[NodeId] = field(default_factory=Counter)
 
     async def choose_target(self, target: Target) -> tuple[list[NodeId], NodeId | None]:
         """Return a list with one target (empty if no node is running), and the leader."""
@@ -106,30 +106,30 @@ class FaultContext:
             The record of the fault, which is not yet injected, or None if no node is available.
         """
         leader = await self.cluster.leader()
-        free_nodes = [node for node in self.running() if not self.reserved[node]]
+        free_nodes = [node for node in self.running() if not self.reservations[node]]
         chosen = self.rng.sample(free_nodes, min(count, len(free_nodes)))
         if target == "leader" and leader in free_nodes and leader not in chosen:
             chosen[:1] = [leader]
         if not chosen:
             return None
         nodes = tuple(sorted(chosen))
-        self.reserved.update(nodes)
-        return ActiveFault(kind, format_nodes(nodes), nodes, leader in nodes, reserved=nodes)
+        self.reservations.update(nodes)
+        return ActiveFault(kind, format_nodes(nodes), nodes, leader in nodes, reserved_nodes=nodes)
 
     async def reserve_all(self, kind: str) -> ActiveFault | None:
         """Reserve all running nodes, after waiting up to ``RESERVE_TIMEOUT_S`` for other faults."""
         with trio.move_on_after(RESERVE_TIMEOUT_S):
-            while self.reserved.total():  # noqa: ASYNC110 - rare, and soon over
+            while self.reservations.total():  # noqa: ASYNC110 - rare, and soon over
                 await trio.sleep(RESERVE_POLL_INTERVAL_S)
         leader, nodes = await self.cluster.leader(), tuple(self.running())
         if not nodes:
             return None
-        self.reserved.update(nodes)
-        return ActiveFault(kind, format_nodes(nodes), nodes, leader in nodes, reserved=nodes)
+        self.reservations.update(nodes)
+        return ActiveFault(kind, format_nodes(nodes), nodes, leader in nodes, reserved_nodes=nodes)
 
     def is_killed(self, node: NodeId) -> bool:
         """Return whether a kill-all fault also reserves this node, and will restart it."""
-        return self.reserved[node] > 1
+        return self.reservations[node] > 1
 
     def running(self) -> list[NodeId]:
         """Return the nodes whose processes are alive."""
@@ -139,14 +139,14 @@ class FaultContext:
     async def end(self, active: ActiveFault) -> None:
         """End a fault and release its nodes."""
         await active.end()
-        self.reserved.subtract(active.reserved)
+        self.reservations.subtract(active.reserved_nodes)
 
     async def inject_under_load(self, active: ActiveFault) -> None:
         """Wait briefly for an operation to be in flight, then record the injection.
 
         The caller must inject the fault immediately afterward.
         """
-        with trio.move_on_after(LOAD_TIMEOUT_S):
+        with trio.move_on_after(WAIT_FOR_LOAD_TIMEOUT_S):
             while not self.in_flight():  # noqa: ASYNC110 - a workload sets no event for it
                 await trio.sleep(LOAD_POLL_INTERVAL_S)
         self.record_injection(active)

@@ -188,14 +188,14 @@ class Stagger:
 
     interval_s: float
     source: Generator
-    at_s: float = 0.0
+    next_op_at_s: float = 0.0
 
     def next(self, rng: Random, context: Context) -> Step:
         """Delegate if the next operation is due."""
-        if context.now_s < self.at_s:
-            return Pending(self.at_s), self
+        if context.now_s < self.next_op_at_s:
+            return Pending(self.next_op_at_s), self
         step, successor = self.source.next(rng, context)
-        at = self.at_s
+        at = self.next_op_at_s
         if isinstance(step, Op):
             at = max(at, context.now_s - CATCH_UP_MAX_S) + rng.expovariate(1 / self.interval_s)
         return step, Stagger(self.interval_s, successor, at)
@@ -254,13 +254,13 @@ class KeyRotation:
     This limits the number of operations per key, however long the history is.
 
     Attributes:
-        active_keys: Number of keys in use at a time.
+        active_key_count: Number of keys in use at a time.
         make_generator: Creates the generator for a key.
         key_count: Number of keys so far. They are named k0, k1, ...
         active: The generators of the current keys.
     """
 
-    active_keys: int
+    active_key_count: int
     make_generator: Callable[[str], Generator]
     key_count: int = 0
     active: tuple[Generator, ...] = ()
@@ -268,11 +268,11 @@ class KeyRotation:
     def next(self, rng: Random, context: Context) -> Step:
         """Poll the current keys' generators in random order."""
         key_count, active = self.key_count, list(self.active)
-        while len(active) < self.active_keys:
+        while len(active) < self.active_key_count:
             active.append(self.make_generator(f"k{key_count}"))
             key_count += 1
         until = math.inf
-        for position in rng.sample(range(self.active_keys), self.active_keys):
+        for position in rng.sample(range(self.active_key_count), self.active_key_count):
             step, active[position] = active[position].next(rng, context)
             while isinstance(step, Done):
                 step, active[position] = self.make_generator(f"k{key_count}").next(rng, context)

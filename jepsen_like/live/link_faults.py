@@ -126,7 +126,10 @@ async def _inject_partition(
 
     async def end() -> None:
         now = network.counters(links)
-        active.effects = int(now.blocked > before.blocked or now.broken > before.broken)
+        active.effects = int(
+            now.blocked_traffic > before.blocked_traffic
+            or now.broken_connections > before.broken_connections
+        )
         network.repair(links, mode)
         await trio.lowlevel.checkpoint()
 
@@ -171,16 +174,16 @@ class DegradeLinks:
         ]
         if not links:
             return None
-        on_leader = self.target == "all" or leader in chosen
+        targets_leader = self.target == "all" or leader in chosen
         active = ActiveFault(
-            self.kind, f"links of {format_nodes(chosen)}", tuple(chosen), on_leader
+            self.kind, f"links of {format_nodes(chosen)}", tuple(chosen), targets_leader
         )
         before = network.counters(links)
         await context.inject_under_load(active)
         network.set_conditions(links, self.conditions)
 
         async def end() -> None:
-            active.effects = int(network.counters(links).degraded > before.degraded)
+            active.effects = int(network.counters(links).degraded_traffic > before.degraded_traffic)
             network.set_conditions(links, NORMAL_CONDITIONS)
             await trio.lowlevel.checkpoint()
 

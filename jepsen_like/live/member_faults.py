@@ -117,7 +117,7 @@ async def start_new_node(context: FaultContext, new: NewNode) -> None:
     if node in cluster.nodes:
         return
     cluster.add_node(new)
-    context.reserved[node] += 1  # a kill during startup would look like a startup failure
+    context.reservations[node] += 1  # a kill during startup would look like a startup failure
     try:
         with trio.CancelScope(shield=True):
             await cluster.processes.start(node)
@@ -125,7 +125,7 @@ async def start_new_node(context: FaultContext, new: NewNode) -> None:
         if not context.is_killed(node):
             raise
     finally:
-        context.reserved[node] -= 1
+        context.reservations[node] -= 1
 
 
 @dataclass(slots=True)
@@ -184,7 +184,7 @@ class _MembershipChange:
             await cluster.wipe(self.old)
         active.effects = 1
         active.counts[self.step] += 1
-        if active.on_leader:
+        if active.targets_leader:
             active.counts["of the leader"] += 1
 
 

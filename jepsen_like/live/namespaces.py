@@ -180,8 +180,8 @@ class NamespaceNetwork:
         for location in {self._rule_location(link)[:2] for link in links}:
             self._collect_counters(*location)
         return LinkCounters(
-            blocked=sum(self._packet_counts[str(link), "cut"] for link in links),
-            degraded=sum(self._packet_counts[str(link), "loss"] for link in links),
+            blocked_traffic=sum(self._packet_counts[str(link), "cut"] for link in links),
+            degraded_traffic=sum(self._packet_counts[str(link), "loss"] for link in links),
         )
 
     def _update_filter_rule(self, action: str, link: Link, mode: str) -> None:

@@ -213,7 +213,7 @@ class Nemesis:
         self.effects[kind] += active.effects
         if active.in_flight:
             self.in_flight_effects[kind] += active.effects
-        if active.on_leader:
+        if active.targets_leader:
             self.leader_effects[kind] += min(1, active.effects)
 
     async def _record_exits(self) -> None:

@@ -68,15 +68,15 @@ class LinkCounters(NamedTuple):
     """Fault counters of links since the run began.
 
     Attributes:
-        blocked: Bytes (packets, with namespaces) blocked by a cut, plus blocked connection
+        blocked_traffic: Bytes (packets, with namespaces) blocked by a cut, plus blocked connection
             attempts.
-        broken: Established connections broken by a cut.
-        degraded: Bytes or packets delayed or dropped by ``LinkConditions``.
+        broken_connections: Established connections broken by a cut.
+        degraded_traffic: Bytes or packets delayed or dropped by ``LinkConditions``.
     """
 
-    blocked: int = 0
-    broken: int = 0
-    degraded: int = 0
+    blocked_traffic: int = 0
+    broken_connections: int = 0
+    degraded_traffic: int = 0
 
 
 class NetworkUnsupported(Exception):

@@ -35,8 +35,8 @@ def random_partition(
         node_order = [leader, *(node for node in node_order if node != leader)]
     elif shape == "star" and node_order[0] == leader:
         node_order.reverse()  # the center keeps its links, so it must not be the leader
-    minority = rng.randint(1, max(1, (len(nodes) - 1) // 2))
-    return [Link(*link) for link in partitions.links(shape, node_order, minority)]
+    minority_size = rng.randint(1, max(1, (len(nodes) - 1) // 2))
+    return [Link(*link) for link in partitions.links(shape, node_order, minority_size)]
 
 
 def supported_shapes(nodes: int) -> list[str]:

@@ -50,9 +50,9 @@ class _DirectedLink:
     def __init__(self, rng: random.Random) -> None:
         self.cuts: Counter[CutMode] = Counter()
         self.conditions = NORMAL_CONDITIONS
-        self.blocked = 0
-        self.broken = 0
-        self.degraded = 0
+        self.blocked_traffic = 0
+        self.broken_connections = 0
+        self.degraded_traffic = 0
         self._rng = rng
         self._busy_until = 0.0  # when a rate-limited link is next idle
         self._change_event = trio.Event()
@@ -83,7 +83,7 @@ class _DirectedLink:
         at += conditions.delay_s + conditions.jitter_s * self._rng.random()
         at += self._retransmit_delay_s(size)
         if at > now:
-            self.degraded += size
+            self.degraded_traffic += size
         return at
 
     def _retransmit_delay_s(self, size: int) -> float:
@@ -133,7 +133,7 @@ class _Flow:
                 # The sender died, but its buffered data is still delivered.
                 data = b""
             if self._link.is_cut:
-                self._link.blocked += len(data)
+                self._link.blocked_traffic += len(data)
             due = self._link.delivery_time(len(data), trio.current_time())
             self._last_delivery_at = max(due, self._last_delivery_at)
             self._queue.append((self._last_delivery_at, data))
@@ -191,11 +191,11 @@ class _LinkListener:
 
     def reset_all(self) -> int:
         """Reset all connections, and return the number that were established."""
-        broken = sum(self._connections.values())
+        broken_connections = sum(self._connections.values())
         for scope in self._connections:
             scope.cancel()
             self._connections[scope] = False
-        return broken
+        return broken_connections
 
     async def _handle_connection(self, downstream: trio.SocketStream) -> None:
         streams = [downstream]
@@ -203,11 +203,11 @@ class _LinkListener:
             self._connections[scope] = False
             try:
                 if self._rejects_connections:
-                    self._forward_link.blocked += 1
+                    self._forward_link.blocked_traffic += 1
                     return
                 if self._forward_link.is_cut or self._reverse_link.is_cut:
                     # The handshake stalls until both directions work.
-                    self._forward_link.blocked += 1
+                    self._forward_link.blocked_traffic += 1
                     await self._forward_link.wait_until_healed()
                     await self._reverse_link.wait_until_healed()
                 upstream = await trio.open_tcp_stream(*self._target)
@@ -280,7 +280,7 @@ class FaultProxy:
             link_state.cuts[mode] += 1
             link_state.notify()
             if mode == "reset":
-                link_state.broken += self._find_listener(link).reset_all()
+                link_state.broken_connections += self._find_listener(link).reset_all()
 
     def repair(self, links: Iterable[Link], mode: CutMode) -> None:
         """See ``Network``."""
@@ -305,9 +305,9 @@ class FaultProxy:
         """See ``Network``."""
         states = [self._links[link] for link in links]
         return LinkCounters(
-            sum(link_state.blocked for link_state in states),
-            sum(link_state.broken for link_state in states),
-            sum(link_state.degraded for link_state in states),
+            sum(link_state.blocked_traffic for link_state in states),
+            sum(link_state.broken_connections for link_state in states),
+            sum(link_state.degraded_traffic for link_state in states),
         )
 
     # --- addresses --------------------------------------------------------------------------------

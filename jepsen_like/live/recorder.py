@@ -30,13 +30,13 @@ class Clock:
         """Reset the time to zero. Must be called before anything is recorded."""
         self._start_ns = self._now_ns()
 
-    def ns(self) -> int:
+    def elapsed_ns(self) -> int:
         """Return nanoseconds since the run began."""
         return self._now_ns() - self._start_ns
 
-    def seconds(self) -> float:
+    def elapsed_s(self) -> float:
         """Return seconds since the run began."""
-        return self.ns() / 1e9
+        return self.elapsed_ns() / 1e9
 
 
 class Recorder:
@@ -57,7 +57,7 @@ class Recorder:
     def invoke(self, process: int, f: str, key: str | None, value: Any) -> Entry:
         """Record an invocation. Must be called before the request is sent."""
         self.in_flight += 1
-        return self._add(Entry(process, "invoke", f, key, value, self._clock.ns()))
+        return self._add(Entry(process, "invoke", f, key, value, self._clock.elapsed_ns()))
 
     def end(
         self, invocation: Entry, kind: EntryType, value: Any, error: str | None = None
@@ -71,14 +71,14 @@ class Recorder:
                 invocation.f,
                 invocation.key,
                 value,
-                self._clock.ns(),
+                self._clock.elapsed_ns(),
                 error,
             )
         )
 
     def record_event(self, f: str, value: Any) -> None:
         """Record an event of the nemesis or of the run itself."""
-        self._add(Entry(NEMESIS, "info", f, None, value, self._clock.ns()))
+        self._add(Entry(NEMESIS, "info", f, None, value, self._clock.elapsed_ns()))
 
     def close(self) -> None:
         """Fsync and close the file. Calling it again has no effect."""

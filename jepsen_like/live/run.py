@@ -93,11 +93,11 @@ class LoadRunner:
     async def _open_native_client(
         self, cluster: LiveCluster, thread: int
     ) -> AsyncIterator[Executor]:
-        plan, near = self.plan, None
+        plan, read_node = self.plan, None
         if plan.workload.asks == "replicas":
-            near = cluster.nodes[thread // SITE_COUNT % len(cluster.nodes)]
+            read_node = cluster.nodes[thread // SITE_COUNT % len(cluster.nodes)]
         contexts: list[AbstractAsyncContextManager[Client]] = [
-            cluster.open_client(thread % SITE_COUNT, timeout=plan.timeout_s, near=near)
+            cluster.open_client(thread % SITE_COUNT, timeout=plan.timeout_s, read_node=read_node)
         ]
         for url in cluster.edges.urls if cluster.edges else ():
             contexts.append(service.open_client([url], timeout=plan.timeout_s))
@@ -152,10 +152,10 @@ class Run:
         self._current_phase = "start"
         self._phase_start_s: float | None = None  # start of the current phase
         clock = self._clock = Clock()
-        self.loads = [LoadRunner(plan, directory / "history.jsonl", clock)]
+        self.load_runners = [LoadRunner(plan, directory / "history.jsonl", clock)]
         if plan.secondary_load is not None:
             name = f"{plan.secondary_load.workload.name}.jsonl"
-            self.loads.append(LoadRunner(plan.secondary_load, directory / name, clock))
+            self.load_runners.append(LoadRunner(plan.secondary_load, directory / name, clock))
 
     @property
     def seconds(self) -> float:
@@ -171,7 +171,7 @@ class Run:
             ClusterFailed, ReplicaProcessFailed: The cluster failed to start.
         """
         with ExitStack() as stack:
-            for load in self.loads:
+            for load in self.load_runners:
                 stack.callback(load.close)
             try:
                 with unwrap_groups():
@@ -212,7 +212,7 @@ class Run:
             trio.open_nursery() as nursery,
         ):
             self._clock.restart()
-            for load in self.loads:
+            for load in self.load_runners:
                 await load.start(cluster, nursery)
             nursery.start_soon(self._report_progress)
             await self._run_phases(cluster)
@@ -231,19 +231,19 @@ class Run:
             await self._for_each_load(LoadRunner.finish)
             if cluster.edges:
                 await cluster.edges.wait_for_sync()
-                self.loads[0].recorder.record_event(
+                self.load_runners[0].recorder.record_event(
                     UPLOADS_ENTRY_NAME, await cluster.edges.uploaded_writes()
                 )
 
     async def _inject_faults(self, cluster: LiveCluster) -> None:
-        plan, recorder = self.plan, self.loads[0].recorder
+        plan, recorder = self.plan, self.load_runners[0].recorder
         nemesis = Nemesis(
             cluster,
             plan.kinds,
             plan.seed,
             in_flight=lambda: recorder.in_flight,
             on_event=recorder.record_event,
-            clock=self._clock.seconds,
+            clock=self._clock.elapsed_s,
         )
         # Share the nemesis's objects, so that an aborted run keeps its counts.
         self.bands, self.effects = nemesis.bands, nemesis.effects
@@ -264,7 +264,7 @@ class Run:
                     await cluster.edges.wait_for_sync()
 
     def _set_faults_active(self, active: bool) -> None:
-        for load in self.loads:
+        for load in self.load_runners:
             load.faults_active = active
 
     async def _check_final_state(self, cluster: LiveCluster) -> None:
@@ -287,27 +287,29 @@ class Run:
 
     async def _for_each_load(self, step: Callable[[LoadRunner], Awaitable[None]]) -> None:
         async with trio.open_nursery() as nursery:
-            for load in self.loads:
+            for load in self.load_runners:
                 nursery.start_soon(step, load)
 
     @contextmanager
     def _record_phase(self, name: str) -> Iterator[None]:
         """Record a phase's start and end, even if it is interrupted."""
-        start = self._clock.seconds()
+        start = self._clock.elapsed_s()
         self._current_phase = name
         self._phase_start_s = start
-        for load in self.loads:
+        for load in self.load_runners:
             load.recorder.record_event("phase", name)
         try:
             yield
         finally:
-            self.phases.append(Phase(name, start, self._clock.seconds()))
+            self.phases.append(Phase(name, start, self._clock.elapsed_s()))
             self._phase_start_s = None
 
     async def _report_progress(self) -> None:
         while True:
             elapsed_s = (
-                0.0 if self._phase_start_s is None else self._clock.seconds() - self._phase_start_s
+                0.0
+                if self._phase_start_s is None
+                else self._clock.elapsed_s() - self._phase_start_s
             )
             self._progress(self._current_phase, self.seconds + elapsed_s)
             await trio.sleep(PROGRESS_INTERVAL_S)

@@ -147,7 +147,7 @@ def layout_timeline(
     ]
     visible_faults = _overlapping_faults(bands, chosen, target)
     faults = list(dict.fromkeys(band.kind for band in visible_faults))[:FAULT_KINDS_MAX]
-    strips = _layout_fault_bars(visible_faults, faults, _time_axis(chosen, xs), right)
+    fault_bars = _layout_fault_bars(visible_faults, faults, _time_axis(chosen, xs), right)
     left, line = xs[target.invoked_at], right
     if target.completed_at is not None and target.outcome != "info":
         line = xs[target.completed_at]
@@ -165,7 +165,7 @@ def layout_timeline(
         len(known),
         omitted,
         faults,
-        strips,
+        fault_bars,
         left,
         line,
         right,
@@ -309,13 +309,13 @@ def _layout_fault_bars(
     """Position the faults by interpolating between the events of the timeline."""
     last = axis[-1][0]
     times = [time for time, _ in axis]
-    strips = []
+    fault_bars = []
     for band in bands:
         if band.kind in faults:
             x = _interpolate(axis, times, band.start_s, 0.0)
             end = right if band.stop_s > last else _interpolate(axis, times, band.stop_s, right)
-            strips.append(FaultBar(x, max(6.0, end - x), faults.index(band.kind), band))
-    return strips
+            fault_bars.append(FaultBar(x, max(6.0, end - x), faults.index(band.kind), band))
+    return fault_bars
 
 
 def _interpolate(

@@ -94,7 +94,7 @@ def layout_diagram(arrows: Sequence[Arrow], all_steps: Sequence[Step]) -> Diagra
     if not drawable_arrows:
         return None
     chosen = _select_arrows(drawable_arrows, all_steps)
-    names, lanes_left_out = _select_lanes(chosen)
+    names, omitted_lanes = _select_lanes(chosen)
     lanes = {
         name: GUTTER_WIDTH_PX + LANE_WIDTH_PX * (index + 0.5) for index, name in enumerate(names)
     }
@@ -103,8 +103,8 @@ def layout_diagram(arrows: Sequence[Arrow], all_steps: Sequence[Step]) -> Diagra
     steps = _select_steps(all_steps, chosen, omitted)
     events = _build_events(chosen, all_steps, steps)
     rows, times, height = _layout_rows(events, chosen)
-    flights = _layout_arrows(chosen, lanes, rows, height)
-    notes = [
+    message_arrows = _layout_arrows(chosen, lanes, rows, height)
+    markers = [
         StepMarker(
             lanes.get(all_steps[step].who),
             y,
@@ -116,10 +116,12 @@ def layout_diagram(arrows: Sequence[Arrow], all_steps: Sequence[Step]) -> Diagra
         if kind == "step"
     ]
     labels = [(escaping.escape_text(name, NAME_CHARS_MAX), x) for name, x in lanes.items()]
-    ends = [(note.x or GUTTER_WIDTH_PX) + CHAR_WIDTH_PX * len(note.text) for note in notes]
-    ends += [arrow.x + CHAR_WIDTH_PX * len(arrow.text) for arrow in flights if arrow.points_right]
+    ends = [(marker.x or GUTTER_WIDTH_PX) + CHAR_WIDTH_PX * len(marker.text) for marker in markers]
+    ends += [
+        arrow.x + CHAR_WIDTH_PX * len(arrow.text) for arrow in message_arrows if arrow.points_right
+    ]
     width = max([GUTTER_WIDTH_PX + LANE_WIDTH_PX * len(names), *ends]) + 40
-    return Diagram(labels, flights, notes, times, width, height, omitted, lanes_left_out)
+    return Diagram(labels, message_arrows, markers, times, width, height, omitted, omitted_lanes)
 
 
 def _select_arrows(arrows: Sequence[Arrow], all_steps: Sequence[Step]) -> list[Arrow]:
@@ -190,19 +192,19 @@ def _layout_rows(
     times: list[tuple[float, str]] = []
     y, before, last_label_time = 8.0, None, -1.0
     for event in events:
-        burst = None
+        broadcast_key = None
         if event.arrow is None:
             y += STEP_ROW_HEIGHT_PX
             rows["step", event.step or 0, 0] = y
         else:
             arrow = arrows[event.arrow]
-            burst = (event.time, arrow.sender, arrow.text) if event.part == 0 else None
-            if burst is None:
+            broadcast_key = (event.time, arrow.sender, arrow.text) if event.part == 0 else None
+            if broadcast_key is None:
                 y += RECEIVE_ROW_HEIGHT_PX
-            elif burst != before:
+            elif broadcast_key != before:
                 y += SEND_ROW_HEIGHT_PX
             rows["arrow", event.arrow, event.part] = y
-        before = burst
+        before = broadcast_key
         if event.time != last_label_time and (
             not times or y - times[-1][0] >= SEND_ROW_HEIGHT_PX - 1
         ):
@@ -214,15 +216,15 @@ def _layout_rows(
 def _layout_arrows(
     arrows: Sequence[Arrow], lanes: dict[str, float], rows: dict[_EventKey, float], height: float
 ) -> list[MessageArrow]:
-    flights: list[MessageArrow] = []
+    message_arrows: list[MessageArrow] = []
     labeled_keys: set[tuple[float, str, str]] = set()
     for index, arrow in enumerate(arrows):
         x, to_x, y = lanes[arrow.sender], lanes[arrow.to], rows["arrow", index, 0]
-        fate: DeliveryStatus = "arrived"
+        status: DeliveryStatus = "arrived"
         if arrow.received_s is not None:
             to_y = rows["arrow", index, 1]
         else:
-            fate = "in flight" if arrow.in_flight else "lost"
+            status = "in flight" if arrow.in_flight else "lost"
             to_x = x + (to_x - x) * (0.8 if arrow.in_flight else 0.45)
             to_y = min(height - 12, y + RECEIVE_ROW_HEIGHT_PX * 2)
         full = escaping.escape_text(arrow.text, escaping.DETAIL_CHARS_MAX)
@@ -231,7 +233,7 @@ def _layout_arrows(
         max_chars = TEXT_CHARS_MAX if to_x >= x else int((x - GUTTER_WIDTH_PX) / CHAR_WIDTH_PX)
         text = "" if key in labeled_keys else escaping.shorten(full, min(max_chars, TEXT_CHARS_MAX))
         labeled_keys.add(key)
-        flights.append(
+        message_arrows.append(
             MessageArrow(
                 arrow.sender,
                 arrow.to,
@@ -241,9 +243,9 @@ def _layout_arrows(
                 y,
                 to_x,
                 to_y,
-                fate,
+                status,
                 text,
                 full,
             )
         )
-    return flights
+    return message_arrows

@@ -99,15 +99,15 @@ def _violations_context(
     The keys of those operations come first in ``index``.
     """
     failed = [key for key in index if key.violation is not None]
-    windows = [
+    timelines = [
         layout_timeline(key, data.explained.get(key.name, ()), data.bands)
         for key in failed[:TIMELINES_MAX]
     ]
     return {
         "windows": [
-            views.timeline_view(each, has_timestamps) for each in windows if each is not None
+            views.timeline_view(each, has_timestamps) for each in timelines if each is not None
         ],
-        "windows_left_out": len(failed) - len(windows),
+        "windows_left_out": len(failed) - len(timelines),
         "several_keys": len(index) > 1 or any(key.name is not None for key in index),
     }
 
@@ -155,12 +155,12 @@ def _render_plot(data: ReportData, history: PairedHistory) -> plots.Plot | None:
         return None
     names = {"LANE": plot.lanes, "PHASE": plot.phases}
 
-    def fill(found: re.Match[str]) -> str:
+    def fill_placeholder(found: re.Match[str]) -> str:
         return str(
             escape(escaping.escape_text(names[found[1]][int(found[2])], plots.NAME_CHARS_MAX))
         )
 
-    return plot._replace(svg=_mark_safe(_PLACEHOLDER_PATTERN.sub(fill, plot.svg)))
+    return plot._replace(svg=_mark_safe(_PLACEHOLDER_PATTERN.sub(fill_placeholder, plot.svg)))
 
 
 # --- trusted content -----------------------------------------------------------------------------

@@ -28,7 +28,7 @@ class _StringTable:
 
     def __init__(self) -> None:
         self.strings: list[str] = []
-        self.chars = 0
+        self.char_count = 0
         self._index_by_string: dict[str, int] = {}
 
     def intern(self, text: str) -> int:
@@ -37,7 +37,7 @@ class _StringTable:
         if index is None:
             index = self._index_by_string[text] = len(self.strings)
             self.strings.append(text)
-            self.chars += len(text) + 3
+            self.char_count += len(text) + 3
         return index
 
 
@@ -63,7 +63,9 @@ def pack(keys: Sequence[KeyStats], has_timestamps: bool = True) -> str:
     rows: list[str] = []
     used = 0
     for key in keys[:KEYS_MAX]:
-        capacity = (JSON_CHARS_MAX - used - texts.chars) // 44  # approximate size of an operation
+        capacity = (
+            JSON_CHARS_MAX - used - texts.char_count
+        ) // 44  # approximate size of an operation
         row = json.dumps(
             _encode_row(key, texts, max(0, capacity)), separators=(",", ":"), ensure_ascii=False
         )

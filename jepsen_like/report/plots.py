@@ -120,8 +120,8 @@ def draw(
             hspace=0.1,
         )
         latency, throughput = axes[0][0], axes[1][0]
-        dense = len(operations) > POINTS_MAX
-        _draw_latency(latency, operations, span, dense)
+        use_heat_map = len(operations) > POINTS_MAX
+        _draw_latency(latency, operations, span, use_heat_map)
         _draw_throughput(throughput, operations, span)
         for each in (latency, throughput):
             _shade_faults(each, visible_bands)
@@ -133,7 +133,7 @@ def draw(
         bottom.set_xlim(0, span)
         bottom.set_xlabel("seconds since the start of the run")
         svg = _render_svg(figure)
-    return Plot(svg, kinds, names, dense, len(bands) - len(visible_bands))
+    return Plot(svg, kinds, names, use_heat_map, len(bands) - len(visible_bands))
 
 
 _STYLE: Any = {  # Any: the valid keys differ between matplotlib versions
@@ -186,7 +186,9 @@ def _clamp_band(band: Band, span: float) -> Band:
 # --- latency -------------------------------------------------------------------------------------
 
 
-def _draw_latency(axes: Axes, operations: Sequence[Operation], span: float, dense: bool) -> None:
+def _draw_latency(
+    axes: Axes, operations: Sequence[Operation], span: float, use_heat_map: bool
+) -> None:
     """Plot each operation's latency against its start time, on a logarithmic scale."""
     points: dict[Outcome, list[tuple[float, float]]] = {"ok": [], "fail": [], "info": []}
     responses: list[tuple[float, float]] = []
@@ -195,19 +197,21 @@ def _draw_latency(axes: Axes, operations: Sequence[Operation], span: float, dens
             log_latency = math.log10(max(each.latency, 1_000) / NS_PER_SECOND)
             point = (each.start / NS_PER_SECOND, log_latency)
             # A failed compare-and-set is a normal response; its markers would hide the heat map.
-            if dense and (each.outcome == "ok" or (each.outcome == "fail" and not each.error)):
+            if use_heat_map and (
+                each.outcome == "ok" or (each.outcome == "fail" and not each.error)
+            ):
                 responses.append(point)
             else:
                 points[each.outcome].append(point)
     all_ys = [y for series in (responses, *points.values()) for _, y in series]
     low, high = math.floor(min(all_ys, default=-3.0)), math.ceil(max(all_ys, default=0.0) + 1e-9)
     high = max(high, low + 1)
-    if dense:
+    if use_heat_map:
         _draw_density(axes, responses, (span, low, high))
         _draw_quantiles(axes, responses, span)
     for outcome, (marker, color) in MARKERS.items():
         chosen = points[outcome]
-        if dense:
+        if use_heat_map:
             chosen = chosen[:: max(1, math.ceil(len(chosen) / MARKERS_MAX))]
         if chosen:
             hollow_style: Any = {} if marker == "x" else {"markerfacecolor": "none"}
@@ -275,14 +279,14 @@ def _draw_density(
 
 
 def _draw_quantiles(axes: Axes, points: Sequence[tuple[float, float]], span: float) -> None:
-    slices: list[list[float]] = [[] for _ in range(TIME_BUCKETS)]
+    buckets: list[list[float]] = [[] for _ in range(TIME_BUCKETS)]
     for x, y in points:
-        slices[min(TIME_BUCKETS - 1, int(x / span * TIME_BUCKETS))].append(y)
-    for column in slices:
+        buckets[min(TIME_BUCKETS - 1, int(x / span * TIME_BUCKETS))].append(y)
+    for column in buckets:
         column.sort()
     for fraction, dashes, width in ((0.5, "-", 1.5), (0.95, "--", 1.2), (0.99, ":", 1.4)):
         xs = [(index + 0.5) * span / TIME_BUCKETS for index in range(TIME_BUCKETS)]
-        ys = [quantile(column, fraction) if column else math.nan for column in slices]
+        ys = [quantile(column, fraction) if column else math.nan for column in buckets]
         axes.plot(xs, ys, dashes, color=FOREGROUND_COLOR, linewidth=width, label=f"{fraction:.0%}")
 
 
@@ -296,14 +300,14 @@ def _draw_throughput(axes: Axes, operations: Sequence[Operation], span: float) -
     for each in operations:
         when = each.start if each.stop is None else each.stop
         buckets[each.outcome][min(TIME_BUCKETS - 1, max(0, int(when / NS_PER_SECOND / width)))] += 1
-    edges = [index * width for index in range(TIME_BUCKETS + 1)]
+    bucket_edges = [index * width for index in range(TIME_BUCKETS + 1)]
     lines: dict[Outcome, str] = {"ok": "-", "fail": "--", "info": "-."}
     for outcome, (_, color) in MARKERS.items():
         if any(buckets[outcome]):
             rates = [count / width for count in buckets[outcome]]
             axes.stairs(
                 rates,
-                edges,
+                bucket_edges,
                 color=color,
                 linestyle=lines[outcome],
                 linewidth=1.2,
@@ -311,7 +315,7 @@ def _draw_throughput(axes: Axes, operations: Sequence[Operation], span: float) -
                 baseline=None,
             )
             if outcome == "ok":
-                axes.stairs(rates, edges, color=color, alpha=0.15, fill=True)
+                axes.stairs(rates, bucket_edges, color=color, alpha=0.15, fill=True)
     axes.set_ylim(bottom=0)
     axes.set_ylabel("per second")
 

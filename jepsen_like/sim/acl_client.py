@@ -66,7 +66,7 @@ class AclClient(WorkloadClient):
     def finish(self) -> None:
         """Stop the workload and read this client's permissions, which is always allowed."""
         self._is_running = False
-        self._begin(1)
+        self._count_started(1)
         callback = partial(self._on_done, None, 0)
         self._driver.read(Level.LINEARIZABLE, ACCESS, b"mine", self._timeout_s, callback)
         self._driver.flush()
@@ -93,7 +93,7 @@ class AclClient(WorkloadClient):
         if rng.random() < self._plan.reads:
             required = Permission(client_name(self.number), "read", key)
             callback = partial(self._on_done, required, number)
-            self._begin(1)
+            self._count_started(1)
             if rng.random() < 0.3:
                 timeout_s = min(timeout_s, self._plan.timing.election_timeout_s)
                 self._driver.watch(
@@ -117,7 +117,7 @@ class AclClient(WorkloadClient):
             for principal, r, path in permissions
         ]
         callback = partial(self._on_change_done, verb == "grant", permissions, turn)
-        self._begin(1)
+        self._count_started(1)
         wait = self._timeout_s if timeout_s is None else timeout_s
         self._driver.submit(ACCESS, [change(verb, grants)], wait, [callback])
         self._driver.flush()
@@ -126,10 +126,10 @@ class AclClient(WorkloadClient):
         # Number each command so that the checkers can detect duplicate execution.
         self._sequence += 1
         command = numbered(self.number << 32 | self._sequence, put_command(key, b"x"))
-        floor = self._histories.min_slot()
+        min_slot = self._histories.min_slot()
         required = Permission(client_name(self.number), "write", key)
-        self._begin(1)
-        callback = partial(self._on_put_done, command, floor, required, turn)
+        self._count_started(1)
+        callback = partial(self._on_put_done, command, min_slot, required, turn)
         self._driver.submit(LOCKS_MACHINE, [command], timeout_s, [callback])
         self._driver.flush()
 
@@ -152,17 +152,17 @@ class AclClient(WorkloadClient):
             self._world.after(self._think_time_s, self._bootstrap_acl)
 
     def _on_put_done(
-        self, command: bytes, floor: int, required: Permission, turn: int, outcome: Outcome
+        self, command: bytes, min_slot: int, required: Permission, turn: int, outcome: Outcome
     ) -> None:
         if isinstance(outcome, Failed):
             self.completed += 1  # denied, so it never reached the state machine
         else:
-            self._report_outcome(command, floor, outcome)
+            self._report_outcome(command, min_slot, outcome)
         self._on_done(required, turn, outcome)
 
     def _on_done(self, required: Permission | None, turn: int, outcome: Outcome) -> None:
         """Record whether an operation was allowed or denied, and continue the workload."""
-        self._end(outcome)
+        self._count_finished(outcome)
         is_denied = isinstance(outcome, Failed) and outcome.reason.startswith(DENIED_PREFIX)
         if required is not None and (is_denied or isinstance(outcome, Done)):
             assert isinstance(outcome, Done | Failed)

@@ -244,7 +244,7 @@ class Administrator:
         self.requested_configs.append(configuration)
         return Reconfigure(self._request_id, configuration)
 
-    def disconnected(self, link: ClientLink) -> None:
+    def on_disconnect(self, link: ClientLink) -> None:
         """Retry after a connection broke or could not be established."""
         if self.link is link:
             self.link = None

@@ -43,26 +43,26 @@ WATCH_PATTERN = ""
 class Turn:
     """One turn of a client (a read or a burst of commands) and its random stream."""
 
-    __slots__ = ("last", "number", "position", "rng")
+    __slots__ = ("command_count", "is_last_op", "number", "rng")
 
     def __init__(self, number: int, rng: random.Random) -> None:
         self.number = number
         self.rng = rng
-        self.position = 0  # number of commands generated in this turn
-        self.last = True  # whether the current operation is the last of this turn
+        self.command_count = 0  # number of commands generated in this turn
+        self.is_last_op = True  # whether the current operation is the last of this turn
 
 
 @dataclass(slots=True)
 class Operation:
     """A pending client operation.
 
-    The result must reflect at least slot ``floor``. If ``final`` is set, the operation must
+    The result must reflect at least slot ``min_slot``. If ``final`` is set, the operation must
     complete before the run ends. If ``turn`` is set, this operation is the last of that turn, and
     the next turn is scheduled when it ends.
     """
 
     request: bytes
-    floor: Slot
+    min_slot: Slot
     turn: Turn | None = None
     level: Level = Level.LINEARIZABLE
     final: bool = False
@@ -114,7 +114,7 @@ class SimClient(WorkloadClient):
     def finish(self) -> None:
         """Stop the workload and issue a final write and read, which must complete."""
         self._is_running = False
-        self._final_turn.last = False
+        self._final_turn.is_last_op = False
         self._submit(
             [self._generate_command(self._final_turn)],
             self._timeout_s,
@@ -139,7 +139,7 @@ class SimClient(WorkloadClient):
         is_staggered = self._plan.spacing_s > 0.0
         batch = range(1 if is_staggered else count)
         rest = count - len(batch)
-        turn.last = not rest
+        turn.is_last_op = not rest
         if self._plan.edge_config and turn.rng.random() < 0.3:
             changes = [self._generate_config_command(turn) for _ in batch]
             self._submit(changes, timeout_s, turn, machine=EDGE_CONFIG)
@@ -150,8 +150,8 @@ class SimClient(WorkloadClient):
             self._world.after(self._plan.spacing_s, self._submit_burst, turn, rest, timeout_s)
 
     def _unique_value(self, turn: Turn) -> bytes:
-        turn.position += 1
-        return b"%d.%d.%d" % (self.number, turn.number, turn.position)
+        turn.command_count += 1
+        return b"%d.%d.%d" % (self.number, turn.number, turn.command_count)
 
     def _generate_command(self, turn: Turn) -> bytes:
         unique_value, key = self._unique_value(turn), _random_key(turn.rng, self._plan.keys)
@@ -182,7 +182,7 @@ class SimClient(WorkloadClient):
             then = (Delete(key), Put(other, unique_value))
             command = transaction_command([exists_condition], then, [Put(key, unique_value)])
             effect = CommandEffect(key, True, {key: None, other: unique_value}, {key: unique_value})
-        self._histories.declare(command, effect)
+        self._histories.register_command(command, effect)
         return command
 
     def _submit(
@@ -193,28 +193,28 @@ class SimClient(WorkloadClient):
         machine: str = REGISTERS_MACHINE,
         final: bool = False,
     ) -> None:
-        floor = self._histories.min_slot()
-        ops = [Operation(command, floor, final=final) for command in commands]
+        min_slot = self._histories.min_slot()
+        ops = [Operation(command, min_slot, final=final) for command in commands]
         if self._recorder is not None and machine == REGISTERS_MACHINE:
             for op in ops:
                 op.invocation = self._recorder.invoke_command(op.request)
-        ops[-1].turn = turn if turn.last else None
+        ops[-1].turn = turn if turn.is_last_op else None
         callbacks = [partial(self._on_command_done, op) for op in ops]
-        self._begin(len(ops))
+        self._count_started(len(ops))
         self._driver.submit(machine, commands, timeout_s, callbacks)
 
     def _read(self, level: Level, timeout_s: float, turn: Turn, final: bool = False) -> None:
         name = turn.rng.choice((b"p", b"a", b"i"))
         request = operation(name, _random_key(turn.rng, self._plan.keys))
-        floor = 0
+        min_slot = 0
         if level is Level.LINEARIZABLE:
-            floor = self._histories.min_slot()
+            min_slot = self._histories.min_slot()
         elif level is Level.SESSION:
-            floor = self._histories.session_slot(self.number)
-        op = Operation(request, floor, turn if turn.last else None, level, final)
+            min_slot = self._histories.session_slot(self.number)
+        op = Operation(request, min_slot, turn if turn.is_last_op else None, level, final)
         if self._recorder is not None and level is Level.LINEARIZABLE:
             op.invocation = self._recorder.invoke_read(request)
-        self._begin(1)
+        self._count_started(1)
         self._driver.read(
             level, REGISTERS_MACHINE, request, timeout_s, partial(self._on_read_done, op)
         )
@@ -236,7 +236,7 @@ class SimClient(WorkloadClient):
     # --- outcomes ---
 
     def _on_command_done(self, op: Operation, outcome: Outcome) -> None:
-        self._report_outcome(op.request, op.floor, outcome)
+        self._report_outcome(op.request, op.min_slot, outcome)
         self._on_done(op, outcome)
         if op.final and not isinstance(outcome, Done | Failed):
             self._submit(
@@ -251,14 +251,16 @@ class SimClient(WorkloadClient):
         if isinstance(outcome, Done):
             linearizable = op.level is Level.LINEARIZABLE
             slot, data = outcome.slot, outcome.data
-            self._histories.check_read(op.request, op.floor, slot, data, linearizable, self.number)
+            self._histories.check_read(
+                op.request, op.min_slot, slot, data, linearizable, self.number
+            )
         self._on_done(op, outcome)
         if op.final and not isinstance(outcome, Done | Failed):
             self._read(op.level, self._timeout_s, self._final_turn, final=True)
             self._world.after(self._think_time_s, self._driver.flush)
 
     def _on_done(self, op: Operation, outcome: Outcome) -> None:
-        self._end(outcome)
+        self._count_finished(outcome)
         if self._recorder is not None:
             self._recorder.complete(op.invocation, outcome)
         if op.turn is not None:

@@ -138,7 +138,7 @@ class ClientDriver:
         """Handle an established connection."""
         self._handle(Connected(str(link.node.voter)))
 
-    def disconnected(self, link: ClientLink) -> None:
+    def on_disconnect(self, link: ClientLink) -> None:
         """Handle a broken connection or a failed connection attempt."""
         self.link = None
         self._handle(Disconnected(str(link.node.voter)))

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from jepsen_like.sim.node import SimNode
 
 
-class Dialer(Protocol):
+class ClientEndpoint(Protocol):
     """The client side of a connection.
 
     ``link`` is the current connection or connection attempt. ``name`` is the authenticated name, or
@@ -42,7 +42,7 @@ class Dialer(Protocol):
     def connected(self, link: ClientLink) -> None:
         """Handle an established connection."""
 
-    def disconnected(self, link: ClientLink) -> None:
+    def on_disconnect(self, link: ClientLink) -> None:
         """Handle a broken connection or a failed connection attempt."""
 
     def receive(self, link: ClientLink, message: ClientAnswer) -> None:
@@ -59,7 +59,9 @@ class ClientLink:
         node: The node to connect to.
     """
 
-    def __init__(self, world: World, rng: random.Random, driver: Dialer, node: SimNode) -> None:
+    def __init__(
+        self, world: World, rng: random.Random, driver: ClientEndpoint, node: SimNode
+    ) -> None:
         self.node = node
         self.open = False
         self._world = world
@@ -83,7 +85,7 @@ class ClientLink:
             self._client_id = self.node.client_connected(self, self._driver.name)
             self._driver.connected(self)
         else:
-            self._driver.disconnected(self)
+            self._driver.on_disconnect(self)
 
     def transmit(self, message: ClientMessage) -> None:
         """Send a request to the node."""
@@ -139,10 +141,10 @@ class ClientLink:
         self._world.effects["corruption"] += 1
         self.abort()
 
-    def freeze(self, episode: FaultRecord) -> None:
-        """Silently hold all messages until ``thaw``, and count them in ``episode``."""
+    def freeze(self, fault_record: FaultRecord) -> None:
+        """Silently hold all messages until ``thaw``, and count them in ``fault_record``."""
         if self._buffered_messages is None:
-            self._buffered_messages, self._freeze_record = [], episode
+            self._buffered_messages, self._freeze_record = [], fault_record
 
     def thaw(self) -> None:
         """Resume delivery, starting with the held messages."""
@@ -167,4 +169,4 @@ class ClientLink:
 
     def _notify_disconnect(self) -> None:
         if self._driver.link is self:
-            self._driver.disconnected(self)
+            self._driver.on_disconnect(self)

@@ -57,7 +57,7 @@ class Clock:
         self.total_jump_s += seconds
         self.adjusted_at = self.last_read_at
 
-    def sleep(self, seconds: float) -> None:
+    def record_suspend(self, seconds: float) -> None:
         """Account for a suspend that just ended, during which the monotonic clock stopped."""
         suspended_s = seconds * self._rate
         self._offset -= suspended_s

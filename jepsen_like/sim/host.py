@@ -54,7 +54,7 @@ class SimHost(StepOrder, ABC):
         self, world: World, invariants: InvariantMonitor, voter: Voter, witness: bool
     ) -> None:
         self.voter = voter
-        self.facts = invariants.add(voter, executes=not witness)
+        self.facts = invariants.add(voter, runs_machines=not witness)
         self.disk: NodeDisk = make_disk(voter, world.plan)
         self.up = False
         self.start_count = 0

@@ -26,7 +26,7 @@ from paxos.core.replica import Replica
 Event = Mapping[str, Any]
 """An event log entry: ``at`` (Unix time in seconds), ``event`` and event-specific fields."""
 
-IDLE_TIMEOUT_FACTOR = 6.0
+IDLE_GAP_FACTOR = 6.0
 """Maximum idle time, in election timeouts, between one fault's start or end and the next."""
 
 SEEDS_MAX = 2000
@@ -326,7 +326,7 @@ def reproduces_elections(case: Case, leaders: tuple[int, ...]) -> bool:
 
 def _build_schedule(incident: Incident) -> Schedule:
     """Return the incident's faults as a schedule, with long idle periods shortened."""
-    idle_s = IDLE_TIMEOUT_FACTOR * incident.timing.election_timeout_s
+    idle_s = IDLE_GAP_FACTOR * incident.timing.election_timeout_s
     times = sorted({at for fault in incident.faults for at in (fault.start, fault.end)})
     sim_time: dict[float, float] = {}
     now = 0.0
@@ -348,7 +348,7 @@ def _build_plan(incident: Incident) -> Plan:
     timeout = incident.timing.election_timeout_s
     intervals = _build_schedule(incident).spells
     end = max((interval.at_s + interval.length_s for interval in intervals), default=0.0)
-    end += IDLE_TIMEOUT_FACTOR * timeout
+    end += IDLE_GAP_FACTOR * timeout
     majority = len(incident.voters) // 2 + 1
     return Plan(
         nodes=len(incident.voters),

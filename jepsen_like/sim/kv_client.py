@@ -32,11 +32,11 @@ LEASE_EXPIRY_TIMEOUT_S = 90.0
 """How long leases may last after the workload ends. It covers failovers and restarted TTLs."""
 
 
-class KvWorker(WorkloadClient):
+class KvClient(WorkloadClient):
     """A client of the etcd workload. See ``WorkloadClient`` for the other arguments.
 
     Args:
-        log: Checks the results.
+        checker: Checks the results.
     """
 
     stream_name = "kv operation"
@@ -47,10 +47,10 @@ class KvWorker(WorkloadClient):
         driver: ClientDriver,
         schedule: Schedule,
         histories: HistoryChecker,
-        log: KvChecker,
+        checker: KvChecker,
     ) -> None:
         super().__init__(world, driver, schedule, histories)
-        self._checker = log
+        self._checker = checker
         self._watch_revision = 0  # the last revision that the watch has received
 
     @property
@@ -60,7 +60,7 @@ class KvWorker(WorkloadClient):
         is_caught_up = self.number != WATCHER_CLIENT_ID or not any(
             oracle.model.changed[self._watch_revision + 1 :]
         )
-        return super().is_finished and not oracle.terms and is_caught_up
+        return super().is_finished and not oracle.lease_terms and is_caught_up
 
     def start(self) -> None:
         """Start the watch and the workload."""
@@ -76,7 +76,7 @@ class KvWorker(WorkloadClient):
 
     def _require_expiry(self) -> None:
         # Ticks count as progress of the cluster, so the general liveness check would never fail.
-        terms = self._checker.oracle.terms
+        terms = self._checker.oracle.lease_terms
         require(not terms, 13, "leases that nobody renews have not expired: {}", terms)
 
     def _run_turn(self, number: int, rng: random.Random, timeout_s: float) -> None:
@@ -87,15 +87,15 @@ class KvWorker(WorkloadClient):
             self._submit(requests.command(), number, timeout_s)
 
     def _submit(self, command: Command, turn: int, timeout_s: float) -> None:
-        data = self._checker.declare(command)
+        data = self._checker.register_command(command)
         callback = partial(self._on_command_done, data, self._histories.min_slot(), turn)
-        self._begin(1)
+        self._count_started(1)
         self._driver.submit(KV_MACHINE, [data], timeout_s, [callback])
         self._driver.flush()
 
-    def _on_command_done(self, data: bytes, floor: Slot, turn: int, outcome: Outcome) -> None:
-        self._report_outcome(data, floor, outcome)
-        self._end(outcome)
+    def _on_command_done(self, data: bytes, min_slot: Slot, turn: int, outcome: Outcome) -> None:
+        self._report_outcome(data, min_slot, outcome)
+        self._count_finished(outcome)
         self._next_turn(turn)
 
     def _read_all(self) -> None:
@@ -103,17 +103,17 @@ class KvWorker(WorkloadClient):
 
     def _read(self, read: kv.Txn, turn: int, timeout_s: float) -> None:
         callback = partial(self._on_read_done, read, self._histories.min_slot(), turn)
-        self._begin(1)
+        self._count_started(1)
         self._driver.read(
             Level.LINEARIZABLE, KV_MACHINE, calls.read_query(read), timeout_s, callback
         )
         self._driver.flush()
 
-    def _on_read_done(self, read: kv.Txn, floor: Slot, turn: int, outcome: Outcome) -> None:
-        self._end(outcome)
+    def _on_read_done(self, read: kv.Txn, min_slot: Slot, turn: int, outcome: Outcome) -> None:
+        self._count_finished(outcome)
         if isinstance(outcome, Done | Failed):
             self._histories.check_read_slot(
-                calls.read_query(read), floor, outcome.slot, True, self.number
+                calls.read_query(read), min_slot, outcome.slot, True, self.number
             )
             self._checker.read(read, outcome.slot, _to_response(outcome))
         if turn:

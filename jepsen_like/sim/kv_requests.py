@@ -7,14 +7,14 @@ import random
 from jepsen_like.checkers.kv_commands import (
     Command,
     Compact,
-    Grant,
     LeaseCommand,
+    LeaseGrant,
     NativeCommand,
     NativeWrite,
 )
 from jepsen_like.checkers.kv_leases import SECOND_US
 from jepsen_like.checkers.kv_model import COMPARE_FIELDS, KvModel
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.kv import requests
 from statemachines.edge_config.kv import types as kv
 
@@ -97,11 +97,11 @@ class RequestGenerator:
         success, failure = ([operation() for _ in range(rng.randrange(n))] for n in (5, 3))
         return kv.Txn(self._random_comparisons(), success, failure)
 
-    def lease_command(self) -> Grant | LeaseCommand:
+    def lease_command(self) -> LeaseGrant | LeaseCommand:
         """Return a grant, or a command on a lease."""
         rng = self._rng
         if len(self._model.leases) < rng.randrange(6):
-            return Grant(rng.choice((1, 2, 3)), rng.choice(LEASE_ID_CHOICES))
+            return LeaseGrant(rng.choice((1, 2, 3)), rng.choice(LEASE_ID_CHOICES))
         kinds = (requests.KEEP_ALIVE, requests.TIME_TO_LIVE, requests.REVOKE)
         return LeaseCommand(rng.choices(kinds, (3, 6, 1))[0], self._random_lease_id())
 
@@ -109,9 +109,9 @@ class RequestGenerator:
         """Return a native command."""
         rng, lease = self._rng, max(1, self._random_lease_id())
         if rng.random() < 0.2:
-            kind = rng.choice((form.GRANT, form.RENEW, form.REVOKE))
+            kind = rng.choice((fmt.GRANT, fmt.RENEW, fmt.REVOKE))
             return NativeCommand(
-                kind, rng.choice((SECOND_US // 2, SECOND_US)) if kind == form.GRANT else lease
+                kind, rng.choice((SECOND_US // 2, SECOND_US)) if kind == fmt.GRANT else lease
             )
         version, keys = rng.choice(((1, PATH_KEYS), (1, PATH_KEYS), (2, KEYS)))
         value = rng.choice((*VALUES, None))
@@ -121,7 +121,7 @@ class RequestGenerator:
     def compact(self) -> Compact | NativeCommand:
         """Return a compaction of either kind."""
         revision = self.revision()
-        return self._rng.choice((Compact(revision), NativeCommand(form.COMPACT, revision)))
+        return self._rng.choice((Compact(revision), NativeCommand(fmt.COMPACT, revision)))
 
     def key_range(self) -> tuple[bytes, bytes]:
         """Return a key and the end of a range."""

@@ -47,8 +47,8 @@ class LockClient(WorkloadClient):
     """A client that contends for the lock. See ``WorkloadClient`` for the other arguments.
 
     Args:
-        fence: Collects all clients' acquisitions and writes for the final check.
-        exclusion: Checks what all clients believe about the lock.
+        fencing_checker: Collects all clients' acquisitions and writes for the final check.
+        exclusion_checker: Checks what all clients believe about the lock.
     """
 
     stream_name = "lock operation"
@@ -59,13 +59,13 @@ class LockClient(WorkloadClient):
         driver: ClientDriver,
         schedule: Schedule,
         invariants: InvariantMonitor,
-        fence: FencingChecker,
-        exclusion: ExclusionChecker,
+        fencing_checker: FencingChecker,
+        exclusion_checker: ExclusionChecker,
     ) -> None:
         super().__init__(world, driver, schedule, invariants.histories)
         self._coverage = invariants.coverage
-        self._fencing_checker = fence
-        self._exclusion_checker = exclusion
+        self._fencing_checker = fencing_checker
+        self._exclusion_checker = exclusion_checker
         self._clocks = invariants.ledger.clocks
         self._sequence = 0
         self._lease = 0
@@ -118,9 +118,9 @@ class LockClient(WorkloadClient):
         self._sequence += 1
         # Number each command so that the checkers can detect duplicate execution.
         command = numbered(self.number << 32 | self._sequence, command)
-        floor = self._histories.min_slot()
-        self._begin(1)
-        callback = partial(self._on_done, command, floor, turn, on_result)
+        min_slot = self._histories.min_slot()
+        self._count_started(1)
+        callback = partial(self._on_done, command, min_slot, turn, on_result)
         self._driver.submit(LOCKS_MACHINE, [command], timeout_s, [callback])
         self._driver.flush()
 
@@ -129,13 +129,13 @@ class LockClient(WorkloadClient):
     def _on_done(
         self,
         command: bytes,
-        floor: Slot,
+        min_slot: Slot,
         turn: int,
         on_result: Callable[[Outcome], None],
         outcome: Outcome,
     ) -> None:
-        self._report_outcome(command, floor, outcome)
-        self._end(outcome)
+        self._report_outcome(command, min_slot, outcome)
+        self._count_finished(outcome)
         on_result(outcome)
         if turn:
             self._next_turn(turn)

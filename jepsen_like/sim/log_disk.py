@@ -44,7 +44,7 @@ SEGMENT_BYTES_MIN = 16 * BLOCK_BYTES
 A segment is made larger if needed, to hold twice the free space that the node must reserve.
 """
 
-CRASH_STEPS = (0, 1, 1, 1, 2, 4)
+CRASH_STEP_CHOICES = (0, 1, 1, 1, 2, 4)
 """Choices for the I/O step at which a write crashes, usually between the write and its fsync."""
 
 CLUSTER_ID = "00c0ffee"
@@ -137,7 +137,7 @@ class LogDisk:
         if storage.lacks(self._peer_position):
             self.close()
             raise WentBack(f"the log lacks {self._peer_position}")
-        survived = self._check_loaded_records(loaded)
+        surviving_records = self._check_loaded_records(loaded)
         self._durable_records = list(loaded.records)
         self._sync = _DeferredSync(storage)
         # The writer uses only ``append`` and ``room_bytes`` of its storage.
@@ -145,7 +145,7 @@ class LogDisk:
         unknown = () if loaded.damage is None else loaded.damage.unknown
         return DiskContents(
             self._durable_records,
-            survived,
+            surviving_records,
             bool(storage.torn),
             loaded.snapshot,
             loaded.compacted_through,
@@ -162,7 +162,7 @@ class LogDisk:
             node,
             damage,
         )
-        kept, survived = self._split_unsynced_tail(loaded)
+        kept, surviving_records = self._split_unsynced_tail(loaded)
         text = "n{} recovered {} records that differ from the {} that were durable"
         if damage is None and not loaded.compacted_through:
             found = list(kept)
@@ -183,23 +183,25 @@ class LogDisk:
             found = [each for each in kept if _has_value_above(each, loaded.compacted_through)]
             require(found == expected, 7, text, node, len(found), len(expected))
         else:
-            self._check_corrupt_log(kept, survived, loaded.compacted_through, damage.unknown)
-        return survived
+            self._check_corrupt_log(
+                kept, surviving_records, loaded.compacted_through, damage.unknown
+            )
+        return surviving_records
 
     def _check_corrupt_log(
         self,
         kept: Sequence[Record],
-        survived: Sequence[Record],
+        surviving_records: Sequence[Record],
         above: Slot,
         unknown: Sequence[tuple[Slot, Slot]],
     ) -> None:
         """Check that a corrupt log preserves every slot that it does not report as unknown.
 
-        A slot is exempt if a record in ``survived`` rewrote it. Such a record was written after the
-        corruption, so it repairs the slot.
+        A slot is exempt if a record in ``surviving_records`` rewrote it. Such a record was written
+        after the corruption, so it repairs the slot.
         """
         before, after = replay(self._durable_records).held, replay(kept).held
-        repaired = replay(survived).held
+        repaired = replay(surviving_records).held
         text = "n{} held {} in slot {}, lost it to corruption, and does not report the loss"
         for slot, entry in before.items():
             if slot <= above or any(first <= slot <= last for first, last in unknown):
@@ -270,7 +272,7 @@ class LogDisk:
             return (), 0
         sync = self._require_sync()
         if not sync.finished():
-            self._disk.crash_at(self._disk.steps + rng.choice(CRASH_STEPS))
+            self._disk.crash_at(self._disk.steps + rng.choice(CRASH_STEP_CHOICES))
             try:
                 sync.complete()
             except (Crashed, StorageError):
@@ -330,7 +332,7 @@ class LogDisk:
 
     def finish_during_crash(self, writer: SnapshotWriter, rng: random.Random) -> None:
         """Crash at a random step while finishing the snapshot."""
-        self._disk.crash_at(self._disk.steps + rng.choice(CRASH_STEPS))
+        self._disk.crash_at(self._disk.steps + rng.choice(CRASH_STEP_CHOICES))
         try:
             writer.finish()
         except (Crashed, StorageError):

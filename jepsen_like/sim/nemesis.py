@@ -101,7 +101,7 @@ class Nemesis:
         self._active_faults.clear()
         context.network.heal([node.voter.node for node in healed_nodes])
         for node in healed_nodes:
-            node.repair()
+            node.clear_faults()
         for driver in context.drivers:
             driver.unreachable.clear()
             driver.corruptor = None

@@ -39,14 +39,14 @@ class LinkCut:
     Args:
         mode: "drop" discards frames silently. "hold" and "clog" buffer them, up to the send buffer
             limit, until the link is restored. "break" closes the connection.
-        episode: Counts the blocked frames.
+        fault_record: Counts the blocked frames.
     """
 
-    __slots__ = ("episode", "mode")
+    __slots__ = ("fault_record", "mode")
 
-    def __init__(self, mode: str, episode: FaultRecord) -> None:
+    def __init__(self, mode: str, fault_record: FaultRecord) -> None:
         self.mode = mode
-        self.episode = episode
+        self.fault_record = fault_record
 
 
 class _PeerConnection:
@@ -69,7 +69,7 @@ class _DirectedLink:
         self.sender = sender
         self.to = to
         self.pair = pair
-        self.arrival = 0.0  # arrival time of the last frame, to preserve order
+        self.last_arrival_at = 0.0  # arrival time of the last frame, to preserve order
         self.cuts: list[LinkCut] = []
         self.buffered: list[Sequence[PeerMessage]] = []
         self.buffered_bytes = 0
@@ -78,34 +78,34 @@ class _DirectedLink:
         self.throttle_fault: FaultRecord | None = None  # the fault that limits the bandwidth
         self.loss_rate = 0.0  # temporary loss rate
         self.faulty = True
-        self.latency = stream(seed, "latency", sender, to).random
+        self.latency_random = stream(seed, "latency", sender, to).random
         self._seed = seed
 
     def _stream(self, purpose: str) -> random.Random:
         return stream(self._seed, purpose, self.sender, self.to)
 
     @cached_property
-    def loss(self) -> Callable[[], float]:
+    def loss_random(self) -> Callable[[], float]:
         return self._stream("loss").random
 
     @cached_property
-    def delay(self) -> random.Random:
+    def delay_rng(self) -> random.Random:
         return self._stream("delay")
 
     @cached_property
-    def duplication(self) -> random.Random:
+    def duplication_rng(self) -> random.Random:
         return self._stream("duplication")
 
     @cached_property
-    def corruption(self) -> random.Random:
+    def corruption_rng(self) -> random.Random:
         return self._stream("corruption")
 
     @cached_property
-    def reordering(self) -> Callable[[], float]:
+    def reordering_random(self) -> Callable[[], float]:
         return self._stream("reordering").random
 
     @cached_property
-    def replay(self) -> random.Random:
+    def replay_rng(self) -> random.Random:
         return self._stream("replay")
 
 
@@ -159,23 +159,27 @@ class Network:
     def _schedule_delivery(self, channel: _DirectedLink, messages: Sequence[PeerMessage]) -> None:
         world, plan = self._world, self._plan
         min_latency, mean = plan.latency_s
-        arrival = world.now + min_latency + mean * channel.latency() * 2
-        before, epoch = channel.arrival, channel.pair.epoch
+        arrival = world.now + min_latency + mean * channel.latency_random() * 2
+        before, epoch = channel.last_arrival_at, channel.pair.epoch
         sender = self._nodes[channel.sender].voter
         if channel.faulty:
-            if plan.corruption and channel.corruption.random() < plan.corruption:
+            if plan.corruption and channel.corruption_rng.random() < plan.corruption:
                 self._corrupt(channel, sender, messages)
                 return
             if plan.spikes:
                 arrival += self._latency_spike_s(channel)
-            if plan.overtaking and before > arrival and channel.reordering() < plan.overtaking:
+            if (
+                plan.overtaking
+                and before > arrival
+                and channel.reordering_random() < plan.overtaking
+            ):
                 world.effects["reordering"] += len(messages)
                 world.at(arrival, self._deliver, channel, sender, epoch, messages)
                 return
             if plan.duplication or plan.replays:
                 self._duplicate(channel, sender, messages, arrival)
         arrival = max(arrival, before)
-        channel.arrival = arrival
+        channel.last_arrival_at = arrival
         world.at(arrival, self._deliver, channel, sender, epoch, messages)
 
     def _corrupt(
@@ -184,7 +188,7 @@ class Network:
         """Corrupt a frame. The receiver closes the connection, so the frames are not delivered."""
         self._world.effects["corruption"] += 1
         self._corruptor.fuzz_peer_frame(
-            channel.corruption, sender, channel.corruption.choice(messages)
+            channel.corruption_rng, sender, channel.corruption_rng.choice(messages)
         )
         self.break_connection(channel.sender, channel.to)
 
@@ -230,27 +234,27 @@ class Network:
         self, channel: _DirectedLink, messages: Sequence[PeerMessage]
     ) -> Sequence[PeerMessage]:
         rate = max(self._plan.loss, channel.loss_rate)
-        kept = [message for message in messages if channel.loss() >= rate]
+        kept = [message for message in messages if channel.loss_random() >= rate]
         self._world.effects["loss"] += len(messages) - len(kept)
         return kept
 
     def _latency_spike_s(self, channel: _DirectedLink) -> float:
-        if channel.delay.random() >= self._plan.spikes:
+        if channel.delay_rng.random() >= self._plan.spikes:
             return 0.0
         self._world.effects["delay"] += 1
-        return channel.delay.random() * 2 * self._plan.timing.election_timeout_s
+        return channel.delay_rng.random() * 2 * self._plan.timing.election_timeout_s
 
     def _duplicate(
         self, channel: _DirectedLink, sender: Voter, messages: Sequence[PeerMessage], arrival: float
     ) -> None:
         plan, world, epoch = self._plan, self._world, channel.pair.epoch
-        if channel.duplication.random() < plan.duplication:
+        if channel.duplication_rng.random() < plan.duplication:
             world.effects["duplication"] += len(messages)
-            deliver_at = arrival + channel.duplication.random() * 0.05
+            deliver_at = arrival + channel.duplication_rng.random() * 0.05
             world.at(deliver_at, self._deliver, channel, sender, epoch, messages)
-        if channel.replay.random() < plan.replays:
+        if channel.replay_rng.random() < plan.replays:
             world.effects["late replay"] += len(messages)
-            deliver_at = arrival + channel.replay.random() * 5 * plan.timing.election_timeout_s
+            deliver_at = arrival + channel.replay_rng.random() * 5 * plan.timing.election_timeout_s
             world.at(deliver_at, self._deliver, channel, sender, None, messages)
 
     def _deliver(
@@ -275,7 +279,7 @@ class Network:
     def _on_blocked(self, channel: _DirectedLink, messages: Sequence[PeerMessage]) -> None:
         cut = channel.cuts[-1]
         self._world.effects["clogged link" if cut.mode == "clog" else "partition"] += len(messages)
-        cut.episode.effects += len(messages)
+        cut.fault_record.effects += len(messages)
         if cut.mode not in ("hold", "clog"):
             return
         if channel.buffered_bytes > self._plan.outbox_bytes:
@@ -286,12 +290,12 @@ class Network:
 
     # --- connections ---
 
-    def join(self, number: int) -> None:
+    def connect_node(self, number: int) -> None:
         """Connect a started node to all others."""
         for pair in self._node_connections(number):
             self._world.after(pair.rng.random() * RECONNECT_DELAY_S, self._connect, pair)
 
-    def leave(self, number: int, silent: bool) -> None:
+    def disconnect_node(self, number: int, silent: bool) -> None:
         """Disconnect a stopped node. If ``silent`` is set, peers notice one second later."""
         for pair in self._node_connections(number):
             if pair.up:
@@ -322,7 +326,7 @@ class Network:
         pair.up = False
         pair.epoch += 1
         for channel in self._both_directions(pair):
-            channel.arrival = 0.0
+            channel.last_arrival_at = 0.0
             channel.draining = False
             channel.buffered.clear()
             channel.buffered_bytes = 0
@@ -360,7 +364,7 @@ class Network:
             self._links[link].cuts.append(cut)
             if cut.mode == "break" and self.break_connection(*link):
                 self._world.effects["disconnect"] += 1
-                cut.episode.effects += 1
+                cut.fault_record.effects += 1
 
     def repair(self, links: Iterable[Link], cut: LinkCut) -> None:
         """Undo one ``cut``, and deliver the held frames if no other cut remains."""
@@ -371,12 +375,12 @@ class Network:
             self._release(channel)
 
     def throttle(
-        self, links: Iterable[Link], bytes_per_s: float, episode: FaultRecord | None
+        self, links: Iterable[Link], bytes_per_s: float, fault_record: FaultRecord | None
     ) -> None:
         """Limit the bandwidth of ``links``. 0 removes the limit."""
         for link in links:
             channel = self._links[link]
-            channel.bytes_per_s, channel.throttle_fault = bytes_per_s, episode
+            channel.bytes_per_s, channel.throttle_fault = bytes_per_s, fault_record
             if not bytes_per_s:
                 self._release(channel)
 

@@ -188,7 +188,7 @@ class SimNode(SimHost):
             )
         self.facts.configurations = self.configurations
         self._invariants.on_start(self.facts, self._replica)
-        self._network.join(self.voter.node)
+        self._network.connect_node(self.voter.node)
         self._schedule_wake(self._replica.next_deadline())
 
     def _make_replica(self, recovered: Recovered) -> Replica:
@@ -282,7 +282,7 @@ class SimNode(SimHost):
         """
         self.mark_lost()
         self.voter = self._me = Voter(self.voter.node, incarnation)
-        self.facts = self._invariants.add(self.voter, executes=not self.witness)
+        self.facts = self._invariants.add(self.voter, runs_machines=not self.witness)
         self.disk = make_disk(self.voter, self._plan)
         self._roles -= {Role.PROPOSER}
 
@@ -306,18 +306,18 @@ class SimNode(SimHost):
         self._is_syncing = self._sync_failure_pending = False
         self._is_disk_full_reported = False
         self._replica = None
-        survived, lost = self.disk.crash(self._disk_rng, power_cut)
+        surviving_records, lost = self.disk.crash(self._disk_rng, power_cut)
         if self._world.tracing:
             action = "loses power" if power_cut else "crashes"
             self._world.trace(f"{self.voter} {action}, {lost} records in doubt")
-        self._invariants.on_crash(self.facts, survived)
+        self._invariants.on_crash(self.facts, surviving_records)
         self._inbox.clear()
         self._submissions.clear()
         self._reads.clear()
         self._has_staged_records = self._has_ready_sends = False
         self._loopback.clear()
         self._peer_outboxes.clear()
-        self._network.leave(self.voter.node, silent=power_cut)
+        self._network.disconnect_node(self.voter.node, silent=power_cut)
         links, self._links = self._links, {}
         for link in links.values():
             link.abort()
@@ -337,7 +337,7 @@ class SimNode(SimHost):
                 self._snapshot_io.paused = False
             self._poll()
 
-    def repair(self) -> None:
+    def clear_faults(self) -> None:
         """Clear the node's disk and process faults, and start it if it is down."""
         self.cancel_sync_failure()
         self.on_write = self.on_durable = None

@@ -127,21 +127,23 @@ class WorkloadClient(ABC):
             number, rng, rng.random() * 2 * timeout if has_short_timeout else self._timeout_s
         )
 
-    def _begin(self, count: int) -> None:
+    def _count_started(self, count: int) -> None:
         self.started += count
         self.in_flight += count
 
-    def _end(self, outcome: Outcome) -> None:
+    def _count_finished(self, outcome: Outcome) -> None:
         self.in_flight -= 1
         self.responses += isinstance(outcome, Done | Failed)
 
-    def _report_outcome(self, command: bytes, floor: Slot, outcome: Outcome) -> None:
+    def _report_outcome(self, command: bytes, min_slot: Slot, outcome: Outcome) -> None:
         """Report a command's outcome to the checker."""
         if isinstance(outcome, Done | Failed):
             self.completed += 1
             failed = isinstance(outcome, Failed)
             data = outcome.reason.encode() if isinstance(outcome, Failed) else outcome.data
-            self._histories.check_command(command, floor, outcome.slot, data, failed, self.number)
+            self._histories.check_command(
+                command, min_slot, outcome.slot, data, failed, self.number
+            )
         elif isinstance(outcome, Refused):
             self._histories.record_refusal(command)
         else:

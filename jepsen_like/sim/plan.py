@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from jepsen_like.sim.rng import stream
 from paxos.core.config import (
     FEATURE,
-    FEATURE_FIRST,
+    FEATURE_BASELINE,
     FEATURE_KV,
     FEATURE_ROLLBACK_DETECTION,
     FEATURE_SCHEDULER,
@@ -232,7 +232,7 @@ class Plan:
     @property
     def has_upgrade(self) -> bool:
         """Whether the administrator raises the feature level during the run."""
-        return (self.kv or self.task_log) and FEATURE_FIRST < self.feature < FEATURE
+        return (self.kv or self.task_log) and FEATURE_BASELINE < self.feature < FEATURE
 
 
 def generate_profile_plan(profile: str, seed: int) -> Plan:
@@ -343,7 +343,7 @@ def _generate_base_plan(seed: int) -> Plan:
     timing = _random_timing(rng, nodes)
     real_log = rng.random() < REAL_LOG_PROBABILITY
     faults = _random_faults(rng, real_log)
-    feature = FEATURE_FIRST if rng.random() < FEATURE_LEVEL_1_PROBABILITY else FEATURE
+    feature = FEATURE_BASELINE if rng.random() < FEATURE_LEVEL_1_PROBABILITY else FEATURE
     churn = _random_churn(rng, feature)
     clients, outstanding, burst = rng.randint(2, 5), rng.choice((1, 2, 4)), rng.choice((1, 3, 8))
     ops_per_s = (
@@ -416,11 +416,11 @@ def _random_quorums(rng: random.Random, nodes: int) -> tuple[int, int]:
 
 def _random_timing(rng: random.Random, nodes: int) -> Timing:
     """Generate timing. Large clusters get longer intervals, to limit heartbeat traffic."""
-    election = rng.choice((0.3, 0.5, 1.0) if nodes < 5 else (0.7, 1.2))
+    election_timeout_s = rng.choice((0.3, 0.5, 1.0) if nodes < 5 else (0.7, 1.2))
     return Timing(
-        heartbeat_interval_s=election / rng.choice((2.5, 4)),
-        election_timeout_s=election,
-        resend_interval_s=election * rng.choice((0.2, 0.4)),
+        heartbeat_interval_s=election_timeout_s / rng.choice((2.5, 4)),
+        election_timeout_s=election_timeout_s,
+        resend_interval_s=election_timeout_s * rng.choice((0.2, 0.4)),
         notice_interval_s=rng.choice((0.005, 0.02, 0.05)),
     )
 
@@ -460,7 +460,7 @@ def _random_churn(rng: random.Random, feature: int) -> tuple[str, ...]:
     """Select administrative tasks: none for most seeds, otherwise a random subset or just one."""
     sample, main_kind = rng.random(), rng.choice(ADMIN_TASKS)
     subset = tuple(name for name in ADMIN_TASKS if rng.random() < 0.6)
-    if feature == FEATURE_FIRST or sample >= CHURN_PROBABILITY:
+    if feature == FEATURE_BASELINE or sample >= CHURN_PROBABILITY:
         return ()
     return (main_kind,) if sample < 0.2 * CHURN_PROBABILITY else subset
 
@@ -481,5 +481,5 @@ def _random_faults(rng: random.Random, real_log: bool) -> tuple[str, ...]:
         if (main_kind,) == CORRUPTION_FAULTS:
             background += tuple(name for name in ELECTION_TRIGGER_FAULTS if rng.random() < 0.6)
         return (main_kind, *background)
-    share = rng.choice((0.35, 0.5, 0.65))
-    return tuple(name for name in (*candidates, *BACKGROUND_FAULTS) if rng.random() < share)
+    probability = rng.choice((0.35, 0.5, 0.65))
+    return tuple(name for name in (*candidates, *BACKGROUND_FAULTS) if rng.random() < probability)

@@ -46,22 +46,22 @@ class ReadOnlyClient(WorkloadClient):
 
     def _read(self, rng: random.Random, max_age: int, timeout_s: float, turn: int | None) -> None:
         query = operation(rng.choice((b"p", b"a", b"i")), b"k%d" % rng.randrange(self._plan.keys))
-        floor = 0 if max_age else self._histories.min_slot()
-        callback = partial(self._on_done, query, floor, max_age, turn)
-        self._begin(1)
+        min_slot = 0 if max_age else self._histories.min_slot()
+        callback = partial(self._on_done, query, min_slot, max_age, turn)
+        self._count_started(1)
         self._driver.read(
             Level.LINEARIZABLE, REGISTERS_MACHINE, query, timeout_s, callback, max_age
         )
         self._driver.flush()
 
     def _on_done(
-        self, query: bytes, floor: Slot, max_age: int, turn: int | None, outcome: Outcome
+        self, query: bytes, min_slot: Slot, max_age: int, turn: int | None, outcome: Outcome
     ) -> None:
-        self._end(outcome)
+        self._count_finished(outcome)
         if isinstance(outcome, Done):
             linearizable = not max_age
             slot, data, age = outcome.slot, outcome.data, outcome.age
-            self._histories.check_read(query, floor, slot, data, linearizable, self.number)
+            self._histories.check_read(query, min_slot, slot, data, linearizable, self.number)
             if age is not None:
                 self._invariants.staleness.check_reported_age(
                     slot, age, self._world.now, self._plan.drift

@@ -57,12 +57,12 @@ class Recorder:
             value = [_decode_value(arguments[0]), value]
         elif name == b"i":
             value = 1
-        return self._begin(COMMANDS[name], _history_key(name, key), value)
+        return self._record_invocation(COMMANDS[name], _history_key(name, key), value)
 
     def invoke_read(self, request: bytes) -> Invocation:
         """Record the invocation of a linearizable read."""
         name, key, *_ = request.split(SEPARATOR)
-        return self._begin("read", _history_key(name, key), None)
+        return self._record_invocation("read", _history_key(name, key), None)
 
     def complete(self, invocation: Invocation | None, outcome: Outcome) -> None:
         """Record an operation's outcome."""
@@ -72,16 +72,16 @@ class Recorder:
             value = invocation.value
             if invocation.f == "read":
                 value = _decode_read_result(invocation.key, outcome.data)
-            self._end(invocation, "ok", value)
+            self._record_completion(invocation, "ok", value)
         elif isinstance(outcome, Failed):
             # Among the recorded commands, only a compare-and-set can fail.
-            self._end(invocation, "fail", invocation.value)
+            self._record_completion(invocation, "fail", invocation.value)
         elif isinstance(outcome, Refused):
-            self._end(invocation, "fail", invocation.value, outcome.reason)
+            self._record_completion(invocation, "fail", invocation.value, outcome.reason)
         else:
-            self._end(invocation, "info", invocation.value, "outcome unknown")
+            self._record_completion(invocation, "info", invocation.value, "outcome unknown")
 
-    def _begin(self, f: str, key: str, value: Any) -> Invocation:
+    def _record_invocation(self, f: str, key: str, value: Any) -> Invocation:
         if self._idle_processes:
             process = self._idle_processes.pop()
         else:
@@ -90,7 +90,7 @@ class Recorder:
         self._record(process, "invoke", f, key, value)
         return Invocation(process, f, key, value)
 
-    def _end(
+    def _record_completion(
         self, invocation: Invocation, kind: EntryType, value: Any, error: str | None = None
     ) -> None:
         self._record(invocation.process, kind, invocation.f, invocation.key, value, error)

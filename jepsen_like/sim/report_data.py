@@ -126,7 +126,7 @@ def _build_slot_table(nodes: Sequence[SimNode], chosen_through: int) -> Slots:
 
 
 def _format_slot_cell(node: SimNode, slot: int) -> str:
-    entry = node.replica.acceptor.held(slot) if node.up else None
+    entry = node.replica.acceptor.entry_at(slot) if node.up else None
     if entry is not None:
         return f"{'decided' if entry.decided else f'accepted {entry.ballot}'} {entry.value}"
     if node.up or slot not in node.facts.accepted:

@@ -101,19 +101,19 @@ class Rollout:
                 if is_mixed
                 else self._target,
             )
-        cluster.on_join = self._join
+        cluster.on_join = self._on_join
 
     def start(self, admin: Administrator) -> None:
         """Schedule the deployments."""
         self._admin = admin
         if self._will_retire_command:
             self._add_member()
-        self._schedule()
+        self._schedule_deploy()
 
     def _add_member(self) -> None:
         self._admin.enqueue(partial(add_member, self._admin, self._rng), lambda: None)
 
-    def _schedule(self) -> None:
+    def _schedule_deploy(self) -> None:
         self._world.after(self._rng.expovariate(1 / self._pause_s), self._deploy_next)
 
     def finish(self) -> None:
@@ -146,7 +146,7 @@ class Rollout:
                 continue
             executor = node.replica.executor
             active, slot = executor.versions.active.get(STOCK_MACHINE), executor.applied_through
-            found, expected = active and active.entry, self.model.entry_at(slot)
+            found, expected = active and active.entry, self.model.activation_at(slot)
             text = "{} has {} in force at slot {}, but the log has {}"
             require(found == expected, 20, text, node.voter, found, slot, expected)
             reports_divergence = (
@@ -158,7 +158,7 @@ class Rollout:
         self.model.catch_up()
         return self.model.migration_slot
 
-    def _join(self, node: SimNode) -> None:
+    def _on_join(self, node: SimNode) -> None:
         is_old = self._is_active and not self._will_retire_command and self._rng.random() < 0.3
         self._exempt_nodes.add(node)
         self._snapshot_slot_at_join[node] = self._min_snapshot_slot()
@@ -203,7 +203,7 @@ class Rollout:
             self._target = rng.randint(self._target + 1, RELEASE_V1_AND_V2)
         elif self._migration_slot():
             self._target = RELEASE_V2_ONLY
-        self._schedule()
+        self._schedule_deploy()
 
     def _retire_command(self, nodes: Sequence[SimNode]) -> None:
         """Retire a command once snapshots cover its last use. Late clients then send it again."""

@@ -52,10 +52,10 @@ def generate_command(
         if state.schedules:
             return requests.unschedule_command(rng.choice(list(state.schedules)))
         interval = rng.choice((MICRO // 8, MICRO // 2, 2 * MICRO))
-        missed: Missed = rng.choice(("all", *get_args(Missed)))
+        missed_policy: Missed = rng.choice(("all", *get_args(Missed)))
         overlap = rng.choice(get_args(Overlap))
         task = _random_task(rng, f"s{number}")
-        return requests.schedule_command(ScheduleSpec(task, interval, missed, overlap))
+        return requests.schedule_command(ScheduleSpec(task, interval, missed_policy, overlap))
     if sample < 0.3:
         if len(ready) > 6:
             return requests.cancel_command(rng.choice(ready).spec.id)
@@ -113,13 +113,13 @@ class SchedulerClient(WorkloadClient):
     def _run_turn(self, number: int, rng: random.Random, timeout_s: float) -> None:
         payload = generate_command(rng, self._checker, number, self._world.seed % 2 == 0)
         command = numbered(_FIRST_COMMAND_ID + number, payload)
-        self._begin(1)
+        self._count_started(1)
         callback = partial(self._on_done, command, self._histories.min_slot(), number)
         self._driver.submit(SCHEDULER_MACHINE, [command], timeout_s, [callback])
         self._driver.flush()
 
-    def _on_done(self, command: bytes, floor: Slot, number: int, outcome: Outcome) -> None:
-        self._report_outcome(command, floor, outcome)
+    def _on_done(self, command: bytes, min_slot: Slot, number: int, outcome: Outcome) -> None:
+        self._report_outcome(command, min_slot, outcome)
         self.completed = 0  # the other clients must still complete the planned number of commands
-        self._end(outcome)
+        self._count_finished(outcome)
         self._next_turn(number)

@@ -96,7 +96,7 @@ class ObservedMachine:
         self.has_calendar_timers = getattr(machine, "has_calendar_timers", False)
         self._timer_machine = machine if isinstance(machine, Timed) else None
         self._acl_machine = machine if isinstance(machine, Guarded) else None
-        self._facts = facts
+        self._node_state = facts
         self._checker = invariants.machines
         self._on_apply = invariants.machines.on_apply
         self.rehearse = partial(rehearse, name, machine)  # the checkers must not see the copy
@@ -111,9 +111,9 @@ class ObservedMachine:
         except MachineIncompatible:
             raise  # the node stops instead of applying the command
         except Exception as error:
-            self._on_apply(self._facts, self._name, at, command, error_result(error, at), True)
+            self._on_apply(self._node_state, self._name, at, command, error_result(error, at), True)
             raise
-        self._on_apply(self._facts, self._name, at, command, result, False)
+        self._on_apply(self._node_state, self._name, at, command, result, False)
         return result
 
     def query(self, query: bytes) -> bytes:
@@ -149,7 +149,7 @@ class ObservedMachine:
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Restore a snapshot, and tell the checkers to skip the commands that it covers."""
         self._machine.restore(chunks)
-        self._checker.on_restore(self._facts)
+        self._checker.on_restore(self._node_state)
 
 
 class ObservedBatchedMachine(ObservedMachine):
@@ -173,7 +173,9 @@ class ObservedBatchedMachine(ObservedMachine):
         ):
             failed = isinstance(data, Exception)
             result = error_result(data, at) if isinstance(data, Exception) else data
-            self._on_apply(self._facts, self._name, at.moved_to(position), command, result, failed)
+            self._on_apply(
+                self._node_state, self._name, at.moved_to(position), command, result, failed
+            )
         return results
 
 

@@ -27,10 +27,10 @@ from jepsen_like.sim.world import TraceSink, World
 from paxos.core.limits import Limits
 from paxos.core.replica import Replica
 
-RUNS_DEFAULT = 150
+DEFAULT_RUNS_MAX = 150
 """Default maximum number of simulations per search."""
 
-DURATION_FACTOR = 1.3
+TIME_LIMIT_FACTOR = 1.3
 """A candidate is abandoned after this multiple of the best case's simulated duration."""
 
 OPERATION_LIMITS = (0, 1, 2, 4, 8, 16)
@@ -78,7 +78,9 @@ class NothingToShrink(ValueError):
     """The run violates no invariant."""
 
 
-def shrink(case: Case, factory: ReplicaFactory = Replica, runs: int = RUNS_DEFAULT) -> ShrinkResult:
+def shrink(
+    case: Case, factory: ReplicaFactory = Replica, runs: int = DEFAULT_RUNS_MAX
+) -> ShrinkResult:
     """Return the smallest run found that violates the same rule as ``case``.
 
     The result is deterministic.
@@ -179,7 +181,9 @@ class _Shrinker:
         if candidate == best or self.runs_used >= self._runs_max:
             return False
         self.runs_used += 1
-        until_s = DURATION_FACTOR * self._outcome.seconds + candidate.plan.timing.election_timeout_s
+        until_s = (
+            TIME_LIMIT_FACTOR * self._outcome.seconds + candidate.plan.timing.election_timeout_s
+        )
         outcome = run_case(candidate, self._factory, until_s=until_s)
         if (outcome.number, outcome.rule) != (self._outcome.number, self._outcome.rule):
             return False

@@ -28,7 +28,7 @@ from jepsen_like.sim.faults.targets import FaultContext
 from jepsen_like.sim.invariants import Violation, require
 from jepsen_like.sim.invariants.exclusion import ExclusionChecker
 from jepsen_like.sim.invariants.kv import KvChecker, with_kv_store
-from jepsen_like.sim.kv_client import KvWorker
+from jepsen_like.sim.kv_client import KvClient
 from jepsen_like.sim.lock_client import LockClient
 from jepsen_like.sim.nemesis import Nemesis
 from jepsen_like.sim.node import SimNode
@@ -68,7 +68,7 @@ A lost chunk is requested again after ten timeouts, measured on a clock that may
 link may then drop the chunk again.
 """
 
-OPERATIONS_PER_COMMAND = 6
+OPS_PER_COMMAND_MAX = 6
 """Limit on operations started, as a multiple of ``Plan.commands``.
 
 It ends runs in which tiny limits make the cluster refuse most requests.
@@ -163,9 +163,9 @@ class Simulation:
         plan = world.plan
         self.world = world
         self._plan = plan
-        numbered = plan.locks or plan.rights  # both use a store with numbered commands
+        uses_numbered_store = plan.locks or plan.rights  # both use a store with numbered commands
         machines: MachinesFactory = partial(
-            make_machines, plan.edge_config, plan.task_log, numbered
+            make_machines, plan.edge_config, plan.task_log, uses_numbered_store
         )
         if plan.kv:
             machines = partial(with_kv_store, machines)
@@ -215,7 +215,7 @@ class Simulation:
         if self._plan.rights:
             return AclClient(self.world, driver, schedule, self._invariants, self._acl_checker)
         if self._kv is not None and driver.number > 1:
-            return KvWorker(self.world, driver, schedule, histories, self._kv)
+            return KvClient(self.world, driver, schedule, histories, self._kv)
         if self._task_tracker is not None:
             return TaskClient(self.world, driver, schedule, histories, self._task_tracker)
         return SimClient(
@@ -341,10 +341,10 @@ class Simulation:
         rng, fault_budget = stream(self.world.seed, "healed"), self._context.fault_budget
         self._recovered_nodes = intact_nodes = fault_budget.intact_nodes
         if self._plan.permanent:
-            share = rng.random()
+            fault_probability = rng.random()
             for node in rng.sample(intact_nodes, len(intact_nodes)):
                 rest = [other for other in self._recovered_nodes if other is not node]
-                if rng.random() < share and fault_budget.has_quorums(rest):
+                if rng.random() < fault_probability and fault_budget.has_quorums(rest):
                     self._recovered_nodes = rest
         faulty_nodes = [node for node in self._nodes if node not in self._recovered_nodes]
         if self.world.tracing:
@@ -435,7 +435,7 @@ class Simulation:
     def _is_workload_done(self) -> bool:
         started = sum(client.started for client in self._clients)
         is_done = self._completed_commands() >= self._plan.commands
-        is_done = is_done or started >= OPERATIONS_PER_COMMAND * self._plan.commands
+        is_done = is_done or started >= OPS_PER_COMMAND_MAX * self._plan.commands
         return is_done or all(client.is_exhausted for client in self._clients)
 
     def _completed_commands(self) -> int:

@@ -109,7 +109,7 @@ class SnapshotIO:
             self._is_open = False
             self._fail()
 
-    def _sync_s(self) -> float:
+    def _sample_sync_s(self) -> float:
         return self._rng.uniform(*self._world.plan.sync_s)
 
     # --- saving ---
@@ -119,9 +119,9 @@ class SnapshotIO:
         if self._pending_snapshot is not None:
             raise Violation(0, f"snapshot {snapshot.head.through} requested during another save")
         self._pending_snapshot = snapshot
-        self._call_later(self._rng.random() * STEP_DELAY_MAX_S, self._begin)
+        self._call_later(self._rng.random() * STEP_DELAY_MAX_S, self._begin_save)
 
-    def _begin(self) -> None:
+    def _begin_save(self) -> None:
         if self._pending_snapshot is None:
             return
         try:
@@ -130,9 +130,9 @@ class SnapshotIO:
             self._abort_save()
             return
         self._chunks = snapshot_format.encode(self._pending_snapshot)
-        self._advance()
+        self._advance_save()
 
-    def _advance(self) -> None:
+    def _advance_save(self) -> None:
         writer = self._save_writer
         if writer is None:
             return
@@ -141,16 +141,16 @@ class SnapshotIO:
                 piece = next(self._chunks, None)
                 if piece is None:
                     self._is_finishing = True
-                    self._call_later(self._sync_s(), self._finish)
+                    self._call_later(self._sample_sync_s(), self._finish_save)
                     return
                 writer.write(piece)
         except StorageFull:
             writer.abandon()
             self._abort_save()
             return
-        self._call_later(self._rng.random() * STEP_DELAY_MAX_S, self._advance)
+        self._call_later(self._rng.random() * STEP_DELAY_MAX_S, self._advance_save)
 
-    def _finish(self) -> None:
+    def _finish_save(self) -> None:
         writer, self._save_writer, self._is_finishing = self._save_writer, None, False
         if writer is None:
             return
@@ -211,7 +211,7 @@ class SnapshotIO:
             return
         if writer.size >= name.size:
             verify_s = self._rng.choice((0.0, 0.0, VERIFY_MAX_S)) * self._rng.random()
-            self._call_later(self._sync_s() + verify_s, lambda: self._finish_fetch(name))
+            self._call_later(self._sample_sync_s() + verify_s, lambda: self._finish_fetch(name))
 
     def _begin_fetch(self, name: SnapshotName) -> None:
         self._abort_fetch()

@@ -52,39 +52,39 @@ class StockClient(WorkloadClient):
         if rng.random() < self._plan.reads:
             self._read(key, number, timeout_s)
             return
-        common = (Add(command_id, key), Take(command_id, key, rng.choice((1, 5, 5000))))
+        common_commands = (Add(command_id, key), Take(command_id, key, rng.choice((1, 5, 5000))))
         deprecated_commands = () if self._rollout.is_retiring else (Double(command_id, key),)
         command = request_bytes(
-            rng.choice((*common * 3, Add(command_id, key, 7), *deprecated_commands))
+            rng.choice((*common_commands * 3, Add(command_id, key, 7), *deprecated_commands))
         )
         callback = partial(self._on_command_done, command, self._histories.min_slot(), number)
-        self._begin(1)
+        self._count_started(1)
         self._driver.submit(STOCK_MACHINE, [command], timeout_s, [callback])
         self._driver.flush()
 
-    def _on_command_done(self, command: bytes, floor: Slot, turn: int, outcome: Outcome) -> None:
+    def _on_command_done(self, command: bytes, min_slot: Slot, turn: int, outcome: Outcome) -> None:
         if isinstance(outcome, Failed):
             outcome = Failed(outcome.slot, normalize_error_text(outcome.reason.encode()).decode())
-        self._report_outcome(command, floor, outcome)
-        self._end(outcome)
+        self._report_outcome(command, min_slot, outcome)
+        self._count_finished(outcome)
         self._next_turn(turn)
 
     def _read(self, key: str, turn: int, timeout_s: float) -> None:
         callback = partial(self._on_read_done, key, self._histories.min_slot(), turn)
-        self._begin(1)
+        self._count_started(1)
         self._driver.read(
             Level.LINEARIZABLE, STOCK_MACHINE, request_bytes(Count(key)), timeout_s, callback
         )
         self._driver.flush()
 
-    def _on_read_done(self, key: str, floor: Slot, turn: int, outcome: Outcome) -> None:
-        self._end(outcome)
+    def _on_read_done(self, key: str, min_slot: Slot, turn: int, outcome: Outcome) -> None:
+        self._count_finished(outcome)
         require(not isinstance(outcome, Failed), 20, "a read of {} failed: {}", key, outcome)
         if isinstance(outcome, Done):
             found, expected = msgpack.unpackb(outcome.data), self._model.count_at(key, outcome.slot)
             text = "a read of {} at slot {}, begun after slot {}, returned {}; the log has {}"
-            is_valid = found == expected and outcome.slot >= floor
-            require(is_valid, 11, text, key, outcome.slot, floor, found, expected)
+            is_valid = found == expected and outcome.slot >= min_slot
+            require(is_valid, 11, text, key, outcome.slot, min_slot, found, expected)
         if turn:
             self._next_turn(turn)
         elif not isinstance(outcome, Done):

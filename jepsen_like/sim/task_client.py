@@ -45,7 +45,7 @@ class Invocation(NamedTuple):
 
     number: int
     operation: GeneratedOperation
-    floor: Slot
+    min_slot: Slot
 
 
 class TaskTracker:
@@ -61,24 +61,24 @@ class TaskTracker:
         self.is_drained = False
         self._world = world
         self._view: Any = None
-        self._number = 0
+        self._operation_count = 0
         self._process_count = 0
         self._idle_processes: list[int] = []
         self._drain_operations = 0
 
-    def begin(self, rng: random.Random, floor: Slot, *, final: bool) -> Invocation:
+    def begin(self, rng: random.Random, min_slot: Slot, *, final: bool) -> Invocation:
         """Generate an operation and record its invocation."""
         process = self._idle_processes.pop() if self._idle_processes else self._process_count
         self._process_count += process == self._process_count
-        self._number += 1
+        self._operation_count += 1
         generate = WORKLOAD.closing if final and WORKLOAD.closing is not None else WORKLOAD.draw
-        op = generate(rng, View(None, self._number, (process,), self._view, {}))
+        op = generate(rng, View(None, self._operation_count, (process,), self._view, {}))
         self._record(op, "invoke", op.value)
         if final:
             self._drain_operations += 1
             text = "not every task finished within {} operations"
             require(self._drain_operations <= DRAIN_OPERATIONS_MAX, 13, text, DRAIN_OPERATIONS_MAX)
-        return Invocation(self._number, op, floor)
+        return Invocation(self._operation_count, op, min_slot)
 
     def end(self, invocation: Invocation, reply: Reply | None) -> None:
         """Record an operation's result. ``reply`` is None if the outcome is unknown."""
@@ -156,7 +156,7 @@ class TaskClient(WorkloadClient):
     def _send(self, rng: random.Random, timeout_s: float, number: int | None) -> None:
         """Start the next operation. ``number`` is the turn number, or None in the closing phase."""
         invocation = self._tracker.begin(rng, self._histories.min_slot(), final=number is None)
-        self._begin(1)
+        self._count_started(1)
         request = WORKLOAD.request(invocation.operation.f, None, invocation.operation.value)
         if request.kind == "command":
             # Number each command so that the checkers can detect duplicate execution.
@@ -177,11 +177,11 @@ class TaskClient(WorkloadClient):
     def _on_command_done(
         self, invocation: Invocation, command: bytes, number: int | None, outcome: Outcome
     ) -> None:
-        self._report_outcome(command, invocation.floor, outcome)
+        self._report_outcome(command, invocation.min_slot, outcome)
         self._on_done(invocation, number, outcome)
 
     def _on_done(self, invocation: Invocation, number: int | None, outcome: Outcome) -> None:
-        self._end(outcome)
+        self._count_finished(outcome)
         self._tracker.end(invocation, _to_reply(invocation.operation, outcome))
         if number is not None:
             self._next_turn(number)

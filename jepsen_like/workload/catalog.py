@@ -137,9 +137,9 @@ def _keyed_workload(
     *,
     read_spec: tuple[str, Any],
     is_valid: Callable[[Any], bool],
-    learn: Callable[[Any, str, Any, Any], Any] = _ignore_result,
+    update_state: Callable[[Any, str, Any, Any], Any] = _ignore_result,
     is_final: Callable[[Entry], bool] = was_done,
-    key_operations: int = 400,
+    ops_per_key: int = 400,
 ) -> Workload:
     return Workload(
         name=name,
@@ -151,10 +151,10 @@ def _keyed_workload(
         reply=partial(_decode_reply, is_valid),
         refusal=_decode_rejection,
         observed=partial(_observes_write, *read_spec),
-        learn=learn,
+        learn=update_state,
         final=(read_spec[0], None),
         settled=is_final,
-        key_operations=key_operations,
+        key_operations=ops_per_key,
     )
 
 
@@ -170,7 +170,7 @@ WORKLOADS: Mapping[str, Workload] = {
             generators.generate_register_op,
             read_spec=("read", None),
             is_valid=_is_number_or_null,
-            learn=next_register_value,
+            update_state=next_register_value,
         ),
         _keyed_workload(
             "kv",
@@ -180,7 +180,7 @@ WORKLOADS: Mapping[str, Workload] = {
             generators.generate_kv_op,
             read_spec=("read", None),
             is_valid=_is_number_or_null,
-            learn=next_register_value,
+            update_state=next_register_value,
         ),
         _keyed_workload(
             "kv-append",
@@ -190,7 +190,7 @@ WORKLOADS: Mapping[str, Workload] = {
             generators.generate_string_op,
             read_spec=("get", ""),
             is_valid=_is_text,
-            key_operations=150,
+            ops_per_key=150,
         ),
         _keyed_workload(
             "append",
@@ -200,7 +200,7 @@ WORKLOADS: Mapping[str, Workload] = {
             generators.generate_list_op,
             read_spec=("read", []),
             is_valid=_is_list,
-            key_operations=200,
+            ops_per_key=200,
         ),
         _keyed_workload(
             "set",
@@ -210,7 +210,7 @@ WORKLOADS: Mapping[str, Workload] = {
             generators.generate_set_op,
             read_spec=("read", []),
             is_valid=_is_list,
-            key_operations=200,
+            ops_per_key=200,
         ),
         _keyed_workload(
             "counter",
@@ -230,7 +230,7 @@ WORKLOADS: Mapping[str, Workload] = {
             read_spec=("dequeue", None),
             is_valid=_is_number_or_null,
             is_final=_is_drained,
-            key_operations=200,
+            ops_per_key=200,
         ),
         _keyed_workload(
             "mutex",
@@ -240,7 +240,7 @@ WORKLOADS: Mapping[str, Workload] = {
             generators.generate_mutex_op,
             read_spec=("acquire", 1),
             is_valid=_is_number,
-            learn=_track_token,
+            update_state=_track_token,
             is_final=_has_response,
         ),
         LOCK_WORKLOAD,

@@ -26,7 +26,7 @@ def generate_register_op(rng: Random, view: View) -> GeneratedOperation:
     """Generate reads, writes and compare-and-sets in the ratio 4:3:3."""
     f = rng.choices(("read", "write", "cas"), (4, 3, 3))[0]
     return GeneratedOperation(
-        _pick_process(rng, view), f, register_value(rng, f, view.known, view.number)
+        _pick_process(rng, view), f, register_op_argument(rng, f, view.known, view.number)
     )
 
 
@@ -34,11 +34,11 @@ def generate_kv_op(rng: Random, view: View) -> GeneratedOperation:
     """Generate reads, writes, compare-and-sets and deletes in the ratio 8:5:6:1."""
     f = rng.choices(("read", "write", "cas", "delete"), (8, 5, 6, 1))[0]
     return GeneratedOperation(
-        _pick_process(rng, view), f, register_value(rng, f, view.known, view.number)
+        _pick_process(rng, view), f, register_op_argument(rng, f, view.known, view.number)
     )
 
 
-def register_value(rng: Random, f: str, last_value: int | None, number: int) -> object:
+def register_op_argument(rng: Random, f: str, last_value: int | None, number: int) -> object:
     """Return the argument for a register operation."""
     if f == "write":
         return number

@@ -42,7 +42,7 @@ EDGE_MAX_AGES_S = (None, 3600.0)
 With None, the edge always responds. With a large value, it also reports the age of its data.
 """
 
-CONFLICT_KEY_OPERATIONS = 200
+OPS_PER_CONFLICT_KEY = 200
 """The number of operations after which edges switch to a new key for their conflicting writes."""
 
 
@@ -73,7 +73,7 @@ def _encode_request(f: str, _key: str | None, value: Any) -> Request:
     number = value["number"]
     puts = [Put(f"{EDGE_WRITE_PREFIX}{number}", b"%d" % number)]
     if value["contested"]:
-        puts.append(Put(f"{CONFLICT_KEY_PREFIX}{number // CONFLICT_KEY_OPERATIONS}", b""))
+        puts.append(Put(f"{CONFLICT_KEY_PREFIX}{number // OPS_PER_CONFLICT_KEY}", b""))
     return Request("command", config.transaction_command([], puts))
 
 

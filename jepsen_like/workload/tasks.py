@@ -50,26 +50,26 @@ class TaskLogView(NamedTuple):
         registrations: The last known registration of each node.
         open: The creation revision of each task that is not known to be finished.
         claims: The (token, node) of each current claim, by task ID.
-        stale: The (task ID, token, node) of recent claims that have ended.
+        stale_claims: The (task ID, token, node) of recent claims that have ended.
         now: The last observed time on the replicated clock.
         submissions: The recently acknowledged submissions.
         watch_revision: The revision up to which watches have delivered all events.
         list_cursor: The position from which the final listing continues.
         ops_since_list: The number of operations since the last list query.
-        rounds: The number of final list queries so far.
+        drain_rounds: The number of final list queries so far.
         last_completion: The last accepted completion.
     """
 
     registrations: Mapping[str, int] = {}
     open: Mapping[str, int] = {}
     claims: Mapping[str, tuple[int, str]] = {}
-    stale: tuple[tuple[str, int, str], ...] = ()
+    stale_claims: tuple[tuple[str, int, str], ...] = ()
     now: int = 0
     submissions: tuple[Any, ...] = ()
     watch_revision: int = 0
     list_cursor: int = 0
     ops_since_list: int = 0
-    rounds: int = 0
+    drain_rounds: int = 0
     last_completion: Mapping[str, Any] | None = None
 
 
@@ -127,10 +127,10 @@ def _build_operation(rng: Random, f: str, number: int, log: TaskLogView) -> tupl
         return f, {"tasks": _generate_tasks(rng, number, log)}
     if f == "complete" and log.last_completion and rng.random() < DUPLICATE_REQUEST_RATE:
         return f, log.last_completion
-    if f in ("complete", "fail", "extend") and (log.claims or log.stale):
+    if f in ("complete", "fail", "extend") and (log.claims or log.stale_claims):
         return f, _claim_arguments(rng, f, number, log, worker)
-    if f in ("show", "cancel", "retry") and (log.open or log.stale):
-        stale_ids = [id_ for id_, _, _ in log.stale]
+    if f in ("show", "cancel", "retry") and (log.open or log.stale_claims):
+        stale_ids = [id_ for id_, _, _ in log.stale_claims]
         ids = stale_ids if f == "retry" and stale_ids else [*log.open, *stale_ids]
         return f, {"id": rng.choice(ids)}
     if f == "list":
@@ -179,8 +179,8 @@ def _claim_arguments(
     rng: Random, f: str, number: int, log: TaskLogView, worker: dict[str, Any]
 ) -> dict[str, Any]:
     """Build the argument for an operation on a claim, which is usually current but may be stale."""
-    if log.stale and (not log.claims or rng.random() < STALE_TOKEN_RATE):
-        id_, token, node = rng.choice(log.stale)
+    if log.stale_claims and (not log.claims or rng.random() < STALE_TOKEN_RATE):
+        id_, token, node = rng.choice(log.stale_claims)
     else:
         id_ = rng.choice(sorted(log.claims))
         token, node = log.claims[id_]
@@ -199,7 +199,7 @@ def _claim_arguments(
 
 # --- final drain ---------------------------------------------------------------------------------
 
-DRAIN_OPERATIONS = 30
+OPS_PER_DRAIN_ROUND = 30
 """The number of operations between two list queries during the final drain."""
 
 
@@ -232,9 +232,9 @@ def _generate_drain(cancel_after_rounds: int, rng: Random, view: View) -> Genera
         return GeneratedOperation(
             process, "complete", {"id": id_, "token": token, "result": view.number}
         )
-    if log.rounds >= cancel_after_rounds and log.open and not log.list_cursor:
+    if log.drain_rounds >= cancel_after_rounds and log.open and not log.list_cursor:
         return GeneratedOperation(process, "cancel", {"id": next(iter(log.open))})
-    if log.list_cursor or log.ops_since_list >= DRAIN_OPERATIONS:
+    if log.list_cursor or log.ops_since_list >= OPS_PER_DRAIN_ROUND:
         return GeneratedOperation(process, "list", {"after": log.list_cursor, "limit": None})
     node = rng.choice(sorted(log.registrations))
     worker = {"node": node, "registration": log.registrations[node]}
@@ -304,7 +304,7 @@ def _record_listing(log: TaskLogView, argument: Any, value: Any) -> TaskLogView:
     return log._replace(
         open={**rest, **unfinished},
         list_cursor=value["next"] if has_next else 0,
-        rounds=log.rounds + (argument["limit"] is None),
+        drain_rounds=log.drain_rounds + (argument["limit"] is None),
     )
 
 
@@ -336,7 +336,7 @@ def _record_claims(log: TaskLogView, argument: Any, claims: Any) -> TaskLogView:
 
 
 def _release_claims(log: TaskLogView, ids: Any, token: int | None = None) -> TaskLogView:
-    """Move ended claims to ``stale``, so that their tokens can be tried again."""
+    """Move ended claims to ``stale_claims``, so that their tokens can be tried again."""
     released = [
         (id_, *log.claims[id_])
         for id_ in ids
@@ -344,7 +344,9 @@ def _release_claims(log: TaskLogView, ids: Any, token: int | None = None) -> Tas
     ]
     released_ids = {id_ for id_, _, _ in released}
     active = {id_: each for id_, each in log.claims.items() if id_ not in released_ids}
-    return log._replace(claims=active, stale=(*log.stale, *released)[-STALE_CLAIMS_MAX:])
+    return log._replace(
+        claims=active, stale_claims=(*log.stale_claims, *released)[-STALE_CLAIMS_MAX:]
+    )
 
 
 def _close_task(log: TaskLogView, task_id: str) -> TaskLogView:

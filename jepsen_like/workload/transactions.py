@@ -31,7 +31,7 @@ KEY_NAMES = ("a", "b", "c", "d", "e", "f")
 """The keys. There are few, so that transactions often conflict."""
 
 DELETE_PROBABILITY = 0.2
-STALE_PROBABILITY = 0.2
+FAILING_GUARD_PROBABILITY = 0.2
 """The probability that a guard expects a value that was never written.
 
 It is also the probability that a watch restarts from revision 0.
@@ -60,7 +60,7 @@ def _generate_operation(rng: Random, view: View) -> GeneratedOperation:
         return GeneratedOperation(
             process, f, sorted(rng.sample(KEY_NAMES, rng.randint(2, len(KEY_NAMES))))
         )
-    start = 0 if rng.random() < STALE_PROBABILITY else state["through"]
+    start = 0 if rng.random() < FAILING_GUARD_PROBABILITY else state["through"]
     return GeneratedOperation(process, f, {"from": start, "keys": None})
 
 
@@ -76,7 +76,7 @@ def _generate_transaction(
     for name in others:
         puts[name] = None if rng.random() < DELETE_PROBABILITY else number
     guards = {name: values.get(name) for name in rng.sample(KEY_NAMES, rng.randint(0, 2))}
-    if guards and rng.random() < STALE_PROBABILITY:
+    if guards and rng.random() < FAILING_GUARD_PROBABILITY:
         guards[next(iter(guards))] = UNWRITTEN_VALUE
     return {"if": guards, "put": puts}
 

@@ -16,7 +16,7 @@ import click
 ESCAPE_PREFIX = "\0"
 """Prefix that hides a value from the option parser. A process argument cannot contain NUL."""
 
-TYPO_SIMILARITY = 0.7
+TYPO_SIMILARITY_MIN = 0.7
 """Similarity (0 to 1) at which an argument is treated as a mistyped option."""
 
 _OPTION_PATTERN = re.compile(r"--?[A-Za-z][A-Za-z0-9_-]*(=.*)?", re.DOTALL)
@@ -51,7 +51,7 @@ def escape_dash_values(
         index += 1
     positionals += max(0, len(args) - index - 1)
     typo_matches = (
-        difflib.get_close_matches(args[each].partition("=")[0], arities, cutoff=TYPO_SIMILARITY)
+        difflib.get_close_matches(args[each].partition("=")[0], arities, cutoff=TYPO_SIMILARITY_MIN)
         for each in option_like_indexes
     )
     if positionals + len(values) + len(option_like_indexes) <= free_text_args and not any(

@@ -24,17 +24,21 @@ class LiveTable:
 
     Args:
         columns: The column names.
-        optional: See ``print_table``.
-        wrap: See ``print_table``.
+        optional_columns: See ``print_table``.
+        wrap_column: See ``print_table``.
         live: The rich display to redraw, or None if the output is not a terminal.
     """
 
     def __init__(
-        self, columns: Sequence[str], optional: Sequence[str], wrap: str, live: Live | None
+        self,
+        columns: Sequence[str],
+        optional_columns: Sequence[str],
+        wrap_column: str,
+        live: Live | None,
     ) -> None:
         self._columns = columns
-        self._wrap = wrap
-        self._optional = optional
+        self._wrap_column = wrap_column
+        self._optional_columns = optional_columns
         self._live = live
         self._last_output: tuple[Rows, str] | None = None
 
@@ -49,8 +53,8 @@ class LiveTable:
                 rows,
                 width,
                 caption=caption,
-                optional=self._optional,
-                wrap=self._wrap,
+                optional_columns=self._optional_columns,
+                wrap_column=self._wrap_column,
             )
             self._live.update(table, refresh=True)
             return
@@ -65,11 +69,11 @@ class LiveTable:
 
 @contextmanager
 def live_table(
-    columns: Sequence[str], optional: Sequence[str] = (), wrap: str = ""
+    columns: Sequence[str], optional_columns: Sequence[str] = (), wrap_column: str = ""
 ) -> Iterator[LiveTable]:
     """Yield a live table. Its last rows stay on screen after the context exits."""
     if not sys.stdout.isatty():
-        yield LiveTable(columns, optional, wrap, None)
+        yield LiveTable(columns, optional_columns, wrap_column, None)
         return
     with screen.live_display(screen.console()) as live:
-        yield LiveTable(columns, optional, wrap, live)
+        yield LiveTable(columns, optional_columns, wrap_column, live)

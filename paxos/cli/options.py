@@ -104,7 +104,7 @@ def _check_url(url: str) -> None:
     import transports
     from paxos.transport import TransportError
     from transports.address import DEFAULT_WEBSOCKET_PORTS
-    from transports.unix import path_of
+    from transports.unix import parse_socket_path
 
     try:
         parts = urlsplit(url)
@@ -116,7 +116,7 @@ def _check_url(url: str) -> None:
         raise click.BadParameter(f"{url!r} must begin with one of {schemes}, as in {EXAMPLE_URL}")
     if parts.scheme == "unix":
         try:
-            path_of(url)
+            parse_socket_path(url)
         except TransportError as error:
             raise click.BadParameter(str(error)) from error
     elif not host or not (port or (port is None and parts.scheme in DEFAULT_WEBSOCKET_PORTS)):
@@ -162,7 +162,7 @@ storage_option = click.option(
 )
 
 
-def machines_option(text: str) -> Callable[[F], F]:
+def machines_option(help_text: str) -> Callable[[F], F]:
     """Return the ``--machine NAME=MODULE:CLASS`` option, which is passed as a dictionary."""
     return click.option(
         "--machine",
@@ -170,7 +170,7 @@ def machines_option(text: str) -> Callable[[F], F]:
         multiple=True,
         callback=lambda _ctx, _param, values: dict(map(_parse_machine, values)),
         metavar="NAME=MODULE:CLASS",
-        help=text,
+        help=help_text,
     )
 
 
@@ -328,9 +328,9 @@ def configure_endpoint_tls(endpoints: Iterable[str]) -> None:
     transports.set_default_credentials(None)
     transports.set_default_proxy("")
     if (file := _apply_tls_env_vars(())) is not None:
-        use_certificate(file)
+        configure_tls_and_proxy(file)
     elif config_path and any(urlsplit(url).scheme in transports.ENCRYPTED for url in endpoints):
-        use_certificate(read_cluster(Path(config_path)))
+        configure_tls_and_proxy(read_cluster(Path(config_path)))
 
 
 def _apply_tls_env_vars(target: ClusterFile | tuple[str, ...]) -> ClusterFile | None:
@@ -343,7 +343,7 @@ def _apply_tls_env_vars(target: ClusterFile | tuple[str, ...]) -> ClusterFile | 
         raise CommandError(Exit.USAGE, str(error)) from error
 
 
-def use_certificate(cluster: ClusterFile, node: int | None = None) -> None:
+def configure_tls_and_proxy(cluster: ClusterFile, node: int | None = None) -> None:
     """Configure this process's TLS certificate and outbound proxy from a cluster file.
 
     Args:
@@ -363,7 +363,7 @@ def use_certificate(cluster: ClusterFile, node: int | None = None) -> None:
 
 def target_from_cluster(cluster: ClusterFile, timeout_s: float, as_json: bool = False) -> Target:
     """Return all replicas of a cluster as a target."""
-    use_certificate(cluster)
+    configure_tls_and_proxy(cluster)
     urls = cluster.urls
     return Target(tuple(urls.values()), timeout_s, as_json, cluster.cluster, urls, cluster)
 

@@ -113,8 +113,8 @@ def print_table(
     columns: Sequence[str],
     rows: Iterable[Sequence[str]],
     title: str = "",
-    optional: Sequence[str] = (),
-    wrap: str = "",
+    optional_columns: Sequence[str] = (),
+    wrap_column: str = "",
 ) -> None:
     """Print a table: drawn with rich on a terminal, and as aligned plain columns otherwise.
 
@@ -122,15 +122,20 @@ def print_table(
         columns: The column names.
         rows: The cells of each row.
         title: Shown above the table on a terminal.
-        optional: Columns to drop, in this order, if the terminal is too narrow.
-        wrap: The column whose long text may wrap.
+        optional_columns: Columns to drop, in this order, if the terminal is too narrow.
+        wrap_column: The column whose long text may wrap.
     """
     if sys.stdout.isatty():
         from paxos.cli import screen, tables
 
         console = screen.console()
         table = tables.render_table(
-            columns, list(rows), console.width, title=title, optional=optional, wrap=wrap
+            columns,
+            list(rows),
+            console.width,
+            title=title,
+            optional_columns=optional_columns,
+            wrap_column=wrap_column,
         )
         console.print(table)
         return

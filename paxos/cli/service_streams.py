@@ -33,17 +33,19 @@ DropNoticeFormatter = Callable[[int, str], str]
 """Formats the notice for lost lines, given their number and the reason."""
 
 
-def use_nonblocking_streams(output: DropNoticeFormatter, errors: DropNoticeFormatter) -> None:
+def use_nonblocking_streams(
+    stdout_notice: DropNoticeFormatter, stderr_notice: DropNoticeFormatter
+) -> None:
     """Make standard output and standard error non-blocking for the rest of the process.
 
     Args:
-        output: Formats the lost-lines notice for standard output.
-        errors: Formats the lost-lines notice for standard error.
+        stdout_notice: Formats the lost-lines notice for standard output.
+        stderr_notice: Formats the lost-lines notice for standard error.
     """
     if not isinstance(getattr(getattr(sys.stdout, "buffer", None), "raw", None), NonRaisingOutput):
         return  # a program that embeds the CLI has replaced the streams
-    sys.stdout = text_stream(NonBlockingOutput(1, output), sys.stdout)
-    sys.stderr = text_stream(NonBlockingOutput(2, errors), sys.stderr)
+    sys.stdout = text_stream(NonBlockingOutput(1, stdout_notice), sys.stdout)
+    sys.stderr = text_stream(NonBlockingOutput(2, stderr_notice), sys.stderr)
 
 
 class NonBlockingOutput(io.RawIOBase):

@@ -18,7 +18,7 @@ from typing import Any, TextIO
 
 from paxos.cli.exits import Exit
 
-ERROR_HANDLER = "paxos-as-stored"
+CODEC_ERROR_HANDLER = "paxos-as-stored"
 """Name of the codec error handler for characters that UTF-8 cannot encode."""
 
 
@@ -61,9 +61,9 @@ def standard_streams() -> Iterator[None]:
     original = sys.stdin, sys.stdout, sys.stderr
     _fill_closed_descriptors()
     if sys.stdin is None:
-        empty = io.FileIO(0, closefd=False)
-        empty.name = "<stdin>"  # Python's name for it, which commands check for
-        sys.stdin = io.TextIOWrapper(io.BufferedReader(empty), encoding="utf-8")
+        empty_stdin = io.FileIO(0, closefd=False)
+        empty_stdin.name = "<stdin>"  # Python's name for it, which commands check for
+        sys.stdin = io.TextIOWrapper(io.BufferedReader(empty_stdin), encoding="utf-8")
     sys.stdout = output = text_stream(NonRaisingOutput(1), original[1])
     sys.stderr = text_stream(NonRaisingOutput(2), original[2])
     try:
@@ -108,7 +108,7 @@ def text_stream(raw: io.RawIOBase, original: TextIO | None) -> TextIO:
     return io.TextIOWrapper(
         io.BufferedWriter(raw),
         encoding=original.encoding if terminal and original is not None else "utf-8",
-        errors="backslashreplace" if terminal else ERROR_HANDLER,
+        errors="backslashreplace" if terminal else CODEC_ERROR_HANDLER,
         line_buffering=terminal,
     )
 
@@ -123,7 +123,7 @@ def _handle_encode_error(
         return codecs.lookup_error("backslashreplace")(error)
 
 
-codecs.register_error(ERROR_HANDLER, _handle_encode_error)
+codecs.register_error(CODEC_ERROR_HANDLER, _handle_encode_error)
 
 
 def _fill_closed_descriptors() -> None:

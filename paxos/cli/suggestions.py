@@ -88,8 +88,8 @@ def _find_in_all_groups(name: str, root: click.Context) -> list[str]:
     assert isinstance(program, click.Group)
     top_level = program.list_commands(root)
     matches = [f"paxos {name}"] if name in top_level else []
-    for top in top_level:
-        group = program.get_command(root, top)
+    for top_level_name in top_level:
+        group = program.get_command(root, top_level_name)
         if isinstance(group, click.Group) and name in group.list_commands(root):
-            matches.append(f"paxos {top} {name}")
+            matches.append(f"paxos {top_level_name} {name}")
     return matches

@@ -85,14 +85,14 @@ class SupervisedProcess:
         self._started.set()
         self._exited.set()
 
-    def _handle_message(self, word: bytes, number: int) -> None:
-        if word == b"started":
+    def _handle_message(self, kind: bytes, number: int) -> None:
+        if kind == b"started":
             self._pid = number
             self._started.set()
-        elif word == b"exited":
+        elif kind == b"exited":
             self._status = number
             self._exited.set()
-        elif word == b"error":
+        elif kind == b"error":
             self._errno = number
         else:
             self.expired = True
@@ -130,13 +130,13 @@ async def open_supervised(
         trio.socket.fromfd(parent_end.fileno(), parent_end.family, parent_end.type) as control,
     ):
         parent_end.close()
-        ctype = f"={environment['LC_CTYPE']}" if "LC_CTYPE" in environment else ""
+        lc_ctype = f"={environment['LC_CTYPE']}" if "LC_CTYPE" in environment else ""
         settings = (
             child_end.fileno(),
             watchdog.now() + seconds_left(),
             grace_s,
             int(new_process_group),
-            ctype,
+            lc_ctype,
         )
         stream = subprocess.PIPE if use_pipes else None
         try:

@@ -31,8 +31,8 @@ def render_table(
     *,
     title: str = "",
     caption: str = "",
-    optional: Sequence[str] = (),
-    wrap: str = "",
+    optional_columns: Sequence[str] = (),
+    wrap_column: str = "",
 ) -> RenderableType:
     """Return a table for a terminal. Cells are plain text, never rich markup.
 
@@ -42,8 +42,8 @@ def render_table(
         width: The terminal width.
         title: A line above the table.
         caption: A line below the table.
-        optional: Columns to drop, in this order, if the table is too wide.
-        wrap: The column whose long text may wrap.
+        optional_columns: Columns to drop, in this order, if the table is too wide.
+        wrap_column: The column whose long text may wrap.
     """
     cells = [[_to_rich_text(cell) for cell in row] for row in rows]
     widths = [
@@ -51,12 +51,12 @@ def render_table(
         for index, name in enumerate(columns)
     ]
     min_widths = [
-        min(each, _WRAP_WIDTH_MIN) if name == wrap else each
+        min(each, _WRAP_WIDTH_MIN) if name == wrap_column else each
         for name, each in zip(columns, widths, strict=True)
     ]
     visible = list(range(len(columns)))
     omitted_columns = []
-    for name in optional:
+    for name in optional_columns:
         if sum(min_widths[index] + _COLUMN_GAP for index in visible) - _COLUMN_GAP <= width:
             break
         visible.remove(columns.index(name))
@@ -66,7 +66,9 @@ def render_table(
     )
     fits = sum(min_widths[index] + _COLUMN_GAP for index in visible) - _COLUMN_GAP <= width
     for index in visible:
-        table.add_column(columns[index], overflow="fold", no_wrap=fits and columns[index] != wrap)
+        table.add_column(
+            columns[index], overflow="fold", no_wrap=fits and columns[index] != wrap_column
+        )
     for row in cells:
         table.add_row(*(row[index] for index in visible))
     lines: list[RenderableType] = [Text(escape(title))] if title else []

@@ -70,7 +70,7 @@ class Watchdog:
         self._deadline = deadline
         self._grace_s = grace_s
         self._new_process_group = new_process_group
-        self._session = os.getsid(0)
+        self._session_id = os.getsid(0)
         self._pid = 0
         self._status: int | None = None
         self._signaled = False
@@ -88,20 +88,20 @@ class Watchdog:
             return
         os.set_inheritable(self._control, False)
         try:
-            wakeup = self._start(command)
+            wakeup_fd = self._start(command)
         except OSError as error:
             self._send("error", error.errno or 0)
             return
         try:
-            self._watch(wakeup)
+            self._watch(wakeup_fd)
         finally:
             self._terminate_processes()
 
     def _start(self, command: list[str]) -> int:
         """Start the command; return a descriptor that becomes readable when a child exits."""
         _prctl(_PR_SET_CHILD_SUBREAPER, 1)
-        wakeup, notify = os.pipe()
-        os.set_blocking(notify, False)
+        wakeup_fd, wakeup_write_fd = os.pipe()
+        os.set_blocking(wakeup_write_fd, False)
         signal.signal(signal.SIGCHLD, lambda *_: None)
         # All other signals stay blocked here: `pkill` and Ctrl-C are meant for the other processes.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
@@ -120,19 +120,19 @@ class Watchdog:
                 os._exit(127)
         if not self._new_process_group:
             os.setsid()  # so that Ctrl-Z and signals to the shell job miss the watchdog
-        signal.set_wakeup_fd(notify, warn_on_full_buffer=False)
+        signal.set_wakeup_fd(wakeup_write_fd, warn_on_full_buffer=False)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
         os.close(report)
         if number := os.read(failure, 16):  # a successful exec closes the pipe
             os.waitpid(self._pid, 0)
             raise OSError(int(number), "exec")
-        null = os.open(os.devnull, os.O_RDWR)
+        null_fd = os.open(os.devnull, os.O_RDWR)
         for stream in (0, 1):  # a pipe must close when the command closes it
-            os.dup2(null, stream)
+            os.dup2(null_fd, stream)
         self._send("started", self._pid)
-        return wakeup
+        return wakeup_fd
 
-    def _prepare_child(self, watchdog: int, liveness_fd: int) -> None:
+    def _prepare_child(self, watchdog_pid: int, liveness_fd: int) -> None:
         """Restore the signals that Python changed, and make the child die if the watchdog dies."""
         for number in (signal.SIGPIPE, signal.SIGXFSZ):
             signal.signal(number, signal.SIG_DFL)
@@ -150,16 +150,16 @@ class Watchdog:
             highest = os.sysconf("SC_OPEN_MAX") - 1
             fcntl.fcntl(liveness_fd, fcntl.F_DUPFD, min(_LIVENESS_FD_MIN, highest))
         _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-        if os.getppid() != watchdog:
+        if os.getppid() != watchdog_pid:
             os._exit(127)
 
-    def _watch(self, wakeup: int) -> None:
+    def _watch(self, wakeup_fd: int) -> None:
         """Serve the holder until the command exits, the holder is gone or the deadline passes."""
-        self._poller.register(wakeup, select.POLLIN)
+        self._poller.register(wakeup_fd, select.POLLIN)
         while True:
             ready = dict(self._poller.poll(1000 * min(max(self._deadline - now(), 0), SLEEP_MAX_S)))
-            if wakeup in ready:
-                os.read(wakeup, 4096)
+            if wakeup_fd in ready:
+                os.read(wakeup_fd, 4096)
             self._reap()
             if self._status is not None:
                 return
@@ -253,7 +253,7 @@ class Watchdog:
         running = {pid for pid in self._descendants - self._unkillable_pids if table[pid][2]}
         if self._status is None and self._pid not in self._unkillable_pids:
             running.add(self._pid)  # even if the process table does not list it
-        return {pid for pid in running if not skip_daemons or _session(pid) == self._session}
+        return {pid for pid in running if not skip_daemons or _session_id(pid) == self._session_id}
 
     def _kill(self, pid: int, number: int) -> None:
         try:
@@ -298,7 +298,7 @@ def _read_ps_table() -> dict[int, tuple[int, int, bool]]:
     }
 
 
-def _session(pid: int) -> int | None:
+def _session_id(pid: int) -> int | None:
     try:
         return os.getsid(pid)
     except OSError:
@@ -314,11 +314,11 @@ def _prctl(option: int, value: int) -> None:
 
 
 def _main(
-    control: str, deadline: str, grace_s: str, new_process_group: str, ctype: str, *command: str
+    control: str, deadline: str, grace_s: str, new_process_group: str, lc_ctype: str, *command: str
 ) -> None:
     # Python sets LC_CTYPE when it starts in the C locale. ``ctype`` is "=VALUE", or empty if unset.
-    if ctype:
-        os.environ["LC_CTYPE"] = ctype[1:]
+    if lc_ctype:
+        os.environ["LC_CTYPE"] = lc_ctype[1:]
     else:
         os.environ.pop("LC_CTYPE", None)
     watchdog = Watchdog(

@@ -524,11 +524,11 @@ class Client(RecipesMixin, AdminMixin):
             return partial(self.read, machine, query)  # raises the reason
         self._loop_guard.check()
         self._submit_queued_calls()
-        hold, done = self._core.hold_commands(), trio.Event()
+        hold_token, done = self._core.hold_commands(), trio.Event()
         outcomes: list[Outcome] = []
 
         def on_outcome(_position: int, outcome: Outcome) -> None:
-            self._core.release_commands(hold)
+            self._core.release_commands(hold_token)
             self._request_flush()
             outcomes.append(outcome)
             done.set()
@@ -542,9 +542,9 @@ class Client(RecipesMixin, AdminMixin):
 
     # --- requests from other threads -----------------------------------------
 
-    def _attach_bridge(self, threads: ThreadBridge) -> None:
-        """Collect requests from ``threads`` in every loop iteration; see ``_request_iteration``."""
-        self._thread_bridge = threads
+    def _attach_bridge(self, bridge: ThreadBridge) -> None:
+        """Collect requests from ``bridge`` in every loop iteration; see ``_request_iteration``."""
+        self._thread_bridge = bridge
 
     def _request_iteration(self) -> None:
         """Request an event loop iteration. This is thread-safe."""
@@ -556,9 +556,9 @@ class Client(RecipesMixin, AdminMixin):
         """Delegate reads and watches to ``reader``, which may use any replica."""
         self._reader, reader._allows_follower_reads = reader, True
 
-    def _set_local_reader(self, node: LocalReader) -> None:
+    def _set_local_reader(self, reader: LocalReader) -> None:
         """Let an embedded node in this trio run serve ``max_age`` reads directly."""
-        self._local_reader = node
+        self._local_reader = reader
 
     def _read_local(self, machine: str, query: bytes, max_age: float) -> Answer | None:
         """Read directly from the embedded node. Return None if a regular request is needed."""
@@ -1055,9 +1055,9 @@ class Client(RecipesMixin, AdminMixin):
         therefore take precedence until the client knows which node each one reaches.
         """
         self._member_count = len(members)
-        configured = {normalize_url(url): url for url in self.endpoints}
+        configured_urls = {normalize_url(url): url for url in self.endpoints}
         members = {
-            node: self._proxy_urls.get(node) or configured.get(normalize_url(url), url)
+            node: self._proxy_urls.get(node) or configured_urls.get(normalize_url(url), url)
             for node, url in members.items()
         }
         untried_urls: list[str] = []

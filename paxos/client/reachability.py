@@ -70,19 +70,23 @@ class ReachabilityTracker:
         """Record any other response. The earlier problems may have ended too."""
         self.has_errors, self._errors, self._rejecting_urls = False, {}, {}
 
-    def denial_reason(self, configured: Collection[str], known: Collection[str], now: float) -> str:
+    def denial_reason(
+        self, configured_urls: Collection[str], known_urls: Collection[str], now: float
+    ) -> str:
         """Return why retrying is pointless, or "" if a replica may still accept the client.
 
         Args:
-            configured: The configured URLs. At least half as many URLs must deny the client, so
-                that one outdated address does not turn an outage into a permanent error.
-            known: These and the URLs learned from the cluster. All of them must have failed.
+            configured_urls: The configured URLs. At least half as many URLs must deny the client,
+                so that one outdated address does not turn an outage into a permanent error.
+            known_urls: These and the URLs learned from the cluster. All of them must have failed.
             now: The current time.
         """
         errors = self._errors
-        if now < self._denied_since + DENIAL_GRACE_S or not all(url in errors for url in known):
+        if now < self._denied_since + DENIAL_GRACE_S or not all(
+            url in errors for url in known_urls
+        ):
             return ""
-        if 2 * sum(map(is_permanent_error, errors.values())) < len(configured):
+        if 2 * sum(map(is_permanent_error, errors.values())) < len(configured_urls):
             return ""
         return f"{_DENIED_MESSAGE} ({format_url_errors(errors)})"
 

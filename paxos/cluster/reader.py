@@ -30,7 +30,7 @@ from paxos.cluster.model import (
 from paxos.codec import SNAPSHOT_CHUNK_BYTES_MAX
 from paxos.core.config import (
     FEATURE,
-    FEATURE_FIRST,
+    FEATURE_BASELINE,
     FEATURE_MEMBERSHIP,
 )
 from paxos.core.config import NODES_MAX as MEMBERS_MAX
@@ -98,7 +98,7 @@ def parse(text: str, path: Path) -> ClusterFile:
         serving=root.read_dataclass("serving", NodeOptions),
         storage=root.read("storage", partial(_parse_choice, get_args(StorageKind)), "segments"),
         # A hand-written file may omit the key. The cluster then starts at the first feature level.
-        feature=root.read("feature", _parse_feature_level, FEATURE_FIRST),
+        feature=root.read("feature", _parse_feature_level, FEATURE_BASELINE),
         joined=joined,
         tls=_parse_tls(root),
     )
@@ -214,7 +214,7 @@ def _parse_integer(value: object, at_least: int) -> int:
 
 
 def _parse_feature_level(value: object) -> int:
-    feature = _parse_integer(value, at_least=FEATURE_FIRST)
+    feature = _parse_integer(value, at_least=FEATURE_BASELINE)
     if feature > FEATURE:
         raise ValueError(
             f"this release supports feature levels up to {FEATURE}; upgrade to a later release"

@@ -118,13 +118,13 @@ def check_values(
     typed_machines = {
         n: m for n, m in typed_machines.items() if n not in activations or not activations[n].schema
     }
-    is_first = snapshot is None or not snapshot.head.results_digest
+    is_first_batch = snapshot is None or not snapshot.head.results_digest
     for slot, value in sorted(values.items()):
         if value.stamp is None:
             continue
         for submit in codec.unpack_batch(value.commands):
             # An entry of epoch 0 is ignored outside the first batch.
-            if isinstance(submit, Activate) and (submit.epoch or is_first):
+            if isinstance(submit, Activate) and (submit.epoch or is_first_batch):
                 activations.setdefault(submit.machine, submit)
                 if submit.schema:
                     typed_machines.pop(submit.machine, None)
@@ -146,7 +146,7 @@ def check_values(
                         raise _replay_error(
                             directory, name, slot, reason, is_certain=schema is not None
                         )
-        is_first = False
+        is_first_batch = False
 
 
 def _read_activations(snapshot: Snapshot | None) -> dict[str, Activate]:

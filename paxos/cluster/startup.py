@@ -37,7 +37,7 @@ async def open_validated_storage(
     directory = cluster.data_directory(node)
     try:
         await trio.to_thread.run_sync(check_directory, directory, machines)
-        recording = await _check_results(cluster, node, machines)
+        recording = await _check_replay(cluster, node, machines)
         if recording is None or not recording.observed_machines:
             await trio.to_thread.run_sync(record_schemas, directory, machines)
     except BaseException:
@@ -46,7 +46,7 @@ async def open_validated_storage(
     return storage, recording
 
 
-async def _check_results(
+async def _check_replay(
     cluster: ClusterFile, node: NodeId, machines: Mapping[str, StateMachine]
 ) -> RecordingConfig | None:
     built_in_names = tuple(name for name, machine in machines.items() if is_built_in(machine))
@@ -64,13 +64,13 @@ async def _check_results(
         built_in_names,
     )
     directory = cluster.data_directory(node)
-    enforced_names = tuple(
+    exact_replay_names = tuple(
         name for name, machine in machines.items() if requires_exact_replay(machine)
     )
-    is_observable = cluster.storage == "segments" and all(
-        supports_replay_observer(machines[n]) for n in enforced_names
+    can_observe_replay = cluster.storage == "segments" and all(
+        supports_replay_observer(machines[n]) for n in exact_replay_names
     )
-    if enforced_names and not is_observable:
+    if exact_replay_names and not can_observe_replay:
         try:
             history = await trio.to_thread.run_sync(read_history, directory)
         except (StorageError, OSError) as error:
@@ -82,5 +82,5 @@ async def _check_results(
             return RecordingConfig(directory, run, history.record)
     record = await trio.to_thread.run_sync(read_record, directory, cluster.cluster)
     return RecordingConfig(
-        directory, run, record, enforced_names if is_observable and record.run else ()
+        directory, run, record, exact_replay_names if can_observe_replay and record.run else ()
     )

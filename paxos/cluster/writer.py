@@ -27,20 +27,20 @@ def dump(cluster: ClusterFile) -> str:
         lines += [
             "",
             "[[nodes]]",
-            *_format_entries("nodes", _field_values(entry), comments=position == 0),
+            *_format_entries("nodes", _field_values(entry), with_comments=position == 0),
         ]
     for position, entry in enumerate(cluster.joined):
         lines += [
             "",
             "[[joined]]",
-            *_format_entries("joined", _field_values(entry), comments=position == 0),
+            *_format_entries("joined", _field_values(entry), with_comments=position == 0),
         ]
     lines += ["", '# The replicated state machines: name = "module:Class".']
     if "" in cluster.machines.values():
         lines.append('# "" means that the application passes an instance.')
     lines.append("[machines]")
     lines += [
-        f"{_format_toml(name, key=True)} = {_format_toml(kind)}"
+        f"{_format_toml(name, is_key=True)} = {_format_toml(kind)}"
         for name, kind in cluster.machines.items()
     ]
     if cluster.tls is not None:
@@ -69,7 +69,7 @@ def _format_tls_entries(settings: TlsSettings) -> list[str]:
         else:
             lines.append(f"[tls.{key}]")
             lines += [
-                f"{_format_toml(name, key=True)} = {_format_toml(item)}"
+                f"{_format_toml(name, is_key=True)} = {_format_toml(item)}"
                 for name, item in value.items()
             ]
     return lines
@@ -79,23 +79,23 @@ def _field_values(item: Any) -> dict[str, Any]:
     return {entry.name: getattr(item, entry.name) for entry in fields(item)}
 
 
-def _format_entries(table: str, values: Mapping[str, Any], comments: bool = True) -> list[str]:
+def _format_entries(table: str, values: Mapping[str, Any], with_comments: bool = True) -> list[str]:
     lines = []
     for key, value in values.items():
-        if comments:
+        if with_comments:
             lines.append(f"# {KEYS[table][key]}")
         is_commented_out = key in LATER_KEYS and value == SETTING_FIELDS[key].default
-        if comments or not is_commented_out:
+        if with_comments or not is_commented_out:
             lines.append(f"{'# ' * is_commented_out}{key} = {_format_toml(value)}")
     return lines
 
 
-def _format_toml(value: str | int | float | tuple[str, ...], key: bool = False) -> str:
+def _format_toml(value: str | int | float | tuple[str, ...], is_key: bool = False) -> str:
     if isinstance(value, tuple):
         return f"[{', '.join(map(_format_toml, value))}]"
     if not isinstance(value, str):
         return repr(value)
-    if key and value and all(c.isascii() and (c.isalnum() or c in "_-") for c in value):
+    if is_key and value and all(c.isascii() and (c.isalnum() or c in "_-") for c in value):
         return value
     escaped = "".join(_escape_toml_char(character) for character in value)
     return f'"{escaped}"'

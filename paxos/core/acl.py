@@ -60,10 +60,10 @@ BEARER = "token"
 The grant's path holds the hash of the token.
 """
 
-PROVED_BY = "\t"
+NAME_HASH_SEPARATOR = "\t"
 """Separates a name from the hash of the token that authenticated it, in permission checks."""
 
-THROUGH = PROVED_BY * 2
+THROUGH = NAME_HASH_SEPARATOR * 2
 """Separates a name from the gateway that impersonates it, in permission checks.
 
 Earlier releases read the rest as a token hash that cannot exist, so they deny every request.
@@ -93,7 +93,7 @@ CHANGES_MAX = 100
 """The maximum number of changes in one command."""
 
 GRANTS_MAX = 10_000
-DID_MAX = 1_000
+AUDIT_ENTRIES_MAX = 1_000
 """The number of most recent changes that the audit log keeps."""
 
 _SHELL_SAFE_CHARS = frozenset(
@@ -173,7 +173,7 @@ class AccessControlList:
 
     def __init__(self) -> None:
         self.grants: dict[Grant, None] = {}
-        self.did: deque[AuditEntry] = deque(maxlen=DID_MAX)
+        self.did: deque[AuditEntry] = deque(maxlen=AUDIT_ENTRIES_MAX)
         self.tokens: dict[str, str] = {}
         self.task_logs: Collection[str] = ("tasks",)
         self.feature = FEATURE
@@ -202,8 +202,8 @@ class AccessControlList:
             name, _, gateway = name.partition(THROUGH)
             if self.impersonation(gateway, name) is None:
                 return ()
-        elif PROVED_BY in name:
-            name, _, token = name.partition(PROVED_BY)
+        elif NAME_HASH_SEPARATOR in name:
+            name, _, token = name.partition(NAME_HASH_SEPARATOR)
             if self.tokens.get(token) != name:
                 return ()
         return (name, EVERYONE, *self._groups.get(name, ())) if name else ()
@@ -359,7 +359,7 @@ class AccessControlList:
             else:
                 ensure(kind == _OWNER_TAG, f"the snapshot's ACL has an unknown entry type {kind!r}")
                 *name, session = fields
-                owners[int(session)] = PROVED_BY.join(name)
+                owners[int(session)] = NAME_HASH_SEPARATOR.join(name)
         self._replace_grants(grants)
         return owners
 
@@ -441,7 +441,7 @@ def _covering_grant(paths: Mapping[str, Grant], path: str | None) -> Grant | Non
 
 def plain(name: str) -> str:
     """Return a name without its token hash or gateway."""
-    return name.partition(PROVED_BY)[0]
+    return name.partition(NAME_HASH_SEPARATOR)[0]
 
 
 def no_rights(name: str) -> NotAllowed:
@@ -450,7 +450,10 @@ def no_rights(name: str) -> NotAllowed:
         return NotAllowed(
             f"{NOT_ALLOWED}this cluster has rights, and who asks proved no name: show a certificate"
         )
-    who, token_hint = plain(name), ", or its token was revoked" if PROVED_BY in name else ""
+    who, token_hint = (
+        plain(name),
+        ", or its token was revoked" if NAME_HASH_SEPARATOR in name else "",
+    )
     return NotAllowed(
         f"{NOT_ALLOWED}{who} has no rights in this cluster{token_hint}; an administrator can grant"
         f" some: paxos access grant {_shell_quote(who)} read"
@@ -567,9 +570,8 @@ def grant_fault(grant: Grant, feature: int = FEATURE) -> str:
     return ""
 
 
-Rights = AccessControlList
-"""The name of ``AccessControlList`` in release 0.3.0."""
-
-
 # Names from earlier releases.
 Did = AuditEntry
+DID_MAX = AUDIT_ENTRIES_MAX
+PROVED_BY = NAME_HASH_SEPARATOR
+Rights = AccessControlList

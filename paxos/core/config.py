@@ -22,7 +22,7 @@ from paxos.core.consensus.quorum import QuorumSystem
 from paxos.core.errors import ConfigurationInvalid, ensure
 from paxos.core.ids import NodeId, Slot, Voter
 
-FEATURE_FIRST = 1
+FEATURE_BASELINE = 1
 """The feature level that every release supports: fixed voters and no log compaction."""
 FEATURE_MEMBERSHIP = 2
 """The feature level that adds snapshots, log compaction and membership changes.

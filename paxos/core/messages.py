@@ -431,7 +431,7 @@ class Rehearsed:
         version: The version that the sender migrated a copy to, or 0 if its process has not.
         slot: The slot of that ``Rehearse`` entry, or 0.
         through: The last slot that the sender has applied.
-        digest: The digest of the result, or ``PENDING`` or ``FAILED``.
+        digest: The digest of the result, or ``PENDING_DIGEST`` or ``FAILED``.
     """
 
     machine: str

@@ -694,7 +694,7 @@ class Replica:
             self.elector.on_catch_up(True, now)
         elif phase is Phase.LEADING:
             self.elector.on_progress(now)
-            self.proposer.owe_notice(through, now)
+            self.proposer.schedule_watermark(through, now)
             if self.activation.is_needed and self.proposer.is_activating:
                 self._plan_activation(now)
         if self._opened_sessions:
@@ -724,7 +724,7 @@ class Replica:
         self, ballot: Ballot, leader: Ballot, now: Instant, out: list[Effect]
     ) -> None:
         """Abandon the current ballot if ``ballot`` is higher."""
-        if not self.proposer.is_outbid_by(ballot):
+        if not self.proposer.is_preempted_by(ballot):
             return
         was_leader, old_ballot = self.proposer.leading, self.proposer.ballot
         is_transfer, responses = self.administration.on_preempted(ballot)
@@ -786,7 +786,7 @@ class Replica:
             log_end=log_end if self._tracks_peer_logs else NO_LOG_END,
         )
         out.extend(heartbeats)
-        self.proposer.told(through)
+        self.proposer.mark_watermark_sent(through)
 
     # --- state machine versions ---
 
@@ -957,10 +957,10 @@ class Replica:
     def _on_deadline(self, event: DeadlinePassed, now: Instant, out: list[Effect]) -> None:
         if self.proposer.can_confirm_reads:
             self._maybe_step_down(now, out)
-        is_heartbeat = self.elector.is_heartbeat_due(now)
-        if self.activation.is_needed and self.activation.on_deadline(is_heartbeat, now, out):
+        is_heartbeat_due = self.elector.is_heartbeat_due(now)
+        if self.activation.is_needed and self.activation.on_deadline(is_heartbeat_due, now, out):
             self._plan_activation(now)
-        if is_heartbeat:
+        if is_heartbeat_due:
             self.activation.refresh()
             self._send_heartbeats(now, out, event.log_end)
             if self.proposer.leading:
@@ -970,7 +970,7 @@ class Replica:
                     self.proposer.request_timer_batch(due, self.executor.time, now)
                 if self.activation.is_needed:
                     self.activation.request_reports(now, out)
-        elif self.proposer.notice_due(now):
+        elif self.proposer.is_watermark_due(now):
             self._send_heartbeats(now, out, event.log_end)
         out.extend(self.agreement.resend(now))
         self.snapshots.on_deadline(sorted(self.elector.reachable(now)), now, out)

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple, Protocol, runtime_checkable
 
-from paxos.core.config import FEATURE_EXACT_REQUESTS, FEATURE_FIRST, FEATURE_KV
+from paxos.core.config import FEATURE_BASELINE, FEATURE_EXACT_REQUESTS, FEATURE_KV
 from paxos.core.errors import ConfigurationInvalid, PaxosError
 from paxos.core.ids import Slot
 
@@ -49,7 +49,7 @@ class Stamp(_StampFields):
     """
 
     calendar: int
-    feature: int = FEATURE_FIRST
+    feature: int = FEATURE_BASELINE
     caller: str = ""
     version: int = 1
 

@@ -356,13 +356,13 @@ class Follower:
             return (await source.read(CONFIG_MACHINE, query, max_age=max_age)).data
 
         while True:
-            requested_at, is_due = elapsed_us(), trio.current_time() >= poll_at
-            is_live = (
+            requested_at, is_poll_due = elapsed_us(), trio.current_time() >= poll_at
+            is_unthrottled = (
                 poll_at > -math.inf
             )  # the rate limit applies only until the copy has caught up
             query = changes_since_query(position.scope, self._seen_revision, self._format)
             try:
-                if is_due:
+                if is_poll_due:
                     response = await source.read(CONFIG_MACHINE, query, max_age=max_age)
                     data = response.data
                     if response.age is not None:  # the replica responded without a new read barrier
@@ -370,7 +370,7 @@ class Follower:
                 elif not (data := await _watch_changes(source, query, poll_at)):
                     continue  # the watch timed out, so poll now
                 revision, items, size = await read_full_revisions(data, position.scope, read)
-                if not is_live and size > self._rate_limiter.rate:
+                if not is_unthrottled and size > self._rate_limiter.rate:
                     # This fails if the source retains these changes only for its readers. At the
                     # rate limit, so long a backlog takes more time than a resynchronization.
                     await read(key_info_query(position.scope[0], "", 1, revision, self._format))
@@ -403,12 +403,12 @@ class Follower:
                 position, self._stored_at = position._replace(revision=revision), now
                 self._notify_change()
             is_caught_up = not items and revision - self._seen_revision != SCAN_REVISIONS_MAX
-            if not is_due and revision <= self._seen_revision:
+            if not is_poll_due and revision <= self._seen_revision:
                 await trio.sleep(RETRY_MIN_S)  # an empty watch response means a faulty relay
             if revision > self._seen_revision:
                 self._advance(revision)
-            await self._rate_limiter.consume(0 if is_live else size)
-            if not is_due:
+            await self._rate_limiter.consume(0 if is_unthrottled else size)
+            if not is_poll_due:
                 continue
             if is_relayed:
                 poll_at = self._next_poll_time() if is_caught_up else poll_at

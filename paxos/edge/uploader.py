@@ -55,8 +55,8 @@ class PendingWrite(NamedTuple):
     digest: bytes
     time: int
     changes: tuple[Item, ...]
-    is_plain: bool
-    bases: tuple[tuple[str, int | None], ...]
+    is_blind: bool
+    base_revisions: tuple[tuple[str, int | None], ...]
     previous_marker: bytes | None
 
     @property
@@ -117,11 +117,13 @@ class Uploader:
     async def send(self, write: PendingWrite) -> None:
         """Try to upload one write. If it remains pending, the next call continues with it."""
         try:
-            if all(base is not None for _, base in write.bases):
-                conditions = [Condition(key, "revision", "==", base) for key, base in write.bases]
+            if all(base is not None for _, base in write.base_revisions):
+                conditions = [
+                    Condition(key, "revision", "==", base) for key, base in write.base_revisions
+                ]
                 if await self._try_upload(write, conditions, write.operations(), OUTCOME_APPLIED):
                     return
-            if write.is_plain and await self._resolve_conflicts(write):
+            if write.is_blind and await self._resolve_conflicts(write):
                 return
         except RECOVERABLE_ERRORS as error:
             # If the ACL denies all writes of the site, saving the conflict fails too, and the write
@@ -176,7 +178,7 @@ class Uploader:
 
     async def _resolve_conflicts(self, write: PendingWrite) -> bool:
         """Apply the conflict rules to the modified keys. Return whether they resolved the write."""
-        bases = dict(write.bases)
+        base_revisions = dict(write.base_revisions)
         while True:
             operations: list[Put | Delete] = []
             conditions: list[Condition] = []
@@ -186,7 +188,7 @@ class Uploader:
                 revision = 0 if current is None else current.mod_revision
                 conditions.append(Condition(key, "revision", "==", revision))
                 resolved: Put | Delete | None = operation
-                if bases[key] != revision:
+                if base_revisions[key] != revision:
                     resolved = self._rules.settle(
                         await self._build_conflict(write, operation, current)
                     )
@@ -258,7 +260,7 @@ class Uploader:
         event can be this upload. If the evidence is ambiguous, the result is False, so that the
         write goes through the conflict rules instead of being dropped.
         """
-        base_revision = max((base or 0 for _, base in write.bases), default=0)
+        base_revision = max((base or 0 for _, base in write.base_revisions), default=0)
         matches = [
             e
             for e in events

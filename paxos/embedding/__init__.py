@@ -201,14 +201,14 @@ async def _open_with_client(
     **options: Any,
 ) -> AsyncIterator[Node]:
     # A custom transport may authenticate, record or partition, so it is never bypassed.
-    is_custom = transport_for is not transports.transport_for
+    has_custom_transport = transport_for is not transports.transport_for
     async with _open_from_source(source, transport_for, rng=rng, **options) as (replica, cluster):
         transport_for = service.transports_for(cluster, transport_for, replica.id)
         own_entry = replace(cluster.node(replica.id), url=replica.url)
         others = (entry for entry in cluster.entries if entry.id != replica.id)
         target = replace(cluster, nodes=(own_entry, *others), joined=())
         read_replica_url = None if replica.part is Part.WITNESS else replica.url
-        if not is_custom:
+        if not has_custom_transport:
             transport_for = with_direct_transport(replica, transport_for)
         async with service.open_client(
             target, near=read_replica_url, transport_for=transport_for, rng=rng

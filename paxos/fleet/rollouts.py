@@ -232,14 +232,14 @@ class Rollouts:
     async def pause(self, name: str) -> Rollout:
         """Pause a running rollout until ``resume`` is called."""
 
-        def to_paused(observed: ObservedRollout) -> State:
+        def pause_transition(observed: ObservedRollout) -> State:
             if observed.state.phase != "running":
                 raise CommandFailed(
                     f"{name} is {observed.state.phase}: only a running rollout can be paused"
                 )
             return replace(observed.state, phase="paused", why="by hand")
 
-        return await self._update_state(name, to_paused)
+        return await self._update_state(name, pause_transition)
 
     async def resume(self, name: str, *, skip: bool = False) -> Rollout:
         """Resume a rollout, ignoring bad health reported so far. Call ``drive`` afterward.
@@ -250,17 +250,19 @@ class Rollouts:
         """
         revision = (await self._store.get(state_key(name))).revision
 
-        def to_resumed(observed: ObservedRollout) -> State:
+        def resume_transition(observed: ObservedRollout) -> State:
             state, plan = observed.state, observed.plan
             if state.phase not in ("running", "paused", "stopped"):
                 raise CommandFailed(f"{name} is {state.phase}: start a new rollout")
-            is_written = state.reached >= plan.stages[state.stage].sites
+            is_stage_written = state.reached >= plan.stages[state.stage].sites
             if state.phase == "running" and not skip:
                 return state
             state = replace(state, phase="running", why="", known=revision)
-            return _next_stage(plan, state) if is_written and (skip or plan.by_hand) else state
+            return (
+                _next_stage(plan, state) if is_stage_written and (skip or plan.by_hand) else state
+            )
 
-        return await self._update_state(name, to_resumed)
+        return await self._update_state(name, resume_transition)
 
     async def rollback(self, name: str) -> Rollout:
         """Start a rollback. Call ``drive`` to restore the previous values.
@@ -268,12 +270,12 @@ class Rollouts:
         Keys that another client has modified since the rollout are skipped. ``kept`` lists them.
         """
 
-        def to_rolling_back(observed: ObservedRollout) -> State:
+        def rollback_transition(observed: ObservedRollout) -> State:
             if observed.state.phase in ("rolled back", "forgotten"):
                 raise CommandFailed(f"{name} is {observed.state.phase} already")
             return replace(observed.state, phase="rolling back", why="")
 
-        return await self._update_state(name, to_rolling_back)
+        return await self._update_state(name, rollback_transition)
 
     async def forget(self, name: str) -> None:
         """Delete all records of a rollout. It can no longer be rolled back afterward.
@@ -282,7 +284,7 @@ class Rollouts:
             CommandFailed: The rollout is running or rolling back.
         """
 
-        def to_forgotten(observed: ObservedRollout) -> State:
+        def forget_transition(observed: ObservedRollout) -> State:
             if observed.state.phase in ACTIVE_PHASES:
                 raise CommandFailed(
                     f"{name} is {observed.state.phase}: pause it or roll it back first"
@@ -290,7 +292,7 @@ class Rollouts:
             return replace(observed.state, phase="forgotten")
 
         # Set the phase first, so that no rollback can start from partly deleted records.
-        await self._update_state(name, to_forgotten)
+        await self._update_state(name, forget_transition)
         observed, _ = await self._load(name)
         items = self._store.items(f"{plan_key(name)}/")
         keys = [item.key async for item in items if item.key != state_key(name)]

@@ -18,8 +18,10 @@ class MatchTimedOut(Exception):
     """A pattern took too long. This aborts validation, so that ``not`` cannot invert the result."""
 
 
-def keywords_with_timeout(builtin: dict[str, Any]) -> dict[str, Callable[..., Iterator[Any]]]:
-    """Return replacements for the keywords in ``builtin`` that match patterns."""
+def keywords_with_timeout(
+    builtin_keywords: dict[str, Any],
+) -> dict[str, Callable[..., Iterator[Any]]]:
+    """Return replacements for the keywords in ``builtin_keywords`` that match patterns."""
     try:
         import regex  # noqa: F401 - the keywords import it again
     except ModuleNotFoundError:
@@ -28,7 +30,7 @@ def keywords_with_timeout(builtin: dict[str, Any]) -> dict[str, Callable[..., It
         "pattern": _validate_pattern,
         "patternProperties": _validate_pattern_properties,
         "additionalProperties": partial(
-            _validate_extra_properties, builtin["additionalProperties"]
+            _validate_extra_properties, builtin_keywords["additionalProperties"]
         ),
     }
 
@@ -63,10 +65,10 @@ def _validate_pattern_properties(
 
 
 def _validate_extra_properties(
-    builtin: Any, validator: Any, additional_schema: Any, instance: Any, schema: Any
+    builtin_check: Any, validator: Any, additional_schema: Any, instance: Any, schema: Any
 ) -> Iterator[Any]:
     patterns = schema.get("patternProperties")
     if patterns and isinstance(instance, dict):
         matched = [name for name in instance if any(_matches(each, name) for each in patterns)]
         schema = {"properties": dict.fromkeys([*schema.get("properties", ()), *matched], True)}
-    yield from builtin(validator, additional_schema, instance, schema)
+    yield from builtin_check(validator, additional_schema, instance, schema)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import trio
 
-from paxos.client.admin.requests import AdminRefused, ask_leader
+from paxos.client.admin.requests import AdminRefused, send_to_leader
 from paxos.connect import TransportFor
 from paxos.core.messages import Reconfigure
 from paxos.errors import NoReplicaReachable, OutcomeUnknown
@@ -60,7 +60,9 @@ class FormationDriver:
 
         async def probe_peer(url: str) -> None:
             epoch = formation.epoch
-            response = await probes.probe(url, self._transport_for, may_form=formation.may_form)
+            response = await probes.probe(
+                url, self._transport_for, may_bootstrap=formation.may_bootstrap
+            )
             formation.record_response(url, epoch, response)
             in_flight.remove(url)
             if not in_flight:
@@ -94,7 +96,7 @@ class FormationDriver:
     async def _propose(self, step: Propose, cluster: str) -> Wait | None:
         request = Reconfigure(1, step.configuration)
         try:
-            await ask_leader(
+            await send_to_leader(
                 [step.url], self._transport_for, request, cluster=cluster, timeout=CHANGE_TIMEOUT_S
             )
         except (AdminRefused, NoReplicaReachable, OutcomeUnknown) as error:

@@ -29,12 +29,12 @@ PROBE_TIMEOUT_S = 3.0
 """The timeout of a probe. A silent peer does not delay the probes of the others."""
 
 
-async def probe(url: str, transport_for: TransportFor, *, may_form: bool) -> Answer | str:
+async def probe(url: str, transport_for: TransportFor, *, may_bootstrap: bool) -> Answer | str:
     """Return the answer of the node at ``url``, or the reason that there is none."""
     try:
         with trio.move_on_after(PROBE_TIMEOUT_S):
             frame = await _send_request(
-                url, transport_for, handshake.encode_probe(may_form=may_form)
+                url, transport_for, handshake.encode_probe(may_bootstrap=may_bootstrap)
             )
             return decode_response(handshake.decode_probe_response(frame))
     except (ChannelClosed, TransportError, handshake.HandshakeRefused) as error:
@@ -92,7 +92,7 @@ async def listen(
     Args:
         url: The URL to listen on.
         transport_for: Returns the transport for a URL.
-        get_response: Returns the answer, given the probe's ``may_form``.
+        get_response: Returns the answer, given the probe's ``may_bootstrap``.
         reason: Returns why the node is waiting.
         task_status: For ``nursery.start``.
 
@@ -118,11 +118,13 @@ async def listen(
             frames = channel.receive_nowait()
             if not frames and getattr(channel, "held_bytes", 0) <= handshake.HANDSHAKE_BYTES_MAX:
                 return
-            may_form = handshake.decode_probe(frames[0]) if frames else None
-            if may_form is None:
+            may_bootstrap = handshake.decode_probe(frames[0]) if frames else None
+            if may_bootstrap is None:
                 frame = handshake.encode(handshake.Rejected(handshake.WAITING_PREFIX + reason()))
             else:
-                frame = handshake.encode_probe_response(encode_response(get_response(may_form)))
+                frame = handshake.encode_probe_response(
+                    encode_response(get_response(may_bootstrap))
+                )
             channel.send_nowait([frame])
         close(channel)
 

@@ -133,14 +133,14 @@ class Formation:
     # --- probes -----------------------------------------------------------------------------------
 
     @property
-    def may_form(self) -> bool:
+    def may_bootstrap(self) -> bool:
         """Whether this node is the one that would write a new record. Its probes say so."""
         url, peers, cluster = self._placement
         return self._me.record is None and not cluster and url == peers[0]
 
-    def answer(self, *, may_form: bool) -> Answer:
-        """Answer a probe while this node has no log. ``may_form`` is that of the sender."""
-        if may_form and not self.may_form:
+    def answer(self, *, may_bootstrap: bool) -> Answer:
+        """Answer a probe while this node has no log. ``may_bootstrap`` is that of the sender."""
+        if may_bootstrap and not self.may_bootstrap:
             # The sender may now write a record. A record that is still on its way to this node may
             # be from the sender's previous disk, and binding to it would split the founders.
             self.epoch += 1
@@ -207,7 +207,7 @@ class Formation:
                 "a new cluster forms only when every peer is running, empty and has the same peer"
                 f" list, and no peer has a cluster to join ({format_url_errors(blockers)})"
             )
-        if not self.may_form:
+        if not self.may_bootstrap:
             return Wait(f"every peer is empty, and {peers[0]} is about to form the cluster")
         return Bind(self._new_record())
 

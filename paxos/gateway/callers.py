@@ -97,7 +97,7 @@ class _CallerEntry:
     caller: Caller | None = None
     calls: set[trio.CancelScope] = field(default_factory=set)
     run_scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-    revocation: RpcError | None = None
+    revocation_error: RpcError | None = None
 
 
 @asynccontextmanager
@@ -211,16 +211,16 @@ class CallerRegistry:
         except RequestForbidden:
             # Replicas report revoked credentials like a missing grant, but clients must know which.
             await self._recheck_credential(credential, entry, "linearizable")
-            if entry.revocation is None:
+            if entry.revocation_error is None:
                 raise
         except RequestRefused:
-            if entry.revocation is None:
+            if entry.revocation_error is None:
                 raise
         finally:
             entry.calls.remove(scope)
             entry.idle_since = trio.current_time()
-        assert entry.revocation is not None
-        raise RpcError(entry.revocation.code, entry.revocation.message)
+        assert entry.revocation_error is not None
+        raise RpcError(entry.revocation_error.code, entry.revocation_error.message)
 
     # --- logins ---
 
@@ -358,7 +358,7 @@ class CallerRegistry:
             del self._entries[credential]
             assert entry.caller is not None
             self._warn("caller revoked", error.message, caller=entry.caller.name)
-            entry.revocation = error
+            entry.revocation_error = error
             # Closing the client ends a write in flight with an unknown outcome, which is accurate.
             entry.run_scope.cancel()
             for scope in entry.calls:

@@ -50,39 +50,39 @@ class FairQueue:
             RpcError: The queue has stalled. The write had no effect.
         """
         size = WRITE_OVERHEAD_BYTES + request.ByteSize()
-        ticket = None
+        admit_event = None
         try:
             if self._in_flight_bytes < WINDOW_BYTES:
                 self._in_flight_bytes += size
             else:
-                ticket = self._enqueue(call, size)
-                await self._wait(ticket)
+                admit_event = self._enqueue(call, size)
+                await self._wait(admit_event)
             result = await write()
             self._last_success_at = trio.current_time()
             return result
         finally:
-            if ticket is None or ticket.is_set():
+            if admit_event is None or admit_event.is_set():
                 self._release(size)
             else:
-                del self._sizes[ticket]
+                del self._sizes[admit_event]
 
     def _enqueue(self, call: Call, size: int) -> trio.Event:
         # A connection has two flows, because a program's locks share it with its bulk writes.
-        state, flow, ticket = (
+        state, flow, admit_event = (
             call.connection.state,
             (self, size >= BULK_THRESHOLD_BYTES),
             trio.Event(),
         )
         state[flow] = max(state.get(flow, 0), self._virtual_time) + size
-        heappush(self._heap, (state[flow], next(self._arrival_counter), ticket))
-        self._sizes[ticket] = size
-        return ticket
+        heappush(self._heap, (state[flow], next(self._arrival_counter), admit_event))
+        self._sizes[admit_event] = size
+        return admit_event
 
-    async def _wait(self, ticket: trio.Event) -> None:
+    async def _wait(self, admit_event: trio.Event) -> None:
         since = trio.current_time()
         while True:
             with trio.move_on_at(since + self._timeout_s):
-                return await ticket.wait()
+                return await admit_event.wait()
             if self._last_success_at <= since:
                 raise overload_error()
             since = self._last_success_at
@@ -90,7 +90,7 @@ class FairQueue:
     def _release(self, size: int) -> None:
         self._in_flight_bytes -= size
         while self._heap and self._in_flight_bytes < WINDOW_BYTES:
-            self._virtual_time, _, ticket = heappop(self._heap)
-            if ticket in self._sizes:
-                self._in_flight_bytes += self._sizes.pop(ticket)
-                ticket.set()
+            self._virtual_time, _, admit_event = heappop(self._heap)
+            if admit_event in self._sizes:
+                self._in_flight_bytes += self._sizes.pop(admit_event)
+                admit_event.set()

@@ -67,8 +67,10 @@ def handlers(callers: CallerRegistry, header: HeaderFactory, writes: FairQueue) 
         async with callers.authenticate(call) as caller:
             operations = [*request.success, *request.failure]
             if all(each.HasField("request_range") for each in operations):
-                flags = {each.request_range.serializable for each in operations}
-                result = await caller.kv.txn(_decode_txn(request), serializable=flags == {True})
+                serializable_flags = {each.request_range.serializable for each in operations}
+                result = await caller.kv.txn(
+                    _decode_txn(request), serializable=serializable_flags == {True}
+                )
             else:
                 result = await writes.run(
                     call, request, lambda: caller.kv.txn(_decode_txn(request))

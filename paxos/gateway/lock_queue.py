@@ -17,7 +17,7 @@ import trio
 
 from paxos.errors import ConnectionDenied, RequestRefused
 from paxos.gateway.wire.rpc import Code, RpcError
-from statemachines.common.quota import ENTRY_BYTES
+from statemachines.common.quota import ENTRY_OVERHEAD_BYTES
 from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.types import Event, KeyCompacted, KeyValue, Range
 
@@ -137,7 +137,7 @@ class LeaderObserver:
 
 
 def _entry_size(entry: KeyValue) -> int:
-    return ENTRY_BYTES + len(entry.key) + len(entry.value)
+    return ENTRY_OVERHEAD_BYTES + len(entry.key) + len(entry.value)
 
 
 class _SharedQueue:

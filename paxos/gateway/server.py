@@ -118,7 +118,7 @@ async def _serve(
                 {path: partial(interceptor.run, handler) for path, handler in services.items()},
                 {**cluster.pages(), **health.pages(leader)},
                 Limits(shutdown_timeout_s=DRAIN_TIMEOUT_S),
-                secure=None if callers.tls is None else callers.tls.accept,
+                accept_tls=None if callers.tls is None else callers.tls.accept,
                 stop=stop,
             )
             nursery.cancel_scope.cancel()

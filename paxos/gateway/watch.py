@@ -111,9 +111,9 @@ class _WatchStream:
         except* PaxosError as errors:
             raise errors.exceptions[0] from None  # concurrent errors have the same cause
 
-    async def current_revision(self, readable: KeyRange | None = None) -> int:
-        """Return the store's revision, and check that the caller may read ``readable``."""
-        self._revision = await retry_read(partial(current_revision, self.kv, readable))
+    async def current_revision(self, range_to_authorize: KeyRange | None = None) -> int:
+        """Return the store's revision, and check read permission on ``range_to_authorize``."""
+        self._revision = await retry_read(partial(current_revision, self.kv, range_to_authorize))
         return self._revision
 
     async def wait_for_barrier(self, after: int) -> None:

@@ -131,7 +131,9 @@ class Feed:
                     await trio.sleep(
                         RETRY_DELAY_S
                     )  # too many pending watches, so use a query instead
-        return await fetch_changes(self._kv, self.keys, self.through, brief=self.omits_large_values)
+        return await fetch_changes(
+            self._kv, self.keys, self.through, omit_large_values=self.omits_large_values
+        )
 
     def _publish(self, changes: Changes) -> None:
         matches: dict[KeyRange, list[Event]] = {}
@@ -218,20 +220,20 @@ class FeedPool:
         return keys
 
 
-async def current_revision(kv: KvClient, readable: KeyRange | None = None) -> int:
-    """Return the store's revision, and check that the caller may read the range ``readable``.
+async def current_revision(kv: KvClient, range_to_authorize: KeyRange | None = None) -> int:
+    """Return the store's revision, and check read permission on ``range_to_authorize``.
 
     The read is in the branch that never runs, so the cost does not depend on the range's size.
     """
-    reads = () if readable is None else (Range(*readable),)
+    reads = () if range_to_authorize is None else (Range(*range_to_authorize),)
     return (await kv.txn(Txn(failure=reads))).revision
 
 
 async def fetch_changes(
-    kv: KvClient, keys: KeyRange, after: int, *, brief: bool = False
+    kv: KvClient, keys: KeyRange, after: int, *, omit_large_values: bool = False
 ) -> Changes:
     """Query the next changes of a range, and wait out an outage."""
-    return await retry_read(lambda: kv.changes(*keys, after, wait=False, brief=brief))
+    return await retry_read(lambda: kv.changes(*keys, after, wait=False, brief=omit_large_values))
 
 
 async def retry_read(read: Callable[[], Awaitable[T]]) -> T:

@@ -205,7 +205,7 @@ def _parse_document(text: str, start: int) -> tuple[Any, int]:
     except json.JSONDecodeError as error:
         raise _syntax_error(text, error.pos, error.msg) from None
     except _StrictJsonError:
-        raise _rejection_error(text, start) from None
+        raise _locate_strict_error(text, start) from None
     except RecursionError:
         raise depth_error() from None
     except ValueError:
@@ -266,12 +266,12 @@ def depth_error() -> InputInvalid:
     return InputInvalid(f"the document is nested deeper than {DEPTH_MAX} levels")
 
 
-def _located_error(text: str, position: int, reason: str) -> InputInvalid:
+def _error_at(text: str, position: int, reason: str) -> InputInvalid:
     line = text.count("\n", 0, position) + 1
     return InputInvalid(reason, line, position - text.rfind("\n", 0, position))
 
 
-def _rejection_error(text: str, start: int) -> InputInvalid:
+def _locate_strict_error(text: str, start: int) -> InputInvalid:
     """Locate the cause of ``_StrictJsonError``: the first duplicate key, NaN or infinity."""
     names: list[set[str]] = []
     for match in _TOKEN_PATTERN.finditer(text, start):
@@ -282,14 +282,14 @@ def _rejection_error(text: str, start: int) -> InputInvalid:
             names.pop()
         elif token in _NON_FINITE_LITERALS:
             location = _location_suffix(text, match.start())
-            return _located_error(
+            return _error_at(
                 text, match.start(), f"not JSON{location}: use null or a string, not {token}"
             )
         elif token[0] == '"' and _COLON_PATTERN.match(text, match.end()):
             name = json.loads(token, strict=False)
             if name in names[-1]:
                 reason = f"{token} appears twice in one object; remove the duplicate"
-                return _located_error(text, match.start(), reason)
+                return _error_at(text, match.start(), reason)
             names[-1].add(name)
     return InputInvalid("a member appears twice in one object")
 
@@ -299,7 +299,7 @@ def _syntax_error(text: str, position: int, message: str) -> InputInvalid:
     if message.startswith("Illegal trailing comma"):  # only in some Python versions
         position = _skip_whitespace(text, position + 1)
     hint = _syntax_hint(text, position, message)
-    return _located_error(text, position, f"not JSON{_location_suffix(text, position)}: {hint}")
+    return _error_at(text, position, f"not JSON{_location_suffix(text, position)}: {hint}")
 
 
 def _location_suffix(text: str, position: int) -> str:

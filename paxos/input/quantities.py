@@ -191,10 +191,10 @@ def parse_size(text: str) -> int:
     )
 
 
-def amount_text(micro: int) -> str:
+def amount_text(micro_units: int) -> str:
     """Format an amount in the shortest form that ``parse_amount`` accepts."""
-    whole, rest = divmod(abs(micro), MICRO)
-    sign = "-" if micro < 0 else ""
+    whole, rest = divmod(abs(micro_units), MICRO)
+    sign = "-" if micro_units < 0 else ""
     return f"{sign}{whole}" + (f".{rest:06d}".rstrip("0") if rest else "")
 
 

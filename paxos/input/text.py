@@ -208,9 +208,12 @@ def _decode_error(data: bytes, encoding: str, error: UnicodeDecodeError) -> Inpu
     # Quote the whole word, so that the user can check whether the suggested encoding is right.
     word = _TRAILING_WORD_PATTERN.search(data[max(0, error.start - 20) : error.start])
     after = _LEADING_WORD_PATTERN.match(data, error.start)
-    guess = ((word[0] if word else b"") + (after[0] if after else b"")).decode("cp1252", "replace")
+    cp1252_word = ((word[0] if word else b"") + (after[0] if after else b"")).decode(
+        "cp1252", "replace"
+    )
     return InputInvalid(
-        f"the byte 0x{data[error.start]:02x} is not UTF-8: save the file as UTF-8. If {guess!r}"
+        f"the byte 0x{data[error.start]:02x} is not UTF-8: save the file as UTF-8. If"
+        f" {cp1252_word!r}"
         " looks correct, convert it with: iconv -f WINDOWS-1252 -t UTF-8 FILE > NEW",
         line,
     )

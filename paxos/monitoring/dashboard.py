@@ -147,7 +147,7 @@ class Dashboard:
             "time": time.time(),
             "values_hidden": redact,
             "findings": [finding._asdict() for finding in diagnostics],
-            "writes": _write_time_series(responses),
+            "writes": _command_time_series(responses),
             **machines,
         }
 
@@ -206,7 +206,7 @@ class _FleetCache:
         return self._cached_document
 
 
-def _write_time_series(responses: Iterable[NodeResponse]) -> dict[str, Any]:
+def _command_time_series(responses: Iterable[NodeResponse]) -> dict[str, Any]:
     """Merge the nodes' recent commands into series for the plots, oldest first.
 
     Each node counts what it answered as the leader. An interval without commands therefore has no
@@ -221,9 +221,9 @@ def _write_time_series(responses: Iterable[NodeResponse]) -> dict[str, Any]:
             buckets[HISTORY_INTERVALS - age].append(values)
     rates, means, maxima = [], [], []
     for index, rows in enumerate(buckets):
-        is_known = rows or HISTORY_INTERVALS - index <= covered_intervals
+        has_data = rows or HISTORY_INTERVALS - index <= covered_intervals
         samples = sum(row[1] for row in rows)
-        rates.append(sum(row[0] for row in rows) / INTERVAL_S if is_known else None)
+        rates.append(sum(row[0] for row in rows) / INTERVAL_S if has_data else None)
         means.append(sum(row[2] for row in rows) / samples if samples else None)
         maxima.append(max(row[3] for row in rows) if samples else None)
     return {"interval_s": INTERVAL_S, "per_s": rates, "mean_s": means, "max_s": maxima}
@@ -271,7 +271,7 @@ async def _task_log_summary(log: TaskLogClient) -> dict[str, Any]:
 
 def _build_csp(html: str) -> str:
     """Return a Content Security Policy that allows only the inline code and same-origin fetches."""
-    allowed = {
+    hash_sources = {
         part: " ".join(
             f"'sha256-{b64encode(sha256(text.encode()).digest()).decode()}'"
             for text in re.findall(f"<{part}>(.*?)</{part}>", html, re.DOTALL)
@@ -279,8 +279,8 @@ def _build_csp(html: str) -> str:
         for part in ("script", "style")
     }
     return (
-        f"default-src 'none'; connect-src 'self'; script-src {allowed['script']};"
-        f" style-src {allowed['style']}; frame-ancestors 'none'"
+        f"default-src 'none'; connect-src 'self'; script-src {hash_sources['script']};"
+        f" style-src {hash_sources['style']}; frame-ancestors 'none'"
     )
 
 

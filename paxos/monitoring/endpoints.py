@@ -20,7 +20,7 @@ from transports.address import parse
 
 if TYPE_CHECKING:
     from paxos.monitoring.dashboard import Backlogs, Dashboard
-    from paxos.monitoring.metrics import StatusMetrics
+    from paxos.monitoring.metrics import PrometheusCollector
     from paxos.runtime.metrics import NodeMetrics
 
 NO_PROMETHEUS_MESSAGE = (
@@ -41,7 +41,7 @@ class NodeEndpoints:
     def __init__(
         self,
         get_metrics: Callable[[], NodeMetrics],
-        metrics: StatusMetrics | None,
+        metrics: PrometheusCollector | None,
         wait_reason: Callable[[], str] = lambda: "",
         backlogs: Callable[[], Backlogs] = dict,
     ) -> None:
@@ -171,11 +171,11 @@ async def _listen(server: HttpServer, address: str, log: NodeLog) -> AsyncIterat
             nursery.cancel_scope.cancel()
 
 
-def _metrics_or_none(directory: Path | None) -> StatusMetrics | None:
+def _metrics_or_none(directory: Path | None) -> PrometheusCollector | None:
     try:
-        from paxos.monitoring.metrics import StatusMetrics
+        from paxos.monitoring.metrics import PrometheusCollector
     except ModuleNotFoundError as error:
         if (error.name or "").partition(".")[0] != "prometheus_client":
             raise
         return None
-    return StatusMetrics(directory)
+    return PrometheusCollector(directory)

@@ -81,7 +81,7 @@ EDGE_GAUGES = {
 """Gauges that only an edge has."""
 
 
-class StatusMetrics(Collector):
+class PrometheusCollector(Collector):
     """Renders a node's metrics in the Prometheus text format.
 
     Args:
@@ -201,8 +201,8 @@ def _request_metrics(totals: RequestTotals) -> Iterable[Metric]:
     yield HistogramMetricFamily(
         "paxos_commit_duration_seconds",
         "Time from a command's arrival to its response, for one command per connection at a time.",
-        buckets=list(zip(bounds, accumulate(totals.latencies), strict=True)),
-        sum_value=totals.latency_s,
+        buckets=list(zip(bounds, accumulate(totals.latency_buckets), strict=True)),
+        sum_value=totals.latency_sum_s,
     )
 
 

@@ -33,7 +33,7 @@ from enum import Enum
 
 import msgpack
 
-from paxos.core.config import FEATURE_FIRST, FEATURE_ROLLBACK_DETECTION
+from paxos.core.config import FEATURE_BASELINE, FEATURE_ROLLBACK_DETECTION
 from paxos.core.errors import PaxosError
 from paxos.core.ids import NodeId, Voter
 from paxos.core.messages import NO_LOG_END, LogEnd
@@ -49,7 +49,7 @@ A peer that sends a later version gets a ``Rejected`` with this number, so that 
 HANDSHAKE_BYTES_MAX = 64 * 1024
 """Maximum size of a handshake frame, enough for a ``Welcome`` that lists 100 nodes."""
 
-CLUSTER_CHARS_MAX = 64
+CLUSTER_ID_CHARS_MAX = 64
 URL_CHARS_MAX = 512
 MACHINES_CHARS_MAX = 512
 SETTINGS_CHARS_MAX = 512
@@ -130,7 +130,7 @@ class Hello:
     incarnation: int = 0
     boot: int = 0
     expected: NodeId = 0
-    feature: int = FEATURE_FIRST
+    feature: int = FEATURE_BASELINE
     machines: str = ""
     receiver_log_end: LogEnd = NO_LOG_END
     settings: str = ""
@@ -157,7 +157,7 @@ class Welcome:
     incarnation: int
     boot: int
     members: Mapping[NodeId, str] = field(default_factory=dict)
-    feature: int = FEATURE_FIRST
+    feature: int = FEATURE_BASELINE
     machines: str = ""
     receiver_log_end: LogEnd = NO_LOG_END
     settings: str = ""
@@ -274,13 +274,13 @@ def decode_hello_response(frame: bytes) -> Welcome:
     raise HandshakeInvalid("the answer to a Hello must be Welcome or Rejected")
 
 
-def encode_probe(*, may_form: bool) -> bytes:
-    """Return a probe. ``may_form`` says whether its sender may form a new cluster."""
-    return _FRAME_HEADER.pack(_MAGIC, PROTOCOL_VERSION, _PROBE) + bytes([may_form])
+def encode_probe(*, may_bootstrap: bool) -> bytes:
+    """Return a probe. ``may_bootstrap`` says whether its sender may form a new cluster."""
+    return _FRAME_HEADER.pack(_MAGIC, PROTOCOL_VERSION, _PROBE) + bytes([may_bootstrap])
 
 
 def decode_probe(frame: bytes) -> bool | None:
-    """Return the ``may_form`` of a probe, or None if the frame is not a probe."""
+    """Return the ``may_bootstrap`` of a probe, or None if the frame is not a probe."""
     return frame[_FRAME_HEADER.size :].startswith(b"\x01") if _frame_kind(frame) == _PROBE else None
 
 
@@ -325,11 +325,11 @@ def decode_rejection(frame: bytes) -> str | None:
 
 def build_welcome(hello: Hello, me: Welcome) -> Welcome:
     """Return this node's ``Welcome`` in a form that the sender of ``hello`` can decode."""
-    return replace(me, feature=FEATURE_FIRST) if hello.feature == FEATURE_FIRST else me
+    return replace(me, feature=FEATURE_BASELINE) if hello.feature == FEATURE_BASELINE else me
 
 
 def hello_error(
-    hello: Hello, me: Welcome, voters: Mapping[NodeId, Voter], feature: int = FEATURE_FIRST
+    hello: Hello, me: Welcome, voters: Mapping[NodeId, Voter], feature: int = FEATURE_BASELINE
 ) -> str | None:
     """Validate a ``Hello``. Return the reason to refuse it, or None to accept it.
 
@@ -393,7 +393,7 @@ def identity_mismatch(frame: bytes, identity: Identity) -> str:
 
 
 def welcome_error(
-    welcome: Welcome, me: Hello, expected: Voter, feature: int = FEATURE_FIRST
+    welcome: Welcome, me: Hello, expected: Voter, feature: int = FEATURE_BASELINE
 ) -> str | None:
     """Validate a ``Welcome``. Return the reason to refuse it, or None to accept it.
 
@@ -470,18 +470,18 @@ def _incarnation_error(member: Voter, incarnation: int) -> str:
 
 
 def _encode_frame(kind: int, fields: list[object], message: Hello | Welcome) -> bytes:
-    version = _INITIAL_VERSION if message.feature == FEATURE_FIRST else PROTOCOL_VERSION
+    version = _INITIAL_VERSION if message.feature == FEATURE_BASELINE else PROTOCOL_VERSION
     if version != _INITIAL_VERSION:
         # Use only strings and numbers: earlier releases reject bytes, even in fields they ignore.
         batch, location_id = message.receiver_log_end
-        optional: list[object] = [
+        optional_fields: list[object] = [
             message.machines,
             [batch, location_id.hex()] if batch else [],
             message.settings,
         ]
-        while optional and not optional[-1]:
-            optional.pop()
-        fields = [*fields, message.feature, *optional]
+        while optional_fields and not optional_fields[-1]:
+            optional_fields.pop()
+        fields = [*fields, message.feature, *optional_fields]
     body: bytes = msgpack.packb(fields)
     frame = _FRAME_HEADER.pack(_MAGIC, version, kind) + body
     if len(frame) > HANDSHAKE_BYTES_MAX:
@@ -493,7 +493,7 @@ _OptionalFields = tuple[int, str, LogEnd, str]
 """The optional fields: feature level, state machines, end of the receiver's log, and settings."""
 
 
-_OPTIONAL_DEFAULTS: tuple[object, ...] = (FEATURE_FIRST, "", [], "")
+_OPTIONAL_DEFAULTS: tuple[object, ...] = (FEATURE_BASELINE, "", [], "")
 """Defaults for the optional fields that the sender omitted."""
 
 
@@ -513,7 +513,7 @@ def _decode_fields(body: bytes, count: int, version: int) -> tuple[list[object],
         raise HandshakeInvalid(f"malformed: {error or type(error).__name__}") from error
     if isinstance(fields, list):
         if version == _INITIAL_VERSION and len(fields) == count:
-            return fields, (FEATURE_FIRST, "", NO_LOG_END, "")
+            return fields, (FEATURE_BASELINE, "", NO_LOG_END, "")
         # Fields after the settings come from a later release and are ignored.
         if version != _INITIAL_VERSION and len(fields) > count:
             feature, machines, receiver_log_end, settings = [
@@ -521,7 +521,7 @@ def _decode_fields(body: bytes, count: int, version: int) -> tuple[list[object],
                 *_OPTIONAL_DEFAULTS[len(fields) - count :],
             ][:4]
             return fields[:count], (
-                max(FEATURE_FIRST, _require_int(feature)),
+                max(FEATURE_BASELINE, _require_int(feature)),
                 _require_str(machines, MACHINES_CHARS_MAX),
                 _parse_log_end(receiver_log_end),
                 _require_str(settings, SETTINGS_CHARS_MAX),
@@ -543,23 +543,23 @@ def _parse_log_end(raw: object) -> LogEnd:
     return LogEnd(_require_int(raw[0]), location_id)
 
 
-def _parse_hello(fields: list[object], optional: _OptionalFields) -> Hello:
+def _parse_hello(fields: list[object], optional_fields: _OptionalFields) -> Hello:
     cluster, kind, node, incarnation, boot, expected = fields
     number = _require_int(kind)
     if number not in (Kind.REPLICA.value, Kind.CLIENT.value):
         raise HandshakeInvalid(f"unknown kind of client {number}")
     return Hello(
-        _require_str(cluster, CLUSTER_CHARS_MAX),
+        _require_str(cluster, CLUSTER_ID_CHARS_MAX),
         Kind(number),
         _require_int(node),
         _require_int(incarnation),
         _require_int(boot),
         _require_int(expected),
-        *optional,
+        *optional_fields,
     )
 
 
-def _parse_welcome(fields: list[object], optional: _OptionalFields) -> Welcome:
+def _parse_welcome(fields: list[object], optional_fields: _OptionalFields) -> Welcome:
     cluster, node, incarnation, boot, rows = fields
     members: dict[NodeId, str] = {}
     if not isinstance(rows, list):
@@ -569,12 +569,12 @@ def _parse_welcome(fields: list[object], optional: _OptionalFields) -> Welcome:
             raise HandshakeInvalid("malformed: a member is not a pair")
         members[_require_int(row[0])] = _require_str(row[1], URL_CHARS_MAX)
     return Welcome(
-        _require_str(cluster, CLUSTER_CHARS_MAX),
+        _require_str(cluster, CLUSTER_ID_CHARS_MAX),
         _require_int(node),
         _require_int(incarnation),
         _require_int(boot),
         members,
-        *optional,
+        *optional_fields,
     )
 
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any
 
-from paxos.core.acl import PROVED_BY, THROUGH, is_name
+from paxos.core.acl import NAME_HASH_SEPARATOR, THROUGH, is_name
 
 SCHEME = "paxos"
 NAME_CHARS_MAX = 64
@@ -27,7 +27,7 @@ Nodes trust each other anyway, and the handshake still checks their IDs and inca
 
 _NAME_PUNCTUATION = frozenset("._-@+")
 _NODE_PREFIX = "node "
-_IP_PATTERN = re.compile(r"[0-9*]+(\.[0-9*]*)+|[0-9a-f*]*(:[0-9a-f*]*)+", re.I).fullmatch
+_match_ip_pattern = re.compile(r"[0-9*]+(\.[0-9*]*)+|[0-9a-f*]*(:[0-9a-f*]*)+", re.I).fullmatch
 _COMMON_NAME = "commonName"
 
 
@@ -82,7 +82,7 @@ class Identity:
         if self.role is Role.NODE:
             return node_name(self.name)
         if self.token:
-            return f"{self.name}{PROVED_BY}{self.token}"
+            return f"{self.name}{NAME_HASH_SEPARATOR}{self.token}"
         if not is_client_name(self.name):
             return ""
         return f"{self.name}{THROUGH}{self.gateway}" if self.gateway else self.name
@@ -102,7 +102,7 @@ def node_name(node: int | str) -> str:
     return f"{_NODE_PREFIX}{node}"
 
 
-def uri(cluster: str, role: Role, name: str) -> str:
+def identity_uri(cluster: str, role: Role, name: str) -> str:
     """Return the URI that identifies a certificate from the cluster's own CA."""
     return f"{SCHEME}://{cluster}/{role.value}/{name}"
 
@@ -204,7 +204,7 @@ def _san_type(pattern: str) -> str:
     A CA validates each type by its own rules, so a URI that ends in a domain proves nothing about
     that domain.
     """
-    if _IP_PATTERN(pattern):
+    if _match_ip_pattern(pattern):
         return "IP Address"
     if ":" in pattern or "/" in pattern:
         return "URI"

@@ -45,7 +45,7 @@ STALL_TIMEOUT_S = 30.0
 
 _MAGIC = f"paxos backup format {BACKUP_FORMAT}\n".encode()
 
-Progress = Callable[[int, int], None]
+ProgressCallback = Callable[[int, int], None]
 """A callback that receives the bytes processed so far and the total."""
 
 
@@ -152,7 +152,9 @@ def open_backup(path: Path) -> Backup:
     return Backup(path, head, data_offset)
 
 
-def verify_backup(path: Path, progress: Progress | None = None) -> tuple[Backup, SnapshotHead]:
+def verify_backup(
+    path: Path, progress: ProgressCallback | None = None
+) -> tuple[Backup, SnapshotHead]:
     """Read a whole backup and verify its checksums.
 
     Raises:
@@ -199,7 +201,7 @@ def verify_backup(path: Path, progress: Progress | None = None) -> tuple[Backup,
 class _BackupWriter:
     """A backup that is being written under a temporary name."""
 
-    def __init__(self, path: Path, head: BackupHeader, progress: Progress | None) -> None:
+    def __init__(self, path: Path, head: BackupHeader, progress: ProgressCallback | None) -> None:
         self._path = path
         self._header = head
         self._progress = progress
@@ -252,7 +254,7 @@ async def take_backup(
     node: int | None = None,
     cluster_file: str | None = None,
     version: str,
-    progress: Progress | None = None,
+    progress: ProgressCallback | None = None,
 ) -> BackupHeader:
     """Back up a running cluster, including every write acknowledged before the call.
 
@@ -325,7 +327,7 @@ async def _back_up_member(
     required_slot: Slot,
     path: Path,
     template: BackupHeader,
-    progress: Progress | None,
+    progress: ProgressCallback | None,
 ) -> BackupHeader:
     take_snapshot = partial(cluster.take_snapshot, member.url)
     attempts = DOWNLOAD_ATTEMPTS_MAX
@@ -352,7 +354,7 @@ async def _download_snapshot(
     name: SnapshotName,
     path: Path,
     head: BackupHeader,
-    progress: Progress | None,
+    progress: ProgressCallback | None,
 ) -> None:
     writer = _BackupWriter(path, head, progress)
     try:

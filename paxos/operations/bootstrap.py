@@ -50,7 +50,7 @@ It exceeds the number that the old cluster could have issued after the snapshot.
 """
 STATE_FILE_NAME = "state.tmp"
 
-Progress = Callable[[int, int], None]
+ProgressCallback = Callable[[int, int], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +77,7 @@ class BootstrapPlan:
 
 
 def bootstrap_from_snapshot(
-    state: Snapshot, plan: BootstrapPlan, progress: Progress | None = None
+    state: Snapshot, plan: BootstrapPlan, progress: ProgressCallback | None = None
 ) -> ClusterFile:
     """Bootstrap a cluster whose log starts from ``state``. On failure, its files are deleted.
 

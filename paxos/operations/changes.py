@@ -306,9 +306,9 @@ class Changes:
             return None  # an election or restart must not abort a catch-up that can take hours
 
     def _report_progress(self, member: Member, status: Mapping[str, Any], target_slot: int) -> bool:
-        fetching = status.get("fetching")
-        if fetching is not None:
-            self._watcher.catching_up(member, fetching["offset"], fetching["size"])
+        download = status.get("fetching")
+        if download is not None:
+            self._watcher.catching_up(member, download["offset"], download["size"])
             return False
         position = (
             status["decided_through"] if member.part is Part.WITNESS else status["applied_through"]

@@ -234,10 +234,10 @@ def check_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
         is_refused = reason.startswith(ROLLBACK_PREFIX) or reason.endswith(MISMATCH_SUFFIX)
         if is_refused or int(peer) in document["peers"]:
             yield Diagnostic(f"connection to node {peer}: {reason}")
-    fetching = document.get("fetching")
-    if fetching:
-        done = 100 * fetching["offset"] // max(1, fetching["size"])
-        yield Diagnostic(f"downloading a snapshot from node {fetching['from']}: {done} %")
+    download = document.get("fetching")
+    if download:
+        done = 100 * download["offset"] // max(1, download["size"])
+        yield Diagnostic(f"downloading a snapshot from node {download['from']}: {done} %")
     if document.get("change"):
         yield Diagnostic(f"a membership change is in progress: {document['change']}")
     if document.get("removed"):

@@ -142,7 +142,7 @@ class LiveCluster:
 
     @asyncio_compatible
     async def _send_to_leader(self, request: Reconfigure | TransferLeader) -> AdminDone:
-        return await admin.ask_leader(
+        return await admin.send_to_leader(
             self._endpoints,
             self._transport_for,
             request,

@@ -176,15 +176,15 @@ def with_replacements(
 
 
 def _replace_voters(quorums: QuorumSystem, replacements: Mapping[Voter, Voter]) -> QuorumSystem:
-    def rename(voters: frozenset[Voter]) -> frozenset[Voter]:
+    def substitute(voters: frozenset[Voter]) -> frozenset[Voter]:
         return frozenset(replacements.get(voter, voter) for voter in voters)
 
     if isinstance(quorums, Quorums):
-        return replace(quorums, voters=rename(quorums.voters))
+        return replace(quorums, voters=substitute(quorums.voters))
     return QuorumSets(
-        rename(quorums.voters),
-        frozenset(map(rename, quorums.phase1_sets)),
-        frozenset(map(rename, quorums.phase2_sets)),
+        substitute(quorums.voters),
+        frozenset(map(substitute, quorums.phase1_sets)),
+        frozenset(map(substitute, quorums.phase2_sets)),
     )
 
 
@@ -203,19 +203,19 @@ def with_feature(configuration: Configuration, feature: int) -> Configuration:
     return replace(configuration, version=configuration.version + 1, feature=feature)
 
 
-def with_version_hold(planned: Configuration, is_held: bool) -> Configuration:
+def with_version_hold(configuration: Configuration, is_on_hold: bool) -> Configuration:
     """Return a planned configuration that holds, or releases, new state machine versions.
 
     Raises:
         PlanRefused: Its feature level cannot hold them.
     """
-    if is_held and planned.feature < FEATURE_REHEARSALS:
+    if is_on_hold and configuration.feature < FEATURE_REHEARSALS:
         raise PlanRefused(
             f"holding versions needs feature level {FEATURE_REHEARSALS}, and this cluster is at"
-            f" level {planned.feature}",
+            f" level {configuration.feature}",
             f"Upgrade every node, then run `paxos upgrade --to {FEATURE_REHEARSALS} --hold`.",
         )
-    return replace(planned, holds_versions=is_held)
+    return replace(configuration, holds_versions=is_on_hold)
 
 
 def require_member(configuration: Configuration, node: NodeId) -> Member:

@@ -116,16 +116,17 @@ def _has_ip_property(host: str, attribute: str) -> bool:
 def check_open_files(clients_max: int) -> PreflightResult:
     """Check that the open file limit allows the maximum number of clients."""
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    needed = clients_max + RESERVED_FDS
+    required_fds = clients_max + RESERVED_FDS
     if limit == resource.RLIM_INFINITY:
         return PreflightResult("open files", "unlimited")
     diagnostic = Diagnostic(
         f"the open file limit is {limit}, but a node with the maximum number of clients needs"
-        f" {needed}",
-        f"run `ulimit -n {needed}` before starting it, or set LimitNOFILE={needed} in its systemd"
+        f" {required_fds}",
+        f"run `ulimit -n {required_fds}` before starting it, or set"
+        f" LimitNOFILE={required_fds} in its systemd"
         " unit",
     )
-    return PreflightResult("open files", f"{limit} allowed", (diagnostic,) * (limit < needed))
+    return PreflightResult("open files", f"{limit} allowed", (diagnostic,) * (limit < required_fds))
 
 
 def check_disk(subject: str, directory: Path) -> PreflightResult:
@@ -202,14 +203,14 @@ def _fsync_latency_s(directory: Path) -> float:
 
 def check_python_versions(documents: Sequence[Mapping[str, Any]]) -> PreflightResult:
     """Check that all replicas run the same minor version of Python."""
-    releases = {d["node"]: d.get("python") or "unknown" for d in documents}
-    kinds = {release.rpartition(".")[0] for release in releases.values()}
-    text = ", ".join(f"{release} on node {node}" for node, release in releases.items())
+    versions = {d["node"]: d.get("python") or "unknown" for d in documents}
+    minor_versions = {version.rpartition(".")[0] for version in versions.values()}
+    text = ", ".join(f"{version} on node {node}" for node, version in versions.items())
     diagnostic = Diagnostic(
         "the replicas run different Python versions; only a node with the most common one can lead",
         "switch the remaining nodes one at a time, without long pauses",
     )
-    return PreflightResult("Python", text, (diagnostic,) * (len(kinds) > 1))
+    return PreflightResult("Python", text, (diagnostic,) * (len(minor_versions) > 1))
 
 
 RENEW_HINT = "run `paxos cert renew` on the host with the CA key"

@@ -233,9 +233,11 @@ class ReplayComparison:
                     yield (each.session, sender, request), each.machine, command
             sender = each.name if isinstance(each, Proved) else ""
 
-    def _record_difference(self, name: str, command: bytes, piece: bytes, result: Result) -> None:
+    def _record_difference(
+        self, name: str, command: bytes, recorded_result: bytes, result: Result
+    ) -> None:
         machine = self._machines[name]
-        before, now = describe_results(machine, command, piece, result)
+        before, now = describe_results(machine, command, recorded_result, result)
         description = describe_command(machine, command)
         self.result = ResultDifference(name, result.slot, description, before, now)
         self.replayed_result = result.data

@@ -140,11 +140,11 @@ def value_checksum(value: Value) -> int:
     return zlib.crc32(value.commands, (value.stamp or 0) & 0xFFFFFFFF)
 
 
-def truncate_result(piece: bytes) -> bytes:
+def truncate_result(result: bytes) -> bytes:
     """Return a result in its recorded form."""
-    if len(piece) <= VERBATIM_BYTES_MAX:
-        return piece
-    return piece[:VERBATIM_BYTES_MAX] + blake2b(piece, digest_size=8).digest()
+    if len(result) <= VERBATIM_BYTES_MAX:
+        return result
+    return result[:VERBATIM_BYTES_MAX] + blake2b(result, digest_size=8).digest()
 
 
 def chunks_digest(chunks: Iterable[bytes], bytes_max: int | None = None) -> bytes:
@@ -303,9 +303,9 @@ class RecordWriter:
         body: bytes = self._pack(items)
         return _HEADER.pack(len(body), zlib.crc32(body, _CRC_SEED)) + body
 
-    def add_results(self, slot: Slot, checksum: int, pieces: list[bytes]) -> None:
+    def add_results(self, slot: Slot, checksum: int, results: list[bytes]) -> None:
         """Buffer the shortened results of a slot."""
-        self.buffer += self._encode_frame((RESULTS_FRAME, slot, checksum, pieces))
+        self.buffer += self._encode_frame((RESULTS_FRAME, slot, checksum, results))
 
     def add_state(self, slot: Slot, digests: dict[str, bytes]) -> None:
         """Buffer the state digests after a slot."""

@@ -45,7 +45,7 @@ FLUSH_INTERVAL_S = 0.05
 PROBATION_S = 60.0
 """How long a restarted node must agree with its peers before its run is established."""
 
-STATE_INTERVAL_S = 1.0
+DIGEST_INTERVAL_S = 1.0
 """The minimum time between two state digests."""
 
 DIGEST_TIME_FRACTION = 0.002
@@ -105,7 +105,7 @@ class ResultsRecorder:
         self._confirmed_slot: Slot = 0
         self._trusted_slots = (0, 0)  # as last written
         self._has_written = False
-        self._state_slot = base
+        self._last_digest_slot = base
         self._started_at: float | None = None
         self._next_flush_at = self._next_digest_at = 0.0
         self._diverged_slot: Slot = 0
@@ -150,23 +150,26 @@ class ResultsRecorder:
             return
         if self._started_at is None:
             self._started_at = now
-        if now >= self._next_digest_at and replica.executor.applied_through > self._state_slot:
+        if (
+            now >= self._next_digest_at
+            and replica.executor.applied_through > self._last_digest_slot
+        ):
             started_at = time.perf_counter()
-            self._add_state(replica, STATE_BYTES_MAX)
+            self._record_state_digests(replica, STATE_BYTES_MAX)
             elapsed_s = time.perf_counter() - started_at
-            self._next_digest_at = now + max(STATE_INTERVAL_S, elapsed_s / DIGEST_TIME_FRACTION)
+            self._next_digest_at = now + max(DIGEST_INTERVAL_S, elapsed_s / DIGEST_TIME_FRACTION)
         self._flush(replica, now)
 
     def close(self, replica: Replica, now: float, *, is_clean: bool) -> None:
         """Write the rest. Unless ``is_clean``, a command may be half applied."""
         if is_clean:
-            self._add_state(replica, STATE_BYTES_MAX_AT_EXIT)
+            self._record_state_digests(replica, STATE_BYTES_MAX_AT_EXIT)
         self._flush(replica, now)
 
-    def _add_state(self, replica: Replica, bytes_max: int) -> None:
-        self._state_slot = replica.executor.applied_through
-        if self._state_slot and (digests := self._compute_digests(bytes_max)):
-            self._writer.add_state(self._state_slot, digests)
+    def _record_state_digests(self, replica: Replica, bytes_max: int) -> None:
+        self._last_digest_slot = replica.executor.applied_through
+        if self._last_digest_slot and (digests := self._compute_digests(bytes_max)):
+            self._writer.add_state(self._last_digest_slot, digests)
 
     def _compute_digests(self, bytes_max: int) -> dict[str, bytes]:
         digests = {}

@@ -31,7 +31,7 @@ def scratch_machines(machines: Mapping[str, StateMachine]) -> Iterator[dict[str,
 
 def _copy(machine: Any) -> StateMachine:
     # Only the state changes in place. A deep copy would include whatever a migration refers to.
-    trial = machine._fork()
-    if isinstance(trial._store, PlainStore):  # its values may be mutable
-        trial.state = copy.deepcopy(machine.state)
-    return cast("StateMachine", trial)
+    clone = machine._fork()
+    if isinstance(clone._store, PlainStore):  # its values may be mutable
+        clone.state = copy.deepcopy(machine.state)
+    return cast("StateMachine", clone)

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from paxos.core.config import FEATURE_FIRST, FEATURE_MEMBERSHIP, FEATURE_ROLLBACK_DETECTION
+from paxos.core.config import FEATURE_BASELINE, FEATURE_MEMBERSHIP, FEATURE_ROLLBACK_DETECTION
 from paxos.core.ids import ClientId, NodeId, Voter
 from paxos.core.messages import LogEnd
 from paxos.net import handshake
@@ -208,7 +208,7 @@ class ConnectionLimits:
 
     def _longest_idle_client(self, is_operator: bool) -> Connection | None:
         now = trio.current_time()
-        longest: Connection | None = None
+        longest_idle: Connection | None = None
         for client, connection in self._clients.items():
             idle_since = max(connection.received_at, connection.replied_at)
             idle_s = (
@@ -218,11 +218,13 @@ class ConnectionLimits:
             )
             if connection.is_operator is not is_operator or now - idle_since < idle_s:
                 continue
-            if longest is not None and idle_since >= max(longest.received_at, longest.replied_at):
+            if longest_idle is not None and idle_since >= max(
+                longest_idle.received_at, longest_idle.replied_at
+            ):
                 continue
             if not self._is_waiting(client):
-                longest = connection
-        return longest
+                longest_idle = connection
+        return longest_idle
 
     def track_partial_frame(
         self, connection: Connection, channel: BufferingChannel, is_new_frame: bool, now: float
@@ -336,7 +338,7 @@ class HandshakeHandler:
         self._log = log
         self._log_limiter = log_limiter
         self._next_node: NodeId | None = None
-        self._feature = FEATURE_FIRST
+        self._feature = FEATURE_BASELINE
         self.peer_errors: dict[NodeId, str] = {}
         self.bad_frames = 0
 
@@ -491,7 +493,7 @@ class HandshakeHandler:
             return self._limits.ensure_capacity(is_operator(hello), connection.group)
         existing = self._peers.get(hello.node)
         idle_s = trio.current_time() - existing.received_at if existing else math.inf
-        if existing is None or existing.boot == hello.boot or idle_s > self._duplicate_window_s:
+        if existing is None or existing.boot_id == hello.boot or idle_s > self._duplicate_window_s:
             return None
         return (
             f"two processes claim node {hello.node}: one at {existing.channel.remote},"

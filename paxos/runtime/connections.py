@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 
-from paxos.core.config import FEATURE, FEATURE_FIRST
+from paxos.core.config import FEATURE, FEATURE_BASELINE
 from paxos.core.ids import ClientId, NodeId, Voter
 from paxos.core.messages import NO_LOG_END, LogEnd
 from paxos.logging.rate_limit import LogRateLimiter
@@ -103,7 +103,7 @@ class PeerUp:
     """A connection to a replica was established. Frames sent earlier may have been lost."""
 
     peer: Voter
-    feature: int = field(default=FEATURE_FIRST, compare=False)
+    feature: int = field(default=FEATURE_BASELINE, compare=False)
     """The highest feature level that the peer supports."""
     python: str = field(default="", compare=False)
     """The peer's Python version if it differs from this node's, otherwise empty."""
@@ -180,7 +180,7 @@ class Connection:
     """An open channel and what is known about its remote end."""
 
     __slots__ = (
-        "boot",
+        "boot_id",
         "buffered_channel",
         "channel",
         "closed",
@@ -203,8 +203,8 @@ class Connection:
         """None until the handshake has completed."""
         self.hello: Hello | None = None
         """The ``Hello`` that this node sent, for an outbound connection."""
-        self.boot = 0
-        self.feature = FEATURE_FIRST
+        self.boot_id = 0
+        self.feature = FEATURE_BASELINE
         """The feature level of the remote end, if it is a replica."""
         self.opened_at = now
         self.received_at = now
@@ -239,8 +239,8 @@ class ConnectionManager:
 
     Args:
         identity: This node's identity.
-        boot: A random number generated at process start. It distinguishes two processes that claim
-            the same node ID.
+        boot_id: A random number generated at process start. It distinguishes two processes that
+            claim the same node ID.
         members: All replicas of the cluster by node ID, including this one. See ``update_members``.
         poller: The poller that the node's main task waits on.
         transport_for: Returns the transport for a URL.
@@ -262,7 +262,7 @@ class ConnectionManager:
         self,
         *,
         identity: StoredIdentity,
-        boot: int,
+        boot_id: int,
         members: Mapping[NodeId, Member],
         poller: Poller,
         transport_for: Callable[[str], Transport],
@@ -320,7 +320,7 @@ class ConnectionManager:
                 identity.cluster,
                 identity.node,
                 identity.incarnation,
-                boot,
+                boot_id,
                 feature=FEATURE,
                 settings=settings,
             ),
@@ -457,7 +457,7 @@ class ConnectionManager:
         self,
         members: Mapping[NodeId, Member],
         next_node: NodeId | None,
-        feature: int = FEATURE_FIRST,
+        feature: int = FEATURE_BASELINE,
     ) -> None:
         """Set the members that this node connects to and accepts connections from.
 
@@ -730,14 +730,14 @@ class ConnectionManager:
             "client connected", client=self._last_client_id, remote=connection.channel.remote
         )
 
-    def _admit_peer(self, connection: Connection, peer: Voter, boot: int, settings: str) -> None:
+    def _admit_peer(self, connection: Connection, peer: Voter, boot_id: int, settings: str) -> None:
         existing = self._peers.get(peer.node)
         if existing is not None:
             self._drop(existing, "replaced by a newer connection")
         self._limits.release(connection)
         connection.origin = peer
         connection.buffered_channel = None
-        connection.boot = boot
+        connection.boot_id = boot_id
         self._peers[peer.node] = connection
         self._dial_errors.pop(peer.node, None)
         mismatches = self._handshake_handler.compare_settings(connection, peer, settings)

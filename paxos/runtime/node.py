@@ -368,7 +368,7 @@ class Node(StepOrder):
 
         return ConnectionManager(
             identity=setup.identity,
-            boot=setup.rng.getrandbits(62),
+            boot_id=setup.rng.getrandbits(62),
             members=setup.members,
             poller=self._poller,
             transport_for=setup.transport_for,
@@ -379,7 +379,7 @@ class Node(StepOrder):
             settings=encode_settings(setup.configurations.alpha, setup.limits),
             peer_log_end=self._peer_log_end,
             is_batch_missing=self._is_batch_missing,
-            is_waiting=self._is_waiting,
+            is_waiting=self._is_client_waiting,
             handle_probe=lambda: setup.handle_probe(self),
         )
 
@@ -426,7 +426,7 @@ class Node(StepOrder):
     def _is_batch_missing(self, end: LogEnd) -> bool:
         return isinstance(self._storage, DetectsRollback) and self._storage.lacks(end)
 
-    def _is_waiting(self, client: ClientId) -> bool:
+    def _is_client_waiting(self, client: ClientId) -> bool:
         return self._replica.is_waiting(client)
 
     def _make_snapshot_tasks(self) -> SnapshotTasks:
@@ -586,12 +586,12 @@ class Node(StepOrder):
         """Wait until this node knows of a leader, and return its ID. The ID may be outdated."""
         leader = 0
 
-        def is_known(status: ReplicaStatus) -> bool:
+        def has_leader(status: ReplicaStatus) -> bool:
             nonlocal leader
             leader = status.leader or leader  # the leader may be lost before this task resumes
             return leader != 0
 
-        await self.wait_status(is_known)
+        await self.wait_status(has_leader)
         return leader
 
     async def wait_status(self, condition: Callable[[ReplicaStatus], bool]) -> None:

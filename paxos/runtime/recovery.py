@@ -132,9 +132,9 @@ def rollback_error(node: NodeId, end: LogEnd, source: str) -> WentBack:
 
 
 def _corruption_text(node: NodeId, damage: Damage) -> str:
-    unknown_text = ", ".join(f"{first} to {last}" for first, last in damage.unknown) or "none"
+    unknown_slots_text = ", ".join(f"{first} to {last}" for first, last in damage.unknown) or "none"
     head = (
-        f"the log of node {node} is damaged (slots in doubt: {unknown_text}; a promise may be"
+        f"the log of node {node} is damaged (slots in doubt: {unknown_slots_text}; a promise may be"
         " lost);"
         f" {_replacement_hint(node)}"
     )

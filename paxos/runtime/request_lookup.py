@@ -59,7 +59,7 @@ def _find_request_slot(replica: Replica, request: RequestName) -> Slot | None:
     session_bytes = request.session.to_bytes(8, "big")
     previous_batches: list[bytes] = []  # earlier batches that contain later requests of the session
     for slot in acceptor.slots_above(acceptor.compacted_through):
-        entry = acceptor.held(slot)
+        entry = acceptor.entry_at(slot)
         assert entry is not None
         commands = entry.value.commands
         first_request_numbers = codec.scan_request_numbers(session_bytes, commands)

@@ -47,8 +47,8 @@ class RequestTotals:
         overloads: Submissions that the leader turned away because of a limit.
         redirects: Clients that were sent to another node.
         leader_changes: Times that this node learned of a different leader.
-        latencies: The number of timed commands in each bucket of ``LATENCY_BOUNDS_S``.
-        latency_s: The sum of their latencies.
+        latency_buckets: The number of timed commands in each bucket of ``LATENCY_BOUNDS_S``.
+        latency_sum_s: The sum of their latencies.
     """
 
     commands: Counter[int] = field(default_factory=Counter)
@@ -56,8 +56,8 @@ class RequestTotals:
     overloads: int = 0
     redirects: int = 0
     leader_changes: int = 0
-    latencies: list[int] = field(default_factory=lambda: [0] * (len(LATENCY_BOUNDS_S) + 1))
-    latency_s: float = 0.0
+    latency_buckets: list[int] = field(default_factory=lambda: [0] * (len(LATENCY_BOUNDS_S) + 1))
+    latency_sum_s: float = 0.0
 
 
 class RequestStats:
@@ -116,8 +116,8 @@ class RequestStats:
         elif results[-1].request >= request:
             del self._pending_samples[client]
             latency_s = now - since
-            totals.latencies[bisect_left(LATENCY_BOUNDS_S, latency_s)] += 1
-            totals.latency_s += latency_s
+            totals.latency_buckets[bisect_left(LATENCY_BOUNDS_S, latency_s)] += 1
+            totals.latency_sum_s += latency_s
             interval.samples += 1
             interval.sum_s += latency_s
             if latency_s > interval.max_s:

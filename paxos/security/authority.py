@@ -91,7 +91,7 @@ INITIAL_SETTINGS = make_tls_settings(Role.ADMINISTRATOR, INITIAL_ADMIN_NAME)
 """The ``[tls]`` table of a new cluster."""
 
 
-UPGRADE_SETTINGS = replace(INITIAL_SETTINGS, plain=True)
+TLS_MIGRATION_SETTINGS = replace(INITIAL_SETTINGS, plain=True)
 """The ``[tls]`` table of a running plaintext cluster that is migrating to TLS."""
 
 

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from paxos.core.errors import ConfigurationInvalid
-from paxos.net.peer_identity import WILDCARD_ID, Role, uri
+from paxos.net.peer_identity import WILDCARD_ID, Role, identity_uri
 
 CA_VALIDITY_DAYS = 3650
 DEFAULT_VALIDITY_DAYS = 365
@@ -144,7 +144,7 @@ def issue(
     usages = [crypto.oid.ExtendedKeyUsageOID.CLIENT_AUTH]
     if role in (Role.NODE, Role.PROXY, Role.GATEWAY):
         usages.append(crypto.oid.ExtendedKeyUsageOID.SERVER_AUTH)
-    identity = crypto.x509.UniformResourceIdentifier(uri(cluster, role, name))
+    identity = crypto.x509.UniformResourceIdentifier(identity_uri(cluster, role, name))
     names = [identity, *(_make_san_entry(crypto, check_host(each)) for each in hosts)]
     subject = _make_x509_name(crypto, f"{role.value} {name}")
     builder = (

@@ -61,16 +61,16 @@ def usable_bytes(remaining: int, reserved: int, capacity: int) -> int:
         reserved: Bytes in the reserved segment, or 0.
         capacity: Maximum body size of one batch.
     """
-    single_batch = min(capacity, max(remaining, reserved) - SECTOR_BYTES)
+    single_batch_bytes = min(capacity, max(remaining, reserved) - SECTOR_BYTES)
     # Any two consecutive batches together hold more than `capacity` bytes, so n bytes need at most
     # `2 * n / capacity + 2` batches. A batch never spans segments, so the end of the current
     # segment may stay unused.
     padding = SECTOR_BYTES + BLOCK_BYTES
     unused = capacity + padding if reserved else 0
-    multi_batch = (
+    multi_batch_bytes = (
         (remaining + reserved - unused - 2 * padding) * capacity // (capacity + 2 * padding)
     )
-    return max(0, single_batch, multi_batch)
+    return max(0, single_batch_bytes, multi_batch_bytes)
 
 
 def batch_slot_range(batch: Batch) -> tuple[Slot, Slot]:

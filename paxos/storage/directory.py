@@ -99,9 +99,11 @@ def check_identity(directory: Path, actual: Identity, expected: Identity | None)
     if expected is None or actual == expected:
         return
     mismatches = [
-        f"{name} {have} instead of {want}"
-        for name, have, want in zip(Identity._fields, actual, expected, strict=True)
-        if have != want
+        f"{name} {actual_value} instead of {expected_value}"
+        for name, actual_value, expected_value in zip(
+            Identity._fields, actual, expected, strict=True
+        )
+        if actual_value != expected_value
     ]
     raise WrongIdentity(
         f"{directory}: belongs to another node: {', '.join(mismatches)}; correct the data"

@@ -24,7 +24,7 @@ from paxos.storage.recovery import LogScan, SegmentScan, scan_log
 from paxos.storage.segment_file import find_segments
 from paxos.storage.segment_format import owner_digest
 from paxos.storage.snapshot_choice import build_load_result, choose_snapshot
-from paxos.storage.snapshots import find_snapshots, read_chunks, snapshot_name
+from paxos.storage.snapshots import find_snapshots, parse_snapshot_name, read_chunks
 
 ATTEMPTS_MAX = 8
 """Maximum number of read attempts when a running node deletes a file during the read."""
@@ -121,7 +121,7 @@ def open_snapshot(directory: Path, name: SnapshotName) -> Snapshot:
 
 def snapshot_names(disk: ReadableDisk, directory: Path) -> list[SnapshotName]:
     """Return the names of all snapshots in a directory, oldest first, including corrupt ones."""
-    names = map(snapshot_name, disk.names(directory))
+    names = map(parse_snapshot_name, disk.names(directory))
     return sorted(name for name in names if name is not None)
 
 

@@ -220,7 +220,7 @@ def scan_log(segments: Sequence[Segment], identity: Identity, *, keep: bool = Tr
 
 
 def segment_location(
-    header: SegmentHeader, first: int, older: Mapping[int, SegmentHeader]
+    header: SegmentHeader, first: int, older_headers: Mapping[int, SegmentHeader]
 ) -> Location:
     """Return the ``Location`` of a segment whose first batch has sequence number ``first``.
 
@@ -231,7 +231,7 @@ def segment_location(
     previous_ids = {header.previous_id}
     previous = header
     while previous.previous_end == BLOCK_BYTES:
-        predecessor = older.get(previous.previous_number)
+        predecessor = older_headers.get(previous.previous_number)
         if predecessor is None:
             return Location(first, header.id, None)
         previous = predecessor

@@ -113,7 +113,7 @@ class BatchHeader(NamedTuple):
     @property
     def span(self) -> int:
         """Bytes from the start of this batch to the start of the next."""
-        return batch_span(self.length)
+        return padded_batch_size(self.length)
 
     def matches(self, body: bytes | memoryview) -> bool:
         """Return whether ``body`` has the length and checksum recorded in this header."""
@@ -126,7 +126,7 @@ def owner_digest(identity: Identity) -> bytes:
     return hashlib.blake2b(text, digest_size=ID_BYTES).digest()
 
 
-def batch_span(length: int) -> int:
+def padded_batch_size(length: int) -> int:
     """Return the on-disk size of a batch with a ``length``-byte body, in bytes, with padding."""
     return -(-(SECTOR_BYTES + length) // BLOCK_BYTES) * BLOCK_BYTES
 

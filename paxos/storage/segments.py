@@ -70,10 +70,10 @@ from paxos.storage.segment_format import (
     SECTOR_BYTES,
     ZERO_BLOCK,
     SegmentHeader,
-    batch_span,
     encode_batch_header,
     encode_segment_header,
     owner_digest,
+    padded_batch_size,
 )
 from paxos.storage.snapshot_choice import build_load_result, choose_snapshot
 from paxos.storage.snapshots import DISK_FULL_ERRNOS, SnapshotFiles, SnapshotFilesMixin
@@ -528,7 +528,7 @@ class SegmentStorage(SnapshotFilesMixin):
     def _write(self, batch: StagedBatch) -> None:
         segment, offset = self._segment, self._offset
         assert segment is not None  # the log is loaded
-        if not self._needs_rollover and offset + batch_span(batch.size) <= segment.size:
+        if not self._needs_rollover and offset + padded_batch_size(batch.size) <= segment.size:
             encoded = self._encode(batch, segment)
             try:
                 segment.put(encoded.buffers, encoded.length, offset)
@@ -546,9 +546,11 @@ class SegmentStorage(SnapshotFilesMixin):
         oldest = self._oldest_segment
         if compacted:
             # The oldest closed segment that may still be needed, or else the current one.
-            needed = (each.number for each in self._closed_segments if each.highest > compacted)
+            needed_segments = (
+                each.number for each in self._closed_segments if each.highest > compacted
+            )
             current = segment if self._segment is None else self._segment
-            oldest = min([next(needed, current.number), *self._peer_segments.values()])
+            oldest = min([next(needed_segments, current.number), *self._peer_segments.values()])
         body = b"".join(batch.parts)
         header, checksum = encode_batch_header(
             body,
@@ -563,7 +565,7 @@ class SegmentStorage(SnapshotFilesMixin):
             compacted_through=compacted,
             oldest_segment=oldest,
         )
-        length = batch_span(len(body))
+        length = padded_batch_size(len(body))
         buffers = [header, body, ZERO_BLOCK[: length - SECTOR_BYTES - len(body)]]
         return EncodedBatch(buffers, length, checksum, compacted, oldest)
 

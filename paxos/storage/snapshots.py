@@ -77,7 +77,7 @@ def snapshot_file_name(name: SnapshotName) -> str:
     return f"snapshot-{name.through:019d}-{name.size}-{name.digest.hex()}.snap"
 
 
-def snapshot_name(file_name: str) -> SnapshotName | None:
+def parse_snapshot_name(file_name: str) -> SnapshotName | None:
     """Parse a snapshot file name. Return None for any other name."""
     match = _FILE_NAME_PATTERN.fullmatch(file_name)
     if match is None:
@@ -219,7 +219,7 @@ def find_snapshots(
     obsolete: set[str] = set()
     findings: list[str] = []
     size = 0
-    files = [(name, each) for each in disk.names(directory) if (name := snapshot_name(each))]
+    files = [(name, each) for each in disk.names(directory) if (name := parse_snapshot_name(each))]
     for name, file_name in sorted(files, reverse=True):
         size += disk.size(directory / file_name)
         if len(valid) == SNAPSHOT_RETENTION_COUNT:

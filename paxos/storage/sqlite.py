@@ -33,7 +33,7 @@ from pathlib import Path
 from typing import NamedTuple, NoReturn
 
 from paxos.codec import ProtocolError
-from paxos.core.config import FEATURE_FIRST, FEATURE_ROLLBACK_DETECTION
+from paxos.core.config import FEATURE_BASELINE, FEATURE_ROLLBACK_DETECTION
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, PeerLogRecord, Record
 from paxos.core.ids import Slot, Voter
@@ -112,7 +112,7 @@ class _BatchRow(NamedTuple):
     highest: Slot
 
 
-def create(directory: Path, identity: Identity, *, feature: int = FEATURE_FIRST) -> None:
+def create(directory: Path, identity: Identity, *, feature: int = FEATURE_BASELINE) -> None:
     """Create a node's data directory by writing batch 1 and then the identity file.
 
     Call this only once in a node's lifetime.
@@ -414,9 +414,9 @@ class SqliteStorage(SnapshotFilesMixin):
         The newest row is always kept, as is each peer's latest ``PeerLogRecord``.
         """
         last = None
-        needed = min(self._peer_batches.values(), default=self._sequence + 1)
+        first_needed_batch = min(self._peer_batches.values(), default=self._sequence + 1)
         for row in islice(self._rows, min(DELETES_PER_SYNC_MAX, len(self._rows) - 1)):
-            if row.highest > self._compaction_target or row.sequence >= needed:
+            if row.highest > self._compaction_target or row.sequence >= first_needed_batch:
                 break
             last = row
         return last if self._compaction_target else None
@@ -556,9 +556,9 @@ class SqliteStorage(SnapshotFilesMixin):
         return self._connection
 
     def _check_format(self, connection: sqlite3.Connection) -> int:
-        (application,) = connection.execute("PRAGMA application_id").fetchone()
+        (application_id,) = connection.execute("PRAGMA application_id").fetchone()
         (number,) = connection.execute("PRAGMA user_version").fetchone()
-        if application != _APPLICATION_ID:
+        if application_id != _APPLICATION_ID:
             self._raise_corrupt("the database is not a paxos log")
         if number not in _FORMATS:
             supported = ", ".join(map(str, _FORMATS))

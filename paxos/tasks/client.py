@@ -211,10 +211,10 @@ class TaskQueue:
         if "id" in function.settings:
             raise TypeError("a schedule names its own tasks: remove the option id")
         template = function._build_spec(when.name, args, kwargs)
-        date = await self.log.schedule(
+        next_run_us = await self.log.schedule(
             ScheduleSpec(template, recurrence, when.missed, when.overlap)
         )
-        return datetime.fromtimestamp(date / MICRO, UTC)
+        return datetime.fromtimestamp(next_run_us / MICRO, UTC)
 
     async def unschedule(self, name: str) -> bool:
         """Delete a schedule, but not its existing tasks. Return whether it existed."""

@@ -82,8 +82,10 @@ def _compile_cron(cron: str, zone: str) -> Timetable:
             f"invalid cron expression {cron!r}: {str(error).lower()}; write minute, hour, day,"
             " month and weekday, like '30 6 * * mon-fri'"
         ) from None
-    is_fixed = not any(field.startswith("*") for field in fields[:2])
-    return Timetable(" ".join([*fields, zone]), minutes, days, _encode_utc_offsets(zone), is_fixed)
+    is_fixed_time = not any(field.startswith("*") for field in fields[:2])
+    return Timetable(
+        " ".join([*fields, zone]), minutes, days, _encode_utc_offsets(zone), is_fixed_time
+    )
 
 
 def _build_cron_bitmap(fields: list[str], unit: timedelta, count: int) -> bytes:

@@ -240,10 +240,15 @@ def expect_compacted(loaded: Loaded, written: Sequence[Record], context: str) ->
         actual == _slot_records(drop_compacted_records(written, through)),
         f"{context}: wrong records above slot {through}",
     )
-    full, actual_state = replay(written), replay(loaded.records)
-    expect(actual_state.promised == full.promised, f"{context}: promised {actual_state.promised}")
-    expect(actual_state.issued == full.issued, f"{context}: issued {actual_state.issued}")
-    retained_entries = {slot: entry for slot, entry in full.held.items() if slot > through}
+    expected_state, actual_state = replay(written), replay(loaded.records)
+    expect(
+        actual_state.promised == expected_state.promised,
+        f"{context}: promised {actual_state.promised}",
+    )
+    expect(actual_state.issued == expected_state.issued, f"{context}: issued {actual_state.issued}")
+    retained_entries = {
+        slot: entry for slot, entry in expected_state.held.items() if slot > through
+    }
     expect(
         actual_state.held == retained_entries,
         f"{context}: replay differs for the slots above {through}",
@@ -402,8 +407,11 @@ def check_crash_during_snapshot_loses_no_data(factory: Callable[[], StorageFixtu
 
 def _matches_written_records(loaded: Loaded, written: Sequence[Record]) -> bool:
     kept = _slot_records(drop_compacted_records(written, loaded.compacted_through))
-    full, actual_state = replay(written), replay(loaded.records)
-    ballots_match = (actual_state.promised, actual_state.issued) == (full.promised, full.issued)
+    expected_state, actual_state = replay(written), replay(loaded.records)
+    ballots_match = (actual_state.promised, actual_state.issued) == (
+        expected_state.promised,
+        expected_state.issued,
+    )
     return ballots_match and _slot_records(loaded.records) == kept
 
 

@@ -245,14 +245,14 @@ class SteppedCluster:
 
     # --- disks ---
 
-    def hold_writes(self, node: NodeId) -> None:
+    def pause_sync(self, node: NodeId) -> None:
         """Keep the node's writes unsynced until ``sync`` is called."""
         self.sync_paused_nodes.add(node)
 
     def sync(self, node: NodeId) -> None:
         """Make the node's writes durable, and send the messages that were waiting for them.
 
-        This also cancels ``hold_writes``.
+        This also cancels ``pause_sync``.
         """
         self.sync_paused_nodes.discard(node)
         self._nodes[node].flush_all()

@@ -18,7 +18,7 @@ from pathlib import Path
 from random import Random
 from typing import Protocol, TypeVar
 
-from paxos.core.config import FEATURE_FIRST
+from paxos.core.config import FEATURE_BASELINE
 from paxos.core.consensus.records import Record
 from paxos.core.ids import Slot
 from paxos.core.messages import SnapshotName
@@ -305,7 +305,7 @@ class SqliteFixture:
     """
 
     def __init__(
-        self, directory: Path, *, data: Path | None = None, feature: int = FEATURE_FIRST
+        self, directory: Path, *, data: Path | None = None, feature: int = FEATURE_BASELINE
     ) -> None:
         self.identity = IDENTITY
         self.full = False

@@ -21,7 +21,7 @@ from statemachines.common.fields import Fields, expect_fields, fail_malformed, u
 QUOTA: Final = 60
 """The request kind of both the quota command and the quota query."""
 
-ENTRY_BYTES: Final = 256
+ENTRY_OVERHEAD_BYTES: Final = 256
 """The bytes charged against the quota for each key or task, in addition to its own size.
 
 Never change this value, because replicated state depends on it.

@@ -62,7 +62,9 @@ def request(format_id: int, kind: int, *fields: object) -> bytes:
     return packer.pack((format_id, kind, *fields))
 
 
-def response_fields(data: bytes, count: int, format_id: int, machine: str) -> tuple[Any, ...]:
+def decode_response_fields(
+    data: bytes, count: int, format_id: int, machine: str
+) -> tuple[Any, ...]:
     """Decode a response in the given format, and return the ``count`` fields after its ID."""
     try:
         fields = unpackb(data, use_list=False, max_map_len=0, max_ext_len=0)
@@ -73,14 +75,14 @@ def response_fields(data: bytes, count: int, format_id: int, machine: str) -> tu
     return fields[1:]
 
 
-def response_list(items: object) -> tuple[Any, ...]:
+def expect_list(items: object) -> tuple[Any, ...]:
     """Validate that a response field is a list, and return it."""
     if type(items) is not tuple:
         raise AnswerInvalid("invalid response: expected a list")
     return items
 
 
-def response_row(items: object, count: int) -> tuple[Any, ...]:
+def expect_row(items: object, count: int) -> tuple[Any, ...]:
     """Validate that a response item has ``count`` fields, and return it."""
     if type(items) is not tuple or len(items) != count:
         raise AnswerInvalid(f"invalid response: expected an item with {count} fields")

@@ -36,27 +36,29 @@ class WatchedPattern:
         self.pattern = pattern
         self.exact = exact
         self.matched_at = 0  # the first revision that matched, or 0
-        self.queries: dict[bytes, None] = {}  # the watches that share this interest
+        self.queries: dict[bytes, None] = {}  # the watches that share this pattern
 
     @property
     def watch_count(self) -> int:
-        """The number of watches that share this interest."""
+        """The number of watches that share this pattern."""
         return len(self.queries)
 
 
 class PendingWatch(NamedTuple):
     """A pending watch: its watched keys or prefixes, and the last revision it has seen."""
 
-    interests: tuple[WatchedPattern, ...]
+    watched_patterns: tuple[WatchedPattern, ...]
     after: int
 
     @property
     def matched_at(self) -> int:
-        """The first revision that matched any of the interests, or 0 if none has."""
+        """The first revision that matched any of the patterns, or 0 if none has."""
         first_revision = 0
-        for interest in self.interests:
-            if interest.matched_at and (not first_revision or interest.matched_at < first_revision):
-                first_revision = interest.matched_at
+        for watched_pattern in self.watched_patterns:
+            if watched_pattern.matched_at and (
+                not first_revision or watched_pattern.matched_at < first_revision
+            ):
+                first_revision = watched_pattern.matched_at
         return first_revision
 
 
@@ -72,8 +74,8 @@ class WatchIndex:
     def __init__(self, pending_max: int = PENDING_WATCHES_MAX) -> None:
         self._pending_max = pending_max
         self._pending: OrderedDict[bytes, PendingWatch] = OrderedDict()  # by query, in LRU order
-        self._keys: dict[str, WatchedPattern] = {}  # unmatched interests, by key
-        self._prefixes: dict[str, WatchedPattern] = {}  # unmatched interests, by prefix
+        self._keys: dict[str, WatchedPattern] = {}  # unmatched patterns, by key
+        self._prefixes: dict[str, WatchedPattern] = {}  # unmatched patterns, by prefix
         self._prefix_length_counts: dict[int, int] = {}  # the number of those prefixes, by length
         self._sorted_prefix_lengths: tuple[
             int, ...
@@ -154,51 +156,53 @@ class WatchIndex:
         """
         self._drop_watch(query)
         patterns = (pattern,) if isinstance(pattern, str) else pattern
-        interests = tuple(self._subscribe(query, each, exact) for each in dict.fromkeys(patterns))
-        self._pending[query] = PendingWatch(interests, after)
+        watched_patterns = tuple(
+            self._subscribe(query, each, exact) for each in dict.fromkeys(patterns)
+        )
+        self._pending[query] = PendingWatch(watched_patterns, after)
         if len(self._pending) > self._pending_max:
             self._drop_watch(evicted_query := next(iter(self._pending)))
             self.mark_dirty(evicted_query)
 
     def _subscribe(self, query: bytes, pattern: str, exact: bool) -> WatchedPattern:
-        """Return the interest for a key or prefix, and add a watch to it."""
+        """Return the pattern for a key or prefix, and add a watch to it."""
         table = self._keys if exact else self._prefixes
-        interest = table.get(pattern)
-        if interest is None:
-            interest = table[pattern] = WatchedPattern(pattern, exact, self.through)
+        watched_pattern = table.get(pattern)
+        if watched_pattern is None:
+            watched_pattern = table[pattern] = WatchedPattern(pattern, exact, self.through)
             if not exact:
                 self._adjust_length_count(len(pattern), 1)
-        interest.queries[query] = None
-        return interest
+        watched_pattern.queries[query] = None
+        return watched_pattern
 
     def _match_key(self, key: str, revision: int) -> None:
-        interest = self._keys.pop(key, None)
-        if interest is not None:
-            self._record_match(interest, revision)
+        watched_pattern = self._keys.pop(key, None)
+        if watched_pattern is not None:
+            self._record_match(watched_pattern, revision)
         for length in self._sorted_prefix_lengths:
             if length > len(key):
                 break
-            interest = self._prefixes.pop(key[:length], None)
-            if interest is not None:
-                self._record_match(interest, revision)
+            watched_pattern = self._prefixes.pop(key[:length], None)
+            if watched_pattern is not None:
+                self._record_match(watched_pattern, revision)
                 self._adjust_length_count(length, -1)
 
-    def _record_match(self, interest: WatchedPattern, revision: int) -> None:
-        interest.matched_at = revision
-        for query in interest.queries:
+    def _record_match(self, watched_pattern: WatchedPattern, revision: int) -> None:
+        watched_pattern.matched_at = revision
+        for query in watched_pattern.queries:
             self.mark_dirty(query)
 
     def _drop_watch(self, query: bytes) -> None:
         watch = self._pending.pop(query, None)
-        for interest in () if watch is None else watch.interests:
-            del interest.queries[query]
-            if interest.queries or interest.matched_at:
+        for watched_pattern in () if watch is None else watch.watched_patterns:
+            del watched_pattern.queries[query]
+            if watched_pattern.queries or watched_pattern.matched_at:
                 continue
-            if interest.exact:
-                del self._keys[interest.pattern]
+            if watched_pattern.exact:
+                del self._keys[watched_pattern.pattern]
             else:
-                del self._prefixes[interest.pattern]
-                self._adjust_length_count(len(interest.pattern), -1)
+                del self._prefixes[watched_pattern.pattern]
+                self._adjust_length_count(len(watched_pattern.pattern), -1)
 
     def _adjust_length_count(self, length: int, delta: int) -> None:
         count = self._prefix_length_counts.get(length, 0) + delta

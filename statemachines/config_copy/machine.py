@@ -51,7 +51,7 @@ from statemachines.common.watch_index import WatchIndex
 from statemachines.config_copy.outbox import Change, Outbox
 from statemachines.config_copy.scope import check_in_scope, check_spans_in_scope
 from statemachines.config_copy.views import OverlayCache
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.deletions import DeletionLog
 from statemachines.edge_config.format import (
     DEFAULT_LIMITS,
@@ -70,7 +70,7 @@ from statemachines.edge_config.mvcc import LEASE, VALUE, MvccStore, Version, dec
 APPLY_CHANGES: Final = 40
 STAGE_PART: Final = 41
 SWITCH_STATE: Final = 42
-EDGE_STATUS: Final = form.EDGE_STATUS
+EDGE_STATUS: Final = fmt.EDGE_STATUS
 RECORD_OUTCOME: Final = 44
 OUTBOX_HEAD: Final = 45
 CONFIRM_COMPLETE: Final = 46
@@ -147,10 +147,10 @@ class ConfigCopy(EdgeConfig):
             RECORD_OUTCOME: self._record_outcome,
         }
         self._write_handlers: dict[int, Callable[[Fields, Stamp], Fields]] = {
-            form.PUT: self._put,
-            form.DELETE: self._delete,
-            form.COMPARE_AND_SET: self._compare_and_set,
-            form.TRANSACTION: self._apply_transaction,
+            fmt.PUT: self._put,
+            fmt.DELETE: self._delete,
+            fmt.COMPARE_AND_SET: self._compare_and_set,
+            fmt.TRANSACTION: self._apply_transaction,
         }
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
@@ -163,7 +163,7 @@ class ConfigCopy(EdgeConfig):
         if at.time >= self._store.readers.period_end:
             self._store.readers.end_period(at.time)
         if kind in self._sync_handlers:
-            return self._pack(self._sync_handlers[kind](form.unpack_request(command)))
+            return self._pack(self._sync_handlers[kind](fmt.unpack_request(command)))
         if fields[0] != FORMAT and kind in kv.COMMAND_KINDS:
             raise CommandFailed(
                 "an edge cannot do this: it serves only reads and watches to etcd clients; send"
@@ -181,7 +181,7 @@ class ConfigCopy(EdgeConfig):
 
     def query(self, query: bytes) -> bytes:
         """Run a query. Keys outside the scope cause an error, since their existence is unknown."""
-        fields = form.unpack_request(query)
+        fields = fmt.unpack_request(query)
         if fields[1] == EDGE_STATUS:
             metadata = (
                 self._cluster_id,
@@ -194,7 +194,7 @@ class ConfigCopy(EdgeConfig):
 
     def watch(self, query: bytes) -> bytes | None:
         """Poll a watch, with the same scope check as ``query``."""
-        fields = form.unpack_request(query)
+        fields = fmt.unpack_request(query)
         if fields[1] == OUTBOX_HEAD:
             return self._poll_outbox_head()
         return super().watch(self._admit_query(query, fields))
@@ -215,7 +215,7 @@ class ConfigCopy(EdgeConfig):
     def _decode_watch(self, fields: Fields) -> tuple[str | tuple[str, ...], bool, int]:
         pattern, exact, after = super()._decode_watch(fields)
         if self._store.revision < after <= self._last_forged_revision:
-            raise form.compacted_error(after, self._store.oldest)
+            raise fmt.compacted_error(after, self._store.oldest)
         # If ``after`` is the provisional revision of a pending write, start the watch at the
         # cluster's next change.
         return pattern, exact, self._store.revision if after >= PENDING_REVISION_BASE else after
@@ -228,7 +228,7 @@ class ConfigCopy(EdgeConfig):
 
     def _check_resume_revision(self, after: int) -> int:
         if self._store.revision < after <= self._last_forged_revision:
-            raise form.compacted_error(after, self._store.oldest)
+            raise fmt.compacted_error(after, self._store.oldest)
         self._check_complete_at(after)
         return after
 
@@ -239,7 +239,7 @@ class ConfigCopy(EdgeConfig):
         """Reject a retained revision at which the copy may have lacked keys."""
         first = self._first_complete_revision or 0
         if revision < first > self._store.oldest:
-            raise form.compacted_error(revision, first)
+            raise fmt.compacted_error(revision, first)
 
     def _admit_query(self, query: bytes, fields: Fields) -> bytes:
         """Reject a query or watch that the copy cannot answer fully. Return the one to run."""
@@ -250,10 +250,10 @@ class ConfigCopy(EdgeConfig):
             check_spans_in_scope(kv.query_spans(fields, self._limits), self._scope)
         elif len(fields) > 2:
             self._check_scope(
-                fields[2] if kind in (form.CHANGES_SINCE, form.DELETED_KEYS) else fields[2:3]
+                fields[2] if kind in (fmt.CHANGES_SINCE, fmt.DELETED_KEYS) else fields[2:3]
             )
         # The follower compares a digest to find out whether the copy is complete.
-        if format_id == FORMAT or self._first_complete_revision is not None or kind == form.DIGEST:
+        if format_id == FORMAT or self._first_complete_revision is not None or kind == fmt.DIGEST:
             return query
         try:
             # A query that suits either format runs as format 1, which hides any outdated keys.
@@ -283,9 +283,9 @@ class ConfigCopy(EdgeConfig):
     def _compare_and_set(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 7)
         _, _, key, field, expected, value, content_type = fields
-        then = (form.PUT, key, value, content_type)
-        condition = (key, field, form.EQUAL, expected)
-        otherwise = ((form.GET, key),)
+        then = (fmt.PUT, key, value, content_type)
+        condition = (key, field, fmt.EQUAL, expected)
+        otherwise = ((fmt.GET, key),)
         succeeded, revision, results = self._write(fields[0], (condition,), (then,), otherwise, at)
         return FORMAT, succeeded, revision, None if succeeded else results[0]
 
@@ -299,9 +299,9 @@ class ConfigCopy(EdgeConfig):
     ) -> tuple[bool, int, list[object]]:
         """Run a transaction on the local view, and add its changes to the outbox."""
         limits = self._limits_by_format[format_id]
-        form.check_conditions(conditions, limits)
-        form.check_operations(then, limits, with_leases=False)
-        form.check_operations(otherwise, limits, with_leases=False)
+        fmt.check_conditions(conditions, limits)
+        fmt.check_operations(then, limits, with_leases=False)
+        fmt.check_operations(otherwise, limits, with_leases=False)
         condition_keys = [each[0] for each in conditions]
         self._check_scope((*condition_keys, *(each[1] for each in (*then, *otherwise))))
         if at.feature >= FEATURE_UPLOAD_LIMIT:
@@ -316,10 +316,10 @@ class ConfigCopy(EdgeConfig):
         changes: dict[str, Change] = {}
         for kind, key, *rest in operations:
             current = self._visible_version(key)
-            if kind == form.PUT:
-                changes[key] = key, rest[0], form.check_content_type(rest[1], self._limits)
+            if kind == fmt.PUT:
+                changes[key] = key, rest[0], fmt.check_content_type(rest[1], self._limits)
                 results.append(True)
-            elif kind == form.DELETE:
+            elif kind == fmt.DELETE:
                 results.append(current is not None)
                 if current is not None:
                     changes[key] = key, None, ""
@@ -379,7 +379,7 @@ class ConfigCopy(EdgeConfig):
             key: version
             for key, version in overlay.items()
             if key.startswith(prefix) and key >= start and all(key < end for end in ends)
-            if format_id != FORMAT or form.is_path(key, self._limits)
+            if format_id != FORMAT or fmt.is_path(key, self._limits)
         }
         merged = {item[0]: item for item in items if item[0] not in overrides}
         for key, version in overrides.items():
@@ -416,8 +416,8 @@ class ConfigCopy(EdgeConfig):
     def _apply_changes(self, fields: Fields) -> Fields:
         expect_fields(fields, 7)
         format_id, _, cluster_id, scope, after, through, items = fields
-        form.check_count(after, "the revision")
-        form.check_count(through, "the revision")
+        fmt.check_count(after, "the revision")
+        fmt.check_count(through, "the revision")
         store = self._store
         if (cluster_id, scope) != (self._cluster_id, self._scope) or after > store.revision:
             raise CommandFailed("this edge is not where these changes begin")
@@ -463,7 +463,7 @@ class ConfigCopy(EdgeConfig):
     def _stage_part(self, fields: Fields) -> Fields:
         expect_fields(fields, 4)
         _, _, number, items = fields
-        form.check_count(number, "the number")
+        fmt.check_count(number, "the number")
         if number == 0:
             self._staged_items, self._staged_part_count = [], 0
         if number != self._staged_part_count or type(items) is not tuple:
@@ -475,15 +475,15 @@ class ConfigCopy(EdgeConfig):
     def _switch_state(self, fields: Fields) -> Fields:
         expect_fields(fields, 7)
         format_id, _, cluster_id, scope, through, parts, mode = fields
-        form.check_prefixes(scope, self._limits)
-        form.check_count(through, "the revision")
-        form.check_count(mode, "how it goes over")
+        fmt.check_prefixes(scope, self._limits)
+        fmt.check_count(through, "the revision")
+        fmt.check_count(mode, "how it goes over")
         if parts != self._staged_part_count:
             raise CommandFailed("parts are missing: begin again with the first")
-        same_source = (cluster_id, scope) == (self._cluster_id, self._scope)
-        if mode == MODE_UPDATE and not same_source:
+        is_same_source = (cluster_id, scope) == (self._cluster_id, self._scope)
+        if mode == MODE_UPDATE and not is_same_source:
             raise CommandFailed("this edge is not where these changes begin")
-        if same_source and through < self._store.revision:
+        if is_same_source and through < self._store.revision:
             if mode != MODE_REPAIR:
                 raise CommandFailed("this edge has a later revision")
             self._last_forged_revision = self._store.revision
@@ -580,7 +580,7 @@ class _CopyReader(RangeReader):
 
 def _check_upload_size(condition_keys: list[str], operations: Fields) -> None:
     """Reject a write whose upload would be too large. It has a condition on each touched key."""
-    changes = [each[1:] for each in operations if each[0] != form.GET]
+    changes = [each[1:] for each in operations if each[0] != fmt.GET]
     touched_keys = [
         (key,) for key in dict.fromkeys([*condition_keys, *(each[1] for each in operations)])
     ]

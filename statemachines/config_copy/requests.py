@@ -10,13 +10,13 @@ from typing import Any, NamedTuple
 
 from statemachines.common.requests import (
     AnswerInvalid,
+    decode_response_fields,
+    expect_list,
+    expect_row,
     request,
-    response_fields,
-    response_list,
-    response_row,
 )
 from statemachines.config_copy import machine as copy
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import FORMAT
 from statemachines.edge_config.paging import ITEM_OVERHEAD_BYTES
 from statemachines.edge_config.request_formats import unfiltered_query
@@ -48,24 +48,24 @@ def changes_since_query(
     scope: Sequence[str], after: int, format_id: int = FORMAT, skip: int = 0
 ) -> bytes:
     """Build a query for all changes in ``scope`` after ``after``, except the first ``skip``."""
-    return request(format_id, form.CHANGES_SINCE, tuple(scope), after, *((skip,) if skip else ()))
+    return request(format_id, fmt.CHANGES_SINCE, tuple(scope), after, *((skip,) if skip else ()))
 
 
 def deleted_keys_query(scope: Sequence[str], after: int, format_id: int) -> bytes:
     """Build a query for the keys in ``scope`` that were deleted after revision ``after``."""
-    return request(format_id, form.DELETED_KEYS, tuple(scope), after)
+    return request(format_id, fmt.DELETED_KEYS, tuple(scope), after)
 
 
 def decode_deleted_keys(data: bytes) -> tuple[str, ...] | None:
     """Return the deleted keys, or None if the source does not know them all."""
-    (keys,) = response_fields(data, 1, FORMAT, _MACHINE_LABEL)
-    return None if keys is None else response_list(keys)
+    (keys,) = decode_response_fields(data, 1, FORMAT, _MACHINE_LABEL)
+    return None if keys is None else expect_list(keys)
 
 
 def decode_changes(data: bytes) -> tuple[int, list[Item]]:
     """Return the last revision that the response covers, and the changes."""
-    through, items = response_fields(data, 2, FORMAT, _MACHINE_LABEL)
-    return through, list(response_list(items))
+    through, items = decode_response_fields(data, 2, FORMAT, _MACHINE_LABEL)
+    return through, list(expect_list(items))
 
 
 def decode_changes_part(data: bytes) -> tuple[int, list[Item], int]:
@@ -73,19 +73,19 @@ def decode_changes_part(data: bytes) -> tuple[int, list[Item], int]:
     try:
         return *decode_changes(data), 0
     except AnswerInvalid:
-        through, items, skip = response_fields(data, 3, FORMAT, _MACHINE_LABEL)
-        return through, list(response_list(items)), skip
+        through, items, skip = decode_response_fields(data, 3, FORMAT, _MACHINE_LABEL)
+        return through, list(expect_list(items)), skip
 
 
 def item_query(key: str, revision: int | None, format_id: int) -> bytes:
     """Build a query for the version of a key at ``revision``."""
-    return request(format_id, form.GET, key, revision)
+    return request(format_id, fmt.GET, key, revision)
 
 
 def decode_item(data: bytes) -> tuple[int, Item | None]:
     """Return the revision of the read, and the version if the key exists."""
-    revision, item = response_fields(data, 2, FORMAT, _MACHINE_LABEL)
-    return revision, None if item is None else response_list(item)
+    revision, item = decode_response_fields(data, 2, FORMAT, _MACHINE_LABEL)
+    return revision, None if item is None else expect_list(item)
 
 
 def status_query() -> bytes:
@@ -95,7 +95,9 @@ def status_query() -> bytes:
 
 def decode_status(data: bytes) -> CopyStatus:
     """Decode the response to ``status_query``."""
-    cluster_id, scope, revision, pending_count = response_fields(data, 4, FORMAT, _MACHINE_LABEL)
+    cluster_id, scope, revision, pending_count = decode_response_fields(
+        data, 4, FORMAT, _MACHINE_LABEL
+    )
     return CopyStatus(CopyPosition(cluster_id, scope, revision), pending_count)
 
 
@@ -111,25 +113,25 @@ def key_info_query(
     prefix: str, start: str, limit: int, revision: int | None, format_id: int = FORMAT
 ) -> bytes:
     """Build a query that lists the keys with ``prefix`` from ``start`` on, at ``revision``."""
-    return request(format_id, form.LIST_KEYS, prefix, start, limit, revision)
+    return request(format_id, fmt.LIST_KEYS, prefix, start, limit, revision)
 
 
 def decode_key_infos(data: bytes) -> tuple[int, list[KeyInfo], str | None]:
     """Return the revision, the keys, and the start of the next page (None after the last)."""
-    revision, names, start = response_fields(data, 3, FORMAT, _MACHINE_LABEL)
-    return revision, [KeyInfo(*response_row(name, 3)) for name in response_list(names)], start
+    revision, names, start = decode_response_fields(data, 3, FORMAT, _MACHINE_LABEL)
+    return revision, [KeyInfo(*expect_row(name, 3)) for name in expect_list(names)], start
 
 
 def digest_query(
     prefix: str, start: str, stop: str | None, revision: int | None, format_id: int = FORMAT
 ) -> bytes:
     """Build a query for a digest of the keys with ``prefix`` in [start, stop), at ``revision``."""
-    return request(format_id, form.DIGEST, prefix, start, stop, revision)
+    return request(format_id, fmt.DIGEST, prefix, start, stop, revision)
 
 
 def decode_digest(data: bytes) -> tuple[int, bytes, str | None]:
     """Return the revision, the digest, and the start of the next page (None after the last)."""
-    revision, digest, stop = response_fields(data, 3, FORMAT, _MACHINE_LABEL)
+    revision, digest, stop = decode_response_fields(data, 3, FORMAT, _MACHINE_LABEL)
     return revision, digest, stop
 
 
@@ -140,7 +142,7 @@ def outbox_head_query() -> bytes:
 
 def decode_outbox_head(data: bytes) -> tuple[Any, ...]:
     """Return the fields of ``paxos.edge.uploader.PendingWrite``."""
-    return response_fields(data, 7, FORMAT, _MACHINE_LABEL)
+    return decode_response_fields(data, 7, FORMAT, _MACHINE_LABEL)
 
 
 def record_outcome_command(number: int, revision: int | None, last_upload: bytes | None) -> bytes:

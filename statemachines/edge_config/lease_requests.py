@@ -9,8 +9,13 @@ import math
 from dataclasses import dataclass
 
 from paxos.core.state_machine import CommandFailed
-from statemachines.common.requests import RequestInvalid, request, response_fields, response_list
-from statemachines.edge_config import format as form
+from statemachines.common.requests import (
+    RequestInvalid,
+    decode_response_fields,
+    expect_list,
+    request,
+)
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT, EdgeConfigLimits
 from statemachines.edge_config.request_formats import unfiltered_query
 
@@ -25,7 +30,7 @@ class LeaseEnded(CommandFailed):
     """
 
     def __init__(self, lease: int) -> None:
-        super().__init__(str(form.lease_expired_error(lease)))
+        super().__init__(str(fmt.lease_expired_error(lease)))
         self.lease = lease
 
 
@@ -113,60 +118,60 @@ def grant_command(seconds: float, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> 
     if not 1 <= ttl <= limits.lease_length_max:
         limit = limits.lease_length_max // 1_000_000
         raise RequestInvalid(f"a lease must last 0.000001 to {limit} seconds, not {seconds}")
-    return request(FORMAT, form.GRANT, ttl)
+    return request(FORMAT, fmt.GRANT, ttl)
 
 
 def renew_command(lease: int) -> bytes:
     """Build the command that restarts a lease's TTL."""
-    return request(FORMAT, form.RENEW, lease)
+    return request(FORMAT, fmt.RENEW, lease)
 
 
 def revoke_command(lease: int) -> bytes:
     """Build the command that revokes a lease and deletes its keys."""
-    return request(FORMAT, form.REVOKE, lease)
+    return request(FORMAT, fmt.REVOKE, lease)
 
 
 def lease_query(lease: int) -> bytes:
     """Build the query for a lease's TTL and keys."""
-    return unfiltered_query(FORMAT, form.LEASE, lease)
+    return unfiltered_query(FORMAT, fmt.LEASE, lease)
 
 
 def position_query(key: str, holders: str | None = None) -> bytes:
     """Build the query for a key's ``Position``. ``holders`` is the prefix of a queue to count."""
-    return request(FORMAT, form.QUEUE_POSITION, key, holders)
+    return request(FORMAT, fmt.QUEUE_POSITION, key, holders)
 
 
 def decode_position(data: bytes) -> Position:
     """Decode the response to ``position_query``."""
-    return Position(*response_fields(data, 4, FORMAT, _MACHINE_LABEL))
+    return Position(*decode_response_fields(data, 4, FORMAT, _MACHINE_LABEL))
 
 
 def decode_grant_response(data: bytes, slot: int = 0) -> LeaseGranted:
     """Decode the response to ``grant_command``."""
-    revision, lease = response_fields(data, 2, FORMAT, _MACHINE_LABEL)
+    revision, lease = decode_response_fields(data, 2, FORMAT, _MACHINE_LABEL)
     return LeaseGranted(lease, revision, slot)
 
 
 def decode_renew_response(data: bytes, slot: int = 0) -> LeaseRenewed:
     """Decode the response to ``renew_command``."""
-    (revision,) = response_fields(data, 1, FORMAT, _MACHINE_LABEL)
+    (revision,) = decode_response_fields(data, 1, FORMAT, _MACHINE_LABEL)
     return LeaseRenewed(revision, slot)
 
 
 def decode_revoke_response(data: bytes, slot: int = 0) -> LeaseGivenUp:
     """Decode the response to ``revoke_command``."""
-    revision, deleted = response_fields(data, 2, FORMAT, _MACHINE_LABEL)
+    revision, deleted = decode_response_fields(data, 2, FORMAT, _MACHINE_LABEL)
     return LeaseGivenUp(revision, deleted, slot)
 
 
 def decode_lease(data: bytes, slot: int = 0) -> LeaseState:
     """Decode the response to ``lease_query``."""
-    revision, ttl, keys = response_fields(data, 3, FORMAT, _MACHINE_LABEL)
+    revision, ttl, keys = decode_response_fields(data, 3, FORMAT, _MACHINE_LABEL)
     seconds = None if ttl is None else ttl / 1e6
-    return LeaseState(seconds, response_list(keys), revision, slot)
+    return LeaseState(seconds, expect_list(keys), revision, slot)
 
 
 def decode_lease_failure(text: str) -> CommandFailed | None:
     """Return the typed error for a lease failure message, or None for any other message."""
-    lease = form.parse_lease_expired_error(text)
+    lease = fmt.parse_lease_expired_error(text)
     return None if lease is None else LeaseEnded(lease)

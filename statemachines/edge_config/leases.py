@@ -130,21 +130,25 @@ class LeaseTable:
                 return expires_at
         return None
 
-    def timer(self) -> int | None:
+    def next_timer_time(self) -> int | None:
         """Return the time of the next expiry or tick, or None if there are no leases."""
         due = self.due()
         return min(due, self._next_tick_at) if due is not None and self._outage_counts else due
 
     def tick(self, now: int) -> None:
         """Extend the outage-proof leases if the timer fires late. Precedes ``first_expired``."""
-        if not self._outage_counts or (timer := self.timer()) is None or timer > now:
+        if (
+            not self._outage_counts
+            or (next_timer_time := self.next_timer_time()) is None
+            or next_timer_time > now
+        ):
             return
         self._next_tick_at = now + TICK_INTERVAL_US
-        if now - timer <= TICK_DELAY_US_MAX:
+        if now - next_timer_time <= TICK_DELAY_US_MAX:
             return
         for lease_id, outages in self._outage_counts.items():
             ttl, expires_at, owner = self._leases[lease_id]
-            remaining = ttl if outages < TTL_RESETS_MAX else min(ttl, expires_at - timer)
+            remaining = ttl if outages < TTL_RESETS_MAX else min(ttl, expires_at - next_timer_time)
             self._leases[lease_id] = Lease(ttl, now + remaining, owner)
             self._outage_counts[lease_id] = min(outages + 1, TTL_RESETS_MAX)
 

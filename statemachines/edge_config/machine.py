@@ -31,7 +31,7 @@ from statemachines.common.quota import QUOTA, Quota, Usage
 from statemachines.common.reader_history import RETENTION_FACTOR
 from statemachines.common.snapshot_records import encode_chunks, read_records
 from statemachines.common.watch_index import WatchIndex
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config import permissions
 from statemachines.edge_config.compacted_reads import changes_from, store_at_revision
 from statemachines.edge_config.deletions import DeletionLog
@@ -77,10 +77,10 @@ _KV_LEASE_COMMANDS = {
 _PUT_PREFIX = b"\x95\x01\x01"
 """The first bytes of a put, as encoded by the built-in clients."""
 _COMPARE_FIELDS = {
-    form.VALUE: VALUE,
-    form.REVISION: REVISION,
-    form.CREATED: CREATE_REVISION,
-    form.VERSION: VERSION,
+    fmt.VALUE: VALUE,
+    fmt.REVISION: REVISION,
+    fmt.CREATED: CREATE_REVISION,
+    fmt.VERSION: VERSION,
 }
 """The index in a ``Version`` of each field that a condition can compare."""
 
@@ -94,11 +94,11 @@ class EdgeConfig:
 
     def __init__(self, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> None:
         self._limits = limits
-        any_key = form.any_key_limits(limits)
+        any_key_limits = fmt.any_key_limits(limits)
         self._limits_by_format = {
             FORMAT: limits,
-            FORMAT_ANY_KEY: any_key,
-            FORMAT_WITH_LEASES: any_key,
+            FORMAT_ANY_KEY: any_key_limits,
+            FORMAT_WITH_LEASES: any_key_limits,
         }
         self._store = MvccStore(limits.keep_revisions)
         self._leases = LeaseTable()
@@ -108,33 +108,33 @@ class EdgeConfig:
         self._watches = WatchIndex()
         self._pack: Callable[[object], bytes] = Packer().pack
         self._command_handlers: dict[int, Callable[[Fields, Stamp], Fields]] = {
-            form.PUT: self._put,
-            form.DELETE: self._delete,
-            form.COMPARE_AND_SET: self._compare_and_set,
-            form.TRANSACTION: self._apply_transaction,
-            form.COMPACT: self._compact,
-            form.RETAIN: self._set_retention,
+            fmt.PUT: self._put,
+            fmt.DELETE: self._delete,
+            fmt.COMPARE_AND_SET: self._compare_and_set,
+            fmt.TRANSACTION: self._apply_transaction,
+            fmt.COMPACT: self._compact,
+            fmt.RETAIN: self._set_retention,
         }
         # These commands are disabled below feature level ``FEATURE_CALENDAR``, because other nodes
         # may still run a release that lacks them.
         self._feature_gated_handlers: dict[int, Callable[[Fields, Stamp], Fields]] = {
-            form.GRANT: self._grant_lease,
-            form.RENEW: self._renew_lease,
-            form.REVOKE: self._revoke_lease,
-            form.ADD: self._increment,
+            fmt.GRANT: self._grant_lease,
+            fmt.RENEW: self._renew_lease,
+            fmt.REVOKE: self._revoke_lease,
+            fmt.ADD: self._increment,
             QUOTA: self._set_quota,
         }
         self._query_handlers: dict[int, Callable[[Fields], Fields]] = {
-            form.GET: self._get,
-            form.RANGE: self._query_range,
-            form.HISTORY: self._query_history,
-            form.STATS: self._query_stats,
-            form.LEASE: self._query_lease,
-            form.CHANGES_SINCE: self._query_changes,
-            form.DELETED_KEYS: self._query_deleted_keys,
-            form.LIST_KEYS: self._list_keys,
-            form.DIGEST: self._query_digest,
-            form.QUEUE_POSITION: self._query_position,
+            fmt.GET: self._get,
+            fmt.RANGE: self._query_range,
+            fmt.HISTORY: self._query_history,
+            fmt.STATS: self._query_stats,
+            fmt.LEASE: self._query_lease,
+            fmt.CHANGES_SINCE: self._query_changes,
+            fmt.DELETED_KEYS: self._query_deleted_keys,
+            fmt.LIST_KEYS: self._list_keys,
+            fmt.DIGEST: self._query_digest,
+            fmt.QUEUE_POSITION: self._query_position,
             QUOTA: self._query_usage,
         }
 
@@ -153,7 +153,7 @@ class EdgeConfig:
         if handler is None and at.has_calendar:
             handler = self._feature_gated_handlers.get(fields[1])
         if handler is None:
-            raise CommandFailed(form.UNKNOWN_COMMAND)
+            raise CommandFailed(fmt.UNKNOWN_COMMAND)
         return self._pack(handler(fields, at))
 
     def apply_all(self, commands: Sequence[bytes], at: Stamp) -> list[bytes | Exception]:
@@ -192,7 +192,7 @@ class EdgeConfig:
 
     def due(self) -> int | None:
         """Return the time of the lease table's next expiry or tick; see ``Timed``."""
-        return self._leases.timer() if self._leases.expiry_heap else None
+        return self._leases.next_timer_time() if self._leases.expiry_heap else None
 
     def pass_time(self, at: Stamp) -> None:
         """End all expired leases. Each lease's keys are deleted at a separate revision."""
@@ -204,7 +204,7 @@ class EdgeConfig:
 
     def query(self, query: bytes) -> bytes:
         """Run a query; see ``StateMachine.query`` and ``statemachines.edge_config.format``."""
-        fields = form.unpack_request(query)
+        fields = fmt.unpack_request(query)
         if fields[0] != FORMAT and fields[1] in kv.QUERY_KINDS:
             return self._pack(self._run_kv_query(fields))
         handler = self._query_handlers.get(fields[1])
@@ -228,7 +228,7 @@ class EdgeConfig:
         matched_at = 0 if pending is None else pending.matched_at
         if pending is not None and not matched_at and not self._needs_progress(pending.after):
             return None
-        fields = form.unpack_request(query)
+        fields = fmt.unpack_request(query)
         is_kv = fields[0] != FORMAT and fields[1] in kv.WATCH_KINDS
         if pending is not None and not matched_at:
             return self._pack(_progress_notification(store.revision, is_kv=is_kv))
@@ -330,7 +330,7 @@ class EdgeConfig:
     def _delete(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 3)
         key = fields[2]
-        form.check_key(key, self._limits_by_format[fields[0]])
+        fmt.check_key(key, self._limits_by_format[fields[0]])
         deleted = self._store.live_version(key) is not None
         if deleted:
             self._leases.detach(key)
@@ -342,9 +342,9 @@ class EdgeConfig:
         _, _, key, field, expected, value, content_type = fields
         limits = self._limits_by_format[fields[0]]
         content_type = self._check_put(key, value, content_type, limits)
-        form.check_operand(field, expected, limits)
+        fmt.check_operand(field, expected, limits)
         current = self._store.live_version(key)
-        if not evaluate_condition(current, field, form.EQUAL, expected):
+        if not evaluate_condition(current, field, fmt.EQUAL, expected):
             return FORMAT, False, self._store.revision, to_item(current)
         self._check_growth([(key, value)])
         self._leases.detach(key)
@@ -355,9 +355,9 @@ class EdgeConfig:
         expect_fields(fields, 5)
         _, _, conditions, then, otherwise = fields
         limits = self._limits_by_format[fields[0]]
-        form.check_conditions(conditions, limits)
-        form.check_operations(then, limits, with_leases=at.has_calendar)
-        form.check_operations(otherwise, limits, with_leases=at.has_calendar)
+        fmt.check_conditions(conditions, limits)
+        fmt.check_operations(then, limits, with_leases=at.has_calendar)
+        fmt.check_operations(otherwise, limits, with_leases=at.has_calendar)
         live = self._store.live_version
         succeeded = all(
             evaluate_condition(live(key), field, comparison, operand)
@@ -367,7 +367,7 @@ class EdgeConfig:
         self._check_response_size(operations, at)
         self._check_leases(operations)
         self._check_growth(
-            (key, rest[0] if rest else None) for kind, key, *rest in operations if kind != form.GET
+            (key, rest[0] if rest else None) for kind, key, *rest in operations if kind != fmt.GET
         )
         results = [self._apply_operation(operation, at) for operation in operations]
         return FORMAT, succeeded, self._commit(), results
@@ -375,26 +375,26 @@ class EdgeConfig:
     def _increment(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 4)
         _, _, key, digits = fields
-        form.check_key(key, self._limits_by_format[fields[0]])
+        fmt.check_key(key, self._limits_by_format[fields[0]])
         current = self._store.live_version(key)
-        before = 0 if current is None else form.parse_integer(current[VALUE], key)
-        total = b"%d" % (before + form.parse_integer(digits, "the command"))
-        form.parse_integer(total, "the sum")
-        return *self._put((fields[0], form.PUT, key, total, form.JSON), at), total
+        before = 0 if current is None else fmt.parse_integer(current[VALUE], key)
+        total = b"%d" % (before + fmt.parse_integer(digits, "the command"))
+        fmt.parse_integer(total, "the sum")
+        return *self._put((fields[0], fmt.PUT, key, total, fmt.JSON), at), total
 
     def _compact(self, fields: Fields, _at: Stamp) -> Fields:
         expect_fields(fields, 3)
         revision = fields[2]
-        form.check_count(revision, "the revision")
+        fmt.check_count(revision, "the revision")
         if revision > self._store.revision:
-            raise form.future_revision_error(revision, self._store.revision)
+            raise fmt.future_revision_error(revision, self._store.revision)
         self._compact_before(revision)
         self._store.expire_readers(revision)
         return FORMAT, self._store.oldest
 
     def _set_retention(self, fields: Fields, _at: Stamp) -> Fields:
         expect_fields(fields, 3)
-        form.check_count(fields[2], "the number of revisions", minimum=1)
+        fmt.check_count(fields[2], "the number of revisions", minimum=1)
         self._store.keep_revisions = fields[2]
         self._commit()
         self._store.expire_readers(self._store.revision - self._store.keep_revisions)
@@ -402,7 +402,7 @@ class EdgeConfig:
 
     def _set_quota(self, fields: Fields, _at: Stamp) -> Fields:
         if not self._enforces_quota:
-            raise CommandFailed(form.UNKNOWN_COMMAND)
+            raise CommandFailed(fmt.UNKNOWN_COMMAND)
         self._quota = self._quota.apply_command(fields)
         self._commit()
         return self._query_usage(fields[:2])
@@ -410,23 +410,23 @@ class EdgeConfig:
     def _grant_lease(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 3)
         ttl = fields[2]
-        form.check_count(ttl, "the length", minimum=1)
+        fmt.check_count(ttl, "the length", minimum=1)
         self._leases.check_grant(ttl, self._limits)
         return FORMAT, self._store.revision, self._leases.grant(ttl, at.time, at.caller)
 
     def _renew_lease(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 3)
         lease = fields[2]
-        form.check_count(lease, "the lease", minimum=1)
+        fmt.check_count(lease, "the lease", minimum=1)
         if not self._leases.native_id(lease):
-            raise form.lease_expired_error(lease)
+            raise fmt.lease_expired_error(lease)
         self._leases.renew(lease, at.time)
         return FORMAT, self._store.revision
 
     def _revoke_lease(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 3)
         lease = fields[2]
-        form.check_count(lease, "the lease", minimum=1)
+        fmt.check_count(lease, "the lease", minimum=1)
         count = self._delete_lease(lease, at) if self._leases.native_id(lease) else 0
         return FORMAT, self._store.revision, count
 
@@ -443,9 +443,9 @@ class EdgeConfig:
         store = self._store
         # A stored path was validated when it was first written.
         if type(key) is not str or key not in store.latest or key in store.non_path_keys:
-            form.check_key(key, limits)
-        form.check_value(value, limits)
-        return form.check_content_type(content_type, self._limits)
+            fmt.check_key(key, limits)
+        fmt.check_value(value, limits)
+        return fmt.check_content_type(content_type, self._limits)
 
     def _check_growth(self, changes: Iterable[tuple[str, bytes | None]]) -> None:
         """If the state has reached its quota, reject changes that would grow it.
@@ -466,9 +466,9 @@ class EdgeConfig:
         total = reads = 0
         for operation in operations:
             kind, key = operation[:2]
-            if kind == form.PUT:
+            if kind == fmt.PUT:
                 sizes[key] = len(operation[2])
-            elif kind == form.DELETE:
+            elif kind == fmt.DELETE:
                 sizes[key] = 0
             else:
                 current = self._store.live_version(key)
@@ -490,7 +490,7 @@ class EdgeConfig:
             if len(operation) == 5:
                 lease = operation[4]
                 if not self._leases.native_id(lease):
-                    raise form.lease_expired_error(lease)
+                    raise fmt.lease_expired_error(lease)
                 if self._leases.lease_by_key.get(operation[1]) != lease:
                     new_keys[lease] = new_keys.get(lease, 0) + 1
         limit = self._limits.lease_keys_max
@@ -500,19 +500,19 @@ class EdgeConfig:
     def _apply_operation(self, operation: Fields, at: Stamp) -> object:
         kind, key = operation[:2]
         time = at.calendar
-        if kind == form.PUT:
+        if kind == fmt.PUT:
             lease = operation[4] if len(operation) == 5 else 0
             if lease:
                 self._leases.attach(key, lease, at.caller)
             elif self._leases.lease_by_key:
                 self._leases.detach(key)
-            content_type = form.check_content_type(operation[3], self._limits)
+            content_type = fmt.check_content_type(operation[3], self._limits)
             # Older releases cannot read a snapshot with recorded leases.
             recorded_lease = 0 if self._store.compact_revision is None else lease
             self._store.stage_any_key(key, operation[2], content_type, time, recorded_lease)
             return True
         current = self._store.live_version(key)
-        if kind == form.GET:
+        if kind == fmt.GET:
             return to_item(current)
         if current is None:
             return False
@@ -571,7 +571,7 @@ class EdgeConfig:
         elif kind == kv.REVOKE:
             (lease,) = kv.parse_arguments(fields, int)
             if lease not in self._leases:
-                raise form.lease_expired_error(lease)
+                raise fmt.lease_expired_error(lease)
             self._delete_lease(lease, at)
         else:
             rest = _KV_LEASE_COMMANDS[kind](fields, self._leases, at, limits)
@@ -635,7 +635,7 @@ class EdgeConfig:
     def _get(self, fields: Fields) -> Fields:
         expect_fields(fields, 4)
         _, _, key, revision = fields
-        form.check_key(key, self._limits_by_format[fields[0]])
+        fmt.check_key(key, self._limits_by_format[fields[0]])
         revision = self._check_revision(revision)
         version = self._store.version_at(key, revision)
         return FORMAT, revision, version and version[: ITEM_FIELD_COUNTS[fields[0]]]
@@ -648,12 +648,12 @@ class EdgeConfig:
         expect_fields(fields, 8)
         format_id, _, prefix, start, stop, limit, revision, keys_only = fields
         limits = self._limits_by_format[format_id]
-        form.check_pattern(prefix, limits)
-        form.check_pattern(start, limits)
+        fmt.check_pattern(prefix, limits)
+        fmt.check_pattern(start, limits)
         if stop is not None:
-            form.check_pattern(stop, limits)
-        form.check_count(limit, "the limit", minimum=1)
-        form.check_flag(keys_only, "keys_only")
+            fmt.check_pattern(stop, limits)
+        fmt.check_count(limit, "the limit", minimum=1)
+        fmt.check_flag(keys_only, "keys_only")
         source = store = self._store
         if type(revision) is int and not for_edge:
             source = store_at_revision(store, (prefix, False), revision)
@@ -667,9 +667,9 @@ class EdgeConfig:
     def _query_history(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
         _, _, key, after, limit = fields
-        form.check_key(key, self._limits_by_format[fields[0]])
-        form.check_count(after, "the revision")
-        form.check_count(limit, "the limit", minimum=1)
+        fmt.check_key(key, self._limits_by_format[fields[0]])
+        fmt.check_count(after, "the revision")
+        fmt.check_count(limit, "the limit", minimum=1)
         budget = ResponseBudget(self._limits, limit)
         items: list[Fields | None] = []
         for version in self._store.history(key, after):
@@ -691,7 +691,7 @@ class EdgeConfig:
 
     def _query_lease(self, fields: Fields) -> Fields:
         expect_fields(fields, 3)
-        form.check_count(fields[2], "the lease", minimum=1)
+        fmt.check_count(fields[2], "the lease", minimum=1)
         lease_id = self._leases.native_id(fields[2])
         lease, keys = self._leases.get(lease_id), self._leases.keys(lease_id)
         if fields[0] == FORMAT:
@@ -701,16 +701,16 @@ class EdgeConfig:
     def _query_position(self, fields: Fields) -> Fields:
         expect_fields(fields, 4)
         _, _, key, other = fields
-        form.check_key(key, self._limits_by_format[fields[0]])
+        fmt.check_key(key, self._limits_by_format[fields[0]])
         store, length = self._store, 0
         if other is not None:
-            form.check_pattern(other, self._limits_by_format[fields[0]])
-            length = store.queues.length(other)
+            fmt.check_pattern(other, self._limits_by_format[fields[0]])
+            length = store.wait_queues.length(other)
         current = store.live_version(key)
         position = (
             (None, None)
             if current is None
-            else store.queues.position(key, current[CREATE_REVISION])
+            else store.wait_queues.position(key, current[CREATE_REVISION])
         )
         return FORMAT, store.revision, *position, length
 
@@ -718,7 +718,7 @@ class EdgeConfig:
         prefixes, _, after = self._decode_since_query(fields)
         store = self._store
         if after > store.revision:
-            raise form.future_revision_error(after, store.revision)
+            raise fmt.future_revision_error(after, store.revision)
         # The client has usually sent the same query as a watch, so the watch index already has the
         # first matching revision.
         self._watches.advance(store.changed_keys, store.revision)
@@ -740,20 +740,20 @@ class EdgeConfig:
         deleted = self._store.deleted_keys(after)
         if deleted is None:
             return FORMAT, None
-        keys = [key for key in dict.fromkeys(deleted) if form.in_scope(key, prefixes)]
+        keys = [key for key in dict.fromkeys(deleted) if fmt.in_scope(key, prefixes)]
         return FORMAT, keys if sum(map(len, keys)) <= self._limits.answer_bytes_max else None
 
     def _list_keys(self, fields: Fields) -> Fields:
         expect_fields(fields, 6)
         _, _, prefix, start, limit, revision = fields
-        range_fields = (fields[0], form.RANGE, prefix, start, None, limit, revision, True)
+        range_fields = (fields[0], fmt.RANGE, prefix, start, None, limit, revision, True)
         _, revision, items, next_key = self._scan_range(range_fields, for_edge=True)
         return FORMAT, revision, [(item[0], item[4], item[1]) for item in items], next_key
 
     def _query_digest(self, fields: Fields) -> Fields:
         expect_fields(fields, 6)
         _, _, prefix, start, stop, revision = fields
-        range_fields = (fields[0], form.RANGE, prefix, start, stop, form.COUNT_MAX, revision, False)
+        range_fields = (fields[0], fmt.RANGE, prefix, start, stop, fmt.COUNT_MAX, revision, False)
         _, revision, items, next_key = self._scan_range(range_fields, for_edge=True)
         digest = blake2b(self._pack(items), digest_size=32).digest()
         return FORMAT, revision, digest, next_key
@@ -763,36 +763,36 @@ class EdgeConfig:
         store = self._store
         if revision is None:
             return store.revision
-        form.check_count(revision, "the revision")
+        fmt.check_count(revision, "the revision")
         assert isinstance(revision, int)
         if revision < store.oldest:
-            raise form.compacted_error(revision, store.oldest, store.restore_revision)
+            raise fmt.compacted_error(revision, store.oldest, store.restore_revision)
         if revision > store.revision:
-            raise form.future_revision_error(revision, store.revision)
+            raise fmt.future_revision_error(revision, store.revision)
         return revision
 
     # --- watches ----------------------------------------------------------------------------------
 
     def _decode_watch(self, fields: Fields) -> tuple[str | tuple[str, ...], bool, int]:
-        if fields[1] == form.CHANGES_SINCE:
+        if fields[1] == fmt.CHANGES_SINCE:
             return self._decode_since_query(fields)
-        if fields[1] != form.WATCH:
+        if fields[1] != fmt.WATCH:
             fail_malformed("not a watch")
-        form.parse_skip(fields, 5)
+        fmt.parse_skip(fields, 5)
         pattern, exact, after = fields[2:5]
-        form.check_flag(exact, "exact")
+        fmt.check_flag(exact, "exact")
         if exact:
-            form.check_key(pattern, self._limits_by_format[fields[0]])
+            fmt.check_key(pattern, self._limits_by_format[fields[0]])
         else:
-            form.check_pattern(pattern, self._limits_by_format[fields[0]])
-        form.check_count(after, "the revision")
+            fmt.check_pattern(pattern, self._limits_by_format[fields[0]])
+        fmt.check_count(after, "the revision")
         return pattern, exact, after
 
     def _decode_since_query(self, fields: Fields) -> tuple[tuple[str, ...], bool, int]:
-        form.parse_skip(fields, 4)
+        fmt.parse_skip(fields, 4)
         prefixes, after = fields[2:4]
-        form.check_prefixes(prefixes, self._limits_by_format[fields[0]])
-        form.check_count(after, "the revision")
+        fmt.check_prefixes(prefixes, self._limits_by_format[fields[0]])
+        fmt.check_count(after, "the revision")
         return prefixes, False, after
 
     def _check_resume_revision(self, after: int) -> int:
@@ -807,9 +807,7 @@ class EdgeConfig:
         if events or through < self._store.revision:
             return self._pack((FORMAT, through, events, *skip))
         # A SINCE watcher polls periodically anyway, so it needs no progress notifications.
-        after = (
-            min(fields[4], first - 1) if isinstance(pattern, str) else form.PENDING_REVISION_BASE
-        )
+        after = min(fields[4], first - 1) if isinstance(pattern, str) else fmt.PENDING_REVISION_BASE
         self._watches.wait(query, pattern, exact, after)
         return (
             self._pack(_progress_notification(through, is_kv=False))
@@ -866,13 +864,13 @@ def evaluate_condition(version: Version | None, field: int, comparison: int, ope
     """Evaluate a condition. An absent key has the value None, and 0 for the other fields."""
     current: Any
     if version is None:
-        current = None if field == form.VALUE else 0
+        current = None if field == fmt.VALUE else 0
     else:
         current = version[_COMPARE_FIELDS[field]]
-    if comparison == form.EQUAL:
+    if comparison == fmt.EQUAL:
         return bool(current == operand)
-    if comparison == form.NOT_EQUAL:
+    if comparison == fmt.NOT_EQUAL:
         return bool(current != operand)
     if current is None:
         return False
-    return bool(current < operand if comparison == form.LESS else current > operand)
+    return bool(current < operand if comparison == fmt.LESS else current > operand)

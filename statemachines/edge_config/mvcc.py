@@ -32,7 +32,7 @@ from msgpack import Packer, unpackb
 
 from statemachines.common.fields import Fields
 from statemachines.common.key_index import KeyIndex
-from statemachines.common.quota import ENTRY_BYTES
+from statemachines.common.quota import ENTRY_OVERHEAD_BYTES
 from statemachines.common.reader_history import ReaderHistory
 from statemachines.edge_config.deletions import DeletionLog
 from statemachines.edge_config.format import find_non_path_keys, is_path
@@ -95,14 +95,14 @@ def decode_version(entry: Version | bytes) -> Version:
 
 def entry_bytes(key: str, value: bytes | None) -> int:
     """Return the bytes that a key and value are charged against the quota; 0 for a deletion."""
-    return 0 if value is None else ENTRY_BYTES + len(key) + len(value)
+    return 0 if value is None else ENTRY_OVERHEAD_BYTES + len(key) + len(value)
 
 
 def version_bytes(version: Version | None) -> int:
     """Return ``entry_bytes`` of a version; 0 for an absent key."""
     if version is None or (value := version[VALUE]) is None:
         return 0
-    return ENTRY_BYTES + len(version[KEY]) + len(value)
+    return ENTRY_OVERHEAD_BYTES + len(version[KEY]) + len(value)
 
 
 def net_changes(changes: Sequence[Change]) -> dict[str, Change]:
@@ -143,7 +143,7 @@ class MvccStore:
             belong to the previous cluster.
         state_bytes: The ``version_bytes`` of all current keys.
         history_bytes: The ``version_bytes`` of all overwritten and deleted versions in the log.
-        queues: The current keys of recipes, in order of creation.
+        wait_queues: The current keys of recipes, in order of creation.
         non_path_keys: The retained keys that are not paths under the default limits.
         compact_revision: None until the first command of ``KvClient``. Then the revision of its
             last compaction, or -1. That compaction retains the revision before it, for its events.
@@ -168,7 +168,7 @@ class MvccStore:
         self.compact_revision: int | None = None
         self.compacted_deletions: DeletionLog | None = None
         self.readers: ReaderHistory[tuple[Change, ...]] = ReaderHistory()
-        self.queues = WaitQueueIndex()
+        self.wait_queues = WaitQueueIndex()
         self._pack = Packer().pack
         self._load_base(base)
         self._index = KeyIndex(list(self.latest))
@@ -196,7 +196,7 @@ class MvccStore:
             self.non_path_keys.update(find_non_path_keys(keys))
             for key in keys:
                 if QUEUE_MARKER in key:
-                    self.queues.add(key, decode_version(self.latest[key])[CREATE_REVISION])
+                    self.wait_queues.add(key, decode_version(self.latest[key])[CREATE_REVISION])
 
     def _encode_version(self, version: Version) -> Version | bytes:
         value = version[VALUE]
@@ -236,7 +236,7 @@ class MvccStore:
             self._tombstone_count += 1
             self._tombstones.append(version)
             if QUEUE_MARKER in key and previous is not None:
-                self.queues.remove(key, previous[CREATE_REVISION])
+                self.wait_queues.remove(key, previous[CREATE_REVISION])
         else:
             version = self._write_version(key, value, content_type, time, previous)
         self._staged_changes.append((version, previous))
@@ -259,12 +259,12 @@ class MvccStore:
         for key in keys:
             previous = decode_version(latest[key])
             latest[key] = tombstone = key, None, "", 0, revision, 0, time
-            size += ENTRY_BYTES + len(key) + len(previous[VALUE] or b"")
+            size += ENTRY_OVERHEAD_BYTES + len(key) + len(previous[VALUE] or b"")
             self._tombstone_count += 1
             self._tombstones.append(tombstone)
             self._staged_changes.append((tombstone, previous))
             if QUEUE_MARKER in key:
-                self.queues.remove(key, previous[CREATE_REVISION])
+                self.wait_queues.remove(key, previous[CREATE_REVISION])
         self.state_bytes -= size
         self.history_bytes += size
         self._staged_bytes += size
@@ -280,7 +280,7 @@ class MvccStore:
         key, created, count = previous[KEY], previous[CREATE_REVISION], previous[VERSION]
         replaced_bytes = len(old_value)
         self.state_bytes += len(value) - replaced_bytes
-        self.history_bytes += ENTRY_BYTES + len(key) + replaced_bytes
+        self.history_bytes += ENTRY_OVERHEAD_BYTES + len(key) + replaced_bytes
         self.revision = revision = self.revision + 1
         self.latest[key] = version = key, value, content_type, created, revision, count + 1, time
         self.log[revision] = ((version, previous),)
@@ -297,7 +297,7 @@ class MvccStore:
             else:
                 self._tombstone_count -= 1
             if QUEUE_MARKER in key:
-                self.queues.add(key, created)
+                self.wait_queues.add(key, created)
         else:
             key = previous[KEY]  # all versions share one key string
             created, count = previous[CREATE_REVISION], previous[VERSION] + 1

@@ -19,12 +19,12 @@ _FRAME_BYTES_MAX = 7 * 1024**2
 class ResponseBudget:
     """The remaining size, item and scan budget of one response. The first item always fits."""
 
-    __slots__ = ("_bytes_left", "_has_items", "_items_left", "_scans_left")
+    __slots__ = ("_bytes_left", "_has_items", "_items_left", "_scan_budget")
 
     def __init__(self, limits: EdgeConfigLimits, items: int) -> None:
         self._items_left = min(items, limits.answer_items_max)
         self._bytes_left = limits.answer_bytes_max
-        self._scans_left = limits.scan_max
+        self._scan_budget = limits.scan_max
         self._has_items = False
 
     def reserve(self, size: int | None, items: int = 1) -> bool:
@@ -32,9 +32,9 @@ class ResponseBudget:
 
         A size of None means that an entry was scanned but is not returned.
         """
-        if self._scans_left == 0:
+        if self._scan_budget == 0:
             return False
-        self._scans_left -= 1
+        self._scan_budget -= 1
         if size is None:
             return True
         if self._has_items and (items > self._items_left or size > self._bytes_left):

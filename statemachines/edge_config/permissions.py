@@ -18,7 +18,7 @@ from paxos.core.state_machine import (
 )
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
 from statemachines.common.quota import QUOTA, SET_QUOTA_PERMISSION
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.kv import permissions as kv_permissions
 from statemachines.edge_config.kv import requests as kv
@@ -31,47 +31,47 @@ def command_permissions(
 ) -> Iterator[RequiredPermission | Ownership]:
     """Yield the permissions that a command requires, given the current ``leases``."""
     try:
-        fields = unpack_fields(command, form.FORMAT)
+        fields = unpack_fields(command, fmt.FORMAT)
     except CommandFailed:
         yield KV_FEATURE_GATE
-        fields = unpack_fields(command, form.FORMAT, form.FORMAT_ANY_KEY)
-        limits = form.any_key_limits(limits)
+        fields = unpack_fields(command, fmt.FORMAT, fmt.FORMAT_ANY_KEY)
+        limits = fmt.any_key_limits(limits)
     kind = fields[1]
-    if kind in kv.COMMAND_KINDS and fields[0] != form.FORMAT:
+    if kind in kv.COMMAND_KINDS and fields[0] != fmt.FORMAT:
         yield from kv_permissions.command_permissions(fields, leases, limits)
-    elif kind in (form.PUT, form.DELETE, form.COMPARE_AND_SET, form.ADD):
+    elif kind in (fmt.PUT, fmt.DELETE, fmt.COMPARE_AND_SET, fmt.ADD):
         key = _parse_key(fields, limits)
-        if kind in (form.COMPARE_AND_SET, form.ADD):
+        if kind in (fmt.COMPARE_AND_SET, fmt.ADD):
             yield RequiredPermission("read", key)
         yield RequiredPermission("write", key)
-    elif kind == form.TRANSACTION:
+    elif kind == fmt.TRANSACTION:
         expect_fields(fields, 5)
         yield from _transaction_permissions(fields, leases, limits)
-    elif kind in (form.COMPACT, form.RETAIN):
+    elif kind in (fmt.COMPACT, fmt.RETAIN):
         yield RequiredPermission("administer")
-    elif kind in (form.GRANT, form.RENEW, form.REVOKE):
+    elif kind in (fmt.GRANT, fmt.RENEW, fmt.REVOKE):
         yield RequiredPermission("lease", None)
-        if kind != form.GRANT:
-            permission = "lease" if kind == form.RENEW else "write"
+        if kind != fmt.GRANT:
+            permission = "lease" if kind == fmt.RENEW else "write"
             yield from holder_permissions(
                 leases, leases.native_id(_parse_lease_id(fields)), permission
             )
     elif kind == QUOTA:
         yield SET_QUOTA_PERMISSION
     else:
-        raise CommandFailed(form.UNKNOWN_COMMAND)
+        raise CommandFailed(fmt.UNKNOWN_COMMAND)
 
 
 def _transaction_permissions(
     fields: Fields, leases: LeaseTable, limits: EdgeConfigLimits
 ) -> Iterator[RequiredPermission | Ownership]:
     _, _, conditions, then, otherwise = fields
-    form.check_conditions(conditions, limits)
-    form.check_operations(then, limits)
-    form.check_operations(otherwise, limits)
+    fmt.check_conditions(conditions, limits)
+    fmt.check_operations(then, limits)
+    fmt.check_operations(otherwise, limits)
     yield from (RequiredPermission("read", condition[0]) for condition in conditions)
     for operation in (*then, *otherwise):
-        yield RequiredPermission("read" if operation[0] == form.GET else "write", operation[1])
+        yield RequiredPermission("read" if operation[0] == fmt.GET else "write", operation[1])
         if len(operation) == 5:
             yield RequiredPermission("lease", operation[1])
     keys_by_lease: dict[int, list[str]] = {}
@@ -86,42 +86,42 @@ def query_permissions(
     query: bytes, leases: LeaseTable, limits: EdgeConfigLimits
 ) -> Iterator[RequiredPermission]:
     """Yield the permissions that a query or watch requires."""
-    fields = form.unpack_request(query)
+    fields = fmt.unpack_request(query)
     kind = fields[1]
-    if fields[0] != form.FORMAT:
-        limits = form.any_key_limits(limits)
-    if kind in kv.QUERY_KINDS and fields[0] != form.FORMAT:
+    if fields[0] != fmt.FORMAT:
+        limits = fmt.any_key_limits(limits)
+    if kind in kv.QUERY_KINDS and fields[0] != fmt.FORMAT:
         yield from kv_permissions.query_permissions(fields, limits)
-    elif kind in (form.GET, form.HISTORY):
+    elif kind in (fmt.GET, fmt.HISTORY):
         yield RequiredPermission("read", _parse_key(fields, limits))
-    elif kind in (form.STATS, QUOTA):
+    elif kind in (fmt.STATS, QUOTA):
         yield RequiredPermission("read", None)
-    elif kind == form.LEASE:
+    elif kind == fmt.LEASE:
         yield RequiredPermission("lease", None)
         yield from (
             StoredPathPermission("read", key)
             for key in leases.keys(leases.native_id(_parse_lease_id(fields)))
         )
-    elif kind in (form.CHANGES_SINCE, form.DELETED_KEYS):
-        form.parse_skip(fields, 4)
-        form.check_prefixes(fields[2], limits)
+    elif kind in (fmt.CHANGES_SINCE, fmt.DELETED_KEYS):
+        fmt.parse_skip(fields, 4)
+        fmt.check_prefixes(fields[2], limits)
         yield from (RequiredPermission("read", _replication_path(prefix)) for prefix in fields[2])
-    elif kind in (form.RANGE, form.LIST_KEYS, form.DIGEST):
-        expect_fields(fields, 8 if kind == form.RANGE else 6)
-        form.check_pattern(fields[2], limits)
+    elif kind in (fmt.RANGE, fmt.LIST_KEYS, fmt.DIGEST):
+        expect_fields(fields, 8 if kind == fmt.RANGE else 6)
+        fmt.check_pattern(fields[2], limits)
         yield RequiredPermission(
-            "read", _parent_path(fields[2]) if kind == form.RANGE else _replication_path(fields[2])
+            "read", _parent_path(fields[2]) if kind == fmt.RANGE else _replication_path(fields[2])
         )
-    elif kind == form.QUEUE_POSITION:
+    elif kind == fmt.QUEUE_POSITION:
         expect_fields(fields, 4)
         yield RequiredPermission("read", _parent_path(_parse_key(fields, limits)))
         if fields[3] is not None:
-            form.check_pattern(fields[3], limits)
+            fmt.check_pattern(fields[3], limits)
             yield RequiredPermission("read", _parent_path(fields[3]))
-    elif kind == form.WATCH:
-        form.parse_skip(fields, 5)
+    elif kind == fmt.WATCH:
+        fmt.parse_skip(fields, 5)
         pattern, exact = fields[2:4]
-        form.check_pattern(pattern, limits)
+        fmt.check_pattern(pattern, limits)
         yield RequiredPermission("read", pattern if exact is True else _parent_path(pattern))
     else:
         fail_malformed("unknown query")
@@ -129,7 +129,7 @@ def query_permissions(
 
 def _parse_key(fields: Fields, limits: EdgeConfigLimits) -> str:
     key = fields[2] if len(fields) > 2 else None
-    form.check_key(key, limits)
+    fmt.check_key(key, limits)
     assert isinstance(key, str)
     return key
 
@@ -138,13 +138,13 @@ def _parse_lease_id(fields: Fields) -> int:
     """Return the lease ID in a request."""
     expect_fields(fields, 3)
     lease: int = fields[2]
-    form.check_count(lease, "the lease", minimum=1)
+    fmt.check_count(lease, "the lease", minimum=1)
     return lease
 
 
 def _replication_path(prefix: str) -> str:
     """Like ``_parent_path``, for an edge's queries that replicate a prefix; see ``in_scope``."""
-    return prefix if prefix == form.SCHEMAS_KEY else _parent_path(prefix)
+    return prefix if prefix == fmt.SCHEMAS_KEY else _parent_path(prefix)
 
 
 def _parent_path(prefix: str) -> str:

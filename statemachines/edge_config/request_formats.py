@@ -13,7 +13,7 @@ from typing import Final
 
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.requests import RequestInvalid, check, request
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import (
     FORMAT,
     FORMAT_ANY_KEY,
@@ -51,7 +51,7 @@ def resolve_key(key: object, limits: EdgeConfigLimits) -> tuple[int, str]:
     if not isinstance(key, str) or not key:
         raise RequestInvalid(find_key_error(key, limits))
     text = to_stored_key(key)
-    return lowest_format(lambda each: form.check_key(text, each), limits), text
+    return lowest_format(lambda each: fmt.check_key(text, each), limits), text
 
 
 def check_write(key: str, value: bytes, limits: EdgeConfigLimits, *, exists: bool) -> None:
@@ -66,7 +66,7 @@ def check_write(key: str, value: bytes, limits: EdgeConfigLimits, *, exists: boo
             escaped_key = escape_key(to_stored_key(key))
             error += f" (if the key is intended: {escaped_key}, or VerbatimKey in Python)"
         raise RequestInvalid(error)
-    check(form.check_value, value, limits)
+    check(fmt.check_value, value, limits)
 
 
 def format_for_prefix(prefix: str, limits: EdgeConfigLimits) -> int:
@@ -81,4 +81,4 @@ def format_for_prefix(prefix: str, limits: EdgeConfigLimits) -> int:
 
 def format_for_bound(bound: str, limits: EdgeConfigLimits) -> int:
     """Validate the start or end of a range and return its format."""
-    return lowest_format(lambda each: form.check_pattern(bound, each), limits)
+    return lowest_format(lambda each: fmt.check_pattern(bound, each), limits)

@@ -18,7 +18,7 @@ from statemachines.common.requests import (
     check,
     request,
 )
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import (
     BYTES,
     DEFAULT_LIMITS,
@@ -66,21 +66,21 @@ def put_command(
         RequestInvalid: The key, value or content type is invalid.
     """
     try:
-        form.check_key(key, limits)
+        fmt.check_key(key, limits)
     except CommandFailed:
         pass
     else:
         if content_type != BYTES or type(value) is not bytes or len(value) > limits.value_bytes_max:
             _check_typed_value(value, content_type, limits)  # skipped in the common case
-        return request(FORMAT, form.PUT, key, value, content_type)
+        return request(FORMAT, fmt.PUT, key, value, content_type)
     format_id, key = _prepare_write(key, value, content_type, limits, exists=False)
-    return request(format_id, form.PUT, key, value, content_type)
+    return request(format_id, fmt.PUT, key, value, content_type)
 
 
 def delete_command(key: str, limits: EdgeConfigLimits = DEFAULT_LIMITS) -> bytes:
     """Build a delete command. Deleting an absent key is not an error."""
     format_id, key = resolve_key(key, limits)
-    return request(format_id, form.DELETE, key)
+    return request(format_id, fmt.DELETE, key)
 
 
 def compare_and_set_command(
@@ -106,9 +106,9 @@ def compare_and_set_command(
     format_id, key = _prepare_write(
         key, value, content_type, limits, exists=expected not in (0, None)
     )
-    field = form.REVISION if type(expected) is int else form.VALUE
-    format_id = max(format_id, lowest_format(partial(form.check_operand, field, expected), limits))
-    return request(format_id, form.COMPARE_AND_SET, key, field, expected, value, content_type)
+    field = fmt.REVISION if type(expected) is int else fmt.VALUE
+    format_id = max(format_id, lowest_format(partial(fmt.check_operand, field, expected), limits))
+    return request(format_id, fmt.COMPARE_AND_SET, key, field, expected, value, content_type)
 
 
 def transaction_command(
@@ -141,19 +141,19 @@ def transaction_command(
                 _check_json(put.value)
             except RequestInvalid as error:
                 raise RequestInvalid(f"{printable_key(put.key)}: {error}") from None
-    return request(format_id, form.TRANSACTION, condition_fields, *branches)
+    return request(format_id, fmt.TRANSACTION, condition_fields, *branches)
 
 
 def compact_command(revision: int) -> bytes:
     """Build the command that discards history before ``revision``."""
-    check(form.check_count, revision, "the revision")
-    return _encode(form.COMPACT, revision)
+    check(fmt.check_count, revision, "the revision")
+    return _encode(fmt.COMPACT, revision)
 
 
 def retain_command(revisions: int) -> bytes:
     """Build the command that sets how many revisions to retain. Current values are always kept."""
-    check(form.check_count, revisions, "the number of revisions", 1)
-    return _encode(form.RETAIN, revisions)
+    check(fmt.check_count, revisions, "the number of revisions", 1)
+    return _encode(fmt.RETAIN, revisions)
 
 
 def import_parts(
@@ -216,12 +216,12 @@ def get_query(
     """Build the query for one key, at the current or a retained revision."""
     format_id = FORMAT
     try:
-        form.check_key(key, limits)
+        fmt.check_key(key, limits)
     except CommandFailed:
         format_id, key = resolve_key(key, limits)
     if revision is not None:
         _check_revision(revision)
-    return request(format_id, form.GET, key, revision)
+    return request(format_id, fmt.GET, key, revision)
 
 
 def range_query(
@@ -255,10 +255,10 @@ def range_query(
         format_id = max(format_id, format_for_bound(bound, limits))
     if limit is None:
         limit = limits.answer_items_max
-    check(form.check_count, limit, "the limit", 1)
+    check(fmt.check_count, limit, "the limit", 1)
     _check_revision(revision)
     encode = unfiltered_query if any_key else request
-    return encode(format_id, form.RANGE, prefix, start, stop, limit, revision, keys_only)
+    return encode(format_id, fmt.RANGE, prefix, start, stop, limit, revision, keys_only)
 
 
 def history_query(
@@ -269,16 +269,16 @@ def history_query(
 ) -> bytes:
     """Build the query for a key's retained changes after a revision, oldest first."""
     format_id, key = resolve_key(key, limits)
-    check(form.check_count, after, "the revision")
+    check(fmt.check_count, after, "the revision")
     if limit is None:
         limit = limits.answer_items_max
-    check(form.check_count, limit, "the limit", 1)
-    return request(format_id, form.HISTORY, key, after, limit)
+    check(fmt.check_count, limit, "the limit", 1)
+    return request(format_id, fmt.HISTORY, key, after, limit)
 
 
 def stats_query() -> bytes:
     """Build the query for the store's statistics."""
-    return _encode(form.STATS)
+    return _encode(fmt.STATS)
 
 
 def watch_query(
@@ -299,7 +299,7 @@ def watch_query(
         format_id, pattern = resolve_key(pattern, limits)
     else:
         format_id = format_for_prefix(pattern, limits)
-    return _changes_query(format_id, form.WATCH, (pattern, exact), after, skip, any_key)
+    return _changes_query(format_id, fmt.WATCH, (pattern, exact), after, skip, any_key)
 
 
 def changes_since_query(
@@ -307,13 +307,13 @@ def changes_since_query(
 ) -> bytes:
     """Like ``watch_query`` with ``any_key``, for several prefixes. As a query, it does not wait."""
     format_id = max((format_for_prefix(prefix, limits) for prefix in prefixes), default=FORMAT)
-    return _changes_query(format_id, form.CHANGES_SINCE, (tuple(prefixes),), after, skip, True)
+    return _changes_query(format_id, fmt.CHANGES_SINCE, (tuple(prefixes),), after, skip, True)
 
 
 def _changes_query(
     format_id: int, kind: int, keys: tuple[object, ...], after: int, skip: int, any_key: bool
 ) -> bytes:
-    check(form.check_count, after, "the revision")
+    check(fmt.check_count, after, "the revision")
     if skip:
         return request(FORMAT_ANY_KEY, kind, *keys, after, skip)
     return (unfiltered_query if any_key else request)(format_id, kind, *keys, after)
@@ -369,9 +369,9 @@ def _resolve_keys(
 def _check_transaction(
     conditions: tuple[Any, ...], branches: Sequence[tuple[Any, ...]], limits: EdgeConfigLimits
 ) -> None:
-    _check_items(form.check_conditions, conditions, 0, limits)
+    _check_items(fmt.check_conditions, conditions, 0, limits)
     for branch in branches:
-        _check_items(form.check_operations, branch, 1, limits)
+        _check_items(fmt.check_operations, branch, 1, limits)
 
 
 def _check_items(
@@ -394,13 +394,13 @@ def _check_items(
 
 def _check_revision(revision: int | None) -> None:
     if revision is not None:
-        check(form.check_count, revision, "the revision")
+        check(fmt.check_count, revision, "the revision")
 
 
 def _check_typed_value(value: bytes, content_type: str, limits: EdgeConfigLimits) -> None:
     """Validate a value and its content type. JSON is parsed once here, not on every replica."""
-    check(form.check_value, value, limits)
-    check(form.check_content_type, content_type, limits)
+    check(fmt.check_value, value, limits)
+    check(fmt.check_content_type, content_type, limits)
     if content_type == JSON:
         _check_json(value)
 
@@ -445,11 +445,11 @@ def _encode_operation(operation: Operation) -> tuple[object, ...]:
     match operation:
         case Put():
             lease = (operation.lease,) if operation.lease else ()
-            return form.PUT, operation.key, operation.value, operation.content_type, *lease
+            return fmt.PUT, operation.key, operation.value, operation.content_type, *lease
         case Delete():
-            return form.DELETE, operation.key
+            return fmt.DELETE, operation.key
         case Get():
-            return form.GET, operation.key
+            return fmt.GET, operation.key
 
 
 def _encode(kind: int, *fields: object) -> bytes:

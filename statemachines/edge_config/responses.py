@@ -10,11 +10,11 @@ from paxos.core.state_machine import CommandFailed
 from statemachines.common.requests import AnswerInvalid as AnswerInvalid
 from statemachines.common.requests import RequestInvalid as RequestInvalid
 from statemachines.common.requests import (
-    response_fields,
-    response_list,
-    response_row,
+    decode_response_fields,
+    expect_list,
+    expect_row,
 )
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import (
     FORMAT,
 )
@@ -52,7 +52,7 @@ _OLD_NODE_ERROR = f"malformed: unknown format; this node knows format {FORMAT}"
 
 def decode_put(data: bytes, slot: int = 0) -> PutResult:
     """Decode the response to ``put_command``."""
-    (revision,) = response_fields(data, 1, FORMAT, _MACHINE_LABEL)
+    (revision,) = decode_response_fields(data, 1, FORMAT, _MACHINE_LABEL)
     return PutResult(revision, slot)
 
 
@@ -72,7 +72,7 @@ def decode_transaction(data: bytes, slot: int = 0) -> TransactionResult:
     """Decode the response to ``transaction_command``."""
     succeeded, revision, results = _decode_fields(data, 3)
     items = tuple(
-        item if type(item) is bool else _decode_key_value(item) for item in response_list(results)
+        item if type(item) is bool else _decode_key_value(item) for item in expect_list(results)
     )
     return TransactionResult(succeeded, revision, items, slot)
 
@@ -96,10 +96,10 @@ def decode_value(data: bytes) -> tuple[int, bytes | None, str, int]:
         The revision of the read, the value (None if absent), its content type, and the revision of
             its last modification (0 if absent).
     """
-    revision, item = response_fields(data, 2, FORMAT, _MACHINE_LABEL)
+    revision, item = decode_response_fields(data, 2, FORMAT, _MACHINE_LABEL)
     if item is None:
         return revision, None, "", 0
-    _, value, content_type, _, mod_revision, _, _ = response_row(item, 7)
+    _, value, content_type, _, mod_revision, _, _ = expect_row(item, 7)
     return revision, value, content_type, mod_revision
 
 
@@ -107,7 +107,7 @@ def decode_page(data: bytes, slot: int = 0, age: float | None = None) -> Page:
     """Decode the response to ``range_query``."""
     revision, items, next_key = _decode_fields(data, 3)
     return Page(
-        tuple(KeyValue(*response_row(item, 7)) for item in response_list(items)),
+        tuple(KeyValue(*expect_row(item, 7)) for item in expect_list(items)),
         revision,
         next_key,
         slot,
@@ -118,14 +118,14 @@ def decode_page(data: bytes, slot: int = 0, age: float | None = None) -> Page:
 def decode_summary_page(data: bytes, slot: int = 0, age: float | None = None) -> SummaryPage:
     """Decode the response to ``range_query`` with ``keys_only``."""
     revision, items, next_key = _decode_fields(data, 3)
-    summaries = tuple(KeySummary(*response_row(item, 7)) for item in response_list(items))
+    summaries = tuple(KeySummary(*expect_row(item, 7)) for item in expect_list(items))
     return SummaryPage(summaries, revision, next_key, slot, age)
 
 
 def decode_history(data: bytes, slot: int = 0) -> HistoryPage:
     """Decode the response to ``history_query``."""
     revision, items, next_after = _decode_fields(data, 3)
-    return HistoryPage(tuple(map(_decode_event, response_list(items))), revision, next_after, slot)
+    return HistoryPage(tuple(map(_decode_event, expect_list(items))), revision, next_after, slot)
 
 
 def decode_stats(data: bytes, slot: int = 0) -> Stats:
@@ -137,7 +137,7 @@ def decode_stats(data: bytes, slot: int = 0) -> Stats:
 def decode_watch(data: bytes, slot: int = 0) -> WatchBatch:
     """Decode a response to ``watch_query`` that has only whole revisions."""
     revision, items = _decode_fields(data, 2)
-    return WatchBatch(tuple(map(_decode_event, response_list(items))), revision, slot)
+    return WatchBatch(tuple(map(_decode_event, expect_list(items))), revision, slot)
 
 
 def decode_watch_part(data: bytes, slot: int = 0) -> tuple[WatchBatch, int]:
@@ -150,7 +150,7 @@ def decode_watch_part(data: bytes, slot: int = 0) -> tuple[WatchBatch, int]:
     if data[:1] != _FOUR_ITEM_ARRAY_HEADER:
         return decode_watch(data, slot), 0
     revision, items, skip = _decode_fields(data, 3)
-    return WatchBatch(tuple(map(_decode_event, response_list(items))), revision, slot), skip
+    return WatchBatch(tuple(map(_decode_event, expect_list(items))), revision, slot), skip
 
 
 def decode_failure(failure: CommandFailed) -> CommandFailed:
@@ -158,24 +158,24 @@ def decode_failure(failure: CommandFailed) -> CommandFailed:
     text = str(failure)
     if text == _OLD_NODE_ERROR:
         return KeysUnavailable()
-    parsed = form.parse_compacted_error(text)
+    parsed = fmt.parse_compacted_error(text)
     if parsed is not None:
         return RevisionCompacted(*parsed)
-    parsed = form.parse_future_revision(text)
+    parsed = fmt.parse_future_revision(text)
     if parsed is not None:
         return RevisionInFuture(*parsed)
     return decode_lease_failure(text) or failure
 
 
 def _decode_fields(data: bytes, count: int) -> tuple[Any, ...]:
-    return response_fields(data, count, FORMAT, _MACHINE_LABEL)
+    return decode_response_fields(data, count, FORMAT, _MACHINE_LABEL)
 
 
 def _decode_key_value(item: object) -> KeyValue | None:
-    return None if item is None else KeyValue(*response_row(item, 7))
+    return None if item is None else KeyValue(*expect_row(item, 7))
 
 
 def _decode_event(item: object) -> Event:
-    key, value, content_type, created, revision, version, time = response_row(item, 7)
+    key, value, content_type, created, revision, version, time = expect_row(item, 7)
     kind: Literal["put", "delete"] = "delete" if value is None else "put"
     return Event(kind, key, value, content_type, revision, created, version, time)

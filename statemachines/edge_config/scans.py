@@ -7,7 +7,7 @@ from typing import Final, cast
 
 from statemachines.common.fields import Fields
 from statemachines.common.watch_index import WatchIndex
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import (
     FORMAT,
     FORMAT_ANY_KEY,
@@ -34,7 +34,7 @@ def summary_fields(version: Version) -> Fields:
 
 def is_hidden(store: MvccStore, key: str, limits: EdgeConfigLimits) -> bool:
     """Return whether format 1 hides a key."""
-    return key in store.non_path_keys and not form.is_path(key, limits)
+    return key in store.non_path_keys and not fmt.is_path(key, limits)
 
 
 def scan_keys(
@@ -49,7 +49,7 @@ def scan_keys(
     for key in store.scan(max(start, prefix)):
         if not key.startswith(prefix) or (stop is not None and key >= stop):
             break
-        if for_edge and prefix == form.SCHEMAS_KEY and not form.in_scope(key, (prefix,)):
+        if for_edge and prefix == fmt.SCHEMAS_KEY and not fmt.in_scope(key, (prefix,)):
             continue
         version = store.version_at(key, revision)
         key_size = 0  # the item limit already bounds a page of paths
@@ -60,7 +60,7 @@ def scan_keys(
         size = None if version is None else key_size if keys_only else version_size(version)
         if not budget.reserve(size):
             is_valid = format_id != FORMAT or key not in non_path_keys
-            return items, key if is_valid else form.resume_bound(key, limits)
+            return items, key if is_valid else fmt.resume_bound(key, limits)
         if version is not None:
             items.append(summary_fields(version) if keys_only else version[:field_count])
     return items, None
@@ -81,7 +81,7 @@ def scan_changes(
     ``skip`` of the next request follows.
     """
     if first <= store.oldest:
-        raise form.compacted_error(first - 1, store.oldest, store.restore_revision)
+        raise fmt.compacted_error(first - 1, store.oldest, store.restore_revision)
     end = min(store.revision, first - 1 + limits.scan_max)
     if watches.is_unchanged(pattern, exact, first - 1):
         # Skip the scan: many edges poll repeatedly, and each poll would otherwise scan the
@@ -91,7 +91,7 @@ def scan_changes(
     patterns = (pattern,) if type(pattern) is str else pattern
     last = max([0, *[store.last_change_revision(each, exact, end - first) for each in patterns]])
     budget = ResponseBudget(limits, limits.answer_items_max)
-    is_edge_query = fields[1] == form.CHANGES_SINCE
+    is_edge_query = fields[1] == fmt.CHANGES_SINCE
     (skip,) = fields[4 if is_edge_query else 5 :] or (0,)
     events: list[Fields | None] = []
     through = first - 1
@@ -99,7 +99,7 @@ def scan_changes(
         matches = _matching_changes(store, limits, fields[0], pattern, exact, revision)
         if matches[1:] and not events and (skip or is_too_large(matches, for_edge=is_edge_query)):
             if fields[0] == FORMAT:
-                raise form.compacted_error(revision - 1, revision)
+                raise fmt.compacted_error(revision - 1, revision)
             part = list(takewhile(lambda each: budget.reserve(version_size(each)), matches[skip:]))
             skip += len(part)
             return (revision - 1, part, skip) if skip < len(matches) else (revision, part)
@@ -125,8 +125,8 @@ def _matching_changes(
         matches = [] if change is None else [change[0]]
     else:
         matches = [new for new, _ in store.log[revision] if new[KEY].startswith(pattern)]
-        if matches and not isinstance(pattern, str) and form.SCHEMAS_KEY in pattern:
-            matches = [new for new in matches if form.in_scope(new[KEY], pattern)]
+        if matches and not isinstance(pattern, str) and fmt.SCHEMAS_KEY in pattern:
+            matches = [new for new in matches if fmt.in_scope(new[KEY], pattern)]
     if not matches:
         return matches
     if format_id == FORMAT and store.non_path_keys:

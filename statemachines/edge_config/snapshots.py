@@ -34,25 +34,27 @@ _VERSION_FIELD_COUNTS = (7, 8)
 
 
 def snapshot_records(
-    store: MvccStore, tables: Iterator[Fields], use_batches: bool
+    store: MvccStore, table_records: Iterator[Fields], use_batches: bool
 ) -> Iterator[Fields | bytes]:
-    """Capture the store now, and return an iterator over its records and those of ``tables``."""
+    """Capture the store now, and return an iterator over its records and ``table_records``."""
     compaction_records = (
         ()
         if store.compact_revision is None
         else ((_COMPACT_REVISION_TAG, store.compact_revision, None, None),)
     )
     size = ((_SIZE_RECORD_TAG, store.state_bytes, None, None),) if use_batches else ()
-    return _iter_records(store.capture(), chain(compaction_records, size, tables), use_batches)
+    return _iter_records(
+        store.capture(), chain(compaction_records, size, table_records), use_batches
+    )
 
 
 def _iter_records(
-    capture: StoreCapture, tables: Iterator[Fields], use_batches: bool
+    capture: StoreCapture, table_records: Iterator[Fields], use_batches: bool
 ) -> Iterator[Fields | bytes]:
     retention = (capture.revision, capture.oldest, capture.keep_revisions)
     restore_revision = (capture.restore_revision,) if capture.restore_revision else ()
     yield (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT, *retention, *restore_revision)
-    yield from tables
+    yield from table_records
     for kind, run in groupby(capture.base(), lambda pair: type(pair[1])):
         while use_batches and kind is bytes and (batch := list(islice(run, _KEYS_PER_BATCH))):
             yield _BATCH_RECORD_TAG, packb(list(zip(*batch, strict=True))), None, None
@@ -72,15 +74,15 @@ def restore_state(
         name, format_id, revision, oldest, keep_revisions, *restore_revision = next(records, ())
         if (name, format_id) != (_SNAPSHOT_NAME, _SNAPSHOT_FORMAT):
             raise SnapshotDamaged(f"not a snapshot of {_SNAPSHOT_NAME}, format {_SNAPSHOT_FORMAT}")
-        tables: list[Fields] = []
+        table_records: list[Fields] = []
         first_change: list[Fields] = []
         store = MvccStore(
             keep_revisions,
             oldest,
-            _read_base_versions(records, tables, first_change),
+            _read_base_versions(records, table_records, first_change),
             *restore_revision,
         )
-        for record in tables:
+        for record in table_records:
             if not leases.is_record(record):
                 raise SnapshotDamaged("the snapshot has records in an unknown format")
             if len(record) == 4 and record[0] == _COMPACT_REVISION_TAG:
@@ -123,7 +125,7 @@ def restore_state(
 
 
 def _read_base_versions(
-    records: Iterator[Any], tables: list[Fields], first_change: list[Fields]
+    records: Iterator[Any], table_records: list[Fields], first_change: list[Fields]
 ) -> Iterator[Version | EncodedBatch]:
     """Yield the versions up to the first change, and append the other records to the lists."""
     for record in records:
@@ -135,7 +137,7 @@ def _read_base_versions(
         elif len(record) == 4 and record[0] == _BATCH_RECORD_TAG:
             yield EncodedBatch(*unpackb(record[1]))
         else:
-            tables.append(record)
+            table_records.append(record)
 
 
 def _replay_change(store: MvccStore, change: Fields) -> None:

@@ -11,7 +11,7 @@ from paxos.core.state_machine import CommandFailed
 # Re-exported, so that callers can import these errors from this module.
 from statemachines.common.requests import AnswerInvalid as AnswerInvalid
 from statemachines.common.requests import RequestInvalid as RequestInvalid
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import (
     BYTES,
 )
@@ -29,7 +29,7 @@ class RevisionCompacted(CommandFailed):
     """
 
     def __init__(self, revision: int, oldest: int, begins: int = 0) -> None:
-        super().__init__(str(form.compacted_error(revision, oldest, begins)))
+        super().__init__(str(fmt.compacted_error(revision, oldest, begins)))
         self.revision = revision
         self.oldest = oldest
         self.restored = revision < begins
@@ -44,7 +44,7 @@ class RevisionInFuture(CommandFailed):
     """
 
     def __init__(self, revision: int, present: int) -> None:
-        super().__init__(str(form.future_revision_error(revision, present)))
+        super().__init__(str(fmt.future_revision_error(revision, present)))
         self.revision = revision
         self.present = present
 
@@ -94,13 +94,13 @@ Operation = Put | Delete | Get
 
 
 CONDITION_FIELDS = {
-    "value": form.VALUE,
-    "revision": form.REVISION,
-    "created": form.CREATED,
-    "version": form.VERSION,
+    "value": fmt.VALUE,
+    "revision": fmt.REVISION,
+    "created": fmt.CREATED,
+    "version": fmt.VERSION,
 }
 
-COMPARISONS = {"==": form.EQUAL, "!=": form.NOT_EQUAL, "<": form.LESS, ">": form.GREATER}
+COMPARISONS = {"==": fmt.EQUAL, "!=": fmt.NOT_EQUAL, "<": fmt.LESS, ">": fmt.GREATER}
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,7 +155,7 @@ class KeyValue:
     @property
     def pending(self) -> bool:
         """Whether this is a write that an edge has not uploaded yet."""
-        return self.mod_revision >= form.PENDING_REVISION_BASE
+        return self.mod_revision >= fmt.PENDING_REVISION_BASE
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,7 +173,7 @@ class KeySummary:
     @property
     def pending(self) -> bool:
         """Whether this is a write that an edge has not uploaded yet."""
-        return self.mod_revision >= form.PENDING_REVISION_BASE
+        return self.mod_revision >= fmt.PENDING_REVISION_BASE
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,7 +203,7 @@ class PutResult:
     @property
     def pending(self) -> bool:
         """Whether an edge has queued the write. The cluster may still find a conflict."""
-        return self.revision >= form.PENDING_REVISION_BASE
+        return self.revision >= fmt.PENDING_REVISION_BASE
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,7 +224,7 @@ class DeleteResult:
     @property
     def pending(self) -> bool:
         """Whether an edge has queued the write. The cluster may still find a conflict."""
-        return self.revision >= form.PENDING_REVISION_BASE
+        return self.revision >= fmt.PENDING_REVISION_BASE
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,7 +246,7 @@ class CompareAndSetResult:
     @property
     def pending(self) -> bool:
         """Whether an edge has queued the write. The cluster may still find a conflict."""
-        return self.revision >= form.PENDING_REVISION_BASE
+        return self.revision >= fmt.PENDING_REVISION_BASE
 
 
 @dataclass(frozen=True, slots=True)
@@ -270,7 +270,7 @@ class TransactionResult:
     @property
     def pending(self) -> bool:
         """Whether an edge has queued the write. The cluster may still find a conflict."""
-        return self.revision >= form.PENDING_REVISION_BASE
+        return self.revision >= fmt.PENDING_REVISION_BASE
 
 
 @dataclass(frozen=True, slots=True)

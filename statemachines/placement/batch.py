@@ -64,27 +64,30 @@ def place_many(
         For each task, an open node that can run it, or None if there is none.
     """
     plan = _PlacementPlan(nodes, now, weights)
-    choice: list[int | None] = []
+    chosen_nodes: list[int | None] = []
     greedy_costs = []
     for job in jobs:
         index, cost = plan.choose_node(job)
         plan.add_load(job, index)
-        choice.append(index)
+        chosen_nodes.append(index)
         greedy_costs.append(cost)
     if len(jobs) * len(nodes) <= _ASSIGN_CELLS_MAX:
-        _optimize_assignment(plan, jobs, choice, greedy_costs)
-    return [None if index is None else plan.ids[index] for index in choice]
+        _optimize_assignment(plan, jobs, chosen_nodes, greedy_costs)
+    return [None if index is None else plan.ids[index] for index in chosen_nodes]
 
 
 def _optimize_assignment(
-    plan: _PlacementPlan, jobs: Sequence[Job], choice: list[int | None], greedy_costs: Sequence[int]
+    plan: _PlacementPlan,
+    jobs: Sequence[Job],
+    chosen_nodes: list[int | None],
+    greedy_costs: Sequence[int],
 ) -> None:
-    """Replace ``choice`` with an assignment in which no task queues, unless that costs more."""
-    has_queuing = plan.is_overloaded(choice)
+    """Replace ``chosen_nodes`` with an assignment without queuing, unless that costs more."""
+    is_overloaded = plan.is_overloaded(chosen_nodes)
     # Energy cost depends on the other tasks on a node, so a cost matrix cannot express it.
     movable_jobs = [number for number, job in enumerate(jobs) if job.policy != ENERGY]
     for number in movable_jobs:
-        plan.add_load(jobs[number], choice[number], -1)
+        plan.add_load(jobs[number], chosen_nodes[number], -1)
     feasible_jobs = []
     costs = []
     for number in movable_jobs:
@@ -97,15 +100,15 @@ def _optimize_assignment(
             feasible_jobs.append(number)
             costs.append(row)
         else:
-            plan.add_load(job, choice[number])
+            plan.add_load(job, chosen_nodes[number])
     demands = [jobs[number].demand for number in feasible_jobs]
-    start = None if has_queuing else [choice[number] for number in feasible_jobs]
+    start = None if is_overloaded else [chosen_nodes[number] for number in feasible_jobs]
     assignment = assign(costs, demands, plan.free, _ASSIGN_STEPS_MAX, start)
     if None not in assignment.choice and assignment.total <= sum(
         greedy_costs[number] for number in feasible_jobs
     ):
         for number, index in zip(feasible_jobs, assignment.choice, strict=True):
-            choice[number] = index
+            chosen_nodes[number] = index
 
 
 class _EnergyCurves(NamedTuple):
@@ -161,9 +164,9 @@ class _PlacementPlan:
         """The free capacity of each node."""
         return [max(0, free) for free in self._free_capacity]
 
-    def is_overloaded(self, choice: Sequence[int | None]) -> bool:
+    def is_overloaded(self, chosen_nodes: Sequence[int | None]) -> bool:
         """Return whether any of the chosen nodes is over capacity."""
-        return any(index is not None and self._free_capacity[index] < 0 for index in choice)
+        return any(index is not None and self._free_capacity[index] < 0 for index in chosen_nodes)
 
     def add_load(self, job: Job, index: int | None, sign: int = 1) -> None:
         """Add a task to a node's load, or remove it if ``sign`` is -1."""

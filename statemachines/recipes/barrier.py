@@ -16,11 +16,11 @@ from statemachines.edge_config.client import (
 from statemachines.edge_config.format import BYTES, DEFAULT_LIMITS
 from statemachines.recipes import DEFAULT_TTL_S
 from statemachines.recipes.deadline import ResponseTimeout
-from statemachines.recipes.fenced import Ticket
+from statemachines.recipes.fenced import LeasedKey
 from statemachines.recipes.key_layout import recipe_prefix
 from statemachines.recipes.lease_holder import LeasedResource, LeaseLostOutcomeUnknown
 from statemachines.recipes.protocols import RecipeClient
-from statemachines.recipes.wait_queue import join, list_keys, read_position, wait_for_change
+from statemachines.recipes.wait_queue import join_queue, list_keys, read_position, wait_for_change
 
 _RELEASE_MARKER = b"met"
 """The value that releases a waiter.
@@ -75,10 +75,10 @@ class Barrier(LeasedResource):
         self._size = size
 
     async def _acquire_with_lease(self, store: EdgeConfigClient, lease: int) -> None:
-        ticket = await join(store, self._prefix, lease)
-        key = ticket.key
+        waiter = await join_queue(store, self._prefix, lease)
+        key = waiter.key
         try:
-            await self._form_groups(store, ticket)
+            await self._form_groups(store, waiter)
         except LeaseLost:
             if not await self._was_released(store, key):
                 raise
@@ -90,27 +90,27 @@ class Barrier(LeasedResource):
             if not await self._was_released(store, key):
                 raise
 
-    async def _form_groups(self, store: EdgeConfigClient, ticket: Ticket) -> None:
-        """Release complete groups while ``ticket`` is waiting, and wait until it is released."""
+    async def _form_groups(self, store: EdgeConfigClient, waiter: LeasedKey) -> None:
+        """Release complete groups while ``waiter`` is waiting, and wait until it is released."""
         # The last caller of a group has all the others ahead of it, so a caller with fewer can
         # leave the work to a later one.
         while (
-            predecessor_count := (await read_position(store, ticket)).ahead or 0
+            predecessor_count := (await read_position(store, waiter)).ahead or 0
         ) >= self._size - 1:
             waiters = []
             if predecessor_count >= _FIFO_GROUP_COUNT * self._size:
-                waiters = await self._list_adjacent_waiters(store, ticket.key)
+                waiters = await self._list_adjacent_waiters(store, waiter.key)
             if len(waiters) < self._size:
                 entries, _ = await list_keys(store, self._prefix)
                 waiters = [item for item in entries if item.version == 1]
-            if len(waiters) < self._size or all(item.key != ticket.key for item in waiters):
+            if len(waiters) < self._size or all(item.key != waiter.key for item in waiters):
                 break
             group = waiters[: self._size]
             if await self._release_group(store, group) and any(
-                item.key == ticket.key for item in group
+                item.key == waiter.key for item in group
             ):
                 return
-        await _wait_for_release(store, ticket.key)
+        await _wait_for_release(store, waiter.key)
 
     async def _list_adjacent_waiters(self, store: EdgeConfigClient, key: str) -> list[KeySummary]:
         """Return waiters in key order from ``key`` on, until they are enough for a group."""

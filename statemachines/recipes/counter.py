@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.client import MachineClient
-from statemachines.common.requests import RequestInvalid, request, response_fields
-from statemachines.edge_config import format as form
+from statemachines.common.requests import RequestInvalid, decode_response_fields, request
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.recipes.key_layout import recipe_key
 
@@ -35,7 +35,7 @@ class Counter:
         """Return the current value."""
         item = (await EdgeConfigClient(self._client, self._machine).get(self._key)).item
         try:
-            return 0 if item is None else form.parse_integer(item.value, self._key)
+            return 0 if item is None else fmt.parse_integer(item.value, self._key)
         except CommandFailed as failure:
             raise RequestInvalid(str(failure)) from None
 
@@ -46,17 +46,17 @@ class Counter:
         try:
             _, response = await self._client.execute(self._machine, add_command(self._key, number))
         except CommandFailed as failure:
-            if str(failure) == form.UNKNOWN_COMMAND:
+            if str(failure) == fmt.UNKNOWN_COMMAND:
                 raise CommandFailed(
                     "this cluster does not support counters yet: upgrade all its nodes, then run"
                     " `paxos upgrade`"
                 ) from None
-            if str(failure).endswith(form.NOT_AN_INTEGER_ERROR):
+            if str(failure).endswith(fmt.NOT_AN_INTEGER_ERROR):
                 raise RequestInvalid(str(failure)) from None
             raise
-        return int(response_fields(response, 2, form.FORMAT, "edge configuration")[1])
+        return int(decode_response_fields(response, 2, fmt.FORMAT, "edge configuration")[1])
 
 
 def add_command(key: str, number: int) -> bytes:
     """Build a command that adds ``number`` to the integer stored in ``key``."""
-    return request(form.FORMAT, form.ADD, key, b"%d" % number)
+    return request(fmt.FORMAT, fmt.ADD, key, b"%d" % number)

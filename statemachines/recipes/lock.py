@@ -11,7 +11,7 @@ from statemachines.recipes.fenced import FencedResource
 from statemachines.recipes.key_layout import recipe_prefix
 from statemachines.recipes.prefix_view import PrefixView, list_values
 from statemachines.recipes.protocols import RecipeClient
-from statemachines.recipes.wait_queue import join, wait_for_turn
+from statemachines.recipes.wait_queue import join_queue, wait_for_turn
 
 
 class Lock(FencedResource):
@@ -47,8 +47,10 @@ class Lock(FencedResource):
         self._owner = stored(owner)
 
     async def _acquire_with_lease(self, store: EdgeConfigClient, lease: int) -> None:
-        self._ticket = await join(store, self._prefix, lease, *self._owner, shared=self._is_shared)
-        await wait_for_turn(store, self._ticket)
+        self._holder_key = await join_queue(
+            store, self._prefix, lease, *self._owner, shared=self._is_shared
+        )
+        await wait_for_turn(store, self._holder_key)
 
 
 class Election(Lock):

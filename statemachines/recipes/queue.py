@@ -17,10 +17,10 @@ from statemachines.edge_config.format import BYTES
 from statemachines.edge_config.json_client import plain, stored
 from statemachines.recipes import DEFAULT_TTL_S
 from statemachines.recipes.deadline import ResponseTimeout
-from statemachines.recipes.fenced import FencedResource, Ticket
+from statemachines.recipes.fenced import FencedResource, LeasedKey
 from statemachines.recipes.key_layout import recipe_prefix
 from statemachines.recipes.protocols import RecipeClient
-from statemachines.recipes.wait_queue import join, wait_for_change, wait_for_turn
+from statemachines.recipes.wait_queue import join_queue, wait_for_change, wait_for_turn
 
 _CLAIM_SUFFIX = "/taken"
 """The suffix of an item's claim marker, which sorts directly after the item's key."""
@@ -71,8 +71,8 @@ class ClaimedItem(FencedResource):
         return plain(self._item.value, self._item.content_type)
 
     async def _acquire_with_lease(self, store: EdgeConfigClient, lease: int) -> None:
-        ticket = await join(store, self._waiters_prefix, lease)
-        await _wait_for_turn_or_deadline(store, ticket)
+        waiter = await join_queue(store, self._waiters_prefix, lease)
+        await _wait_for_turn_or_deadline(store, waiter)
         lost_race = False
         while True:
             item, revision = await self._find_unclaimed_item(store)
@@ -82,22 +82,22 @@ class ClaimedItem(FencedResource):
             if lost_race:
                 lost_race = False
                 await _wait_for_turn_or_deadline(
-                    self._store_with_timeout(_CONTENTION_BACKOFF_S), ticket
+                    self._store_with_timeout(_CONTENTION_BACKOFF_S), waiter
                 )
                 continue
             result = await store.transaction(
                 [
-                    Condition(ticket.key, "revision", "==", ticket.revision),
+                    Condition(waiter.key, "revision", "==", waiter.revision),
                     Condition(item, "revision", ">", 0),
                     Condition(item + _CLAIM_SUFFIX, "revision", "==", 0),
                 ],
-                [Delete(ticket.key), Put(item + _CLAIM_SUFFIX, b"", BYTES, lease=lease), Get(item)],
-                [Get(ticket.key)],
+                [Delete(waiter.key), Put(item + _CLAIM_SUFFIX, b"", BYTES, lease=lease), Get(item)],
+                [Get(waiter.key)],
             )
             entry = result.results[-1]
             if result.succeeded and isinstance(entry, KeyValue):
                 self._item = entry
-                self._ticket = Ticket(item + _CLAIM_SUFFIX, result.revision)
+                self._holder_key = LeasedKey(item + _CLAIM_SUFFIX, result.revision)
                 return
             if entry is None:
                 raise LeaseLost("the lease ended before there was an item")
@@ -129,11 +129,11 @@ class ClaimedItem(FencedResource):
             await self._delete(self._store)
 
     async def _delete(self, store: EdgeConfigClient) -> None:
-        assert self._ticket is not None
+        assert self._holder_key is not None
         assert self._item is not None
         result = await store.transaction(
-            [Condition(self._ticket.key, "revision", "==", self._ticket.revision)],
-            [Delete(self._item.key), Delete(self._ticket.key)],
+            [Condition(self._holder_key.key, "revision", "==", self._holder_key.revision)],
+            [Delete(self._item.key), Delete(self._holder_key.key)],
         )
         if not result.succeeded:
             raise LeaseLost(
@@ -162,17 +162,17 @@ class ClaimedItem(FencedResource):
         if handle is None:
             return
         assert self._item is not None
-        restore = partial(_restore_item, self._item, self._require_ticket(), handle.lease)
+        restore = partial(_restore_item, self._item, self._require_holder_key(), handle.lease)
         cleanup = self._client.leases.undo(self._machine, restore, f"restore {self._item.key}")
         self._lease_handle = None
         handle.drop()
         await self._wait_for_cleanup(cleanup, error)
 
 
-async def _wait_for_turn_or_deadline(store: EdgeConfigClient, ticket: Ticket) -> None:
-    """Wait until ``ticket`` is the first waiter, or until the deadline of ``store``."""
+async def _wait_for_turn_or_deadline(store: EdgeConfigClient, waiter: LeasedKey) -> None:
+    """Wait until ``waiter`` is the first waiter, or until the deadline of ``store``."""
     try:
-        await wait_for_turn(store, ticket)
+        await wait_for_turn(store, waiter)
     except ResponseTimeout:
         raise
     except TimeoutError:
@@ -180,7 +180,7 @@ async def _wait_for_turn_or_deadline(store: EdgeConfigClient, ticket: Ticket) ->
 
 
 async def _restore_item(
-    item: KeyValue, marker: Ticket, lease: int, store: EdgeConfigClient
+    item: KeyValue, marker: LeasedKey, lease: int, store: EdgeConfigClient
 ) -> None:
     """Write an item back under its key if the consumer that wrote ``marker`` deleted it.
 

@@ -7,10 +7,15 @@ from statemachines.edge_config.client import Condition, Delete, EdgeConfigClient
 from statemachines.edge_config.format import BYTES
 from statemachines.recipes import DEFAULT_TTL_S
 from statemachines.recipes.deadline import ResponseTimeout
-from statemachines.recipes.fenced import FencedResource, Ticket
+from statemachines.recipes.fenced import FencedResource, LeasedKey
 from statemachines.recipes.key_layout import recipe_prefix
 from statemachines.recipes.protocols import RecipeClient
-from statemachines.recipes.wait_queue import join, read_position, wait_for_change, wait_for_deletion
+from statemachines.recipes.wait_queue import (
+    join_queue,
+    read_position,
+    wait_for_change,
+    wait_for_deletion,
+)
 
 
 class Semaphore(FencedResource):
@@ -47,33 +52,33 @@ class Semaphore(FencedResource):
         self._permits = places
 
     async def _acquire_with_lease(self, store: EdgeConfigClient, lease: int) -> None:
-        ticket = await join(store, self._waiters_prefix, lease)
+        waiter = await join_queue(store, self._waiters_prefix, lease)
         try:
-            while not await self._has_free_permit(store, ticket, wait=True):
+            while not await self._has_free_permit(store, waiter, wait=True):
                 pass
         except ResponseTimeout:
             raise
         except TimeoutError:
             # Permits may have become free while a stalled predecessor kept this waiter asleep.
-            if not await self._has_free_permit(store, ticket, wait=False):
+            if not await self._has_free_permit(store, waiter, wait=False):
                 raise
         key = f"{self._holders_prefix}{lease}"
         result = await store.transaction(
-            [Condition(ticket.key, "revision", "==", ticket.revision)],
-            [Delete(ticket.key), Put(key, b"", BYTES, lease=lease)],
+            [Condition(waiter.key, "revision", "==", waiter.revision)],
+            [Delete(waiter.key), Put(key, b"", BYTES, lease=lease)],
         )
         if not result.succeeded:
             raise LeaseLost("the lease ended while waiting for the semaphore")
-        self._ticket = Ticket(key, result.revision)
+        self._holder_key = LeasedKey(key, result.revision)
 
     async def _has_free_permit(
-        self, store: EdgeConfigClient, ticket: Ticket, *, wait: bool
+        self, store: EdgeConfigClient, waiter: LeasedKey, *, wait: bool
     ) -> bool:
         """Return whether a permit is free. If none is and ``wait`` is set, wait for a change.
 
         The permit stays free, because every later waiter counts this one.
         """
-        status = await read_position(store, ticket, self._holders_prefix)
+        status = await read_position(store, waiter, self._holders_prefix)
         if status.holders + (status.ahead or 0) < self._permits:
             return True
         if wait and status.predecessor is None:

@@ -14,10 +14,10 @@ from statemachines.edge_config.client import EdgeConfigClient, KeySummary, Revis
 from statemachines.edge_config.format import BYTES, UNKNOWN_QUERY
 from statemachines.edge_config.lease_requests import Position
 from statemachines.edge_config.wait_queues import SHARED_PREFIX, parse_queue_key
-from statemachines.recipes.fenced import Ticket
+from statemachines.recipes.fenced import LeasedKey
 
 
-async def join(
+async def join_queue(
     store: EdgeConfigClient,
     prefix: str,
     lease: int,
@@ -25,53 +25,53 @@ async def join(
     content_type: str = BYTES,
     *,
     shared: bool = False,
-) -> Ticket:
+) -> LeasedKey:
     """Join the end of the queue. The key contains the lease ID, so it is unique."""
     key = f"{prefix}{SHARED_PREFIX if shared else ''}{lease}"
-    return Ticket(key, (await store.put(key, value, content_type, lease=lease)).revision)
+    return LeasedKey(key, (await store.put(key, value, content_type, lease=lease)).revision)
 
 
-async def wait_for_turn(store: EdgeConfigClient, ticket: Ticket) -> None:
-    """Wait until ``ticket`` has no predecessor. A shared waiter ignores shared predecessors.
+async def wait_for_turn(store: EdgeConfigClient, waiter: LeasedKey) -> None:
+    """Wait until ``waiter`` has no predecessor. A shared waiter ignores shared predecessors.
 
     Raises:
         LeaseLost: The waiter's key was deleted.
     """
-    while (status := await read_position(store, ticket)).predecessor is not None:
+    while (status := await read_position(store, waiter)).predecessor is not None:
         await wait_for_deletion(store, status.predecessor, status.revision)
 
 
 async def read_position(
-    store: EdgeConfigClient, ticket: Ticket, holders: str | None = None
+    store: EdgeConfigClient, waiter: LeasedKey, holders: str | None = None
 ) -> Position:
-    """Locate ``ticket`` in its queue, and count the keys below ``holders`` at the same revision.
+    """Locate ``waiter`` in its queue, and count the keys below ``holders`` at the same revision.
 
     Raises:
         LeaseLost: The waiter's key was deleted.
     """
     try:
-        status = await store.position(ticket.key, holders)
+        status = await store.position(waiter.key, holders)
     except CommandFailed as failure:
         if str(failure) != UNKNOWN_QUERY:
             raise
-        status = await _position_by_listing(store, ticket, holders)
+        status = await _position_by_listing(store, waiter, holders)
     if status.ahead is None:
         raise LeaseLost("the lease ended while waiting in the queue")
     return status
 
 
 async def _position_by_listing(
-    store: EdgeConfigClient, ticket: Ticket, holders: str | None
+    store: EdgeConfigClient, waiter: LeasedKey, holders: str | None
 ) -> Position:
     """Compute a position from the list of all waiters, for a node before release 0.5.0."""
-    prefix, shared = parse_queue_key(ticket.key)
+    prefix, shared = parse_queue_key(waiter.key)
     waiters, revision = await list_keys(store, prefix)
-    if all(item.key != ticket.key for item in waiters):
+    if all(item.key != waiter.key for item in waiters):
         return Position(revision, None, None, 0)
     predecessors = [
         item.key
         for item in waiters
-        if item.create_revision < ticket.revision and not (shared and parse_queue_key(item.key)[1])
+        if item.create_revision < waiter.revision and not (shared and parse_queue_key(item.key)[1])
     ]
     # A waiter that takes a permit between the two reads is counted twice, which is safe.
     holder_keys = [] if holders is None else (await list_keys(store, holders))[0]

@@ -25,7 +25,7 @@ from statemachines import placement
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
 from statemachines.common.quota import QUOTA, Quota, Usage
 from statemachines.common.snapshot_records import encode_chunks, read_records
-from statemachines.task_log import format as form
+from statemachines.task_log import format as fmt
 from statemachines.task_log import permissions, validation
 from statemachines.task_log.clock import TaskClock
 from statemachines.task_log.format import (
@@ -72,34 +72,36 @@ class TaskLog:
         self._limits = limits
         self._pack: Callable[[object], bytes] = Packer().pack
         self._commands: dict[int, Callable[[Fields], Fields]] = {
-            form.SUBMIT: self._submit,
-            form.REGISTER: self._register,
-            form.HEARTBEAT: self._record_heartbeat,
-            form.LEAVE: self._deregister,
-            form.DRAIN: self._drain,
-            form.CLAIM: self._claim,
-            form.EXTEND: self._extend_claims,
-            form.PROGRESS: self._set_progress,
-            form.COMPLETE: self._complete,
-            form.FAIL: self._fail,
-            form.RELEASE: self._release,
-            form.CANCEL: self._cancel,
-            form.RETRY: self._retry,
-            form.REPLAN: self._replan,
-            form.TICK: self._tick,
-            form.RETAIN: self._set_retention,
-            form.ENQUEUE: self._submit,
-            form.DECLARE_WORKER: self._declare_worker,
-            form.SCHEDULE: self._schedule,
-            form.UNSCHEDULE: self._unschedule,
+            fmt.SUBMIT: self._submit,
+            fmt.REGISTER: self._register,
+            fmt.HEARTBEAT: self._record_heartbeat,
+            fmt.LEAVE: self._deregister,
+            fmt.DRAIN: self._drain,
+            fmt.CLAIM: self._claim,
+            fmt.EXTEND: self._extend_claims,
+            fmt.PROGRESS: self._set_progress,
+            fmt.COMPLETE: self._complete,
+            fmt.FAIL: self._fail,
+            fmt.RELEASE: self._release,
+            fmt.CANCEL: self._cancel,
+            fmt.RETRY: self._retry,
+            fmt.REPLAN: self._replan,
+            fmt.TICK: self._tick,
+            fmt.RETAIN: self._set_retention,
+            fmt.ENQUEUE: self._submit,
+            fmt.DECLARE_WORKER: self._declare_worker,
+            fmt.SCHEDULE: self._schedule,
+            fmt.UNSCHEDULE: self._unschedule,
             QUOTA: self._set_quota,
         }
         self._clock = TaskClock()
         self._nodes = NodeTable()
         quota = Quota(limits.state_bytes_max, limits.history_bytes_max)
         self._store = TaskStore(self._nodes, limits.keep_changes, limits.keep_finished, quota)
-        self._rules = TaskTransitions(self._store, self._nodes, self._clock, limits)
-        self._queries = TaskQueries(self._store, self._nodes, self._rules, self._clock, limits)
+        self._transitions = TaskTransitions(self._store, self._nodes, self._clock, limits)
+        self._queries = TaskQueries(
+            self._store, self._nodes, self._transitions, self._clock, limits
+        )
 
     # --- the StateMachine interface --------------------------------------------------------------
 
@@ -113,23 +115,23 @@ class TaskLog:
         kind = fields[1]
         self._redacts_node_names = permissions.should_redact_nodes(at)
         handler = self._commands.get(kind)
-        self._rules.enforces_quota = at.feature >= FEATURE_QUOTAS
+        self._transitions.enforces_quota = at.feature >= FEATURE_QUOTAS
         if (
             handler is None
-            or (kind == form.RELEASE and not (self._clock.has_calendar or at.has_calendar))
-            or (kind == QUOTA and not self._rules.enforces_quota)
-            or (kind in form.SCHEDULER_COMMANDS and at.feature < FEATURE_SCHEDULER)
+            or (kind == fmt.RELEASE and not (self._clock.has_calendar or at.has_calendar))
+            or (kind == QUOTA and not self._transitions.enforces_quota)
+            or (kind in fmt.SCHEDULER_COMMANDS and at.feature < FEATURE_SCHEDULER)
         ):
             fail_malformed("unknown command")
         steps, previous = self._limits.steps_max, self._clock.advance(at)
-        self._rules.reset_budgets(steps * 3 // 2 if kind == form.TICK else steps)
-        was_late_binding = self._rules.late_binding
-        self._rules.late_binding |= at.feature >= FEATURE_SCHEDULER
+        self._transitions.reset_budgets(steps * 3 // 2 if kind == fmt.TICK else steps)
+        was_late_binding = self._transitions.late_binding
+        self._transitions.late_binding |= at.feature >= FEATURE_SCHEDULER
         try:
             response = handler(fields)
         except CommandFailed:
             self._clock.set_time(previous)
-            self._rules.late_binding = was_late_binding
+            self._transitions.late_binding = was_late_binding
             raise
         self._finish_step()
         return self._pack(response)
@@ -139,26 +141,26 @@ class TaskLog:
 
         Below feature level 8, only commands advance the task log's time.
         """
-        if not self._rules.late_binding:
+        if not self._transitions.late_binding:
             return None
         due = (
             0
             if self._nodes.reassignment_queue or self._store.unblock_queue
-            else self._rules.next_due()
+            else self._transitions.next_due()
         )
         # Work that exceeded one step's budget continues in the next batch.
-        return None if due is None else form.clamp_estimate(max(due, self._clock.now + 1))
+        return None if due is None else fmt.clamp_estimate(max(due, self._clock.now + 1))
 
     def pass_time(self, at: Stamp) -> None:
         """Process a limited number of due timers and follow-ups; see ``Timed``."""
-        self._rules.enforces_quota = at.feature >= FEATURE_QUOTAS
+        self._transitions.enforces_quota = at.feature >= FEATURE_QUOTAS
         self._clock.advance(at)
-        self._rules.reset_budgets(self._limits.steps_max)
+        self._transitions.reset_budgets(self._limits.steps_max)
         self._finish_step()
 
     def _finish_step(self) -> None:
         self._clock.record_jump()
-        self._rules.run_deferred_work()
+        self._transitions.run_deferred_work()
         if self._store.needs_compaction:
             self._queries.before_compaction()
             self._store.compact_changes()
@@ -188,7 +190,7 @@ class TaskLog:
     def command_needs(self, command: bytes) -> Iterator[RequiredPermission | Ownership]:
         """Return the permissions that a command requires; see ``Guarded``."""
         return permissions.command_permissions(
-            command, self._store, self._rules.schedules, self._limits
+            command, self._store, self._transitions.schedules, self._limits
         )
 
     def query_needs(self, query: bytes) -> Iterator[RequiredPermission]:
@@ -200,7 +202,7 @@ class TaskLog:
         store = self._store
         return Usage(store.state_bytes, store.history_bytes, *store.quota)
 
-    def backlog(self) -> list[form.Backlog]:
+    def backlog(self) -> list[fmt.Backlog]:
         """Return the ready tasks by kind and labels, for the node's metrics."""
         return self._queries.backlog()
 
@@ -210,7 +212,9 @@ class TaskLog:
         The call captures the current state. Chunks are encoded lazily, and later commands do not
         affect them. Several snapshots may be read concurrently.
         """
-        return encode_chunks(snapshot_records(self._store, self._nodes, self._rules, self._clock))
+        return encode_chunks(
+            snapshot_records(self._store, self._nodes, self._transitions, self._clock)
+        )
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state with a snapshot.
@@ -219,7 +223,7 @@ class TaskLog:
             SnapshotDamaged: The chunks are not a valid snapshot. The state is unchanged.
         """
         new = self._blank()
-        load_state(read_records(chunks), new._store, new._nodes, new._rules, new._clock)
+        load_state(read_records(chunks), new._store, new._nodes, new._transitions, new._clock)
         self._take_state(new)
 
     def _blank(self) -> TaskLog:
@@ -228,7 +232,7 @@ class TaskLog:
 
     def _take_state(self, other: TaskLog) -> None:
         self._clock, self._nodes, self._store = other._clock, other._nodes, other._store
-        self._rules, self._queries = other._rules, other._queries
+        self._transitions, self._queries = other._transitions, other._queries
 
     def skip_numbers(self, least: int) -> None:
         """Continue revisions, and therefore tokens, from a later number; see ``Numbered``.
@@ -237,7 +241,7 @@ class TaskLog:
         """
         self._store.restart_history(least)
         self._queries = TaskQueries(
-            self._store, self._nodes, self._rules, self._clock, self._limits
+            self._store, self._nodes, self._transitions, self._clock, self._limits
         )
 
     # --- tasks: validate everything, then write ---------------------------------------------------
@@ -255,15 +259,19 @@ class TaskLog:
         if len(self._store) + len(new) > self._limits.tasks_max:
             raise CommandFailed(f"the task log is full: the limit is {self._limits.tasks_max}")
         quota = self._store.quota
-        if new and self._store.state_bytes >= quota.state_bytes and self._rules.enforces_quota:
+        if (
+            new
+            and self._store.state_bytes >= quota.state_bytes
+            and self._transitions.enforces_quota
+        ):
             raise quota.exceeded_error()
         eligible_nodes: dict[str, placement.Node] = {}
         for spec in new.values():
             self._check_new_task(spec, new)
-            if fields[1] == form.SUBMIT:
+            if fields[1] == fmt.SUBMIT:
                 self._check_feasible(spec, eligible_nodes)
         for spec in new.values():
-            self._rules.create(spec, self._missing_dependencies(spec))
+            self._transitions.create(spec, self._missing_dependencies(spec))
         created = []
         for spec in specs:
             task = self._store.find(spec.id)
@@ -310,11 +318,11 @@ class TaskLog:
     def _cancel(self, fields: Fields) -> Fields:
         expect_fields(fields, 3)
         task = self._require_task(fields[2])
-        if task.state in (DONE, DEAD) or self._rules.is_late(task):
+        if task.state in (DONE, DEAD) or self._transitions.is_late(task):
             state = STATE_NAMES[DONE if task.state == DONE else DEAD]
             raise CommandFailed(f"task {task.spec.id} is {state}")
         if task.state != CANCELLED:
-            task = self._rules.finish(task, CANCELLED)
+            task = self._transitions.finish(task, CANCELLED)
         return FORMAT, task.revision
 
     def _retry(self, fields: Fields) -> Fields:
@@ -337,7 +345,7 @@ class TaskLog:
                 raise CommandFailed(
                     f"task {spec.id} depends on {name}, which is {state}: retry that first"
                 )
-        task = self._rules.restart(task, self._missing_dependencies(spec))
+        task = self._transitions.restart(task, self._missing_dependencies(spec))
         return FORMAT, task.revision
 
     def _require_task(self, task_id: object) -> Task:
@@ -345,29 +353,32 @@ class TaskLog:
         assert isinstance(task_id, str)
         task = self._store.find(task_id)
         if task is None:
-            raise form.unknown_task_error(task_id)
+            raise fmt.unknown_task_error(task_id)
         return task
 
     # --- schedules --------------------------------------------------------------------------------
 
     def _schedule(self, fields: Fields) -> Fields:
         expect_fields(fields, 3)
-        spec, schedules = validation.check_schedule(fields[2], self._limits), self._rules.schedules
-        if spec.task.id not in schedules.by_name and len(schedules.by_name) >= form.SCHEDULES_MAX:
-            raise CommandFailed(f"too many schedules: the limit is {form.SCHEDULES_MAX}")
+        spec, schedules = (
+            validation.check_schedule(fields[2], self._limits),
+            self._transitions.schedules,
+        )
+        if spec.task.id not in schedules.by_name and len(schedules.by_name) >= fmt.SCHEDULES_MAX:
+            raise CommandFailed(f"too many schedules: the limit is {fmt.SCHEDULES_MAX}")
         return FORMAT, schedules.upsert(spec).next
 
     def _unschedule(self, fields: Fields) -> Fields:
         expect_fields(fields, 3)
         validation.check_schedule_name(fields[2])
-        return FORMAT, self._rules.schedules.remove(fields[2])
+        return FORMAT, self._transitions.schedules.remove(fields[2])
 
     # --- claims -----------------------------------------------------------------------------------
 
     def _claim(self, fields: Fields) -> Fields:
         expect_fields(fields, 6)
         _, _, name, registration, count, lease = fields
-        limits, rules, store = self._limits, self._rules, self._store
+        limits, transitions, store = self._limits, self._transitions, self._store
         validation.check_count(count, "the number of tasks", 1, limits.claim_tasks_max)
         validation.check_lease(lease, limits)
         record = self._check_registration(name, registration)
@@ -375,18 +386,20 @@ class TaskLog:
         worker.is_stalled = False
         if record.drained:
             return FORMAT, store.revision, (), len(worker.queue)
-        if not worker.queue and not rules.late_binding:
-            rules.run_deferred_work()  # this may place unplaced tasks on the node
+        if not worker.queue and not transitions.late_binding:
+            transitions.run_deferred_work()  # this may place unplaced tasks on the node
         claims: list[Fields] = []
         bytes_left = limits.answer_bytes_max
         # Allow a limited number of extra iterations for tasks that have missed their deadline.
         for _ in range(count + limits.steps_max):
             first = (
-                rules.next_task(worker) if len(claims) < count and rules.has_claim_budget else None
+                transitions.next_task(worker)
+                if len(claims) < count and transitions.has_claim_budget
+                else None
             )
             if first is None:
                 break
-            task = rules.apply_timers(first)
+            task = transitions.apply_timers(first)
             if task.state != READY:
                 continue
             spec = task.spec
@@ -395,10 +408,10 @@ class TaskLog:
             bytes_left -= len(spec.payload)
             if claims and bytes_left < 0:
                 break
-            task = rules.claim(task, worker, lease)
+            task = transitions.claim(task, worker, lease)
             if task.state == CLAIMED:
                 claims.append((self._clock.spec(task), task.attempt, task.token, task.until))
-        rules.reassign_displaced_tasks(worker)
+        transitions.reassign_displaced_tasks(worker)
         return FORMAT, store.revision, claims, len(worker.queue)
 
     def _extend_claims(self, fields: Fields) -> Fields:
@@ -412,9 +425,9 @@ class TaskLog:
         for task_id, token in claims:
             task = self._store.find(task_id)
             if task is not None:
-                task = self._rules.apply_timers(task)
+                task = self._transitions.apply_timers(task)
                 if task.state == CLAIMED and task.token == token and task.node == name:
-                    self._rules.extend(task, until)
+                    self._transitions.extend(task, until)
                     held_flags.append(True)
                     continue
             held_flags.append(False)
@@ -424,7 +437,7 @@ class TaskLog:
         expect_fields(fields, 5)
         _, _, task_id, token, progress = fields
         validation.check_bytes(progress, "the progress", self._limits.progress_bytes_max)
-        task = self._rules.set_progress(self._require_claim(task_id, token), progress)
+        task = self._transitions.set_progress(self._require_claim(task_id, token), progress)
         return FORMAT, task.revision
 
     def _complete(self, fields: Fields) -> Fields:
@@ -435,7 +448,7 @@ class TaskLog:
         task = self._require_task(task_id)
         if task.state == DONE and task.token == token and task.result == result:
             return FORMAT, task.revision
-        task = self._rules.finish(self._require_claim(task_id, token), DONE, "", result)
+        task = self._transitions.finish(self._require_claim(task_id, token), DONE, "", result)
         return FORMAT, task.revision
 
     def _fail(self, fields: Fields) -> Fields:
@@ -443,14 +456,14 @@ class TaskLog:
         _, _, task_id, token, reason, retry = fields
         validation.check_reason(reason, self._limits)
         validation.check_flag(retry, "retry")
-        task = self._rules.fail(self._require_claim(task_id, token), reason, retry)
+        task = self._transitions.fail(self._require_claim(task_id, token), reason, retry)
         return FORMAT, task.revision, task.state
 
     def _release(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
         _, _, task_id, token, reason = fields
         validation.check_reason(reason, self._limits)
-        task = self._rules.release(self._require_claim(task_id, token), reason)
+        task = self._transitions.release(self._require_claim(task_id, token), reason)
         return FORMAT, task.revision, task.state
 
     def _require_claim(self, task_id: object, token: object) -> Task:
@@ -460,9 +473,9 @@ class TaskLog:
         task = self._require_task(task_id)
         if task.state != CLAIMED or task.token != token:
             _reject_token(task, token)
-        reason = self._rules.expiry_reason(task)
+        reason = self._transitions.expiry_reason(task)
         if reason:
-            raise form.invalid_token_error(token, reason)
+            raise fmt.invalid_token_error(token, reason)
         return task
 
     # --- nodes ------------------------------------------------------------------------------------
@@ -478,18 +491,18 @@ class TaskLog:
                 raise CommandFailed(
                     f"to change its kind, capacity or labels, node {spec.name} must register anew"
                 )
-            self._rules.put_node(record._replace(spec=spec, until=until), notify=False)
+            self._transitions.put_node(record._replace(spec=spec, until=until), notify=False)
             return FORMAT, record.registration, until, record.drained
         previous = self._nodes.record(spec.name)
         if previous is None and len(self._nodes) >= self._limits.nodes_max:
             expired_node = min(
-                filter(self._rules.is_expired, self._nodes.records()),
+                filter(self._transitions.is_expired, self._nodes.records()),
                 key=lambda each: each.registration,
                 default=None,
             )
             if expired_node is None:
                 raise CommandFailed(f"too many nodes: the limit is {self._limits.nodes_max}")
-            self._rules.expire_node_if_due(expired_node)
+            self._transitions.expire_node_if_due(expired_node)
             self._nodes.remove(expired_node.spec.name)
         drained = previous is not None and previous.drained
         # A worker that keeps restarting must not get the same tasks reserved again each time.
@@ -500,9 +513,11 @@ class TaskLog:
         )
         is_stalled = old is not None and (old.is_stalled or bool(old.reservations))
         registration = self._store.next_revision()
-        self._rules.put_node(NodeRecord(spec, registration, LIVE, drained, until, 0), notify=True)
+        self._transitions.put_node(
+            NodeRecord(spec, registration, LIVE, drained, until, 0), notify=True
+        )
         self._nodes.worker(registration).is_stalled = is_stalled
-        self._rules.retry_unplaced_tasks()
+        self._transitions.retry_unplaced_tasks()
         return FORMAT, registration, until, drained
 
     def _declare_worker(self, fields: Fields) -> Fields:
@@ -518,18 +533,22 @@ class TaskLog:
     def _record_heartbeat(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
         _, _, name, registration, load = fields
-        validation.check_count(load, "the load", 0, form.QUANTITY_MAX)
+        validation.check_count(load, "the load", 0, fmt.QUANTITY_MAX)
         record = self._check_registration(name, registration)
         until = self._clock.now + record.spec.lease
-        self._rules.put_node(record._replace(load=load, until=until), notify=False)
+        self._transitions.put_node(record._replace(load=load, until=until), notify=False)
         # If follow-ups remain, ask the node to report again now. Follow-ups run only during
         # commands, and there might be no other command.
-        due = self._rules.next_due() if self._rules.run_deferred_work() else self._clock.now
+        due = (
+            self._transitions.next_due()
+            if self._transitions.run_deferred_work()
+            else self._clock.now
+        )
         return FORMAT, self._store.revision, until, record.drained, due
 
     def _deregister(self, fields: Fields) -> Fields:
         expect_fields(fields, 4)
-        self._rules.end_registration(self._check_registration(fields[2], fields[3]))
+        self._transitions.end_registration(self._check_registration(fields[2], fields[3]))
         return FORMAT, self._store.revision
 
     def _drain(self, fields: Fields) -> Fields:
@@ -540,12 +559,12 @@ class TaskLog:
         existing = self._nodes.record(name)
         if existing is None:
             raise CommandFailed(f"unknown node: {name}")
-        record = self._rules.expire_node_if_due(existing)
+        record = self._transitions.expire_node_if_due(existing)
         if record.drained != drained:
             self._store.next_revision()
-            self._rules.put_node(record._replace(drained=drained), notify=True)
+            self._transitions.put_node(record._replace(drained=drained), notify=True)
             if not drained:
-                self._rules.retry_unplaced_tasks()
+                self._transitions.retry_unplaced_tasks()
         return FORMAT, self._store.revision
 
     def _check_registration(self, name: object, registration: object) -> NodeRecord:
@@ -556,13 +575,13 @@ class TaskLog:
         assert isinstance(registration, int)
         record = self._nodes.record(name)
         if record is None:
-            raise form.invalid_registration_error(name, registration, "the node is not registered")
+            raise fmt.invalid_registration_error(name, registration, "the node is not registered")
         if record.registration != registration:
-            raise form.invalid_registration_error(
+            raise fmt.invalid_registration_error(
                 name, registration, "the node has registered again"
             )
-        if self._rules.is_expired(record):
-            raise form.invalid_registration_error(name, registration, "its lease has lapsed")
+        if self._transitions.is_expired(record):
+            raise fmt.invalid_registration_error(name, registration, "its lease has lapsed")
         return record
 
     # --- maintenance ------------------------------------------------------------------------------
@@ -585,13 +604,13 @@ class TaskLog:
             after = task.created
             if task.registration:
                 tasks.append(task)
-        moved_count = self._rules.replan(tasks)
+        moved_count = self._transitions.replan(tasks)
         return FORMAT, store.revision, len(tasks), moved_count, next_after
 
     def _tick(self, fields: Fields) -> Fields:
         expect_fields(fields, 2)
-        done = self._rules.run_deferred_work()
-        return FORMAT, self._store.revision, not done, self._rules.next_due()
+        done = self._transitions.run_deferred_work()
+        return FORMAT, self._store.revision, not done, self._transitions.next_due()
 
     def _set_retention(self, fields: Fields) -> Fields:
         expect_fields(fields, 4)
@@ -618,4 +637,4 @@ def _reject_token(task: Task, token: int) -> NoReturn:
         reason = f"task {task_id} is {STATE_NAMES[task.state]}: {task.reason}"
     else:
         reason = f"task {task_id} is {STATE_NAMES[task.state]}"
-    raise form.invalid_token_error(token, reason)
+    raise fmt.invalid_token_error(token, reason)

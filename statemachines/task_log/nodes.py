@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from statemachines import placement
 from statemachines.common.key_index import KeyIndex
-from statemachines.task_log import format as form
+from statemachines.task_log import format as fmt
 from statemachines.task_log.format import Node, NodeSpec, Task, TaskSpec
 
 DRAINED_REASON = "it is drained"
@@ -30,15 +30,15 @@ _JOB_CACHE_SIZE = 4096
 """The size of the cache of ``placement.Job`` objects, which cost more to build than to look up."""
 
 _NODE_KIND_NAMES: dict[int, placement.Kind] = {
-    form.ANY: "any",
-    form.CLOUD: "cloud",
-    form.EDGE: "edge",
+    fmt.ANY: "any",
+    fmt.CLOUD: "cloud",
+    fmt.EDGE: "edge",
 }
 _POLICY_NAMES: dict[int, placement.Policy] = {
-    form.BALANCED: "balanced",
-    form.COST: "cost",
-    form.LATENCY: "latency",
-    form.ENERGY: "energy",
+    fmt.BALANCED: "balanced",
+    fmt.COST: "cost",
+    fmt.LATENCY: "latency",
+    fmt.ENERGY: "energy",
 }
 
 
@@ -88,7 +88,7 @@ class WorkerState:
         """Forget what is known about the worker."""
         self.kinds: dict[str, None] | None = None
         self.unsupported_kinds: tuple[str, ...] = ()
-        self.slots = form.COUNT_MAX
+        self.slots = fmt.COUNT_MAX
         self.is_stalled = False
 
     def has_handler(self, kind: str) -> bool:
@@ -154,9 +154,9 @@ class NodeTable:
             self._schedulable_count -= not self.views[name].closed
         self._records[name] = record
         has_ended = previous is not None and (
-            record.registration != previous.registration or record.state == form.EXPIRED
+            record.registration != previous.registration or record.state == fmt.EXPIRED
         )
-        if previous is not None and previous.state == form.LIVE:
+        if previous is not None and previous.state == fmt.LIVE:
             self.timers.remove((previous.until, name))
             if has_ended:
                 self._deregister_worker(previous.registration)
@@ -168,7 +168,7 @@ class NodeTable:
             for label in record.spec.labels:
                 self._nodes_by_label.setdefault(label, {})[name] = view
         self._schedulable_count += not view.closed
-        if record.state == form.LIVE:
+        if record.state == fmt.LIVE:
             self.timers.add((record.until, name))
             worker = self._workers.get(record.registration)
             if worker is None:
@@ -210,7 +210,7 @@ class NodeTable:
         """Return the node's placement view, which is reused while the registration lasts."""
         spec = record.spec
         same_registration = previous is not None and previous.registration == record.registration
-        if same_registration and record.state == form.LIVE:
+        if same_registration and record.state == fmt.LIVE:
             view = self.views[spec.name]
             view.price, view.speed = spec.price, spec.speed
             view.delay, view.bandwidth = spec.delay, spec.bandwidth
@@ -220,7 +220,7 @@ class NodeTable:
         view.reported = record.load
         view.closed = (
             EXPIRED_REASON
-            if record.state == form.EXPIRED
+            if record.state == fmt.EXPIRED
             else DRAINED_REASON
             if record.drained
             else ""
@@ -258,7 +258,7 @@ class NodeTable:
             worker = self._workers[task.registration] = WorkerState(
                 task.registration, _NO_NODE, True
             )
-        if task.state == form.CLAIMED:
+        if task.state == fmt.CLAIMED:
             worker.claims.add(task.created)
             worker.claimed_demand += task.spec.demand
         else:
@@ -273,7 +273,7 @@ class NodeTable:
     def remove_task(self, task: Task) -> None:
         """Remove a task from its seat, before the task is moved or changed."""
         worker = self._workers[task.registration]
-        if task.state == form.CLAIMED:
+        if task.state == fmt.CLAIMED:
             worker.claims.remove(task.created)
             worker.claimed_demand -= task.spec.demand
         else:
@@ -298,12 +298,12 @@ class NodeTable:
             needs_reassignment = has_queued_tasks or len(worker.claims) > 0
         else:
             needs_reassignment = has_queued_tasks and bool(worker.view.closed)
-        is_listed = (
+        is_queued = (
             next(self.reassignment_queue.scan(worker.registration), None) == worker.registration
         )
-        if needs_reassignment and not is_listed:
+        if needs_reassignment and not is_queued:
             self.reassignment_queue.add(worker.registration)
-        elif is_listed and not needs_reassignment:
+        elif is_queued and not needs_reassignment:
             self.reassignment_queue.remove(worker.registration)
         if worker.is_deregistered and not needs_reassignment:
             del self._workers[worker.registration]
@@ -317,7 +317,7 @@ class NodeTable:
             if worker is None:
                 yield Node(*record, 0, 0, 0, 0)
             else:
-                backlog = 0 if worker.is_deregistered else form.clamp_estimate(worker.view.backlog)
+                backlog = 0 if worker.is_deregistered else fmt.clamp_estimate(worker.view.backlog)
                 yield Node(
                     *record, len(worker.queue), len(worker.claims), worker.claimed_demand, backlog
                 )

@@ -20,23 +20,23 @@ from paxos.core.state_machine import (
 )
 from statemachines.common.fields import Fields, fail_malformed, unpack_fields
 from statemachines.common.quota import QUOTA, SET_QUOTA_PERMISSION
-from statemachines.task_log import format as form
+from statemachines.task_log import format as fmt
 from statemachines.task_log import validation
 from statemachines.task_log.format import TaskChange, TaskLogLimits
 from statemachines.task_log.schedules import ScheduleTable
 from statemachines.task_log.store import TaskStore
 
 _WORKER_COMMANDS = (
-    form.REGISTER,
-    form.DECLARE_WORKER,
-    form.HEARTBEAT,
-    form.LEAVE,
-    form.CLAIM,
-    form.EXTEND,
-    form.PROGRESS,
-    form.COMPLETE,
-    form.FAIL,
-    form.RELEASE,
+    fmt.REGISTER,
+    fmt.DECLARE_WORKER,
+    fmt.HEARTBEAT,
+    fmt.LEAVE,
+    fmt.CLAIM,
+    fmt.EXTEND,
+    fmt.PROGRESS,
+    fmt.COMPLETE,
+    fmt.FAIL,
+    fmt.RELEASE,
 )
 
 
@@ -44,11 +44,11 @@ def command_permissions(
     command: bytes, store: TaskStore, schedules: ScheduleTable, limits: TaskLogLimits
 ) -> Iterator[RequiredPermission | Ownership]:
     """Yield the permissions that a command requires, given the current tasks in ``store``."""
-    fields = unpack_fields(command, form.FORMAT)
+    fields = unpack_fields(command, fmt.FORMAT)
     kind = fields[1]
-    if kind in form.SCHEDULER_COMMANDS:
+    if kind in fmt.SCHEDULER_COMMANDS:
         yield EXACT_REQUESTS_GATE
-    if kind in (form.SUBMIT, form.ENQUEUE):
+    if kind in (fmt.SUBMIT, fmt.ENQUEUE):
         specs = validation.check_submission(fields[2] if len(fields) == 3 else None, limits)
         for spec in specs:
             yield RequiredPermission("submit", spec.kind)
@@ -57,19 +57,19 @@ def command_permissions(
                     StoredPathPermission("read", stored_kind)
                     for stored_kind in _iter_stored_kind(store, other)
                 )
-    elif kind in (form.CANCEL, form.RETRY):
+    elif kind in (fmt.CANCEL, fmt.RETRY):
         yield _task_permission("submit", store, _parse_task_id(fields))
-    elif kind == form.SCHEDULE:
+    elif kind == fmt.SCHEDULE:
         task = validation.check_schedule(fields[2] if len(fields) == 3 else None, limits).task
         yield RequiredPermission("submit", task.kind)
         yield _schedule_permission(schedules, task.id)
-    elif kind == form.UNSCHEDULE:
+    elif kind == fmt.UNSCHEDULE:
         yield _schedule_permission(schedules, _parse_task_id(fields))
     elif kind in _WORKER_COMMANDS:
         yield RequiredPermission("claim")
-    elif kind == form.TICK:
+    elif kind == fmt.TICK:
         yield RequiredPermission("read", None)
-    elif kind in (form.DRAIN, form.REPLAN, form.RETAIN):
+    elif kind in (fmt.DRAIN, fmt.REPLAN, fmt.RETAIN):
         yield RequiredPermission("administer")
     elif kind == QUOTA:
         yield SET_QUOTA_PERMISSION
@@ -79,23 +79,23 @@ def command_permissions(
 
 def query_permissions(query: bytes, store: TaskStore) -> Iterator[RequiredPermission]:
     """Yield the permissions that a query or watch requires."""
-    fields = unpack_fields(query, form.FORMAT)
+    fields = unpack_fields(query, fmt.FORMAT)
     kind = fields[1]
-    if kind in (form.LIST_NODES, form.EXPLAIN):  # an explanation lists every worker
+    if kind in (fmt.LIST_NODES, fmt.EXPLAIN):  # an explanation lists every worker
         yield WorkerPermission("read")
-    elif kind == form.GET:
+    elif kind == fmt.GET:
         yield _task_permission("read", store, _parse_task_id(fields))
-    elif kind == form.LIST:
+    elif kind == fmt.LIST:
         yield RequiredPermission(
             "read", fields[3] if len(fields) > 3 and type(fields[3]) is str else ""
         )
-    elif kind in (form.STATS, QUOTA):
+    elif kind in (fmt.STATS, QUOTA):
         yield RequiredPermission("read", None)
-    elif kind in (form.BACKLOG, form.LIST_SCHEDULES):
+    elif kind in (fmt.BACKLOG, fmt.LIST_SCHEDULES):
         yield RequiredPermission("read")
-    elif kind == form.WATCH:
+    elif kind == fmt.WATCH:
         scope, name = fields[2:4] if len(fields) > 3 else (None, None)
-        if scope == form.SCOPE_TASK and type(name) is str:
+        if scope == fmt.SCOPE_TASK and type(name) is str:
             yield _task_permission("read", store, name)
             if len(fields) > 4 and type(fields[4]) is int:
                 yield from (
@@ -105,7 +105,7 @@ def query_permissions(query: bytes, store: TaskStore) -> Iterator[RequiredPermis
         else:
             yield (
                 RequiredPermission("claim")
-                if scope == form.SCOPE_WORK
+                if scope == fmt.SCOPE_WORK
                 else RequiredPermission("read")
             )
     else:

@@ -14,10 +14,10 @@ from typing import Any
 
 from statemachines import placement
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
-from statemachines.common.quota import ENTRY_BYTES
+from statemachines.common.quota import ENTRY_OVERHEAD_BYTES
 from statemachines.common.reader_history import RETENTION_FACTOR, ReaderHistory
 from statemachines.common.watch_index import WatchIndex
-from statemachines.task_log import format as form
+from statemachines.task_log import format as fmt
 from statemachines.task_log import validation
 from statemachines.task_log.clock import TaskClock
 from statemachines.task_log.format import (
@@ -48,7 +48,7 @@ class TaskQueries:
     Args:
         store: The tasks.
         nodes: The nodes.
-        rules: Supplies each task's placement requirements.
+        transitions: Supplies each task's placement requirements.
         clock: The time of the last command.
         limits: The task log's limits.
     """
@@ -57,25 +57,25 @@ class TaskQueries:
         self,
         store: TaskStore,
         nodes: NodeTable,
-        rules: TaskTransitions,
+        transitions: TaskTransitions,
         clock: TaskClock,
         limits: TaskLogLimits,
     ) -> None:
         self._store = store
         self._nodes = nodes
-        self._rules = rules
+        self._transitions = transitions
         self._clock = clock
         self._limits = limits
         self._watches = WatchIndex()
         self._reader_history: ReaderHistory[TaskChange | NodeChange] = ReaderHistory()
         self._queries: dict[int, Callable[[Fields], Fields]] = {
-            form.GET: self._get,
-            form.LIST: self._list_tasks,
-            form.LIST_NODES: self._list_nodes,
-            form.STATS: self._query_stats,
-            form.EXPLAIN: self._explain,
-            form.BACKLOG: self._query_backlog,
-            form.LIST_SCHEDULES: self._list_schedules,
+            fmt.GET: self._get,
+            fmt.LIST: self._list_tasks,
+            fmt.LIST_NODES: self._list_nodes,
+            fmt.STATS: self._query_stats,
+            fmt.EXPLAIN: self._explain,
+            fmt.BACKLOG: self._query_backlog,
+            fmt.LIST_SCHEDULES: self._list_schedules,
         }
 
     def run_query(self, fields: Fields) -> Fields:
@@ -139,14 +139,14 @@ class TaskQueries:
             tuple(store.count(state) for state in STATE_NAMES),
             len(store.unplaced_tasks),
             states[LIVE],
-            states[form.EXPIRED],
+            states[fmt.EXPIRED],
             store.keep_finished,
             store.keep_age,
             self._clock.calendar_now,
         )
         return FORMAT, *stats
 
-    def backlog(self) -> list[form.Backlog]:
+    def backlog(self) -> list[fmt.Backlog]:
         """Return the groups of ready tasks, oldest first, up to the size of one response."""
         rows = sorted(self._store.pool.backlog(), key=lambda row: row.since)
         bytes_left, results = self._limits.answer_bytes_max, []
@@ -164,7 +164,7 @@ class TaskQueries:
     def _list_schedules(self, fields: Fields) -> Fields:
         expect_fields(fields, 2)
         rows = []
-        for name, schedule in sorted(self._rules.schedules.by_name.items()):
+        for name, schedule in sorted(self._transitions.schedules.by_name.items()):
             task, when, missed, overlap = schedule.spec
             text = f"every {placement.decimal(when)} s" if isinstance(when, int) else when.text
             last = occurrence_id(name, schedule.last) if schedule.last else ""
@@ -176,25 +176,25 @@ class TaskQueries:
         validation.check_id(fields[2])
         task = self._store.find(fields[2])
         if task is None:
-            raise form.unknown_task_error(fields[2])
+            raise fmt.unknown_task_error(fields[2])
         revision = self._store.revision
         if task.state >= DONE:
             return FORMAT, revision, self._summarize_task(task), None, (), ()
-        job, views = self._rules.job(task), self._nodes.views
+        job, views = self._transitions.job(task), self._nodes.views
         record = self._nodes.record(task.node)
         if record is not None and record.registration == task.registration:
             # Exclude the task's own load from its node.
             view = replace(views[task.node])
             view.release(job)
             views = {**views, task.node: view}
-        if self._rules.late_binding:
-            explanation = self._rules.scheduler.explain(task, job, views)
+        if self._transitions.late_binding:
+            explanation = self._transitions.scheduler.explain(task, job, views)
         else:
             explanation = placement.explain(job, views, self._clock.calendar_now)
         candidates = [
             (
                 each.id,
-                *map(form.clamp_estimate, (*each.terms, each.cost, each.finish)),
+                *map(fmt.clamp_estimate, (*each.terms, each.cost, each.finish)),
                 each.late,
                 each.preferred,
             )
@@ -234,7 +234,11 @@ class TaskQueries:
             if pins := readers.matching_pins(revision, self._changed_keys(revision)):
                 change = store.changes[revision]
                 readers.retain(
-                    revision, change, ENTRY_BYTES + _change_bytes(change), pins, keep_changes
+                    revision,
+                    change,
+                    ENTRY_OVERHEAD_BYTES + _change_bytes(change),
+                    pins,
+                    keep_changes,
                 )
         readers.shrink(RETENTION_FACTOR * store.quota.history_bytes)
 
@@ -279,7 +283,7 @@ class TaskQueries:
                 return None
             # A stalled worker gets reservations again once it has sent a claim, even an empty one.
             if not worker.is_stalled:
-                first = self._rules.next_task(worker)
+                first = self._transitions.next_task(worker)
                 if first is None or not worker.has_capacity(first.spec.demand):
                     return None
         elif self._store.revision < registration:
@@ -296,7 +300,7 @@ class TaskQueries:
         revisions: Iterable[int] = range(max(first, store.oldest + 1), last + 1)
         if first <= store.oldest and (first <= last or first <= store.restore_revision):
             if (pin := readers.renew(pattern, first - 1)) is None:
-                raise form.compacted_error(first - 1, store.oldest, store.restore_revision)
+                raise fmt.compacted_error(first - 1, store.oldest, store.restore_revision)
             revisions = chain(pin.revisions_after(first - 1), revisions)
         readers.pin(pattern, max(first - 1, store.oldest))
         results, through = self._scan_changes(scope, name, revisions)
@@ -349,7 +353,7 @@ def _watch_key(scope: int, name: str) -> str:
 
 def _decode_watch(query: bytes) -> tuple[int, str, int]:
     fields = unpack_fields(query, FORMAT)
-    if fields[1] != form.WATCH:
+    if fields[1] != fmt.WATCH:
         fail_malformed("not a watch")
     expect_fields(fields, 5)
     _, _, scope, name, after = fields

@@ -16,7 +16,7 @@ from typing import Literal
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.requests import RequestInvalid as RequestInvalid
 from statemachines.common.requests import as_name_tuple, check, request
-from statemachines.task_log import format as form
+from statemachines.task_log import format as fmt
 from statemachines.task_log import validation
 from statemachines.task_log.format import (
     DEFAULT_LIMITS,
@@ -48,7 +48,7 @@ def micro(amount: Decimal | int | str) -> int:
         value = Decimal(amount)
     except InvalidOperation:
         raise RequestInvalid(f"not a decimal number: {amount!r}") from None
-    if not value.is_finite() or value.copy_abs() > form.QUANTITY_MAX:
+    if not value.is_finite() or value.copy_abs() > fmt.QUANTITY_MAX:
         raise RequestInvalid(f"out of range: {amount}")
     # Check the exponent first: as a fraction, 1E-1000000 would need a million digits.
     is_too_precise = bool(value) and value.adjusted() < -6
@@ -99,13 +99,13 @@ def task_spec(
         attempts,
         backoff,
         as_name_tuple(depends_on),
-        _enum_value(form.NODE_KINDS, node_kind, "kind of node"),
+        _enum_value(fmt.NODE_KINDS, node_kind, "kind of node"),
         tuple(sorted((labels or {}).items())),
         demand,
         size,
         data_node,
         data_bytes,
-        _enum_value(form.POLICIES, policy, "policy"),
+        _enum_value(fmt.POLICIES, policy, "policy"),
     )
     check(validation.check_task, tuple(spec), limits)
     return spec
@@ -132,7 +132,7 @@ def node_spec(
     """
     spec = NodeSpec(
         name,
-        _enum_value(form.NODE_KINDS, kind, "kind of node"),
+        _enum_value(fmt.NODE_KINDS, kind, "kind of node"),
         capacity,
         tuple(sorted((labels or {}).items())),
         price,
@@ -165,7 +165,7 @@ def submit_command(
     """
     fields = tuple(tuple(task) for task in tasks)
     check(validation.check_submission, fields, limits)
-    return _encode(form.ENQUEUE if wait_for_node else form.SUBMIT, fields)
+    return _encode(fmt.ENQUEUE if wait_for_node else fmt.SUBMIT, fields)
 
 
 def refusal_of_durations(
@@ -199,7 +199,7 @@ def register_command(
     """Build the command that registers a node, or updates its current ``registration``."""
     check(validation.check_node, tuple(node), limits)
     check(validation.check_count, registration, "the registration")
-    return _encode(form.REGISTER, node, registration)
+    return _encode(fmt.REGISTER, node, registration)
 
 
 def declare_command(
@@ -214,26 +214,26 @@ def declare_command(
     check(validation.check_node, tuple(node), limits)
     check(validation.check_count, registration, "the registration")
     check(validation.check_worker, sorted_kinds, slots)
-    return _encode(form.DECLARE_WORKER, node, registration, sorted_kinds, slots)
+    return _encode(fmt.DECLARE_WORKER, node, registration, sorted_kinds, slots)
 
 
 def report_command(node: str, registration: int, load: int) -> bytes:
     """Build a node's heartbeat, with its load in micro-units of capacity."""
     _check_registration(node, registration)
-    check(validation.check_count, load, "the load", 0, form.QUANTITY_MAX)
-    return _encode(form.HEARTBEAT, node, registration, load)
+    check(validation.check_count, load, "the load", 0, fmt.QUANTITY_MAX)
+    return _encode(fmt.HEARTBEAT, node, registration, load)
 
 
 def leave_command(node: str, registration: int) -> bytes:
     """Build the command that ends a registration and reassigns the node's tasks."""
     _check_registration(node, registration)
-    return _encode(form.LEAVE, node, registration)
+    return _encode(fmt.LEAVE, node, registration)
 
 
 def drain_command(node: str, drained: bool = True) -> bytes:
     """Build the command that stops (or resumes) placing new tasks on a node."""
     check(validation.check_name, node, "the name of the node")
-    return _encode(form.DRAIN, node, drained)
+    return _encode(fmt.DRAIN, node, drained)
 
 
 def claim_command(
@@ -247,7 +247,7 @@ def claim_command(
     _check_registration(node, registration)
     check(validation.check_count, count, "the number of tasks", 1, limits.claim_tasks_max)
     check(validation.check_lease, lease, limits)
-    return _encode(form.CLAIM, node, registration, count, lease)
+    return _encode(fmt.CLAIM, node, registration, count, lease)
 
 
 def extend_command(
@@ -262,7 +262,7 @@ def extend_command(
     fields = tuple(map(tuple, claims))
     check(validation.check_claims, fields, limits)
     check(validation.check_lease, lease, limits)
-    return _encode(form.EXTEND, node, registration, fields, lease)
+    return _encode(fmt.EXTEND, node, registration, fields, lease)
 
 
 def progress_command(
@@ -271,7 +271,7 @@ def progress_command(
     """Build the command that publishes a claimed task's progress to watchers."""
     _check_claim(task_id, token)
     check(validation.check_bytes, progress, "the progress", limits.progress_bytes_max)
-    return _encode(form.PROGRESS, task_id, token, progress)
+    return _encode(fmt.PROGRESS, task_id, token, progress)
 
 
 def complete_command(
@@ -280,7 +280,7 @@ def complete_command(
     """Build the command that completes a claimed task. It is idempotent for the same result."""
     _check_claim(task_id, token)
     check(validation.check_bytes, result, "the result", limits.payload_bytes_max)
-    return _encode(form.COMPLETE, task_id, token, result)
+    return _encode(fmt.COMPLETE, task_id, token, result)
 
 
 def fail_command(
@@ -296,7 +296,7 @@ def fail_command(
     """
     _check_claim(task_id, token)
     check(validation.check_reason, reason, limits)
-    return _encode(form.FAIL, task_id, token, reason, retry)
+    return _encode(fmt.FAIL, task_id, token, reason, retry)
 
 
 def give_back_command(
@@ -305,19 +305,19 @@ def give_back_command(
     """Build the command that releases a task this node cannot run, without using up an attempt."""
     _check_claim(task_id, token)
     check(validation.check_reason, reason, limits)
-    return _encode(form.RELEASE, task_id, token, reason)
+    return _encode(fmt.RELEASE, task_id, token, reason)
 
 
 def cancel_command(task_id: str) -> bytes:
     """Build the command that cancels an unfinished task and invalidates any claim on it."""
     check(validation.check_id, task_id)
-    return _encode(form.CANCEL, task_id)
+    return _encode(fmt.CANCEL, task_id)
 
 
 def retry_command(task_id: str) -> bytes:
     """Build the command that restarts a dead or cancelled task and resets its attempt count."""
     check(validation.check_id, task_id)
-    return _encode(form.RETRY, task_id)
+    return _encode(fmt.RETRY, task_id)
 
 
 def replan_command(after: int, limit: int, limits: TaskLogLimits = DEFAULT_LIMITS) -> bytes:
@@ -328,12 +328,12 @@ def replan_command(after: int, limit: int, limits: TaskLogLimits = DEFAULT_LIMIT
     """
     check(validation.check_count, after, "the revision")
     check(validation.check_count, limit, "the limit", 1, limits.replan_tasks_max)
-    return _encode(form.REPLAN, after, limit)
+    return _encode(fmt.REPLAN, after, limit)
 
 
 def tick_command() -> bytes:
     """Build the command that processes a limited number of due timers."""
-    return _encode(form.TICK)
+    return _encode(fmt.TICK)
 
 
 def retain_command(count: int, age: int = 0) -> bytes:
@@ -343,20 +343,20 @@ def retain_command(count: int, age: int = 0) -> bytes:
     """
     check(validation.check_count, count, "the number of finished tasks")
     check(validation.check_count, age, "the age")
-    return _encode(form.RETAIN, count, age)
+    return _encode(fmt.RETAIN, count, age)
 
 
-def schedule_command(spec: form.ScheduleSpec, limits: TaskLogLimits = DEFAULT_LIMITS) -> bytes:
+def schedule_command(spec: fmt.ScheduleSpec, limits: TaskLogLimits = DEFAULT_LIMITS) -> bytes:
     """Build the command that creates or updates a schedule. It is idempotent."""
     fields = tuple(tuple(each) if isinstance(each, tuple) else each for each in spec)
     check(validation.check_schedule, fields, limits)
-    return _encode(form.SCHEDULE, fields)
+    return _encode(fmt.SCHEDULE, fields)
 
 
 def unschedule_command(name: str) -> bytes:
     """Build the command that deletes a schedule. Its existing tasks are unaffected."""
     check(validation.check_schedule_name, name)
-    return _encode(form.UNSCHEDULE, name)
+    return _encode(fmt.UNSCHEDULE, name)
 
 
 # --- queries --------------------------------------------------------------------------------------
@@ -365,7 +365,7 @@ def unschedule_command(name: str) -> bytes:
 def get_query(task_id: str) -> bytes:
     """Build the query for one task, with its payload and result."""
     check(validation.check_id, task_id)
-    return _encode(form.GET, task_id)
+    return _encode(fmt.GET, task_id)
 
 
 def list_query(
@@ -377,7 +377,7 @@ def list_query(
     limits: TaskLogLimits = DEFAULT_LIMITS,
 ) -> bytes:
     """Build the query for a page of tasks in submission order. Empty filters match all tasks."""
-    number = _enum_value(form.STATE_NAMES, state, "state") if state else 0
+    number = _enum_value(fmt.STATE_NAMES, state, "state") if state else 0
     for name, label in ((kind, "the kind"), (node, "the node")):
         if name:
             check(validation.check_name, name, label)
@@ -385,45 +385,45 @@ def list_query(
     if limit is None:
         limit = limits.answer_items_max
     check(validation.check_count, limit, "the limit", 1)
-    return _encode(form.LIST, number, kind, node, after, limit)
+    return _encode(fmt.LIST, number, kind, node, after, limit)
 
 
 def nodes_query() -> bytes:
     """Build the query for all known nodes."""
-    return _encode(form.LIST_NODES)
+    return _encode(fmt.LIST_NODES)
 
 
 def stats_query() -> bytes:
     """Build the query for the task log's statistics."""
-    return _encode(form.STATS)
+    return _encode(fmt.STATS)
 
 
 def backlog_query() -> bytes:
     """Build the query for the number and age of ready tasks, by kind and labels."""
-    return _encode(form.BACKLOG)
+    return _encode(fmt.BACKLOG)
 
 
 def schedules_query() -> bytes:
     """Build the query for all schedules."""
-    return _encode(form.LIST_SCHEDULES)
+    return _encode(fmt.LIST_SCHEDULES)
 
 
 def explain_query(task_id: str) -> bytes:
     """Build the query that explains a task's placement, and where it would be placed now."""
     check(validation.check_id, task_id)
-    return _encode(form.EXPLAIN, task_id)
+    return _encode(fmt.EXPLAIN, task_id)
 
 
 def watch_query(scope: Scope, name: str, after: int) -> bytes:
     """Build a watch for changes after a revision: to everything, to one task or to one node."""
     check(validation.check_count, after, "the revision")
     if scope == "everything":
-        return _encode(form.WATCH, form.SCOPE_ALL, "", after)
+        return _encode(fmt.WATCH, fmt.SCOPE_ALL, "", after)
     if scope == "task":
         check(validation.check_id, name)
-        return _encode(form.WATCH, form.SCOPE_TASK, name, after)
+        return _encode(fmt.WATCH, fmt.SCOPE_TASK, name, after)
     check(validation.check_name, name, "the name of the node")
-    return _encode(form.WATCH, form.SCOPE_NODE, name, after)
+    return _encode(fmt.WATCH, fmt.SCOPE_NODE, name, after)
 
 
 def work_query(node: str, registration: int) -> bytes:
@@ -432,7 +432,7 @@ def work_query(node: str, registration: int) -> bytes:
     The watch responds as soon as a claim would either get a task or be rejected.
     """
     _check_registration(node, registration)
-    return _encode(form.WATCH, form.SCOPE_WORK, node, registration)
+    return _encode(fmt.WATCH, fmt.SCOPE_WORK, node, registration)
 
 
 # --- validation and encoding ----------------------------------------------------------------------

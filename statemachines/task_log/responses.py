@@ -13,8 +13,8 @@ from typing import Any
 
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.requests import AnswerInvalid as AnswerInvalid
-from statemachines.common.requests import response_fields, response_list, response_row
-from statemachines.task_log import format as form
+from statemachines.common.requests import decode_response_fields, expect_list, expect_row
+from statemachines.task_log import format as fmt
 from statemachines.task_log.format import (
     FORMAT,
     Node,
@@ -31,7 +31,7 @@ class TaskUnknown(CommandFailed):
     """The task was never submitted, or it finished and is no longer retained."""
 
     def __init__(self, task_id: str) -> None:
-        super().__init__(str(form.unknown_task_error(task_id)))
+        super().__init__(str(fmt.unknown_task_error(task_id)))
         self.task_id = task_id
 
 
@@ -44,7 +44,7 @@ class TokenInvalid(CommandFailed):
     """
 
     def __init__(self, token: int, why: str) -> None:
-        super().__init__(str(form.invalid_token_error(token, why)))
+        super().__init__(str(fmt.invalid_token_error(token, why)))
         self.token = token
         self.why = why
 
@@ -59,7 +59,7 @@ class RegistrationInvalid(CommandFailed):
     """
 
     def __init__(self, node: str, registration: int, why: str) -> None:
-        super().__init__(str(form.invalid_registration_error(node, registration, why)))
+        super().__init__(str(fmt.invalid_registration_error(node, registration, why)))
         self.node = node
         self.registration = registration
         self.why = why
@@ -75,7 +75,7 @@ class ChangesCompacted(CommandFailed):
     """
 
     def __init__(self, revision: int, oldest: int, begins: int = 0) -> None:
-        super().__init__(str(form.compacted_error(revision, oldest, begins)))
+        super().__init__(str(fmt.compacted_error(revision, oldest, begins)))
         self.revision = revision
         self.oldest = oldest
         self.restored = revision < begins
@@ -332,9 +332,7 @@ class ChangeBatch:
 def decode_submit(data: bytes, slot: int = 0) -> Submitted:
     """Decode the response to ``submit_command``."""
     revision, created = _decode_fields(data, 2)
-    return Submitted(
-        revision, tuple(response_row(each, 2) for each in response_list(created)), slot
-    )
+    return Submitted(revision, tuple(expect_row(each, 2) for each in expect_list(created)), slot)
 
 
 def decode_register(data: bytes, slot: int = 0) -> Registered:
@@ -359,8 +357,8 @@ def decode_claim(data: bytes, slot: int = 0) -> Claimed:
     """Decode the response to ``claim_command``."""
     revision, rows, queued = _decode_fields(data, 3)
     claims = []
-    for row in response_list(rows):
-        spec, *rest = response_row(row, 4)
+    for row in expect_list(rows):
+        spec, *rest = expect_row(row, 4)
         claims.append(Claim(_decode_spec(spec), *rest))
     return Claimed(revision, tuple(claims), queued, slot)
 
@@ -368,15 +366,15 @@ def decode_claim(data: bytes, slot: int = 0) -> Claimed:
 def decode_extend(data: bytes, slot: int = 0) -> Extended:
     """Decode the response to ``extend_command``."""
     revision, until, held = _decode_fields(data, 3)
-    return Extended(revision, until, response_list(held), slot)
+    return Extended(revision, until, expect_list(held), slot)
 
 
 def decode_fail(data: bytes, slot: int = 0) -> Failed:
     """Decode the response to ``fail_command``."""
     revision, state = _decode_fields(data, 2)
-    if type(state) is not int or state not in form.STATE_NAMES:
+    if type(state) is not int or state not in fmt.STATE_NAMES:
         raise AnswerInvalid(f"invalid response: unknown task state {state!r}")
-    return Failed(revision, form.STATE_NAMES[state], slot)
+    return Failed(revision, fmt.STATE_NAMES[state], slot)
 
 
 def decode_replan(data: bytes, slot: int = 0) -> Replanned:
@@ -406,16 +404,16 @@ def decode_get(data: bytes, slot: int = 0) -> TaskRead:
 def decode_list(data: bytes, slot: int = 0) -> TaskPage:
     """Decode the response to ``list_query``."""
     revision, tasks, next_after = _decode_fields(data, 3)
-    return TaskPage(revision, tuple(map(_decode_task, response_list(tasks))), next_after, slot)
+    return TaskPage(revision, tuple(map(_decode_task, expect_list(tasks))), next_after, slot)
 
 
 def decode_nodes(data: bytes, slot: int = 0) -> NodeList:
     """Decode the response to ``nodes_query``."""
     revision, rows = _decode_fields(data, 2)
     nodes = []
-    for row in response_list(rows):
-        spec, *rest = response_row(row, len(Node._fields))
-        nodes.append(Node(NodeSpec(*response_row(spec, len(NodeSpec._fields))), *rest))
+    for row in expect_list(rows):
+        spec, *rest = expect_row(row, len(Node._fields))
+        nodes.append(Node(NodeSpec(*expect_row(spec, len(NodeSpec._fields))), *rest))
     return NodeList(revision, tuple(nodes), slot)
 
 
@@ -435,17 +433,16 @@ def decode_unschedule(data: bytes) -> bool:
     return bool(_decode_fields(data, 1)[0])
 
 
-def decode_schedules(data: bytes) -> list[form.ScheduleSummary]:
+def decode_schedules(data: bytes) -> list[fmt.ScheduleSummary]:
     """Decode the response to ``schedules_query``."""
     return [
-        form.ScheduleSummary(*response_row(row, 7))
-        for row in response_list(*_decode_fields(data, 1))
+        fmt.ScheduleSummary(*expect_row(row, 7)) for row in expect_list(*_decode_fields(data, 1))
     ]
 
 
-def decode_backlog(data: bytes) -> list[form.Backlog]:
+def decode_backlog(data: bytes) -> list[fmt.Backlog]:
     """Decode the response to ``backlog_query``."""
-    return [form.Backlog(*response_row(row, 5)) for row in response_list(*_decode_fields(data, 1))]
+    return [fmt.Backlog(*expect_row(row, 5)) for row in expect_list(*_decode_fields(data, 1))]
 
 
 def decode_explain(data: bytes, slot: int = 0) -> TaskExplanation:
@@ -455,8 +452,8 @@ def decode_explain(data: bytes, slot: int = 0) -> TaskExplanation:
         revision,
         _decode_task(task),
         chosen,
-        tuple(Candidate(*response_row(each, 10)) for each in response_list(candidates)),
-        tuple(response_row(each, 2) for each in response_list(refused)),
+        tuple(Candidate(*expect_row(each, 10)) for each in expect_list(candidates)),
+        tuple(expect_row(each, 2) for each in expect_list(refused)),
         slot,
     )
 
@@ -464,19 +461,19 @@ def decode_explain(data: bytes, slot: int = 0) -> TaskExplanation:
 def decode_watch(data: bytes, slot: int = 0) -> ChangeBatch:
     """Decode the response to ``watch_query``, or the empty response to ``work_query``."""
     revision, changes = _decode_fields(data, 2)
-    return ChangeBatch(revision, tuple(map(_decode_change, response_list(changes))), slot)
+    return ChangeBatch(revision, tuple(map(_decode_change, expect_list(changes))), slot)
 
 
 def decode_failure(failure: CommandFailed) -> CommandFailed:
     """Return the typed error that matches a failure's message, or else the failure itself."""
     text = str(failure)
-    if (task := form.parse_unknown_task(text)) is not None:
+    if (task := fmt.parse_unknown_task(text)) is not None:
         return TaskUnknown(task)
-    if (token := form.parse_token_error(text)) is not None:
+    if (token := fmt.parse_token_error(text)) is not None:
         return TokenInvalid(*token)
-    if (registration := form.parse_registration_error(text)) is not None:
+    if (registration := fmt.parse_registration_error(text)) is not None:
         return RegistrationInvalid(*registration)
-    if (compaction_info := form.parse_compacted_error(text)) is not None:
+    if (compaction_info := fmt.parse_compacted_error(text)) is not None:
         return ChangesCompacted(*compaction_info)
     return failure
 
@@ -485,19 +482,19 @@ def decode_failure(failure: CommandFailed) -> CommandFailed:
 
 
 def _decode_fields(data: bytes, count: int) -> tuple[Any, ...]:
-    return response_fields(data, count, FORMAT, "the task log")
+    return decode_response_fields(data, count, FORMAT, "the task log")
 
 
 def _decode_spec(fields: object) -> TaskSpec:
-    return TaskSpec(*response_row(fields, len(TaskSpec._fields)))
+    return TaskSpec(*expect_row(fields, len(TaskSpec._fields)))
 
 
 def _decode_task(fields: object) -> Task:
-    spec, *rest = response_row(fields, len(Task._fields))
+    spec, *rest = expect_row(fields, len(Task._fields))
     return Task(_decode_spec(spec), *rest)
 
 
 def _decode_change(fields: object) -> TaskChange | NodeChange:
     if type(fields) is tuple and len(fields) == len(TaskChange._fields):
         return TaskChange(*fields)
-    return NodeChange(*response_row(fields, len(NodeChange._fields)))
+    return NodeChange(*expect_row(fields, len(NodeChange._fields)))

@@ -13,7 +13,7 @@ from itertools import chain
 from statemachines.common.fields import Fields
 from statemachines.common.quota import Quota
 from statemachines.common.snapshot_records import SnapshotDamaged
-from statemachines.task_log import format as form
+from statemachines.task_log import format as fmt
 from statemachines.task_log.clock import ClockReading, TaskClock
 from statemachines.task_log.format import (
     NodeChange,
@@ -44,7 +44,7 @@ _SCHEDULE_TAG = "schedule"
 
 
 def snapshot_records(
-    store: TaskStore, nodes: NodeTable, rules: TaskTransitions, clock: TaskClock
+    store: TaskStore, nodes: NodeTable, transitions: TaskTransitions, clock: TaskClock
 ) -> Iterator[Fields]:
     """Capture the current state, and return an iterator that produces its records lazily."""
     records = nodes.records()
@@ -58,7 +58,7 @@ def snapshot_records(
         store.keep_finished,
         store.keep_age,
         clock.now,
-        rules.sweep_cursor,
+        transitions.sweep_cursor,
         len(records),
         len(capture.changes),
         *((clock.offset, len(clock_jumps)) if clock.has_calendar else ()),
@@ -67,14 +67,14 @@ def snapshot_records(
     return chain(
         _iter_records(header, clock_jumps, records, capture),
         store.quota.records(store.default_quota),
-        list(_scheduler_records(nodes, rules)) if rules.late_binding else (),
+        list(_scheduler_records(nodes, transitions)) if transitions.late_binding else (),
     )
 
 
-def _scheduler_records(nodes: NodeTable, rules: TaskTransitions) -> Iterator[Fields]:
+def _scheduler_records(nodes: NodeTable, transitions: TaskTransitions) -> Iterator[Fields]:
     yield (_SCHEDULER_TAG,)
     for record in nodes.records():
-        if record.state == form.LIVE:
+        if record.state == fmt.LIVE:
             worker = nodes.worker(record.registration)
             # Kinds are joined, because an array in a record has at most 64 items.
             kinds = None if worker.kinds is None else " ".join(worker.kinds)
@@ -86,7 +86,7 @@ def _scheduler_records(nodes: NodeTable, rules: TaskTransitions) -> Iterator[Fie
                 worker.slots,
                 worker.is_stalled,
             )
-    for _, schedule in sorted(rules.schedules.by_name.items()):
+    for _, schedule in sorted(transitions.schedules.by_name.items()):
         yield _SCHEDULE_TAG, *schedule
 
 
@@ -107,7 +107,7 @@ def load_state(
     records: Iterator[Fields],
     store: TaskStore,
     nodes: NodeTable,
-    rules: TaskTransitions,
+    transitions: TaskTransitions,
     clock: TaskClock,
 ) -> None:
     """Load snapshot records into empty state objects.
@@ -125,7 +125,7 @@ def load_state(
             store.keep_finished,
             store.keep_age,
             now,
-            rules.sweep_cursor,
+            transitions.sweep_cursor,
             node_count,
             change_count,
             *extra,
@@ -142,15 +142,15 @@ def load_state(
         for node in _take_records(records, node_count):
             nodes.put(NodeRecord(NodeSpec(*node[0]), *node[1:]))
         for change in _take_records(records, change_count):
-            is_task = change[2] == form.TASK_CHANGE
+            is_task = change[2] == fmt.TASK_CHANGE
             store.changes[change[0]] = TaskChange(*change) if is_task else NodeChange(*change)
         for record in records:
             if record[0] == _SCHEDULER_TAG:
-                rules.late_binding = True
+                transitions.late_binding = True
             elif record[0] == _WORKER_TAG:
                 _load_worker(nodes.worker(record[1]), record[2:])
             elif record[0] == _SCHEDULE_TAG:
-                rules.schedules.put(Schedule(_decode_schedule_spec(record[1]), *record[2:]))
+                transitions.schedules.put(Schedule(_decode_schedule_spec(record[1]), *record[2:]))
             elif (quota := Quota.from_record(record)) is None:
                 store.add(Task(TaskSpec(*record[0]), *record[1:]))
             else:
@@ -170,8 +170,8 @@ def _load_worker(worker: WorkerState, fields: Fields) -> None:
 
 
 def _decode_schedule_spec(fields: Fields) -> ScheduleSpec:
-    task, when, *rules = fields
-    return ScheduleSpec(TaskSpec(*task), when if type(when) is int else Timetable(*when), *rules)
+    task, when, *policies = fields
+    return ScheduleSpec(TaskSpec(*task), when if type(when) is int else Timetable(*when), *policies)
 
 
 def _take_records(records: Iterator[Fields], count: int) -> Iterable[Fields]:

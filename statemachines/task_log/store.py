@@ -20,8 +20,8 @@ import weakref
 from collections.abc import Iterable, Iterator, Sequence
 
 from statemachines.common.key_index import KeyIndex
-from statemachines.common.quota import ENTRY_BYTES, Quota
-from statemachines.task_log import format as form
+from statemachines.common.quota import ENTRY_OVERHEAD_BYTES, Quota
+from statemachines.task_log import format as fmt
 from statemachines.task_log.clock import next_timer_date, next_timer_time
 from statemachines.task_log.format import NodeChange, Task, TaskChange
 from statemachines.task_log.nodes import NodeTable, queue_key
@@ -30,7 +30,7 @@ from statemachines.task_log.pool import ReadyPool
 
 def task_bytes(task: Task) -> int:
     """Return the bytes that a task is charged against the quota."""
-    return ENTRY_BYTES + len(task.spec.payload) + len(task.result or b"")
+    return ENTRY_OVERHEAD_BYTES + len(task.spec.payload) + len(task.result or b"")
 
 
 class TaskStore:
@@ -82,7 +82,7 @@ class TaskStore:
         self._create_revisions: dict[str, int] = {}  # by id
         self._submission_order: KeyIndex[int] = KeyIndex()  # ``created`` of all tasks
         self._state_index: dict[int, KeyIndex[int]] = {
-            state: KeyIndex() for state in form.STATE_NAMES
+            state: KeyIndex() for state in fmt.STATE_NAMES
         }
         self._kind_index: dict[str, KeyIndex[int]] = {}
         self._node_index: dict[str, KeyIndex[int]] = {}  # by node
@@ -119,7 +119,7 @@ class TaskStore:
     @property
     def finished_count(self) -> int:
         """The number of DONE, DEAD and CANCELLED tasks."""
-        return self.count(form.DONE) + self.count(form.DEAD) + self.count(form.CANCELLED)
+        return self.count(fmt.DONE) + self.count(fmt.DEAD) + self.count(fmt.CANCELLED)
 
     def first_blocked_dependent(self, task_id: str) -> int | None:
         """Return the creation revision of the first BLOCKED task waiting for this one, or None."""
@@ -180,7 +180,7 @@ class TaskStore:
         self._state_index[task.state].add(created)
         if task.node:
             _get_or_create_index(self._node_index, task.node).add(created)
-        if task.state < form.DONE:
+        if task.state < fmt.DONE:
             self._pin_dependencies(task)
         self._add_blockers(created, task.missing)
         self._index_task(task)
@@ -200,9 +200,9 @@ class TaskStore:
                 _remove_from_index(self._node_index, old.node, created)
             if new.node:
                 _get_or_create_index(self._node_index, new.node).add(created)
-        if old.state < form.DONE <= new.state:
+        if old.state < fmt.DONE <= new.state:
             self._unpin_dependencies(old)
-        elif new.state < form.DONE <= old.state:
+        elif new.state < fmt.DONE <= old.state:
             self._pin_dependencies(new)
         if old.missing != new.missing:
             new_blockers = frozenset(new.missing)
@@ -237,11 +237,11 @@ class TaskStore:
             self.calendar_timers.add((date, created))
         if task.registration:
             self._nodes.add_task(task)
-        elif state == form.READY:
+        elif state == fmt.READY:
             self.unplaced_tasks.add(queue_key(task))
-        if state == form.READY:
+        if state == fmt.READY:
             self.pool.add(task)
-        if state < form.DONE:
+        if state < fmt.DONE:
             self.state_bytes += task_bytes(task)
         else:
             self.history_bytes += task_bytes(task)
@@ -259,11 +259,11 @@ class TaskStore:
             self.calendar_timers.remove((date, created))
         if task.registration:
             self._nodes.remove_task(task)
-        elif state == form.READY:
+        elif state == fmt.READY:
             self.unplaced_tasks.remove(queue_key(task))
-        if state == form.READY:
+        if state == fmt.READY:
             self.pool.remove(task)
-        if state < form.DONE:
+        if state < fmt.DONE:
             self.state_bytes -= task_bytes(task)
         else:
             self.history_bytes -= task_bytes(task)
@@ -292,7 +292,7 @@ class TaskStore:
     def _update_blocked_dependents(self, name: str, has_dependents: bool) -> None:
         """Update the index when a task gains its first or loses its last waiting dependent."""
         task = self.find(name)
-        if task is None or task.state < form.DONE:
+        if task is None or task.state < fmt.DONE:
             return
         if has_dependents:
             self.unblock_queue.add((task.revision, task.created))
@@ -305,7 +305,7 @@ class TaskStore:
             self._dependent_counts[name] = count + 1
             if count == 0:
                 dependency = self.find(name)
-                if dependency is not None and dependency.state >= form.DONE:
+                if dependency is not None and dependency.state >= fmt.DONE:
                     self.deletable_tasks.remove((dependency.revision, dependency.created))
 
     def _unpin_dependencies(self, task: Task) -> None:
@@ -316,7 +316,7 @@ class TaskStore:
                 continue
             del self._dependent_counts[name]
             dependency = self.find(name)
-            if dependency is not None and dependency.state >= form.DONE:
+            if dependency is not None and dependency.state >= fmt.DONE:
                 self.deletable_tasks.add((dependency.revision, dependency.created))
 
     # --- captures --------------------------------------------------------------------------------

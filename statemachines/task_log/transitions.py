@@ -27,7 +27,7 @@ from typing import NamedTuple
 from statemachines import placement
 from statemachines.common.fields import Fields
 from statemachines.placement.batch import place_many
-from statemachines.task_log import format as form
+from statemachines.task_log import format as fmt
 from statemachines.task_log.clock import TaskClock
 from statemachines.task_log.format import (
     BLOCKED,
@@ -51,7 +51,7 @@ from statemachines.task_log.scheduler import RESERVATION_TTL_US, Scheduler
 from statemachines.task_log.schedules import ScheduleTable
 from statemachines.task_log.store import TaskStore
 
-_SWEEP_START_KEY = (-form.COUNT_MAX, 0)
+_SWEEP_START_KEY = (-fmt.COUNT_MAX, 0)
 
 
 class NodeChoice(NamedTuple):
@@ -335,15 +335,15 @@ class TaskTransitions:
         """End a claim with a failed attempt."""
         if not retry:
             return self.finish(task, DEAD, reason)
-        if self.late_binding and reason == form.no_handler_reason(task.node, task.spec.kind):
+        if self.late_binding and reason == fmt.no_handler_reason(task.node, task.spec.kind):
             worker = self._nodes.worker(task.registration)
-            if worker.kinds is None and len(worker.unsupported_kinds) < form.TASK_KINDS_MAX:
+            if worker.kinds is None and len(worker.unsupported_kinds) < fmt.TASK_KINDS_MAX:
                 worker.unsupported_kinds = tuple(
                     sorted({*worker.unsupported_kinds, task.spec.kind})
                 )
             if not worker.has_handler(task.spec.kind):
                 return self.release(task, reason)
-        backoff = min(task.spec.backoff << (task.attempt - 1), form.BACKOFF_US_MAX)
+        backoff = min(task.spec.backoff << (task.attempt - 1), fmt.BACKOFF_US_MAX)
         return self._retry(task, reason, backoff)
 
     def release(self, task: Task, reason: str) -> Task:
@@ -385,7 +385,7 @@ class TaskTransitions:
             other = self._store.find(name)
             assert other is not None  # a dependency of an unfinished task is always retained
             if other.state in (DEAD, CANCELLED):
-                state = form.STATE_NAMES[other.state]
+                state = fmt.STATE_NAMES[other.state]
                 return self.finish(task, DEAD, f"it depends on {name}, which is {state}")
             if other.state != DONE:
                 missing.append(name)
@@ -572,7 +572,7 @@ class TaskTransitions:
 
     def _estimate_fields(self, candidate: placement.Candidate) -> Fields:
         return self._clock.calendar_now, *map(
-            form.clamp_estimate, (*candidate.terms, candidate.cost)
+            fmt.clamp_estimate, (*candidate.terms, candidate.cost)
         )
 
     # --- nodes ------------------------------------------------------------------------------------
@@ -584,7 +584,7 @@ class TaskTransitions:
             spec = new.spec
             self._store.record_change(
                 NodeChange(
-                    self._store.revision, self._clock.calendar_now, form.NODE_CHANGE,
+                    self._store.revision, self._clock.calendar_now, fmt.NODE_CHANGE,
                     spec.name, spec.kind, new.state, new.drained,
                 )
             )  # fmt: skip

@@ -48,21 +48,21 @@ def check_state(layout: StateLayout, requests: Iterable[type]) -> None:
             )
         if not isinstance(value, (*DATA_TYPES, dataclasses.Field)):
             continue
-        is_variable = isinstance(value, dataclasses.Field) or (
+        looks_like_field = isinstance(value, dataclasses.Field) or (
             isinstance(value, _MUTABLE_CONTAINER_TYPES) and not value
         )
         if is_strict:
-            is_lost_on_restart = is_variable or not attribute.isupper()
+            is_lost_on_restart = looks_like_field or not attribute.isupper()
         else:
             is_lost_on_restart = not attribute.startswith("_") and (
-                is_variable or _is_assigned(attribute, [cls, *requests])
+                looks_like_field or _is_assigned(attribute, [cls, *requests])
             )
         if is_lost_on_restart:
-            fix = (
+            hint = (
                 "give it a type annotation" if annotation is None else "add @dataclass to its class"
             )
             raise TypeError(
-                f"{name}.{attribute} is not a field, so a restart would lose its value: {fix}. If"
+                f"{name}.{attribute} is not a field, so a restart would lose its value: {hint}. If"
                 " it is a constant, annotate it with ClassVar"
             )
     for attribute in layout.undeclared_attributes(layout.factory()) if is_strict else ():

@@ -101,7 +101,7 @@ class Generation:
                 name: {
                     "fields": self.commands[name],
                     "result": schema_of(result_annotation(each)),
-                    "needs": name in self.hooks.guarded_commands,
+                    "needs": name in self.hooks.custom_acl_commands,
                 }
                 for name, each in self.requests.commands.items()
             },

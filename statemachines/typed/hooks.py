@@ -34,8 +34,8 @@ class OptionalHooks:
     Attributes:
         has_timers: Whether the state has ``due()`` and ``pass_time(at)``.
         has_skip_numbers: Whether the state has ``skip_numbers(least)``.
-        guarded_commands: The commands that have ``needs(state)``, by wire name.
-        guarded_reads: The queries and watches that have it.
+        custom_acl_commands: The commands that have ``needs(state)``, by wire name.
+        custom_acl_reads: The queries and watches that have it.
 
     Raises:
         TypeError: A class has a method that only a hand-written machine can use, or a hook
@@ -51,19 +51,19 @@ class OptionalHooks:
         self.has_skip_numbers = _is_hook(state, "skip_numbers", 1)
         if not self.has_skip_numbers and _method_signature(state, "skip_numbers") is not None:
             report_unused(state, "skip_numbers", "it must be skip_numbers(self, least)")
-        guarded_classes = {}
+        custom_acl_classes = {}
         for each in classes:
             if _is_hook(each, "needs", 1):
-                guarded_classes[wire_name(each)] = each
+                custom_acl_classes[wire_name(each)] = each
             elif _method_signature(each, "needs") is not None:
                 report_unused(
                     each, "needs", "to declare permissions, it must be needs(self, state)"
                 )
-        self.guarded_commands = {
-            n: each for n, each in guarded_classes.items() if n in requests.commands
+        self.custom_acl_commands = {
+            n: each for n, each in custom_acl_classes.items() if n in requests.commands
         }
-        self.guarded_reads = {
-            n: each for n, each in guarded_classes.items() if n not in requests.commands
+        self.custom_acl_reads = {
+            n: each for n, each in custom_acl_classes.items() if n not in requests.commands
         }
 
 
@@ -98,7 +98,7 @@ def _is_hook(cls: type, name: str, arguments: int) -> bool:
 
 
 def _has_timers(state: type, report_unused: Callable[[type, str, str], None]) -> bool:
-    advice = "timers need both due(self) and pass_time(self, at)"
+    hint = "timers need both due(self) and pass_time(self, at)"
     due = _method_signature(state, "due")
     if due is not None and _is_hook(state, "pass_time", 1) and _is_hook(state, "due", 0):
         if issubclass(state, State) and re.search(r"\bdate|\btime", str(due.return_annotation)):
@@ -108,30 +108,28 @@ def _has_timers(state: type, report_unused: Callable[[type, str, str], None]) ->
             )
         return True
     if _method_signature(state, "pass_time") is not None:
-        report_unused(state, "pass_time", advice)
+        report_unused(state, "pass_time", hint)
     elif due is not None and not due.parameters:
         return_type = str(due.return_annotation).removeprefix("typing.")
         if due.return_annotation is due.empty or return_type in ("int | None", "Optional[int]"):
-            report_unused(state, "due", advice)
+            report_unused(state, "due", hint)
     return False
 
 
-def _reject_unused_hook(cls: type, name: str, advice: str) -> None:
+def _reject_unused_hook(cls: type, name: str, hint: str) -> None:
     raise TypeError(
-        f"the replica would never call {cls.__qualname__}.{name}: {advice}. If it is a helper,"
+        f"the replica would never call {cls.__qualname__}.{name}: {hint}. If it is a helper,"
         " rename it"
     )
 
 
-def _warn_unused_hook(cls: type, name: str, advice: str) -> None:
+def _warn_unused_hook(cls: type, name: str, hint: str) -> None:
     # With a plain state this is not an error, because released programs may have such a helper.
-    warnings.warn(f"the replica never calls {cls.__qualname__}.{name}: {advice}", stacklevel=2)
+    warnings.warn(f"the replica never calls {cls.__qualname__}.{name}: {hint}", stacklevel=2)
 
 
 def _reject_unsupported_methods(cls: type) -> None:
-    for name, (parameters, advice) in _UNSUPPORTED_METHODS.items():
+    for name, (parameters, hint) in _UNSUPPORTED_METHODS.items():
         signature = _method_signature(cls, name)
         if signature is not None and parameters in (None, list(signature.parameters)):
-            raise TypeError(
-                f"{cls.__qualname__}.{name} is never called in a typed machine: {advice}"
-            )
+            raise TypeError(f"{cls.__qualname__}.{name} is never called in a typed machine: {hint}")

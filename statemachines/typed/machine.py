@@ -217,7 +217,7 @@ class Machine(Generic[S]):
 
     def command_needs(self, command: bytes) -> Iterable[RequiredPermission | Ownership]:
         """Return the permissions that a command requires."""
-        parsed = _parse_if_known(command, self._guarded_commands)
+        parsed = _parse_if_known(command, self._custom_acl_commands)
         if parsed is None:
             return _DEFAULT_COMMAND_PERMISSIONS
         permissions = partial(
@@ -229,7 +229,7 @@ class Machine(Generic[S]):
 
     def query_needs(self, query: bytes) -> Iterable[RequiredPermission]:
         """Return the permissions that a query or watch requires."""
-        classes = self._generation.hooks.guarded_reads
+        classes = self._generation.hooks.custom_acl_reads
         parsed = _parse_if_known(query, classes)
         if parsed is None:
             return _DEFAULT_QUERY_PERMISSIONS
@@ -262,7 +262,7 @@ class Machine(Generic[S]):
         self._generation = self._find_generation(version)
         self._commands, self._queries, self._watches = self._generation.requests
         self._has_timers = self._generation.hooks.has_timers
-        self._guarded_commands = self._generation.hooks.guarded_commands
+        self._custom_acl_commands = self._generation.hooks.custom_acl_commands
         self._schema_gate: SchemaGate | None = None
 
     def describe(self) -> bytes:
@@ -287,7 +287,7 @@ class Machine(Generic[S]):
         self._switch_version(version)
         if not schema:
             # Releases before feature level 6 ignore these hooks, and may still be members.
-            self._has_timers, self._guarded_commands = False, {}
+            self._has_timers, self._custom_acl_commands = False, {}
             self._switch_store_type(PlainStore)
             return
         try:
@@ -316,8 +316,8 @@ class Machine(Generic[S]):
             raise MachineIncompatible(reason)
         commands = active["commands"]
         self._has_timers = active["timers"]
-        self._guarded_commands = {
-            n: c for n, c in self._guarded_commands.items() if commands.get(n, {}).get("needs")
+        self._custom_acl_commands = {
+            n: c for n, c in self._custom_acl_commands.items() if commands.get(n, {}).get("needs")
         }
         self._schema_gate = SchemaGate(generation, commands)
 
@@ -333,12 +333,12 @@ class Machine(Generic[S]):
     def rehearse(self, version: int, at: Stamp) -> Iterable[bytes]:
         """Migrate a copy of the state to ``version``, and return its lazily encoded snapshot."""
         steps = range(self._version + 1, version + 1)
-        is_trivial = (
+        can_reuse_items = (
             type(self) is Machine  # a subclass may have overridden ``migrate`` or ``snapshot``
             and isinstance(self._store, TransactionalStore)
             and all(self._find_generation(each).can_reuse_items(each) for each in steps)
         )
-        machine_copy = copy.copy(self) if is_trivial else self._fork()
+        machine_copy = copy.copy(self) if can_reuse_items else self._fork()
         for each in steps:
             machine_copy.migrate(at.at_version(each))
         chunks = (
@@ -346,7 +346,9 @@ class Machine(Generic[S]):
         )
         # Validated items can always be stored, so read only what the activation's digest covers.
         return (
-            list(islice(chunks, MIGRATION_CHECK_BYTES // CHUNK_BYTES_MAX)) if is_trivial else chunks
+            list(islice(chunks, MIGRATION_CHECK_BYTES // CHUNK_BYTES_MAX))
+            if can_reuse_items
+            else chunks
         )
 
     # --- the check of slots that precede the first activation ---

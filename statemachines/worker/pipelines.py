@@ -16,7 +16,7 @@ from msgpack import UnpackException, packb, unpackb
 
 from paxos.core.errors import PaxosError
 from statemachines.common.requests import as_name_tuple
-from statemachines.task_log import format as form
+from statemachines.task_log import format as fmt
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import Task, TaskChange, TaskSpec
 from statemachines.task_log.requests import NodeKind, Policy, RequestInvalid, task_spec
@@ -56,7 +56,7 @@ class TaskNotDone(PaxosError):
     """
 
     def __init__(self, task: Task) -> None:
-        state = form.STATE_NAMES[task.state]
+        state = fmt.STATE_NAMES[task.state]
         super().__init__(f"task {task.spec.id} is {state}: {task.reason or 'no reason was given'}")
         self.task = task
 
@@ -127,9 +127,9 @@ async def wait_result(
             task = (await log.get(task_id)).task
             if task is None:
                 raise TaskUnknown(task_id)
-            if task.state == form.DONE and task.result is not None:
+            if task.state == fmt.DONE and task.result is not None:
                 return task.result
-            if task.state >= form.DONE:
+            if task.state >= fmt.DONE:
                 raise TaskNotDone(task)
             after = task.revision
         try:
@@ -145,9 +145,9 @@ async def _wait_finished(
     async for change in log.watch("task", task_id, after=after):
         if not isinstance(change, TaskChange):
             continue
-        if change.state >= form.DONE:
+        if change.state >= fmt.DONE:
             return
-        if change.state == form.CLAIMED and change.progress:
+        if change.state == fmt.CLAIMED and change.progress:
             on_progress(change.id, change.progress)
 
 

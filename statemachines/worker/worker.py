@@ -27,7 +27,7 @@ import trio
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
 from paxos.exception_groups import unwrap_groups
-from statemachines.task_log import format as form
+from statemachines.task_log import format as fmt
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import NodeSpec
 from statemachines.task_log.responses import (
@@ -149,7 +149,7 @@ class TaskWorker:
         self._get_external_load = load
         self._on_event = observe
         self._limits = log.limits
-        self._heartbeat_interval_s = node.lease / form.MICRO / BEATS_PER_LEASE
+        self._heartbeat_interval_s = node.lease / fmt.MICRO / BEATS_PER_LEASE
         self._registration = 0  # 0 if not registered
         self._has_declared_kinds = (
             False  # whether the task log knows the kinds, which needs feature level 8
@@ -271,7 +271,7 @@ class TaskWorker:
 
     def _set_next_due(self, delay_us: int | None) -> None:
         """Record the microseconds until the task log's next timer, or None if there is none."""
-        delay_s = math.inf if delay_us is None else delay_us / form.MICRO
+        delay_s = math.inf if delay_us is None else delay_us / fmt.MICRO
         self._next_timer_at = trio.current_time() + delay_s
         self._timer_notifier.notify()
 
@@ -304,7 +304,7 @@ class TaskWorker:
     async def _register_with_kinds(self, registration: int) -> Registered | None:
         """Register with the task kinds. Return None if the cluster does not support that yet."""
         # With too many kinds to declare, the task log learns the missing ones from failures.
-        accepts_any_kind = ANY_KIND in self._handlers or len(self._handlers) > form.TASK_KINDS_MAX
+        accepts_any_kind = ANY_KIND in self._handlers or len(self._handlers) > fmt.TASK_KINDS_MAX
         kinds = None if accepts_any_kind else list(self._handlers)
         try:
             response = await self._log.declare(self._node, registration, kinds, self._concurrency)
@@ -331,7 +331,7 @@ class TaskWorker:
             WorkerReplaced: The node has a newer live registration.
         """
         for node in (await self._connectivity.call_with_retry(self._log.nodes)).nodes:
-            if node.spec.name != self._node.name or node.state != form.LIVE:
+            if node.spec.name != self._node.name or node.state != fmt.LIVE:
                 continue
             if node.registration > self._registration:
                 raise WorkerReplaced(
@@ -562,7 +562,7 @@ class TaskWorker:
         handler = self._handlers.get(spec.kind) or self._handlers.get(ANY_KIND)
         try:
             if handler is None:
-                raise TaskFailed(form.no_handler_reason(self._node.name, spec.kind))
+                raise TaskFailed(fmt.no_handler_reason(self._node.name, spec.kind))
             job = Job(
                 id=spec.id,
                 kind=spec.kind,

@@ -51,7 +51,7 @@ def is_in(imported: str, module: str) -> bool:
 
 
 @pytest.mark.slow
-def test_agreement_does_not_import_election_or_serving_modules() -> None:
+def test_safety_modules_do_not_import_election_or_serving_modules() -> None:
     needed = transitive_imports(AGREEMENT, load_below("paxos.core"))
     assert {"acceptor", "learner", "proposer", "config", "records"} <= needed
     assert needed & FORBIDDEN_MODULES == set()

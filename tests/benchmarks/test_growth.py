@@ -17,7 +17,9 @@ SMALL = Cost("keys", 1_000, MINIMAL, 6.0, 4.0, 0.1, (2.0, 9.0, 2.5), 2.0, 2.0, 0
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_leader_subprocess_reports_equal_call_counts_for_both_sizes(tmp_path: Path) -> None:
+def test_benchmark_subprocess_reports_equal_call_counts_for_100_and_300_keys(
+    tmp_path: Path,
+) -> None:
     shapes = [
         Shape("keys", 100, MINIMAL, keys=100, entries=2_000, submissions=2, slots=10),
         Shape("keys", 300, MINIMAL, keys=300, entries=2_000, submissions=2, slots=10),
@@ -31,19 +33,19 @@ def test_leader_subprocess_reports_equal_call_counts_for_both_sizes(tmp_path: Pa
     assert not list(tmp_path.iterdir())
 
 
-def test_cost_is_flat_by_calls_and_by_the_median_of_cpu_times() -> None:
+def test_call_count_and_median_cpu_growth_within_limits_are_reported_as_flat() -> None:
     large = replace(SMALL, size=1_000_000, c_calls=4.9, us=(3.0, 3.4, 50.0))
     calls, cpu = growth_factors([SMALL, large])
     assert calls == ["keys", MINIMAL, "calls", "1.090", "up to 1.1", "flat"]
     assert cpu == ["keys", MINIMAL, "CPU", "1.360", "up to 1.4", "flat"]
 
 
-def test_cost_that_grows_is_not_flat() -> None:
+def test_cost_growth_over_the_limits_is_reported_as_not_flat() -> None:
     large = replace(SMALL, size=1_000_000, c_calls=5.1, us=(3.0, 3.6, 50.0))
     assert [row[-1] for row in growth_factors([SMALL, large])] == ["NOT FLAT", "NOT FLAT"]
 
 
-def test_costs_of_different_parts_or_machines_are_not_compared() -> None:
+def test_costs_of_different_dimensions_or_state_machines_are_not_compared() -> None:
     assert (
         growth_factors([SMALL, replace(SMALL, part="sessions"), replace(SMALL, machine=CONFIG)])
         == []
@@ -51,7 +53,7 @@ def test_costs_of_different_parts_or_machines_are_not_compared() -> None:
 
 
 @pytest.mark.parametrize(("c_calls", "status"), [(4.9, None), (5.1, 1)])
-def test_growth_that_is_not_flat_ends_with_status_1(
+def test_benchmark_exits_1_if_cost_growth_exceeds_the_limit(
     monkeypatch: pytest.MonkeyPatch, c_calls: float, status: int | None
 ) -> None:
     large = replace(SMALL, size=1_000_000, c_calls=c_calls)

@@ -40,13 +40,13 @@ def run_record(samples: Samples, **failures: list[str]) -> Record:
 
 
 @pytest.mark.parametrize("benchmark", page.read_records())
-def test_pages_match_the_saved_record(benchmark: str) -> None:
+def test_docs_match_the_saved_benchmark_results(benchmark: str) -> None:
     for name, part in page.parts(benchmark, page.read_records()[benchmark]).items():
         text = (page.ROOT / name).read_text(encoding="utf-8")
         assert page.replaced(text, benchmark, part) == text
 
 
-def test_main_table_shows_the_ratio_to_the_best_peer_and_ignores_the_floor() -> None:
+def test_main_table_shows_the_ratio_to_the_best_peer_and_ignores_the_baseline() -> None:
     figures = {"multipaxos": 6.0, "etcd": 2.0, "ZooKeeper": 4.0, "NATS": 3.0, "floor": 9.0}
     samples = {name: {WRITES: [value], CPU: [value]} for name, value in figures.items()}
     text = page.section(run_record(samples))
@@ -54,7 +54,7 @@ def test_main_table_shows_the_ratio_to_the_best_peer_and_ignores_the_floor() -> 
     assert f"| {CPU} | 6 | 2 | 4 | 3 | 9 | 3.00 |" in text
 
 
-def test_embedded_table_compares_with_the_better_setting_and_keeps_the_main_table(
+def test_embedded_table_uses_the_faster_pysyncobj_mode_and_keeps_the_main_table(
     tmp_path: Path,
 ) -> None:
     written = tmp_path / page.PAGE_NAME
@@ -108,7 +108,7 @@ def test_page_without_exactly_one_marker_pair_is_rejected(text: str) -> None:
         page.replaced(text, "peers", "figures")
 
 
-def test_target_compares_with_the_best_peer_and_is_unknown_without_one_of_them() -> None:
+def test_target_ratio_uses_the_best_peer_and_is_none_if_a_peer_has_no_samples() -> None:
     samples = {"multipaxos": {WRITES: [9e3]}, "etcd": {WRITES: [2e3]}, "NATS": {WRITES: [3e3]}}
     assert measured(samples, TWICE) == 3.0
     assert measured({**samples, "NATS": {}}, TWICE) is None

@@ -51,7 +51,7 @@ def test_report_covers_the_operations_since_the_previous_report(
     assert tally.report()["done"] == 0
 
 
-def test_systems_alternate_and_failures_are_recorded_with_the_samples(
+def test_benchmark_alternates_the_run_order_and_records_failures(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     order: list[str] = []
@@ -83,7 +83,9 @@ def test_systems_alternate_and_failures_are_recorded_with_the_samples(
     }
 
 
-def test_failover_is_measured_even_if_a_delayed_load_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failover_is_measured_even_if_a_workload_with_added_latency_fails(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def put_load(_servers: None, load: Load, _window_s: float) -> Mapping[str, float]:
         if load.delayed:
             raise ClusterFailed("timed out")

@@ -70,7 +70,7 @@ def test_watches_that_one_batch_wakes_do_not_each_scan_the_batch(exact: bool) ->
     assert lines(run, 300) <= GROWTH_MAX * lines(run, 30)
 
 
-def test_staging_a_change_copies_none_of_the_earlier_ones() -> None:
+def test_staging_a_change_does_not_copy_earlier_staged_changes() -> None:
     store = MvccStore(10)
     for number in range(2000):
         store.stage(str(number), b"", "", 0)
@@ -81,7 +81,7 @@ def test_staging_a_change_copies_none_of_the_earlier_ones() -> None:
     assert min(peak_bytes(lambda n: store.stage(str(n), None, "", 0), n) for n in range(5)) < 2000
 
 
-def test_changing_a_grant_copies_none_of_the_others() -> None:
+def test_adding_a_grant_does_not_copy_existing_grants() -> None:
     acl = AccessControlList()
     acl.name_administrator("admin")
 

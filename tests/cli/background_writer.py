@@ -38,7 +38,7 @@ class Writer:
                     await client.config.put("count", self.written + 1)
                     self.written += 1
 
-    def goes_on(self) -> None:
+    def assert_progress(self) -> None:
         """Wait until it has written more."""
         before = self.written
         wait_until(lambda: bool(self.trouble) or self.written > before + 5, "it writes on")

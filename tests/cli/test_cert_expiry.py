@@ -95,16 +95,16 @@ def test_ca_is_renewed_under_writes_and_again_after_it_has_expired(tmp_path: Pat
         cluster.leader()
         assert "the certificate of CA" in cluster("status").output
         with writing(load(alice / "cluster.toml")) as writer:
-            writer.goes_on()
+            writer.assert_progress()
             assert cluster("cert", "renew").exit_code == 0
             wait_until(lambda: "expires" not in cluster("status").output, "all nodes reload")
             wait_until(
                 lambda: any("no longer trusted" in cluster.log(node) for node in cluster.nodes),
                 "connections are reopened",
             )
-            writer.goes_on()
+            writer.assert_progress()
             assert cluster("cert", "renew", "--in", str(alice)).exit_code == 0
-            writer.goes_on()
+            writer.assert_progress()
         assert (alice / "tls/authority.pem").read_bytes() == (tls / "authority.pem").read_bytes()
         for node in cluster.nodes:
             cluster.end(node)
@@ -116,7 +116,7 @@ def test_ca_is_renewed_under_writes_and_again_after_it_has_expired(tmp_path: Pat
 
 @pytest.mark.slow
 @pytest.mark.parametrize("days", [10, -1])
-def test_shared_ca_is_renewed_in_its_bundles(days: int, tmp_path: Path) -> None:
+def test_certificate_bundles_work_after_shared_ca_renewal(days: int, tmp_path: Path) -> None:
     shared, tls = ("--shared", str(tmp_path / "ca")), tmp_path / "ca/tls"
     url, admin = f"tls://127.0.0.1:{free_base_port(1)}", tls / "administrator-admin.pem"
     options = {"url": url, "tls_cert": tls / "node-any.pem"}

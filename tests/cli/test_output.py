@@ -78,7 +78,9 @@ def test_sparkline_falls_back_to_ascii(monkeypatch: pytest.MonkeyPatch) -> None:
     assert DemoReporter().render_sparkline([0, 1, 8]) == " ▁█"
 
 
-def test_narrator_prints_all_text_literally_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_demo_reporter_does_not_interpret_markup_on_a_terminal(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     class Terminal(io.StringIO):
         encoding = "utf-8"
 

@@ -149,7 +149,7 @@ def follow(tmp_path, monkeypatch):
     ],
     ids=lambda value: value[:20],
 )
-def test_advised_grant_is_accepted_and_allows_the_request(follow, name, right, path, granted):
+def test_suggested_grant_is_accepted_and_allows_the_request(follow, name, right, path, granted):
     grant = follow(refusal(name, Grant(name, right, "config", path)))
     assert (grant.who, grant.right, grant.path) == (name, right, granted)
     rights = AccessControlList()

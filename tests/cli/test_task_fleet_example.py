@@ -96,7 +96,9 @@ def test_example_checker_detects_each_violation(fleet: ModuleType, change: Any, 
     assert any(why in line for line in fleet.check(told))
 
 
-def test_expected_report_result_concatenates_its_inputs_in_order(fleet: ModuleType) -> None:
+def test_expected_result_of_a_report_task_concatenates_its_inputs_in_order(
+    fleet: ModuleType,
+) -> None:
     frame, _, report = fleet.tasks()[:3]
     assert fleet.expected(frame) == "FRAME-0-LEFT;"
     assert fleet.expected(report) == "REPORT-0:FRAME-0-LEFT;FRAME-0-RIGHT;"

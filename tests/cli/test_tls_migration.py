@@ -18,7 +18,7 @@ ENCRYPTED = {"tcp": "tls", "ws": "wss"}
 
 def restart_each(cluster: Replicas, writer: Writer) -> None:
     for node in cluster.nodes:
-        writer.goes_on()
+        writer.assert_progress()
         assert cluster.end(node) == 0
         cluster.start(node)
         # Wait for this node to catch up before restarting the next.
@@ -40,12 +40,12 @@ def test_plaintext_cluster_migrates_to_tls_under_writes(transport: str, tmp_path
                 url = cluster.url(node).replace(transport, ENCRYPTED[transport], 1)
                 moved = cluster("member", "update", str(node), "--url", url)
                 assert moved.exit_code == 0, moved.output
-            writer.goes_on()
+            writer.assert_progress()
         text = cluster.config.read_text()
         cluster.config.write_text(text.replace("plain = true\n", ""))
         with writing(load(cluster.config)) as writer:
             restart_each(cluster, writer)
-            writer.goes_on()
+            writer.assert_progress()
         rows = cluster.status()
         assert {row["certificate"]["name"] for row in rows.values()} == {
             f"node {node}" for node in cluster.nodes

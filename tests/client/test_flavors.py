@@ -98,7 +98,7 @@ def test_request_outcomes_are_the_same_in_trio_asyncio_and_blocking_clients(run:
 
 
 @pytest.mark.parametrize("run", FLAVORS.values(), ids=FLAVORS)
-def test_repr_of_a_client_and_its_parts_shows_their_state(run: Any) -> None:
+def test_repr_of_client_result_store_and_lock_shows_their_state(run: Any) -> None:
     clients = []
 
     async def scenario(client: Any) -> None:

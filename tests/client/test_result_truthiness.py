@@ -70,6 +70,6 @@ SOMETHING: Any = object()
         (Outcome(seed=1), Outcome(seed=1, number=3)),
     ],
 )
-def test_result_is_false_unless_it_reports_success(good: object, bad: object) -> None:
+def test_result_is_truthy_only_on_success(good: object, bad: object) -> None:
     assert good
     assert not bad

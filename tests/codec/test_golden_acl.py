@@ -56,6 +56,6 @@ def test_change_record_bytes_with_requester_identity_are_unchanged(
     assert codec.decode_record(golden) == record
 
 
-def test_name_that_is_too_long_is_refused() -> None:
+def test_overlong_sender_name_is_rejected() -> None:
     with pytest.raises(ValueError, match="at most 1024 bytes"):
         codec.encode_sender("x" * 1025)

@@ -34,6 +34,8 @@ def test_record_bytes_with_a_chained_timestamp_are_unchanged() -> None:
 @pytest.mark.parametrize(
     "entry", [f"34 92 2a {BYTES}", "44 92 2a 94 c0 c400 05 09", "44 92 2a 94 01 c400 05 c0"]
 )
-def test_chained_value_in_an_older_format_or_without_a_field_is_rejected(entry: str) -> None:
+def test_chained_timestamp_record_in_an_old_format_or_missing_a_field_is_rejected(
+    entry: str,
+) -> None:
     with pytest.raises(codec.ProtocolError):
         codec.decode_record(bytes.fromhex(entry))

@@ -18,7 +18,7 @@ ENTRY_BYTES = "91 c6 00000017 0000000000000003 0000000000000002 0003 696e76 7b7d
 
 
 @pytest.mark.parametrize(("message", "frame"), list(zip(MESSAGES_6, FRAMES, strict=True)), ids=str)
-def test_message_bytes_are_unchanged(message, frame):
+def test_level_6_message_bytes_are_unchanged(message, frame):
     assert codec.encode(message) == bytes.fromhex(frame)
     assert codec.decode(bytes.fromhex(frame)) == message
 
@@ -55,6 +55,6 @@ def test_malformed_activation_stops_batch_decoding(item):
 
 
 @pytest.mark.parametrize("frame", ["33 91 c3 07", "33 91 c3 94 a0 00 01 c400", "33 91 01"])
-def test_malformed_report_is_rejected(frame):
+def test_malformed_version_report_is_rejected(frame):
     with pytest.raises(codec.ProtocolError):
         codec.decode(bytes.fromhex(frame))

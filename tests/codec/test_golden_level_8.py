@@ -34,7 +34,7 @@ def test_rehearsal_report_bytes_are_unchanged():
     ],
     ids=str,
 )
-def test_entry_bytes_are_unchanged(entry, item):
+def test_level_8_batch_item_bytes_are_unchanged(entry, item):
     assert encode_batch_item(entry) == bytes.fromhex(item)
     assert codec.unpack_batch(bytes.fromhex(item)) == [entry]
 
@@ -42,7 +42,7 @@ def test_entry_bytes_are_unchanged(entry, item):
 @pytest.mark.parametrize(
     "item", ["90", "93 c401ff c400 c400", "93 c400 01 c400", "94" + "c400" * 4]
 )
-def test_malformed_entry_stops_batch_decoding(item):
+def test_malformed_batch_item_stops_batch_decoding(item):
     assert codec.unpack_batch(bytes.fromhex(item)) == [Malformed(0, 0)]
 
 

@@ -92,7 +92,7 @@ def test_path_with_an_empty_segment_or_control_character_is_invalid(path):
         ),
     ],
 )
-def test_new_grant_below_feature_level_7_fails_as_in_older_releases(grant, text):
+def test_grant_that_needs_feature_level_7_fails_below_it_with_the_old_error_text(grant, text):
     acl = table()
     acl.feature = FEATURE_KV - 1
     with pytest.raises(CommandFailed) as caught:

@@ -112,7 +112,7 @@ def test_votes_and_prepares_are_sent_only_after_a_durable_write() -> None:
 
 def test_leader_sends_accept_before_its_own_write_and_votes_after_it() -> None:
     cluster, leader = started()
-    cluster.hold_writes(leader)
+    cluster.pause_sync(leader)
     cluster.submit(leader, 7, OpenSession(1))
     assert {t.target for t in cluster.messages if isinstance(t.message, Accept)} == set(
         others(cluster, leader)
@@ -129,7 +129,7 @@ def test_prepare_is_not_resent_until_its_ballot_is_durable() -> None:
     cluster, leader = started()
     cluster.stop(leader)
     for node in cluster.replicas:
-        cluster.hold_writes(node)
+        cluster.pause_sync(node)
     prepared: list[InFlightMessage] = []
 
     def unless_prepare(transit: InFlightMessage) -> bool:
@@ -151,7 +151,7 @@ def test_prepare_is_not_resent_until_its_ballot_is_durable() -> None:
 def test_leader_with_a_hung_disk_steps_down_although_reads_succeed() -> None:
     """Without its own writes no batch forms; barriers that complete must not hide that."""
     cluster, leader = started()
-    cluster.hold_writes(leader)
+    cluster.pause_sync(leader)
     cluster.submit(leader, 7, OpenSession(1))
     cluster.run(0.1)
     cluster.submit(leader, 7, OpenSession(2))
@@ -315,7 +315,7 @@ def test_catch_up_on_a_slow_connection_uses_only_one_peer() -> None:
 def test_catch_up_serves_only_decided_slots() -> None:
     cluster, leader = started()
     cluster.open_session(leader, 7)
-    cluster.hold_writes(leader)
+    cluster.pause_sync(leader)
     cluster.submit(leader, 7, OpenSession(2))
     cluster.messages.clear()
     asker = cluster.identity[others(cluster, leader)[0]]
@@ -345,7 +345,7 @@ def test_duplicate_decisions_are_not_applied_or_logged_again() -> None:
     cluster.run(0.2)
     node, other = others(cluster, leader)
     written = len(cluster.log[node])
-    known = cluster.replicas[leader].acceptor.held(1)
+    known = cluster.replicas[leader].acceptor.entry_at(1)
     assert known is not None
     answer = Decided(1, (known.value, NOOP), 2)
     cluster.handle(node, Received(cluster.identity[other], answer))
@@ -401,7 +401,7 @@ def test_leader_that_sees_a_newer_leader_steps_down_and_redirects_clients() -> N
 
 def test_leader_steps_down_if_another_value_is_decided_in_its_slot() -> None:
     cluster, leader = started()
-    cluster.hold_writes(leader)
+    cluster.pause_sync(leader)
     cluster.submit(leader, 7, OpenSession(1))
     other = cluster.identity[others(cluster, leader)[0]]
     cluster.handle(leader, Received(other, Decided(1, (Value(9, b""),), 1)))
@@ -508,7 +508,7 @@ def test_oversized_submission_is_rejected_with_the_limit() -> None:
 
 def test_submission_to_a_full_queue_is_rejected_with_a_retry_delay() -> None:
     cluster, leader = started(limits=Limits(pending_bytes_max=10), alpha=1)
-    cluster.hold_writes(leader)
+    cluster.pause_sync(leader)
     for first in range(1, 4):
         cluster.handle(leader, Submitted([Submission(7, 1, first, wrap_submission(b"x" * 7))]))
     refused = [m for _, _, m in answers(cluster, Overloaded) if isinstance(m, Overloaded)]
@@ -544,7 +544,7 @@ def test_queued_submission_of_a_disconnected_client_is_not_proposed() -> None:
     """The client retries on its next connection."""
     cluster, leader = started()
     session = cluster.open_session(leader, 7)
-    cluster.hold_writes(leader)
+    cluster.pause_sync(leader)
     cluster.submit(leader, 7, put(session, 1, b"proposed"))
     cluster.submit(leader, 7, put(session, 2, b"waiting"))
     cluster.submit(leader, 8, OpenSession(5))

@@ -78,7 +78,7 @@ def test_request_of_an_evicted_session_is_reported_as_expired() -> None:
 
 def test_pending_request_is_reported_as_proposed_or_queued() -> None:
     cluster, leader, session = started()
-    cluster.hold_writes(leader)
+    cluster.pause_sync(leader)
     cluster.submit(leader, 7, put(session, 1))
     cluster.submit(leader, 7, put(session, 3))
     follower = next(node for node in cluster.replicas if node != leader)

@@ -7,7 +7,7 @@ from typing import Any
 from msgpack import packb, unpackb
 
 from statemachines.config_copy.machine import ConfigCopy
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 
 KEYS = ("site-7/fps", "a/1")
 """The keys whose changes are falsified."""
@@ -25,7 +25,7 @@ class Honest(ConfigCopy):
 
     def _told(self, query: bytes, true: bytes) -> bytes:
         fields, answer = unpackb(query, use_list=False), list(unpackb(true, use_list=False))
-        if fields[1] == form.CHANGES_SINCE:
+        if fields[1] == fmt.CHANGES_SINCE:
             answer[1:] = self.tell(*answer[1:])
         return packb(answer)
 
@@ -63,7 +63,7 @@ class Invents(Honest):
 
     def tell(self, through: int, items: Any) -> tuple[int, Any]:
         at = through + 50
-        return at, [(item[0], b"99", form.TEXT, at, at, 1, 0) for item in items[:1]]
+        return at, [(item[0], b"99", fmt.TEXT, at, at, 1, 0) for item in items[:1]]
 
 
 class InventsWithNews(Invents):

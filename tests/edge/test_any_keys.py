@@ -28,7 +28,7 @@ from statemachines.config_copy.requests import (
     switch_state_commands,
 )
 from statemachines.edge_config import client
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.types import (
     Compare,
@@ -59,7 +59,7 @@ class Downgradable:
         return super().watch(self._as_read(query))
 
     def _as_read(self, query):
-        return request(*unpack_fields(query, form.FORMAT)) if self.is_old else query
+        return request(*unpack_fields(query, fmt.FORMAT)) if self.is_old else query
 
 
 class Store(Downgradable, EdgeConfig):
@@ -196,7 +196,7 @@ async def test_large_revision_is_applied_atomically_and_keeps_its_events():
 def test_commands_for_long_keys_fit_the_command_limit():
     items = [("\U0001f600" * 60_000 + str(n), None, "", 0, 1, 0, 0) for n in range(20)]
     commands = list(
-        apply_changes_commands(CopyPosition("id", ("",), 0), 1, items, form.FORMAT_WITH_LEASES)
+        apply_changes_commands(CopyPosition("id", ("",), 0), 1, items, fmt.FORMAT_WITH_LEASES)
     )
     assert max(map(len, commands)) <= UPLOAD_BYTES_MAX
 
@@ -246,11 +246,11 @@ async def test_cluster_upgrade_keeps_the_history_of_a_fully_synced_edge():
         await settle()
         assert (
             await detect_query_format(client_of(edge), "config", virtual_network.SCOPE)
-            == form.FORMAT
+            == fmt.FORMAT
         )
 
 
-def copy_of(scope, number=form.FORMAT_WITH_LEASES):
+def copy_of(scope, number=fmt.FORMAT_WITH_LEASES):
     place = virtual_network.MachineHost(ConfigCopy())
     for command in switch_state_commands(CopyPosition("id", scope, 5), [], MODE_REPLACE, number):
         place.apply(command)
@@ -305,4 +305,4 @@ async def test_pending_writes_are_hidden_from_etcd_clients_and_from_old_clients(
 @with_virtual_time
 async def test_replay_rejects_a_write_that_an_older_release_rejected():
     with pytest.raises(CommandFailed, match="unknown format"):
-        copy_of(("",), form.FORMAT).apply(client.put_command("/a", b"1"))
+        copy_of(("",), fmt.FORMAT).apply(client.put_command("/a", b"1"))

@@ -17,7 +17,7 @@ SHARED = ("defaults/", "eu/defaults/", ".schemas")
 
 
 @pytest.mark.parametrize("own", ["eu/site-7/", "eu/site-7"])
-def test_site_name_is_the_only_unshared_prefix_regardless_of_order(own):
+def test_site_name_is_derived_from_the_only_unshared_prefix_in_any_order(own):
     for scope in permutations((*SHARED, own)):
         assert choose_site(scope, None, None) == ("eu/site-7", "")
 

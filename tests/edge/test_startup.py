@@ -56,7 +56,9 @@ async def test_edge_starts_after_its_first_start_was_killed(left, tmp_path):
 
 @pytest.mark.parametrize("lost", [["cluster.toml"], ["cluster.toml", "site.json"]], ids=len)
 @trio_test
-async def test_log_that_was_used_is_never_mistaken_for_an_interrupted_start(lost, tmp_path):
+async def test_used_directory_with_missing_files_is_not_treated_as_an_interrupted_start(
+    lost, tmp_path
+):
     data = tmp_path / "edge"
     async with Cluster(tmp_path / "cluster").up() as client, edge_client(client.urls[0], data):
         pass
@@ -93,7 +95,7 @@ async def test_offline_edge_serves_its_copy_for_the_same_scopes_in_any_order(tmp
 
 @pytest.mark.slow
 @trio_test
-async def test_edge_without_a_usable_certificate_serves_and_uploads_once_it_has_one(tmp_path):
+async def test_edge_with_a_missing_certificate_serves_locally_and_defers_uploads(tmp_path):
     machines = {"config": "statemachines.edge_config:EdgeConfig"}
     secure = cluster.bootstrap_cluster(
         tmp_path / "c", replicas=1, machines=machines, secure=True, base_port=free_base_port(1)

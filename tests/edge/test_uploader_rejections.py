@@ -19,7 +19,7 @@ from paxos.errors import OutcomeUnknown, RequestForbidden, RequestRefused
 from statemachines.common.quota import QUOTA_EXCEEDED_PREFIX
 from statemachines.config_copy.machine import FEATURE_UPLOAD_LIMIT, UPLOAD_BYTES_MAX
 from statemachines.edge_config import client
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.machine import EdgeConfig
 from tests.edge import loopback
 from tests.edge.upload_fakes import Cluster, Edge
@@ -32,7 +32,7 @@ class LimitedCluster(Cluster):
 
     def __init__(self, command_bytes_max=2 * MIB, value_bytes_max=MIB, seed=0):
         super().__init__(random.Random(seed))
-        self.machine = EdgeConfig(form.EdgeConfigLimits(value_bytes_max=value_bytes_max))
+        self.machine = EdgeConfig(fmt.EdgeConfigLimits(value_bytes_max=value_bytes_max))
         self.command_bytes_max = command_bytes_max
         self.error = None
 
@@ -166,7 +166,7 @@ async def test_edge_replicates_the_largest_transaction_that_the_cluster_accepts(
 def test_write_with_invalid_json_is_saved_as_a_conflict():
     cluster = LimitedCluster()
     edge = Edge(cluster)
-    edge.apply(msgpack.packb((form.FORMAT, form.PUT, "a/1", b"{", form.JSON)))
+    edge.apply(msgpack.packb((fmt.FORMAT, fmt.PUT, "a/1", b"{", fmt.JSON)))
     edge.apply(client.put_command("a/2", b"next"))
     drain(edge)
     assert saved(cluster, edge.judged[0]) == {"a/1": b"{"}

@@ -174,7 +174,7 @@ async def test_write_during_a_slow_fsync_is_not_acknowledged_and_times_out(found
         assert [outcome.data for outcome in outcomes] == [b"2"]
 
 
-async def test_in_process_request_times_out_on_time(found, autojump_clock):
+async def test_in_process_request_times_out_at_its_deadline(found, autojump_clock):
     async with paxos.open_node(found(), 1) as node:
         await node.client.read(NAME, b"")
         began = trio.current_time()

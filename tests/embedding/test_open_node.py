@@ -281,7 +281,7 @@ def test_leadership_stream_yields_false_when_the_leader_stops(
 
 
 @pytest.mark.usefixtures("autojump_clock")
-async def test_leadership_after_a_transfer_changes_on_both_nodes() -> None:
+async def test_leadership_streams_of_both_nodes_report_a_transfer() -> None:
     cluster = paxos.memory_cluster(3)
     async with AsyncExitStack() as stack:
         nodes = [

@@ -249,7 +249,9 @@ EDITS = [
 @pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.parametrize("edit", EDITS, ids=lambda edit: re.sub(r"\W+", "_", edit.title))
-def test_edit_rolled_out_under_load_keeps_every_acknowledged_write(edit: Edit, tmp_path) -> None:
+def test_code_change_rolled_out_under_load_keeps_every_acknowledged_write(
+    edit: Edit, tmp_path
+) -> None:
     async def main() -> None:
         async with under_load(tmp_path) as rollout:
             await edit.scenario(rollout, edit)
@@ -257,7 +259,7 @@ def test_edit_rolled_out_under_load_keeps_every_acknowledged_write(edit: Edit, t
     trio.run(main)
 
 
-def test_table_in_the_manual_lists_each_edit_with_its_outcome() -> None:
+def test_manual_lists_each_code_change_with_its_outcome() -> None:
     page = (ROOT / "docs" / "evolution.md").read_text(encoding="utf-8")
     section = page.partition("\n## What each edit does\n")[2].partition("\n## ")[0]
     rows = [line.split(" | ")[:2] for line in section.splitlines() if line.startswith("| ")]

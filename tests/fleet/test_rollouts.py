@@ -222,7 +222,7 @@ class SuspendedConnection(FakeConnection):
 
 
 @trio_test
-async def test_driver_suspended_during_a_rollback_changes_nothing(
+async def test_stale_driver_that_resumes_after_a_rollback_changes_nothing(
     autojump_clock: MockClock,
 ) -> None:
     store = FakeStore()

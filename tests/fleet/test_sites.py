@@ -124,7 +124,7 @@ async def test_health_reports_are_deduplicated_and_throttled_except_new_failures
 
 
 @trio_test
-async def test_program_with_a_wrong_clock_can_still_report() -> None:
+async def test_health_report_is_accepted_from_a_client_with_a_wrong_clock() -> None:
     world = FakeFleet()
     assert await world.fleet.report("a")
     with mock.patch.object(fleet, "time", SimpleNamespace(time=lambda: 0.0)):

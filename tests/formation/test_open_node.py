@@ -281,9 +281,9 @@ async def test_tls_probe_requires_a_node_certificate(tmp_path: Path) -> None:
         tmp_path, replicas=2, machines=DEFAULT_MACHINES, base_port=free_base_port(2), secure=True
     )
     async with service.open_node(file, 1) as node:
-        answer = await probes.probe(node.url, transports_of(file, 2), may_form=False)
+        answer = await probes.probe(node.url, transports_of(file, 2), may_bootstrap=False)
         assert isinstance(answer, Answer)
-        refusal = await probes.probe(node.url, transports_of(file), may_form=False)
+        refusal = await probes.probe(node.url, transports_of(file), may_bootstrap=False)
         assert "is not a node" in str(refusal)
 
 

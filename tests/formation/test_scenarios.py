@@ -45,7 +45,7 @@ def http_get(port: int, path: str) -> tuple[int, str]:
             return error.code, error.read().decode()
 
 
-def test_crash_loop_at_every_durable_write_uses_one_id_per_lost_disk(hosts: Deployment) -> None:
+def test_crashing_after_every_durable_write_allocates_no_extra_node_ids(hosts: Deployment) -> None:
     with hosts.writing() as writer:
         hosts.start("bc")
         for node in (1, 4):  # as the node that forms the cluster, and then as its own successor
@@ -301,7 +301,7 @@ def test_removed_node_exits_at_each_start_until_its_disk_is_emptied(hosts: Deplo
         writer.progresses()
 
 
-def test_one_node_is_durable_and_starts_empty_after_a_wipe(hosts: Deployment) -> None:
+def test_single_node_survives_a_restart_and_starts_empty_after_a_wipe(hosts: Deployment) -> None:
     with hosts.writing("a") as writer:
         hosts.start("a", peers="")
         before = hosts.healthy("a")

@@ -14,7 +14,7 @@ RUNS = 30_000
 
 
 @pytest.mark.parametrize("name", TARGETS)
-def test_parser_accepts_a_seed_and_raises_only_declared_errors_on_truncation(name) -> None:
+def test_parser_accepts_a_corpus_input_and_raises_only_declared_errors_on_truncation(name) -> None:
     target = TARGETS[name]
     assert any(run(name, seed) for seed in target.seeds)
     for seed in target.seeds:

@@ -64,7 +64,9 @@ async def test_edge_serves_reads_and_watches_after_a_restart_without_its_cluster
             assert (code, "an edge cannot do this" in text) == (Code.FAILED_PRECONDITION, True)
 
 
-async def test_edge_with_grants_on_a_leading_slash_uploads_and_reports(tmp_path, monkeypatch):
+async def test_edge_with_grants_on_a_slash_prefixed_path_uploads_writes_and_status(
+    tmp_path, monkeypatch
+):
     monkeypatch.setattr(reporting, "DEBOUNCE_S", 0)
     monkeypatch.setattr(reporting, "JITTER_S", 0)
     secure = found(tmp_path / "cluster")

@@ -134,7 +134,7 @@ async def test_each_caller_has_exactly_its_own_grants(secure):
 
 
 @pytest.mark.slow
-async def test_lease_belongs_to_the_caller_and_a_lock_needs_its_grants(secure):
+async def test_lease_is_restricted_to_its_owner_and_locks_require_key_permissions(secure):
     async with secure.running():
         alice, bob = secure.caller("alice"), secure.caller()
         assert await bob.error("LeaseGrant", BOB, TTL=600) == DENIED

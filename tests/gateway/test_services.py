@@ -220,7 +220,7 @@ async def test_outage_fails_health_checks_and_ends_only_streams_that_require_a_l
             assert (await gateway.call("Range", HAS_LEADER, key=b"a")).count == 0
 
 
-async def test_denial_after_an_outage_is_logged_once_with_advice():
+async def test_denied_connection_after_an_outage_is_logged_once_with_a_suggested_fix():
     down, denied = errors.NoQuorum("down"), errors.ConnectionDenied("another cluster")
     outcomes = [down, denied, denied, None, denied]
 

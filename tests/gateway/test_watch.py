@@ -179,7 +179,7 @@ async def test_watches_are_confirmed_or_refused_in_the_order_of_their_requests(m
 
 
 @with_virtual_time
-async def test_start_revisions_filters_and_cancellation_select_the_events():
+async def test_watch_respects_start_revision_filters_and_cancellation():
     store = Store()
     async with service_of(store) as open_stream:
         stream = open_stream()
@@ -233,7 +233,7 @@ async def test_large_revision_is_one_response_unless_fragments_were_requested():
 
 
 @with_virtual_time
-async def test_progress_is_reported_to_idle_watches_but_never_before_their_start():
+async def test_idle_watch_gets_progress_notifications_only_from_its_start_revision():
     store = Store()
     async with service_of(store) as open_stream:
         stream = open_stream()

@@ -95,7 +95,9 @@ def test_golden_cluster_recovers_keys_leases_tasks_acl_and_typed_state(
 
 
 @pytest.mark.slow
-def test_certificate_authority_still_issues_and_keeps_its_revocations(tmp_path: Path) -> None:
+def test_ca_from_an_old_release_issues_certificates_and_keeps_its_revocations(
+    tmp_path: Path,
+) -> None:
     made = release.move_to_free_ports(release.unpack_cluster("sqlite", tmp_path, 4))
     authority = Authority(made.path.parent, made.cluster)
     assert [each.name for each in authority.list_issued() if each.revoked] == ["revoked"]

@@ -47,7 +47,7 @@ def test_unconfigured_logger_forwards_to_standard_logging(
     ]
 
 
-def test_logger_in_json_prints_one_object_per_event() -> None:
+def test_json_logger_prints_one_object_per_event() -> None:
     stream = io.StringIO()
     log_setup.configure("json", stream=stream)
     log = log_setup.logger(node=1)
@@ -59,7 +59,7 @@ def test_logger_in_json_prints_one_object_per_event() -> None:
     assert event == {"event": "leader changed", "leader": 2, "level": "info", "node": 1}
 
 
-def test_logger_on_the_console_goes_to_standard_error(capsys: pytest.CaptureFixture[str]) -> None:
+def test_console_logger_writes_to_stderr(capsys: pytest.CaptureFixture[str]) -> None:
     log_setup.configure("console")
     log_setup.logger(node=1).warning("disk full", why="no room")
     captured = capsys.readouterr()

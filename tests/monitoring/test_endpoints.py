@@ -19,7 +19,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import paxos
 from paxos.monitoring.endpoints import not_ready_reason
-from paxos.monitoring.metrics import StatusMetrics
+from paxos.monitoring.metrics import PrometheusCollector
 from paxos.net.peer_identity import Identity, Role
 from paxos.runtime.options import NodeOptions
 from paxos.runtime.snapshots.store import Progress
@@ -127,7 +127,7 @@ async def names_of_metrics(directory: Path, monkeypatch: pytest.MonkeyPatch) -> 
         shown = SimpleNamespace(own=Identity(Role.NODE, "1", ends=2e9))
         monkeypatch.setitem(listener_credentials, running.url, shown)
         backlog = {"kind": "k", "node_kind": "any", "labels": "", "ready": 1, "since": 0}
-        text = StatusMetrics(directory).text(running.metrics(), {"tasks": [backlog]})
+        text = PrometheusCollector(directory).text(running.metrics(), {"tasks": [backlog]})
         told = samples(text.decode())
     assert told["paxos_certificate_end_timestamp_seconds"] == 2e9
     return set(told)

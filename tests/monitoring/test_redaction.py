@@ -134,7 +134,7 @@ async def test_diverged_commands_and_results_are_redacted(tmp_path: Path) -> Non
     assert told["findings"][0]["text"].startswith("STATES DIFFER")
 
 
-async def test_exception_of_a_snapshot_is_shown_only_to_administrators(tmp_path: Path) -> None:
+async def test_snapshot_error_text_is_shown_only_to_administrators(tmp_path: Path) -> None:
     class Unsavable(EdgeConfig):
         def snapshot(self) -> Iterable[bytes]:
             raise ValueError(f"cannot encode {SECRET}")

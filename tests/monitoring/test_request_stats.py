@@ -12,7 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 import paxos
 from paxos import codec
 from paxos.core.messages import OpenSession, Overloaded, Redirect, Result, Results, Status, Submit
-from paxos.monitoring.dashboard import _write_time_series
+from paxos.monitoring.dashboard import _command_time_series
 from paxos.operations.status import NodeResponse
 from paxos.runtime.request_stats import HISTORY_INTERVALS, INTERVAL_S, RequestStats
 from tests.monitoring.clusters import cluster
@@ -36,7 +36,7 @@ def test_pipelined_command_latency_is_measured_per_command():
     submit(stats, 3, 2.5)
     answer(stats, 2, 2.6, status=Status.FAILED)
     answer(stats, 3, 4.5)
-    assert stats.totals.latency_s == 3.0
+    assert stats.totals.latency_sum_s == 3.0
     assert stats.totals.commands == {Status.DONE: 2, Status.FAILED: 1}
     assert stats.history(4.9)["intervals"] == []
     assert stats.history(5.0)["intervals"] == [[1, 3, 2, 3.0, 2.0]]
@@ -50,17 +50,17 @@ def test_redirected_or_throttled_command_is_timed_from_its_retry(refusal):
     stats.on_response(7, refusal, 0.1)
     submit(stats, 1, 60.0)
     answer(stats, 1, 60.5)
-    assert (stats.totals.latency_s, stats.totals.overloads + stats.totals.redirects) == (0.5, 1)
+    assert (stats.totals.latency_sum_s, stats.totals.overloads + stats.totals.redirects) == (0.5, 1)
 
 
-def test_write_series_merge_successive_leaders_and_skip_older_releases():
+def test_write_metrics_are_merged_across_leaders_and_skip_older_releases():
     documents = [
         {"writes": {"intervals": [[2, 10, 1, 0.5, 0.5], [1, 5, 1, 0.25, 0.25]]}},
         {"writes": {"intervals": [[1, 15, 3, 0.75, 0.5]]}},
         {},
         None,
     ]
-    series = _write_time_series(NodeResponse("", 1, each, "") for each in documents)
+    series = _command_time_series(NodeResponse("", 1, each, "") for each in documents)
     assert series["per_s"][-3:] == [None, 2, 4]  # the missing node may have been the leader
     assert series["mean_s"][-3:] == [None, 0.5, 0.25]
     assert series["max_s"][-3:] == [None, 0.5, 0.5]
@@ -68,7 +68,7 @@ def test_write_series_merge_successive_leaders_and_skip_older_releases():
 
 def test_write_rate_is_unknown_for_intervals_before_a_node_started():
     documents = [{"writes": RequestStats(started).history(100.0)} for started in (0.0, 91.0)]
-    series = _write_time_series(NodeResponse("", 1, each, "") for each in documents)
+    series = _command_time_series(NodeResponse("", 1, each, "") for each in documents)
     assert series["per_s"][-3:] == [None, 0, 0]
 
 

@@ -23,7 +23,7 @@ def test_released_connection_frees_its_quota() -> None:
     assert places.acquire(2, "b") is None
 
 
-def test_host_of_ignores_the_port() -> None:
+def test_parse_host_ignores_the_port() -> None:
     assert parse_host("10.0.0.1:99") == parse_host("10.0.0.1:7001")
     assert parse_host("[::1]:99") == "[::1]"
 

@@ -125,7 +125,7 @@ def test_unsupported_protocol_version_is_reported_regardless_of_the_body(kind: i
         assert f"version {PROTOCOL_VERSION}, the other side {version}" in str(caught.value)
 
 
-def test_rejection_of_another_version_is_still_readable() -> None:
+def test_rejection_from_a_newer_protocol_version_can_be_decoded() -> None:
     sent = handshake.encode(Rejected("this node speaks version 9"))
     newer = sent.replace(b"\x00\x02\x03", b"\x00\x09\x03")
     assert handshake.decode(newer) == Rejected("this node speaks version 9", 9)

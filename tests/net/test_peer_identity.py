@@ -6,7 +6,14 @@ from typing import Any
 
 import pytest
 
-from paxos.net.peer_identity import Identity, Role, check_name, identify, parse_identity, uri
+from paxos.net.peer_identity import (
+    Identity,
+    Role,
+    check_name,
+    identify,
+    identity_uri,
+    parse_identity,
+)
 from paxos.security.revocation import is_revoked
 
 CLUSTER = "ab" * 16
@@ -32,7 +39,7 @@ def identity_of(*names: tuple[str, str], common: str = "") -> Identity:
 
 def test_cluster_uri_in_a_certificate_gives_role_and_name() -> None:
     for role, name in ((Role.NODE, "3"), (Role.WORKER, "press-7"), (Role.ADMINISTRATOR, "anna")):
-        who = identity_of(("URI", uri(CLUSTER, role, name)))
+        who = identity_of(("URI", identity_uri(CLUSTER, role, name)))
         assert (who.role, who.name, who.fault) == (role, name, "")
         assert str(who) == f"{role.value} {name}"
         assert who.is_node(3) is (role is Role.NODE)
@@ -98,10 +105,13 @@ def test_invalid_certificate_name_is_rejected(name: str) -> None:
         check_name(Role.CLIENT, name)
 
 
-def test_acl_name_comes_from_the_certificate_and_cannot_be_reserved() -> None:
-    assert identity_of(("URI", uri(CLUSTER, Role.ADMINISTRATOR, "anna"))).proved_name == "anna"
-    assert identity_of(("URI", uri(CLUSTER, Role.WORKER, "anna"))).proved_name == "anna"
-    assert identity_of(("URI", uri(CLUSTER, Role.NODE, "3"))).proved_name == "node 3"
+def test_acl_name_comes_from_the_certificate_and_reserved_names_are_ignored() -> None:
+    assert (
+        identity_of(("URI", identity_uri(CLUSTER, Role.ADMINISTRATOR, "anna"))).proved_name
+        == "anna"
+    )
+    assert identity_of(("URI", identity_uri(CLUSTER, Role.WORKER, "anna"))).proved_name == "anna"
+    assert identity_of(("URI", identity_uri(CLUSTER, Role.NODE, "3"))).proved_name == "node 3"
     assert identity_of(("DNS", "stranger.example.com")).proved_name == ""
     everybody = {"*": "client"}
     for name in ("node 3", "group:admins", "everyone"):
@@ -119,7 +129,7 @@ def test_acl_name_comes_from_the_certificate_and_cannot_be_reserved() -> None:
         ("10.0.0.*", "IP Address", "10.0.0.7"),
         ("FD00:0:0:0:0:0:0:*", "IP Address", "FD00:0:0:0:0:0:0:7"),
         ("cafe*", "DNS", "cafe1"),
-        ("unused", "URI", uri(CLUSTER, Role.CLIENT, "a")),
+        ("unused", "URI", identity_uri(CLUSTER, Role.CLIENT, "a")),
     ],
 )
 def test_san_pattern_matches_only_sans_of_the_same_type(pattern, kind, name) -> None:

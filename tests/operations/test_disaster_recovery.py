@@ -176,7 +176,7 @@ def test_no_data_loss_if_every_write_quorum_has_a_surviving_node(tmp_path: Path)
     assert recover_from(four, 1).may_lose_writes
 
 
-def test_missing_nodes_follow_membership_changes_in_the_recovered_log(file: ClusterFile) -> None:
+def test_missing_nodes_are_computed_from_the_recovered_configuration(file: ClusterFile) -> None:
     before = file.configurations().latest
     gone = Member(9, 5, Part.VOTER, "tcp://127.0.0.1:7009")
     members = (before.members[0], gone)

@@ -51,7 +51,7 @@ def test_failing_migration_is_reported_as_an_urgent_problem():
     assert failure.is_urgent
 
 
-def test_held_version_shows_migration_dry_runs_and_the_release_command():
+def test_version_on_hold_shows_migration_dry_runs_and_the_release_command():
     found = document(node(1, 2, rehearsed=2), node(2, 2, rehearsed=2), node(3, 2), feature=8)
     found["configuration"]["holds_versions"] = True
     assert str(next(machine_versions(found))).endswith("; rehearsed on nodes 1, 2")

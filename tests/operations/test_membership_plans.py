@@ -79,7 +79,7 @@ def test_repeated_member_replacement_is_a_no_op() -> None:
     assert plans.equal_except_version(before, again)
 
 
-def test_witness_votes_on_joining_and_is_removed_on_demotion() -> None:
+def test_witness_joins_as_a_voter_and_is_removed_on_demotion() -> None:
     two = configuration(member(1), member(2))
     made = plans.with_member(two, member(3, Part.WITNESS))
     assert made.member(3) == member(3, Part.WITNESS)

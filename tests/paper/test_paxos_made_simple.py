@@ -112,7 +112,7 @@ def test_p1_acceptor_may_accept_more_than_one_proposal() -> None:
     acceptor = new_acceptor()
     accept(acceptor, Ballot(1, 1), V)
     assert isinstance(answer(accept(acceptor, Ballot(2, 2), W)), Accepted)
-    held = acceptor.held(1)
+    held = acceptor.entry_at(1)
     assert held is not None
     assert (held.ballot, held.value) == (Ballot(2, 2), W)
 
@@ -292,7 +292,7 @@ def test_p1a_acceptor_refuses_a_proposal_below_its_promise() -> None:
     prepare(acceptor, Ballot(3, 3))
     nack = answer(accept(acceptor, Ballot(2, 2), V))
     assert nack == Nack(Ballot(2, 2), Ballot(3, 3), BALLOT_ZERO, 0)
-    assert acceptor.held(1) is None
+    assert acceptor.entry_at(1) is None
 
 
 def test_p1a_acceptor_accepts_the_proposal_it_promised() -> None:
@@ -388,11 +388,11 @@ def test_chosen_but_unlearned_value_is_recovered_by_the_next_leader() -> None:
     (leader,) = cluster.leaders()
     cluster.submit(leader, 1, OpenSession(5))
     cluster.settle(lambda t: not isinstance(t.message, Accepted))
-    held = cluster.replicas[leader].acceptor.held(1)
+    held = cluster.replicas[leader].acceptor.entry_at(1)
     cluster.stop(leader)
     cluster.run(3.0)
     for replica in cluster.replicas.values():
-        after = replica.acceptor.held(1)
+        after = replica.acceptor.entry_at(1)
         assert held is not None
         assert after is not None
         assert (after.decided, after.value) == (True, held.value)

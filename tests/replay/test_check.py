@@ -78,7 +78,7 @@ def test_state_change_with_equal_results_is_reported_with_its_slot_range(directo
     assert error.state.first <= first_reserve <= error.state.last
 
 
-def test_renamed_state_machine_fails_and_a_new_one_is_noted(directory):
+def test_replay_check_rejects_a_renamed_state_machine_but_allows_a_new_one(directory):
     with pytest.raises(ReplayDiffers, match=r"ran state machine 'shop'.*only 'store'"):
         check_replay(directory, {"store": machine})
     report = check_replay(directory, {"shop": machine, "more": machine})
@@ -104,7 +104,7 @@ def test_torn_results_file_is_checked_up_to_the_last_intact_entry(directory, tmp
     assert list(dict.fromkeys(counts)) == [None, 1, 2, 3, 4]
 
 
-def test_inspect_prints_the_report_or_the_command_and_sets_the_exit_status(
+def test_inspect_replay_prints_a_summary_or_the_mismatch_and_sets_the_exit_status(
     made, directory, tmp_path
 ):
     def run(directory, file, *options):
@@ -157,10 +157,10 @@ def test_untyped_state_machine_is_checked_in_batches_with_built_in_commands(tmp_
 
 
 @pytest.mark.parametrize("storage", ["segments", "sqlite"])
-def test_copy_from_a_running_node_is_checked_through_its_last_command(
+def test_directory_copied_from_a_running_node_is_checked_through_its_last_command(
     tmp_path, storage, monkeypatch
 ):
-    monkeypatch.setattr("paxos.replay.recorder.STATE_INTERVAL_S", 0.0)
+    monkeypatch.setattr("paxos.replay.recorder.DIGEST_INTERVAL_S", 0.0)
     made = shop.create_cluster(tmp_path, storage=storage)
     directory = made.data_directory(1)
 
@@ -209,7 +209,7 @@ def test_compacted_log_is_replayed_from_the_oldest_snapshot_contiguous_with_it(t
     assert difference(directory, machine("result")).result.command == repr(Reserve("a", 1))
 
 
-def test_deleted_command_passes_once_a_snapshot_covers_it(tmp_path):
+def test_command_class_can_be_deleted_once_a_snapshot_covers_its_uses(tmp_path):
     directory = with_snapshots(shop.create_cluster(tmp_path, feature=5), 1)
     report = check_replay(directory, {"shop": typed.Machine(shop.Shop, Restock)})
     assert report.commands == 1

@@ -86,7 +86,7 @@ def test_last_command_is_checked_even_if_not_marked_decided(tmp_path):
     assert "Reserve(sku='a', count=1) was 4" in refusal(made, shop.edited)
 
 
-def test_deleting_the_results_record_lets_changed_code_start(tmp_path):
+def test_deleting_the_results_file_lets_changed_code_start(tmp_path):
     made = shop.create_cluster(tmp_path)
     shop.write(made)
     directory, accepting = made.data_directory(1), partial(machine, "accepts")
@@ -223,7 +223,7 @@ FAULTS = {
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_missing_or_corrupt_results_record_never_stops_a_node(tmp_path, fault):
+def test_missing_or_corrupt_results_file_never_stops_a_node(tmp_path, fault):
     made = shop.create_cluster(tmp_path)
     shop.write(made)
     path = made.data_directory(1) / RESULTS_FILE_NAME
@@ -267,7 +267,7 @@ def test_single_node_passes_the_replay_check_after_losing_its_last_batches(tmp_p
 
 
 @pytest.mark.parametrize("state", [shop.Shop], indirect=True)
-def test_startup_error_for_unchanged_code_suggests_a_mutating_query(tmp_path, monkeypatch):
+def test_startup_error_for_unchanged_code_lists_a_mutating_query_as_a_cause(tmp_path, monkeypatch):
     monkeypatch.setattr(shop.Left, "answer", lambda _, state: state.stock.setdefault("new", 0))
     made = shop.create_cluster(tmp_path)
 

@@ -91,7 +91,7 @@ def switch(made, *, snapshot=False):
 
 
 @pytest.mark.parametrize("feature", [5, 6])
-def test_new_version_passes_before_and_after_its_activation(tmp_path, feature):
+def test_new_version_passes_the_replay_check_before_and_after_activation(tmp_path, feature):
     made = shop.create_cluster(tmp_path, feature=feature)
     directory = made.data_directory(1)
     shop.write(made)

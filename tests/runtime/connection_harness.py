@@ -59,7 +59,7 @@ class Node:
 
         self.links = ConnectionManager(
             identity=Identity(CLUSTER, node, 100 + node),
-            boot=boot or node,
+            boot_id=boot or node,
             members=world.members,
             poller=self.bell,
             transport_for=transport_for,

@@ -135,7 +135,7 @@ def test_rejection_logging_is_rate_limited(logged: list[Any]) -> None:
     assert count["more"] == 99
 
 
-def test_new_address_evicts_from_the_address_with_the_most_connections() -> None:
+def test_client_from_a_new_address_evicts_one_from_the_most_connected_address() -> None:
     async def test(world: Network) -> None:
         one = await world.node(1, options=NodeOptions(clients_max=CLIENTS_MAX))
         one.links._limits._is_waiting = lambda _: True

@@ -11,7 +11,7 @@ import paxos
 from paxos import CommandFailed, Done, Failed
 
 
-async def test_command_submitted_is_applied_on_every_node(
+async def test_submitted_command_is_applied_on_every_node(
     any_cluster: Any, ledger_name: str
 ) -> None:
     async with any_cluster() as cluster:

@@ -58,7 +58,9 @@ async def test_unix_socket_is_refused_because_it_checks_no_certificate(short_pat
             pass
 
 
-async def test_url_option_does_not_downgrade_a_file_that_lost_its_tls_table(tmp_path: Path) -> None:
+async def test_url_option_does_not_fall_back_to_plaintext_if_tls_settings_are_missing(
+    tmp_path: Path,
+) -> None:
     with pytest.raises(paxos.PaxosError, match=r"\[tls\]"):
         async with paxos.open_node(
             replace(bootstrap(tmp_path), tls=None), 1, url="tcp://127.0.0.1:0"

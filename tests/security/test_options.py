@@ -129,7 +129,7 @@ def test_connections_require_the_same_ca_and_probes_require_a_node_certificate(
     async def probe_with(bundle):
         monkeypatch.setenv("PAXOS_TLS_CERT", str(bundle))
         transport_for = paxos.connect.transports_for(urls, transports.transport_for)
-        return await probes.probe(urls[0], transport_for, may_form=False)
+        return await probes.probe(urls[0], transport_for, may_bootstrap=False)
 
     async def main():
         async with nodes(tmp_path, urls, lambda _: {"tls_cert": ca / "node-any.pem"}):

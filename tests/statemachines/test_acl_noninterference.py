@@ -173,7 +173,7 @@ class World:
             for task in filter(None, map(self.log._store.find, TASKS)):
                 if not covers(self.profile, ("submit",), task.spec.kind):
                     found["task", task.spec.id] = task
-        for name, schedule in self.log._rules.schedules.by_name.items():
+        for name, schedule in self.log._transitions.schedules.by_name.items():
             if not covers(self.profile, ("submit",), schedule.spec.task.kind):
                 found["schedule", name] = schedule
         return found
@@ -373,7 +373,7 @@ def test_user_neither_sees_nor_changes_state_outside_their_grants(profile, featu
         run(profile, seed, feature)
 
 
-def test_requests_cover_every_command_and_query() -> None:
+def test_generated_requests_cover_every_command_and_query() -> None:
     store, log, rng = EdgeConfig(), TaskLog(), Random(0)
     commands, queries = (set(map(kind_of, part)) for part in config_requests(rng, 0))
     assert commands == {*store._command_handlers, *store._feature_gated_handlers}

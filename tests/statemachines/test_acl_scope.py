@@ -50,7 +50,9 @@ def test_submit_permission_does_not_allow_reading_keys_of_the_same_name():
         ("claim", "", True),
     ],
 )
-def test_workers_are_shown_only_with_claim_or_read_on_the_whole_log(right, path, allowed):
+def test_listing_workers_requires_claim_or_read_permission_on_the_whole_task_log(
+    right, path, allowed
+):
     cluster = AclCluster(Grant("bob", right, "", path))
     cluster.run("admin", "jobs", tasks.submit_command([tasks.task_spec("t", "resize", b"")]))
     for query in (tasks.nodes_query(), tasks.explain_query("t")):
@@ -129,7 +131,7 @@ def test_barrier_can_release_the_waiter_of_another_user_from_feature_level_6():
     assert leases.decode_revoke_response(cluster.run("bob", "config", END)).deleted == 1
 
 
-def test_log_below_feature_level_6_replays_with_the_old_refusals():
+def test_log_below_feature_level_6_replays_with_the_old_permission_errors():
     cluster = with_lease_of_bob()
     cluster.run("admin", ACCESS, change("grant", [Grant("carol", "read", "", "lock")]))
     cluster.run("bob", "config", attach("lock/waiter"))

@@ -41,7 +41,7 @@ from paxos.storage.segment_format import (
     decode_segment_header,
 )
 from paxos.storage.segments import SegmentStorage, create, open_segments
-from paxos.storage.snapshots import snapshot_name
+from paxos.storage.snapshots import parse_snapshot_name
 from paxos.testing.disk import ModelDisk
 from paxos.testing.snapshot_checks import compact, save
 
@@ -204,7 +204,7 @@ def test_any_bit_flip_is_reported_with_exactly_the_affected_slots(
     loaded = opened(disk)[1]
     if report.damage is None:
         assert loaded.damage is None
-    if (spoilt := snapshot_name(name)) is not None:
+    if (spoilt := parse_snapshot_name(name)) is not None:
         if offset < SECTOR_BYTES or offset >= BLOCK_BYTES:
             assert spoilt in report.corrupt
         check_corrupt_snapshot(whole, loaded, spoilt, offset)
@@ -398,7 +398,7 @@ def test_missing_newest_segment_is_reported_as_a_possibly_lost_promise(size: int
 def test_truncated_snapshot_is_corrupt() -> None:
     before = used_disk(1, 900)
     latest = load_intact(before).snapshot
-    (name,) = [each for each in before.names(DIRECTORY) if snapshot_name(each) == latest]
+    (name,) = [each for each in before.names(DIRECTORY) if parse_snapshot_name(each) == latest]
     for size in (0, SECTOR_BYTES, BLOCK_BYTES, 66_000, before.size(DIRECTORY / name) - 1):
         disk = before.copy()
         disk.truncate(DIRECTORY / name, size)

@@ -92,7 +92,9 @@ def test_scrub_finds_a_corrupt_snapshot_that_startup_does_not_read(
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_read_directory_matches_startup_and_modifies_nothing(tmp_path: Path, kind: str) -> None:
+def test_read_directory_returns_what_startup_loads_and_modifies_nothing(
+    tmp_path: Path, kind: str
+) -> None:
     directory = filled(tmp_path / "node", kind)
     before = {each.name: each.read_bytes() for each in directory.iterdir()}
     stored = read_directory(directory)

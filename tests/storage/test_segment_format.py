@@ -19,7 +19,6 @@ from paxos.storage.segment_format import (
     SECTOR_BYTES,
     SegmentHeader,
     UnsupportedFormat,
-    batch_span,
     decode_batch_header,
     decode_segment_header,
     encode_batch_header,
@@ -27,6 +26,7 @@ from paxos.storage.segment_format import (
     lost_sectors,
     nonzero_sectors,
     owner_digest,
+    padded_batch_size,
 )
 
 SEGMENT_ID = bytes(range(16))
@@ -203,7 +203,7 @@ def test_header_of_the_largest_batch_fits_its_sector() -> None:
     ],
 )
 def test_batch_is_padded_to_whole_blocks(length: int, span: int) -> None:
-    assert batch_span(length) == span
+    assert padded_batch_size(length) == span
 
 
 piece = st.one_of(

@@ -34,8 +34,8 @@ from paxos.storage.snapshots import (
     PAYLOAD_BYTES,
     SNAPSHOT_BLOCK_BYTES,
     file_bytes,
+    parse_snapshot_name,
     snapshot_file_name,
-    snapshot_name,
 )
 from paxos.testing.disk import Crashed, ModelDisk
 from paxos.testing.snapshot_checks import save, snapshot_bytes
@@ -88,7 +88,7 @@ def test_format_1_snapshot_file_bytes_are_unchanged() -> None:
     assert name == SnapshotName(7, 5, digest)
     file_name = f"snapshot-0000000000000000007-5-{digest.hex()}.snap"
     assert snapshot_file_name(name) == file_name
-    assert snapshot_name(file_name) == name
+    assert parse_snapshot_name(file_name) == name
     fields = (
         b"\x00\x01"
         + bytes(range(16))

@@ -28,7 +28,7 @@ def synced_file(disk: ModelDisk, data: bytes) -> None:
     disk.sync_directory(HERE)
 
 
-def test_kill_keeps_unsynced_bytes_readable_and_unsynced(disk: ModelDisk) -> None:
+def test_unsynced_bytes_survive_a_kill_but_not_a_later_power_cut(disk: ModelDisk) -> None:
     synced_file(disk, b"old")
     disk.create(HERE / "other").write((b"new",), 0)
     disk.kill()

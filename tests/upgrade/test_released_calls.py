@@ -145,7 +145,7 @@ def test_history_can_be_read_with_a_custom_parser(tmp_path):
         history.read_lines(path, parse, process_reused=False)
 
 
-def test_service_admin_functions_transfer_leader_reconfigure_and_snapshot():
+def test_service_api_supports_leader_transfer_reconfiguration_and_snapshots():
     async def administer():
         async with paxos.open_local({"config": EdgeConfig}) as client:
             await client.config.put("site-7/model", "people-v5")

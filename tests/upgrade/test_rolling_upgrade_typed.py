@@ -41,7 +41,7 @@ class Deliveries:
     [(release.V0_3, "sqlite"), (release.V0_4, "segments"), (release.V0_6, "segments")],
     ids=["3", "4", "6"],
 )
-def test_typed_state_machine_keeps_every_write_through_both_upgrades(
+def test_library_and_typed_state_machine_upgrades_lose_no_writes(
     tmp_path, unpacked, recorded, storage
 ):
     rolling = bootstrap_with_old_release(

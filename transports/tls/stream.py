@@ -25,7 +25,7 @@ READ_BUFFER_BYTES = 64 * 1024
 CHECK_INTERVAL_S = 1.0
 """Interval between checks of the peers' certificates."""
 
-WARN_INTERVAL_S = 86_400.0
+EXPIRY_WARNING_INTERVAL_S = 86_400.0
 """Interval between warnings that the local certificate expires soon."""
 
 _TIMEOUT_MESSAGE = f"no TLS handshake within {HANDSHAKE_TIMEOUT_S:g} s"
@@ -87,7 +87,7 @@ async def monitor_certificates(credentials: Credentials) -> None:
         credentials.end_revoked()
         text = expiry_warning(credentials.own, time.time())
         if text and trio.current_time() >= warn_at:
-            warn_at = trio.current_time() + WARN_INTERVAL_S
+            warn_at = trio.current_time() + EXPIRY_WARNING_INTERVAL_S
             logger().warning("certificate ends soon", what=text)
         await trio.sleep(CHECK_INTERVAL_S)
 

@@ -14,7 +14,7 @@ def _enqueue_admin_task(kind: str, fault: ActiveFault) -> Undo | None:
     if admin is None:
         return None
     is_queued = admin.enqueue(partial(task, admin, fault.rng), partial(fault.count_effect, effect))
-    fault.episode.target = "the administrator" if is_queued else ""
+    fault.fault_record.target = "the administrator" if is_queued else ""
     return None
 
 

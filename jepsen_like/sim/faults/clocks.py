@@ -35,7 +35,7 @@ def skew_wall_clock(fault: ActiveFault) -> Undo | None:
         for each in victims:
             each.clock.set_wall_clock_error(each.clock.wall_error_us - jump, world.now)
 
-    world.after(fault.episode.interval.length_s, restore)
+    world.after(fault.fault_record.interval.length_s, restore)
     return None
 
 

@@ -116,9 +116,9 @@ def _crash_leader(fault: ActiveFault, node: SimNode) -> None:
     number, start_count = node.voter.node, node.start_count
     context.network.set_loss_rate(number, PACKET_LOSS_RATE)
     latency_min_s, mean = plan.latency_s
-    resend = plan.timing.resend_interval_s  # both periods end before a retransmission
-    loss_period_s = resend * rng.uniform(0.1, 0.4)
-    lossless_period_s = resend * rng.uniform(0.1, 0.5) + latency_min_s + mean
+    resend_interval_s = plan.timing.resend_interval_s  # both periods end before a retransmission
+    loss_period_s = resend_interval_s * rng.uniform(0.1, 0.4)
+    lossless_period_s = resend_interval_s * rng.uniform(0.1, 0.5) + latency_min_s + mean
 
     def crash_node() -> None:
         if context.active and node.start_count == start_count:

@@ -14,7 +14,7 @@ def partition(fault: ActiveFault) -> Undo | None:
         return None
     shape, mode = fault.rng.choice(SHAPES), fault.rng.choice(CUT_MODES)
     chosen = _partition_links(fault, shape)
-    fault.episode.target = f"{shape}, {mode}"
+    fault.fault_record.target = f"{shape}, {mode}"
     return cut(fault, chosen, mode)
 
 
@@ -31,7 +31,7 @@ def inject_asymmetric_partition(fault: ActiveFault) -> Undo | None:
 
 def cut(fault: ActiveFault, links: list[Link], mode: str) -> Undo:
     """Cut links, and return a function that restores them."""
-    network, link_cut = fault.context.network, LinkCut(mode, fault.episode)
+    network, link_cut = fault.context.network, LinkCut(mode, fault.fault_record)
     network.cut(links, link_cut)
     return lambda: network.repair(links, link_cut)
 
@@ -65,13 +65,13 @@ def partition_client(fault: ActiveFault) -> Undo | None:
     client = rng.choice(context.drivers)
     node = rng.choice(context.nodes)
     endpoint = str(node.voter)
-    fault.episode.target = f"c{client.number} {endpoint}"
+    fault.fault_record.target = f"c{client.number} {endpoint}"
     client.unreachable.add(endpoint)
     link = client.link
-    affects_any_node, should_freeze = rng.random() < 0.5, rng.random() < 0.5
-    if link is not None and (link.node is node or affects_any_node):
+    cuts_any_link, should_freeze = rng.random() < 0.5, rng.random() < 0.5
+    if link is not None and (link.node is node or cuts_any_link):
         if should_freeze:
-            link.freeze(fault.episode)
+            link.freeze(fault.fault_record)
         elif link.open:
             fault.count_effect("client cut")
             link.abort()
@@ -90,7 +90,7 @@ def throttle_links(fault: ActiveFault) -> Undo | None:
     if not links:
         return None
     network = fault.context.network
-    network.throttle(links, fault.rng.choice((300.0, 3_000.0, 30_000.0)), fault.episode)
+    network.throttle(links, fault.rng.choice((300.0, 3_000.0, 30_000.0)), fault.fault_record)
     return lambda: network.throttle(links, 0.0, None)
 
 

@@ -31,30 +31,30 @@ FLAKY_LOSS_RATE = 0.5
 
 
 def inject_permanent_fault(
-    context: FaultContext, rng: random.Random, node: SimNode, episode: FaultRecord
+    context: FaultContext, rng: random.Random, node: SimNode, fault_record: FaultRecord
 ) -> None:
-    """Inject a random permanent fault into a node. ``episode`` counts the blocked frames."""
+    """Inject a random permanent fault into a node. ``fault_record`` counts the blocked frames."""
     kind = rng.choice(PERMANENT_FAULTS)
     number = node.voter.node
     others = [other for other in context.ids if other != number]
     if not node.up and not node.lost and kind not in ("as it is", "down"):
-        node.repair()
+        node.clear_faults()
     if context.world.tracing:
         context.world.trace(f"nemesis: {node.voter} stays {kind} for ever")
     if kind == "down" and node.up:
         node.crash(power_cut=rng.random() < 0.5)
     elif kind == "cut off":
-        context.network.cut(links_between([number], others), LinkCut("drop", episode))
+        context.network.cut(links_between([number], others), LinkCut("drop", fault_record))
     elif kind == "deaf":
-        context.network.cut([(other, number) for other in others], LinkCut("drop", episode))
+        context.network.cut([(other, number) for other in others], LinkCut("drop", fault_record))
     elif kind == "mute":
-        context.network.cut([(number, other) for other in others], LinkCut("drop", episode))
+        context.network.cut([(number, other) for other in others], LinkCut("drop", fault_record))
     elif kind == "paused" and node.up:
         node.pause()
     elif kind == "slow":
         node.sync_slowdown = SYNC_SLOWDOWN_FACTOR
         links: list[Link] = links_between([number], others)
-        context.network.throttle(links, SLOW_BYTES_PER_S, episode)
+        context.network.throttle(links, SLOW_BYTES_PER_S, fault_record)
     elif kind == "full":
         node.fill_disk(lambda: None)
     elif kind == "flaky":

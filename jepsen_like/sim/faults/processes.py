@@ -62,7 +62,7 @@ def pause(fault: ActiveFault) -> Undo | None:
     def undo() -> None:
         if node.start_count == start_count:
             if is_suspend:
-                node.clock.sleep(fault.context.world.now - started_at)
+                node.clock.record_suspend(fault.context.world.now - started_at)
             node.resume()
 
     return undo

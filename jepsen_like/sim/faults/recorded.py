@@ -13,7 +13,7 @@ PARTITION_KIND = "recorded cut"
 
 
 def _resolve_targets(fault: ActiveFault) -> list[SimNode]:
-    ids = fault.episode.interval.nodes
+    ids = fault.fault_record.interval.nodes
     found = [node for node in fault.context.nodes if node.voter.node in ids]
     fault.set_targets(*found)
     return found

@@ -75,23 +75,23 @@ class ActiveFault:
 
     Attributes:
         context: The components that the fault acts on.
-        episode: The record of its target and effects.
+        fault_record: The record of its target and effects.
         rng: The fault's private random stream.
     """
 
-    def __init__(self, context: FaultContext, episode: FaultRecord) -> None:
+    def __init__(self, context: FaultContext, fault_record: FaultRecord) -> None:
         self.context = context
-        self.episode = episode
-        self.rng: random.Random = stream(episode.interval.seed, episode.interval.kind)
+        self.fault_record = fault_record
+        self.rng: random.Random = stream(fault_record.interval.seed, fault_record.interval.kind)
 
     def count_effect(self, name: str, count: int = 1) -> None:
         """Count an effect of this fault."""
         self.context.world.effects[name] += count
-        self.episode.effects += count
+        self.fault_record.effects += count
 
     def set_targets(self, *nodes: SimNode) -> None:
         """Record the fault's targets."""
-        self.episode.target = " ".join(str(node.voter) for node in nodes)
+        self.fault_record.target = " ".join(str(node.voter) for node in nodes)
 
     def pick_target(self) -> SimNode:
         """Choose and record the target: usually a leader, otherwise any node."""

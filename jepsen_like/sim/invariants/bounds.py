@@ -38,7 +38,7 @@ class LimitChecker:
         """Check the size of pending submissions and the number of sessions."""
         # A single oversized submission is accepted if the queue is empty.
         pending = replica.proposer.pending_bytes
-        bound = max(self._limits.pending_bytes_max, facts.submission_bytes)
+        bound = max(self._limits.pending_bytes_max, facts.largest_submission_bytes)
         check_limit(facts, "bytes of pending submissions", pending, bound)
         sessions, limit = replica.executor.sessions, self._limits.sessions_max
         if sessions > limit:

@@ -208,9 +208,9 @@ class InvariantMonitor:
 
     # --- node lifecycle ---
 
-    def add(self, voter: Voter, executes: bool = True) -> ObservedNodeState:
-        """Start tracking a node. ``executes`` is whether it runs state machines."""
-        facts = self.facts[voter.node] = ObservedNodeState(voter, executes=executes)
+    def add(self, voter: Voter, runs_machines: bool = True) -> ObservedNodeState:
+        """Start tracking a node. ``runs_machines`` is whether it runs state machines."""
+        facts = self.facts[voter.node] = ObservedNodeState(voter, runs_machines=runs_machines)
         return facts
 
     def on_restart(self, facts: ObservedNodeState) -> None:
@@ -226,7 +226,7 @@ class InvariantMonitor:
         facts.staged_records.clear()
         facts.reads.clear()
         facts.watches.clear()
-        facts.submission_bytes = 0
+        facts.largest_submission_bytes = 0
         self._read_index_checker.on_start(facts)
         self._election_checker.on_start(facts)
         votes.check_recovered(facts, replica)
@@ -344,7 +344,7 @@ class InvariantMonitor:
     @staticmethod
     def _on_submissions(facts: ObservedNodeState, event: Submitted, _: Replica) -> None:
         largest = max(len(submission.payload) for submission in event.submissions)
-        facts.submission_bytes = max(facts.submission_bytes, largest)
+        facts.largest_submission_bytes = max(facts.largest_submission_bytes, largest)
 
     def _on_reads(self, facts: ObservedNodeState, event: ReadsRequested, _: Replica) -> None:
         for client, read in event.reads:

@@ -35,9 +35,11 @@ class ReadIndexChecker:
         self, timeline: ConfigurationTimeline, facts: Mapping[int, ObservedNodeState]
     ) -> None:
         self._timeline = timeline
-        self._facts = facts
+        self._node_states = facts
         self._step = 0  # counts sent responses; a response's step is its place in that order
-        self._sent_at: dict[tuple[NodeId, int], int] = {}  # step of the first response per number
+        self._send_steps: dict[
+            tuple[NodeId, int], int
+        ] = {}  # step of the first response per number
         self._acks: dict[NodeId, dict[Voter, int]] = {}  # send step of each response received
         self._read_arrivals: dict[tuple[NodeId, ClientId, int], tuple[int, Slot, Ballot]] = {}
 
@@ -47,7 +49,7 @@ class ReadIndexChecker:
 
     def on_read(self, facts: ObservedNodeState, client: ClientId, read: Read) -> None:
         """Record the arrival of a linearizable read."""
-        applied = max(each.applied_through for each in self._facts.values())
+        applied = max(each.applied_through for each in self._node_states.values())
         key = (facts.voter.node, client, read.number)
         self._read_arrivals.setdefault(key, (self._step, applied, facts.promised))
 
@@ -56,7 +58,7 @@ class ReadIndexChecker:
     ) -> None:
         """Record a sent heartbeat response, unless the node already answered that heartbeat."""
         self._step += 1
-        self._sent_at.setdefault((facts.voter.node, response.number), self._step)
+        self._send_steps.setdefault((facts.voter.node, response.number), self._step)
 
     def on_heartbeat_response(
         self, facts: ObservedNodeState, sender: Voter, response: HeartbeatAnswer, replica: Replica
@@ -64,20 +66,20 @@ class ReadIndexChecker:
         """Record a response's arrival, unless its sender has promised a higher ballot."""
         if response.promised > replica.proposer.ballot:
             return
-        sent_at = self._sent_at.get((sender.node, response.number), 0)
+        send_step = self._send_steps.get((sender.node, response.number), 0)
         acks = self._acks.setdefault(facts.voter.node, {})
-        acks[sender] = max(sent_at, acks.get(sender, 0))
+        acks[sender] = max(send_step, acks.get(sender, 0))
 
     def on_read_reply(
         self, facts: ObservedNodeState, client: ClientId, read: Read, response: ReadAnswer
     ) -> None:
         """Check the response to a linearizable read."""
         me = facts.voter
-        arrived_at, applied, promised = self._read_arrivals.pop((me.node, client, read.number))
+        arrival_step, applied, promised = self._read_arrivals.pop((me.node, client, read.number))
         if response.status != _STATUS_DONE:
             return
         acks = self._acks.get(me.node, {})
-        acked_voters = [voter for voter, sent_at in acks.items() if sent_at > arrived_at]
+        acked_voters = [voter for voter, send_step in acks.items() if send_step > arrival_step]
         if promised <= facts.issued:  # a leader's ballot is the last one it issued
             acked_voters.append(me)
         voters = frozenset(acked_voters)

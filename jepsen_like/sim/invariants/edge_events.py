@@ -56,11 +56,11 @@ class ChangeEventModel:
         self._events: list[KeyChange] = []
         self._revisions: list[int] = []  # the revision of each entry in ``_events``
 
-    def declare(self, command: bytes, effect: CommandEffect) -> None:
+    def register_command(self, command: bytes, effect: CommandEffect) -> None:
         """Register a command's effect before the client sends it."""
         self._effects[command] = effect
 
-    def executed(self, applied: AppliedCommand) -> None:
+    def on_executed(self, applied: AppliedCommand) -> None:
         """Append the events of an applied command."""
         if applied.machine != EDGE_CONFIG:
             return

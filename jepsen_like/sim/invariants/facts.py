@@ -23,7 +23,7 @@ class ObservedNodeState:
     """The observed state of one node, across restarts.
 
     Attributes:
-        executes: Whether it runs state machines.
+        runs_machines: Whether it runs state machines.
         start_count: Number of starts.
         up: Whether it is running.
         promised: The highest ballot in any record staged since it started.
@@ -55,14 +55,14 @@ class ObservedNodeState:
         reads: Pending reads, by client connection and number.
         watches: Pending watches, by client connection and number.
         peer_logs: The peer log positions that it has durably recorded.
-        submission_bytes: The size of the largest submission received since it started.
+        largest_submission_bytes: The size of the largest submission received since it started.
         now: Its last monotonic clock reading.
         is_handling_deadline: Whether it is handling a deadline, which is when a leader checks its
             quorum.
     """
 
     voter: Voter
-    executes: bool = True
+    runs_machines: bool = True
     start_count: int = 0
     up: bool = False
     promised: Ballot = BALLOT_ZERO
@@ -93,7 +93,7 @@ class ObservedNodeState:
     was_leader: bool = False
     reads: dict[ClientId, dict[int, Read]] = field(default_factory=dict)
     watches: dict[ClientId, dict[int, None]] = field(default_factory=dict)
-    submission_bytes: int = 0
+    largest_submission_bytes: int = 0
     peer_logs: dict[Voter, LogEnd] = field(default_factory=dict)
     now: float = 0.0
     is_handling_deadline: bool = False

@@ -47,7 +47,7 @@ class HistoryChecker:
             self._session_slots[client] = slot
 
     def check_command(
-        self, command: bytes, floor: Slot, slot: Slot, data: bytes, failed: bool, client: int = 0
+        self, command: bytes, min_slot: Slot, slot: Slot, data: bytes, failed: bool, client: int = 0
     ) -> None:
         """Check the result of a command."""
         index = self._machines.index_by_command.get(command)
@@ -58,12 +58,12 @@ class HistoryChecker:
             command,
             slot,
         )
-        applied = self._machines.executed[index or 0]
+        applied = self._machines.on_executed[index or 0]
         same = (applied.at.slot, applied.result, applied.failed) == (slot, data, failed)
         text = "{!r} was acknowledged with result {!r} in slot {}, but returned {!r} in slot {}"
         require(same, 10, text, command, data, slot, applied.result, applied.at.slot)
         text = "{!r} took effect in slot {}, but slot {} was acknowledged before it was submitted"
-        require(slot > floor, 11, text, command, slot, floor)
+        require(slot > min_slot, 11, text, command, slot, min_slot)
         self.completed_through = max(self.completed_through, slot)
         self._advance_session_slot(client, slot)
 
@@ -78,26 +78,26 @@ class HistoryChecker:
     def check_read(
         self,
         query: bytes,
-        floor: Slot,
+        min_slot: Slot,
         slot: Slot,
         data: bytes,
         linearizable: bool,
         client: int = 0,
     ) -> None:
-        """Check a read result. ``floor`` is the minimum slot for its consistency level."""
-        self.check_read_slot(query, floor, slot, linearizable, client)
+        """Check a read result. ``min_slot`` is the minimum slot for its consistency level."""
+        self.check_read_slot(query, min_slot, slot, linearizable, client)
         text = "a read of {!r} at slot {} returned {!r}, but the log has {!r}"
         expected = self._machines.value_at(query, slot)
         require(data == expected, 11, text, query, slot, data, expected)
 
     def check_read_slot(
-        self, query: bytes, floor: Slot, slot: Slot, linearizable: bool, client: int = 0
+        self, query: bytes, min_slot: Slot, slot: Slot, linearizable: bool, client: int = 0
     ) -> None:
         """Check only the slot that a read reflects."""
         text = (
             "a read of {!r} reflects slot {}, but its consistency level requires at least slot {}"
         )
-        require(slot >= floor, 11, text, query, slot, floor)
+        require(slot >= min_slot, 11, text, query, slot, min_slot)
         if linearizable:
             self.completed_through = max(self.completed_through, slot)
         self._advance_session_slot(client, slot)
@@ -112,9 +112,9 @@ class HistoryChecker:
         text = "a watch of {!r} from index {} delivered {!r}, but the log has {!r}"
         require(elements and expected == list(elements), 12, text, key, start, elements, expected)
 
-    def declare(self, command: bytes, effect: CommandEffect) -> None:
+    def register_command(self, command: bytes, effect: CommandEffect) -> None:
         """Register a configuration store command's effect before the client sends it."""
-        self._config_model.declare(command, effect)
+        self._config_model.register_command(command, effect)
 
     def check_config_watch(self, pattern: str, after: int, batch: WatchBatch) -> None:
         """Check the result of a configuration store watch for revisions above ``after``."""
@@ -137,9 +137,9 @@ class HistoryChecker:
 
     def revision(self) -> int:
         """Return the configuration store's current revision."""
-        for applied in self._machines.executed[self._modeled_count :]:
-            self._config_model.executed(applied)
-        self._modeled_count = len(self._machines.executed)
+        for applied in self._machines.on_executed[self._modeled_count :]:
+            self._config_model.on_executed(applied)
+        self._modeled_count = len(self._machines.on_executed)
         return self._config_model.revision
 
     def list_length(self, key: bytes) -> int:

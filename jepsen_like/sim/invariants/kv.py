@@ -90,7 +90,7 @@ class KvChecker:
         self._was_refused = False
         invariants.machines.observers[KV_MACHINE] = self
 
-    def declare(self, command: Command) -> bytes:
+    def register_command(self, command: Command) -> bytes:
         """Register a command, and return the unique bytes to send."""
         data = numbered(len(self._commands), encode(command))
         self._commands[data] = command
@@ -107,13 +107,14 @@ class KvChecker:
         if any(term.survives_outages for term in expired):
             self._coverage.hit("lease expired")
         if any(
-            t.outages_min and t.renewed_at + t.ttl < at.time for t in self.oracle.terms.values()
+            t.outages_min and t.renewed_at + t.ttl < at.time
+            for t in self.oracle.lease_terms.values()
         ):
             self._coverage.hit("lease outlived an outage")
         if expired:
             self._models.append((at.slot, self.oracle.model.snapshot()))
 
-    def executed(self, applied: AppliedCommand) -> None:
+    def on_executed(self, applied: AppliedCommand) -> None:
         """Check the result of a command."""
         self._advance_to(applied.at.slot)
         command = self._commands[applied.command]

@@ -51,7 +51,7 @@ class Observer(Protocol):
     def on_timers(self, at: Stamp) -> None:
         """Check the timers that fired."""
 
-    def executed(self, applied: AppliedCommand) -> None:
+    def on_executed(self, applied: AppliedCommand) -> None:
         """Check an applied command."""
 
 
@@ -68,8 +68,10 @@ class ReferenceLog:
     """
 
     def __init__(self, ledger: Ledger, models: Mapping[str, StateMachine]) -> None:
-        self.executed: list[AppliedCommand] = []
-        self.index_by_command: dict[bytes, int] = {}  # index in ``executed``; commands are unique
+        self.on_executed: list[AppliedCommand] = []
+        self.index_by_command: dict[
+            bytes, int
+        ] = {}  # index in ``on_executed``; commands are unique
         self.lists: dict[bytes, list[bytes]] = {}  # appended elements, by key
         self.models = models
         self.normalize_error: Callable[[bytes], bytes] | None = None
@@ -78,7 +80,7 @@ class ReferenceLog:
             str, Slot
         ] = {}  # the last slot at which each machine's timers fired
         self._ledger = ledger
-        self._slots: list[Slot] = []  # the slot of each entry in ``executed``
+        self._slots: list[Slot] = []  # the slot of each entry in ``on_executed``
         self._versions: dict[bytes, tuple[list[Slot], list[bytes]]] = {}  # by query
 
     def on_apply(
@@ -95,12 +97,12 @@ class ReferenceLog:
             result = self.normalize_error(result)
         index = facts.applied_count
         facts.applied_count += 1
-        if index == len(self.executed):
+        if index == len(self.on_executed):
             self._append(facts, AppliedCommand(machine, at, command, result, failed))
-        elif self.executed[index] != (machine, at, command, result, failed):
+        elif self.on_executed[index] != (machine, at, command, result, failed):
             entry = AppliedCommand(machine, at, command, result, failed)
             text = "applied command {} on {} is: {}; but on another node it is: {}"
-            require(False, 6, text, index + 1, facts.voter, entry, self.executed[index])
+            require(False, 6, text, index + 1, facts.voter, entry, self.on_executed[index])
 
     def on_timers(self, machine: str, at: Stamp) -> None:
         """Fire the reference's timers too, because their effect may depend on how late they are."""
@@ -126,12 +128,12 @@ class ReferenceLog:
         text = "{} applies slot {}, but only slots through {} are chosen"
         chosen_through = self._ledger.chosen_through
         require(at.slot <= chosen_through, 5, text, facts.voter, at.slot, chosen_through)
-        if self.executed:
-            last = self.executed[-1]
+        if self.on_executed:
+            last = self.on_executed[-1]
             in_order = at[:2] > last.at[:2] and at.time >= last.at.time
             require(in_order, 5, "{} applies out of order: {} after {}", facts.voter, entry, last)
         if command in self.index_by_command:
-            before = self.executed[self.index_by_command[command]]
+            before = self.on_executed[self.index_by_command[command]]
             chosen = self._ledger.chosen
             requests = [
                 describe_request(command, slot, chosen) for slot in (before.at.slot, at.slot)
@@ -141,12 +143,12 @@ class ReferenceLog:
             )
             text = "{} applies in slot {} a command already applied in slot {} ({}): {}; first: {}"
             require(False, 9, text, facts.voter, at.slot, before.at.slot, detail, entry, before)
-        self.index_by_command[command] = len(self.executed)
-        self.executed.append(entry)
+        self.index_by_command[command] = len(self.on_executed)
+        self.on_executed.append(entry)
         self._slots.append(at.slot)
         self._check_against_model(entry)
         if entry.machine in self.observers:
-            self.observers[entry.machine].executed(entry)
+            self.observers[entry.machine].on_executed(entry)
         if entry.machine == REGISTERS_MACHINE and not entry.failed:
             self._record_version(at.slot, command)
 

@@ -42,7 +42,7 @@ class MembershipChecker:
     ) -> None:
         self._timeline = timeline
         self._ledger = ledger
-        self._facts = facts
+        self._node_states = facts
         self._coverage = coverage
         self._requests: dict[tuple[Voter, int, ClientId, int], Configuration] = {}
         self._durable_through: dict[
@@ -107,7 +107,7 @@ class MembershipChecker:
         """Return whether a voter has, or had, all slots up to ``through`` durably decided."""
         if self._durable_through.get(voter, 0) >= through:
             return True
-        known = self._facts.get(voter.node)
+        known = self._node_states.get(voter.node)
         return known is not None and known.voter == voter and known.is_durably_decided(through)
 
     # --- leaders ---

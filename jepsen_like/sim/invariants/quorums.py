@@ -125,10 +125,10 @@ class PhaseOneChecker:
     def on_accept_sent(self, accept: Accept, learner: Learner) -> None:
         """Check a sent Accept. ``learner`` is the proposer's learner."""
         ballot, slot, decided_through = accept.ballot, accept.slot, learner.decided_through
-        window = decided_through + self._timeline.alpha
-        if slot >= window:
+        window_end = decided_through + self._timeline.alpha
+        if slot >= window_end:
             text = "{} is sent beyond the alpha window: the sender has decided only through slot {}"
-            require(slot == window, 8, text, accept, decided_through)
+            require(slot == window_end, 8, text, accept, decided_through)
             self._coverage.hit("window was full")
         configuration = self._timeline.at(slot)
         key = (ballot, configuration.version)

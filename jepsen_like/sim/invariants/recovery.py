@@ -35,7 +35,7 @@ class RecoveryChecker:
     ) -> None:
         self._timeline = timeline
         self._ledger = ledger
-        self._facts = facts
+        self._node_states = facts
 
     def needed_configurations(self) -> list[Configuration]:
         """Return every configuration whose voters may still be needed to recover a slot."""
@@ -86,7 +86,7 @@ class RecoveryChecker:
         for voter in configuration.quorums.voters:
             if self._is_disk_lost(voter):
                 continue
-            facts = self._facts[voter.node]
+            facts = self._node_states[voter.node]
             if facts.must_not_vote or slot in facts.corrupt_slots:
                 continue
             if not facts.can_recover(slot, value):
@@ -98,7 +98,8 @@ class RecoveryChecker:
         undecided = {
             voter
             for voter in configuration.quorums.voters
-            if self._is_disk_lost(voter) or not self._facts[voter.node].is_durably_decided(slot)
+            if self._is_disk_lost(voter)
+            or not self._node_states[voter.node].is_durably_decided(slot)
         }
         return not configuration.quorums.is_phase1(undecided)
 
@@ -108,11 +109,11 @@ class RecoveryChecker:
             voter
             for voter in configuration.quorums.voters
             if not self._is_disk_lost(voter)
-            and not self._facts[voter.node].is_durably_decided(slot)
+            and not self._node_states[voter.node].is_durably_decided(slot)
         }
         return not configuration.quorums.is_phase1(undecided)
 
     def _is_disk_lost(self, voter: Voter) -> bool:
         """Return whether a voter's disk is gone. A new incarnation may be using its node ID."""
-        facts = self._facts.get(voter.node)
+        facts = self._node_states.get(voter.node)
         return facts is None or facts.voter != voter

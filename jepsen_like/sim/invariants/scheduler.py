@@ -17,7 +17,7 @@ from paxos.core.config import FEATURE_SCHEDULER
 from paxos.core.state_machine import Stamp
 from statemachines.common.fields import Fields, unpack_fields
 from statemachines.task_log import TaskLog, requests, responses
-from statemachines.task_log import format as form
+from statemachines.task_log import format as fmt
 from statemachines.task_log.format import CLAIMED, DONE, LIVE, MICRO, READY, Node, Task
 
 IDLE_MAX_US = MICRO
@@ -26,9 +26,11 @@ IDLE_MAX_US = MICRO
 
 class _Schedule(NamedTuple):
     interval: int
-    missed: str
-    overlap: str
-    last: int  # the last occurrence with a task, or the one before the schedule was created
+    missed_policy: str
+    overlap_policy: str
+    last_occurrence: (
+        int  # the last occurrence with a task, or the one before the schedule was created
+    )
 
 
 class SchedulerChecker:
@@ -55,16 +57,16 @@ class SchedulerChecker:
         self._check_idle(at)
         self._check_occurrences(before, at)
 
-    def executed(self, applied: AppliedCommand) -> None:
+    def on_executed(self, applied: AppliedCommand) -> None:
         """Check a command, and the state after it."""
         if applied.failed:
             return
-        fields = unpack_fields(applied.command[COMMAND_ID_BYTES:], form.FORMAT)
+        fields = unpack_fields(applied.command[COMMAND_ID_BYTES:], fmt.FORMAT)
         nodes, before = self.nodes, self._refresh_state()
         self._track_command(fields, applied)
         if applied.at.feature < FEATURE_SCHEDULER:
             return
-        if fields[1] == form.CLAIM:
+        if fields[1] == fmt.CLAIM:
             self._check_claim(nodes[fields[2]], nodes, before, applied)
         self._check_idle(applied.at)
         self._check_occurrences(before, applied.at)
@@ -79,16 +81,16 @@ class SchedulerChecker:
         return before
 
     def _track_command(self, fields: Fields, applied: AppliedCommand) -> None:
-        if fields[1] == form.DECLARE_WORKER:
+        if fields[1] == fmt.DECLARE_WORKER:
             self._kinds[responses.decode_register(applied.result).registration] = fields[4]
-        elif fields[1] == form.CLAIM:
+        elif fields[1] == fmt.CLAIM:
             for claim in responses.decode_claim(applied.result).claims:
                 self._claim_times[claim.token] = applied.at.time
-        elif fields[1] == form.SCHEDULE:
+        elif fields[1] == fmt.SCHEDULE:
             task, interval, missed, overlap = fields[2]
             last = applied.at.calendar - applied.at.calendar % interval
             self.schedules.setdefault(task[0], _Schedule(interval, missed, overlap, last))
-        elif fields[1] == form.UNSCHEDULE:
+        elif fields[1] == fmt.UNSCHEDULE:
             self.schedules.pop(fields[2], None)
 
     def _may_run(self, node: Node, task: Task) -> bool:
@@ -167,9 +169,9 @@ class SchedulerChecker:
             require(is_new, 24, "{} is early, repeated or not an occurrence", task_id)
             if missed != "all":
                 require(at.calendar - time < interval, 24, "{} is not the latest", task_id)
-            elif schedule.overlap != "skip":
+            elif schedule.overlap_policy != "skip":
                 require(time == last + interval, 24, "the task before {} is missing", task_id)
-            self.schedules[name] = schedule._replace(last=time)
+            self.schedules[name] = schedule._replace(last_occurrence=time)
         for name, (interval, _, overlap, last) in self.schedules.items():
             if overlap != "allow":
                 schedule_tasks = (

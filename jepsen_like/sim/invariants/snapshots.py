@@ -47,7 +47,7 @@ class SnapshotChecker:
         coverage: CoverageCounters,
     ) -> None:
         self._timeline = timeline
-        self._facts = facts
+        self._node_states = facts
         self._coverage = coverage
         self.normalize_error: Callable[[bytes], bytes] | None = None
         self._contents: dict[SnapshotName, object] = {}  # only with ``normalize_error``
@@ -65,7 +65,7 @@ class SnapshotChecker:
     def on_save(self, facts: ObservedNodeState, head: SnapshotHead, replica: Replica) -> None:
         """Check a snapshot that a node starts to save."""
         applied = replica.executor.applied_through
-        if not facts.executes:
+        if not facts.runs_machines:
             applied = replica.learner.decided_through
         text = "{} takes a snapshot of slot {}, but has applied only through slot {}"
         require(head.through <= applied, 5, text, facts.voter, head.through, applied)
@@ -77,7 +77,7 @@ class SnapshotChecker:
             for each in (head.governing, expected)
         )
         require(same, 8, text, facts.voter, head.through, actual_text, expected_text)
-        if not facts.executes and not self._missing_quorums(head.through, applied):
+        if not facts.runs_machines and not self._missing_quorums(head.through, applied):
             self._compaction_limits[facts.voter.node] = head.through
 
     def on_durable(
@@ -131,7 +131,7 @@ class SnapshotChecker:
         text = "{} compacts through slot {}, but has decided only through slot {}"
         require(through <= decided, 5, text, me, through, decided)
         facts.compacted_through = max(facts.compacted_through, through)
-        if not facts.executes:
+        if not facts.runs_machines:
             self._check_witness_compaction(facts, through, decided)
             return
         text = "{} compacts through slot {}, but its durable snapshot is of slot {}"
@@ -159,8 +159,9 @@ class SnapshotChecker:
         # because the removal was settled only when its successors had stored all earlier slots.
         covered = frozenset(
             each.voter
-            for each in self._facts.values()
-            if each.executes and max(each.snapshot_through, each.wiped_snapshot_through) >= through
+            for each in self._node_states.values()
+            if each.runs_machines
+            and max(each.snapshot_through, each.wiped_snapshot_through) >= through
         )
         holders = [
             (each.quorums, each.full_voters & covered)

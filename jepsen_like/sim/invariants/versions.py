@@ -106,7 +106,7 @@ class StockModel:
         self._entries.append(entry)
         self._schemas.append((entry.version, fields))
 
-    def entry_at(self, slot: Slot) -> Activate | None:
+    def activation_at(self, slot: Slot) -> Activate | None:
         """Return the activation that is in force after a chosen slot."""
         self.catch_up()
         count = bisect_right(self._activation_slots, slot)

@@ -86,14 +86,14 @@ class WatermarkChecker:
         for slot, (ballot, value) in facts.accepted.items():
             if slot <= compacted:
                 continue
-            entry = acceptor.held(slot)
-            is_kept = entry is not None and (
+            entry = acceptor.entry_at(slot)
+            is_in_log = entry is not None and (
                 entry.decided or (entry.ballot == ballot and entry.value == value)
             )
             found = "nothing" if entry is None else entry.value
-            require(is_kept, 10, text, facts.voter, found, slot, value, ballot)
+            require(is_in_log, 10, text, facts.voter, found, slot, value, ballot)
         next_slot = facts.decided_through + 1
-        if acceptor.highest > next_slot and acceptor.held(next_slot) is None:
+        if acceptor.highest > next_slot and acceptor.entry_at(next_slot) is None:
             self._coverage.hit("recovered above a hole")
 
     @staticmethod
@@ -123,7 +123,7 @@ class WatermarkChecker:
         require(decided > before, 5, text, facts.voter, before, decided)
         snapshot_slot = max(facts.snapshot_through, facts.compacted_through)
         for slot in range(max(before, snapshot_slot) + 1, decided + 1):
-            entry = replica.acceptor.held(slot)
+            entry = replica.acceptor.entry_at(slot)
             if entry is None:
                 require(False, 5, "{} has no value in decided slot {}", facts.voter, slot)
             else:

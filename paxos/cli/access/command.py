@@ -296,7 +296,7 @@ def list_(target: Target, *, mine: bool) -> None:
         )
         return
     rows = [[each.who, each.right, each.path or "-", each.machine or "-"] for each in grants]
-    print_table(("who", "right", "path", "machine"), rows, optional=("machine",))
+    print_table(("who", "right", "path", "machine"), rows, optional_columns=("machine",))
 
 
 @access.command(

@@ -78,14 +78,14 @@ async def check_unscoped_grants(target: Target, urls: tuple[str, ...]) -> list[D
     ]
     if not unscoped_grants:
         return []
-    more = (
+    omitted_note = (
         f"; and {len(unscoped_grants) - LISTED_GRANTS_MAX} more"
         if len(unscoped_grants) > LISTED_GRANTS_MAX
         else ""
     )
     text = (
         f"these grants apply to their path in every state machine ({', '.join(names)}):"
-        f" {'; '.join(unscoped_grants[:LISTED_GRANTS_MAX])}{more}"
+        f" {'; '.join(unscoped_grants[:LISTED_GRANTS_MAX])}{omitted_note}"
     )
     remedy = (
         "for each, run `paxos access grant WHO RIGHT PATH --machine NAME`, then"

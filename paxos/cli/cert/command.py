@@ -28,7 +28,7 @@ from paxos.input.text import read_text
 from paxos.net.peer_identity import WILDCARD_ID, Role, check_name
 from paxos.security.authority import (
     INITIAL_ADMIN_NAME,
-    UPGRADE_SETTINGS,
+    TLS_MIGRATION_SETTINGS,
     Authority,
     AuthorityRefused,
     IssuedCertificate,
@@ -125,7 +125,7 @@ def init(*, ca: _CaContext) -> None:
         )
     with _translate_errors():
         authority.create(cluster.urls)
-        text = with_tls(read_text(config_file), UPGRADE_SETTINGS)
+        text = with_tls(read_text(config_file), TLS_MIGRATION_SETTINGS)
         write_durably(config_file, text)
     print_line(
         f"issued node and administrator certificates in tls/, and added them to {config_file}"
@@ -366,7 +366,7 @@ def list_(*, ca: _CaContext, as_json: bool) -> None:
         ]
         for each in certificates
     ]
-    print_table(("role", "name", "ends", "state", "serial"), rows, optional=("serial",))
+    print_table(("role", "name", "ends", "state", "serial"), rows, optional_columns=("serial",))
 
 
 def _certificate_state(certificate: IssuedCertificate) -> str:

@@ -56,7 +56,7 @@ def doctor(target: Target) -> None:
             for diagnostic in check.diagnostics:
                 warn(f"{check.subject}: {diagnostic.text}", ERROR_STYLE, diagnostic.remedy)
         rows = [(each.subject, _format_verdict(each), each.summary) for each in checks]
-        print_table(("check", "", "result"), rows, wrap="result")
+        print_table(("check", "", "result"), rows, wrap_column="result")
     if diagnostics:
         count = f"{len(diagnostics)} problem{'s' * (len(diagnostics) > 1)}"
         raise CommandError(Exit.REFUSED, f"{count} found")

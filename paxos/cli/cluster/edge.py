@@ -15,7 +15,7 @@ import trio
 from paxos.cli.cluster.serve import is_exposed, log_options, stop_on_signal, translate_node_errors
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
-from paxos.cli.options import configure_endpoint_tls, read_cluster, use_certificate
+from paxos.cli.options import configure_endpoint_tls, configure_tls_and_proxy, read_cluster
 from paxos.cli.output import print_json
 from paxos.cli.service_streams import use_nonblocking_streams
 from paxos.cli.task.options import size_callback
@@ -170,7 +170,7 @@ def edge(
         if "://" in upstream:
             configure_endpoint_tls(url.strip() for url in upstream.split(","))
         else:
-            use_certificate(read_cluster(Path(upstream)))
+            configure_tls_and_proxy(read_cluster(Path(upstream)))
         edge_factory = partial(
             site.open_edge,
             upstream,

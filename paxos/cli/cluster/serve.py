@@ -28,9 +28,9 @@ from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import (
     CONFIG_ENV_VAR,
     config_option,
+    configure_tls_and_proxy,
     machines_option,
     read_cluster,
-    use_certificate,
 )
 from paxos.cli.output import print_json
 from paxos.cli.service_streams import use_nonblocking_streams
@@ -194,12 +194,14 @@ def serve(
             option = next((name for name, value in peer_options.items() if value), "machine")
             raise click.UsageError(f"give --node or --{option.replace('_', '-')}, not both")
         run = _runner_from_file(config_file, node, url)
-        replace = f"paxos member replace {node} --url URL NEW_DIR"
+        replace_command = f"paxos member replace {node} --url URL NEW_DIR"
         corrupt_hint = (
-            f"`paxos inspect DATA_DIR` shows the remaining data. Replace the node: {replace}"
+            "`paxos inspect DATA_DIR` shows the remaining data. Replace the node:"
+            f" {replace_command}"
         )
         data_loss_hint = (
-            f"If this node's data is lost, replace the node, on this machine or another: {replace}"
+            "If this node's data is lost, replace the node, on this machine or"
+            f" another: {replace_command}"
         )
     use_nonblocking_streams(
         lambda lines, reason: json.dumps({"event": "lost", "lines": lines, "detail": reason}),
@@ -236,7 +238,7 @@ def _runner_from_file(config_file: Path | None, node: int, url: str | None) -> N
             " cluster.toml"
         )
     cluster = read_cluster(Path(config_path))
-    use_certificate(cluster, node)
+    configure_tls_and_proxy(cluster, node)
 
     async def run() -> tuple[int, Removal]:
         return node, await service.serve(cluster, node, _print_ready, url)

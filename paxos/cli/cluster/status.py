@@ -99,9 +99,9 @@ def status(target: Target, check: bool) -> None:
         if divergence:
             raise CommandError(Exit.DIVERGED, divergence.text, divergence.remedy)
     else:
-        secure = tuple(each.url for each in responses if (each.document or {}).get("certificate"))
-        if secure:
-            diagnostics += run(check_unscoped_grants, target, secure)
+        tls_urls = tuple(each.url for each in responses if (each.document or {}).get("certificate"))
+        if tls_urls:
+            diagnostics += run(check_unscoped_grants, target, tls_urls)
         _print_text(document, [divergence, *diagnostics] if divergence else diagnostics)
         if divergence:
             sys.exit(Exit.DIVERGED)

@@ -67,7 +67,7 @@ def effective(
             (name, value_text(item.value), printable_key(item.key))
             for name, item in by_name.items()
         ]
-        print_table(("setting", "value", "from"), rows, device, wrap="value")
+        print_table(("setting", "value", "from"), rows, device, wrap_column="value")
     else:
         for name, item in by_name.items():
             print_line(f"{name} = {value_text(item.value)}")

@@ -82,7 +82,9 @@ class _Table:
         lines = (
             line for line in io.StringIO(text) if line.strip() and not _COMMENT_PATTERN.match(line)
         )
-        self._has_space = (sample_row or next(lines, "")).partition(delimiter)[2].startswith(" ")
+        self._space_after_delimiter = (
+            (sample_row or next(lines, "")).partition(delimiter)[2].startswith(" ")
+        )
 
     def __iter__(self) -> Iterator[Row]:
         source: list[str] = []  # the lines of the current row
@@ -100,7 +102,10 @@ class _Table:
                 yield line
 
         reader = csv.reader(
-            lines(), delimiter=self.delimiter, skipinitialspace=self._has_space, strict=True
+            lines(),
+            delimiter=self.delimiter,
+            skipinitialspace=self._space_after_delimiter,
+            strict=True,
         )
         start_line = 1
         try:

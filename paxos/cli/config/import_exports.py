@@ -59,9 +59,9 @@ def text_entry(key: str, value: str) -> Put:
 
 def format_list(items: Sequence[object]) -> str:
     """Join the first few items for a remark."""
-    more = len(items) - _LISTED_ITEMS_MAX
+    omitted_count = len(items) - _LISTED_ITEMS_MAX
     return ", ".join(map(str, items[:_LISTED_ITEMS_MAX])) + (
-        f" and {more} more" if more > 0 else ""
+        f" and {omitted_count} more" if omitted_count > 0 else ""
     )
 
 
@@ -148,8 +148,10 @@ def _parse_consul(rows: Sequence[dict[str, Any]]) -> ParsedImport:
         value = _decode_base64(row["value"] or "", key)
         if value or not key.endswith("/"):
             entries.append(_entry_from_bytes(key, value))
-    folders = len(rows) - len(entries)
-    warning = f"{folders} empty folder{'s' * (folders > 1)} left out" if folders else ""
+    folder_count = len(rows) - len(entries)
+    warning = (
+        f"{folder_count} empty folder{'s' * (folder_count > 1)} left out" if folder_count else ""
+    )
     return ParsedImport(
         "an export of Consul (consul kv export)", entries, warning, slash_is_optional=True
     )

@@ -93,7 +93,7 @@ class _DocumentBuilder:
         # The limits grow with the file, so that thousands of entries can share their defaults.
         self._values_max = min(VALUES_MAX, 100_000 + 20 * length)
         self._characters_max = min(TEXT_BYTES_MAX, 16 * MEBIBYTE + 1000 * length)
-        self._count = self._character_count = 0
+        self._value_count = self._character_count = 0
 
     def read(self, event: Any) -> None:
         if isinstance(event, yaml.DocumentStartEvent):
@@ -128,9 +128,9 @@ class _DocumentBuilder:
         return node
 
     def _check_limits(self, node: _Node) -> _Node:
-        self._count += node.count
+        self._value_count += node.count
         self._character_count += node.characters
-        if self._count > self._values_max:
+        if self._value_count > self._values_max:
             raise InputInvalid(f"its aliases expand to more than {self._values_max} values")
         if self._character_count > self._characters_max:
             raise InputInvalid(f"its aliases expand to more than {self._characters_max} characters")

@@ -158,11 +158,11 @@ def _add_prefix(prefix: str, key: str) -> str:
 def _show_changes(target: Target, machine: str, entries: Sequence[Put]) -> None:
     async def execute() -> tuple[dict[str, KeyValue], int]:
         keys = {entry.key for entry in entries}
-        common, last = min(keys), max(keys)
-        while not last.startswith(common):
-            common = common[:-1]
+        common_prefix, last = min(keys), max(keys)
+        while not last.startswith(common_prefix):
+            common_prefix = common_prefix[:-1]
         async with open_store(target, machine) as store:
-            items = store.items(common)
+            items = store.items(common_prefix)
             existing = {item.key: item async for item in items if item.key in keys}
             return existing, items.revision
 

@@ -95,7 +95,7 @@ def get(
     result, hint = run(execute)
     item: KeyValue | None = result.item
     if target.json:
-        print_json(_get_fields(key, item) | _position_fields(result))
+        print_json(_lookup_fields(key, item) | _position_fields(result))
     elif item is not None:
         print_value(item.value, exact=raw)
     if item is None:
@@ -107,7 +107,7 @@ def _position_fields(result: GetResult | ListingResult) -> dict[str, int | float
     return position if result.age is None else {**position, "age": round(result.age, 6)}
 
 
-def _get_fields(key: str, item: KeyValue | None) -> dict[str, Any]:
+def _lookup_fields(key: str, item: KeyValue | None) -> dict[str, Any]:
     if item is None:
         return {"key": printable_key(key), "value": None, "content_type": None, "revision": 0}
     return item_fields(item)
@@ -241,7 +241,7 @@ def history(target: Target, *, machine: str, key: str, level: Level, after: int)
             print_json(_event_fields(event))
     elif events:
         rows = [(str(change.revision), change.type, value_text(change.value)) for change in events]
-        print_table(("revision", "change", "value"), rows, printable_key(key), wrap="value")
+        print_table(("revision", "change", "value"), rows, printable_key(key), wrap_column="value")
     if not events:
         raise CommandError(Exit.REFUSED, f"{printable_key(key)} has no retained history", hint)
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from paxos.core.acl import AccessControlList
     from paxos.core.ids import NodeId
     from paxos.core.snapshot import Snapshot
-    from paxos.operations.bootstrap import BootstrapPlan, Progress
+    from paxos.operations.bootstrap import BootstrapPlan, ProgressCallback
 
 REPLICAS_MAX = 9
 
@@ -63,7 +63,9 @@ class ClusterSpec:
         )
         return BootstrapPlan(self.directory, urls, template, storage, http=self.http)
 
-    def create(self, state: Snapshot, template: ClusterFile, progress: Progress) -> BootstrapResult:
+    def create(
+        self, state: Snapshot, template: ClusterFile, progress: ProgressCallback
+    ) -> BootstrapResult:
         """Bootstrap the cluster. It raises the errors of ``bootstrap_from_snapshot``."""
         from paxos.operations.bootstrap import bootstrap_from_snapshot
         from paxos.operations.host_bundles import split_by_host

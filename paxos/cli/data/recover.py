@@ -125,8 +125,8 @@ def _find_logs(directory: Path) -> list[Path]:
     return [log for log in logs if log.is_dir()] or [directory]
 
 
-def _confirm(file: ClusterFile, confirmed: str | None) -> None:
-    if confirmed is None:
+def _confirm(file: ClusterFile, confirmation: str | None) -> None:
+    if confirmation is None:
         # Prompt only if the user could see the data loss report.
         if not (sys.stdin.isatty() and stdout_ok()):
             raise CommandError(
@@ -135,11 +135,11 @@ def _confirm(file: ClusterFile, confirmed: str | None) -> None:
                 "was done",
                 f"Read the report above, then pass --yes-lose-data {file.cluster}",
             )
-        confirmed = click.prompt("Type the old cluster's id to continue", err=True)
-    if confirmed != file.cluster:
+        confirmation = click.prompt("Type the old cluster's id to continue", err=True)
+    if confirmation != file.cluster:
         raise CommandError(
             Exit.REFUSED,
-            f"refused: {confirmed!r} is not the id of the old cluster; nothing was done",
+            f"refused: {confirmation!r} is not the id of the old cluster; nothing was done",
             f"It is {file.cluster}.",
         )
 

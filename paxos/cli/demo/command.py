@@ -152,7 +152,7 @@ async def _run_on_cluster(
             processes=processes,
             store=EdgeConfigClient(client),
             statuses=lambda: fetch_statuses(target),
-            fleet=sample_config(),
+            fleet_config=sample_config(),
             nodes=tuple(target.urls),
         )
         return await run_scenario(state, steps)

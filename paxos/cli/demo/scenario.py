@@ -51,36 +51,36 @@ class DemoState:
         processes: The replica processes.
         store: A client of the configuration store.
         statuses: Fetches the status of every replica.
-        fleet: The configuration to import.
+        fleet_config: The configuration to import.
         nodes: IDs of all replicas.
-        acknowledged: Every acknowledged write of the load.
-        acknowledged_at: The time of each acknowledgment, in monotonic seconds.
+        acked_writes: Every acknowledged write of the load.
+        ack_times: The time of each acknowledgment, in monotonic seconds.
         unknown_writes: Writes with an unknown outcome, which may or may not have been applied.
         watch_events: The watch events in order, as (revision, key, value).
         failures: The messages of failed checks.
         killed_node: The node that was killed, or 0 before the kill.
         killed_at: The time of the kill, in monotonic seconds.
         is_writing: Whether the writers should continue.
-        writers: Number of writers still running.
-        background: The nursery for the writers and the watch; set when the scenario starts.
+        active_writers: Number of writers still running.
+        nursery: The nursery for the writers and the watch; set when the scenario starts.
     """
 
     reporter: DemoReporter
     processes: ReplicaProcesses
     store: EdgeConfigClient
     statuses: Callable[[], Awaitable[Sequence[NodeResponse]]]
-    fleet: Sequence[Put]
+    fleet_config: Sequence[Put]
     nodes: tuple[int, ...]
-    acknowledged: dict[str, bytes] = field(default_factory=dict)
-    acknowledged_at: list[float] = field(default_factory=list)
+    acked_writes: dict[str, bytes] = field(default_factory=dict)
+    ack_times: list[float] = field(default_factory=list)
     unknown_writes: dict[str, bytes] = field(default_factory=dict)
     watch_events: list[tuple[int, str, bytes | None]] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
     killed_node: int = 0
     killed_at: float = 0.0
     is_writing: bool = False
-    writers: int = 0
-    background: trio.Nursery | None = None
+    active_writers: int = 0
+    nursery: trio.Nursery | None = None
 
     def check(self, passed: bool, text: str, failure_text: str) -> None:
         """Print ``text`` if the check passed; otherwise print and record ``failure_text``."""
@@ -109,9 +109,11 @@ async def start_cluster(state: DemoState) -> None:
 async def import_fleet(state: DemoState) -> None:
     """Write the fleet's configuration, and read it back."""
     start = time.monotonic()
-    result = await state.store.import_entries(state.fleet)
+    result = await state.store.import_entries(state.fleet_config)
     elapsed = time.monotonic() - start
-    sites = {entry.key.partition("/")[0] for entry in state.fleet if entry.key.startswith("site-")}
+    sites = {
+        entry.key.partition("/")[0] for entry in state.fleet_config if entry.key.startswith("site-")
+    }
     state.reporter.info(
         f"wrote {result.entries} keys for {len(sites)} sites in {elapsed:.2f} s, in "
         f"{result.transactions} transactions"
@@ -130,7 +132,7 @@ async def kill_leader(state: DemoState) -> None:
     await _start_load(state)
     await trio.sleep(LOAD_BEFORE_KILL_S)
     state.killed_node = await wait_for_leader(state)
-    before = len(state.acknowledged)
+    before = len(state.acked_writes)
     await state.processes.kill(state.killed_node)
     state.killed_at = time.monotonic()
     state.reporter.info(
@@ -145,7 +147,7 @@ async def restart_replica(state: DemoState) -> None:
     """Start the killed replica again, still under load, and let it catch up."""
     start = time.monotonic()
     ready = await state.processes.start(state.killed_node)
-    writes_before = len(state.acknowledged)
+    writes_before = len(state.acked_writes)
     state.reporter.info(
         f"node {state.killed_node} replayed its log through slot {ready['applied_through']}"
         " and is ready"
@@ -161,7 +163,7 @@ async def restart_replica(state: DemoState) -> None:
     state.check(
         has_caught_up,
         f"it caught up to slot {target} in {elapsed:.1f} s; acknowledged writes rose from "
-        f"{writes_before} to {len(state.acknowledged)}",
+        f"{writes_before} to {len(state.acked_writes)}",
         f"it did not reach slot {target} within {RECOVERY_TIMEOUT_S:.0f} s",
     )
 
@@ -169,7 +171,7 @@ async def restart_replica(state: DemoState) -> None:
 async def verify(state: DemoState) -> None:
     """Stop the load and run the final checks."""
     state.is_writing = False
-    await _wait_until(_as_async(lambda: state.writers == 0), RECOVERY_TIMEOUT_S)
+    await _wait_until(_as_async(lambda: state.active_writers == 0), RECOVERY_TIMEOUT_S)
     await _check_convergence(state)
     all_values = await _read_all(state, "")
     values = {key: value for key, value in all_values.items() if key.startswith(LOAD_PREFIX)}
@@ -179,7 +181,7 @@ async def verify(state: DemoState) -> None:
 
 
 def _check_fleet(state: DemoState, values: Mapping[str, bytes], text: str) -> None:
-    mismatches = [entry.key for entry in state.fleet if values.get(entry.key) != entry.value]
+    mismatches = [entry.key for entry in state.fleet_config if values.get(entry.key) != entry.value]
     failure_text = f"{len(mismatches)} imported keys are wrong or missing: {mismatches[:3]}"
     state.check(not mismatches, text, failure_text)
 
@@ -209,14 +211,14 @@ async def _check_convergence(state: DemoState) -> None:
 
 
 def _check_durability(state: DemoState, values: Mapping[str, bytes]) -> None:
-    lost = sorted(key for key, value in state.acknowledged.items() if values.get(key) != value)
+    lost = sorted(key for key, value in state.acked_writes.items() if values.get(key) != value)
     state.check(
         not lost,
-        f"all {len(state.acknowledged)} acknowledged writes are present",
-        f"{len(lost)} of {len(state.acknowledged)} acknowledged writes are missing: {lost[:3]}",
+        f"all {len(state.acked_writes)} acknowledged writes are present",
+        f"{len(lost)} of {len(state.acked_writes)} acknowledged writes are missing: {lost[:3]}",
     )
     unexpected_keys = sorted(
-        values.keys() - state.acknowledged.keys() - state.unknown_writes.keys()
+        values.keys() - state.acked_writes.keys() - state.unknown_writes.keys()
     )
     state.check(
         not unexpected_keys,
@@ -259,7 +261,7 @@ async def run_scenario(state: DemoState, steps: Sequence[Step] = STEPS) -> bool:
         Whether all checks passed.
     """
     async with trio.open_nursery() as nursery:
-        state.background = nursery
+        state.nursery = nursery
         for title, step in steps:
             with state.reporter.section(title):
                 await step(state)
@@ -271,12 +273,12 @@ async def run_scenario(state: DemoState, steps: Sequence[Step] = STEPS) -> bool:
 
 
 async def _start_load(state: DemoState) -> None:
-    assert state.background is not None
+    assert state.nursery is not None
     revision = (await state.store.stats()).revision
-    state.background.start_soon(_watch, state, revision)
+    state.nursery.start_soon(_watch, state, revision)
     for writer in range(1, WRITER_COUNT + 1):
-        state.writers += 1
-        state.background.start_soon(write_until_stopped, state, writer)
+        state.active_writers += 1
+        state.nursery.start_soon(write_until_stopped, state, writer)
 
 
 async def _watch(state: DemoState, after: int) -> None:
@@ -299,10 +301,10 @@ async def write_until_stopped(state: DemoState, writer: int) -> None:
         except RequestRefused:
             pass  # a refused write was definitely not applied
         else:
-            state.acknowledged[key] = value
-            state.acknowledged_at.append(time.monotonic())
+            state.acked_writes[key] = value
+            state.ack_times.append(time.monotonic())
         await trio.sleep(PAUSE_BETWEEN_WRITES_S)
-    state.writers -= 1
+    state.active_writers -= 1
 
 
 async def _read_all(state: DemoState, prefix: str) -> dict[str, bytes]:
@@ -367,14 +369,12 @@ async def _fetch_watermarks(state: DemoState) -> dict[int, tuple[int, int]]:
 
 def _has_resumed(state: DemoState) -> bool:
     """Whether writes have resumed. Ignores responses that may have been in flight at the kill."""
-    return (
-        bool(state.acknowledged_at) and state.acknowledged_at[-1] > state.killed_at + BUCKET_WIDTH_S
-    )
+    return bool(state.ack_times) and state.ack_times[-1] > state.killed_at + BUCKET_WIDTH_S
 
 
 def report_failover_time(state: DemoState, recovered: bool) -> None:
     """Report the longest pause in acknowledged writes, and plot the write rate."""
-    times = [state.killed_at, *(at for at in state.acknowledged_at if at > state.killed_at)]
+    times = [state.killed_at, *(at for at in state.ack_times if at > state.killed_at)]
     pause = max(
         (current - previous for previous, current in pairwise(times)), default=RECOVERY_TIMEOUT_S
     )
@@ -384,9 +384,7 @@ def report_failover_time(state: DemoState, recovered: bool) -> None:
         f"nothing was written for {RECOVERY_TIMEOUT_S:.0f} s",
     )
     first = state.killed_at - BUCKETS_BEFORE_KILL * BUCKET_WIDTH_S
-    buckets = Counter(
-        int((at - first) / BUCKET_WIDTH_S) for at in state.acknowledged_at if at >= first
-    )
+    buckets = Counter(int((at - first) / BUCKET_WIDTH_S) for at in state.ack_times if at >= first)
     sparkline = state.reporter.render_sparkline([buckets[number] for number in range(BUCKET_COUNT)])
     label = "writes per 100 ms: |"
     state.reporter.info(f"{label}{sparkline}|")

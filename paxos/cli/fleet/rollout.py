@@ -55,12 +55,13 @@ def rollout() -> None:
 
 
 def _parse_percentages(_ctx: click.Context, _param: click.Parameter, text: str) -> list[float]:
-    split = re.search(r"(?<![\d.])(\d+),(\d+)\s*%", text)
+    decimal_comma = re.search(r"(?<![\d.])(\d+),(\d+)\s*%", text)
     # In "1,10,50%", the single percent sign applies to every number.
-    if split and (text.count("%") > 1 or text.count(",") == 1):
+    if decimal_comma and (text.count("%") > 1 or text.count(",") == 1):
         raise click.BadParameter(
-            f"is {split[0]!r} one percentage or two? Write {split[1]}.{split[2]}% or "
-            f"{split[1]}%,{split[2]}%"
+            f"is {decimal_comma[0]!r} one percentage or two? Write"
+            f" {decimal_comma[1]}.{decimal_comma[2]}% or "
+            f"{decimal_comma[1]}%,{decimal_comma[2]}%"
         )
     try:
         return [float(each.strip().removesuffix("%")) for each in text.split(",") if each.strip()]
@@ -388,13 +389,15 @@ def _print_rollouts(rollouts: Sequence[Rollout]) -> None:
         ]
         for each in rollouts
     ]
-    print_table(("rollout", "phase", "stage", "sites", "for", "why"), rows, wrap="why")
+    print_table(("rollout", "phase", "stage", "sites", "for", "why"), rows, wrap_column="why")
 
 
 def _print_sites(label: str, sites: Sequence[str]) -> None:
     if sites:
-        more = f" and {len(sites) - LISTED_ITEMS_MAX} more" if len(sites) > LISTED_ITEMS_MAX else ""
-        print_line(f"{label}: {', '.join(sites[:LISTED_ITEMS_MAX])}{more}")
+        omitted_note = (
+            f" and {len(sites) - LISTED_ITEMS_MAX} more" if len(sites) > LISTED_ITEMS_MAX else ""
+        )
+        print_line(f"{label}: {', '.join(sites[:LISTED_ITEMS_MAX])}{omitted_note}")
 
 
 def _skipped_fields(skipped: Kept) -> dict[str, Any]:

@@ -107,7 +107,7 @@ def fleet(
         print_line("no site has reported: run `paxos edge` there, or `paxos report`")
         return
     rows, caption = _rows_and_caption(all_sites, show_all=everything or not sys.stdout.isatty())
-    print_table(COLUMNS, rows, optional=OPTIONAL_COLUMNS, wrap="what")
+    print_table(COLUMNS, rows, optional_columns=OPTIONAL_COLUMNS, wrap_column="what")
     print_line(caption)
 
 

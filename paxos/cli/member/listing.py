@@ -47,8 +47,8 @@ def list_(target: Target) -> None:
         print_json({"configuration": configuration_fields(discovery.governing), "members": rows})
         return
     columns = ("node", "part", "url", "priority", "role", "decided", "lag", "release")
-    optional = ("priority", "release", "decided")
-    print_table(columns, [_member_row(row) for row in rows], optional=optional)
+    optional_columns = ("priority", "release", "decided")
+    print_table(columns, [_member_row(row) for row in rows], optional_columns=optional_columns)
     quorums = quorums_text(configuration.quorums)
     print_line(
         f"configuration {configuration.version}, feature {configuration.feature}; {quorums};"

@@ -62,7 +62,7 @@ def explain(target: Target, *, machine: str, level: Level, task_id: str) -> None
         print_line(placement.text())
     if explanation.candidates:
         rows = [_cost_row(each, explanation.chosen) for each in explanation.candidates]
-        print_table(COST_COLUMNS, rows, optional=("energy", "price", "transfer", "wait"))
+        print_table(COST_COLUMNS, rows, optional_columns=("energy", "price", "transfer", "wait"))
     for node, reason in explanation.refused:
         print_line(f"not on {node}: {reason}")
 
@@ -171,11 +171,11 @@ def _candidate_fields(candidate: Candidate) -> dict[str, Any]:
     }
 
 
-def _cost_fields(terms: Candidate | _Placement) -> dict[str, Any]:
+def _cost_fields(costs: Candidate | _Placement) -> dict[str, Any]:
     return {
-        "wait_s": micros_to_number(terms.wait),
-        "transfer_s": micros_to_number(terms.delay),
-        "compute_s": micros_to_number(terms.compute),
-        "price": micros_to_number(terms.price),
-        "energy": micros_to_number(terms.energy),
+        "wait_s": micros_to_number(costs.wait),
+        "transfer_s": micros_to_number(costs.delay),
+        "compute_s": micros_to_number(costs.compute),
+        "price": micros_to_number(costs.price),
+        "energy": micros_to_number(costs.energy),
     }

@@ -77,7 +77,7 @@ def list_(target: Target, *, machine: str, level: Level, live: bool, refreshes: 
             print_json(node_fields(each) | {"slot": listing.slot})
     else:
         rows = [node_row(each, now_us()) for each in listing.nodes]
-        print_table(NODE_COLUMNS, rows, optional=OPTIONAL_COLUMNS)
+        print_table(NODE_COLUMNS, rows, optional_columns=OPTIONAL_COLUMNS)
 
 
 async def _show_live(log: TaskLogClient, level: Level, refreshes: int | None) -> None:

@@ -111,7 +111,9 @@ def list_(
                         return
             else:
                 rows = [_styled_row(task) async for task, _ in _iter_tasks(log, filters, limit)]
-                print_table(TASK_COLUMNS, rows, optional=OPTIONAL_COLUMNS, wrap="note")
+                print_table(
+                    TASK_COLUMNS, rows, optional_columns=OPTIONAL_COLUMNS, wrap_column="note"
+                )
                 print_line(stats_text(await log.stats(level)))
 
     run(execute)
@@ -142,7 +144,7 @@ async def _iter_tasks(
 async def _show_live(
     log: TaskLogClient, filters: dict[str, Any], limit: int, refreshes: int | None
 ) -> None:
-    with live_table(TASK_COLUMNS, OPTIONAL_COLUMNS, wrap="note") as table:
+    with live_table(TASK_COLUMNS, OPTIONAL_COLUMNS, wrap_column="note") as table:
         for refresh_count in count(1):
             stats = await log.stats(filters["level"])
             rows = [_styled_row(task) async for task, _ in _iter_tasks(log, filters, limit)]

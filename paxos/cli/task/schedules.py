@@ -33,7 +33,7 @@ def schedules(target: Target, *, machine: str) -> None:
     else:
         columns = ("name", "kind", "when", "missed", "overlap", "next")
         cells = [[row[name] for name in columns] for row in rows]
-        print_table(columns, cells, optional=("missed", "overlap"))
+        print_table(columns, cells, optional_columns=("missed", "overlap"))
 
 
 @click.command(

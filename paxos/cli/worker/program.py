@@ -16,7 +16,7 @@ import trio
 
 from paxos.cli.supervised import StartFailed, SupervisedProcess, open_supervised
 
-FATAL_STATUS = os.EX_DATAERR
+NO_RETRY_EXIT_STATUS = os.EX_DATAERR
 """Exit status 65 (EX_DATAERR in <sysexits.h>): the payload is invalid, so a retry is useless."""
 
 KILL_GRACE_S = 2.0
@@ -25,7 +25,7 @@ KILL_GRACE_S = 2.0
 DRAIN_TIMEOUT_S = 1.0
 """How long to keep reading after the program exits, since a child may hold its pipes open."""
 
-ERROR_TAIL_BYTES = 4096
+STDERR_TAIL_BYTES = 4096
 """Number of trailing bytes of standard error kept for the failure reason."""
 
 _CHUNK_BYTES = 64 * 1024
@@ -106,7 +106,7 @@ class _Execution:
         self._process = program.process  # has the program's pipes
         self._output_bytes_max = output_bytes_max
         self._output = bytearray()
-        self._errors = bytearray()
+        self._stderr_tail = bytearray()
         self._status: int | None = None  # set only if the program exits on its own
 
     async def communicate(self, payload: bytes) -> None:
@@ -136,8 +136,8 @@ class _Execution:
     async def _read_stderr(self) -> None:
         assert self._process.stderr is not None
         while chunk := await self._process.stderr.receive_some(_CHUNK_BYTES):
-            self._errors += chunk
-            del self._errors[:-ERROR_TAIL_BYTES]
+            self._stderr_tail += chunk
+            del self._stderr_tail[:-STDERR_TAIL_BYTES]
 
     async def terminate(self) -> None:
         """Send SIGTERM and wait up to KILL_GRACE_S. The watchdog then kills what remains."""
@@ -167,12 +167,12 @@ class _Execution:
             name = signal.Signals(-self._status).name
             raise ProgramFailed(f"the program was killed by {name}{self._stderr_suffix()}", True)
         if self._status != 0:
-            retryable = self._status != FATAL_STATUS
+            retryable = self._status != NO_RETRY_EXIT_STATUS
             raise ProgramFailed(f"exit status {self._status}{self._stderr_suffix()}", retryable)
         return bytes(self._output)
 
     def _stderr_suffix(self) -> str:
-        lines = self._errors.decode("utf-8", "replace").split("\n")
+        lines = self._stderr_tail.decode("utf-8", "replace").split("\n")
         last = next((line.strip() for line in reversed(lines) if line.strip()), "")
         text = "".join(character if character.isprintable() else " " for character in last)
         return f": {text}" if text else ""

@@ -49,15 +49,15 @@ class _LatestLine:
 
     def __init__(self) -> None:
         self._line = b""
-        self._written = trio.Event()
+        self._line_ready = trio.Event()
 
     def put(self, line: bytes) -> None:
         self._line = line
-        self._written.set()
+        self._line_ready.set()
 
     async def take(self) -> bytes:
-        await self._written.wait()
-        self._written = trio.Event()
+        await self._line_ready.wait()
+        self._line_ready = trio.Event()
         return self._line
 
 

@@ -105,8 +105,8 @@ def describe_pending_slot(waiting: Mapping[str, Any], quorum: int) -> Iterator[s
     yield f"slot {waiting['slot']}, pending for {waiting['for_s']:.1f} s"
     yield f"needs {quorum} votes; nodes that voted: {voters}"
     for node, idle_s in waiting["silent"].items():
-        silent = "never responded" if idle_s is None else f"not responded for {idle_s:.1f} s"
-        yield f"node {node} has not voted, and has {silent}"
+        idle_text = "never responded" if idle_s is None else f"not responded for {idle_s:.1f} s"
+        yield f"node {node} has not voted, and has {idle_text}"
 
 
 def _explain_unknown(

@@ -178,7 +178,7 @@ class AdminMixin(ABC):
     async def _send_to_leader(
         self, request: Reconfigure | TransferLeader, timeout: float
     ) -> AdminDone:
-        return await admin.ask_leader(
+        return await admin.send_to_leader(
             self.urls, self._get_transport, request, cluster=self._cluster, timeout=timeout
         )
 

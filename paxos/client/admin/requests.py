@@ -62,7 +62,7 @@ class AdminDone(NamedTuple):
     text: str
 
 
-async def ask_leader(
+async def send_to_leader(
     endpoints: Sequence[str],
     transport_for: TransportFor,
     request: Reconfigure | TransferLeader,
@@ -265,3 +265,7 @@ class _Download:
     def check(self) -> None:
         if self.size != self.name.size or self._digest.digest() != self.name.digest:
             raise LookupError(f"snapshot {self.name} is damaged on the node: checksum mismatch")
+
+
+# Names from earlier releases.
+ask_leader = send_to_leader

@@ -80,7 +80,7 @@ class Acceptor:
         """Sorted, inclusive ranges of slots whose accepted value is unknown due to corruption."""
         return self._unknown_ranges
 
-    def held(self, slot: Slot) -> Held | None:
+    def entry_at(self, slot: Slot) -> Held | None:
         """Return this node's entry for ``slot``, or None."""
         return self._entries.get(slot)
 
@@ -139,7 +139,7 @@ class Acceptor:
         if self._unknown_ranges:
             self._clear_unknown_slot(slot)
         self._promised = ballot
-        self.note_watermark(ballot, accept.decided_through)
+        self.queue_watermark(ballot, accept.decided_through)
         records: tuple[Record, ...] = (
             *self._pending_watermarks,
             AcceptedRecord(ballot, slot, value),
@@ -152,7 +152,7 @@ class Acceptor:
             self._watermark = (ballot, slot - 1)
         return [Persist(records, then)]
 
-    def note_watermark(self, ballot: Ballot, through: Slot) -> None:
+    def queue_watermark(self, ballot: Ballot, through: Slot) -> None:
         """Queue a watermark from the leader of ``ballot`` for the next write.
 
         Unwritten watermarks of other ballots stay queued, because a watermark covers only the
@@ -175,7 +175,7 @@ class Acceptor:
         records, self._pending_watermarks = self._pending_watermarks, ()
         return records
 
-    def under_watermark(self, ballot: Ballot, through: Slot) -> list[tuple[Slot, Value]]:
+    def decided_by_watermark(self, ballot: Ballot, through: Slot) -> list[tuple[Slot, Value]]:
         """Return the slots and values that a watermark newly marks as decided.
 
         Only values accepted here at exactly ``ballot``, in slots up to ``through``, qualify.
@@ -222,7 +222,7 @@ class Acceptor:
         self._compacted_through = through
         self._unknown_ranges = subtract_range(self._unknown_ranges, 0, through)
 
-    def kept_from(self, through: Slot, entries_max: int, bytes_max: int) -> Slot:
+    def compaction_point(self, through: Slot, entries_max: int, bytes_max: int) -> Slot:
         """Return the slot through which to compact, keeping a tail for slightly lagging peers.
 
         The tail ends at ``through`` and has at most ``entries_max`` entries and ``bytes_max``
@@ -231,7 +231,7 @@ class Acceptor:
         size, slot = 0, through
         while slot > self._compacted_through and through - slot < entries_max:
             entry = self._entries.get(slot)
-            size += 0 if entry is None else room(entry.value)
+            size += 0 if entry is None else encoded_size(entry.value)
             if size > bytes_max:
                 break
             slot -= 1
@@ -249,7 +249,7 @@ class Acceptor:
             entry = self._entries.get(slot)
             if entry is None or not entry.decided:
                 break
-            size += room(entry.value)
+            size += encoded_size(entry.value)
             if values and size > self._promise_bytes_max:
                 break
             values.append(entry.value)
@@ -265,10 +265,10 @@ class Acceptor:
         above, size = after, 0
         for slot in self.slots_above(after):
             entry = self._entries[slot]
-            size += room(entry.value)
+            size += encoded_size(entry.value)
             if part and size > self._promise_bytes_max:
                 parts.append((above, slot - 1, tuple(part)))
-                above, part, size = slot - 1, [], room(entry.value)
+                above, part, size = slot - 1, [], encoded_size(entry.value)
             part.append(Report(slot, None if entry.decided else entry.ballot, entry.value))
         parts.append((above, None, tuple(part)))
         return parts
@@ -285,7 +285,17 @@ class Acceptor:
     def _clear_unknown_slot(self, slot: Slot) -> None:
         self._unknown_ranges = subtract_range(self._unknown_ranges, slot, slot)
 
+    # Names from earlier releases.
+    held = entry_at
+    kept_from = compaction_point
+    note_watermark = queue_watermark
+    under_watermark = decided_by_watermark
 
-def room(value: Value) -> int:
+
+def encoded_size(value: Value) -> int:
     """Return the approximate encoded size of a value in bytes."""
     return value.size + 32 + (0 if value.change is None else CONFIG_CHANGE_BYTES_MAX)
+
+
+# Names from earlier releases.
+room = encoded_size

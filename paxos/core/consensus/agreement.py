@@ -233,7 +233,7 @@ class Agreement:
     def on_accepted(self, sender: Voter, m: Accepted) -> Decisions | None:
         """Count a vote for one of this node's proposals."""
         if sender == self._me:
-            self.proposer.written(m.ballot, m.slot)
+            self.proposer.mark_durable(m.ballot, m.slot)
         if self.disk_full:
             return None
         value = self.learner.handle_accepted(sender, m)
@@ -243,7 +243,7 @@ class Agreement:
         """Learn that the proposals of ``ballot`` in slots up to ``through`` are decided."""
         if self.disk_full:
             return None
-        decided = self.acceptor.under_watermark(ballot, through)
+        decided = self.acceptor.decided_by_watermark(ballot, through)
         return self._learn(decided, ballot, through) if decided else None
 
     def on_decided(self, m: Decided) -> Decisions | None:
@@ -256,7 +256,7 @@ class Agreement:
     def on_compacted(self, m: Compacted) -> None:
         """Record that an acceptor has compacted a proposed slot, which is therefore decided."""
         if m.ballot == self.proposer.ballot:
-            self.proposer.note_compacted(m.through)
+            self.proposer.record_compacted(m.through)
 
     def _learn(
         self,
@@ -305,7 +305,7 @@ class Agreement:
             through = learner.decided_through
             if watermark is not None and watermark < through:
                 through = watermark  # never exceed the leader's watermark
-            self.acceptor.note_watermark(ballot, through)
+            self.acceptor.queue_watermark(ballot, through)
         self._reconfigure(ready)
         return Decisions(ready, writes, was_preempted)
 

@@ -57,7 +57,7 @@ class CatchUpTracker:
                 )
             return
         leader = self._elector.leader(now)
-        entry = self._acceptor.held(self._learner.decided_through + 1)
+        entry = self._acceptor.entry_at(self._learner.decided_through + 1)
         if entry is not None and entry.ballot == leader and leader.node != sender.node:
             return
         threshold = PEER_SWITCH_THRESHOLD

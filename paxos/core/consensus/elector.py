@@ -278,14 +278,16 @@ class Elector:
         """
         recipients: list[Voter] = []
         live = self._configurations.live(decided_through)
-        without_quorum = [c for c in live if not c.quorums.is_phase2({self._me})]
+        configs_needing_peers = [c for c in live if not c.quorums.is_phase2({self._me})]
         for voter in sorted(self.reachable(now), key=lambda v: self._responses[v].rank):
-            if any(voter in c.voters for c in without_quorum):
+            if any(voter in c.voters for c in configs_needing_peers):
                 recipients.append(voter)
-                without_quorum = [
-                    c for c in without_quorum if not c.quorums.is_phase2({self._me, *recipients})
+                configs_needing_peers = [
+                    c
+                    for c in configs_needing_peers
+                    if not c.quorums.is_phase2({self._me, *recipients})
                 ]
-        if without_quorum:
+        if configs_needing_peers:
             return None
         self._heartbeat_number += 1
         self._heartbeat_send_times[self._heartbeat_number] = now

@@ -73,7 +73,7 @@ class BallotState:
     Attributes:
         pending: Submissions that are waiting for a slot.
         started_at: When the Prepare was first created.
-        prepared_at: When the Prepare was last sent.
+        prepare_sent_at: When the Prepare was last sent.
         parts: The parts of incomplete promises, by voter and ``Promise.above``.
         promised: The voters whose promise is complete.
         unknown: For each voter, the inclusive ranges of slots that its promise does not cover
@@ -83,7 +83,7 @@ class BallotState:
         missing_promises: Whether promises are missing for a live configuration, the pending
             configuration, or the next slot.
         pending_configuration: A configuration to propose once its voters have promised.
-        reports: The winning report for each slot that is not yet proposed. See ``outweighs``.
+        reports: The winning report for each slot that is not yet proposed. See ``supersedes``.
         highest_reported: The highest slot in any report.
         next_slot: The next slot to propose.
         in_flight: The undecided proposals, in slot order.
@@ -95,8 +95,8 @@ class BallotState:
         change: A membership change that takes the next free slot, ahead of ``pending``.
         requester: The name of the change's requester. If set, the change waits until all earlier
             slots are decided.
-        is_due: Whether a state machine timer has expired, which requires a batch, even an empty
-            one.
+        is_timer_due: Whether a state machine timer has expired, which requires a batch, even an
+            empty one.
         preamble: The activation entries that each new batch of a new cluster starts with.
         pause: While it is set, commands and timers wait. It is a slot, and the entries that the
             batch in that slot consists of, if any.
@@ -104,7 +104,7 @@ class BallotState:
 
     pending: ProposalQueue
     started_at: Instant = _ZERO_INSTANT
-    prepared_at: Instant = _ZERO_INSTANT
+    prepare_sent_at: Instant = _ZERO_INSTANT
     parts: dict[Voter, dict[Slot, Promise]] = field(default_factory=dict)
     promised: set[Voter] = field(default_factory=set)
     unknown: dict[Voter, tuple[tuple[Slot, Slot], ...]] = field(default_factory=dict)
@@ -120,7 +120,7 @@ class BallotState:
     announce_deadline: float = math.inf
     change: Change | None = None
     requester: str = ""
-    is_due: bool = False
+    is_timer_due: bool = False
     preamble: bytes = b""
     pause: tuple[Slot, bytes] | None = None
 
@@ -246,7 +246,7 @@ class Proposer:
             and self._has_intact_quorums(decided_through)
         )
 
-    def is_outbid_by(self, ballot: Ballot) -> bool:
+    def is_preempted_by(self, ballot: Ballot) -> bool:
         """Whether this node has an active ballot and ``ballot`` is higher."""
         return self.phase is not Phase.IDLE and ballot > self.ballot
 
@@ -305,7 +305,7 @@ class Proposer:
         if waited_us <= self._timing.election_timeout_s * 1e6:
             # An older clock reading may have been queued during a process pause or a suspend.
             self._clock.record_reading(sender, promise.clock, now)
-        self.note_compacted(max(part.compacted_through for part in parts))
+        self.record_compacted(max(part.compacted_through for part in parts))
         unknown = tuple(dict.fromkeys(each for part in parts for each in part.unknown))
         if unknown:
             attempt.unknown[sender] = unknown
@@ -315,7 +315,7 @@ class Proposer:
         attempt.missing_promises = self._needs_promises(decided_through)
         return [report for report in reports if report.ballot is None]
 
-    def note_compacted(self, through: Slot) -> None:
+    def record_compacted(self, through: Slot) -> None:
         """Record that an acceptor compacted the slots up to ``through``, so they are decided."""
         self._attempt.compacted_through = max(self._attempt.compacted_through, through)
 
@@ -327,7 +327,9 @@ class Proposer:
             and self._has_promises(decided_through)
         )
 
-    def seek(self, configuration: Configuration | None, decided_through: Slot) -> bool:
+    def set_pending_configuration(
+        self, configuration: Configuration | None, decided_through: Slot
+    ) -> bool:
         """Set or clear the pending configuration, whose voters' promises are also collected.
 
         Returns:
@@ -340,7 +342,7 @@ class Proposer:
         attempt.missing_promises = self._needs_promises(decided_through)
         return configuration.quorums.is_phase1(attempt.promised)
 
-    def reach_out(self, decided_through: Slot, now: Instant) -> list[Effect]:
+    def request_promises(self, decided_through: Slot, now: Instant) -> list[Effect]:
         """Send Prepare to each voter of a live or pending configuration that has not promised."""
         if self.phase is Phase.IDLE or self._is_persisting_ballot:
             return []
@@ -420,7 +422,7 @@ class Proposer:
         an empty batch is proposed.
         """
         attempt = self._attempt
-        attempt.is_due = not attempt.in_flight and self._clock.time(latest_stamp, now) >= due
+        attempt.is_timer_due = not attempt.in_flight and self._clock.time(latest_stamp, now) >= due
 
     @property
     def is_activating(self) -> bool:
@@ -442,7 +444,7 @@ class Proposer:
         attempt = self._attempt
         attempt.preamble = entries
         if entries and is_urgent and not attempt.in_flight:
-            attempt.is_due = True
+            attempt.is_timer_due = True
 
     def propose(self, decided_through: Slot, latest_stamp: int, now: Instant) -> list[Accept]:
         """Assign values to slots, as far as the alpha window and the promises allow.
@@ -506,7 +508,7 @@ class Proposer:
                 self._clock.on_recovered(report.value, 0, now)
         attempt.next_slot = decided_through + 1
 
-    def written(self, ballot: Ballot, slot: Slot) -> None:
+    def mark_durable(self, ballot: Ballot, slot: Slot) -> None:
         """Record that ``slot`` is durable in the local acceptor, so the next batch can form."""
         if ballot == self.ballot and slot >= self._attempt.unwritten_slot:
             self._attempt.unwritten_slot = 0
@@ -541,13 +543,13 @@ class Proposer:
             del self._attempt.in_flight[slot]
         return not covered_slots
 
-    def owe_notice(self, decided_through: Slot, now: Instant) -> None:
+    def schedule_watermark(self, decided_through: Slot, now: Instant) -> None:
         """Schedule a heartbeat with the new watermark, in case no Accept carries it first."""
         attempt = self._attempt
         if attempt.announced_through < decided_through and attempt.announce_deadline == math.inf:
             attempt.announce_deadline = now.monotonic + self._timing.notice_interval_s
 
-    def told(self, decided_through: Slot) -> None:
+    def mark_watermark_sent(self, decided_through: Slot) -> None:
         """Record that heartbeats with this watermark were sent."""
         self._attempt.announced_through = decided_through
         self._attempt.announce_deadline = math.inf
@@ -573,13 +575,13 @@ class Proposer:
         interval = self._timing.resend_interval_s
         due = min(attempt.announce_deadline, attempt.pending.deadline)
         if attempt.missing_promises and not self._is_persisting_ballot:
-            due = min(due, attempt.prepared_at.monotonic + interval)
+            due = min(due, attempt.prepare_sent_at.monotonic + interval)
         if attempt.in_flight:
             oldest = min(map(_get_sent_at, attempt.in_flight.values()))
             due = min(due, oldest + interval)
         return due
 
-    def notice_due(self, now: Instant) -> bool:
+    def is_watermark_due(self, now: Instant) -> bool:
         """Whether a heartbeat with the latest watermark is due."""
         return now.monotonic >= self._attempt.announce_deadline
 
@@ -600,7 +602,7 @@ class Proposer:
         # fire forever without anything being due.
         interval = self._timing.resend_interval_s
         sends: list[Effect] = []
-        due = now.monotonic >= attempt.prepared_at.monotonic + interval
+        due = now.monotonic >= attempt.prepare_sent_at.monotonic + interval
         if attempt.missing_promises and not self._is_persisting_ballot and due:
             sends.extend(self._resend_prepare(decided_through, now))
         for slot, proposal in attempt.in_flight.items():
@@ -684,7 +686,7 @@ class Proposer:
         }
 
     def _build_prepares(self, decided_through: Slot, now: Instant) -> tuple[Send, ...]:
-        self._attempt.prepared_at = now
+        self._attempt.prepare_sent_at = now
         prepare = Prepare(self.ballot, decided_through)
         voters = self._voters(decided_through)
         return tuple(
@@ -693,7 +695,7 @@ class Proposer:
 
     def _resend_prepare(self, decided_through: Slot, now: Instant) -> list[Effect]:
         if self._attempt.promised.issuperset(self._voters(decided_through)):
-            self._attempt.prepared_at = now
+            self._attempt.prepare_sent_at = now
             return []
         return [Persist((), self._build_prepares(decided_through, now))]
 
@@ -710,7 +712,7 @@ class Proposer:
         used_parts: list[Promise] = []
         covered: Slot | None = decided_through
         while covered is not None:
-            part = next((each for each in parts.values() if goes_on(each, covered)), None)
+            part = next((each for each in parts.values() if covers_next_slot(each, covered)), None)
             if part is None:
                 return None
             used_parts.append(part)
@@ -726,7 +728,7 @@ class Proposer:
         if slot < attempt.next_slot:
             return  # already proposed, and a ballot must never propose two values for a slot
         current = attempt.reports.get(slot)
-        if current is None or outweighs(report.ballot, current.ballot):
+        if current is None or supersedes(report.ballot, current.ballot):
             attempt.reports[slot] = report
 
     def _has_new_value(self, slot: Slot, now: Instant) -> bool:
@@ -738,7 +740,7 @@ class Proposer:
             return bool(self._activation_entries(slot)) or slot < self._configurations.latest_first
         if attempt.pending.waiting_bytes:
             return not attempt.unwritten_slot and attempt.pending.is_due(now.monotonic)
-        return attempt.is_due or slot < self._configurations.latest_first
+        return attempt.is_timer_due or slot < self._configurations.latest_first
 
     def _activation_entries(self, slot: Slot) -> bytes:
         pause = self._attempt.pause
@@ -754,13 +756,16 @@ class Proposer:
             requester, attempt.requester = attempt.requester.encode(), ""
             return Value(None, requester, change), None
         if attempt.pause is None:
-            commands, is_needed = attempt.preamble, attempt.pending.waiting_bytes or attempt.is_due
+            commands, needs_batch = (
+                attempt.preamble,
+                attempt.pending.waiting_bytes or attempt.is_timer_due,
+            )
         else:
             commands = self._activation_entries(slot)
-            is_needed = bool(commands)
-        if not is_needed:
+            needs_batch = bool(commands)
+        if not needs_batch:
             return NOOP, None
-        attempt.is_due = False
+        attempt.is_timer_due = False
         if self._me in configuration.quorums.voters:
             attempt.unwritten_slot = slot
             self._clock.record_reading(self._me, now.wall, now)
@@ -771,21 +776,40 @@ class Proposer:
         voters = configuration.quorums.voters
         if configuration.feature < FEATURE_CALENDAR:
             return Value(self._clock.stamp(voters, latest_stamp, now), commands), batch
-        follows = None
+        base_timestamp = None
         if slot > decided_through + 1 and configuration.feature >= FEATURE_CHAINED_TIME:
-            follows = max(self._clock.last.time, latest_stamp)
+            base_timestamp = max(self._clock.last.time, latest_stamp)
         time, calendar = self._clock.moment(voters, latest_stamp, now)
-        return Value(time, commands, None, calendar, follows), batch
+        return Value(time, commands, None, calendar, base_timestamp), batch
+
+    # Names from earlier releases.
+    confirms = can_confirm_reads
+    is_outbid_by = is_preempted_by
+    note_compacted = record_compacted
+    note_time = record_applied_time
+    notice_due = is_watermark_due
+    only_read = enter_read_only
+    owe_notice = schedule_watermark
+    pass_time = request_timer_batch
+    reach_out = request_promises
+    seek = set_pending_configuration
+    told = mark_watermark_sent
+    written = mark_durable
 
 
-def goes_on(part: Promise, covered: Slot) -> bool:
+def covers_next_slot(part: Promise, covered: Slot) -> bool:
     """Whether a promise part covers the slot immediately above ``covered``."""
     return part.above <= covered and (part.through is None or part.through > covered)
 
 
-def outweighs(ballot: Ballot | None, known: Ballot | None) -> bool:
+def supersedes(ballot: Ballot | None, known: Ballot | None) -> bool:
     """Whether a report at ``ballot`` overrides an earlier report at the ballot ``known``.
 
     A ballot of None marks a decided value.
     """
     return known is not None and (ballot is None or ballot > known)
+
+
+# Names from earlier releases.
+goes_on = covers_next_slot
+outweighs = supersedes

@@ -171,9 +171,9 @@ class AdminHandler:
                 self._membership.on_decided(configuration, first - self._configurations.alpha)
             )
         ]
-        self._proposer.seek(None, self._decided_through)
+        self._proposer.set_pending_configuration(None, self._decided_through)
         self._elector.handle_connected(now)
-        return [*effects, *self._proposer.reach_out(self._decided_through, now)]
+        return [*effects, *self._proposer.request_promises(self._decided_through, now)]
 
     # --- membership changes ---
 
@@ -192,9 +192,9 @@ class AdminHandler:
             return [Reply(client, response)]
         if self._membership.requested != requested:
             return []
-        self._proposer.seek(requested, self._decided_through)
+        self._proposer.set_pending_configuration(requested, self._decided_through)
         self._elector.handle_connected(now)
-        return self._proposer.reach_out(self._decided_through, now)
+        return self._proposer.request_promises(self._decided_through, now)
 
     def authorize_change(self, acl: AccessControlList) -> list[Effect]:
         """Refuse the requested change if the current ACL does not permit its requester."""
@@ -204,7 +204,7 @@ class AdminHandler:
         text = str(refusal(self._requester, Grant(self._requester, ADMINISTER)))
         refusals = self._membership.refuse(text, self._decided_through)
         self._proposer.submit_change(None)
-        self._proposer.seek(None, self._decided_through)
+        self._proposer.set_pending_configuration(None, self._decided_through)
         return build_replies(refusals)
 
     def advance(self, now: Instant) -> list[Effect]:
@@ -219,7 +219,7 @@ class AdminHandler:
         self._proposer.submit_change(None if reasons else Change(requested), self._requester)
         refusals = self._membership.expire(reasons, self._decided_through, now)
         if self._membership.requested is None:
-            self._proposer.seek(None, self._decided_through)
+            self._proposer.set_pending_configuration(None, self._decided_through)
         return build_replies(refusals)
 
     def _find_blockers(self, requested: Configuration, now: Instant) -> list[str]:

@@ -78,7 +78,7 @@ class Authorizer:
     def get_owned_session(self, session: SessionId, name: str) -> Session | None:
         """Return the session and mark it as used if the client ``name`` opened it, else None."""
         if name and self._sessions.owner(session) == name:
-            return self._sessions.use(session)
+            return self._sessions.touch(session)
         return None
 
     def check_command(self, name: str, machine: str, command: bytes) -> None:

@@ -25,7 +25,7 @@ from typing import cast
 
 from paxos.core.acl import ACCESS, AuditEntry, NotAllowed, no_rights, plain
 from paxos.core.config import (
-    FEATURE_FIRST,
+    FEATURE_BASELINE,
     FEATURE_OWNERS,
     FEATURE_ROSTER,
     FEATURE_VERSIONS,
@@ -164,7 +164,7 @@ class Executor:
         self._sessions = SessionTable(sessions_max)
         self._authorizer = Authorizer(self._machines, self._sessions)
         self.acl = self._authorizer.acl
-        self.acl.feature = FEATURE_FIRST
+        self.acl.feature = FEATURE_BASELINE
         self._applied_through: Slot = 0
         self.moment = Moment(0, 0)
         """Replicated time and the corresponding calendar time."""
@@ -258,7 +258,7 @@ class Executor:
         """Return a slot's ``result_digest_inputs``, if they are still kept."""
         return self._recent_results.find_by_prefix(b"%d [" % slot)
 
-    def apply(self, slot: Slot, value: Value, feature: int = FEATURE_FIRST) -> Applied:
+    def apply(self, slot: Slot, value: Value, feature: int = FEATURE_BASELINE) -> Applied:
         """Apply one decided value. Slots must come in order, each once.
 
         Args:
@@ -274,10 +274,12 @@ class Executor:
         self.log_bytes += value.size + SLOT_OVERHEAD_BYTES
         applied = NOTHING_APPLIED
         if value.stamp is not None:
-            counter, budget_delta = set_recursion_budget()
+            recursion_counter, budget_delta = set_recursion_budget()
             try:
                 if value.commands.startswith(ACTIVATION_BATCH_PREFIX):
-                    self.versions.switch(self._unpack(value.commands), self._make_stamp(0))
+                    self.versions.apply_rehearsed_activation(
+                        self._unpack(value.commands), self._make_stamp(0)
+                    )
                 before, self.moment = self.moment, self.moment.after(value)
                 self._has_calendar |= value.calendar is not None
                 if not self._results_digest:
@@ -288,7 +290,7 @@ class Executor:
                     self._timers.fire(time, self._make_stamp, calendar_jumped)
                 applied = self._apply_batch(slot, value)
             finally:
-                counter.value += budget_delta
+                recursion_counter.value += budget_delta
             pieces = result_digest_inputs(slot, applied, feature < FEATURE_VERSIONS)
             joined = b"\0".join(pieces)
             self._recent_results.add(pieces, joined)
@@ -479,7 +481,7 @@ class Executor:
         digest = SnapshotDigest(head)
         self.versions.restore(())
         feature = min(
-            (each.configuration.feature for each in head.governing), default=FEATURE_FIRST
+            (each.configuration.feature for each in head.governing), default=FEATURE_BASELINE
         )
         # Such a snapshot has the initial states of whichever state machines its node had.
         precedes_roster = feature >= FEATURE_ROSTER and not head.results_digest
@@ -638,7 +640,7 @@ class Executor:
         # Without any grant, everything is allowed, so skip the permission checks.
         authorizer = self._authorizer if self.acl.grants else None
         if authorizer is None:
-            session = self._sessions.use(session_id)
+            session = self._sessions.touch(session_id)
         else:
             session = authorizer.get_owned_session(session_id, name)
         if session is None:

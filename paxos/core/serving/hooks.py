@@ -160,12 +160,12 @@ def take_snapshot(machine: StateMachine) -> Iterator[bytes]:
     try:
         value = machine.snapshot()
         # A generator function has captured nothing yet, and a collection may be the state itself.
-        is_live = isinstance(value, Collection) or (
+        may_share_state = isinstance(value, Collection) or (
             isinstance(value, GeneratorType)
             and value.gi_code is getattr(machine.snapshot, "__code__", None)
         )
         chunks = _validate_chunks(iter(value))
-        return iter(list(chunks)) if is_live else chunks
+        return iter(list(chunks)) if may_share_state else chunks
     except BaseException as error:  # noqa: BLE001 - the node reports it and keeps serving
         return _raising_iterator(as_exception(error))
 

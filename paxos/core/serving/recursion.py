@@ -67,12 +67,12 @@ def locate_counter() -> tuple[Callable[[], int], int]:
     def read(depth: int) -> list[int]:
         return read(depth - 1) if depth else fields[:]
 
-    at_depth_0, at_depth_1, at_depth_5 = read(0), read(1), read(5)
+    base_fields, depth1_fields, depth5_fields = read(0), read(1), read(5)
     matches = [
         index
         for index in range(_SCAN_FIELD_COUNT - 1)
-        if at_depth_0[index] == at_depth_1[index] + 1 == at_depth_5[index] + 5
-        and at_depth_0[index + 1] == sys.getrecursionlimit()
+        if base_fields[index] == depth1_fields[index] + 1 == depth5_fields[index] + 5
+        and base_fields[index + 1] == sys.getrecursionlimit()
     ]
     if len(matches) != 1:
         raise ConfigurationInvalid(

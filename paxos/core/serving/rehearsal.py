@@ -32,10 +32,10 @@ HASH_STEP_BYTES = 16 * 1024
 STEP_INTERVAL_S = 0.005
 """The time between two such steps."""
 
-PENDING = b""
+PENDING_DIGEST = b""
 """Stands for the digest of a rehearsal that is in progress."""
 
-FAILED = b"\0"
+FAILED_DIGEST = b"\0"
 """Stands for the digest of a rehearsal that raised an exception."""
 
 
@@ -48,7 +48,7 @@ class _Rehearsal:
     chunks: Iterator[bytes]
     result: ResultHash
     started_at: float
-    digest: bytes = PENDING
+    digest: bytes = PENDING_DIGEST
     error: str = ""
     pause_until: float = math.inf
 
@@ -106,9 +106,11 @@ class RehearsalCoordinator:
         if now.monotonic < self.deadline:
             return False
         for rehearsal in self._local_rehearsals.values():
-            if rehearsal.digest == PENDING:
+            if rehearsal.digest == PENDING_DIGEST:
                 self._hash_next_chunks(rehearsal, now)
-        is_busy = any(rehearsal.digest == PENDING for rehearsal in self._local_rehearsals.values())
+        is_busy = any(
+            rehearsal.digest == PENDING_DIGEST for rehearsal in self._local_rehearsals.values()
+        )
         self.deadline = now.monotonic + STEP_INTERVAL_S if is_busy else math.inf
         return not is_busy
 
@@ -121,7 +123,11 @@ class RehearsalCoordinator:
                 return
         except Exception as error:  # noqa: BLE001 - logged, and shown in the status
             raise_if_fatal(error)
-            rehearsal.digest, rehearsal.error, rehearsal.chunks = FAILED, repr(error), iter(())
+            rehearsal.digest, rehearsal.error, rehearsal.chunks = (
+                FAILED_DIGEST,
+                repr(error),
+                iter(()),
+            )
             self._executor.on_error(entry.machine, rehearsal.slot, error)
             return
         rehearsal.digest, rehearsal.chunks = rehearsal.result.digest(), iter(())
@@ -140,7 +146,7 @@ class RehearsalCoordinator:
     def _build_report(self, name: str) -> Rehearsed:
         rehearsal, through = self._local_rehearsals.get(name), self._executor.applied_through
         if rehearsal is None:
-            return Rehearsed(name, 0, 0, through, PENDING)
+            return Rehearsed(name, 0, 0, through, PENDING_DIGEST)
         return Rehearsed(name, rehearsal.entry.version, rehearsal.slot, through, rehearsal.digest)
 
     def passed_version(self, name: str) -> int:
@@ -148,7 +154,7 @@ class RehearsalCoordinator:
         rehearsal = self._local_rehearsals.get(name)
         return (
             0
-            if rehearsal is None or rehearsal.digest in (PENDING, FAILED)
+            if rehearsal is None or rehearsal.digest in (PENDING_DIGEST, FAILED_DIGEST)
             else rehearsal.entry.version
         )
 
@@ -159,7 +165,10 @@ class RehearsalCoordinator:
             return "" if rehearsal is None else rehearsal.error
         nodes: dict[bytes, list[str]] = {}
         for voter, report in sorted(self._all_reports(name, peers).items()):
-            if report.slot == rehearsal.slot and report.digest not in (PENDING, FAILED):
+            if report.slot == rehearsal.slot and report.digest not in (
+                PENDING_DIGEST,
+                FAILED_DIGEST,
+            ):
                 nodes.setdefault(report.digest, []).append(str(voter.node))
         if len(nodes) < 2:
             return ""
@@ -201,7 +210,7 @@ class RehearsalCoordinator:
         return bool(rehearsal.entry.agreed) and rehearsal.slot == self._executor.applied_through
 
     def next_step(
-        self, name: str, version: int, peers: Sequence[Voter], since: Slot, is_held: bool
+        self, name: str, version: int, peers: Sequence[Voter], since: Slot, is_on_hold: bool
     ) -> Rehearse | bytes | None:
         """Return the next rehearsal, or the digest for the activation, or None to wait.
 
@@ -212,7 +221,7 @@ class RehearsalCoordinator:
             version: The version that every member supports.
             peers: The other members that keep the state.
             since: Rehearsals before this slot are repeated, whatever their outcome.
-            is_held: Whether to stop after the full rehearsal.
+            is_on_hold: Whether to stop after the full rehearsal.
         """
         reports = list(self._all_reports(name, peers).values())
         if len(reports) <= len(peers):
@@ -223,11 +232,15 @@ class RehearsalCoordinator:
         valid_reports = [
             report for report in reports if report.version == version and report.slot >= since
         ]
-        if any(report.digest == FAILED for report in valid_reports):
+        if any(report.digest == FAILED_DIGEST for report in valid_reports):
             return None
         if sum(report.slot == slot for report in valid_reports) < len(reports):
             return Rehearse(name, version, b"")  # a member has restarted, or installed a snapshot
-        if is_held or _has_conflict(reports) or any(report.digest == PENDING for report in reports):
+        if (
+            is_on_hold
+            or _has_conflict(reports)
+            or any(report.digest == PENDING_DIGEST for report in reports)
+        ):
             return None
         rehearsal = self._local_rehearsals[name]
         if self._is_final_and_current(rehearsal):
@@ -251,5 +264,5 @@ def _full_digest(rehearsal: _Rehearsal) -> bytes:
 
 
 def _has_conflict(reports: Iterable[Rehearsed]) -> bool:
-    digests = {report.digest for report in reports} - {PENDING}
-    return FAILED in digests or len(digests) > 1
+    digests = {report.digest for report in reports} - {PENDING_DIGEST}
+    return FAILED_DIGEST in digests or len(digests) > 1

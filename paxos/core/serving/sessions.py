@@ -137,7 +137,7 @@ class SessionTable:
         """Return a session without marking it as used, and whether its ID was ever assigned."""
         return self._sessions.get(session_id), 0 < session_id <= self._last_id
 
-    def use(self, session_id: SessionId) -> Session | None:
+    def touch(self, session_id: SessionId) -> Session | None:
         """Return the session and mark it as most recently used, or return None if it is missing."""
         session = self._sessions.pop(session_id, None)
         if session is not None:

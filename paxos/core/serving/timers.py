@@ -19,7 +19,7 @@ from paxos.core.state_machine import Stamp, StateMachine, Timed
 BACKOFF_MAX_US = 10_000_000
 """The longest wait between two batches that are proposed for a failing timer."""
 
-CATCH_UP_MIN_US = 100_000
+TIMER_ADVANCE_MIN_US = 100_000
 """A timer that is still due has not failed if it advanced this far, a default heartbeat interval.
 
 For example, a periodic timer may advance by one period per call after an outage.
@@ -75,7 +75,7 @@ class TimerScheduler:
                 self._record_failure(name, time, f"{hook}() raised {type(error).__name__}")
                 continue
             next_due = self._get_due_time(name)
-            if next_due is not None and next_due <= time and next_due < due + CATCH_UP_MIN_US:
+            if next_due is not None and next_due <= time and next_due < due + TIMER_ADVANCE_MIN_US:
                 self._record_failure(name, time, "pass_time() left due() in the past")
             else:
                 self._failures.pop(name, None)

@@ -127,7 +127,7 @@ class VersionActivator:
         return self._agreement.configurations.at(next_slot).feature
 
     @property
-    def _is_enabled(self) -> bool:
+    def _has_versions_feature(self) -> bool:
         return self._feature >= FEATURE_VERSIONS
 
     def maintain_roster(self) -> None:
@@ -207,7 +207,7 @@ class VersionActivator:
     def on_connected(self, peer: Voter, feature: int, out: list[Effect]) -> None:
         """Report to a new peer, so that it knows this node's code before it can lead."""
         self.on_disconnected(peer)
-        if self.is_needed and self._is_enabled and feature >= FEATURE_VERSIONS:
+        if self.is_needed and self._has_versions_feature and feature >= FEATURE_VERSIONS:
             out.append(Send(peer.node, self._build_report(wants_reply=False)))
 
     def on_disconnected(self, peer: Voter) -> None:
@@ -259,7 +259,7 @@ class VersionActivator:
 
         A delayed report of a member's previous process would otherwise block a version forever.
         """
-        if not self._is_enabled:
+        if not self._has_versions_feature:
             return
         is_recheck_due = now.monotonic >= self._recheck_at
         if is_recheck_due:
@@ -285,7 +285,7 @@ class VersionActivator:
             is_settled: Whether no membership change is in progress.
             now: The node's clocks.
         """
-        if not self._is_enabled:
+        if not self._has_versions_feature:
             return
         proposer, applied = self._agreement.proposer, self._executor.applied_through
         peers = self._peers()
@@ -407,12 +407,12 @@ class VersionActivator:
             return None
         entry = Activate(name, self._versions.next_epoch(name), version, schema)
         configurations = self._agreement.configurations
-        is_held = configurations.latest.holds_versions
+        is_on_hold = configurations.latest.holds_versions
         # A release repeats the rehearsal, because the data may have been corrected, or be days old.
-        since = 0 if is_held else configurations.latest_first - configurations.alpha
+        since = 0 if is_on_hold else configurations.latest_first - configurations.alpha
         if self._feature < FEATURE_REHEARSALS:
             return entry if self.rehearsals.passes_locally(name, version, since) else None
-        step = self.rehearsals.next_step(name, version, peers, since, is_held)
+        step = self.rehearsals.next_step(name, version, peers, since, is_on_hold)
         return step if step is None or isinstance(step, Rehearse) else entry._replace(digest=step)
 
     def _common_schema(

@@ -226,7 +226,7 @@ class VersionRegistry:
         ):
             self._verify_migration(entry, at.slot)
 
-    def switch(self, submissions: Iterable[object], at: Stamp) -> None:
+    def apply_rehearsed_activation(self, submissions: Iterable[object], at: Stamp) -> None:
         """Apply a rehearsed activation, before its batch advances the time and fires timers.
 
         The migration then gets the state and stamp of its final rehearsal. Later in the batch, the
@@ -379,5 +379,5 @@ def decode_batch_item(*fields: bytes) -> VersionEntry:
         return decode(fields[0])
     if len(fields) == 2:
         return decode(fields[0])._replace(digest=fields[1])
-    name, version, agreed = fields
-    return Rehearse(name.decode(), int.from_bytes(version), agreed)
+    name, version, agreed_digest = fields
+    return Rehearse(name.decode(), int.from_bytes(version), agreed_digest)

@@ -260,7 +260,7 @@ class _GrpcCall(_Call):
         self._exchange.finish(_GRPC_OK_TRAILERS)
 
     async def _send(self, response: Message) -> None:
-        if not self._exchange.is_started:
+        if not self._exchange.response_started:
             self._exchange.start(200, _GRPC_HEADERS)
         await self._exchange.send(grpc_format.encode(response))
 
@@ -271,7 +271,7 @@ class _GrpcCall(_Call):
         self._finish(grpc_format.trailers(error))
 
     def _finish(self, trailers: Headers) -> None:
-        if not self._exchange.is_started:
+        if not self._exchange.response_started:
             trailers = ((b":status", b"200"), *_GRPC_HEADERS, *trailers)
         self._exchange.finish(trailers)
 
@@ -320,5 +320,5 @@ class _JsonCall(_Call):
         self._exchange.finish()
 
     def _start(self, status: int) -> None:
-        if not self._exchange.is_started:
+        if not self._exchange.response_started:
             self._exchange.start(status, _JSON_HEADERS)

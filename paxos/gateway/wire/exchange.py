@@ -102,7 +102,7 @@ class Exchange(ABC):
         """Encloses the handler."""
         self.is_streaming = False
         """Whether the response is a stream, which a shutdown does not wait for."""
-        self.is_started = False
+        self.response_started = False
         self.request_complete = False
         """Whether the whole request has arrived."""
         self._body_buffer = bytearray()

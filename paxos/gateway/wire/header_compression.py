@@ -11,7 +11,7 @@ import hpack
 CACHED_BLOCKS_MAX = 128
 """The number of header blocks in a cache."""
 
-BLOCK_BYTES_MAX = 16
+CACHED_BLOCK_BYTES_MAX = 16
 """The longest header block that the decoder caches. gRPC clients send about ten headers."""
 
 _ZERO_TABLE_SIZE_UPDATE = b"\x20"  # a dynamic table size update to 0
@@ -60,6 +60,6 @@ class CachingDecoder(hpack.Decoder):
             headers = super().decode(data, raw)
             if data.strip(_INDEXED_FIELD_BYTES) or len(self._cache) >= CACHED_BLOCKS_MAX:
                 self._cache.clear()
-            elif raw and len(data) <= BLOCK_BYTES_MAX:
+            elif raw and len(data) <= CACHED_BLOCK_BYTES_MAX:
                 self._cache[data] = headers
         return headers

@@ -148,7 +148,7 @@ class _Exchange(Exchange):
         self._notify()
 
     def start(self, status: int, headers: Headers) -> None:
-        self.is_started = True
+        self.response_started = True
         if self.context.stop.is_set():
             headers += ((b"connection", b"close"),)
         reason = HTTPStatus(status).phrase

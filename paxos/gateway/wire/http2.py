@@ -204,14 +204,16 @@ class _Stream(Exchange):
         if not self.is_open or (self._window > INITIAL_WINDOW_BYTES // 2 and self not in uploads):
             return
         uploads.add(self)
-        share = max(BULK_THRESHOLD_BYTES, min(WINDOW_BYTES, UPLOAD_WINDOW_BYTES // len(uploads)))
-        if self._window <= share // 2:
-            self._session.increment_flow_control_window(share - self._window, self.id)
-            self._window = share
+        target_window = max(
+            BULK_THRESHOLD_BYTES, min(WINDOW_BYTES, UPLOAD_WINDOW_BYTES // len(uploads))
+        )
+        if self._window <= target_window // 2:
+            self._session.increment_flow_control_window(target_window - self._window, self.id)
+            self._window = target_window
             self._owner.flush_frames()
 
     def start(self, status: int, headers: Headers) -> None:
-        self.is_started = True
+        self.response_started = True
         if self.is_open:
             self._session.send_headers(self.id, ((b":status", b"%d" % status), *headers))
 

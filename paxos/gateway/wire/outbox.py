@@ -18,7 +18,7 @@ class Outbox:
     def __init__(self, stream: trio.abc.SendStream) -> None:
         self._stream = stream
         self._parts: list[bytes] = []
-        self._writer = ParkingLot()
+        self._send_waiters = ParkingLot()
         self._drain_waiters = ParkingLot()
         self.size = 0
         """The number of bytes that are queued or being written."""
@@ -27,7 +27,7 @@ class Outbox:
         """Queue bytes. The caller limits `size`."""
         if data:
             if not self._parts:
-                self._writer.unpark_all()
+                self._send_waiters.unpark_all()
             self._parts.append(data)
             self.size += len(data)
 
@@ -40,7 +40,7 @@ class Outbox:
         """Write until canceled, and call `on_sent` after each write."""
         while True:
             while not self._parts:
-                await self._writer.park()
+                await self._send_waiters.park()
             size = self.size
             await self._stream.send_all(self._pop_all())
             self.size -= size

@@ -38,7 +38,7 @@ async def serve(
     pages: PageHandlers,
     limits: Limits | None = None,
     *,
-    secure: TlsAcceptor | None = None,
+    accept_tls: TlsAcceptor | None = None,
     stop: trio.Event | None = None,
 ) -> None:
     """Serve gRPC and JSON until `stop` is set. Cancellation closes all connections at once.
@@ -48,19 +48,19 @@ async def serve(
         handlers: The implemented methods.
         pages: The answers to GET requests.
         limits: The limits, if not the defaults.
-        secure: Runs the TLS handshake, and returns the plaintext stream and `Connection.peer`.
+        accept_tls: Runs the TLS handshake, and returns the plaintext stream and `Connection.peer`.
             It raises `trio.BrokenResourceError` to refuse the client. None serves plaintext.
         stop: Starts a graceful shutdown: no new calls are accepted, streams fail with
             UNAVAILABLE, and unary calls have `shutdown_timeout_s` to finish.
     """
     limits, stop = limits or Limits(), trio.Event() if stop is None else stop
-    server = _Server(handlers, pages, limits, secure, stop)
+    server = _Server(handlers, pages, limits, accept_tls, stop)
     async with trio.open_nursery() as connections:
-        async with trio.open_nursery() as acceptors:
+        async with trio.open_nursery() as accept_nursery:
             for listener in listeners:
-                acceptors.start_soon(server.accept, listener, connections)
+                accept_nursery.start_soon(server.accept, listener, connections)
             await stop.wait()
-            acceptors.cancel_scope.cancel()
+            accept_nursery.cancel_scope.cancel()
         server.cancel_handshakes()
         connections.cancel_scope.deadline = trio.current_time() + limits.shutdown_timeout_s
 
@@ -71,12 +71,12 @@ class _Server:
         handlers: Handlers,
         pages: PageHandlers,
         limits: Limits,
-        secure: TlsAcceptor | None,
+        accept_tls: TlsAcceptor | None,
         stop: trio.Event,
     ) -> None:
         self._handle_request = partial(dispatch.handle_request, handlers, pages)
         self._limits = limits
-        self._accept_tls = secure
+        self._accept_tls = accept_tls
         self._stop = stop
         self._quota = ConnectionQuota[trio.CancelScope](_connection_limit(limits))
         self._budget = MemoryBudget(limits.buffered_bytes_max)
@@ -112,8 +112,8 @@ class _Server:
         address.configure_socket(sock)
         account = MemoryAccount(self._budget, evict)
         try:
-            with isolate_errors(remote), scope, trio.socket.from_stdlib_socket(sock) as wrapped:
-                stream = trio.SocketStream(wrapped)
+            with isolate_errors(remote), scope, trio.socket.from_stdlib_socket(sock) as trio_socket:
+                stream = trio.SocketStream(trio_socket)
                 try:
                     await self._serve_http(stream, remote, account, scope)
                     await _drain_before_close(stream)
@@ -129,10 +129,10 @@ class _Server:
     ) -> None:
         local = str(address.Address(*raw.socket.getsockname()[:2]))
         timeout_s = self._limits.handshake_timeout_s
-        with trio.move_on_after(timeout_s) as handshake:
+        with trio.move_on_after(timeout_s) as handshake_scope:
             stream, peer = await self._accept_tls(raw) if self._accept_tls else (raw, None)
             first = await _read_preface(stream)
-        if handshake.cancelled_caught:
+        if handshake_scope.cancelled_caught:
             log_rejection(remote, f"no request within {timeout_s:g} s of connecting")
             return
         if not first or scope.cancel_called:

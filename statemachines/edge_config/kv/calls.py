@@ -10,8 +10,8 @@ from typing import Any
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.fields import Fields
 from statemachines.common.quota import QUOTA_EXCEEDED_PREFIX
-from statemachines.common.requests import AnswerInvalid, request, response_fields
-from statemachines.edge_config import format as form
+from statemachines.common.requests import AnswerInvalid, decode_response_fields, request
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT, FORMAT_ANY_KEY
 from statemachines.edge_config.kv import requests, types
 from statemachines.edge_config.kv.keys import key_to_text, text_to_key
@@ -40,7 +40,7 @@ _ERROR_TYPES_BY_PREFIX: tuple[tuple[str, type[KvError]], ...] = (
     ("future revision: ", types.FutureRevision),
     (requests.LEASE_EXISTS, types.LeaseExists),
     ("lease too long", types.LeaseTooLong),
-    (form.EMPTY_KEY_ERROR, types.KeyMissing),
+    (fmt.EMPTY_KEY_ERROR, types.KeyMissing),
     (requests.KEY_NOT_FOUND, types.KeyNotFound),
     (requests.DUPLICATE_KEY, types.DuplicateKey),
     ("too many operations", types.TooManyOperations),
@@ -141,7 +141,7 @@ def _to_condition(compare: Compare) -> Condition:
 
 def decode(data: bytes, count: int) -> Fields:
     """Return the ``count`` fields of a response."""
-    return response_fields(data, count, FORMAT, "the configuration store")
+    return decode_response_fields(data, count, FORMAT, "the configuration store")
 
 
 def decode_result(data: bytes) -> Result:
@@ -187,7 +187,7 @@ def to_key_value(row: Row) -> KeyValue:
 def decode_failure(failure: CommandFailed) -> CommandFailed:
     """Return the ``KvError`` that matches a failure's message, or else the failure itself."""
     text = str(failure)
-    if (compaction_info := form.parse_compacted_error(text)) is not None:
+    if (compaction_info := fmt.parse_compacted_error(text)) is not None:
         return types.KeyCompacted(text, compaction_info[1])
     if text.startswith("lease ") and text.endswith(" has ended"):
         return types.LeaseNotFound(text)

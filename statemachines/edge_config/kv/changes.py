@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple, cast
 
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.kv.ranges import RangeReader, Row, row_size, utf8_size
 from statemachines.edge_config.kv.requests import Span
@@ -40,7 +40,7 @@ def read_changes(
     """
     store, (start, stop) = reader.store, span
     if first <= store.oldest:
-        raise form.compacted_error(first - 1, store.oldest, store.restore_revision)
+        raise fmt.compacted_error(first - 1, store.oldest, store.restore_revision)
     events: list[EventRows] = []
     size = steps = 0
     for revision in range(first, store.revision + 1):

@@ -78,7 +78,7 @@ class KvClient:
     async def txn(self, txn: Txn, serializable: bool = False) -> TxnResult:
         """Run a transaction. One without puts and deletions is a query, which an edge can serve."""
         operation = calls.to_op(txn)
-        if requests.has_changes(operation):
+        if requests.has_writes(operation):
             _, data = await self._caller.execute(calls.encode(requests.WRITE, operation))
             return cast(TxnResult, calls.decode_result(data))
         _, (_, result) = await self._read(2, calls.encode(requests.READ, operation), serializable)

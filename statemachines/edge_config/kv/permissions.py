@@ -93,5 +93,5 @@ def _time_to_live_permissions(
 
 
 def _covering_path(span: Span) -> str:
-    pattern, is_key = watched_pattern(span)
-    return pattern if is_key else pattern.rpartition("/")[0]
+    pattern, is_single_key = watched_pattern(span)
+    return pattern if is_single_key else pattern.rpartition("/")[0]

@@ -8,7 +8,7 @@ from operator import itemgetter
 from typing import TypeVar, cast
 
 from statemachines.common.fields import Fields
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.kv.requests import RangeOp, Span, to_span
 from statemachines.edge_config.kv.types import SortOrder, SortTarget
@@ -58,9 +58,9 @@ class RangeReader:
     def check_revision(self, revision: int) -> None:
         """Validate a revision to read at. 0 or less is the current revision."""
         if revision > max(self.store.revision, 1):
-            raise form.future_revision_error(revision, self.store.revision)
+            raise fmt.future_revision_error(revision, self.store.revision)
         if 0 < revision < (oldest := oldest_readable_revision(self.store)):
-            raise form.compacted_error(revision, oldest, self.store.restore_revision)
+            raise fmt.compacted_error(revision, oldest, self.store.restore_revision)
 
     def scan(
         self, span: Span, revision: int = 0, chunk_size: int = _KEYS_PER_CHUNK
@@ -134,10 +134,10 @@ def utf8_size(text: str) -> int:
 def filter_versions(read: RangeOp, versions: list[Version]) -> list[Version]:
     """Return the versions that pass the filters of a range."""
     for field, minimum, maximum in (
-        (REVISION, read.min_mod_revision, read.max_mod_revision or form.COUNT_MAX),
-        (CREATE_REVISION, read.min_create_revision, read.max_create_revision or form.COUNT_MAX),
+        (REVISION, read.min_mod_revision, read.max_mod_revision or fmt.COUNT_MAX),
+        (CREATE_REVISION, read.min_create_revision, read.max_create_revision or fmt.COUNT_MAX),
     ):
-        if minimum or maximum != form.COUNT_MAX:
+        if minimum or maximum != fmt.COUNT_MAX:
             versions = [each for each in versions if minimum <= cast(int, each[field]) <= maximum]
     return versions
 
@@ -197,7 +197,7 @@ def _scan_page(
     reader: RangeReader, read: RangeOp, with_rows: bool, steps_max: int, bytes_max: int | None
 ) -> tuple[list[Row], int, int, str | None]:
     results: list[Version] = []
-    results_max = read.limit if read.limit > 0 and is_in_key_order(read) else form.COUNT_MAX
+    results_max = read.limit if read.limit > 0 and is_in_key_order(read) else fmt.COUNT_MAX
     count = matches = size = reader.steps = 0
     span = to_span(read.key, read.end)
     for versions, next_key in reader.scan(span, read.revision, min(_KEYS_PER_CHUNK, steps_max)):
@@ -222,8 +222,8 @@ def check_compaction(store: MvccStore, revision: int) -> None:
     """Validate a compaction, which must advance beyond the previous one."""
     oldest = max(store.oldest, 0 if store.compact_revision is None else store.compact_revision + 1)
     if revision < oldest:
-        raise form.compacted_error(
+        raise fmt.compacted_error(
             max(revision, 0), oldest_readable_revision(store), store.restore_revision
         )
     if revision > max(store.revision, 1):
-        raise form.future_revision_error(revision, store.revision)
+        raise fmt.future_revision_error(revision, store.revision)

@@ -35,7 +35,7 @@ from typing import Any, Final, NamedTuple
 
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.fields import Fields, expect_fields, fail_malformed
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.kv.types import CompareResult, CompareTarget, SortOrder, SortTarget
 
@@ -172,7 +172,7 @@ def parse_operation(fields: Fields, limits: EdgeConfigLimits) -> Op:
 def parse_read(fields: Fields, limits: EdgeConfigLimits) -> Op:
     """Validate a READ query, and return its operation."""
     operation = parse_operation(parse_arguments(fields, tuple)[0], limits)
-    if has_changes(operation):
+    if has_writes(operation):
         fail_malformed("a query cannot change keys")
     return operation
 
@@ -190,14 +190,14 @@ def parse_changes(fields: Fields, limits: EdgeConfigLimits) -> tuple[Span, int, 
     """Validate a CHANGES query, and return its span, ``after`` and ``skip``."""
     key, end, after, skip = parse_arguments(fields, str, str, int, int)
     _check_span(key, end, limits)
-    form.check_count(after, "the revision")
-    form.check_count(skip, "the number")
+    fmt.check_count(after, "the revision")
+    fmt.check_count(skip, "the number")
     return to_span(key, end), after, skip
 
 
 def query_spans(fields: Fields, limits: EdgeConfigLimits) -> Iterator[Span]:
     """Validate one of the ``QUERY_KINDS``, and yield every span that it could read."""
-    limits = form.any_key_limits(limits)
+    limits = fmt.any_key_limits(limits)
     if fields[1] in WATCH_KINDS:
         yield parse_changes(fields, limits)[0]
     elif fields[1] != STATUS:
@@ -219,7 +219,7 @@ def flatten_operation(operation: Op) -> Iterator[Condition | RangeOp | PutOp | D
             yield each
 
 
-def has_changes(operation: Op) -> bool:
+def has_writes(operation: Op) -> bool:
     """Return whether any branch of an operation has a put or a deletion."""
     return any(isinstance(part, PutOp | DeleteOp) for part in flatten_operation(operation))
 
@@ -227,9 +227,9 @@ def has_changes(operation: Op) -> bool:
 def _check_span(key: str, end: str, limits: EdgeConfigLimits) -> None:
     # The end of a prefix is escaped if it is not UTF-8, and can then be longer than the prefix.
     if len(end) > 2 * limits.any_key_length_max:
-        form.check_key(end, limits)
+        fmt.check_key(end, limits)
     if not 0 < len(key) <= limits.any_key_length_max:
-        form.check_key(key, limits)
+        fmt.check_key(key, limits)
 
 
 class _OperationParser:

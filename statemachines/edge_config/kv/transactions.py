@@ -15,7 +15,7 @@ from typing import NamedTuple, cast
 
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.fields import Fields
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.kv import ranges, requests
 from statemachines.edge_config.kv.ranges import RangeReader, Row
@@ -154,7 +154,7 @@ class TransactionPlan:
 
     def _check_lease(self, lease: int) -> None:
         if lease and lease not in self._reader.leases:
-            raise form.lease_expired_error(lease)
+            raise fmt.lease_expired_error(lease)
 
     def _check_lease_key_limit(self) -> None:
         """Reject the plan if it leaves a lease with too many keys."""
@@ -288,5 +288,5 @@ def _detect_content_type(value: bytes) -> str:
     try:
         value.decode()
     except UnicodeDecodeError:
-        return form.BYTES
-    return form.TEXT
+        return fmt.BYTES
+    return fmt.TEXT

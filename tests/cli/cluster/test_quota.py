@@ -12,7 +12,7 @@ from tests.cli.replicas import json_lines, replicas, wait_until
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
 
-def test_status_warns_until_the_upgrade_and_then_reports_a_full_quota(tmp_path):
+def test_status_warns_of_a_pending_upgrade_and_later_of_an_exhausted_quota(tmp_path):
     with replicas(tmp_path / "c") as cluster:
         text = cluster.config.read_text()
         cluster.config.write_text(re.sub(rf"(?m)^feature = {FEATURE}", "feature = 4", text))

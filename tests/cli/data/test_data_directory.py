@@ -6,7 +6,7 @@ from tests.cli.replicas import paxos
 
 
 @pytest.mark.parametrize("command", ["inspect", "scrub", "incident"])
-def test_parent_of_one_node_is_read_like_its_data_directory(tmp_path, command):
+def test_parent_directory_with_one_node_resolves_to_its_data_directory(tmp_path, command):
     parent = tmp_path / "data"
     assert paxos("init", str(parent), "--replicas", "1").exit_code == 0
     (parent / "node-7.old").mkdir()
@@ -16,7 +16,7 @@ def test_parent_of_one_node_is_read_like_its_data_directory(tmp_path, command):
     assert str(parent / "node-1") in result.stdout + result.stderr
 
 
-def test_parent_of_several_nodes_is_rejected_with_an_example(tmp_path):
+def test_parent_directory_with_several_nodes_is_rejected_with_an_example(tmp_path):
     assert paxos("init", str(tmp_path / "data"), "--replicas", "3").exit_code == 0
     result = paxos("inspect", str(tmp_path / "data"))
     assert result.exit_code == 2

@@ -95,7 +95,7 @@ def with_step(
 
 async def lose_an_acknowledged_write(stage: DemoState) -> None:
     """Simulate the loss of an acknowledged write."""
-    await stage.store.delete(next(iter(stage.acknowledged)))
+    await stage.store.delete(next(iter(stage.acked_writes)))
 
 
 @pytest.mark.slow

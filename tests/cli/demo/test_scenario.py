@@ -77,18 +77,18 @@ def make_stage(here: FakeCluster, rows: Sequence[NodeResponse] = EQUAL) -> DemoS
         processes=ReplicaProcesses.__new__(ReplicaProcesses),
         store=EdgeConfigClient(here),
         statuses=statuses,
-        fleet=[Put("site-1/fps", b"25"), Put("site-2/fps", b"30")],
+        fleet_config=[Put("site-1/fps", b"25"), Put("site-2/fps", b"30")],
         nodes=(1, 2, 3),
     )
 
 
 async def simulate_load(stage: DemoState) -> None:
     """Import the fleet and write ten keys, as the demo does before its checks."""
-    await stage.store.import_entries(stage.fleet)
+    await stage.store.import_entries(stage.fleet_config)
     for number in range(10):
         key = f"{scenario.LOAD_PREFIX}gateway-1/{number}"
         written = await stage.store.put(key, b"x")
-        stage.acknowledged[key] = b"x"
+        stage.acked_writes[key] = b"x"
         stage.watch_events.append((written.revision, key, b"x"))
 
 
@@ -111,11 +111,11 @@ async def nothing(_: DemoState) -> None:
 
 
 async def lose_a_write(stage: DemoState) -> None:
-    await stage.store.delete(next(iter(stage.acknowledged)))
+    await stage.store.delete(next(iter(stage.acked_writes)))
 
 
 async def change_a_write(stage: DemoState) -> None:
-    await stage.store.put(next(iter(stage.acknowledged)), b"something else")
+    await stage.store.put(next(iter(stage.acked_writes)), b"something else")
 
 
 async def add_phantom_write(stage: DemoState) -> None:
@@ -123,7 +123,7 @@ async def add_phantom_write(stage: DemoState) -> None:
 
 
 async def change_the_fleet(stage: DemoState) -> None:
-    await stage.store.delete(stage.fleet[0].key)
+    await stage.store.delete(stage.fleet_config[0].key)
 
 
 async def miss_an_event(stage: DemoState) -> None:
@@ -239,7 +239,7 @@ def test_writer_records_unknown_outcomes_but_not_rejected_writes(
 
     async def one_write() -> None:
         stage.is_writing = True
-        stage.writers = 1
+        stage.active_writers = 1
         async with trio.open_nursery() as nursery:
             nursery.start_soon(scenario.write_until_stopped, stage, 1)
             await trio.testing.wait_all_tasks_blocked()
@@ -247,8 +247,8 @@ def test_writer_records_unknown_outcomes_but_not_rejected_writes(
 
     trio.run(one_write, clock=trio.testing.MockClock(autojump_threshold=0))
     assert len(stage.unknown_writes) == noted
-    assert stage.acknowledged == {}
-    assert stage.writers == 0
+    assert stage.acked_writes == {}
+    assert stage.active_writers == 0
 
 
 @pytest.mark.parametrize(
@@ -261,7 +261,7 @@ def test_reported_write_pause_is_the_longest_gap_after_the_leader_kill(
 ) -> None:
     stage = make_stage(FakeCluster())
     stage.killed_at = 1.0
-    stage.acknowledged_at = answers
+    stage.ack_times = answers
     scenario.report_failover_time(stage, recovered=True)
     assert f"writes paused for {pause}" in capsys.readouterr().out
 
@@ -269,6 +269,6 @@ def test_reported_write_pause_is_the_longest_gap_after_the_leader_kill(
 def test_demo_fails_if_writes_never_resume() -> None:
     stage = make_stage(FakeCluster())
     stage.killed_at = 1.0
-    stage.acknowledged_at = [0.5]
+    stage.ack_times = [0.5]
     scenario.report_failover_time(stage, recovered=False)
     assert stage.failures

@@ -900,7 +900,7 @@ def numbers_sent(effects: list[ClientEffect]) -> list[int]:
 
 
 @pytest.mark.parametrize("response", [ReadAnswer, partial(FreshAnswer, age=0)])
-def test_reads_over_a_slow_replicas_limit_complete_without_reconnecting(response) -> None:
+def test_reads_throttled_by_a_slow_replica_complete_without_reconnecting(response) -> None:
     """A failover would discard the reads that were already admitted."""
     s = client_with_session()
     waiting = [s.client.read(Level.LINEARIZABLE, "m", b"", FAR_DEADLINE) for _ in range(10)]

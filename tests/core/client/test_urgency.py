@@ -43,7 +43,7 @@ def test_urgent_command_within_the_window_is_not_reordered():
     assert sent(s.flush()) == b"aRc"
 
 
-def test_handover_command_does_not_overtake_fire_and_forget_commands():
+def test_lock_handover_does_not_overtake_fire_and_forget_commands():
     s = client_with_session()
     s.client.submit("m", [BULK] * 3, FAR_DEADLINE, is_awaited=False)
     s.submit(LockHandoverCommand(b"end"), UrgentCommand(b"renew"))

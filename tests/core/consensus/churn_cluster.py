@@ -56,7 +56,7 @@ class ChurnCluster(SteppedCluster):
         replica = self.replicas[node]
         through = replica.learner.decided_through
         for slot in range(self.seen.get(node, 0) + 1, through + 1):
-            held = replica.acceptor.held(slot)
+            held = replica.acceptor.entry_at(slot)
             if held is not None and held.decided:
                 self._note_decided(slot, held.value)
             else:  # known only from a snapshot
@@ -249,7 +249,7 @@ class ChurnCluster(SteppedCluster):
         elif what == "revive":
             self.revive()
         elif what == "slow disk" and nodes:
-            self.hold_writes(self.random.choice(nodes))
+            self.pause_sync(self.random.choice(nodes))
         elif what == "sync":
             self.sync_all()
         cut = frozenset(n for n in nodes if what == "cut" and self.random.random() < 0.4)

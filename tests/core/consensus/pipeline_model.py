@@ -88,7 +88,7 @@ class PipelineModel:
         while self._due and self._due[0][0] <= end:
             self._now, _, what, slot = heappop(self._due)
             if what == "written":
-                self.proposer.written(self.proposer.ballot, slot)
+                self.proposer.mark_durable(self.proposer.ballot, slot)
             else:
                 self._decide(slot)
             self._propose()

@@ -52,7 +52,7 @@ def promises(target: Acceptor, ballot: Ballot, after: int = 0) -> list[Promise]:
     return messages  # type: ignore[return-value]
 
 
-def test_duplicate_accept_writes_only_waits_for_earlier_writes() -> None:
+def test_duplicate_accept_writes_nothing_but_waits_for_earlier_writes() -> None:
     target = acceptor()
     accept(target, B1, 1, value())
     assert accept(target, B1, 1, value()) == [Persist((), (Send(1, Accepted(B1, 1, 0)),))]
@@ -62,7 +62,7 @@ def test_accept_of_a_different_value_at_the_same_ballot_is_rejected() -> None:
     target = acceptor()
     accept(target, B1, 1, value(of=1))
     assert accept(target, B1, 1, value(of=2)) is None
-    assert target.held(1) == Held(B1, value(of=1), False)
+    assert target.entry_at(1) == Held(B1, value(of=1), False)
 
 
 def test_accept_that_conflicts_with_the_decided_value_is_rejected() -> None:
@@ -74,7 +74,7 @@ def test_accept_of_the_decided_value_is_recorded_and_stays_decided() -> None:
     target = acceptor(DecidedRecord(1, value()))
     effects = accept(target, B1, 1, value())
     assert effects == [Persist((AcceptedRecord(B1, 1, value()),), (Send(1, Accepted(B1, 1, 0)),))]
-    assert target.held(1) == Held(B1, value(), True)
+    assert target.entry_at(1) == Held(B1, value(), True)
 
 
 def test_accept_with_a_higher_ballot_raises_the_promised_ballot() -> None:
@@ -100,7 +100,7 @@ def test_watermark_of_an_earlier_ballot_is_kept_until_it_is_written() -> None:
     """What was accepted at ballot 1 is covered by no watermark of ballot 2."""
     target = acceptor()
     accept(target, B1, 1, value())
-    target.note_watermark(B1, 1)
+    target.queue_watermark(B1, 1)
     effects = accept(target, B2, 2, value(), decided=1)
     assert effects is not None
     assert isinstance(effects[0], Persist)
@@ -111,9 +111,9 @@ def test_watermark_is_recorded_again_after_a_late_accept() -> None:
     target = acceptor()
     accept(target, B1, 2, value(), decided=1)
     accept(target, B1, 1, value())  # arrives after the Accept that announced its decision
-    assert target.under_watermark(B1, 1) == [(1, value())]
+    assert target.decided_by_watermark(B1, 1) == [(1, value())]
     target.mark_decided(1, value(), B1)
-    target.note_watermark(B1, 1)
+    target.queue_watermark(B1, 1)
     effects = accept(target, B1, 3, value(), decided=1)
     assert effects is not None
     assert isinstance(effects[0], Persist)
@@ -125,8 +125,8 @@ def test_watermark_covers_only_values_accepted_at_its_ballot() -> None:
     accept(target, B1, 1, value(of=1))
     accept(target, B2, 2, value(of=2))
     accept(target, B2, 3, value(of=3))
-    assert target.under_watermark(B2, 2) == [(2, value(of=2))]
-    assert target.under_watermark(B3, 9) == []
+    assert target.decided_by_watermark(B2, 2) == [(2, value(of=2))]
+    assert target.decided_by_watermark(B3, 9) == []
 
 
 def test_mark_decided_returns_whether_a_watermark_covers_the_slot() -> None:
@@ -190,7 +190,7 @@ def test_watermark_applies_to_values_accepted_before_a_restart() -> None:
     target = Acceptor(
         Recovered(B1, B1, {1: Held(B1, value(), False), 2: Held(B1, value(), True)}), 1 << 20
     )
-    assert target.under_watermark(B1, 2) == [(1, value())]
+    assert target.decided_by_watermark(B1, 2) == [(1, value())]
 
 
 # --- compaction ---
@@ -208,17 +208,17 @@ def test_accept_for_a_compacted_slot_gets_compacted_reply_at_any_ballot() -> Non
         effects = accept(target, ballot, 2, value())
         assert effects == [Send(ballot.node, Compacted(ballot, B2, 2, 0))]
     assert target.promised == B2
-    assert target.held(2) is None
+    assert target.entry_at(2) is None
 
 
 def test_compaction_drops_values_and_is_monotonic() -> None:
     target = compacted(2, AcceptedRecord(B1, 1, value()), AcceptedRecord(B1, 3, value()))
     target.compact(1)
     assert target.compacted_through == 2
-    assert target.under_watermark(B1, 9) == [(3, value())]
-    assert (target.held(1), target.highest) == (None, 3)
+    assert target.decided_by_watermark(B1, 9) == [(3, value())]
+    assert (target.entry_at(1), target.highest) == (None, 3)
     target.compact(1_000_000)  # far above: walks over what is held, not over slots
-    assert (target.held(3), target.highest) == (None, 3)
+    assert (target.entry_at(3), target.highest) == (None, 3)
 
 
 def test_every_promise_part_reports_the_compaction_point() -> None:
@@ -233,12 +233,12 @@ def test_every_promise_part_reports_the_compaction_point() -> None:
 
 def test_log_retention_is_limited_by_count_bytes_and_earlier_compaction() -> None:
     target = acceptor(*(DecidedRecord(slot, value(68)) for slot in range(1, 11)))
-    assert target.kept_from(10, 4, 10_000) == 6
-    assert target.kept_from(10, 100, 350) == 7
-    assert target.kept_from(10, 100, 10_000) == 0
+    assert target.compaction_point(10, 4, 10_000) == 6
+    assert target.compaction_point(10, 100, 350) == 7
+    assert target.compaction_point(10, 100, 10_000) == 0
     target.compact(5)
-    assert target.kept_from(10, 100, 10_000) == 5
-    assert target.kept_from(20, 100, 150) == 9
+    assert target.compaction_point(10, 100, 10_000) == 5
+    assert target.compaction_point(20, 100, 150) == 9
 
 
 def test_configuration_change_counts_toward_the_message_size_limit() -> None:
@@ -256,9 +256,9 @@ def test_watermark_skips_slots_covered_by_the_recovered_snapshot() -> None:
     records = [AcceptedRecord(B1, slot, value()) for slot in (1, 2, 3)]
     name = SnapshotName(2, 1, bytes(16))
     target = Acceptor(replay(records, (name, snapshot), 1), 1 << 20)
-    assert target.under_watermark(B1, 9) == [(3, value())]
+    assert target.decided_by_watermark(B1, 9) == [(3, value())]
     assert target.decided_run(1, 3) == ()
-    assert target.held(1) is None
+    assert target.entry_at(1) is None
     doubt = replay(records, (name, snapshot), 1, unknown=((1, 5),))
     assert doubt.unknown == ((3, 5),)
 
@@ -399,7 +399,7 @@ def test_compacting_acceptor_matches_a_reference_on_retained_slots(
             log += effect.records if isinstance(effect, Persist) else ()
             twin.handle_prepare(Prepare(ballot, 0), 0, BALLOT_ZERO, 0)
         elif operation == "decide" and slot > through:
-            held = twin.held(slot)
+            held = twin.entry_at(slot)
             of = decided.setdefault(slot, value(of=slot) if held is None else held.value)
             target.mark_decided(slot, of, None)
             twin.mark_decided(slot, of, None)
@@ -423,7 +423,7 @@ def assert_equivalent(target: Acceptor, twin: Acceptor) -> None:
     through = target.compacted_through
     assert target.promised == twin.promised
     for slot in range(1, 14):
-        assert target.held(slot) == (twin.held(slot) if slot > through else None)
+        assert target.entry_at(slot) == (twin.entry_at(slot) if slot > through else None)
     for after in (0, through, through + 2):
         reports = [Acceptor._split_reports(each, after)[0][2] for each in (target, twin)]
         assert list(reports[0]) == [r for r in reports[1] if r.slot > through]

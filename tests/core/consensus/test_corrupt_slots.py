@@ -51,7 +51,7 @@ def test_possibly_chosen_corrupt_slot_blocks_reads_and_writes_until_repaired(
     cluster.start(leader)
     cluster.run(4.0)
     assert {r.learner.decided_through >= 2 for r in cluster.replicas.values()} == {True}
-    values = {cluster.replicas[n].acceptor.held(2).value.commands for n in (1, 2, 3)}  # type: ignore[union-attr]
+    values = {cluster.replicas[n].acceptor.entry_at(2).value.commands for n in (1, 2, 3)}  # type: ignore[union-attr]
     assert len(values) == 1
     assert b"kept" in values.pop()
     assert cluster.replicas[damaged].acceptor.unknown == ()

@@ -137,7 +137,7 @@ def test_change_completes_only_after_a_quorum_has_persisted_the_earlier_log() ->
     assert cluster.admin_responses() == []
     assert not cluster.replicas[leader].status(cluster.now).settled
     for node in others:
-        cluster.hold_writes(node)
+        cluster.pause_sync(node)
     cluster.run(0.3)
     assert cluster.admin_responses() == []
     cluster.sync(others[0])
@@ -153,7 +153,7 @@ def test_settled_message_is_sent_only_for_durably_decided_slots() -> None:
     other = next(node for node in (1, 2, 3) if node != leader)
     cluster.open_session(leader, 7)
     cluster.run(0.3)
-    cluster.hold_writes(other)
+    cluster.pause_sync(other)
     for through in (1, 2):
         transit = InFlightMessage(leader, other, Settle(through))
         cluster.messages.append(transit)
@@ -179,7 +179,7 @@ def test_idle_log_is_filled_with_noops_until_the_change_takes_effect() -> None:
     complete_change(cluster, member_roles((1, 2, 3)))
     replica = cluster.replicas[leader]
     assert replica.learner.decided_through == 5  # the change at 1, and no-ops through 1 + 5 - 1
-    values = [replica.acceptor.held(slot) for slot in range(1, 6)]
+    values = [replica.acceptor.entry_at(slot) for slot in range(1, 6)]
     assert [held is not None and held.value.is_noop for held in values] == [False] + [True] * 4
     cluster.run(1.0)
     assert replica.learner.decided_through == 5

@@ -199,7 +199,7 @@ def test_second_decided_change_with_the_same_version_is_ignored_everywhere() -> 
     cluster.settle(lambda t: isinstance(t.message, Promise))
     cluster.run(1.0)
     for node in (1, 2, 3):
-        held = [cluster.replicas[node].acceptor.held(slot) for slot in (1, 2)]
+        held = [cluster.replicas[node].acceptor.entry_at(slot) for slot in (1, 2)]
         assert [each is not None and each.value.change is not None for each in held] == [True, True]
         assert [member.node for member in cluster.configuration(node).members] == [1, 2, 3, 5]
         cluster.stop(node)
@@ -342,7 +342,7 @@ def lagging_election_winner() -> tuple[SteppedCluster, NodeId, list[Value]]:
     values = []
     for slot in range(1, 9):
         cluster.submit(leader, slot, OpenSession(slot))
-        held = cluster.replicas[leader].acceptor.held(slot)
+        held = cluster.replicas[leader].acceptor.entry_at(slot)
         assert held is not None
         values.append(held.value)
         cluster.run(0.05)
@@ -391,7 +391,7 @@ def test_candidate_stops_campaigning_when_it_learns_of_its_removal() -> None:
     values = []
     replica = cluster.replicas[leader]
     for slot in range(1, replica.learner.decided_through + 1):
-        held = replica.acceptor.held(slot)
+        held = replica.acceptor.entry_at(slot)
         assert held is not None
         values.append(held.value)
     ballot = Ballot(5, leader)

@@ -59,7 +59,7 @@ def changed_twice() -> tuple[ChurnCluster, NodeId]:
     asked_s = cluster.now.monotonic
     request_change(cluster, member_roles(NEW, OLD))
     cluster.settle(lambda t: not isinstance(t.message, Promise))
-    cluster.hold_writes(leader)
+    cluster.pause_sync(leader)
     for client in (7, 8):  # the second waits for the disk, and no-ops wait behind it
         cluster.submit(leader, client, OpenSession(client))
     cluster.settle(lambda t: isinstance(t.message, Promise | Heartbeat | HeartbeatAnswer))

@@ -25,7 +25,7 @@ def report_position(
     return [effect for effect in effects if isinstance(effect, Persist)]
 
 
-def test_peer_position_never_decreases() -> None:
+def test_peer_log_position_never_decreases() -> None:
     logs = PeerLogTracker({B: LATER})
     logs.update(B, EARLIER)
     assert (logs.position(B), logs.position(C), logs.has_pending_records) == (
@@ -65,7 +65,7 @@ def test_peer_position_is_written_with_the_next_record_and_survives_restart() ->
     assert cluster.start(node).peer_logs.position(cluster.identity[other]) == LATER
 
 
-def test_first_new_position_on_a_connection_is_written_once_disk_space_allows() -> None:
+def test_first_new_peer_log_position_after_connect_is_written_once_disk_has_space() -> None:
     cluster, leader = started()
     node, other = others(cluster, leader)
     peer = cluster.identity[other]

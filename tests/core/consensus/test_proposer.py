@@ -9,7 +9,7 @@ import pytest
 
 from paxos.core.config import FEATURE, FEATURE_CALENDAR, Change, Configuration, Configurations
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
-from paxos.core.consensus.proposer import Phase, Proposer, outweighs
+from paxos.core.consensus.proposer import Phase, Proposer, supersedes
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.consensus.replicated_clock import Moment
 from paxos.core.consensus.value import NOOP, Value
@@ -84,7 +84,7 @@ def test_idle_proposer_does_nothing() -> None:
     proposer.submit(7, b"x")
     assert proposer.propose(0, 0, at(0.0)) == []
     assert not proposer.has_work
-    assert not proposer.is_outbid_by(Ballot(9, 9))
+    assert not proposer.is_preempted_by(Ballot(9, 9))
     assert proposer.handle_decided(1, V)
     assert proposer.next_deadline() == math.inf
     assert proposer.resend_to(SECOND, {}, 0) == []
@@ -149,7 +149,7 @@ def test_late_promise_affects_only_slots_not_yet_proposed() -> None:
 def test_reported_value_wins_if_it_is_decided_or_has_a_higher_ballot(
     ballot: Ballot | None, known: Ballot | None, wins: bool
 ) -> None:
-    assert outweighs(ballot, known) is wins
+    assert supersedes(ballot, known) is wins
 
 
 def test_submissions_that_arrive_during_a_write_form_one_batch() -> None:
@@ -159,7 +159,7 @@ def test_submissions_that_arrive_during_a_write_form_one_batch() -> None:
     for more in (b"b", b"c"):
         proposer.submit(7, more)
         assert propose(proposer) == []
-    proposer.written(proposer.ballot, 1)
+    proposer.mark_durable(proposer.ballot, 1)
     assert propose(proposer) == [(2, b"bc")]
     assert proposer.pending_bytes == 0
 
@@ -168,8 +168,8 @@ def test_write_of_an_earlier_slot_or_ballot_does_not_release_the_next_batch() ->
     proposer = leading(make_proposer(), Report(1, OLD, V))
     proposer.submit(7, b"a")
     assert propose(proposer) == [(1, b"v"), (2, b"a")]
-    proposer.written(proposer.ballot, 1)
-    proposer.written(OLD, 2)
+    proposer.mark_durable(proposer.ballot, 1)
+    proposer.mark_durable(OLD, 2)
     proposer.submit(7, b"b")
     assert propose(proposer) == []
 
@@ -180,7 +180,7 @@ def test_batch_respects_the_size_limit_except_for_a_single_large_submission() ->
         proposer.submit(7, submission)
     out = propose(proposer)
     for slot in range(1, 4):
-        proposer.written(proposer.ballot, slot)
+        proposer.mark_durable(proposer.ballot, slot)
         out += propose(proposer)
     assert out == [(1, b"aabb"), (2, b"c"), (3, b"dddddd")]
 
@@ -210,7 +210,7 @@ def test_disconnect_drops_queued_submissions_and_keeps_the_rest_in_order() -> No
         proposer.submit(client, submission)
     proposer.forget(8)
     assert proposer.pending_bytes == 3
-    proposer.written(proposer.ballot, 1)
+    proposer.mark_durable(proposer.ballot, 1)
     assert propose(proposer) == [(2, b"bde")]
     assert (proposer.pending_bytes, list(proposer.in_flight)) == (0, [1, 2])
 
@@ -235,7 +235,7 @@ def test_submission_after_a_disconnect_is_proposed_once() -> None:
     proposer.submit(7, b"c")
     assert sorted(propose(proposer)[0][1]) == sorted(b"bc")
     assert (proposer.pending_bytes, proposer.has_work) == (0, True)
-    proposer.written(proposer.ballot, 1)
+    proposer.mark_durable(proposer.ballot, 1)
     assert propose(proposer) == []
 
 
@@ -385,19 +385,19 @@ def test_accept_is_resent_only_to_voters_that_have_not_responded() -> None:
 
 def test_commit_notice_stays_pending_until_a_message_carries_the_watermark() -> None:
     proposer = leading(make_proposer())
-    proposer.owe_notice(0, at(1.0))
+    proposer.schedule_watermark(0, at(1.0))
     assert proposer.next_deadline() == math.inf
-    proposer.owe_notice(3, at(1.0))
+    proposer.schedule_watermark(3, at(1.0))
     first = proposer.next_deadline()
-    proposer.owe_notice(4, at(1.01))
+    proposer.schedule_watermark(4, at(1.01))
     assert proposer.next_deadline() == first
-    assert proposer.notice_due(at(first))
-    proposer.told(4)
-    assert not proposer.notice_due(at(first))
-    proposer.owe_notice(5, at(2.0))
+    assert proposer.is_watermark_due(at(first))
+    proposer.mark_watermark_sent(4)
+    assert not proposer.is_watermark_due(at(first))
+    proposer.schedule_watermark(5, at(2.0))
     proposer.submit(7, b"a")
     propose(proposer, decided=5)
-    assert not proposer.notice_due(at(9.0))
+    assert not proposer.is_watermark_due(at(9.0))
 
 
 def test_stop_discards_all_state_of_the_ballot() -> None:
@@ -475,7 +475,7 @@ def test_candidate_catches_up_on_compacted_slots_before_leading() -> None:
 
 def test_late_compaction_report_pauses_proposals_until_catch_up() -> None:
     proposer = leading(make_proposer(), Report(1, OLD, V), Report(2, OLD, V))
-    proposer.note_compacted(1)
+    proposer.record_compacted(1)
     assert propose(proposer) == []
     assert proposer.has_work
     proposer.handle_decided(1, V)
@@ -554,32 +554,32 @@ def test_noops_and_batches_fill_the_slots_until_a_change_takes_effect() -> None:
 def test_proposer_collects_promises_from_new_voters_before_using_their_slots() -> None:
     proposer, configurations, wanted = with_change(alpha=2)
     proposer.handle_own_prepare(Prepare(proposer.ballot, 0))
-    assert not proposer.seek(wanted, 0)
-    assert sent(proposer.reach_out(0, at(0.0))) == [(3, Prepare, True), (4, Prepare, True)]
+    assert not proposer.set_pending_configuration(wanted, 0)
+    assert sent(proposer.request_promises(0, at(0.0))) == [(3, Prepare, True), (4, Prepare, True)]
     assert proposer.next_deadline() == pytest.approx(LATER)
     assert proposer.may_read(0)  # reads do not wait for who does not vote yet
     assert sent(proposer.resend_to(Voter(4, 104), {}, 0)) == [(4, Prepare, True)]
     proposer.handle_promise(Voter(4, 104), promise(proposer), 0, at(0.0))
-    assert proposer.seek(wanted, 0)
+    assert proposer.set_pending_configuration(wanted, 0)
     assert proposer.next_deadline() == math.inf
     configurations.decide(1, Change(wanted))
     proposer.handle_decided(1, NOOP)
     proposer.handle_decided(2, NOOP)
     proposer.submit(7, b"a")
     assert propose(proposer, decided=2) == [(3, b"a")]
-    assert not proposer.seek(None, 2)
+    assert not proposer.set_pending_configuration(None, 2)
 
 
 def test_missing_promises_are_requested_only_for_an_active_durable_ballot() -> None:
     proposer = make_proposer()
-    assert proposer.reach_out(0, at(0.0)) == []
+    assert proposer.request_promises(0, at(0.0)) == []
     proposer.campaign(BALLOT_ZERO, 0, {}, at(0.0))
-    assert proposer.reach_out(0, at(0.0)) == []
+    assert proposer.request_promises(0, at(0.0)) == []
     proposer.handle_own_prepare(Prepare(proposer.ballot, 0))
-    assert [to for to, _, _ in sent(proposer.reach_out(0, at(0.0)))] == [1, 2, 3]
+    assert [to for to, _, _ in sent(proposer.request_promises(0, at(0.0)))] == [1, 2, 3]
     for voter in VOTERS:
         proposer.handle_promise(voter, promise(proposer), 0, at(0.0))
-    assert proposer.reach_out(0, at(0.0)) == []
+    assert proposer.request_promises(0, at(0.0)) == []
 
 
 def test_snapshot_that_covers_in_flight_slots_aborts_the_ballot() -> None:

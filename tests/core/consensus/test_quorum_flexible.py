@@ -107,7 +107,7 @@ def slots_kept(cluster: SteppedCluster, node: NodeId) -> set[int]:
     return {record.slot for record in cluster.log[node] if isinstance(record, kept)}
 
 
-def test_dead_full_voter_can_be_replaced_while_the_last_change_is_unsettled() -> None:
+def test_dead_full_voter_can_be_replaced_before_the_previous_change_completes() -> None:
     """Only a change that removes the dead voter can settle, and it settles earlier ones too."""
     cluster, leader = with_witness()
     dead = 3 - leader

@@ -31,7 +31,7 @@ def test_replay_of_an_empty_log_gives_the_initial_state() -> None:
     assert (state.promised, state.issued, state.held) == (BALLOT_ZERO, BALLOT_ZERO, {})
 
 
-def test_replay_promise_and_issued_round_never_decrease() -> None:
+def test_replay_never_lowers_the_promised_or_issued_ballot() -> None:
     state = replay([PromisedRecord(B2), IssuedRecord(B2), PromisedRecord(B1), IssuedRecord(B1)])
     assert (state.promised, state.issued) == (B2, B2)
 
@@ -40,7 +40,7 @@ def test_replayed_acceptance_implies_a_promise() -> None:
     assert replay([AcceptedRecord(B2, 1, V)]).promised == B2
 
 
-def test_replay_later_acceptance_replaces_the_earlier() -> None:
+def test_replay_keeps_the_latest_acceptance_of_a_slot() -> None:
     state = replay([AcceptedRecord(B1, 1, V), AcceptedRecord(B2, 1, W)])
     assert state.held == {1: Held(B2, W, False)}
 
@@ -65,7 +65,7 @@ def test_decided_slot_stays_decided_after_a_later_acceptance() -> None:
     assert state.held[1] == Held(B2, V, True)
 
 
-def test_replay_decided_record_needs_no_acceptance_and_keeps_the_ballot() -> None:
+def test_replayed_decision_needs_no_acceptance_and_keeps_the_accepted_ballot() -> None:
     state = replay([DecidedRecord(1, V), AcceptedRecord(B1, 2, W), DecidedRecord(2, V)])
     assert state.held == {1: Held(BALLOT_ZERO, V, True), 2: Held(B1, V, True)}
 

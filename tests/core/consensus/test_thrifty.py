@@ -178,19 +178,19 @@ def test_write_survives_leader_failure_although_one_follower_never_received_it()
     cluster = Cluster()
     cluster.write()
     cluster.settle()
-    value = cluster.replicas[cluster.leader].acceptor.held(2).value
-    assert cluster.replicas[cluster.far].acceptor.held(2) is None
+    value = cluster.replicas[cluster.leader].acceptor.entry_at(2).value
+    assert cluster.replicas[cluster.far].acceptor.entry_at(2) is None
     cluster.stop(cluster.leader)
     cluster.run(3.0)
     for node in cluster.followers:
         assert cluster.decided(node) >= 2
-        assert cluster.replicas[node].acceptor.held(2).value == value
+        assert cluster.replicas[node].acceptor.entry_at(2).value == value
 
 
 def test_accept_for_a_decided_slot_is_not_deferred():
     cluster = Cluster()
     replica = cluster.replicas[cluster.leader]
     thrifty = ThriftyRouter(replica.agreement, TIMING)
-    accept = Accept(replica.proposer.ballot, 1, replica.acceptor.held(1).value, 0)
+    accept = Accept(replica.proposer.ballot, 1, replica.acceptor.entry_at(1).value, 0)
     send = Send(cluster.far, accept)
     assert list(thrifty.route(send, cluster.now.monotonic)) == [send]

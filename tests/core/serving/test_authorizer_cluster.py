@@ -86,7 +86,7 @@ class AclCluster:
         return [m for n, to, m in self.cluster.replies if to == client and node in (None, n)]
 
     def value(self, slot: int) -> Value | None:
-        held = self.cluster.replicas[self.leader].acceptor.held(slot)
+        held = self.cluster.replicas[self.leader].acceptor.entry_at(slot)
         return None if held is None else held.value
 
     @property

@@ -341,7 +341,7 @@ def change(table: SessionTable, action: str, number: int) -> None:
     if action == "open":
         table.open()
         return
-    session = table.use(number)
+    session = table.touch(number)
     if session is not None and action == "acknowledge":
         session.acknowledge(number)
     elif session is not None:
@@ -353,7 +353,7 @@ def change(table: SessionTable, action: str, number: int) -> None:
 
 def test_session_snapshot_has_no_empty_trailing_chunk() -> None:
     table = SessionTable(4)
-    session = table.use(table.open())
+    session = table.touch(table.open())
     assert session is not None
     session.results[1] = Result(1, 0, 1, b"x" * CHUNK_BYTES)
     (chunk,) = table.chunks()
@@ -408,11 +408,11 @@ def test_duplicate_session_in_a_snapshot_is_rejected() -> None:
         SessionTable(4).restore([whole[:8] + bytes(7) + b"\2" + whole[16:] * 2])
 
 
-def test_forget_all_drops_sessions_and_skips_their_ids() -> None:
+def test_clearing_the_session_table_drops_sessions_and_advances_the_next_id() -> None:
     table = SessionTable(4)
     assert table.open() == 1
     table.clear(100)
-    assert (len(table), table.use(1), table.open()) == (0, None, 102)
+    assert (len(table), table.touch(1), table.open()) == (0, None, 102)
 
 
 def test_finished_session_snapshot_does_not_release_a_newer_one() -> None:
@@ -424,7 +424,7 @@ def test_finished_session_snapshot_does_not_release_a_newer_one() -> None:
     expected = list(table.chunks())
     second = table.capture()
     assert next(first, None) is None  # exhausted after the restore
-    used = table.use(1)
+    used = table.touch(1)
     assert used is not None
     used.acknowledge(5)
     assert list(second) == expected

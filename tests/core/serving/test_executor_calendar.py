@@ -55,7 +55,7 @@ class ExecutorDriver:
         return self.diary.stamps[-1]
 
 
-def test_stamp_still_unpacks_to_three_fields() -> None:
+def test_stamp_unpacks_to_slot_position_and_time() -> None:
     slot, position, time = at = ExecutorDriver().told(9, 5)
     assert (slot, position, time) == at == (2, 0, 9)
     assert Stamp._fields == ("slot", "position", "time")

@@ -98,7 +98,7 @@ def test_ownership_check_allows_owner_administrators_or_fallback_permission(
 @pytest.mark.parametrize(
     ("feature", "readable", "is_named"), [(5, "x", True), (6, "x", False), (6, "payroll", True)]
 )
-def test_denial_hides_a_stored_path_from_non_readers_from_feature_level_6(
+def test_permission_error_omits_an_unreadable_path_from_feature_level_6(
     feature, readable, is_named
 ):
     (result,) = results(feature, "bob", [b"?"], Grant("bob", "read", "", readable))

@@ -90,7 +90,8 @@ def until_rehearsal(fleet, *, is_final):
 def log_of(fleet):
     replica = fleet.replicas[fleet.leader]
     return [
-        replica.acceptor.held(slot).value for slot in range(1, replica.learner.decided_through + 1)
+        replica.acceptor.entry_at(slot).value
+        for slot in range(1, replica.learner.decided_through + 1)
     ]
 
 
@@ -153,7 +154,7 @@ def test_failed_rehearsal_is_repeated_only_on_request():
     assert (fleet.status(1).migration_error, fleet.status(1).rehearsed) == ("", 0)
 
 
-def test_result_that_cannot_be_stored_fails_the_rehearsal():
+def test_non_bytes_migrated_state_fails_the_rehearsal():
     fleet = running(Letters, Letters, Letters)
     fleet.deploy(typed_2(rehearse=lambda *_: ["not bytes"]))
     assert fleet.versions() == [1, 1, 1]
@@ -166,7 +167,7 @@ def test_conflicting_schemas_prevent_the_migration_rehearsal():
     assert (fleet.versions(), fleet.machine[fleet.leader].rehearsals) == ([1, 1, 1], 0)
 
 
-def test_large_result_is_hashed_in_steps_while_commands_continue():
+def test_large_migrated_state_is_hashed_incrementally_while_commands_continue():
     read = []
 
     def chunks(self, version, at):
@@ -410,7 +411,7 @@ def test_restore_that_destroys_the_state_stops_the_node():
 # --- below feature level 8 ------------------------------------------------------------------------
 
 
-def test_only_the_leader_rehearses_a_migration_once_below_feature_level_8():
+def test_migration_is_rehearsed_once_on_the_leader_alone_below_feature_level_8():
     fleet = running(Letters, Letters, Letters, feature=BEFORE)
     fleet.deploy(typed_2(migration_error=KeyError("x")))
     fleet.run(70.0, lambda transit: not is_report(transit) or pytest.fail("new message"), step=0.1)

@@ -340,14 +340,14 @@ def test_session_table_serialization_is_canonical() -> None:
         for _ in range(2):
             made.open()
         for session, request in steps:
-            used = made.use(session)
+            used = made.touch(session)
             assert used is not None
             used.results[request] = Result(request, 0, 1, b"r")
         return b"".join(made.chunks())
 
     assert table((1, 1), (1, 2)) == table((1, 2), (1, 1))
     assert table((1, 1), (2, 1)) != table((2, 1), (1, 1))  # the order of use is part of it
-    assert SessionTable(5).use(1) is None
+    assert SessionTable(5).touch(1) is None
     assert len(SessionTable(5)) == 0
 
 

@@ -80,7 +80,9 @@ def test_check_prints_one_json_object_per_file_in_order() -> None:
     assert lines[1]["reason"].startswith("line ")
 
 
-def test_check_of_task_histories_prints_the_standard_fields(tmp_path: Path) -> None:
+def test_check_of_task_histories_prints_the_same_json_fields_as_other_models(
+    tmp_path: Path,
+) -> None:
     paths = [tmp_path / "yes.jsonl", tmp_path / "no.jsonl"]
     for path, result in zip(paths, (7, 8), strict=True):
         log = HistoryBuilder().done(0, "submit", {"tasks": [{"id": "a"}]}, {})

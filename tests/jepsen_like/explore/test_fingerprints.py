@@ -34,7 +34,7 @@ def test_fingerprint_of_a_set_ignores_order_and_duplicates():
     )
 
 
-def test_rebuilt_node_keeps_its_aliases_and_shares_nothing_mutable():
+def test_rebuilt_nodes_keep_internal_references_and_share_no_mutable_state():
     table = FingerprintTable()
     fingerprint = table.fingerprint(Node(voter(1), 0, Bounds()))
     first, second = table.rebuild(fingerprint), table.rebuild(fingerprint)
@@ -65,7 +65,7 @@ def test_fingerprint_of_an_unknown_type_is_an_error(value):
 @pytest.mark.parametrize("seed", range(5))
 def test_node_rebuilt_from_its_fingerprint_behaves_like_the_original(seed):
     rng, table = Random(seed), FingerprintTable()
-    bounds = Bounds(slots=3, change_to=(2, 3))
+    bounds = Bounds(slots=3, next_voters=(2, 3))
     nodes = [Node(me, 1, bounds) for me in bounds.nodes]
     sent = []
     for _ in range(200):

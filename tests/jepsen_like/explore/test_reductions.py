@@ -6,7 +6,7 @@ import pytest
 
 from jepsen_like.explore.bounds import Bounds
 from jepsen_like.explore.node import Action, Node
-from jepsen_like.explore.search import search, visit
+from jepsen_like.explore.search import search, visit_states
 from jepsen_like.explore.space import StateSpace, iter_bits
 from paxos.core.messages import Promise
 
@@ -50,11 +50,11 @@ def test_symmetry_reduction_keeps_one_state_per_equivalence_class(voters):
     orbits = {space.canonical(state) for state in states}
     assert orbits <= states
     assert len(states) / math.factorial(voters - 1) <= len(orbits) < len(states)
-    assert visit(StateSpace(bounds), lambda: None).states == len(orbits)
+    assert visit_states(StateSpace(bounds), lambda: None).states == len(orbits)
 
 
 def test_symmetry_permutations_preserve_proposers_and_both_configurations():
-    bounds = Bounds(voters=4, proposers=1, change_to=(1, 3, 4, 5))
+    bounds = Bounds(voters=4, proposers=1, next_voters=(1, 3, 4, 5))
     (names,) = bounds.symmetries()
     assert {old.node: new.node for old, new in names.items()} == {1: 1, 2: 2, 3: 4, 4: 3, 5: 5}
 
@@ -90,7 +90,7 @@ def test_reduced_search_covers_the_same_node_states_as_the_full_search(bounds):
 
 def test_search_disables_promise_pruning_if_it_would_be_unsound(monkeypatch):
     bounds = Bounds(voters=2, proposers=1, ballots=1)
-    expected = visit(StateSpace(bounds, discard_stale=False), lambda: None)
+    expected = visit_states(StateSpace(bounds, discard_stale=False), lambda: None)
     monkeypatch.setattr(Node, "is_relevant", lambda _, fact: not isinstance(fact.content, Promise))
-    assert visit(StateSpace(bounds), lambda: None).states < expected.states
+    assert visit_states(StateSpace(bounds), lambda: None).states < expected.states
     assert search(bounds, math.inf, math.inf) == expected

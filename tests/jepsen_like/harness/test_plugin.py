@@ -70,7 +70,7 @@ def run_pytest(tmp_path: Path) -> Run:
     return run
 
 
-def test_lossy_counter_with_its_test_has_fewer_than_20_lines_of_code() -> None:
+def test_buggy_counter_example_and_its_test_total_under_20_lines() -> None:
     lines = [line for line in (LOSSY + TEST).splitlines() if line.strip()]
     assert len(lines) < 20
 

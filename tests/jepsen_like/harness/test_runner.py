@@ -166,7 +166,7 @@ def test_history_check_is_skipped_if_results_depend_on_timestamps() -> None:
 # --- hosted machines ------------------------------------------------------------------------------
 
 
-def test_numbered_command_round_trips() -> None:
+def test_command_id_prefix_round_trips() -> None:
     assert split_command_id(prepend_command_id(70_000, b"add")) == (70_000, b"add")
 
 

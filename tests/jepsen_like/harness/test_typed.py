@@ -91,7 +91,9 @@ class Everything(typed.Command[Shop, None], name="All"):
 @pytest.mark.slow
 @settings(max_examples=40)
 @given(value_strategy(Everything))
-def test_derived_request_of_every_supported_type_can_be_sent(request_: Everything) -> None:
+def test_generated_request_with_every_supported_field_type_round_trips(
+    request_: Everything,
+) -> None:
     assert decode_request(typed.Machine(Shop, Everything), encode_request(request_)) == request_
 
 
@@ -106,7 +108,9 @@ def test_derived_request_of_every_supported_type_can_be_sent(request_: Everythin
         (int | None, [None]),
     ],
 )
-def test_derived_strategy_reaches_edge_values(annotation: object, edges: list[object]) -> None:
+def test_strategy_derived_from_a_type_generates_boundary_values(
+    annotation: object, edges: list[object]
+) -> None:
     for edge in edges:
         once = settings(derandomize=True, database=None)
         assert find(value_strategy(annotation), lambda v, e=edge: v == e, settings=once) == edge
@@ -122,7 +126,7 @@ def test_correct_state_machine_passes_with_derived_reads_watches_and_timers() ->
 
 
 @pytest.mark.slow
-def test_given_strategies_may_mix_typed_requests_and_bytes() -> None:
+def test_custom_strategies_may_mix_typed_requests_and_bytes() -> None:
     commands = st.just(Add("a")) | st.just(typed.request_bytes(Add("b")))
     tally = run(typed_shop.machine, commands, st.just(Find("a")), examples=8, faults=()).tally
     assert (tally.refusals, tally.told) == (0, 0)

@@ -184,7 +184,7 @@ class NeedsItsMigration(releases.Tenths):
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_plain_tests_of_a_versioned_state_machine_run_its_newest_version() -> None:
+def test_non_upgrade_checks_run_the_newest_state_machine_version() -> None:
     test = search(NeedsItsMigration, COMMANDS, examples=6, faults=(), fail_on_exception=True)
     assert 0 < test.tally.refusals < test.tally.commands
     name = "tests.jepsen_like.harness.releases:Hundredths"

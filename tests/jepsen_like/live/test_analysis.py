@@ -33,7 +33,7 @@ def good_run(directory: Path) -> Run:
     workload = WORKLOADS["register"]
     plan = Plan(workload, workload.machine, ("kill",), 9.0, seed=1)
     run = Run(plan, directory, lambda _phase, _seconds: None)
-    recorder = run.loads[0].recorder
+    recorder = run.load_runners[0].recorder
     for number in range(200):
         recorder.end(recorder.invoke(0, "write", "k0", number), "ok", number)
         recorder.end(recorder.invoke(1, "read", "k0", None), "ok", number)
@@ -52,7 +52,7 @@ def good_run(directory: Path) -> Run:
 
 
 def verdict_of(run: Run) -> tuple[str, str]:
-    run.loads[0].recorder.close()
+    run.load_runners[0].recorder.close()
     told = analyze(run)
     return told.verdict, told.reason
 
@@ -62,12 +62,12 @@ def test_valid_run_with_enough_coverage_passes(tmp_path: Path) -> None:
 
 
 def add_stale_read(run: Run) -> None:
-    recorder = run.loads[0].recorder
+    recorder = run.load_runners[0].recorder
     recorder.end(recorder.invoke(0, "read", "k0", None), "ok", 3)
 
 
 def add_invalid_response(run: Run) -> None:
-    run.loads[0].invalid_responses.append("read was answered 'a'")
+    run.load_runners[0].invalid_responses.append("read was answered 'a'")
 
 
 def lose_a_node(run: Run) -> None:
@@ -107,7 +107,7 @@ def skip_the_final_reads(run: Run) -> None:
 
 
 def refuse_everything(run: Run) -> None:
-    recorder = run.loads[0].recorder
+    recorder = run.load_runners[0].recorder
     start = recorder.entries[-1].time / 1e9
     for _ in range(60):
         recorder.end(recorder.invoke(5, "read", "k0", None), "fail", None, "no leader")
@@ -136,7 +136,7 @@ def test_run_with_too_little_coverage_is_inconclusive(
 def test_run_is_inconclusive_if_the_checker_times_out(tmp_path: Path) -> None:
     run = good_run(tmp_path / "run")
     run.abort_reason = "interrupted while it was checked"
-    run.loads[0].recorder.close()
+    run.load_runners[0].recorder.close()
     told = analyze(run, check_seconds=0.0)
     assert told.verdict == "unknown"
     assert told.counts.operations == 401
@@ -155,14 +155,14 @@ def test_run_without_operations_is_inconclusive(tmp_path: Path) -> None:
     workload = WORKLOADS["config"]
     plan = Plan(workload, workload.machine, (), 9.0, seed=1)
     run = Run(plan, tmp_path, lambda _phase, _seconds: None)
-    for load in run.loads:
+    for load in run.load_runners:
         load.recorder.close()
     assert analyze(run).verdict == "unknown"
 
 
 def test_result_document_has_the_verdict_and_the_operation_and_fault_counts(tmp_path: Path) -> None:
     run = good_run(tmp_path / "run")
-    recorder = run.loads[0].recorder
+    recorder = run.load_runners[0].recorder
     recorder.end(recorder.invoke(2, "cas", "k0", [1, 2]), "fail", [1, 2])
     recorder.end(recorder.invoke(2, "write", "k0", 7), "fail", 7, REJECTED_PREFIX + "malformed")
     recorder.end(recorder.invoke(2, "write", "k0", 8), "info", 8, "no answer")
@@ -184,7 +184,7 @@ def test_result_document_has_the_verdict_and_the_operation_and_fault_counts(tmp_
 def test_report_of_a_failed_run_identifies_the_violating_response(tmp_path: Path) -> None:
     run = good_run(tmp_path / "run")
     add_stale_read(run)
-    run.loads[0].recorder.close()
+    run.load_runners[0].recorder.close()
     told = analyze(run)
     facts = build_report_data(run, told, "again")
     assert facts.history[facts.impossible["k0"]].value == 3

@@ -99,7 +99,7 @@ def test_scrub_detects_a_corrupted_decided_record_and_reports_its_slot(
     assert not damage.hides_promise
 
 
-def test_corrupting_the_log_tail_may_hide_a_promise(directory: Path) -> None:
+def test_corrupt_log_tail_is_reported_as_a_possibly_lost_promise(directory: Path) -> None:
     place = _target(directory, "end", 3)
     assert not place.decided  # the last slot is not known decided
     corrupt(place, random.Random(1))

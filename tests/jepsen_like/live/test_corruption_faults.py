@@ -52,7 +52,7 @@ async def _inject_and_heal(
     assert spell.in_flight
     await spell.follow_up()
     await stage.end(spell)
-    assert stage.reserved.total() == 0
+    assert stage.reservations.total() == 0
     await load.wait_progress(5)
     return spell
 

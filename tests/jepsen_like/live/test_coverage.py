@@ -27,7 +27,7 @@ FAULT_FREE_COUNTS = OperationCounts(operations=200, ok=195, fail=2, info=3, comp
 ENOUGH = Coverage(
     seconds=60.0,
     total=OperationCounts(
-        operations=5000, ok=4000, fail=900, info=100, completed=4500, observed=1000
+        operations=5000, ok=4000, fail=900, info=100, completed=4500, observed_writes=1000
     ),
     fault_free_counts=FAULT_FREE_COUNTS,
     keys=20,
@@ -42,7 +42,7 @@ def test_run_that_meets_every_threshold_has_no_shortfalls() -> None:
 
 
 def test_secondary_load_has_lower_but_nonzero_thresholds() -> None:
-    few = replace(ENOUGH, total=replace(ENOUGH.total, completed=30, observed=6))
+    few = replace(ENOUGH, total=replace(ENOUGH.total, completed=30, observed_writes=6))
     assert coverage_gaps(few, SECONDARY_REQUIREMENTS) == []
     assert len(coverage_gaps(few)) == 2
     assert len(coverage_gaps(replace(few, total=OperationCounts()), SECONDARY_REQUIREMENTS)) == 2
@@ -68,7 +68,9 @@ def test_run_without_faults_requires_no_fault_coverage() -> None:
         (
             replace(
                 ENOUGH,
-                total=replace(ENOUGH.total, observed=DEFAULT_REQUIREMENTS.observed_writes_min - 1),
+                total=replace(
+                    ENOUGH.total, observed_writes=DEFAULT_REQUIREMENTS.observed_writes_min - 1
+                ),
             ),
             "only 19 operations observed a write",
         ),
@@ -196,15 +198,17 @@ HISTORY = [
 ]
 
 
-def test_count_includes_every_operation_once() -> None:
+def test_count_operations_counts_each_operation_once() -> None:
     assert count_operations(HISTORY, REGISTER) == OperationCounts(
-        operations=6, ok=2, fail=2, info=2, completed=3, observed=1
+        operations=6, ok=2, fail=2, info=2, completed=3, observed_writes=1
     )
 
 
-def test_count_between_includes_operations_that_start_in_the_intervals() -> None:
+def test_count_in_intervals_selects_operations_by_start_time() -> None:
     found = count_in_intervals(HISTORY, REGISTER, [(0.0, 1.0), (2.15, 2.5)])
-    assert found == OperationCounts(operations=3, ok=1, fail=1, info=1, completed=1, observed=0)
+    assert found == OperationCounts(
+        operations=3, ok=1, fail=1, info=1, completed=1, observed_writes=0
+    )
 
 
 def test_read_before_the_final_phase_does_not_count_as_a_final_read() -> None:

@@ -46,7 +46,7 @@ def test_correct_state_machine_with_failing_requests_gives_a_linearizable_histor
     counts = count_operations(entries, plan.workload)
     assert counts.completed > 500
     assert counts.info > 5
-    assert counts.observed > 80
+    assert counts.observed_writes > 80
     assert keys_with_final_read(entries, plan.workload, plan.seconds) == {e.key for e in entries}
 
 
@@ -73,7 +73,7 @@ def test_correct_task_log_with_failing_requests_passes_the_task_check(tmp_path: 
     counts = count_operations(entries, plan.workload)
     assert counts.completed > 500
     assert counts.info > 5
-    assert counts.observed > 80
+    assert counts.observed_writes > 80
     assert keys_with_final_read(entries, plan.workload, plan.seconds) == {None}
     assert unfinished(entries) == []
 
@@ -85,7 +85,7 @@ def test_correct_state_machine_passes_the_fencing_check(tmp_path: Path) -> None:
     told = check_fencing(entries)
     assert (told.verdict, driver.invalid_responses) == ("yes", []), told.reason
     assert plan.workload.lacking(entries) == []
-    assert count_operations(entries, plan.workload).observed > 80
+    assert count_operations(entries, plan.workload).observed_writes > 80
 
 
 @pytest.mark.slow
@@ -286,7 +286,7 @@ def test_write_with_unknown_outcome_is_recorded_with_its_value_and_error() -> No
     assert ending == OperationOutcome("info", 3, "connection lost")
 
 
-def test_truncated_history_pairs_an_open_operation_with_none() -> None:
+def test_invocation_without_a_response_is_paired_with_none() -> None:
     begin = Entry(0, "invoke", "read", "k", None, 5)
     note = Entry("nemesis", "info", "kill", None, 1, 6)
     assert pair_entries([begin, note]) == [(begin, None)]

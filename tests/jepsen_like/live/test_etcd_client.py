@@ -89,7 +89,7 @@ class ScriptedServer:
     ],
     ids=["no leader", "denied", "timed out", "internal", "connection closed"],
 )
-def test_error_marks_reads_failed_but_writes_only_if_definitely_not_applied(reply, outcome):
+def test_error_always_fails_a_read_but_fails_a_write_only_if_definitely_not_applied(reply, outcome):
     assert ScriptedServer([reply]).run(lambda asker: asker.execute(WRITE)).type == outcome
     assert ScriptedServer([reply]).run(lambda asker: asker.execute(READ)).type == "fail"
 

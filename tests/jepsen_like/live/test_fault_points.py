@@ -114,7 +114,7 @@ def test_clock_jump_changes_only_the_wall_clock() -> None:
     assert 0 <= clock.current_time() - before < 100
 
 
-def test_fault_points_apply_a_change_and_return_their_state() -> None:
+def test_fault_controller_applies_settings_and_returns_its_state() -> None:
     points = FaultController()
     answer = points.apply({"number": 7, "wall_jump_s": 60, "disk_full": True})
     assert points.disk.full

@@ -42,7 +42,7 @@ async def _inject_and_heal(
     with trio.move_on_after(WRITES_TIMEOUT_S):
         await load.wait_progress(writes)
     await stage.end(spell)
-    assert stage.reserved.total() == 0
+    assert stage.reservations.total() == 0
     await cluster.wait_for_leader(LEADER_TIMEOUT_S)
     await load.wait_progress(1)
     assert cluster.unexpected_exits == {}
@@ -55,12 +55,12 @@ def test_process_faults_take_effect_and_heal(tmp_path: Path) -> None:
             leader = await cluster.leader()
             pid = cluster.processes.pid(leader or 0)
             spell = await _inject_and_heal(Kill("leader"), cluster, load)
-            assert (spell.effects, spell.on_leader, spell.nodes) == (1, True, (leader,))
+            assert (spell.effects, spell.targets_leader, spell.nodes) == (1, True, (leader,))
             assert cluster.processes.pid(leader or 0) != pid
             assert (await _inject_and_heal(KillAll(), cluster, load, 0)).effects == 3
             assert (await _inject_and_heal(RestartStorm(times=2), cluster, load, 0)).effects == 2
             spell = await _inject_and_heal(Pause("leader"), cluster, load)
-            assert (spell.effects, spell.on_leader) == (1, True)
+            assert (spell.effects, spell.targets_leader) == (1, True)
         await cluster.wait_for_convergence(LEADER_TIMEOUT_S)
 
     run(tmp_path, act)

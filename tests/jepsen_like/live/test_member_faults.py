@@ -62,14 +62,14 @@ def test_failed_join_is_ignored_only_if_another_fault_killed_the_node() -> None:
 
     async def act() -> None:
         stage = FaultContext(cast(LiveCluster, NeverReadyCluster()), random.Random(1))
-        stage.reserved[4] = 1  # by a fault that kills all nodes
+        stage.reservations[4] = 1  # by a fault that kills all nodes
         await start_new_node(stage, new)
         assert stage.cluster.nodes == (4,)
-        assert stage.reserved[4] == 1
+        assert stage.reservations[4] == 1
         alone = FaultContext(cast(LiveCluster, NeverReadyCluster()), random.Random(1))
         with pytest.raises(ReplicaProcessFailed):
             await start_new_node(alone, new)
-        assert alone.reserved.total() == 0
+        assert alone.reservations.total() == 0
 
     trio.run(act)
 
@@ -82,7 +82,7 @@ async def _run_change(fault: Churn, cluster: LiveCluster, load: Load) -> ActiveF
     await spell.follow_up()
     await stage.end(spell)
     assert spell.effects == spell.counts[fault.step] == 1
-    assert stage.reserved.total() == 0
+    assert stage.reservations.total() == 0
     return spell
 
 
@@ -98,7 +98,7 @@ def test_cluster_works_after_members_are_added_removed_and_replaced_under_load(
             assert list(cluster.nodes) == [1, 2, 3, 4]
             leader = await cluster.leader()
             spell = await _run_change(Churn("remove", "leader"), cluster, load)
-            assert (spell.nodes, spell.on_leader) == ((leader,), True)
+            assert (spell.nodes, spell.targets_leader) == ((leader,), True)
             assert leader not in cluster.nodes
             assert spell.counts["of the leader"] == 1
             await _run_change(Churn("replace-wiped"), cluster, load)

@@ -25,14 +25,14 @@ class FakeFault:
     """A fault with scripted effects."""
 
     effects: int
-    on_leader: bool = False
+    targets_leader: bool = False
     finds_target: bool = True
     kind: str = "kill"
 
     async def begin(self, context: FaultContext) -> ActiveFault | None:
         if not self.finds_target:
             return None
-        spell = ActiveFault(self.kind, "n1", (1,), self.on_leader)
+        spell = ActiveFault(self.kind, "n1", (1,), self.targets_leader)
         context.record_injection(spell)
 
         async def end() -> None:
@@ -61,7 +61,7 @@ def test_finished_fault_is_counted_logged_and_added_to_the_timeline() -> None:
             in_flight=lambda: 3,
             on_event=lambda f, value: notes.append((f, value)),
         )
-        await nemesis.inject(FakeFault(2, on_leader=True), 1.5)
+        await nemesis.inject(FakeFault(2, targets_leader=True), 1.5)
         assert nemesis.effects == {"kill": 2, "pause": 0}
         assert nemesis.in_flight_effects == {"kill": 2, "pause": 0}
         assert nemesis.leader_effects == {"kill": 1, "pause": 0}
@@ -77,7 +77,7 @@ def test_finished_fault_is_counted_logged_and_added_to_the_timeline() -> None:
 def test_fault_without_effect_is_on_the_timeline_but_not_counted() -> None:
     async def act() -> None:
         nemesis = Nemesis(_fake_cluster(), ["kill"], 1, in_flight=lambda: 3)
-        await nemesis.inject(FakeFault(0, on_leader=True), 1.0)
+        await nemesis.inject(FakeFault(0, targets_leader=True), 1.0)
         assert await nemesis.inject(FakeFault(1, finds_target=False), 1.0) is None
         assert nemesis.effects == nemesis.in_flight_effects == nemesis.leader_effects == {"kill": 0}
         assert [band.effects for band in nemesis.bands] == [0]
@@ -85,7 +85,7 @@ def test_fault_without_effect_is_on_the_timeline_but_not_counted() -> None:
     _on_virtual_time(act)
 
 
-def test_fault_on_an_idle_cluster_is_not_counted_as_in_flight() -> None:
+def test_fault_on_an_idle_cluster_is_not_counted_as_under_load() -> None:
     async def act() -> None:
         nemesis = Nemesis(_fake_cluster(), ["kill"], 1, in_flight=lambda: 0)
         await nemesis.inject(FakeFault(1), 1.0)
@@ -155,9 +155,9 @@ def test_heal_all_defers_faults_whose_repair_needs_a_healthy_cluster() -> None:
             async def begin(self, context: FaultContext) -> ActiveFault | None:
                 spell = await super().begin(context)
                 assert spell is not None
-                spell.must_heal_last = self.on_leader
-                spell.reserved = (1,) if self.on_leader else ()
-                context.reserved.update(spell.reserved)
+                spell.must_heal_last = self.targets_leader
+                spell.reserved_nodes = (1,) if self.targets_leader else ()
+                context.reservations.update(spell.reserved_nodes)
 
                 async def end() -> None:
                     told.append(f"end of {self.effects}")
@@ -167,7 +167,7 @@ def test_heal_all_defers_faults_whose_repair_needs_a_healthy_cluster() -> None:
 
         with trio.move_on_after(1.0):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(nemesis.inject, Lasting(1, on_leader=True), 0.0)
+                nursery.start_soon(nemesis.inject, Lasting(1, targets_leader=True), 0.0)
                 nursery.start_soon(nemesis.inject, Lasting(2), 0.0)
         assert await nemesis.heal_all() == 2
         assert told == ["end of 2", "links", "start [2, 3]", "end of 1"]

@@ -95,7 +95,7 @@ def test_one_way_partition_cuts_one_direction_of_one_node(shape: str, end: str) 
     assert not any(Link(link.to, link.sender) in cut for link in cut)
 
 
-def test_between_returns_all_links_of_two_groups_in_both_directions() -> None:
+def test_links_between_two_groups_include_both_directions() -> None:
     assert set(links_between(["a"], ["b", "c"])) == {
         Link("a", "b"),
         Link("b", "a"),

@@ -126,7 +126,7 @@ def test_connection_opened_on_a_blocked_link_works_after_repair() -> None:
         stream = await wire.dial()
         await stream.send_all(b"hello")
         assert await _is_silent(stream)
-        assert wire.proxy.counters([THERE]).blocked == 1
+        assert wire.proxy.counters([THERE]).blocked_traffic == 1
         wire.proxy.repair([BACK], "hold")
         await _receive(stream, b"hello")
 
@@ -138,13 +138,13 @@ def test_link_that_is_reset_breaks_its_connections_and_refuses_new_ones() -> Non
         stream = await wire.dial()
         await _echoed(stream, b"before")
         wire.proxy.cut(BOTH, "reset")
-        assert wire.proxy.counters(BOTH).broken == 1
+        assert wire.proxy.counters(BOTH).broken_connections == 1
         with pytest.raises(trio.BrokenResourceError):
             await stream.receive_some()
         refused = await wire.dial()
         with pytest.raises(trio.BrokenResourceError):
             await refused.receive_some()
-        assert wire.proxy.counters(BOTH).blocked == 1
+        assert wire.proxy.counters(BOTH).blocked_traffic == 1
         wire.proxy.repair(BOTH, "reset")
         await _echoed(await wire.dial(), b"after")
 
@@ -196,10 +196,10 @@ def test_delay_and_bandwidth_limit_slow_the_data_and_are_counted(
         await stream.send_all(b"x" * 1000)
         await _receive(stream, b"x" * 1000)
         assert trio.current_time() - began >= least_s
-        assert wire.proxy.counters([THERE]).degraded == 1000
+        assert wire.proxy.counters([THERE]).degraded_traffic == 1000
         wire.proxy.set_conditions([THERE], NORMAL_CONDITIONS)
         await _echoed(stream, b"after")
-        assert wire.proxy.counters([THERE]).degraded == 1000
+        assert wire.proxy.counters([THERE]).degraded_traffic == 1000
 
     _run(act)
 
@@ -210,11 +210,11 @@ def test_packet_loss_adds_a_retransmission_delay_and_is_counted() -> None:
         wire.proxy.set_conditions([THERE], LinkConditions(loss=0.3))
         began = trio.current_time()
         echoes = 0
-        while not wire.proxy.counters([THERE]).degraded:
+        while not wire.proxy.counters([THERE]).degraded_traffic:
             await _echoed(stream, b"x")
             echoes += 1
         assert trio.current_time() - began >= RETRANSMIT_TIMEOUT_MIN_S
-        assert wire.proxy.counters([THERE]).degraded == 1
+        assert wire.proxy.counters([THERE]).degraded_traffic == 1
         assert echoes < 100
 
     _run(act)

@@ -98,7 +98,7 @@ def test_operation_is_checked_against_the_acl_at_its_slot(
     assert bool(trouble) == bool(found)
 
 
-def test_acl_change_with_an_unknown_outcome_allows_either_decision() -> None:
+def test_checker_accepts_allow_or_deny_after_an_acl_change_with_unknown_outcome() -> None:
     for verb in (True, False):
         for was_allowed in (True, False):
             stands = [FIRST, (3, not verb, BOBS)]

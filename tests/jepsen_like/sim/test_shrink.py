@@ -11,8 +11,8 @@ from jepsen_like.sim.failure_text import STEPS_MAX
 from jepsen_like.sim.replay import Case, CaseInvalid, from_json, load, save, to_json
 from jepsen_like.sim.setup import ReplicaFactory
 from jepsen_like.sim.shrink import (
+    DEFAULT_RUNS_MAX,
     FAULT_RATE_FIELDS,
-    RUNS_DEFAULT,
     NothingToShrink,
     background_faults,
     case_size,
@@ -52,7 +52,7 @@ def test_shrunk_run_of_a_broken_replica_is_small_and_violates_the_same_invariant
     assert f"VIOLATION I{number}" in shrunk.trace[-1]
     assert shrunk.explanation[-1].wrong
     assert 1 < len(shrunk.explanation) <= STEPS_MAX + 1
-    if shrunk.runs == RUNS_DEFAULT:
+    if shrunk.runs == DEFAULT_RUNS_MAX:
         return  # the budget ran out before a minimum was reached
     # Every remaining scheduled fault and background fault is necessary.
     least = shrunk.case

@@ -235,7 +235,7 @@ def test_leader_that_learns_a_later_timestamp_between_proposals_passes() -> None
 
 
 @pytest.mark.slow
-def test_active_clients_get_sessions_although_idle_owners_fill_the_table() -> None:
+def test_active_clients_get_sessions_when_idle_sessions_fill_the_table() -> None:
     assert simulate(1310, plan=generate_profile_plan("rights", 1310)).number is None
 
 
@@ -244,7 +244,7 @@ def test_witness_whose_disk_is_wiped_stays_a_witness() -> None:
     cluster = Cluster(world, Replica, partial(make_machines, False, False))
     node = cluster.join(7, witness=True)
     node.wipe(8)
-    assert (node.voter.incarnation, node.facts.executes) == (8, False)
+    assert (node.voter.incarnation, node.facts.runs_machines) == (8, False)
     assert node._roles == {Role.ACCEPTOR}
 
 

@@ -10,7 +10,7 @@ from jepsen_like.workload import registers
 from jepsen_like.workload.registers import NumberedTaskLog
 from paxos.core.state_machine import Stamp
 from statemachines.common.fields import unpack_fields
-from statemachines.task_log import format as form
+from statemachines.task_log import format as fmt
 from statemachines.task_log import requests
 from statemachines.task_log.format import FORMAT
 
@@ -42,9 +42,9 @@ class Unfenced(NumberedTaskLog):
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         fields = unpack_fields(command[8:], FORMAT)
-        if fields[1] == form.COMPLETE:
+        if fields[1] == fmt.COMPLETE:
             task = self._store.find(fields[2])
-            if task is not None and task.state == form.CLAIMED:
+            if task is not None and task.state == fmt.CLAIMED:
                 completion = requests.complete_command(fields[2], task.token, fields[4])
                 command = command[:8] + completion
         return super().apply(command, at)

@@ -21,7 +21,7 @@ POPULATED_VIEW = TaskLogView(
     registrations={node: at for at, node in enumerate(NODES, 1)},
     open={"t1": 7, "t2": 8},
     claims={"t1": (9, "n1")},
-    stale=(("t0", 5, "n2"),),
+    stale_claims=(("t0", 5, "n2"),),
     now=1_000_000,
     watch_revision=3,
 )
@@ -147,13 +147,13 @@ def test_final_phase_completes_claimed_tasks_and_then_lists_all_tasks() -> None:
 
 
 def test_final_phase_cancels_remaining_tasks_after_too_many_rounds() -> None:
-    known = POPULATED_VIEW._replace(claims={}, ops_since_list=5, rounds=3)
+    known = POPULATED_VIEW._replace(claims={}, ops_since_list=5, drain_rounds=3)
     view = View(None, 1, (0,), known, {})
     assert drain_generator(3)(Random(1), view).f == "cancel"
     assert drain_generator(4)(Random(1), view).f != "cancel"
 
 
-def test_final_listing_counts_only_when_every_task_has_finished() -> None:
+def test_listing_counts_as_a_final_read_only_when_every_task_has_finished() -> None:
     done, ready = ["a", 1, "done", 3, 1], ["b", 2, "ready", 0, 0]
     assert TASK_WORKLOAD.settled(list_entry(done))
     assert not TASK_WORKLOAD.settled(list_entry(done, ready))
@@ -168,4 +168,4 @@ def test_listing_continues_past_a_page_of_finished_tasks() -> None:
     known = TASK_WORKLOAD.learn(POPULATED_VIEW, "list", asked, unsound)
     assert known.list_cursor == 0
     assert known.open["a"] == 1
-    assert TASK_WORKLOAD.learn(POPULATED_VIEW, "list", asked, more).rounds == 1
+    assert TASK_WORKLOAD.learn(POPULATED_VIEW, "list", asked, more).drain_rounds == 1

@@ -106,7 +106,7 @@ async def test_chunk_size_grows_on_a_fast_connection() -> None:
     assert max(sizes) == CHUNK_MAX
 
 
-async def test_chunks_shrink_to_100_ms_on_a_slow_connection() -> None:
+async def test_chunks_shrink_to_transfer_within_100_ms_on_a_slow_connection() -> None:
     storage, name, data = storage_with_snapshot(512 * 1024)
     async with running_server(storage) as world:
         got, sizes = await world.fetch(PEER, name, bytes_per_s=125_000)

@@ -7,7 +7,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos.core.state_machine import CommandFailed, Stamp
-from statemachines.common.quota import ENTRY_BYTES, QUOTA, decode_usage, quota_command, quota_query
+from statemachines.common.quota import (
+    ENTRY_OVERHEAD_BYTES,
+    QUOTA,
+    decode_usage,
+    quota_command,
+    quota_query,
+)
 from statemachines.common.requests import request
 from statemachines.edge_config import client as config
 from statemachines.edge_config import lease_requests as leases
@@ -124,7 +130,7 @@ def test_full_store_accepts_overwrites_renewals_and_expiry():
     store.apply(config.put_command("a", bytes(1000)), at())
     store.apply(leases.renew_command(1), at())
     store.pass_time(at(time=5_000_000))
-    assert usage(store).state_bytes == ENTRY_BYTES + 1 + 1000
+    assert usage(store).state_bytes == ENTRY_OVERHEAD_BYTES + 1 + 1000
 
 
 @pytest.mark.parametrize("limit", [0, -1, True, "1", 1.5])
@@ -184,4 +190,4 @@ def test_finished_tasks_are_limited_in_bytes_from_feature_level_5(feature, kept)
         log.apply(submit(number), at(feature))
         log.apply(tasks.cancel_command(f"t{number}"), at(feature))
     assert usage(log) == usage(restored(log))
-    assert usage(log)[:2] == (0, kept * (10_000 + ENTRY_BYTES))
+    assert usage(log)[:2] == (0, kept * (10_000 + ENTRY_OVERHEAD_BYTES))

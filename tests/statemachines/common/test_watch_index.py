@@ -63,7 +63,7 @@ def test_full_index_evicts_the_least_recently_used_watch() -> None:
     )
 
 
-def test_change_marks_every_watch_of_its_prefix() -> None:
+def test_change_matches_every_pending_watch_on_its_prefix() -> None:
     index = WatchIndex()
     index.wait(b"1", "a/", False, 0)
     index.wait(b"2", "a/", False, 0)
@@ -125,4 +125,4 @@ def test_identical_watch_queries_share_one_entry(exact: bool) -> None:
         index.wait(b"1", "a", exact, 0)
     waiting = index.find(b"1")
     assert waiting is not None
-    assert waiting.interests[0].watch_count == 1
+    assert waiting.watched_patterns[0].watch_count == 1

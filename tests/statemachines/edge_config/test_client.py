@@ -111,7 +111,7 @@ def test_compacted_and_future_revisions_raise_typed_errors() -> None:
     trio.run(scenario)
 
 
-def test_client_items_read_every_page_at_one_revision() -> None:
+def test_client_item_iterator_reads_every_page_at_one_revision() -> None:
     async def scenario() -> None:
         node = OneNode(EdgeConfigLimits(answer_items_max=3))
         config = EdgeConfigClient(node)

@@ -95,7 +95,7 @@ def test_watch_of_an_untouched_range_resumes_at_a_restarted_replica():
     assert_compacted(node, "gone/")
 
 
-def test_explicit_compaction_also_applies_to_readers():
+def test_explicit_compaction_discards_history_pinned_by_readers():
     node = started()
     events(node, "big")
     burst(node)
@@ -104,7 +104,7 @@ def test_explicit_compaction_also_applies_to_readers():
     assert_compacted(node, "idle/")
 
 
-def test_snapshot_below_the_feature_level_has_no_deletions():
+def test_snapshot_omits_deletion_records_below_their_feature_level():
     node = started(feature=FEATURE_DELETIONS - 1)
     burst(node)
     assert deletions.DELETION_RECORD_TAG.encode() not in b"".join(node.machine.snapshot())

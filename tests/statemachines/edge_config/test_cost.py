@@ -102,7 +102,7 @@ def test_watch_does_not_scan_the_log_before_its_first_match() -> None:
     assert counter.calls < 60
 
 
-def test_since_query_cost_is_independent_of_unrelated_changes() -> None:
+def test_changes_since_query_cost_is_independent_of_unrelated_changes() -> None:
     def calls(writes: int) -> int:
         machine = EdgeConfig()
         query = changes_since_query(("site-1/", "global/"), 0)

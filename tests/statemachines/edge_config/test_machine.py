@@ -10,7 +10,7 @@ from msgpack import packb
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine, Watchable
 from statemachines.common.snapshot_records import CHUNK_BYTES_MAX, SnapshotDamaged
 from statemachines.edge_config import client
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.client import Condition, Delete, Event, Get, KeyValue, Put
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.machine import EdgeConfig
@@ -77,7 +77,7 @@ def test_first_put_creates_revision_1() -> None:
     machine = EdgeConfig()
     assert put(machine, "site-7/cam-3/fps", b"25") == 1
     item = client.decode_get(machine.query(client.get_query("site-7/cam-3/fps"))).item
-    assert item == KeyValue("site-7/cam-3/fps", b"25", form.BYTES, 1, 1, 1, TIME)
+    assert item == KeyValue("site-7/cam-3/fps", b"25", fmt.BYTES, 1, 1, 1, TIME)
 
 
 def test_overwrite_keeps_the_create_revision_and_increments_the_version() -> None:
@@ -144,7 +144,7 @@ def test_compare_and_set_overwrites_a_key_only_if_the_comparison_matches(
     result = client.decode_compare_and_set(machine.apply(command, AT))
     assert (result.succeeded, result.revision) == (succeeds, 2 if succeeds else 1)
     assert value_of(machine, "a") == (b"new" if succeeds else b"v")
-    current = None if succeeds else KeyValue("a", b"v", form.BYTES, 1, 1, 1, TIME)
+    current = None if succeeds else KeyValue("a", b"v", fmt.BYTES, 1, 1, 1, TIME)
     assert result.current == current
 
 
@@ -174,7 +174,7 @@ def test_transaction_with_true_conditions_runs_then_branch_in_one_revision() -> 
         [Put("a", b"2"), Put("new", b"n"), Delete("gone"), Delete("never"), Get("a")],
         [Put("a", b"wrong")],
     )
-    read = KeyValue("a", b"2", form.BYTES, 1, 3, 2, TIME)
+    read = KeyValue("a", b"2", fmt.BYTES, 1, 3, 2, TIME)
     assert result == client.TransactionResult(True, 3, (True, True, True, False, read))
     assert keys_of(machine) == ["a", "new"]
     assert stats(machine).revision == 3
@@ -187,7 +187,7 @@ def test_transaction_with_a_false_condition_runs_the_else_branch() -> None:
     result = transact(machine, conditions, [Put("a", b"wrong")], [Get("a"), Get("b")])
     assert result.succeeded is False
     assert result.revision == 1
-    assert result.results == (KeyValue("a", b"1", form.BYTES, 1, 1, 1, TIME), None)
+    assert result.results == (KeyValue("a", b"1", fmt.BYTES, 1, 1, 1, TIME), None)
 
 
 def test_transaction_read_sees_only_the_writes_before_it() -> None:
@@ -267,7 +267,7 @@ def test_range_with_keys_only_returns_sizes_instead_of_values() -> None:
     machine = EdgeConfig()
     put(machine, "a", b"12345")
     page = client.decode_summary_page(machine.query(client.range_query(keys_only=True)))
-    assert page.items == (client.KeySummary("a", 5, form.BYTES, 1, 1, 1, TIME),)
+    assert page.items == (client.KeySummary("a", 5, fmt.BYTES, 1, 1, 1, TIME),)
 
 
 def test_paged_range_at_a_fixed_revision_ignores_later_writes() -> None:
@@ -430,7 +430,7 @@ def test_retention_by_default_keeps_the_last_ten_thousand_revisions() -> None:
     assert stats(machine).versions == 10_002
 
 
-def test_retain_compacts_immediately_and_after_each_later_write() -> None:
+def test_retention_limit_compacts_immediately_and_after_each_later_write() -> None:
     machine = EdgeConfig()
     for _ in range(10):
         put(machine, "a")
@@ -459,7 +459,7 @@ def test_watch_returns_none_until_a_matching_change() -> None:
     put(machine, "b/1")
     assert watch(machine, "a/", 1) is None
     put(machine, "a/2", b"new")
-    event = Event("put", "a/2", b"new", form.BYTES, 3, 3, 1, TIME)
+    event = Event("put", "a/2", b"new", fmt.BYTES, 3, 3, 1, TIME)
     assert watch(machine, "a/", 1) == client.WatchBatch((event,), 3)
     assert watch(machine, "a/", 1) == client.WatchBatch((event,), 3)
     assert watch(machine, "a/", 3) is None
@@ -633,14 +633,14 @@ def test_pending_watch_fails_if_a_restored_snapshot_is_compacted_past_it() -> No
 )
 def test_non_path_key_is_never_sent_or_accepted_in_format_1(key: str) -> None:
     if key == "/a":
-        assert client.put_command(key, b"") == packb((2, form.PUT, key, b"", form.BYTES))
+        assert client.put_command(key, b"") == packb((2, fmt.PUT, key, b"", fmt.BYTES))
     else:
         with pytest.raises(client.RequestInvalid):
             client.put_command(key, b"")
     with pytest.raises(CommandFailed):
-        EdgeConfig().apply(packb((1, form.PUT, key, b"", form.BYTES)), AT)
+        EdgeConfig().apply(packb((1, fmt.PUT, key, b"", fmt.BYTES)), AT)
     with pytest.raises(CommandFailed):
-        EdgeConfig().query(packb((1, form.GET, key, None)))
+        EdgeConfig().query(packb((1, fmt.GET, key, None)))
 
 
 @pytest.mark.parametrize(
@@ -662,35 +662,35 @@ def test_key_with_lone_surrogate_is_refused_by_the_builder() -> None:
 @pytest.mark.parametrize(
     ("command", "text"),
     [
-        ((1, form.PUT, "k", b"x" * (1024 * 1024 + 1), form.BYTES), "value too long"),
-        ((1, form.PUT, "k", b"", ""), "bad content type"),
-        ((1, form.PUT, "k", b"", "text/plain\n"), "bad content type"),
-        ((1, form.PUT, "k", b"", "x" * 256), "content type too long"),
-        ((1, form.TRANSACTION, (), ((form.GET, "k"),) * 129, ()), "too many operations"),
-        ((1, form.TRANSACTION, (("k", 0, 0, None),) * 129, (), ()), "too many conditions"),
-        ((1, form.TRANSACTION, (), (), ((form.DELETE, "k"),) * 2), "changes a key twice"),
-        ((1, form.TRANSACTION, (("k", 0, form.LESS, None),), (), ()), "neither less nor greater"),
-        ((2, form.PUT, "k", b"", form.BYTES), "unknown format"),
-        ((True, form.PUT, "k", b"", form.BYTES), "unknown format"),
+        ((1, fmt.PUT, "k", b"x" * (1024 * 1024 + 1), fmt.BYTES), "value too long"),
+        ((1, fmt.PUT, "k", b"", ""), "bad content type"),
+        ((1, fmt.PUT, "k", b"", "text/plain\n"), "bad content type"),
+        ((1, fmt.PUT, "k", b"", "x" * 256), "content type too long"),
+        ((1, fmt.TRANSACTION, (), ((fmt.GET, "k"),) * 129, ()), "too many operations"),
+        ((1, fmt.TRANSACTION, (("k", 0, 0, None),) * 129, (), ()), "too many conditions"),
+        ((1, fmt.TRANSACTION, (), (), ((fmt.DELETE, "k"),) * 2), "changes a key twice"),
+        ((1, fmt.TRANSACTION, (("k", 0, fmt.LESS, None),), (), ()), "neither less nor greater"),
+        ((2, fmt.PUT, "k", b"", fmt.BYTES), "unknown format"),
+        ((True, fmt.PUT, "k", b"", fmt.BYTES), "unknown format"),
         ((1, 99), "unknown command"),
-        ((1, form.GET, "k", None), "unknown command"),
-        ((1, form.PUT, "k", "text", form.BYTES), "value is not bytes"),
-        ((1, form.PUT, b"k", b"", form.BYTES), "key is not text"),
-        ((1, form.PUT, ("k",), b"", form.BYTES), "key is not text"),
-        ((1, form.PUT, "k", b"", form.BYTES, 1), "6 fields instead of 5"),
-        ((1, form.RETAIN, 0), "not a number from 1"),
-        ((1, form.COMPACT, True), "not a number from 0"),
-        ((1, form.COMPARE_AND_SET, "k", form.REVISION, -1, b"", form.BYTES), "not a number"),
-        ((1, form.COMPARE_AND_SET, "k", 4, 1, b"", form.BYTES), "unknown field"),
-        ((1, form.TRANSACTION, (), ((form.PUT, "k", b""),), ()), "unknown operation"),
-        ((1, form.TRANSACTION, (), ((form.GET, "k", 1),), ()), "unknown operation"),
-        ((1, form.TRANSACTION, (), (form.GET,), ()), "an operation is not a kind and a key"),
-        ((1, form.TRANSACTION, (), "then", ()), "operations are not a list"),
-        ((1, form.TRANSACTION, 1, (), ()), "conditions are not a list"),
-        ((1, form.TRANSACTION, (("k", 0, 0),), (), ()), "condition is not"),
-        ((1, form.TRANSACTION, (("k", 0, 4, b""),), (), ()), "unknown comparison"),
-        ((1, form.PUT, "k", b"", 1), "content type is not text"),
-        ((1, "put", "k", b"", form.BYTES), "kind is not a number"),
+        ((1, fmt.GET, "k", None), "unknown command"),
+        ((1, fmt.PUT, "k", "text", fmt.BYTES), "value is not bytes"),
+        ((1, fmt.PUT, b"k", b"", fmt.BYTES), "key is not text"),
+        ((1, fmt.PUT, ("k",), b"", fmt.BYTES), "key is not text"),
+        ((1, fmt.PUT, "k", b"", fmt.BYTES, 1), "6 fields instead of 5"),
+        ((1, fmt.RETAIN, 0), "not a number from 1"),
+        ((1, fmt.COMPACT, True), "not a number from 0"),
+        ((1, fmt.COMPARE_AND_SET, "k", fmt.REVISION, -1, b"", fmt.BYTES), "not a number"),
+        ((1, fmt.COMPARE_AND_SET, "k", 4, 1, b"", fmt.BYTES), "unknown field"),
+        ((1, fmt.TRANSACTION, (), ((fmt.PUT, "k", b""),), ()), "unknown operation"),
+        ((1, fmt.TRANSACTION, (), ((fmt.GET, "k", 1),), ()), "unknown operation"),
+        ((1, fmt.TRANSACTION, (), (fmt.GET,), ()), "an operation is not a kind and a key"),
+        ((1, fmt.TRANSACTION, (), "then", ()), "operations are not a list"),
+        ((1, fmt.TRANSACTION, 1, (), ()), "conditions are not a list"),
+        ((1, fmt.TRANSACTION, (("k", 0, 0),), (), ()), "condition is not"),
+        ((1, fmt.TRANSACTION, (("k", 0, 4, b""),), (), ()), "unknown comparison"),
+        ((1, fmt.PUT, "k", b"", 1), "content type is not text"),
+        ((1, "put", "k", b"", fmt.BYTES), "kind is not a number"),
     ],
 )
 def test_oversized_or_malformed_command_is_rejected_without_side_effects(
@@ -707,16 +707,16 @@ def test_oversized_or_malformed_command_is_rejected_without_side_effects(
 @pytest.mark.parametrize(
     ("query", "text"),
     [
-        ((1, form.PUT, "k", b"", form.BYTES), "unknown query"),
-        ((1, form.WATCH, "k", False, 0), "unknown query"),
-        ((1, form.GET, "k", 1.0), "revision is not a number"),
-        ((1, form.RANGE, b"", "", None, 1, None, False), "prefix is not text"),
-        ((1, form.RANGE, "", "x" * 1025, None, 1, None, False), "prefix too long"),
-        ((1, form.RANGE, "", "", "\n", 1, None, False), "control character"),
-        ((1, form.RANGE, "", "", None, 0, None, False), "limit is not a number from 1"),
-        ((1, form.RANGE, "", "", None, 1, None, 0), "keys_only is not true or false"),
-        ((1, form.HISTORY, "k", 0, True), "limit is not a number from 1"),
-        ((1, form.STATS, 1), "3 fields instead of 2"),
+        ((1, fmt.PUT, "k", b"", fmt.BYTES), "unknown query"),
+        ((1, fmt.WATCH, "k", False, 0), "unknown query"),
+        ((1, fmt.GET, "k", 1.0), "revision is not a number"),
+        ((1, fmt.RANGE, b"", "", None, 1, None, False), "prefix is not text"),
+        ((1, fmt.RANGE, "", "x" * 1025, None, 1, None, False), "prefix too long"),
+        ((1, fmt.RANGE, "", "", "\n", 1, None, False), "control character"),
+        ((1, fmt.RANGE, "", "", None, 0, None, False), "limit is not a number from 1"),
+        ((1, fmt.RANGE, "", "", None, 1, None, 0), "keys_only is not true or false"),
+        ((1, fmt.HISTORY, "k", 0, True), "limit is not a number from 1"),
+        ((1, fmt.STATS, 1), "3 fields instead of 2"),
     ],
 )
 def test_malformed_query_is_rejected(query: tuple[object, ...], text: str) -> None:
@@ -727,12 +727,12 @@ def test_malformed_query_is_rejected(query: tuple[object, ...], text: str) -> No
 @pytest.mark.parametrize(
     ("query", "text"),
     [
-        ((1, form.GET, "k", None), "not a watch"),
-        ((1, form.WATCH, "k", 0, 0), "exact is not true or false"),
-        ((1, form.WATCH, "k/", True, 0), "bad key"),
-        ((1, form.WATCH, "\n", False, 0), "control character"),
-        ((1, form.WATCH, "k", False, -1), "revision is not a number"),
-        ((1, form.WATCH, "k", False), "4 fields instead of 5"),
+        ((1, fmt.GET, "k", None), "not a watch"),
+        ((1, fmt.WATCH, "k", 0, 0), "exact is not true or false"),
+        ((1, fmt.WATCH, "k/", True, 0), "bad key"),
+        ((1, fmt.WATCH, "\n", False, 0), "control character"),
+        ((1, fmt.WATCH, "k", False, -1), "revision is not a number"),
+        ((1, fmt.WATCH, "k", False), "4 fields instead of 5"),
     ],
 )
 def test_malformed_watch_is_rejected(query: tuple[object, ...], text: str) -> None:
@@ -846,7 +846,7 @@ def test_restore_rejects_a_snapshot_of_another_state_machine() -> None:
 
 
 def test_command_query_and_snapshot_encodings_match_golden_bytes() -> None:
-    assert client.put_command("a/b", b"\x01", form.JSON.replace("json", "x")) == bytes.fromhex(
+    assert client.put_command("a/b", b"\x01", fmt.JSON.replace("json", "x")) == bytes.fromhex(
         "950101a3612f62c401" + "01" + "ad" + b"application/x".hex()
     )
     assert client.delete_command("a") == bytes.fromhex("930102a161")

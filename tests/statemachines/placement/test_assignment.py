@@ -153,7 +153,7 @@ def test_heuristic_search_is_within_10_percent_of_the_min_cost_flow(seed: int) -
 
 
 @pytest.mark.parametrize("steps", [0, 1_000])
-def test_assign_improves_an_initial_solution_or_keeps_it_with_zero_steps(steps: int) -> None:
+def test_assign_improves_an_initial_solution_unless_the_step_limit_is_zero(steps: int) -> None:
     costs, demands, capacities = random_problem(4, 40, 5, 3)
     start = assign(costs, demands, capacities, steps_max=200)
     found = assign(costs, demands, capacities, steps, start.choice)

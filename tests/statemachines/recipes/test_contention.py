@@ -10,7 +10,7 @@ import pytest
 import trio
 
 import paxos
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.recipes.barrier import Barrier, _wait_for_release, wait_at_barrier
 from statemachines.recipes.lock import Lock
 from statemachines.recipes.semaphore import Semaphore
@@ -53,7 +53,7 @@ class ListingClient(CountingClient):
     """A client of a node without the position query. It lists all waiters, as release 0.4.0 did."""
 
     async def query(self, machine: str, query: bytes, level: str) -> Any:
-        if query[2] == form.QUEUE_POSITION:
+        if query[2] == fmt.QUEUE_POSITION:
             query = query[:2] + b"\x7f" + query[3:]  # unknown to this node too
         return await super().query(machine, query, level)
 
@@ -298,14 +298,14 @@ def test_barrier_reads_per_caller_stay_bounded_during_a_burst() -> None:
 class ListingBarrier(Barrier):
     """The barrier up to release 0.5.0, in which every caller lists all waiters."""
 
-    async def _form_groups(self, store: Any, ticket: Any) -> None:
+    async def _form_groups(self, store: Any, waiter: Any) -> None:
         while True:
             present, _ = await list_keys(store, self._prefix)
             waiting = [item for item in present if item.version == 1]
-            if len(waiting) < self._size or all(item.key != ticket.key for item in waiting):
+            if len(waiting) < self._size or all(item.key != waiter.key for item in waiting):
                 break
             await self._release_group(store, waiting[: self._size])
-        await _wait_for_release(store, ticket.key)
+        await _wait_for_release(store, waiter.key)
 
 
 def test_barrier_shared_with_older_clients_and_nodes_releases_only_whole_groups() -> None:

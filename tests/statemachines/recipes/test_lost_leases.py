@@ -25,7 +25,7 @@ async def end_lease(client: Any, held: Any) -> None:
     await EdgeConfigClient(client).end(held.lease)
 
 
-def test_trio_block_is_canceled_when_its_lock_is_lost() -> None:
+def test_losing_a_lock_cancels_its_with_block_under_trio() -> None:
     async def main() -> None:
         async with paxos.open_local(MACHINES, replicas=1) as client:
             with pytest.raises(LeaseLost, match="'it' was lost"):
@@ -40,7 +40,7 @@ def test_trio_block_is_canceled_when_its_lock_is_lost() -> None:
     trio.run(main)
 
 
-def test_asyncio_block_is_canceled_when_its_lock_is_lost() -> None:
+def test_losing_a_lock_cancels_its_with_block_under_asyncio() -> None:
     async def main() -> None:
         async with paxos.open_local(MACHINES, replicas=1) as client:
             with pytest.raises(LeaseLost, match="'it' was lost"):

@@ -22,7 +22,7 @@ def release_claim(log: Driver, task: str, token: int) -> str:
     return decode_fail(log.apply(requests.give_back_command(task, token, "no program"))).state
 
 
-def test_released_claim_uses_no_attempt_and_moves_to_another_node() -> None:
+def test_released_task_consumes_no_attempt_and_moves_to_another_node() -> None:
     log = Driver(lead=0)
     first = log.node("n1", capacity=4 * MICRO)
     log.submit(task_spec("t", "work", attempts=1))

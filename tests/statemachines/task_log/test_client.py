@@ -10,7 +10,7 @@ import trio.testing
 from msgpack import packb
 
 from paxos.core.state_machine import CommandFailed
-from statemachines.task_log import format as form
+from statemachines.task_log import format as fmt
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import MICRO, NodeChange, TaskChange, TaskLogLimits
 from statemachines.task_log.requests import RequestInvalid, node_spec, task_spec
@@ -49,7 +49,7 @@ def test_client_follows_a_task_from_submission_to_its_result() -> None:
         assert (await log.complete("a", claim.token, b"result")).revision == done.revision
         task = (await log.get("a")).task
         assert task is not None
-        assert (task.state, task.result, task.token) == (form.DONE, b"result", claim.token)
+        assert (task.state, task.result, task.token) == (fmt.DONE, b"result", claim.token)
         (claim,) = (await log.claim("edge-1", registration, 1, LEASE)).claims
         assert (await log.fail("b", claim.token, "why", retry=False)).state == "dead"
         await log.retry("b")
@@ -60,7 +60,7 @@ def test_client_follows_a_task_from_submission_to_its_result() -> None:
         (known,) = (await log.nodes()).nodes
         assert (known.spec, known.drained, known.load) == (EDGE, True, MICRO)
         await log.leave("edge-1", registration)
-        assert (await log.nodes()).nodes[0].state == form.EXPIRED
+        assert (await log.nodes()).nodes[0].state == fmt.EXPIRED
         assert (await log.retain(1)).count == 1
         assert (await log.get("a")).task is None  # the task that finished first is deleted
         assert not (await log.tick()).more
@@ -229,11 +229,11 @@ def test_wait_work_returns_when_its_node_was_evicted() -> None:
 class InvalidResponder(FakeConnection):
     """Returns responses that no task log would."""
 
-    answer = packb((form.FORMAT, 5, ()))
+    answer = packb((fmt.FORMAT, 5, ()))
 
     async def execute(self, machine: str, command: bytes) -> tuple[int, bytes]:
         await trio.lowlevel.checkpoint()
-        return 1, packb((form.FORMAT, 9, 9, (True, True)))
+        return 1, packb((fmt.FORMAT, 9, 9, (True, True)))
 
     async def watch_once(self, machine: str, query: bytes) -> tuple[int, bytes]:
         await trio.lowlevel.checkpoint()

@@ -37,7 +37,7 @@ def test_deadline_set_after_a_clock_correction_expires_on_time() -> None:
     assert (log.state("date"), log.state("duration")) == ("dead", "dead")
 
 
-def test_not_before_set_after_a_clock_correction_starts_on_time() -> None:
+def test_delayed_task_submitted_after_a_clock_correction_starts_on_time() -> None:
     log = log_after_clock_correction()
     assert log.today is not None
     log.task("date", not_before=log.today + HOUR)
@@ -148,7 +148,7 @@ def test_conflicting_or_negative_durations_are_rejected() -> None:
         task_spec("a", "work", deadline_in=HOUR, not_before_in=HOUR)
 
 
-def test_log_without_a_wall_clock_rejects_durations_with_the_original_error() -> None:
+def test_log_without_a_wall_clock_rejects_durations_with_the_legacy_error_text() -> None:
     log = Driver()
     with pytest.raises(CommandFailed, match=r"^the deadline is not from 0 to 9223372036854775807$"):
         log.task("a", deadline_in=HOUR)

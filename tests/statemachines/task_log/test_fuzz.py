@@ -13,7 +13,7 @@ from msgpack import packb
 
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.snapshot_records import SnapshotDamaged
-from statemachines.task_log import format as form
+from statemachines.task_log import format as fmt
 from statemachines.task_log import requests, responses
 from statemachines.task_log.machine import TaskLog
 from tests.statemachines.task_log.driver import START, Driver, node_spec
@@ -54,43 +54,43 @@ specs = st.tuples(
 )
 node_fields = st.just(tuple(node_spec("n1")))
 valid_requests = st.one_of(
-    st.tuples(st.just(form.SUBMIT), st.lists(specs, max_size=3)),
-    st.tuples(st.just(form.REGISTER), node_fields, st.integers(0, 3)),
-    st.tuples(st.just(form.HEARTBEAT), st.just("n1"), st.integers(1, 3), st.integers(0, 9)),
-    st.tuples(st.just(form.LEAVE), st.just("n1"), st.integers(1, 3)),
-    st.tuples(st.just(form.DRAIN), st.just("n1"), st.booleans()),
+    st.tuples(st.just(fmt.SUBMIT), st.lists(specs, max_size=3)),
+    st.tuples(st.just(fmt.REGISTER), node_fields, st.integers(0, 3)),
+    st.tuples(st.just(fmt.HEARTBEAT), st.just("n1"), st.integers(1, 3), st.integers(0, 9)),
+    st.tuples(st.just(fmt.LEAVE), st.just("n1"), st.integers(1, 3)),
+    st.tuples(st.just(fmt.DRAIN), st.just("n1"), st.booleans()),
     st.tuples(
-        st.just(form.CLAIM), st.just("n1"), st.integers(1, 3), st.integers(1, 3), st.integers(1, 9)
+        st.just(fmt.CLAIM), st.just("n1"), st.integers(1, 3), st.integers(1, 3), st.integers(1, 9)
     ),
     st.tuples(
-        st.just(form.EXTEND),
+        st.just(fmt.EXTEND),
         st.just("n1"),
         st.integers(1, 3),
         st.lists(st.tuples(ids, st.integers(1, 9)), max_size=2),
         st.integers(1, 9),
     ),
-    st.tuples(st.just(form.PROGRESS), ids, st.integers(1, 9), st.binary(max_size=2)),
-    st.tuples(st.just(form.COMPLETE), ids, st.integers(1, 9), st.binary(max_size=2)),
-    st.tuples(st.just(form.FAIL), ids, st.integers(1, 9), st.just("no"), st.booleans()),
-    st.tuples(st.just(form.CANCEL), ids),
-    st.tuples(st.just(form.RETRY), ids),
-    st.tuples(st.just(form.REPLAN), st.integers(0, 9), st.integers(1, 9)),
-    st.tuples(st.just(form.TICK)),
-    st.tuples(st.just(form.RETAIN), st.integers(0, 3), st.integers(0, 3)),
-    st.tuples(st.just(form.GET), ids),
+    st.tuples(st.just(fmt.PROGRESS), ids, st.integers(1, 9), st.binary(max_size=2)),
+    st.tuples(st.just(fmt.COMPLETE), ids, st.integers(1, 9), st.binary(max_size=2)),
+    st.tuples(st.just(fmt.FAIL), ids, st.integers(1, 9), st.just("no"), st.booleans()),
+    st.tuples(st.just(fmt.CANCEL), ids),
+    st.tuples(st.just(fmt.RETRY), ids),
+    st.tuples(st.just(fmt.REPLAN), st.integers(0, 9), st.integers(1, 9)),
+    st.tuples(st.just(fmt.TICK)),
+    st.tuples(st.just(fmt.RETAIN), st.integers(0, 3), st.integers(0, 3)),
+    st.tuples(st.just(fmt.GET), ids),
     st.tuples(
-        st.just(form.LIST),
+        st.just(fmt.LIST),
         st.integers(0, 7),
         st.sampled_from(["", "k"]),
         st.sampled_from(["", "n1"]),
         st.integers(0, 9),
         st.integers(1, 9),
     ),
-    st.tuples(st.just(form.LIST_NODES)),
-    st.tuples(st.just(form.STATS)),
-    st.tuples(st.just(form.EXPLAIN), ids),
+    st.tuples(st.just(fmt.LIST_NODES)),
+    st.tuples(st.just(fmt.STATS)),
+    st.tuples(st.just(fmt.EXPLAIN), ids),
     st.tuples(
-        st.just(form.WATCH), st.integers(0, 3), st.sampled_from(["", "a", "n1"]), st.integers(0, 9)
+        st.just(fmt.WATCH), st.integers(0, 3), st.sampled_from(["", "a", "n1"]), st.integers(0, 9)
     ),
 )
 
@@ -110,7 +110,7 @@ def mutated_requests(draw: st.DrawFn) -> bytes:
             continue
         path[at] = draw(trees)
         break
-    return bytes(packb((form.FORMAT, *fields)))
+    return bytes(packb((fmt.FORMAT, *fields)))
 
 
 def small_log() -> Driver:

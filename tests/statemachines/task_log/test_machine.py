@@ -41,7 +41,7 @@ def test_dependency_limit_above_the_snapshot_format_maximum_is_rejected() -> Non
 # --- submit ---------------------------------------------------------------------------------------
 
 
-def test_submission_without_a_node_is_ready_and_unplaced() -> None:
+def test_submitted_task_is_ready_but_unplaced_if_no_node_is_registered() -> None:
     log = Driver()
     assert log.task("a", payload=b"data") == 1
     task = log.get("a")
@@ -49,7 +49,7 @@ def test_submission_without_a_node_is_ready_and_unplaced() -> None:
     assert log.stats().unplaced == 1
 
 
-def test_submission_with_a_node_is_placed_on_it() -> None:
+def test_submitted_task_is_placed_on_a_registered_node() -> None:
     log = Driver()
     registration = log.node("n1")
     log.task("a")

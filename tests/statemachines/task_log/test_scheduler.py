@@ -41,7 +41,9 @@ def test_task_without_a_handler_waits_for_a_worker_that_has_it(log: Driver) -> N
     assert log.claimed(*worker(log, "new", ["thumbnail"])) == ["t"]
 
 
-def test_missing_handler_on_a_worker_without_declared_kinds_uses_no_attempt(log: Driver) -> None:
+def test_missing_handler_on_a_worker_without_declared_kinds_consumes_no_attempt(
+    log: Driver,
+) -> None:
     old = "old", log.node("old")
     log.task("t", attempts=1)
     assert log.fail("t", log.token(*old), no_handler_reason("old", "work")) == "ready"
@@ -158,7 +160,7 @@ def test_upgrade_to_feature_level_8_unbinds_queued_tasks_atomically() -> None:
 
 @pytest.mark.costly
 @pytest.mark.parametrize("seed", range(6))
-def test_random_fleet_keeps_the_invariants_through_snapshots(seed: int) -> None:
+def test_random_commands_preserve_scheduler_invariants_across_snapshot_restores(seed: int) -> None:
     rng, log = Random(seed), Driver(SCHEDULER_LIMITS, lead=0, feature=7)
     checker = SchedulerChecker(log.log)
     for number in range(1500):
@@ -170,7 +172,7 @@ def test_random_fleet_keeps_the_invariants_through_snapshots(seed: int) -> None:
             checker.on_timers(at)
         command = generate_command(rng, checker, number, seed % 2 == 0)
         with suppress(CommandFailed):
-            checker.executed(
+            checker.on_executed(
                 AppliedCommand("", at, numbered(0, command), log.log.apply(command, at), False)
             )
         if number % 100 == 99:

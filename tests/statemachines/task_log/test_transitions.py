@@ -62,7 +62,7 @@ def test_non_retryable_failure_marks_the_task_dead_immediately() -> None:
     assert log.get("a").reason == "bad input"
 
 
-def test_expired_claim_uses_an_attempt_and_skips_the_backoff() -> None:
+def test_expired_claim_consumes_an_attempt_and_skips_the_backoff() -> None:
     log = Driver()
     registration = log.node("n1", lease=HOUR)
     log.task("a", attempts=2)

@@ -175,7 +175,7 @@ def test_state_with_an_unusual_constructor_is_restored_exactly(base):
         assert restarted(made).total == made().total, made
 
 
-def test_constructor_of_a_plain_state_cannot_convert_the_restored_items():
+def test_post_init_of_a_plain_state_does_not_alter_restored_values():
     @dataclass
     class Cents:
         money: dict[str, int] = field(default_factory=dict)

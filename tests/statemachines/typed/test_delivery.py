@@ -292,7 +292,7 @@ def test_decoded_record_has_the_attributes_that_its_constructor_derives():
     assert client_of(request).submit(request(Money(6))).currency == "EUR"
 
 
-def test_logged_command_of_an_older_release_replays_with_its_conversion():
+def test_command_from_an_older_release_reruns_its_constructors_on_replay():
     seen = []
     request = echo(typed.Command, OwnInit, seen)
     typed.Machine(Empty, request).apply(typed.request_bytes(request(OwnInit(6))), Stamp(1, 0, 0))

@@ -89,7 +89,7 @@ def test_timer_fires_when_due_and_completes_a_watch() -> None:
     assert (seats.due(), seats.watch(watch)) == (None, to_bytes(False))
 
 
-def test_skip_numbers_calls_the_hook_of_the_state() -> None:
+def test_skip_numbers_is_delegated_to_the_state_hook() -> None:
     seats = machine()
     seats.skip_numbers(100)
     assert seats.apply(typed.request_bytes(Hold("a")), AT) == to_bytes(101)
@@ -208,7 +208,7 @@ class MinimalConnection:
         return 1, to_bytes(3)
 
 
-def test_unknown_request_error_has_the_detail_and_the_causes() -> None:
+def test_unknown_request_error_names_the_field_and_possible_causes() -> None:
     with pytest.raises(paxos.RequestFailed) as caught:
         typed.BlockingClient(MinimalConnection(), "seats").submit(Hold("a"))
     error = copy.copy(caught.value)

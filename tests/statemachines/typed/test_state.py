@@ -95,7 +95,7 @@ def change_everything(state):
 
 @pytest.mark.parametrize("hook", ["apply", "pass_time", "skip_numbers"])
 @pytest.mark.parametrize("error", [CommandFailed, ZeroDivisionError, TypeError, SystemExit])
-def test_exception_in_a_call_rolls_back_the_state(hook, error):
+def test_exception_in_a_command_or_hook_rolls_back_the_state(hook, error):
     def action(state):
         change_everything(state)
         raise error

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import trio
 
-from statemachines.task_log import format as form
+from statemachines.task_log import format as fmt
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import MICRO, Task
 from statemachines.task_log.requests import node_spec, task_spec
@@ -54,7 +54,7 @@ async def finished(log: TaskLogClient, *names: str) -> list[Task]:
         while True:
             task = (await log.get(name)).task
             assert task is not None
-            if task.state >= form.DONE:
+            if task.state >= fmt.DONE:
                 break
             await log.watch_once("task", name, task.revision)
         tasks.append(task)
@@ -109,7 +109,7 @@ def test_closed_dask_cluster_consumes_no_task_attempts(distributed: Any) -> None
                 await trio.to_thread.run_sync(cluster.close)
                 await log.submit([task_spec(f"t{n}", "work", attempts=1) for n in range(20)])
         tasks = (await log.page(kind="work")).tasks
-        assert [task.state for task in tasks] == [form.DONE] + [form.READY] * 20
+        assert [task.state for task in tasks] == [fmt.DONE] + [fmt.READY] * 20
         assert {task.attempt for task in tasks[1:]} == {0}
 
     with (

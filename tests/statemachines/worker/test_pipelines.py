@@ -11,7 +11,7 @@ import trio.testing
 from msgpack import packb
 
 from paxos.core.state_machine import CommandFailed
-from statemachines.task_log import format as form
+from statemachines.task_log import format as fmt
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import DEFAULT_LIMITS, MICRO, TaskLogLimits
 from statemachines.task_log.requests import RequestInvalid, node_spec, task_spec
@@ -117,7 +117,7 @@ def test_waiting_for_a_dead_canceled_or_unknown_task_raises_with_the_reason() ->
         stage.work("edge-1", {"refuse": refuse})
         with pytest.raises(TaskNotDone, match="task call is dead: no such camera") as dead:
             await execute(stage.log, "refuse", task_id="call")
-        assert dead.value.task.state == form.DEAD
+        assert dead.value.task.state == fmt.DEAD
         await stage.log.submit([task_spec("later", "refuse", not_before=2**60)])
         async with trio.open_nursery() as nursery:
 

@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 from statemachines.common.fields import unpack_fields
-from statemachines.task_log import format as form
+from statemachines.task_log import format as fmt
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import MICRO
 from statemachines.task_log.requests import node_spec, task_spec
@@ -148,7 +148,7 @@ def test_idle_worker_sends_only_heartbeat_reports() -> None:
 
 
 @pytest.mark.slow
-def test_late_worker_takes_over_tasks_queued_on_other_nodes() -> None:
+def test_newly_started_worker_takes_over_tasks_queued_on_other_nodes() -> None:
     async def scenario() -> None:
         stage = WorkerTestbed()
         names = [f"t{number}" for number in range(20)]
@@ -172,7 +172,7 @@ def test_drained_worker_does_not_request_replanning() -> None:
         stage = WorkerTestbed()
         kinds: list[int] = []
         link = FakeConnection(stage.replica)
-        link.before = lambda command: kinds.append(unpack_fields(command, form.FORMAT)[1])
+        link.before = lambda command: kinds.append(unpack_fields(command, fmt.FORMAT)[1])
         async with trio.open_nursery() as nursery:
             nursery.start_soon(stage.worker({"sleep": sleeper(50)}, slots=1).run)
             nursery.start_soon(stage.worker({}, name="edge-2", link=link).run)
@@ -181,8 +181,8 @@ def test_drained_worker_does_not_request_replanning() -> None:
             await stage.log.submit([task_spec(f"t{number}", "sleep") for number in range(5)])
             await pass_time(10)
             nursery.cancel_scope.cancel()
-        assert form.HEARTBEAT in kinds
-        assert form.REPLAN not in kinds
+        assert fmt.HEARTBEAT in kinds
+        assert fmt.REPLAN not in kinds
 
     on_virtual_time(scenario)
 
@@ -195,7 +195,7 @@ def test_idle_worker_backs_off_when_replanning_moves_nothing() -> None:
         link = FakeConnection(stage.replica)
 
         def note(command: bytes) -> None:
-            if unpack_fields(command, form.FORMAT)[1] == form.REPLAN:
+            if unpack_fields(command, fmt.FORMAT)[1] == fmt.REPLAN:
                 replans.append(trio.current_time())
 
         link.before = note
@@ -239,11 +239,11 @@ def test_worker_with_a_long_lease_starts_delayed_tasks_on_time(
         spec = node_spec("edge-1", "edge", lease=3600 * MICRO)
         link = FakeConnection(stage.replica)
         kinds: list[int] = []
-        link.before = lambda command: kinds.append(unpack_fields(command, form.FORMAT)[1])
+        link.before = lambda command: kinds.append(unpack_fields(command, fmt.FORMAT)[1])
         worker = TaskWorker(TaskLogClient(link), spec, {"k": fail_first})
         await work_until_finished(stage, worker, "a")
         assert begun <= last[0] < begun + 0.5
-        assert kinds.count(form.HEARTBEAT) < 5
+        assert kinds.count(fmt.HEARTBEAT) < 5
 
     on_virtual_time(scenario)
 
@@ -302,7 +302,7 @@ def test_worker_whose_handler_fails_reports_the_reason(
         await stage.log.submit([task_spec("a", "work"), task_spec("b", "echo", b"still here")])
         handlers = {"echo": echo} | ({"work": handler} if handler else {})
         dead, done = await work_until_finished(stage, stage.worker(handlers), "a", "b")
-        assert (dead.state, dead.attempt, dead.reason) == (form.DEAD, attempts, reason)
+        assert (dead.state, dead.attempt, dead.reason) == (fmt.DEAD, attempts, reason)
         assert dead.result is None
         assert done.result == b"still here!"
         assert stage.told("failed") == ["a"] * attempts
@@ -355,7 +355,7 @@ def test_any_handler_exception_fails_the_attempt_and_the_worker_continues(
             }[where]
             worker = stage.worker({"work": handler, "echo": echo}, slots=1)
             dead, done = await work_until_finished(stage, worker, "a", "b")
-        assert (dead.state, done.result) == (form.DEAD, b"up!")
+        assert (dead.state, done.result) == (fmt.DEAD, b"up!")
         assert kind.__name__ in dead.reason
 
     if kind is KeyboardInterrupt and where in {"coroutine", "nursery"}:
@@ -446,7 +446,7 @@ def test_node_that_fails_every_task_is_deprioritized() -> None:
                 await stage.log.submit([task_spec(f"t{number}", "work", attempts=10)])
                 await pass_time(0.2)
             ended = [await stage.finished(f"t{number}") for number in range(40)]
-            assert {task.state for task in ended} == {form.DONE}
+            assert {task.state for task in ended} == {fmt.DONE}
             assert sum(task.attempt for task in ended) < 60
             for worker in workers:
                 worker.stop()
@@ -473,7 +473,7 @@ def test_progress_reaches_watchers_in_order() -> None:
         _, threaded = await work_until_finished(stage, worker, "a", "b")
         seen: dict[str, list[bytes]] = {"a": [], "b": []}
         async for change in stage.log.watch(after=0):
-            if isinstance(change, form.TaskChange) and change.state == form.CLAIMED:
+            if isinstance(change, fmt.TaskChange) and change.state == fmt.CLAIMED:
                 seen[change.id] += [change.progress] if change.progress else []
             if len(seen["a"]) == 5 and seen["b"]:
                 break

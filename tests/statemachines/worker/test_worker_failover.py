@@ -7,7 +7,7 @@ import trio.testing
 
 import paxos
 from paxos.cluster import ClusterFile
-from statemachines.task_log import format as form
+from statemachines.task_log import format as fmt
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import MICRO, TaskChange
 from statemachines.task_log.machine import TaskLog
@@ -89,7 +89,7 @@ def test_workers_finish_every_task_once_across_a_leader_failover() -> None:
                 await cluster.start(killed)
                 done: dict[str, int] = {}
                 async for change in log.watch(after=0):
-                    if isinstance(change, TaskChange) and change.state == form.DONE:
+                    if isinstance(change, TaskChange) and change.state == fmt.DONE:
                         done[change.id] = done.get(change.id, 0) + 1
                     if len(done) > TASKS:
                         break

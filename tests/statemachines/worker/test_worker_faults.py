@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from paxos.testing.disk import ModelDisk
-from statemachines.task_log import format as form
+from statemachines.task_log import format as fmt
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import MICRO, TaskChange
 from statemachines.task_log.requests import node_spec, task_spec
@@ -104,7 +104,7 @@ async def outcome(fleet: Fleet) -> list[TaskChange]:
         async for change in log.watch(after=0):
             if isinstance(change, TaskChange):
                 changes.append(change)
-                done += change.state >= form.DONE
+                done += change.state >= fmt.DONE
             if done == TASKS:
                 break
         nursery.cancel_scope.cancel()
@@ -122,12 +122,12 @@ def test_each_task_has_exactly_one_result_under_faults(seed: int) -> None:
         for number in range(TASKS):
             name = f"t{number}"
             states = [change.state for change in changes if change.id == name]
-            assert states.count(form.DONE) == 1
-            assert states[-1] == form.DONE
+            assert states.count(fmt.DONE) == 1
+            assert states[-1] == fmt.DONE
             tokens = [
                 change.token
                 for change in changes
-                if (change.id, change.state, change.progress) == (name, form.CLAIMED, b"")
+                if (change.id, change.state, change.progress) == (name, fmt.CLAIMED, b"")
             ]
             assert tokens == sorted(set(tokens))
             task = (await log.get(name)).task

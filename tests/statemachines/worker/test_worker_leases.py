@@ -10,7 +10,7 @@ import trio.testing
 
 from paxos.testing.disk import ModelDisk
 from statemachines.common.fields import unpack_fields
-from statemachines.task_log import format as form
+from statemachines.task_log import format as fmt
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import MICRO, TaskLogLimits
 from statemachines.task_log.requests import task_spec
@@ -61,7 +61,7 @@ def test_task_cancellation_stops_the_handler_without_reporting_a_result() -> Non
             assert trio.current_time() - begun < LEASE_S / 3 + 0.2
             assert (await stage.finished("b")).result == b"1"
             worker.stop()
-        assert (await stage.task("a")).state == form.CANCELLED
+        assert (await stage.task("a")).state == fmt.CANCELLED
         assert (stage.told("lost"), stage.told("done")) == (["a"], ["b"])
 
     on_virtual_time(scenario)
@@ -74,7 +74,7 @@ def test_worker_keeps_its_claim_while_its_result_report_is_delayed() -> None:
 
         def hold_up(command: bytes) -> None:
             if (
-                unpack_fields(command, form.FORMAT)[1] == form.COMPLETE
+                unpack_fields(command, fmt.FORMAT)[1] == fmt.COMPLETE
                 and trio.current_time() < 5 * LEASE_S
             ):
                 raise Unreachable("no answer in time")
@@ -86,7 +86,7 @@ def test_worker_keeps_its_claim_while_its_result_report_is_delayed() -> None:
             worker = stage.worker({"echo": echo}, link=link)
             (task,) = await work_until_finished(stage, worker, "a")
             nursery.cancel_scope.cancel()
-        assert (task.attempt, task.state) == (1, form.DONE)
+        assert (task.attempt, task.state) == (1, fmt.DONE)
         assert trio.current_time() > 5 * LEASE_S
 
     on_virtual_time(scenario)
@@ -134,7 +134,7 @@ def test_worker_disconnected_past_its_lease_loses_its_tasks_and_registers_again(
             await pass_time(0.5)
             link.cut = True
             await pass_time(3 * LEASE_S)
-            assert [(await stage.task(name)).state for name in names] == [form.READY] * 2
+            assert [(await stage.task(name)).state for name in names] == [fmt.READY] * 2
             other = stage.worker({"short": sleeper(1, ran), "long": sleeper(1, ran)}, name="edge-2")
             nursery.start_soon(other.run)
             tasks = [await stage.finished(name) for name in names]
@@ -166,7 +166,7 @@ def test_fully_busy_worker_cancels_its_tasks_when_its_registration_expires() -> 
             link.cut = False
             assert (await stage.finished("b")).result == b"!"
             nursery.cancel_scope.cancel()
-        assert (await stage.task("a")).state == form.DEAD
+        assert (await stage.task("a")).state == fmt.DEAD
         assert trio.current_time() < 5 * LEASE_S
 
     on_virtual_time(scenario)
@@ -257,7 +257,7 @@ def test_worker_reregisters_if_its_own_stale_registration_arrives_late() -> None
 
     class Slow(FakeConnection):
         async def execute(self, machine: str, command: bytes) -> tuple[int, bytes]:
-            if unpack_fields(command, form.FORMAT)[1] == form.REGISTER and not late:
+            if unpack_fields(command, fmt.FORMAT)[1] == fmt.REGISTER and not late:
                 late.append(command)
                 raise Unreachable("no answer in time")
             return await super().execute(machine, command)
@@ -290,12 +290,12 @@ def test_stopped_worker_finishes_running_tasks_and_releases_queued_ones() -> Non
             await pass_time(1)
             worker.stop()
         (left,) = (await stage.log.nodes()).nodes
-        assert left.state == form.EXPIRED
+        assert left.state == fmt.EXPIRED
         assert [(await stage.task(f"t{number}")).state for number in range(4)] == [
-            form.DONE,
-            form.READY,
-            form.READY,
-            form.READY,
+            fmt.DONE,
+            fmt.READY,
+            fmt.READY,
+            fmt.READY,
         ]
         with pytest.raises(RuntimeError, match="can run only once"):
             await worker.run()
@@ -382,7 +382,7 @@ def test_oversized_result_fails_the_task(cluster: int, client: int) -> None:
         )
         worker = TaskWorker(log, node(), {"echo": echo}, outbox=outbox, observe=stage.observe)
         (task,) = await work_until_finished(stage, worker, "a")
-        assert task.state == form.DEAD
+        assert task.state == fmt.DEAD
         assert task.reason == (
             "its result was refused: the result is too long: 6 bytes, the limit is 5"
         )
@@ -415,7 +415,7 @@ def test_result_is_durable_in_the_outbox_before_it_is_reported() -> None:
         found: list[bool] = []
 
         def look(command: bytes) -> None:
-            if unpack_fields(command, form.FORMAT)[1] == form.COMPLETE:
+            if unpack_fields(command, fmt.FORMAT)[1] == fmt.COMPLETE:
                 after = disk.copy()
                 after.power_cut()
                 found.append(bool(FileOutbox(OUTBOX_DIRECTORY, "edge-1", after).pending))

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 import trio
 import trio.testing
 
-from statemachines.task_log import format as form
+from statemachines.task_log import format as fmt
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import DEFAULT_LIMITS, MICRO, NodeSpec, Task, TaskLogLimits
 from statemachines.task_log.requests import node_spec
@@ -67,7 +67,7 @@ class WorkerTestbed:
         """Wait until a task is finished, and return it."""
         while True:
             task = await self.task(name)
-            if task.state >= form.DONE:
+            if task.state >= fmt.DONE:
                 return task
             await self.log.watch_once("task", name, task.revision)
 

@@ -105,7 +105,7 @@ class ReadBarrier:
 
         Barrier requests are dropped. Their senders retry with the next leader.
         """
-        readers = self._round_reads + self._queued_reads
+        pending_reads = self._round_reads + self._queued_reads
         self._requests, self._round_requests = {}, {}
         self._queued_reads, self._round_reads, self._round = [], [], None
-        return readers
+        return pending_reads

@@ -46,7 +46,7 @@ from paxos.core.serving.snapshots.compaction import CompactionScheduler, quorum_
 from paxos.core.serving.snapshots.fetcher import CHUNK_TIMEOUT_FACTOR, SnapshotFetcher
 from paxos.core.snapshot import Snapshot, SnapshotHead
 
-REQUESTS_MAX = 64
+PENDING_REQUESTS_MAX = 64
 """The maximum number of administrative requests that wait for a snapshot."""
 
 DIVERGENCE_ADVICE = (
@@ -95,7 +95,7 @@ class SnapshotCoordinator:
         )
         # The requests for a snapshot, each with the slot that the snapshot must reach.
         self._pending_requests: list[tuple[ClientId, TakeSnapshot, Slot]] = []
-        self._is_requested = False  # whether an unscheduled snapshot is needed
+        self._needs_snapshot = False  # whether an unscheduled snapshot is needed
         self._peer_snapshot_slots: dict[Voter, Slot] = {}  # the slot of each peer's latest snapshot
         self._header_slot: Slot = 0  # on a witness, the slot of the latest durable head
         name, log_bytes = None, 0
@@ -170,7 +170,7 @@ class SnapshotCoordinator:
     def results(self, to: Voter | None) -> StateDigest:
         """Return the results digest for a heartbeat, or for a response to ``to``."""
         through = self._executor.applied_through
-        if not self._is_executor or not self._is_enabled(through):
+        if not self._is_executor or not self._has_membership_feature(through):
             return NO_DIGEST
         return self._divergence.digest_to_send(to, through, self._executor.results_digest_at)
 
@@ -178,18 +178,18 @@ class SnapshotCoordinator:
 
     def on_applied(self, slot: Slot) -> None:
         """Capture a snapshot if one is due. The state and configurations must include ``slot``."""
-        if not self._is_enabled(slot):
+        if not self._has_membership_feature(slot):
             return
         # After an activation, replicas compare their states at once, and peers can catch up without
         # the code that came before it.
-        has_changed = self._executor.versions.changed_at == slot
-        if self._compaction.is_due(slot, self._executor.log_bytes, has_changed):
+        version_changed = self._executor.versions.changed_at == slot
+        if self._compaction.is_due(slot, self._executor.log_bytes, version_changed):
             self._captured_snapshot = self._executor.snapshot(self._configurations.recorded(slot))
 
     def flush(self, out: list[Effect]) -> None:
         """Emit ``SaveSnapshot`` for a captured or requested snapshot, if any."""
         if (
-            self._is_requested
+            self._needs_snapshot
             and not self._compaction.saving_slot
             and self._captured_snapshot is None
         ):
@@ -198,7 +198,7 @@ class SnapshotCoordinator:
                 self._configurations.recorded(through)
             )
         if self._captured_snapshot is not None:
-            self._is_requested = False
+            self._needs_snapshot = False
             self._compaction.on_save_started(self._captured_snapshot.head.through)
             out.append(SaveSnapshot(self._captured_snapshot))
             self._captured_snapshot = None
@@ -210,18 +210,18 @@ class SnapshotCoordinator:
             self._refuse(client, request, "this node runs no state machine: ask another", out)
         elif not through:
             self._refuse(client, request, "nothing has been decided yet", out)
-        elif not self._is_enabled(through):
+        elif not self._has_membership_feature(through):
             text = (
                 "this cluster's feature version knows no snapshots: raise it with `paxos upgrade`"
             )
             self._refuse(client, request, text, out)
         elif latest is not None and latest.through == through:
             out.append(Reply(client, SnapshotOffer(latest, through)))
-        elif len(self._pending_requests) >= REQUESTS_MAX:
+        elif len(self._pending_requests) >= PENDING_REQUESTS_MAX:
             self._refuse(client, request, "too many wait for a snapshot: ask later", out)
         else:
             self._pending_requests.append((client, request, through))
-            self._is_requested = True
+            self._needs_snapshot = True
 
     def on_client_closed(self, client: ClientId) -> None:
         """Drop the snapshot requests of a disconnected client."""
@@ -239,9 +239,9 @@ class SnapshotCoordinator:
             ]
             offer = SnapshotOffer(name, name.through)
             out.extend(Reply(client, offer) for client, _, _ in ready_requests)
-            has_changed = self._executor.versions.changed_at > name.through
-            self._is_requested = (
-                bool(self._pending_requests) or has_changed or self._compaction.is_overdue
+            version_changed = self._executor.versions.changed_at > name.through
+            self._needs_snapshot = (
+                bool(self._pending_requests) or version_changed or self._compaction.is_overdue
             )
         else:
             self._header_slot = max(self._header_slot, name.through)
@@ -253,7 +253,7 @@ class SnapshotCoordinator:
         """Refuse the waiting requests, because the disk is full or a state machine failed."""
         self._compaction.on_save_ended()
         self._executor.release_snapshot()
-        self._is_requested = False
+        self._needs_snapshot = False
         waiting, self._pending_requests = self._pending_requests, []
         reason = "there is no room on its disk, or snapshot() failed; `paxos status` says which"
         for client, request, _ in waiting:
@@ -265,7 +265,7 @@ class SnapshotCoordinator:
         """Compact the covered slots, except those that lagging or fetching peers need."""
         covered_slot = self._compaction.covered_slot
         entries_max, bytes_max = self._limits.kept_entries, self._limits.kept_bytes
-        through = self._acceptor.kept_from(covered_slot, entries_max, bytes_max)
+        through = self._acceptor.compaction_point(covered_slot, entries_max, bytes_max)
         pinned_slot = self._compaction.lowest_pinned_slot(now)
         if pinned_slot is not None:
             through = min(through, pinned_slot)
@@ -301,8 +301,10 @@ class SnapshotCoordinator:
         latest, versions = self._compaction.latest, self._executor.versions
         if latest is None or latest.through <= after:
             return False
-        is_new = not after and bool(versions.supported)  # it may not have reported its code yet
-        return may_be_incompatible or is_new or versions.changed_at > after
+        is_new_peer = not after and bool(
+            versions.supported
+        )  # it may not have reported its code yet
+        return may_be_incompatible or is_new_peer or versions.changed_at > after
 
     def offer(self, peer: Voter, after: Slot, out: list[Effect]) -> None:
         """Offer the latest snapshot to a peer that requested compacted slots."""
@@ -348,12 +350,12 @@ class SnapshotCoordinator:
             self._is_executor
             and self._compaction.covered_slot < self._acceptor.compacted_through <= through
         ):
-            self._is_requested = True
+            self._needs_snapshot = True
 
     def on_corrupt(self, event: SnapshotSpoilt, now: Instant, out: list[Effect]) -> None:
         """Handle a failed download, or a durable snapshot that has become unreadable."""
         if self._compaction.discard_corrupt(event.name):
-            self._is_requested = self._is_executor
+            self._needs_snapshot = self._is_executor
         self._fetcher.handle_corrupt(event.name, now)
 
     def on_fetched(
@@ -445,7 +447,7 @@ class SnapshotCoordinator:
             self._result_comparator.on_results(peer, m)
 
     def _get_submissions(self, slot: Slot) -> Submissions:
-        entry = self._acceptor.held(slot)
+        entry = self._acceptor.entry_at(slot)
         return () if entry is None else self._executor.submissions_in(entry.value)
 
     def on_rollback(self, event: PeerWentBack, now: Instant, out: list[Effect]) -> None:
@@ -467,7 +469,7 @@ class SnapshotCoordinator:
         out.extend(self._fetcher.retry(reachable, now))
         self._compaction.lowest_pinned_slot(now)
 
-    def _is_enabled(self, slot: Slot) -> bool:
+    def _has_membership_feature(self, slot: Slot) -> bool:
         return self._configurations.at(slot).feature >= FEATURE_MEMBERSHIP
 
     def _refuse(

@@ -188,7 +188,7 @@ def test_node_without_divergence_sends_the_digest_of_its_last_applied_slot() -> 
     assert target.digest_to_send(B, 7, lambda slot: b"%d" % slot) == StateDigest(7, b"7")
 
 
-def test_one_disagreeing_peer_stops_the_node_if_a_third_was_rolled_back() -> None:
+def test_one_digest_mismatch_stops_the_node_if_another_peer_was_rolled_back() -> None:
     """Either may hold the true value, because the rolled-back node helped the other to decide."""
     target = DivergenceDetector(A, name(10))
     target.on_rollback(C)

@@ -298,7 +298,7 @@ def request_barrier(
     return None
 
 
-def test_barrier_request_is_retried_on_timeout_or_failover_and_any_response_counts() -> None:
+def test_barrier_request_is_retried_on_timeout_or_failover_and_late_response_is_used() -> None:
     ages = StalenessTracker(100)
     ages.wait(5, pending_read(1))
     assert [request_barrier(ages, 1.0), request_barrier(ages, 1.1), request_barrier(ages, 1.3)] == [

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from paxos.codec import snapshot as snapshot_format
 from paxos.core.acl import ADMINISTER, Grant
-from paxos.core.config import FEATURE_FIRST, Configuration, Governing, Member, Part
+from paxos.core.config import FEATURE_BASELINE, Configuration, Governing, Member, Part
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.consensus.records import AcceptedRecord, DecidedRecord, WatermarkRecord
@@ -72,7 +72,7 @@ from paxos.core.messages import (
     TakeSnapshot,
 )
 from paxos.core.serving.snapshots.compaction import PIN_TIMEOUT_S
-from paxos.core.serving.snapshots.coordinator import REQUESTS_MAX
+from paxos.core.serving.snapshots.coordinator import PENDING_REQUESTS_MAX
 from paxos.core.snapshot import Snapshot
 from paxos.core.state_machine import Stamp, StateMachine
 from paxos.testing.stepped import SteppedCluster
@@ -193,15 +193,15 @@ def test_all_nodes_snapshot_at_the_same_slots_and_then_compact() -> None:
         assert saved == [10, 20]
         assert [e.through for e in world.run_effects(node, Compact)] == [7, 17]
         assert replica.acceptor.compacted_through == 17
-        assert replica.acceptor.held(17) is None
-        assert replica.acceptor.held(18) is not None
+        assert replica.acceptor.entry_at(17) is None
+        assert replica.acceptor.entry_at(18) is not None
         assert replica.status(world.now).snapshot_through == 20
 
 
 def test_no_snapshots_are_taken_at_feature_level_1() -> None:
     voters = [Voter(n, 100 + n) for n in (1, 2, 3)]
     world = SnapshotCluster(
-        founding=Configuration(1, Quorums.majority(voters), feature=FEATURE_FIRST)
+        founding=Configuration(1, Quorums.majority(voters), feature=FEATURE_BASELINE)
     )
     world.put(25)
     world.send_admin(world.leader, TakeSnapshot(5))
@@ -312,7 +312,7 @@ def test_snapshot_request_is_rejected_with_an_empty_log_or_too_many_waiters() ->
     larger = SnapshotCluster()
     larger.put(1)
     replica = larger.replicas[1]
-    for client in range(REQUESTS_MAX):
+    for client in range(PENDING_REQUESTS_MAX):
         replica.handle(admin(client), larger.now)
     (effect,) = replica.handle(admin(99), larger.now)
     assert isinstance(effect, Reply)
@@ -547,7 +547,7 @@ def test_fetch_is_canceled_once_the_log_passes_the_snapshot() -> None:
     for _ in range(40):
         world.put(1, without=node)
         slot = world.replicas[leader].learner.decided_through
-        held = world.replicas[leader].acceptor.held(slot)
+        held = world.replicas[leader].acceptor.entry_at(slot)
         assert held is not None
         values.append(held.value)
     run_until_fetching(world, node)
@@ -560,14 +560,17 @@ def test_node_that_lost_its_snapshot_keeps_its_votes_and_fetches_the_state() -> 
     world = SnapshotCluster()
     world.put(25)
     node = world.follower
-    promised, held = world.replicas[node].acceptor.promised, world.replicas[node].acceptor.held(19)
+    promised, held = (
+        world.replicas[node].acceptor.promised,
+        world.replicas[node].acceptor.entry_at(19),
+    )
     world.stop(node)
     del world.snapshots[node]
     replica = world.start(node)
     assert (replica.executor.applied_through, replica.learner.decided_through) == (0, 0)
     assert replica.acceptor.compacted_through == 17
     assert replica.acceptor.promised == promised
-    assert replica.acceptor.held(19) == held
+    assert replica.acceptor.entry_at(19) == held
     world.run(1.0)
     assert world.entries(node) == world.entries(world.leader)
 
@@ -650,7 +653,7 @@ def test_node_that_rebuilds_a_lost_snapshot_from_the_log_saves_a_new_one() -> No
     world.run(1.0)
     assert world.entries(node) == world.entries(world.leader)
     assert replica.snapshots.digest.slot >= replica.acceptor.compacted_through
-    assert replica.acceptor.held(replica.acceptor.compacted_through) is None
+    assert replica.acceptor.entry_at(replica.acceptor.compacted_through) is None
 
 
 def test_corrupt_snapshot_blocks_membership_change_confirmation_until_replaced() -> None:
@@ -800,7 +803,7 @@ def test_catch_up_offers_the_snapshot_if_the_log_lacks_decision_records() -> Non
         record for record in world.log[1] if not isinstance(record, WatermarkRecord | DecidedRecord)
     ]
     replica = world.start(1)
-    held = replica.acceptor.held(19)
+    held = replica.acceptor.entry_at(19)
     assert held is not None
     assert not held.decided
     (effect,) = replica.handle(Received(world.identity[2], CatchUp(18)), world.now)

@@ -109,7 +109,7 @@ def test_peer_that_offers_the_snapshot_again_is_retried() -> None:
     assert fetcher.handle_offer(A, NAME, 0, at(0.3)) == [request(A, 0)]
 
 
-def test_chunk_timeout_retries_at_another_or_the_next_live_peer() -> None:
+def test_timed_out_chunk_request_switches_peers_or_waits_for_a_live_one() -> None:
     fetcher = started_fetcher()
     assert fetcher.retry([A, B], at(TIMEOUT_S - 0.1)) == []
     assert fetcher.next_deadline() == TIMEOUT_S

@@ -177,11 +177,11 @@ def hold_reads(stage: ScriptedCluster) -> None:
 
 
 @pytest.mark.parametrize("is_witness", [False, True])
-def test_redirect_ends_session_reads_only_on_a_witness(
+def test_redirect_clears_pending_session_reads_only_on_a_witness(
     stage: ScriptedCluster, is_witness: bool
 ) -> None:
     facts = stage.facts[1]
-    facts.executes = not is_witness
+    facts.runs_machines = not is_witness
     reads = ReadsRequested([(1, Read(n, Level.SESSION, "m", b"", 9)) for n in (1, 2)])
     stage.checks.before_event(facts, reads, stage.replica)
     stage.checks.on_reply(facts, reads, Reply(1, Redirect(0)))

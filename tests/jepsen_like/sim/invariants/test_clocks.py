@@ -50,7 +50,7 @@ def test_checker_detects_a_clock_stall_or_jump_under_one_leader(time: int) -> No
         stage.stamp(11, time)
 
 
-def test_time_may_continue_from_the_proposal_of_an_earlier_leader() -> None:
+def test_replicated_clock_may_resume_from_an_earlier_leaders_timestamp() -> None:
     stage = ScriptedClocks()
     stage.stamp(1, 9 * S, node=2)
     stage.stamp(2, 2 * S)
@@ -64,7 +64,7 @@ def test_batch_recovered_from_a_late_promise_resets_the_time_baseline() -> None:
     stage.stamp(2, S + 2)
 
 
-def test_time_after_catching_up_advances_at_most_by_the_leaders_clock() -> None:
+def test_replicated_clock_must_not_outrun_the_leaders_clock_after_catching_up() -> None:
     stage = ScriptedClocks()
     stage.stamp(1, 9 * S, node=2)
     stage.stamp(2, 2 * S)
@@ -92,7 +92,7 @@ def test_checker_detects_a_replicated_clock_that_jumps_ahead_after_failover() ->
         stage.stamp(20, 28 * S, node=2)
 
 
-def test_time_may_jump_only_to_a_previously_proposed_timestamp() -> None:
+def test_replicated_clock_may_jump_only_to_a_previously_proposed_timestamp() -> None:
     stage = ScriptedClocks()
     stage.stamp(1, 1 * S + YEAR, EPOCH_US + YEAR, node=3)  # nobody hears of it for a while
     stage.stamp(10, 10 * S)

@@ -31,9 +31,9 @@ def written(stage: ScriptedCluster) -> ScriptedCluster:
     """Return three nodes whose configuration is at revision 3."""
     for slot, meaning in enumerate(MEANINGS, 1):
         command = b"%d" % slot
-        stage.checks.histories.declare(command, meaning)
+        stage.checks.histories.register_command(command, meaning)
         ran = AppliedCommand(EDGE_CONFIG, Stamp(slot, 0, 1), command, b"", False)
-        stage.checks.machines.executed.append(ran)
+        stage.checks.machines.on_executed.append(ran)
     return stage
 
 

@@ -37,7 +37,7 @@ def answered(
     stage.checks.on_reply(stage.facts[1], event, reply)
 
 
-def test_read_may_miss_writes_within_its_reported_age(stage: ScriptedCluster) -> None:
+def test_read_may_miss_writes_within_its_reported_staleness(stage: ScriptedCluster) -> None:
     slot_five_was_run_at(stage, 10.0)
     answered(stage, at=12.0, max_age=4 * S, age=3 * S, slot=4)
     answered(stage, at=12.0, max_age=0, age=0, slot=5, sender=2)
@@ -68,7 +68,9 @@ def test_staleness_check_allows_for_a_slow_clock(stage: ScriptedCluster) -> None
     answered(stage, at=13.0, max_age=4 * S, age=2 * S, slot=4)
 
 
-def test_client_side_age_is_checked_with_a_drift_allowance(stage: ScriptedCluster) -> None:
+def test_client_reported_staleness_is_checked_with_a_drift_allowance(
+    stage: ScriptedCluster,
+) -> None:
     slot_five_was_run_at(stage, 10.0)
     stage.checks.staleness.check_reported_age(4, 3.0, now=12.0, drift=0.0)
     stage.checks.staleness.check_reported_age(4, 1.5, now=12.0, drift=0.5)

@@ -13,7 +13,7 @@ PIECES = [
 ]
 
 
-def test_mapping_of_valid_and_invalid_bytes_keeps_order_and_is_reversible():
+def test_key_mapping_keeps_order_and_is_reversible_even_for_invalid_utf8():
     keys = sorted({b"".join(each) for count in range(4) for each in product(PIECES, repeat=count)})
     texts = [key_to_text(key) for key in keys]
     assert texts == sorted(set(texts))
@@ -21,7 +21,7 @@ def test_mapping_of_valid_and_invalid_bytes_keeps_order_and_is_reversible():
 
 
 @pytest.mark.parametrize("text", ["a", "/a", "a//é/", "a\0", f"a{GREATEST}b{GREATEST}"])
-def test_valid_utf8_is_stored_as_itself(text):
+def test_valid_utf8_key_is_stored_unescaped(text):
     assert key_to_text(text.encode()) == text
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos.core.state_machine import CommandFailed
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.kv import types
 from statemachines.edge_config.kv.types import DeleteRange, Put, Range, Txn
 from statemachines.edge_config.leases import TTL_RESETS_MAX
@@ -46,7 +46,7 @@ def test_generated_lease_ids_skip_client_chosen_ids():
     node = KvNode()
     node.call("grant", 5, 1)
     node.call("revoke", 1)
-    assert node.command(1, form.GRANT, SECOND)[1] == 2
+    assert node.command(1, fmt.GRANT, SECOND)[1] == 2
     node.call("grant", 5, 10**9)
     node.machine.skip_numbers(10**9 - 1)
     assert node.call("grant", 5)[1] == 10**9 + 1
@@ -54,25 +54,25 @@ def test_generated_lease_ids_skip_client_chosen_ids():
 
 def test_holder_of_an_expired_native_lease_cannot_use_a_reused_lease_id():
     node = KvNode()
-    _, lease = node.command(1, form.GRANT, SECOND)
+    _, lease = node.command(1, fmt.GRANT, SECOND)
     node.wait(1)
     node.call("grant", 5, lease)
     node.call("put", Put(b"a", lease=lease))
     node.restart()
     for fields in (
-        (form.RENEW, lease),
-        (form.TRANSACTION, [], [(form.PUT, "b", b"", form.TEXT, lease)], []),
+        (fmt.RENEW, lease),
+        (fmt.TRANSACTION, [], [(fmt.PUT, "b", b"", fmt.TEXT, lease)], []),
     ):
         with pytest.raises(CommandFailed, match="has ended"):
             node.command(1, *fields)
-    assert node.command(1, form.REVOKE, lease) == [2, 0]
-    assert node.ask(1, form.LEASE, lease) == [2, None, []]
+    assert node.command(1, fmt.REVOKE, lease) == [2, 0]
+    assert node.ask(1, fmt.LEASE, lease) == [2, None, []]
     assert node.keys() == [b"a"]
 
 
 def test_outage_restarts_the_ttl_of_etcd_leases_but_not_native_leases():
     node = leased()
-    node.command(1, form.GRANT, 10 * SECOND)
+    node.command(1, fmt.GRANT, 10 * SECOND)
     node.wait(9)
     node.restart()
     node.wait(14, step=14)
@@ -106,11 +106,11 @@ def test_lease_key_limit_applies_to_the_result_of_a_transaction():
 
 def test_native_lease_appears_in_key_history_only_after_the_first_etcd_command():
     node = KvNode()
-    node.command(1, form.GRANT, SECOND)
-    put = (1, form.TRANSACTION, [], [(form.PUT, "a", b"", form.TEXT, 1)], [])
+    node.command(1, fmt.GRANT, SECOND)
+    put = (1, fmt.TRANSACTION, [], [(fmt.PUT, "a", b"", fmt.TEXT, 1)], [])
     node.command(*put)
     assert node.call("range", Range(b"a")).kvs[0].lease == 1
-    assert len(node.ask(3, form.GET, "a", None)[1]) == 7
+    assert len(node.ask(3, fmt.GET, "a", None)[1]) == 7
     node.call("keep_alive", 1)
     node.command(*put)
     node.wait(1)

@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
 
-from jepsen_like.checkers.kv_commands import Grant, LeaseCommand, NativeCommand, encode
+from jepsen_like.checkers.kv_commands import LeaseCommand, LeaseGrant, NativeCommand, encode
 from jepsen_like.checkers.kv_leases import SECOND_US
 from jepsen_like.checkers.kv_model import Rejected
 from jepsen_like.checkers.kv_oracle import KvOracle, check_read
@@ -23,7 +23,7 @@ from paxos.client.sync.wrappers import run_sync
 from paxos.core.config import FEATURE_KV
 from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.requests import request
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.kv import calls, requests
 from statemachines.edge_config.kv import types as kv
@@ -129,13 +129,15 @@ class StoreAgainstModel(RuleBasedStateMachine):
     def attach(self, rng):
         lease = rng.choice((-1, 7, 2**63 - 1))
         puts = [kv.Put(key, b"1", lease) for key in rng.sample(KEYS, 4)]
-        self.apply([Grant(rng.choice((2, 3)), lease), kv.Txn(success=puts)])
+        self.apply([LeaseGrant(rng.choice((2, 3)), lease), kv.Txn(success=puts)])
 
     @rule(gap=st.sampled_from([0.2, 0.5, 0.7, 1.1, 10]), count=st.integers(1, 6))
     def pass_time(self, gap, count):
         for _ in range(count):
             at = self.next_slot(int(gap * SECOND_US))
-        self.apply([LeaseCommand(requests.TIME_TO_LIVE, each) for each in self.oracle.terms], at)
+        self.apply(
+            [LeaseCommand(requests.TIME_TO_LIVE, each) for each in self.oracle.lease_terms], at
+        )
 
     # --- etcd's queries ---
 
@@ -203,18 +205,18 @@ class StoreAgainstModel(RuleBasedStateMachine):
         found, names, start = [], [], ""
         while start is not None:
             _, items, start = self.native(
-                version, form.RANGE, prefix, start, None, 9, revision, False
+                version, fmt.RANGE, prefix, start, None, 9, revision, False
             )
             found += [[key, value, *rest] for key, value, _, *rest, _ in items]
         assert found == expected
         start = ""
         while start is not None:
-            _, items, start = self.native(version, form.LIST_KEYS, prefix, start, 9, revision)
+            _, items, start = self.native(version, fmt.LIST_KEYS, prefix, start, 9, revision)
             names += items
         assert names == [[key, changed, len(value)] for key, value, _, changed, _ in expected]
-        for lease in self.oracle.terms.keys() - self.oracle._reused_lease_ids - {-1}:
+        for lease in self.oracle.lease_terms.keys() - self.oracle._reused_lease_ids - {-1}:
             keys = [key for key in self.model.attached_keys(lease) if version == 2 or nameable(key)]
-            assert self.native(version, form.LEASE, lease)[2] == list(map(key_to_text, keys))
+            assert self.native(version, fmt.LEASE, lease)[2] == list(map(key_to_text, keys))
 
     @rule(version=st.sampled_from([1, 2]), prefix=st.sampled_from(PREFIXES))
     def follow_natively(self, version, prefix):
@@ -230,7 +232,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
         expected = [[key, value, at] for (key, at), value in net.items() if key.startswith(prefix)]
         found = []
         while after < latest:
-            after, items = self.native(version, form.CHANGES_SINCE, (prefix,), after)
+            after, items = self.native(version, fmt.CHANGES_SINCE, (prefix,), after)
             found += [[key, value, revision] for key, value, _, _, revision, _, _ in items]
         assert found == expected
 
@@ -288,7 +290,7 @@ def test_key_of_a_native_client_is_its_utf8_encoding(text):
 def test_oracle_handles_simultaneous_lease_expiry_in_an_empty_store():
     store, oracle = EdgeConfig(), KvOracle()
     for position in range(2):
-        command, at = NativeCommand(form.GRANT, SECOND_US), Stamp(1, position, 0, 0)
+        command, at = NativeCommand(fmt.GRANT, SECOND_US), Stamp(1, position, 0, 0)
         at.feature = FEATURE_KV - 1
         oracle.check_command(command, at, store.apply(encode(command), at))
     ended = []

@@ -55,7 +55,7 @@ def test_prev_kv_requires_read_permission(kind):
     assert is_denied(cluster, "bob", calls.write_command(kind(b"/b", prev_kv=True)))
 
 
-def test_lease_is_used_by_its_owner_and_visible_to_readers_of_its_keys():
+def test_lease_is_restricted_to_its_owner_but_visible_to_readers_of_its_keys():
     cluster = users()
     cluster.run("ann", "config", calls.encode(requests.GRANT, 5, -1))
     cluster.run("bob", "config", calls.encode(requests.GRANT, 5, -2))

@@ -12,7 +12,7 @@ from benchmarks.call_counter import CallCounter
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.key_index import KeyIndex
 from statemachines.common.quota import quota_command
-from statemachines.edge_config import format as form
+from statemachines.edge_config import format as fmt
 from statemachines.edge_config.kv import calls, requests, types
 from statemachines.edge_config.kv.types import (
     Compare,
@@ -44,7 +44,7 @@ def test_empty_store_starts_at_revision_1_and_writes_get_later_revisions():
     assert node.call("range", Range(b"a", revision=1), serializable=True).revision == 1
     assert node.call("txn", Txn()).revision == 1
     node.restart()
-    assert node.command(1, form.PUT, "a", b"", form.TEXT) == [2]
+    assert node.command(1, fmt.PUT, "a", b"", fmt.TEXT) == [2]
     node.restart()
     assert [e.kv.key for e in node.call("changes", **ALL, after=1, wait=True).events] == [b"a"]
 
@@ -52,7 +52,7 @@ def test_empty_store_starts_at_revision_1_and_writes_get_later_revisions():
 def test_below_feature_level_7_reads_work_and_writes_ask_for_an_upgrade():
     node = KvNode(feature=6)
     assert node.call("status").revision == 1
-    node.command(1, form.PUT, "a", b"", form.TEXT)
+    node.command(1, fmt.PUT, "a", b"", fmt.TEXT)
     assert node.keys() == [b"a"]
     assert "paxos upgrade" in str(node.fails(types.UpgradeNeeded, "put", Put(b"a")))
 
@@ -166,7 +166,7 @@ def test_nested_put_then_delete_emits_two_etcd_events_and_one_native_change():
     node.restart()
     events = node.call("changes", b"a", b"", 7, wait=False).events
     assert [(e.deleted, e.prev_kv.value) for e in events] == [(False, b"3"), (True, b"3")]
-    assert [item[:2] for item in node.ask(1, form.CHANGES_SINCE, [""], 7)[1]] == [["a", None]]
+    assert [item[:2] for item in node.ask(1, fmt.CHANGES_SINCE, [""], 7)[1]] == [["a", None]]
     assert node.keys(revision=7) == [b"a", b"b", b"c", b"d"]
 
 
@@ -248,7 +248,7 @@ def test_idle_watch_gets_progress_before_its_revision_is_compacted(end):
     assert calls.decode_changes(answer) == (types.Changes(6, (), 6), 0)
 
 
-def test_snapshot_in_progress_keeps_the_leases_of_versions_that_are_then_compacted():
+def test_snapshot_keeps_historical_lease_ids_despite_concurrent_compaction():
     node = KvNode()
     for lease in (7, -7):
         node.call("grant", 10, lease)
@@ -264,7 +264,7 @@ def test_snapshot_in_progress_keeps_the_leases_of_versions_that_are_then_compact
     assert (event.prev_kv.lease, event.kv.lease) == (7, -7)
 
 
-def test_restore_from_backup_compacts_history_and_continues_above_it():
+def test_restore_from_backup_compacts_history_and_resumes_at_a_higher_revision():
     node = filled()
     node.call("compact", 3)
     node.machine.skip_numbers(1000)
