@@ -3,7 +3,7 @@
 A directory may hold two formats. A ``*.toml`` file defines one mutant:
 
     id = "A1"                          # unique; the file's name begins with it, in any case
-    title = "accepts a ballot below its promise"
+    title = "an acceptor accepts a ballot below its promise"
     breaks = "what that does to the protocol, in a sentence or two"
     expected = ["I2"]                  # the invariant that finds it in a simulation, or any
     seeds = 20                         # within so many seeds
