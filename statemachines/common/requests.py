@@ -62,9 +62,7 @@ def request(format_id: int, kind: int, *fields: object) -> bytes:
     return packer.pack((format_id, kind, *fields))
 
 
-def decode_response_fields(
-    data: bytes, count: int, format_id: int, machine: str
-) -> tuple[Any, ...]:
+def unpack_response(data: bytes, count: int, format_id: int, machine: str) -> tuple[Any, ...]:
     """Decode a response in the given format, and return the ``count`` fields after its ID."""
     try:
         fields = unpackb(data, use_list=False, max_map_len=0, max_ext_len=0)

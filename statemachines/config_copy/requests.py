@@ -10,10 +10,10 @@ from typing import Any, NamedTuple
 
 from statemachines.common.requests import (
     AnswerInvalid,
-    decode_response_fields,
     expect_list,
     expect_row,
     request,
+    unpack_response,
 )
 from statemachines.config_copy import machine as copy
 from statemachines.edge_config import format as fmt
@@ -58,13 +58,13 @@ def deleted_keys_query(scope: Sequence[str], after: int, format_id: int) -> byte
 
 def decode_deleted_keys(data: bytes) -> tuple[str, ...] | None:
     """Return the deleted keys, or None if the source does not know them all."""
-    (keys,) = decode_response_fields(data, 1, FORMAT, _MACHINE_LABEL)
+    (keys,) = unpack_response(data, 1, FORMAT, _MACHINE_LABEL)
     return None if keys is None else expect_list(keys)
 
 
 def decode_changes(data: bytes) -> tuple[int, list[Item]]:
     """Return the last revision that the response covers, and the changes."""
-    through, items = decode_response_fields(data, 2, FORMAT, _MACHINE_LABEL)
+    through, items = unpack_response(data, 2, FORMAT, _MACHINE_LABEL)
     return through, list(expect_list(items))
 
 
@@ -73,7 +73,7 @@ def decode_changes_part(data: bytes) -> tuple[int, list[Item], int]:
     try:
         return *decode_changes(data), 0
     except AnswerInvalid:
-        through, items, skip = decode_response_fields(data, 3, FORMAT, _MACHINE_LABEL)
+        through, items, skip = unpack_response(data, 3, FORMAT, _MACHINE_LABEL)
         return through, list(expect_list(items)), skip
 
 
@@ -84,7 +84,7 @@ def item_query(key: str, revision: int | None, format_id: int) -> bytes:
 
 def decode_item(data: bytes) -> tuple[int, Item | None]:
     """Return the revision of the read, and the version if the key exists."""
-    revision, item = decode_response_fields(data, 2, FORMAT, _MACHINE_LABEL)
+    revision, item = unpack_response(data, 2, FORMAT, _MACHINE_LABEL)
     return revision, None if item is None else expect_list(item)
 
 
@@ -95,9 +95,7 @@ def status_query() -> bytes:
 
 def decode_status(data: bytes) -> CopyStatus:
     """Decode the response to ``status_query``."""
-    cluster_id, scope, revision, pending_count = decode_response_fields(
-        data, 4, FORMAT, _MACHINE_LABEL
-    )
+    cluster_id, scope, revision, pending_count = unpack_response(data, 4, FORMAT, _MACHINE_LABEL)
     return CopyStatus(CopyPosition(cluster_id, scope, revision), pending_count)
 
 
@@ -118,7 +116,7 @@ def key_info_query(
 
 def decode_key_infos(data: bytes) -> tuple[int, list[KeyInfo], str | None]:
     """Return the revision, the keys, and the start of the next page (None after the last)."""
-    revision, names, start = decode_response_fields(data, 3, FORMAT, _MACHINE_LABEL)
+    revision, names, start = unpack_response(data, 3, FORMAT, _MACHINE_LABEL)
     return revision, [KeyInfo(*expect_row(name, 3)) for name in expect_list(names)], start
 
 
@@ -131,7 +129,7 @@ def digest_query(
 
 def decode_digest(data: bytes) -> tuple[int, bytes, str | None]:
     """Return the revision, the digest, and the start of the next page (None after the last)."""
-    revision, digest, stop = decode_response_fields(data, 3, FORMAT, _MACHINE_LABEL)
+    revision, digest, stop = unpack_response(data, 3, FORMAT, _MACHINE_LABEL)
     return revision, digest, stop
 
 
@@ -142,7 +140,7 @@ def outbox_head_query() -> bytes:
 
 def decode_outbox_head(data: bytes) -> tuple[Any, ...]:
     """Return the fields of ``paxos.edge.uploader.PendingWrite``."""
-    return decode_response_fields(data, 7, FORMAT, _MACHINE_LABEL)
+    return unpack_response(data, 7, FORMAT, _MACHINE_LABEL)
 
 
 def record_outcome_command(number: int, revision: int | None, last_upload: bytes | None) -> bytes:

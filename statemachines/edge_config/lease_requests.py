@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.requests import (
     RequestInvalid,
-    decode_response_fields,
     expect_list,
     request,
+    unpack_response,
 )
 from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT, EdgeConfigLimits
@@ -143,30 +143,30 @@ def position_query(key: str, holders: str | None = None) -> bytes:
 
 def decode_position(data: bytes) -> Position:
     """Decode the response to ``position_query``."""
-    return Position(*decode_response_fields(data, 4, FORMAT, _MACHINE_LABEL))
+    return Position(*unpack_response(data, 4, FORMAT, _MACHINE_LABEL))
 
 
 def decode_grant_response(data: bytes, slot: int = 0) -> LeaseGranted:
     """Decode the response to ``grant_command``."""
-    revision, lease = decode_response_fields(data, 2, FORMAT, _MACHINE_LABEL)
+    revision, lease = unpack_response(data, 2, FORMAT, _MACHINE_LABEL)
     return LeaseGranted(lease, revision, slot)
 
 
 def decode_renew_response(data: bytes, slot: int = 0) -> LeaseRenewed:
     """Decode the response to ``renew_command``."""
-    (revision,) = decode_response_fields(data, 1, FORMAT, _MACHINE_LABEL)
+    (revision,) = unpack_response(data, 1, FORMAT, _MACHINE_LABEL)
     return LeaseRenewed(revision, slot)
 
 
 def decode_revoke_response(data: bytes, slot: int = 0) -> LeaseGivenUp:
     """Decode the response to ``revoke_command``."""
-    revision, deleted = decode_response_fields(data, 2, FORMAT, _MACHINE_LABEL)
+    revision, deleted = unpack_response(data, 2, FORMAT, _MACHINE_LABEL)
     return LeaseGivenUp(revision, deleted, slot)
 
 
 def decode_lease(data: bytes, slot: int = 0) -> LeaseState:
     """Decode the response to ``lease_query``."""
-    revision, ttl, keys = decode_response_fields(data, 3, FORMAT, _MACHINE_LABEL)
+    revision, ttl, keys = unpack_response(data, 3, FORMAT, _MACHINE_LABEL)
     seconds = None if ttl is None else ttl / 1e6
     return LeaseState(seconds, expect_list(keys), revision, slot)
 

@@ -10,9 +10,9 @@ from paxos.core.state_machine import CommandFailed
 from statemachines.common.requests import AnswerInvalid as AnswerInvalid
 from statemachines.common.requests import RequestInvalid as RequestInvalid
 from statemachines.common.requests import (
-    decode_response_fields,
     expect_list,
     expect_row,
+    unpack_response,
 )
 from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import (
@@ -52,7 +52,7 @@ _OLD_NODE_ERROR = f"malformed: unknown format; this node knows format {FORMAT}"
 
 def decode_put(data: bytes, slot: int = 0) -> PutResult:
     """Decode the response to ``put_command``."""
-    (revision,) = decode_response_fields(data, 1, FORMAT, _MACHINE_LABEL)
+    (revision,) = unpack_response(data, 1, FORMAT, _MACHINE_LABEL)
     return PutResult(revision, slot)
 
 
@@ -96,7 +96,7 @@ def decode_value(data: bytes) -> tuple[int, bytes | None, str, int]:
         The revision of the read, the value (None if absent), its content type, and the revision of
             its last modification (0 if absent).
     """
-    revision, item = decode_response_fields(data, 2, FORMAT, _MACHINE_LABEL)
+    revision, item = unpack_response(data, 2, FORMAT, _MACHINE_LABEL)
     if item is None:
         return revision, None, "", 0
     _, value, content_type, _, mod_revision, _, _ = expect_row(item, 7)
@@ -168,7 +168,7 @@ def decode_failure(failure: CommandFailed) -> CommandFailed:
 
 
 def _decode_fields(data: bytes, count: int) -> tuple[Any, ...]:
-    return decode_response_fields(data, count, FORMAT, _MACHINE_LABEL)
+    return unpack_response(data, count, FORMAT, _MACHINE_LABEL)
 
 
 def _decode_key_value(item: object) -> KeyValue | None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.client import MachineClient
-from statemachines.common.requests import RequestInvalid, decode_response_fields, request
+from statemachines.common.requests import RequestInvalid, request, unpack_response
 from statemachines.edge_config import format as fmt
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.recipes.key_layout import recipe_key
@@ -54,7 +54,7 @@ class Counter:
             if str(failure).endswith(fmt.NOT_AN_INTEGER_ERROR):
                 raise RequestInvalid(str(failure)) from None
             raise
-        return int(decode_response_fields(response, 2, fmt.FORMAT, "edge configuration")[1])
+        return int(unpack_response(response, 2, fmt.FORMAT, "edge configuration")[1])
 
 
 def add_command(key: str, number: int) -> bytes:

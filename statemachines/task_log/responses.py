@@ -13,7 +13,7 @@ from typing import Any
 
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.requests import AnswerInvalid as AnswerInvalid
-from statemachines.common.requests import decode_response_fields, expect_list, expect_row
+from statemachines.common.requests import expect_list, expect_row, unpack_response
 from statemachines.task_log import format as fmt
 from statemachines.task_log.format import (
     FORMAT,
@@ -482,7 +482,7 @@ def decode_failure(failure: CommandFailed) -> CommandFailed:
 
 
 def _decode_fields(data: bytes, count: int) -> tuple[Any, ...]:
-    return decode_response_fields(data, count, FORMAT, "the task log")
+    return unpack_response(data, count, FORMAT, "the task log")
 
 
 def _decode_spec(fields: object) -> TaskSpec:

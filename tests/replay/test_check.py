@@ -194,7 +194,9 @@ def with_snapshots(made, rounds):
 
 
 def test_replay_starts_before_the_snapshots_and_compares_the_state_with_them(tmp_path, monkeypatch):
-    monkeypatch.setattr("paxos.replay.recorder.ResultsRecorder._add_state", lambda *_: None)
+    monkeypatch.setattr(
+        "paxos.replay.recorder.ResultsRecorder._record_state_digests", lambda *_: None
+    )
     directory = with_snapshots(shop.create_cluster(tmp_path), 2)
     report = check_replay(directory, {"shop": machine})
     assert (report.first, report.commands) == (1, 9)

@@ -10,7 +10,7 @@ from typing import Any
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.fields import Fields
 from statemachines.common.quota import QUOTA_EXCEEDED_PREFIX
-from statemachines.common.requests import AnswerInvalid, decode_response_fields, request
+from statemachines.common.requests import AnswerInvalid, request, unpack_response
 from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT, FORMAT_ANY_KEY
 from statemachines.edge_config.kv import requests, types
@@ -141,7 +141,7 @@ def _to_condition(compare: Compare) -> Condition:
 
 def decode(data: bytes, count: int) -> Fields:
     """Return the ``count`` fields of a response."""
-    return decode_response_fields(data, count, FORMAT, "the configuration store")
+    return unpack_response(data, count, FORMAT, "the configuration store")
 
 
 def decode_result(data: bytes) -> Result:
