@@ -106,7 +106,7 @@ def run_scenario(
             violation.property_name, violation.text, violation.failure_mode, violation.__cause__
         )
     except (Violation, MachineIncompatible) as error:
-        # The simulator wraps an exception from a running node, but not from one that starts.
+        # The simulator wraps MachineIncompatible from a running node, but not from one that starts.
         if isinstance(error, Violation) and not isinstance(error.__cause__, MachineIncompatible):
             name = f"invariant {error.number}: {INVARIANT_NAMES[error.number]}"
             runner.record_violation(name, error.text, error.rule)

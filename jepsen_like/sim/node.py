@@ -32,7 +32,7 @@ from paxos.core.effects import (
     ServeSnapshot,
     StoreChunk,
 )
-from paxos.core.errors import MachineIncompatible
+from paxos.core.errors import MachineIncompatible, PaxosError
 from paxos.core.events import (
     AdminRequested,
     ClientGone,
@@ -176,6 +176,10 @@ class SimNode(SimHost):
             self.disk.crash(self._disk_rng, False)
             self.on_incompatible(error)
             return
+        except PaxosError as error:
+            if self.start_count == 1:
+                raise  # the disk is empty, so the settings are at fault
+            raise Violation(0, f"{self.voter} raised {error!r} at restart") from error
         self.on_start(self._replica)
         self._thrifty_router = ThriftyRouter(self._replica.agreement, self._plan.timing)
         self.is_halted = False

@@ -31,6 +31,7 @@ from jepsen_like.sim.sweep import DEFAULT_REPLICA_FACTORY, LONG_SWEEP_SEEDS, Sum
 from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import make_machines
 from paxos.core.config import FEATURE
+from paxos.core.errors import ConfigurationInvalid
 from paxos.core.limits import Limits
 from paxos.core.replica import Replica, Role
 
@@ -327,3 +328,19 @@ def test_plans_cover_every_fault_and_cluster_size() -> None:
     assert 1 in {plan.alpha for plan in plans}
     assert all(plan.phase1 + plan.phase2 > plan.nodes for plan in plans)
     assert any(plan.phase1 != plan.phase2 for plan in plans)
+
+
+def test_replica_that_fails_to_restart_is_reported_as_a_violation() -> None:
+    started = set()
+
+    def start_only_once(voter, *arguments, **options):
+        if voter in started:
+            raise ConfigurationInvalid("the snapshot is incomplete")
+        started.add(voter)
+        return Replica(voter, *arguments, **options)
+
+    outcomes = (simulate(seed, start_only_once) for seed in range(FEW_SEEDS))
+    while (outcome := next(outcomes)).number is None:
+        started.clear()
+    assert outcome.number == 0
+    assert outcome.text.endswith("('the snapshot is incomplete') at restart")
