@@ -89,7 +89,7 @@ async def main() -> None:
     log_setup.configure(level="warning")
     # A thousand on one disk would wait for it, and fill it: elsewhere each has its own.
     data_directory.open_log = lambda cluster: MemoryStorage(cluster.identity(1))
-    data_directory.COPY_MACHINE_CLASS = f"{RecordingCopy.__module__}:{RecordingCopy.__name__}"
+    data_directory.EDGE_MACHINE_CLASS = f"{RecordingCopy.__module__}:{RecordingCopy.__name__}"
     numbers = range(options.first, options.first + options.count)
     gc.disable()  # it would look through all of them again and again
     async with edges(options.urls, options.data, numbers) as running:

@@ -123,7 +123,7 @@ class _Snapshots(SnapshotTasks):
             connections,
             emit,
             wake,
-            new_executor=lambda: None,
+            executor_factory=lambda: None,
         )
         self._storage = setup.storage
         self._emit = emit

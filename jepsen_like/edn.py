@@ -120,13 +120,13 @@ def _parse_tagged(text: str, tag: str, start: int, depth: int) -> tuple[Any, int
     value, end = _parse_value(text, TOKEN_PATTERN.match(text, start), depth)
     if tag.startswith("#:") and isinstance(value, dict):  # a namespaced map
         value = {
-            f"{tag[1:]}/{name[1:]}" if _is_unqualified(name) else name: value[name]
+            f"{tag[1:]}/{name[1:]}" if _is_unqualified_name(name) else name: value[name]
             for name in value
         }
     return value, end
 
 
-def _is_unqualified(name: Any) -> bool:
+def _is_unqualified_name(name: Any) -> bool:
     return isinstance(name, str) and name.startswith(":") and "/" not in name
 
 

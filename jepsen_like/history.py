@@ -201,9 +201,11 @@ def parse_line(text: str) -> Entry:
             raise ValueError(f"field {name!r} is missing")
     process, type_, f, key, value, time = map(fields.__getitem__, FIELDS)
     entry = Entry(process, type_, f, key, value, time, fields.get("error"))
-    invalid = next((name for name, is_valid in _field_validity(entry) if not is_valid), None)
-    if invalid is not None:
-        raise ValueError(f"{invalid} is {fields[invalid]!r}, not {FIELD_DESCRIPTIONS[invalid]}")
+    invalid_field = next((name for name, is_valid in _field_validity(entry) if not is_valid), None)
+    if invalid_field is not None:
+        raise ValueError(
+            f"{invalid_field} is {fields[invalid_field]!r}, not {FIELD_DESCRIPTIONS[invalid_field]}"
+        )
     return entry
 
 

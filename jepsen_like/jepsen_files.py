@@ -16,8 +16,8 @@ from jepsen_like.edn import UnterminatedValue, parse_edn, read_value, skip_white
 from jepsen_like.history import NEMESIS, TYPES, Entry
 from paxos.input.text import InputInvalid
 
-Lines = Iterable[tuple[int, str]]
-Entries = Iterator[tuple[int, Entry]]
+NumberedLines = Iterable[tuple[int, str]]
+NumberedEntries = Iterator[tuple[int, Entry]]
 
 OPERATION_CHARACTERS_MAX: Final = 16 * 1024 * 1024
 """Maximum size of an operation that spans several lines. A single line has the same limit."""
@@ -35,12 +35,12 @@ ENTRY_START_PATTERN: Final = re.compile(r"\s*\S+\s+:(?:invoke|ok|fail|info)\s")
 # --- history.edn ----------------------------------------------------------------------------------
 
 
-def parse_edn_history(lines: Lines) -> Entries:
+def parse_edn_history(lines: NumberedLines) -> NumberedEntries:
     """Parse operation maps: one per line, spanning several lines, or all in one vector."""
     return _extract_keys(_iter_edn_entries(lines))
 
 
-def _iter_edn_entries(lines: Lines) -> Entries:
+def _iter_edn_entries(lines: NumberedLines) -> NumberedEntries:
     operations = _OperationParser()
     for number, line in lines:
         if operations.add(number, line):
@@ -57,7 +57,7 @@ class _OperationParser:
         self._lines: list[str] = []
         self._first_line_number = 1  # line number of the first buffered line
         self._buffered_chars = 0
-        self._retry_size = 0  # retry an incomplete parse at this buffer size
+        self._reparse_threshold = 0  # retry an incomplete parse at this buffer size
         self._in_vector = False
 
     def add(self, number: int, line: str) -> bool:
@@ -66,9 +66,9 @@ class _OperationParser:
             self._first_line_number = number
         self._lines.append(line)
         self._buffered_chars += len(line)
-        return self._buffered_chars >= self._retry_size
+        return self._buffered_chars >= self._reparse_threshold
 
-    def read(self) -> Entries:
+    def read(self) -> NumberedEntries:
         """Yield the complete operations, and keep the remainder in the buffer."""
         text, at, start = "\n".join(self._lines), self._first_line_number, 0
         while True:
@@ -92,7 +92,7 @@ class _OperationParser:
             at, start = at + text.count("\n", start, end), end
         self._first_line_number, self._buffered_chars = at, len(text) - start
         self._lines = [text[start:]] if self._buffered_chars else []
-        self._retry_size = self._buffered_chars * 5 // 4
+        self._reparse_threshold = self._buffered_chars * 5 // 4
 
     def end(self) -> None:
         """Raise ``InputInvalid`` if the input ended in the middle of a value."""
@@ -105,8 +105,8 @@ class _EntryConverter:
     """Converts maps to entries, keeping timestamps monotonic while ``:index`` increases."""
 
     def __init__(self) -> None:
-        self._index = -1
-        self._time = 0
+        self._last_index = -1
+        self._last_time = 0
 
     def read(self, fields: Any) -> Entry:
         """Convert one map to an entry. Raises ValueError if the map is invalid."""
@@ -114,19 +114,19 @@ class _EntryConverter:
         index, time = fields.get(":index"), fields.get(":time")
         if type(index) is not int:
             return entry._replace(time=time if type(time) is int else 0)
-        if index > self._index:
-            self._time = max(self._time, time if type(time) is int else 0)
+        if index > self._last_index:
+            self._last_time = max(self._last_time, time if type(time) is int else 0)
         elif type(time) is int:
-            self._time = time
+            self._last_time = time
         else:
             raise ValueError(
-                f":index goes back from {self._index} to {index}, and there is no :time"
+                f":index goes back from {self._last_index} to {index}, and there is no :time"
             )
-        self._index = index
-        return entry._replace(time=self._time)
+        self._last_index = index
+        return entry._replace(time=self._last_time)
 
 
-def parse_kv_log(lines: Lines) -> Entries:
+def parse_kv_log(lines: NumberedLines) -> NumberedEntries:
     """Parse one ``{:process P, :type TYPE, :f F, :key "K", :value V}`` map per line."""
     for number, line in lines:
         if not line or line.isspace():
@@ -144,12 +144,12 @@ def parse_kv_log(lines: Lines) -> Entries:
 # --- history.txt and jepsen.log -------------------------------------------------------------------
 
 
-def parse_text_history(lines: Lines) -> Entries:
+def parse_text_history(lines: NumberedLines) -> NumberedEntries:
     """Parse whitespace-separated columns: process, type, function, value and optional error."""
     return _extract_keys(_iter_column_entries(lines))
 
 
-def _iter_column_entries(lines: Lines) -> Entries:
+def _iter_column_entries(lines: NumberedLines) -> NumberedEntries:
     failed = False
     for number, line in lines:
         # Jepsen writes error messages verbatim, so they may span several lines.
@@ -160,12 +160,12 @@ def _iter_column_entries(lines: Lines) -> Entries:
         yield number, entry
 
 
-def parse_jepsen_log(lines: Lines) -> Entries:
+def parse_jepsen_log(lines: NumberedLines) -> NumberedEntries:
     """Parse the lines logged by ``jepsen.util``, and skip those of other loggers."""
     return _extract_keys(_iter_log_entries(lines))
 
 
-def _iter_log_entries(lines: Lines) -> Entries:
+def _iter_log_entries(lines: NumberedLines) -> NumberedEntries:
     has_timestamps = False
     for number, text in lines:
         line = LOG_LINE_PATTERN.fullmatch(text)
@@ -237,7 +237,7 @@ def _to_text(value: Any) -> str | None:
     return json.dumps(value, ensure_ascii=False)
 
 
-def _extract_keys(entries: Entries) -> Entries:
+def _extract_keys(entries: NumberedEntries) -> NumberedEntries:
     """Split ``[key value]`` pairs into key and value, if every invocation has such a pair."""
     read = list(entries)
     if not all(_has_key(entry) for _, entry in read if entry.type == "invoke"):
@@ -255,11 +255,11 @@ def _extract_keys(entries: Entries) -> Entries:
             yield number, entry._replace(key=keys.get(entry.process))
 
 
-def _has_key(invoke: Entry) -> bool:
-    if invoke.key is not None or not _is_pair(invoke.value):
+def _has_key(invocation: Entry) -> bool:
+    if invocation.key is not None or not _is_pair(invocation.value):
         return False
     # The [old new] argument of a cas on a single register is not a [key value] pair.
-    return invoke.f != "cas" or _is_pair(invoke.value[1])
+    return invocation.f != "cas" or _is_pair(invocation.value[1])
 
 
 def _is_pair(value: Any) -> bool:

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-SEED_CPU_S = 120.0
+CPU_LIMIT_PER_SEED_S = 120.0
 """A hundred times what a seed usually takes. CPU time does not depend on the machine's load."""
 
 
@@ -21,17 +21,17 @@ def _on_cpu_limit(*_: object) -> None:
 
 @contextmanager
 def time_limit(profile: str, seed: int) -> Iterator[None]:
-    """Raise ``TimeoutError`` if the block exceeds ``SEED_CPU_S``. It needs the main thread."""
+    """Raise ``TimeoutError`` if the block exceeds ``CPU_LIMIT_PER_SEED_S``. Main thread only."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return
     previous = signal.signal(signal.SIGVTALRM, _on_cpu_limit)
-    signal.setitimer(signal.ITIMER_VIRTUAL, SEED_CPU_S)
+    signal.setitimer(signal.ITIMER_VIRTUAL, CPU_LIMIT_PER_SEED_S)
     try:
         yield
     except _CpuLimitExceeded as error:
         raise TimeoutError(
-            f"seed {seed} did not end within {SEED_CPU_S:g} s of CPU time; see why with"
+            f"seed {seed} did not end within {CPU_LIMIT_PER_SEED_S:g} s of CPU time; see why with"
             f" --profile {profile} --seeds {seed}:{seed + 1} --trace FILE"
         ) from error
     finally:

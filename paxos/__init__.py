@@ -77,7 +77,7 @@ if TYPE_CHECKING:
     from statemachines.edge_config.machine import EdgeConfig
     from statemachines.task_log.machine import TaskLog
 
-_SOURCE_MODULES = {
+_MODULE_BY_EXPORT = {
     "Access": "paxos.client.access",
     "AdminRefused": "paxos.client.admin.requests",
     "Answer": "paxos.client.client",
@@ -138,7 +138,7 @@ _SOURCE_MODULES = {
 }
 """The module from which each public name is imported."""
 
-_MODULES = {"blocking": "paxos.blocking", "tasks": "paxos.tasks", "typed": "paxos.typed"}
+_LAZY_SUBMODULES = {"blocking": "paxos.blocking", "tasks": "paxos.tasks", "typed": "paxos.typed"}
 """Public names that are modules."""
 
 __all__ = [
@@ -207,9 +207,9 @@ __all__ += ["Need"]
 
 
 def _load(name: str) -> Any:
-    if name in _MODULES:
-        return importlib.import_module(_MODULES[name])
-    module_name = _SOURCE_MODULES.get(name)
+    if name in _LAZY_SUBMODULES:
+        return importlib.import_module(_LAZY_SUBMODULES[name])
+    module_name = _MODULE_BY_EXPORT.get(name)
     if module_name is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     value = getattr(importlib.import_module(module_name), name)

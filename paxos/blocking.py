@@ -56,7 +56,7 @@ def open_client(
     """
     client_factory = partial(
         service.open_client,
-        service.load_thread_target(target),
+        service.load_target_for_thread(target),
         cluster=cluster,
         timeout=timeout,
         watch_silence=watch_silence,

@@ -92,7 +92,7 @@ async def open_client(
     if not in_trio():
         client_factory = partial(
             open_client,
-            load_thread_target(target),
+            load_target_for_thread(target),
             cluster=cluster,
             timeout=timeout,
             watch_silence=watch_silence,
@@ -147,13 +147,17 @@ def transports_for(
             and so does a certificate that was set with ``transports.show``.
         node: The node whose certificate is presented. None selects the client certificate.
     """
-    is_default = factory is transports.transport_for
+    is_default_factory = factory is transports.transport_for
     if not isinstance(target, ClusterFile):
-        if is_default and (tls_factory := _transports_from_options(target, {})):
+        if is_default_factory and (tls_factory := _transports_from_options(target, {})):
             return tls_factory
-        return enforce_tls(factory) if is_default and all(map(is_encrypted, target)) else factory
-    file_factory = _transports_from_file(target, node) if is_default else factory
-    return enforce_tls(file_factory) if target.requires_tls else file_factory
+        return (
+            enforce_tls(factory)
+            if is_default_factory and all(map(is_encrypted, target))
+            else factory
+        )
+    transport_factory = _transports_from_file(target, node) if is_default_factory else factory
+    return enforce_tls(transport_factory) if target.requires_tls else transport_factory
 
 
 def with_tls_options(target: ClusterFile | Sequence[str], tls: TlsOptions) -> ClusterFile | None:
@@ -191,15 +195,15 @@ def _transports_from_file(target: ClusterFile, node: NodeId | None) -> Transport
     )
 
 
-def _resolve_node_url(near: str | NodeId | None, target: Target) -> str | None:
-    """Resolve ``near``, which is a URL or a node ID, to a URL."""
-    if near is None or isinstance(near, str):
-        return near
+def _resolve_node_url(url_or_id: str | NodeId | None, target: Target) -> str | None:
+    """Resolve ``url_or_id``, which is a URL or a node ID, to a URL."""
+    if url_or_id is None or isinstance(url_or_id, str):
+        return url_or_id
     if not isinstance(target, ClusterFile):
         raise ConfigurationInvalid(
-            f"near={near} is a node ID, which needs a cluster file: pass a URL"
+            f"near={url_or_id} is a node ID, which needs a cluster file: pass a URL"
         )
-    return target.node(near).url
+    return target.node(url_or_id).url
 
 
 def open_in_asyncio(
@@ -213,7 +217,7 @@ def open_in_asyncio(
     return asyncio_client.open_asyncio_client(client_factory, standalone=standalone)
 
 
-def load_thread_target(target: Target) -> Target:
+def load_target_for_thread(target: Target) -> Target:
     """Load and validate ``target`` for a client that will run in a background thread.
 
     Raises:

@@ -110,7 +110,7 @@ class _MemberSupervisor:
     ) -> None:
         self._settings = settings
         self._directory = directory
-        self._base_transport = transport_for
+        self._base_transport_factory = transport_for
         self._driver: FormationDriver
         self._log = logger()
         self.has_started = False
@@ -121,12 +121,12 @@ class _MemberSupervisor:
     def file(self) -> ClusterFile:
         """The directory's cluster file, overridden by the arguments."""
         file, settings = self._directory.file, self._settings
-        serving = replace(file.serving, http=settings.http or file.serving.http)
-        return replace(file, tls=settings.tls or file.tls, serving=serving)
+        serving_options = replace(file.serving, http=settings.http or file.serving.http)
+        return replace(file, tls=settings.tls or file.tls, serving=serving_options)
 
-    def _transports(self) -> TransportFor:
+    def _transport_factory(self) -> TransportFor:
         """Return the transports, with the node's certificate. A candidate has the node ID 0."""
-        return transports_for(self.file, self._base_transport, self._directory.node or 0)
+        return transports_for(self.file, self._base_transport_factory, self._directory.node or 0)
 
     async def start(
         self,
@@ -141,12 +141,12 @@ class _MemberSupervisor:
             if directory.node is None:
                 await self._wait_for_log()
             assert directory.node is not None
-            self._driver = FormationDriver(self._transports())
+            self._driver = FormationDriver(self._transport_factory())
             node_context = service.open_node(
                 self.file,
                 directory.node,
                 machines=machines,
-                transport_for=self._base_transport,
+                transport_for=self._base_transport_factory,
                 rng=rng,
                 wall_clock_us=wall_clock_us,
                 url=self._settings.listen,
@@ -164,7 +164,7 @@ class _MemberSupervisor:
                 self._log.error("the log is corrupt, so this node replaces itself", why=str(error))
 
     async def _wait_for_log(self) -> None:
-        directory, file, transport_for = self._directory, self.file, self._transports()
+        directory, file, transport_for = self._directory, self.file, self._transport_factory()
         driver, formation = FormationDriver(transport_for), directory.formation()
         async with AsyncExitStack() as stack:
             stack.enter_context(unwrap_groups())
@@ -191,7 +191,7 @@ class _MemberSupervisor:
                 if not isinstance(step, Bind):
                     break
                 # Not in a thread: no probe may be answered while the record is half written.
-                directory.bind(step.record)
+                directory.bind_to_cluster(step.record)
                 formation = directory.formation()
                 self._log.info("bound to a cluster", cluster=step.record.cluster)
             assert isinstance(step, Install)

@@ -30,7 +30,7 @@ from paxos.connect import (
     TransportFor,
     fetch_snapshot,
     in_trio,
-    load_thread_target,
+    load_target_for_thread,
     node_status,
     open_client,
     open_in_asyncio,
@@ -60,7 +60,7 @@ __all__ = [
     "check_machine",
     "fetch_snapshot",
     "load_machines",
-    "load_thread_target",
+    "load_target_for_thread",
     "memory_cluster",
     "node_status",
     "open_client",
@@ -152,7 +152,7 @@ async def open_node(
     transport_for = transports_for(cluster, transport_for, node)
     directory = cluster.data_directory(node)
     members = {entry.id: Member(entry.url, entry.incarnation) for entry in cluster.entries}
-    handle_probe = partial(probes.probe_response, record_from_file(cluster), *members[node])
+    handle_probe = partial(probes.build_probe_response, record_from_file(cluster), *members[node])
     members[node] = members[node]._replace(url=url)
 
     def after_replay(replica: node_runtime.Node) -> None:

@@ -180,10 +180,10 @@ def _describe_root_cause(error: OSError) -> str:
     cause: BaseException | None = error.__cause__
     while isinstance(cause, BaseExceptionGroup):
         cause = cause.exceptions[0]
-    root = cause if isinstance(cause, OSError) else error
-    if isinstance(root, socket.gaierror) or not root.errno:
-        return root.strerror or str(root)
-    return os.strerror(root.errno)  # trio's message would repeat the address
+    root_cause = cause if isinstance(cause, OSError) else error
+    if isinstance(root_cause, socket.gaierror) or not root_cause.errno:
+        return root_cause.strerror or str(root_cause)
+    return os.strerror(root_cause.errno)  # trio's message would repeat the address
 
 
 def _describe_bind_error(error: OSError, port: int) -> str:

@@ -83,18 +83,18 @@ def make_dialer(proxy_url: str) -> address.Dial:
             raise TransportError(
                 f"connect_proxy is not the URL of an HTTP proxy: {error}"
             ) from None
-    variable = next(filter(os.environ.get, PROXY_ENV_VARS), "")
-    if not variable:
+    env_var = next(filter(os.environ.get, PROXY_ENV_VARS), "")
+    if not env_var:
         return address.dial
     try:
-        return partial(_dial, parse_proxy(os.environ[variable]))
+        return partial(_dial, parse_proxy(os.environ[env_var]))
     except ValueError as error:
         # The variable may be meant for other programs, so only connections that need it fail.
-        return partial(_dial_if_bypassed, f"{variable} is not the URL of an HTTP proxy: {error}")
+        return partial(_dial_if_bypassed, f"{env_var} is not the URL of an HTTP proxy: {error}")
 
 
 async def _dial(proxy: Proxy, url: str, target: Address, timeout_s: float) -> trio.SocketStream:
-    if _is_bypassed(target):
+    if _should_bypass_proxy(target):
         return await address.dial(url, target, timeout_s)
     return await dial_via_proxy(proxy, url, target, timeout_s)
 
@@ -102,12 +102,12 @@ async def _dial(proxy: Proxy, url: str, target: Address, timeout_s: float) -> tr
 async def _dial_if_bypassed(
     problem: str, url: str, target: Address, timeout_s: float
 ) -> trio.SocketStream:
-    if _is_bypassed(target):
+    if _should_bypass_proxy(target):
         return await address.dial(url, target, timeout_s)
     raise TransportError(f"{url}: {problem}, or add {target.host} to NO_PROXY to connect directly")
 
 
-def _is_bypassed(target: Address) -> bool:
+def _should_bypass_proxy(target: Address) -> bool:
     """Return whether to dial directly. NO_PROXY is read as curl reads it, plus ``host:port``."""
     host = target.host.lower().removesuffix(".")
     no_proxy = next(filter(None, map(os.environ.get, _NO_PROXY_ENV_VARS)), "")

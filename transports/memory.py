@@ -26,7 +26,7 @@ from paxos.transport import (
 if TYPE_CHECKING:
     from paxos.net.poller import Poller
 
-WINDOW_BYTES = 256 * 1024
+RECEIVE_WINDOW_BYTES = 256 * 1024
 """The receive window. When this many bytes are unread, further frames remain unsent."""
 
 
@@ -167,7 +167,7 @@ class Direction:
         self._wake(self.receiver)
 
     def _deliver(self) -> None:
-        while self._unsent_frames and self._received_bytes < WINDOW_BYTES:
+        while self._unsent_frames and self._received_bytes < RECEIVE_WINDOW_BYTES:
             frame = self._unsent_frames.popleft()
             self.unsent_bytes -= len(frame)
             if len(frame) > self._frame_bytes_max:

@@ -29,10 +29,10 @@ if TYPE_CHECKING:
 CONNECT_TIMEOUT_S = 3.0
 """Timeout of one connection attempt. Retrying is up to the caller."""
 
-BACKLOG = 1024
+LISTEN_BACKLOG = 1024
 """The listen backlog. It is large because all clients may reconnect at once."""
 
-ACCEPTS_MAX = 64
+ACCEPTS_PER_ITERATION_MAX = 64
 """Maximum number of connections accepted per event loop iteration, so frames are not delayed."""
 
 BUFFERS_PER_SEND_MAX = 64
@@ -224,7 +224,7 @@ class TcpTransport:
     async def _listen(
         self, url: str, poller: Poller, accept: Callable[[Channel], None]
     ) -> AsyncGenerator[str, None]:
-        listener = await address.bind(url, address.parse(url, *self.schemes), BACKLOG)
+        listener = await address.bind(url, address.parse(url, *self.schemes), LISTEN_BACKLOG)
 
         def on_accept(sock: socket.socket) -> None:
             accept(TcpChannel(sock, poller, self._buffer, self._frame_bytes_max))
@@ -253,7 +253,7 @@ class SocketAcceptor:
 
     def accept_pending(self) -> None:
         """Accept the pending connections. Call this when the listening socket is readable."""
-        for _ in range(ACCEPTS_MAX):
+        for _ in range(ACCEPTS_PER_ITERATION_MAX):
             try:
                 sock, _ = self._listener.accept()
             except BlockingIOError:

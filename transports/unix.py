@@ -18,7 +18,7 @@ import trio
 from paxos.net.poller import Poller
 from paxos.transport import FRAME_BYTES_MAX, Channel, TransportError
 from transports.framing import READ_BUFFER_BYTES
-from transports.tcp import BACKLOG, SocketAcceptor, TcpChannel
+from transports.tcp import LISTEN_BACKLOG, SocketAcceptor, TcpChannel
 
 
 class UnixTransport:
@@ -100,7 +100,7 @@ def _open_listener(url: str) -> Iterator[socket.socket]:
             raise TransportError(f"{url}: {_describe_bind_error(error, path)}") from error
         try:
             listener.setblocking(False)
-            listener.listen(BACKLOG)
+            listener.listen(LISTEN_BACKLOG)
             yield listener
         finally:
             path.unlink(missing_ok=True)

@@ -35,7 +35,7 @@ from transports.forwarded_for import Forwarders
 from transports.framing import HEADER_BYTES_MAX, FrameDecoder, encode_frames
 from transports.tls.accept_queue import AcceptQueue
 from transports.tls.session import Session
-from transports.tls.stream import TlsStream, client_handshake, watch_certificates
+from transports.tls.stream import TlsStream, client_handshake, monitor_listener_certs
 
 if TYPE_CHECKING:
     from paxos.net.peer_identity import Identity
@@ -48,13 +48,13 @@ CONNECT_TIMEOUT_S = 3.0
 CLOSE_TIMEOUT_S = 1.0
 """Time allowed after ``close`` to flush pending frames, and again for the closing handshake."""
 
-BACKLOG = 1024
+LISTEN_BACKLOG = 1024
 """The listen backlog. It is large because all clients may reconnect at once."""
 
 BATCH_BYTES_MAX = 256 * 1024
 """Pending frames are batched into messages of up to this size. A larger frame is sent alone."""
 
-WINDOW_BYTES = 256 * 1024
+RECEIVE_WINDOW_BYTES = 256 * 1024
 """A channel stops reading at this many unconsumed bytes, so that TCP applies backpressure."""
 
 READ_BUFFER_BYTES = 64 * 1024
@@ -227,17 +227,19 @@ class WebSocketChannel:
                 # trio-websocket reports close code 1009 (message too big) on both sides of the
                 # connection. Only the side that received the oversized message closes its own
                 # message queue, so ClosedResourceError identifies that side.
-                is_local = isinstance(error.__context__, trio.ClosedResourceError)
+                was_closed_locally = isinstance(error.__context__, trio.ClosedResourceError)
                 reason = error.reason
                 self._has_invalid_frame = (
-                    is_local and reason is not None and reason.code == _CLOSE_MESSAGE_TOO_BIG
+                    was_closed_locally
+                    and reason is not None
+                    and reason.code == _CLOSE_MESSAGE_TOO_BIG
                 )
                 self._close(_describe_error(error))
                 scope.cancel()
                 return
             self._partial_bytes = 0
             self._decode_message(message)
-            while self._received_bytes >= WINDOW_BYTES:
+            while self._received_bytes >= RECEIVE_WINDOW_BYTES:
                 self._consumed_event = trio.Event()
                 await self._consumed_event.wait()
         scope.cancel()
@@ -370,7 +372,7 @@ class WebSocketTransport:
         if isinstance(self._credentials, AnonymousCredentials):
             raise TransportError(f"{url}: cannot listen: {NO_CERTIFICATE_MESSAGE}")
         path = address.request_path(url)
-        listener = await address.bind(url, address.parse(url, *self.schemes), BACKLOG)
+        listener = await address.bind(url, address.parse(url, *self.schemes), LISTEN_BACKLOG)
         bound_url = address.bound_url(self.schemes[0], listener) + path.removesuffix("/")
 
         async def on_accept(
@@ -391,11 +393,13 @@ class WebSocketTransport:
                 if not problem:
                     accept(channel)
 
-        rejection = _BAD_REQUEST_RESPONSE if self._credentials is None else _TLS_REQUIRED_RESPONSE
-        accept_queue = AcceptQueue(self._credentials, rejection, on_accept)
+        rejection_response = (
+            _BAD_REQUEST_RESPONSE if self._credentials is None else _TLS_REQUIRED_RESPONSE
+        )
+        accept_queue = AcceptQueue(self._credentials, rejection_response, on_accept)
         async with accept_queue.open(listener), trio.open_nursery() as nursery:
             if self._credentials is not None:
-                nursery.start_soon(watch_certificates, self._credentials, bound_url)
+                nursery.start_soon(monitor_listener_certs, self._credentials, bound_url)
             yield bound_url
             nursery.cancel_scope.cancel()
 

@@ -39,12 +39,12 @@ class AclChecker:
     Attributes:
         changes: The acknowledged changes, as (slot, True for a grant or False for a revocation,
             permission).
-        unknown_changes: The changes with an unknown outcome.
+        indeterminate_changes: The changes with an unknown outcome.
         attempts: The requests that were allowed or denied.
     """
 
     changes: list[tuple[int, bool, Permission]] = field(default_factory=list)
-    unknown_changes: list[tuple[bool, Permission]] = field(default_factory=list)
+    indeterminate_changes: list[tuple[bool, Permission]] = field(default_factory=list)
     attempts: list[AccessAttempt] = field(default_factory=list)
 
     def find_violation(self) -> str:
@@ -52,11 +52,11 @@ class AclChecker:
         grants: dict[str, list[_GrantHistory]] = {}
         permissions = [
             *(permission for _, _, permission in self.changes),
-            *(permission for _, permission in self.unknown_changes),
+            *(permission for _, permission in self.indeterminate_changes),
         ]
         for target in dict.fromkeys(permissions):
             known = sorted((at, is_grant) for at, is_grant, each in self.changes if each == target)
-            unknown = {is_grant for is_grant, each in self.unknown_changes if each == target}
+            unknown = {is_grant for is_grant, each in self.indeterminate_changes if each == target}
             grants.setdefault(target.who, []).append(_GrantHistory(target, known, unknown))
         first_slot = min((at for at, _, _ in self.changes), default=math.inf)
         for slot, required, was_allowed in sorted(self.attempts):
@@ -79,7 +79,7 @@ class AclChecker:
                         " though it was granted"
                         f" {each.permission.action} {each.permission.path!r}"
                     )
-            if slot < first_slot and not self.unknown_changes:
+            if slot < first_slot and not self.indeterminate_changes:
                 reason = "there were no grants yet"
                 return (
                     f"{principal} was refused {permission} {path!r} in slot {slot}, though {reason}"

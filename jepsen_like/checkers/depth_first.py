@@ -40,12 +40,12 @@ ResumableSearch = Generator[None, None, SearchResult]
 
 
 def search_depth_first(
-    space: SearchSpace, account: MemoryAccount
+    search_space: SearchSpace, memory_account: MemoryAccount
 ) -> ResumableSearch:  # one loop, kept flat for speed
     """Search for a linearization of one key's operations."""
-    table, classes = space.table, space.operations.classes
+    table, classes = search_space.table, search_space.operations.classes
     steps, step = table.steps, table.step
-    frames, is_isolated, count = space.frames, space.is_isolated, len(classes)
+    frames, is_isolated, count = search_space.frames, search_space.is_isolated, len(classes)
     backtrack_stack: list[tuple[int, int, int]] = []
     seen: set[tuple[int, int, int]] = set()
     response = state = mask = deepest_response = states_explored = 0
@@ -64,15 +64,15 @@ def search_depth_first(
                 continue
             frame = frames[response]
             if frame is None:
-                frame = space.build_frame(response)
+                frame = search_space.build_frame(response)
             if is_new_response:
-                state, mask = space.enter_frame(response, frame, state, mask)
+                state, mask = search_space.enter_frame(response, frame, state, mask)
                 if state < 0:
                     break
             else:
                 is_new_response = True
-            if mask & frame.taken_bit or not (frame.mutates or mask & frame.owed_bits):
-                mask &= ~frame.taken_bit
+            if mask & frame.linearized_bit or not (frame.mutates or mask & frame.required_bit):
+                mask &= ~frame.linearized_bit
                 response += 1
                 continue
             search_state = (response, state, mask)
@@ -81,13 +81,13 @@ def search_depth_first(
             seen.add(search_state)
             states_explored += 1
             if states_explored % STATES_PER_QUANTUM == 0:
-                account.add(STATES_PER_QUANTUM * SEARCH_STATE_BYTES)
+                memory_account.add(STATES_PER_QUANTUM * SEARCH_STATE_BYTES)
                 yield
-            choices = space.choices(response, frame, state, mask)
+            choices = search_space.choices(response, frame, state, mask)
             if not choices:
                 break
             if len(choices) > 1:
-                order = _ChoicePriority(space, response, frame)
+                order = _ChoicePriority(search_space, response, frame)
                 choices.sort(key=order, reverse=True)
                 backtrack_stack += [(response, *choice) for choice in choices[:-1]]
             state, mask = choices[-1]
@@ -108,22 +108,26 @@ class _ChoicePriority:
     recorded result. The worst choice does not even linearize the operation of the current response.
     """
 
-    def __init__(self, space: SearchSpace, response: int, frame: Frame) -> None:
-        self._space = space
-        self._response = response
+    def __init__(self, search_space: SearchSpace, response: int, frame: Frame) -> None:
+        self._search_space = search_space
+        self._response_index = response
         self._frame = frame
 
     def __call__(self, choice: tuple[int, int]) -> int:
         state, mask = choice
-        if mask & self._frame.owed_bits and not mask & self._frame.taken_bit:
+        if mask & self._frame.required_bit and not mask & self._frame.linearized_bit:
             return 2
-        space = self._space
-        table, classes, kinds = space.table, space.operations.classes, space.table.kinds
-        for index in range(self._response, len(classes)):
+        search_space = self._search_space
+        table, classes, kinds = (
+            search_space.table,
+            search_space.operations.classes,
+            search_space.table.kinds,
+        )
+        for index in range(self._response_index, len(classes)):
             class_ = classes[index]
             kind = kinds[class_]
-            if (kind is Kind.READ or kind is Kind.CONDITIONAL) and space.is_pending(
-                index, self._response, mask
+            if (kind is Kind.READ or kind is Kind.CONDITIONAL) and search_space.is_pending(
+                index, self._response_index, mask
             ):
                 after = table.steps[class_].get(state)
                 if after is None:

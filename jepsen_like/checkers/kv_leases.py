@@ -44,7 +44,7 @@ class LeaseTerm:
         """Return the term of a lease that is granted or renewed at ``now``."""
         return cls(ttl, survives_outages, now, now + ttl, now + ttl)
 
-    def apply_gap(self, before: int, now: int) -> None:
+    def apply_time_gap(self, before: int, now: int) -> None:
         """Account for two consecutive timestamps of the log."""
         gap, reset_expiry = now - before, now + self.ttl
         if not self.survives_outages or gap <= IGNORED_GAP_MAX_US:

@@ -80,9 +80,11 @@ class KvModel:
         Raises:
             Rejected: The request must fail. Nothing has changed.
         """
-        errors = [*_static_errors(request)]
+        errors = [*_validation_errors(request)]
         errors += [
-            error for leaf in self._leaf_operations(request) for error in self._state_errors(leaf)
+            error
+            for leaf in self._leaf_operations(request)
+            for error in self._precondition_errors(leaf)
         ]
         if errors:
             raise Rejected(*errors)
@@ -154,7 +156,7 @@ class KvModel:
         else:
             yield request
 
-    def _state_errors(self, leaf: Operation) -> Iterator[type[kv.KvError]]:
+    def _precondition_errors(self, leaf: Operation) -> Iterator[type[kv.KvError]]:
         if isinstance(leaf, kv.Put):
             if leaf.lease and leaf.lease not in self.leases:
                 yield kv.LeaseNotFound
@@ -222,8 +224,10 @@ def read(state: Keyspace, request: kv.Range, revision: int) -> kv.RangeResult:
     kept = [
         each
         for each in found
-        if _is_in_range(request.min_mod_revision, each.mod_revision, request.max_mod_revision)
-        and _is_in_range(
+        if _is_revision_in_range(
+            request.min_mod_revision, each.mod_revision, request.max_mod_revision
+        )
+        and _is_revision_in_range(
             request.min_create_revision, each.create_revision, request.max_create_revision
         )
     ]
@@ -234,7 +238,7 @@ def read(state: Keyspace, request: kv.Range, revision: int) -> kv.RangeResult:
     return kv.RangeResult(revision, kvs, len(page) < len(kept), len(found))
 
 
-def _is_in_range(low: int, revision: int, high: int) -> bool:
+def _is_revision_in_range(low: int, revision: int, high: int) -> bool:
     return low <= revision <= (high or revision)
 
 
@@ -242,18 +246,18 @@ def _entries_in_range(state: Keyspace, start: bytes, end: bytes) -> list[kv.KeyV
     return [state[key] for key in sorted(state) if range_contains(start, end, key)]
 
 
-def _static_errors(request: Operation) -> Iterator[type[kv.KvError]]:
+def _validation_errors(request: Operation) -> Iterator[type[kv.KvError]]:
     """Yield the errors that do not depend on the state. Both branches are checked."""
     if isinstance(request, kv.Txn):
         yield from (kv.KeyMissing for compare in request.compare if not compare.key)
         for operations in (request.success, request.failure):
             for operation in operations:
-                yield from _static_errors(operation)
+                yield from _validation_errors(operation)
             for first, second in combinations(operations, 2):
                 # etcd lets a nested transaction delete what an earlier nested one has put.
-                are_nested = isinstance(first, kv.Txn) and isinstance(second, kv.Txn)
+                both_are_txns = isinstance(first, kv.Txn) and isinstance(second, kv.Txn)
                 for a, b in product(_collect_writes(first), _collect_writes(second)):
-                    if _conflicts(b, a) or (_conflicts(a, b) and not are_nested):
+                    if _writes_conflict(b, a) or (_writes_conflict(a, b) and not both_are_txns):
                         yield kv.DuplicateKey
         return
     if not request.key:
@@ -274,7 +278,7 @@ def _collect_writes(request: Operation) -> list[kv.Put | kv.DeleteRange]:
     return [] if isinstance(request, kv.Range) else [request]
 
 
-def _conflicts(write: kv.Put | kv.DeleteRange, other: kv.Put | kv.DeleteRange) -> bool:
+def _writes_conflict(write: kv.Put | kv.DeleteRange, other: kv.Put | kv.DeleteRange) -> bool:
     """Return whether ``write`` is a put of a key that ``other`` changes. Deletions may overlap."""
     end = other.end if isinstance(other, kv.DeleteRange) else b""
     return isinstance(write, kv.Put) and range_contains(other.key, end, write.key)

@@ -44,10 +44,10 @@ class Mismatch(Exception):
     """The store differs from the model."""
 
 
-def expect_equal(request: object, found: object, expected: object) -> None:
+def expect_equal(request: object, actual: object, expected: object) -> None:
     """Raise ``Mismatch`` unless the two are equal."""
-    if found != expected:
-        raise Mismatch(f"{request} returned {found!r}, but the model has {expected!r}")
+    if actual != expected:
+        raise Mismatch(f"{request} returned {actual!r}, but the model has {expected!r}")
 
 
 def check_response(request: object, response: Response, check: Callable[[bytes], None]) -> None:
@@ -59,9 +59,9 @@ def check_response(request: object, response: Response, check: Callable[[bytes],
     try:
         check(response if isinstance(response, bytes) else b"")
     except Rejected as rejected:
-        found = response if isinstance(response, bytes) else calls.decode_failure(response)
-        if type(found) not in rejected.errors:
-            raise Mismatch(f"{request} returned {found!r}, but must raise {rejected}") from None
+        actual = response if isinstance(response, bytes) else calls.decode_failure(response)
+        if type(actual) not in rejected.errors:
+            raise Mismatch(f"{request} returned {actual!r}, but must raise {rejected}") from None
     except Mismatch:
         if isinstance(response, bytes):
             raise
@@ -123,7 +123,7 @@ class KvOracle:
         # No query lists the leases, and the command that does would change an unused store.
         live = self.lease_terms if store is None else store._leases
         for lease, term in self.lease_terms.items():
-            term.apply_gap(before, self.now)
+            term.apply_time_gap(before, self.now)
             if lease in live and self.now >= term.latest_expiry:
                 raise Mismatch(f"lease {lease} has not expired at {self.now}: {term}")
             if lease not in live and self.now < term.earliest_expiry:
@@ -158,7 +158,7 @@ class KvOracle:
         if at.feature < FEATURE_KV and not is_native(command):
             expect_equal(command, repr(response), repr(CommandFailed(UNKNOWN_FORMAT_ERROR)))
             return
-        check_response(command, response, lambda data: self._check(command, data))
+        check_response(command, response, lambda data: self._apply_and_compare(command, data))
         self._strip_superseded_leases()
         if isinstance(response, bytes) and not isinstance(command, NativeCommand | NativeWrite):
             self._has_etcd_command = True
@@ -168,37 +168,37 @@ class KvOracle:
                 each for each in self.model.states[-1].values() if each.lease
             ]
 
-    def _check(self, command: Command, data: bytes) -> None:
+    def _apply_and_compare(self, command: Command, data: bytes) -> None:
         if isinstance(command, kv.Operation):
             result = self.model.run(command)
             expect_equal(command, data and calls.decode_result(data), result)
             return
-        found: list[Any] = msgpack.unpackb(data)[1:] if data else []
+        actual: list[Any] = msgpack.unpackb(data)[1:] if data else []
         expected: list[Any]
         match command:
             case LeaseGrant(seconds, requested_id):
                 seconds = max(seconds, TTL_MIN_S)
                 lease = self._grant_lease(
-                    requested_id, found, seconds * SECOND_US, survives_outages=True
+                    requested_id, actual, seconds * SECOND_US, survives_outages=True
                 )
                 expected = [self.model.revision, lease, seconds]
             case LeaseCommand():
-                expected = self._apply_lease_command(command, found)
+                expected = self._apply_lease_command(command, actual)
             case Compact(revision):
                 self.model.compact(revision)
                 expected = [self.model.revision]
             case NativeWrite():
                 expected = self._apply_native_write(command)
             case NativeCommand():
-                expected = self._apply_native_command(command, found)
-        expect_equal(command, found, expected)
+                expected = self._apply_native_command(command, actual)
+        expect_equal(command, actual, expected)
 
     def _grant_lease(
-        self, requested_id: int, found: list[Any], ttl: int, *, survives_outages: bool
+        self, requested_id: int, actual: list[Any], ttl: int, *, survives_outages: bool
     ) -> int:
         if requested_id in self.lease_terms:
             raise Rejected(kv.LeaseExists)
-        lease: int = requested_id or (found[1] if found else 0)
+        lease: int = requested_id or (actual[1] if actual else 0)
         if not requested_id and (lease <= 0 or lease in self._issued_lease_ids):
             raise Mismatch(f"the store assigned the lease ID {lease}, which is not a new one")
         if any(
@@ -210,7 +210,7 @@ class KvOracle:
         self.lease_terms[lease] = LeaseTerm.start(self.now, ttl, survives_outages)
         return lease
 
-    def _apply_lease_command(self, command: LeaseCommand, found: list[Any]) -> list[Any]:
+    def _apply_lease_command(self, command: LeaseCommand, actual: list[Any]) -> list[Any]:
         lease, model = command.lease, self.model
         term = self.lease_terms.get(lease)
         if command.kind == requests.REVOKE:
@@ -223,15 +223,15 @@ class KvOracle:
             if term is not None:
                 self._renew_lease(lease)
             return [model.revision, granted_ttl_s]
-        if term is None or not found:
+        if term is None or not actual:
             return [model.revision, -1, 0, []]
         low, high = (
             (end - self.now) // SECOND_US for end in (term.earliest_expiry, term.latest_expiry)
         )
-        found[3] = list(map(text_to_key, found[3]))
+        actual[3] = list(map(text_to_key, actual[3]))
         return [
             model.revision,
-            max(low, min(found[1], high), 0),
+            max(low, min(actual[1], high), 0),
             granted_ttl_s,
             model.attached_keys(lease),
         ]
@@ -246,26 +246,26 @@ class KvOracle:
         self.model.run(kv.Put(write.key, write.value, write.lease), is_native=True)
         return [True, self._native_revision, [True]] if write.lease else [self._native_revision]
 
-    def _apply_native_command(self, command: NativeCommand, found: list[Any]) -> list[Any]:
+    def _apply_native_command(self, command: NativeCommand, actual: list[Any]) -> list[Any]:
         number = command.argument
         if command.kind == fmt.GRANT:
             return [
                 self._native_revision,
-                self._grant_lease(0, found, number, survives_outages=False),
+                self._grant_lease(0, actual, number, survives_outages=False),
             ]
         if command.kind == fmt.COMPACT:
             if number > self._native_revision:
                 raise Rejected(kv.FutureRevision)
             self.model.oldest = max(self.model.oldest, number)
             return [self.model.oldest]
-        is_held = number in self.lease_terms and number not in self._reused_lease_ids
+        is_lease_valid = number in self.lease_terms and number not in self._reused_lease_ids
         if command.kind == fmt.RENEW:
-            if not is_held:
+            if not is_lease_valid:
                 raise Rejected(kv.LeaseNotFound)
             self._renew_lease(number)
             return [self._native_revision]
-        count = len(self.model.attached_keys(number)) if is_held else 0
-        if is_held:
+        count = len(self.model.attached_keys(number)) if is_lease_valid else 0
+        if is_lease_valid:
             self._revoke_lease(number)
         return [self._native_revision, count]
 

@@ -35,8 +35,10 @@ def check_leases(history: Sequence[Entry]) -> CheckResult:
             expired_at.setdefault(lease, response.time)
             due = renewed_at[lease] + trusted_ttl_ns[lease]
             if response.time < min(due, released_at.get(lease, due)):
-                early_s = (due - response.time) / 1e9
-                return CheckResult("no", f"lease {lease} expired {early_s:.3f} s early", position)
+                remaining_ttl_s = (due - response.time) / 1e9
+                return CheckResult(
+                    "no", f"lease {lease} expired {remaining_ttl_s:.3f} s early", position
+                )
         elif invocation.f == "renew":
             if expired_at.get(lease, invocation.time) < invocation.time:
                 return CheckResult("no", f"lease {lease} was renewed after it ended", position)

@@ -102,7 +102,7 @@ class Result:
 
 
 @dataclass(frozen=True, slots=True)
-class _Outcome:
+class _CheckOutcome:
     verdict: Verdict
     reason: str
     key: str | None = None
@@ -160,11 +160,11 @@ def _gc_disabled() -> Iterator[None]:
 
 def _check_keys(
     parsed: ParsedHistory, table: TransitionTable, meter: MemoryMeter, limits: Limits
-) -> _Outcome:
+) -> _CheckOutcome:
     if not parsed.operations:
-        return _Outcome("unknown", "the history is empty")
+        return _CheckOutcome("unknown", "the history is empty")
     if not parsed.completed:
-        return _Outcome("unknown", "the history has no successful operation")
+        return _CheckOutcome("unknown", "the history has no successful operation")
     fast_path = FAST_PATHS.get(type(table.model))
     searches = []
     for key, operations in parsed.keys.items():
@@ -179,12 +179,12 @@ def _check_keys(
     return _search_round_robin(parsed.history, searches, limits)
 
 
-def _violation_outcome(history: Sequence[Entry], key: str | None, entry: int) -> _Outcome:
+def _violation_outcome(history: Sequence[Entry], key: str | None, entry: int) -> _CheckOutcome:
     process, _, f, _, value, _, _ = history[entry]
     key_label = "" if key is None else f"key {key!r}: "
     response = f"the {f} of process {process} returned {json.dumps(value)[:80]}"
     reason = f"{key_label}{response} (entry {entry + 1}), which cannot be linearized"
-    return _Outcome("no", reason, key, entry)
+    return _CheckOutcome("no", reason, key, entry)
 
 
 def _first_invalid_response(
@@ -215,7 +215,7 @@ def _first_invalid_response(
 
 def _search_round_robin(
     history: Sequence[Entry], searches: list[KeySearch], limits: Limits
-) -> _Outcome:
+) -> _CheckOutcome:
     """Search the keys round-robin until one fails, all pass, or a limit is reached."""
     waiting = deque(searches)
     while waiting:
@@ -231,15 +231,15 @@ def _search_round_robin(
             return _inconclusive_outcome("memory", waiting)
         if waiting and limits.is_time_exceeded:
             return _inconclusive_outcome("time", waiting)
-    return _Outcome("yes", "a valid order of all operations exists")
+    return _CheckOutcome("yes", "a valid order of all operations exists")
 
 
-def _inconclusive_outcome(resource: str, waiting: Collection[KeySearch]) -> _Outcome:
+def _inconclusive_outcome(exhausted_resource: str, waiting: Collection[KeySearch]) -> _CheckOutcome:
     largest_search = max(waiting, key=lambda search: len(search.operations.completed))
     keys = (
         "the history"
         if largest_search.key is None
         else f"{len(waiting)} keys, including {largest_search.key!r},"
     )
-    reason = f"the {resource} limit was reached before {keys} could be checked"
-    return _Outcome("unknown", reason)
+    reason = f"the {exhausted_resource} limit was reached before {keys} could be checked"
+    return _CheckOutcome("unknown", reason)

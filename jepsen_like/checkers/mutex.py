@@ -18,12 +18,13 @@ class Lock(NamedTuple):
     Attributes:
         held: Whether the lock is held.
         token: The holder's token, or None if the lock is free or the token is unknown.
-        floor: All future tokens are greater than this. None until a token has been observed.
+        token_lower_bound: All future tokens are greater than this. None until a token has been
+            observed.
     """
 
     held: bool = False
     token: int | None = None
-    floor: int | None = None
+    token_lower_bound: int | None = None
 
 
 class Mutex:
@@ -53,7 +54,7 @@ def _acquire_action(token: Any) -> Action:
         return IMPOSSIBLE_ACTION
 
     def step(lock: Lock) -> Any:
-        if lock.held or (lock.floor is not None and token <= lock.floor):
+        if lock.held or (lock.token_lower_bound is not None and token <= lock.token_lower_bound):
             return IMPOSSIBLE
         return Lock(True, token, token)
 
@@ -64,7 +65,7 @@ def _acquire_unknown_token(lock: Lock) -> Any:
     """Acquire the lock with an unknown token, which must be an integer above the floor."""
     if lock.held:
         return IMPOSSIBLE
-    return Lock(True, None, None if lock.floor is None else lock.floor + 1)
+    return Lock(True, None, None if lock.token_lower_bound is None else lock.token_lower_bound + 1)
 
 
 def _release_action(token: int) -> Action:
@@ -72,7 +73,7 @@ def _release_action(token: int) -> Action:
         if not lock.held:
             return IMPOSSIBLE
         if lock.token is None:
-            is_valid = lock.floor is None or token >= lock.floor
+            is_valid = lock.token_lower_bound is None or token >= lock.token_lower_bound
         else:
             is_valid = token == lock.token
         return Lock(False, None, token) if is_valid else IMPOSSIBLE

@@ -63,7 +63,7 @@ class ParsedHistory:
         pending: dict[int | str, PendingInvocation] = {}
         unknown: list[PendingInvocation] = []
         functions, classify, keys = self._model.functions, self._table.classify, self.keys
-        split = self._model.split_by_key
+        split_by_key = self._model.split_by_key
         invocations = completed = position = -1
         try:
             for position, (process, type_, f, key, value, _, _) in enumerate(self.history):
@@ -75,7 +75,7 @@ class ParsedHistory:
                         raise HistoryError(f"process {process} invokes twice", position)
                     if f not in functions:
                         raise BadOperation(self._unknown_function_message(f))
-                    pending[process] = (position, f, key if split else None, value)
+                    pending[process] = (position, f, key if split_by_key else None, value)
                 elif process == NEMESIS:
                     continue
                 else:
@@ -98,11 +98,11 @@ class ParsedHistory:
         except BadOperation as error:
             raise HistoryError(str(error), position) from None
         self.operations, self.completed = invocations + 1, completed + 1
-        self._add_unknown(
+        self._add_indeterminate_ops(
             sorted([*unknown, *pending.values()], key=lambda invocation: invocation[0])
         )
 
-    def _add_unknown(self, unknown: list[PendingInvocation]) -> None:
+    def _add_indeterminate_ops(self, unknown: list[PendingInvocation]) -> None:
         self.unknown_outcome = len(unknown)
         for position, f, key, argument in unknown:
             try:
@@ -146,7 +146,7 @@ def stops_at_first_violation(operations: Operations, table: TransitionTable) -> 
     result of a state-changing operation that is still open.
     """
     return not any(
-        table.is_constraining(class_)
+        table.is_constraining_read(class_)
         or (table.kinds[class_] is not Kind.READ and table.signatures[class_].result is not None)
         for class_ in set(operations.classes)
     )

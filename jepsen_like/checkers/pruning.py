@@ -33,11 +33,13 @@ class Lookahead:
         self._operations = operations
         self._table = table
         classes = set(operations.classes)
-        self.is_active = any(table.is_constraining(class_) for class_ in classes)
+        self.is_active = any(table.is_constraining_read(class_) for class_ in classes)
         """Whether any read of this key constrains earlier states."""
         all_classes = classes.union(class_ for _, class_ in operations.unknown)
         self._can_merge_states = all(
-            table.is_constraining(class_) if table.reads[class_] else table.blind[class_]
+            table.is_constraining_read(class_)
+            if table.reads[class_]
+            else table.is_blind_write[class_]
             for class_ in all_classes
         )
         if self.is_active:
@@ -48,7 +50,7 @@ class Lookahead:
         table, count = self._table, len(completed)
         self._next_read = [count] * (count + 1)  # by response: the next constraining read
         for number in range(count - 1, -1, -1):
-            is_constraining = table.is_constraining(classes[number])
+            is_constraining = table.is_constraining_read(classes[number])
             self._next_read[number] = number if is_constraining else self._next_read[number + 1]
         kinds = table.kinds
         self._overwrites = [n for n in range(count) if kinds[classes[n]] is Kind.OVERWRITE]
@@ -65,7 +67,7 @@ class Lookahead:
         self._concurrent_reads: dict[
             int, list[int]
         ] = {}  # by read: other reads open at its response
-        reads = [n for n in range(count) if table.is_constraining(classes[n])]
+        reads = [n for n in range(count) if table.is_constraining_read(classes[n])]
         reads.sort(key=invoked.__getitem__, reverse=True)
         open_overwrites: list[tuple[int, int]] = []
         open_reads: list[int] = []
@@ -76,7 +78,7 @@ class Lookahead:
                 open_reads.append(reads.pop())
             open_overwrites = [each for each in open_overwrites if each[0] > number]
             open_reads = [each for each in open_reads if each > number]
-            if table.is_constraining(classes[number]):
+            if table.is_constraining_read(classes[number]):
                 self._open_overwrites[number] = {class_ for _, class_ in open_overwrites}
                 self._concurrent_reads[number] = open_reads
         self._overwrite_cache: dict[

@@ -22,8 +22,8 @@ SLICE_GROWTH_FACTOR = 2
 """The factor by which a key's time slice grows after each turn."""
 
 
-LOCATE_BUDGET_FACTOR = 4
-LOCATE_QUANTA_MIN = 20
+PREFIX_SEARCH_BUDGET_FACTOR = 4
+PREFIX_SEARCH_QUANTA_MIN = 20
 """The work limit for locating a violation.
 
 The limit is a multiple of the work spent finding the violation, plus a fixed minimum.
@@ -63,7 +63,7 @@ class KeySearch:
         self.operations = operations
         self._table = table
         self._meter = meter
-        self._accounts: tuple[MemoryAccount, ...] = ()
+        self._memory_accounts: tuple[MemoryAccount, ...] = ()
         self._search: ResumableSearch | None = None
         self._quanta_used = 0  # in quanta
         # An easy history needs about one search state per response.
@@ -72,15 +72,15 @@ class KeySearch:
     def run_slice(self, limits: Limits) -> SearchResult | None:
         """Run the search for one time slice. Return its result, or None if it is unfinished."""
         if self._search is None:
-            self._accounts = MemoryAccount(self._meter), MemoryAccount(self._meter)
-            space = SearchSpace(self.operations, self._table, self._accounts[0])
-            self._search = search_depth_first(space, self._accounts[1])
+            self._memory_accounts = MemoryAccount(self._meter), MemoryAccount(self._meter)
+            search_space = SearchSpace(self.operations, self._table, self._memory_accounts[0])
+            self._search = search_depth_first(search_space, self._memory_accounts[1])
         for _ in range(self._quanta_per_slice):
             self._quanta_used += 1
             try:
                 next(self._search)
             except StopIteration as stop:
-                for account in self._accounts:
+                for account in self._memory_accounts:
                     account.close()
                 result: SearchResult = stop.value
                 return result
@@ -100,7 +100,7 @@ class KeySearch:
         """
         if stops_at_first_violation(self.operations, self._table):
             return response
-        remaining = LOCATE_BUDGET_FACTOR * self._quanta_used + LOCATE_QUANTA_MIN
+        remaining = PREFIX_SEARCH_BUDGET_FACTOR * self._quanta_used + PREFIX_SEARCH_QUANTA_MIN
         for candidate in range(response, len(self.operations.completed) - 1):
             prefix = history_prefix(self.operations, candidate + 1, self._table)
             search = KeySearch(self.key, prefix, self._table, self._meter)

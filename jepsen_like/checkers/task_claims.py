@@ -91,21 +91,23 @@ def _earliest_expiry(task: Task, first: Claim, next_claim: Claim) -> int:
 
     The last extension determines the expiry. Among concurrent extensions, any may be the last.
     """
-    extensions = [
+    lease_extensions = [
         outcome
         for outcome in task.extensions
         if outcome.token == first.token and outcome.accepted is not False
     ]
     confirmed_extensions = [
         outcome
-        for outcome in extensions
+        for outcome in lease_extensions
         if outcome.interval.completed < next_claim.interval.invoked
     ]
     last = max((outcome.interval.invoked for outcome in confirmed_extensions), default=-1)
     expiry_times = [
         outcome.until for outcome in confirmed_extensions if outcome.interval.completed > last
     ]
-    expiry_times += [outcome.until for outcome in extensions if outcome not in confirmed_extensions]
+    expiry_times += [
+        outcome.until for outcome in lease_extensions if outcome not in confirmed_extensions
+    ]
     if not confirmed_extensions:
         expiry_times.append(first.until)
     return min(end or 0 for end in expiry_times)

@@ -107,7 +107,7 @@ def _extend_action(token: int) -> Action:
     return Action(lambda task: task if _is_held_by(task, token) else IMPOSSIBLE, Kind.READ)
 
 
-def _reject_token(token: int) -> Action:
+def _rejected_token_action(token: int) -> Action:
     """Return the action for a rejected token, which can never become valid again."""
 
     def step(task: TaskState) -> Any:
@@ -127,15 +127,15 @@ def _complete_action(token: int, result: Any) -> Action:
     return Action(step)
 
 
-def _reject_completion(token: int, result: Any) -> Action:
+def _rejected_completion_action(token: int, result: Any) -> Action:
     """Return the action for a rejected completion. Repeats of an accepted one are not rejected."""
     value = hashable_key(result)
-    reject_token = _reject_token(token).step
+    rejected_token_step = _rejected_token_action(token).step
 
     def step(task: TaskState) -> Any:
         if task.name == DONE and task[1::2] == (token, value):
             return IMPOSSIBLE
-        return reject_token(task)
+        return rejected_token_step(task)
 
     return Action(step)
 
@@ -197,9 +197,9 @@ _ACTION_FACTORIES: dict[str, Callable[..., Action]] = {
     "submit": _submit_action,
     "claim": _claim_action,
     "hold": _extend_action,
-    "lose": _reject_token,
+    "lose": _rejected_token_action,
     "complete": _complete_action,
-    "refuse": _reject_completion,
+    "refuse": _rejected_completion_action,
     "fail": _fail_action,
     "cancel": _cancel_action,
     "retry": _retry_action,

@@ -114,5 +114,5 @@ def _first_claim_token(task: Task, records: TaskHistory) -> float | None:
             return None
     first: Claim | None = min(task.claims, key=lambda claim: claim.token, default=None)
     if first is None:
-        return None if records.unknown_claims else inf
+        return None if records.indeterminate_claims else inf
     return first.token if first.attempt == 1 else None

@@ -152,7 +152,7 @@ class TaskRead(NamedTuple):
     revision: int | None = None  # the revision of the read, if recorded
 
 
-class Page(NamedTuple):
+class TaskListPage(NamedTuple):
     """One page of a list query, in submission order.
 
     The page contains every task created at a revision r with ``after`` < r <= ``through``. A
@@ -232,7 +232,7 @@ class TaskHistory:
             rejected.
         pages: The responses to list queries.
         deliveries: The responses to watches.
-        unknown_claims: The claims with an unknown outcome.
+        indeterminate_claims: The claims with an unknown outcome.
         completed: The number of operations that ended with ``ok``.
 
     Args:
@@ -246,9 +246,9 @@ class TaskHistory:
         self.tasks: dict[str, Task] = {}
         self.registrations: list[Registration] = []
         self.draining_nodes: set[str] = set()
-        self.pages: list[Page] = []
+        self.pages: list[TaskListPage] = []
         self.deliveries: list[WatchResponse] = []
-        self.unknown_claims: list[Interval] = []
+        self.indeterminate_claims: list[Interval] = []
         self.completed = 0
         pending: dict[int | str, tuple[int, Entry]] = {}
         for position, entry in enumerate(history):
@@ -299,7 +299,7 @@ class TaskHistory:
 
 # --- one parser per operation; the answer is None if the outcome is unknown -----------------------
 
-Argument = Mapping[str, Any]
+RequestArguments = Mapping[str, Any]
 Response = Mapping[str, Any] | None
 
 
@@ -308,7 +308,7 @@ def _was_accepted(response: Response) -> bool | None:
 
 
 def _parse_register(
-    records: TaskHistory, interval: Interval, request: Argument, response: Response
+    records: TaskHistory, interval: Interval, request: RequestArguments, response: Response
 ) -> None:
     accepted = _was_accepted(response)
     if accepted is False:
@@ -321,7 +321,7 @@ def _parse_register(
 
 
 def _parse_report(
-    records: TaskHistory, interval: Interval, request: Argument, response: Response
+    records: TaskHistory, interval: Interval, request: RequestArguments, response: Response
 ) -> None:
     if response is not None and "refused" not in response:
         fields = (request["node"], request["registration"], response.get("until"))
@@ -329,13 +329,13 @@ def _parse_report(
 
 
 def _parse_drain(
-    records: TaskHistory, _interval: Interval, request: Argument, _response: Response
+    records: TaskHistory, _interval: Interval, request: RequestArguments, _response: Response
 ) -> None:
     records.draining_nodes.add(request["node"])
 
 
 def _parse_submit(
-    records: TaskHistory, interval: Interval, request: Argument, response: Response
+    records: TaskHistory, interval: Interval, request: RequestArguments, response: Response
 ) -> None:
     if _was_accepted(response) is False:
         return
@@ -358,10 +358,10 @@ def _parse_submit(
 
 
 def _parse_claim(
-    records: TaskHistory, interval: Interval, request: Argument, response: Response
+    records: TaskHistory, interval: Interval, request: RequestArguments, response: Response
 ) -> None:
     if response is None:
-        records.unknown_claims.append(interval)
+        records.indeterminate_claims.append(interval)
     elif "refused" not in response:
         common_fields = (request["node"], request["registration"], request["lease"])
         for id_, token, attempt, *until in response["claims"]:
@@ -370,7 +370,7 @@ def _parse_claim(
 
 
 def _parse_extend(
-    records: TaskHistory, interval: Interval, request: Argument, response: Response
+    records: TaskHistory, interval: Interval, request: RequestArguments, response: Response
 ) -> None:
     if response is None:
         for id_, token in request["claims"]:
@@ -388,14 +388,14 @@ def _parse_extend(
 
 
 def _parse_complete(
-    records: TaskHistory, interval: Interval, request: Argument, response: Response
+    records: TaskHistory, interval: Interval, request: RequestArguments, response: Response
 ) -> None:
     outcome = TaskOutcome(interval, request["token"], _was_accepted(response), request["result"])
     records.task(request["id"]).completions.append(_with_revision(outcome, response))
 
 
 def _parse_fail(
-    records: TaskHistory, interval: Interval, request: Argument, response: Response
+    records: TaskHistory, interval: Interval, request: RequestArguments, response: Response
 ) -> None:
     outcome = TaskOutcome(interval, request["token"], _was_accepted(response))
     records.task(request["id"]).failures.append(_with_revision(outcome, response))
@@ -406,19 +406,19 @@ def _with_revision(outcome: TaskOutcome, response: Response) -> TaskOutcome:
 
 
 def _parse_cancel(
-    records: TaskHistory, interval: Interval, request: Argument, response: Response
+    records: TaskHistory, interval: Interval, request: RequestArguments, response: Response
 ) -> None:
     records.task(request["id"]).cancels.append(TaskOutcome(interval, 0, _was_accepted(response)))
 
 
 def _parse_retry(
-    records: TaskHistory, interval: Interval, request: Argument, response: Response
+    records: TaskHistory, interval: Interval, request: RequestArguments, response: Response
 ) -> None:
     records.task(request["id"]).retries.append(TaskOutcome(interval, 0, _was_accepted(response)))
 
 
 def _parse_show(
-    records: TaskHistory, interval: Interval, request: Argument, response: Response
+    records: TaskHistory, interval: Interval, request: RequestArguments, response: Response
 ) -> None:
     if response is not None:
         state, token, attempt, result = response["task"] or (None, 0, 0, None)
@@ -427,7 +427,7 @@ def _parse_show(
 
 
 def _parse_list(
-    records: TaskHistory, interval: Interval, request: Argument, response: Response
+    records: TaskHistory, interval: Interval, request: RequestArguments, response: Response
 ) -> None:
     if response is None:
         return
@@ -437,11 +437,11 @@ def _parse_list(
             TaskRead(interval, state, token, attempt, RESULT_OMITTED, revision)
         )
     ids = {id_: created for id_, created, *_ in response["tasks"]}
-    records.pages.append(Page(interval, request["after"], response["next"], ids, revision))
+    records.pages.append(TaskListPage(interval, request["after"], response["next"], ids, revision))
 
 
 def _parse_watch(
-    records: TaskHistory, interval: Interval, request: Argument, response: Response
+    records: TaskHistory, interval: Interval, request: RequestArguments, response: Response
 ) -> None:
     if response is not None and "refused" not in response:
         events = [
@@ -453,7 +453,7 @@ def _parse_watch(
 
 
 def _ignore_operation(
-    _records: TaskHistory, _interval: Interval, _request: Argument, _response: Response
+    _records: TaskHistory, _interval: Interval, _request: RequestArguments, _response: Response
 ) -> None:
     pass
 

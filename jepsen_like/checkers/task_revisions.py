@@ -47,12 +47,12 @@ def check_revision_order(records: TaskHistory) -> Violation | None:
     for (revision, _), (other, interval) in pairwise(created):
         if revision == other:
             return f"token or revision {revision} was issued twice", interval
-    ranked = [RankedOperation(2 * revision, *interval) for revision, interval in created]
-    ranked += [
+    ranked_ops = [RankedOperation(2 * revision, *interval) for revision, interval in created]
+    ranked_ops += [
         RankedOperation(2 * revision + 1, *interval)
         for revision, interval in _observed_revisions(records)
     ]
-    inversion = find_rank_inversion(ranked)
+    inversion = find_rank_inversion(ranked_ops)
     if inversion is None:
         return None
     reason = f"revision {int(inversion.rank) // 2} was returned before a lower one was requested"
@@ -67,7 +67,7 @@ def check_token_origin(records: TaskHistory) -> Violation | None:
             outcome for outcome in _accepted_tokens(task) if outcome[0] not in issued_tokens
         ]
         for token, interval in unissued_tokens:
-            if not any(lost.invoked < interval.completed for lost in records.unknown_claims):
+            if not any(lost.invoked < interval.completed for lost in records.indeterminate_claims):
                 return f"{id_!r} has token {token}, which no claim returned", interval
     return None
 
@@ -83,10 +83,10 @@ def _accepted_tokens(task: Task) -> Iterator[tuple[int, Interval]]:
 
 def check_read_consistency(records: TaskHistory) -> Violation | None:
     """Check that a read at a revision reflects all changes up to it, and no later ones."""
-    by_task: dict[str, list[Change]] = {}
+    changes_by_task: dict[str, list[Change]] = {}
     for change in collect_changes(records):
-        by_task.setdefault(change.id, []).append(change)
-    for id_, known in by_task.items():
+        changes_by_task.setdefault(change.id, []).append(change)
+    for id_, known in changes_by_task.items():
         created = next(
             (each.created for each in records.tasks[id_].submissions if each.created), None
         )
@@ -156,8 +156,8 @@ def check_list_completeness(records: TaskHistory) -> Violation | None:
         for created, id_, interval in known[bisect_right(known, page.after, key=_revision_key) :]:
             if page.through is not None and created > page.through:
                 break
-            is_required = interval.completed < page.interval.invoked or created <= revision
-            if is_required and page.ids.get(id_) != created:
+            must_be_listed = interval.completed < page.interval.invoked or created <= revision
+            if must_be_listed and page.ids.get(id_) != created:
                 return f"a list omits {id_!r}, which was submitted", page.interval
     return None
 

@@ -15,8 +15,8 @@ from jepsen_like.checkers.task_records import Interval, TaskHistory, WatchRespon
 Event = tuple[str | None, str | None, int]
 """A task's ID, state and token."""
 
-NEXT_STATES = {"dead": frozenset({"ready", "waiting", "blocked", "cancelled"})}
-NEXT_STATES["cancelled"] = NEXT_STATES["dead"] - {"cancelled"}
+TERMINAL_STATE_TRANSITIONS = {"dead": frozenset({"ready", "waiting", "blocked", "cancelled"})}
+TERMINAL_STATE_TRANSITIONS["cancelled"] = TERMINAL_STATE_TRANSITIONS["dead"] - {"cancelled"}
 """The states that a dead or canceled task can change to. A retry revives it."""
 
 Violation = tuple[str, Interval]
@@ -108,7 +108,9 @@ def _check_transition(before: Event, event: Event, revision: int, *, is_contiguo
     if token > old_token and is_contiguous and (state != "claimed" or token != revision):
         return f"has token {token} without a claim at that revision"
     if old_state == "done" or (
-        is_contiguous and old_state in NEXT_STATES and state not in NEXT_STATES[old_state]
+        is_contiguous
+        and old_state in TERMINAL_STATE_TRANSITIONS
+        and state not in TERMINAL_STATE_TRANSITIONS[old_state]
     ):
         return f"is {state} after it was {old_state}"
     return ""

@@ -97,9 +97,9 @@ class ParsedHistory:
                 )
             try:
                 if entry.type == "ok":
-                    self._add_completed(invocation, position, entry.value)
+                    self._add_completed_op(invocation, position, entry.value)
                 elif entry.type == "info":
-                    self._add_unknown(invocation)
+                    self._add_indeterminate_op(invocation)
             except (KeyError, TypeError, ValueError, AttributeError) as error:
                 text = (
                     f"invalid {entry.f} with value {invocation[2]!r}, result"
@@ -107,14 +107,14 @@ class ParsedHistory:
                 )
                 raise HistoryError(text, position) from None
         for invocation in pending.values():
-            self._add_unknown(invocation)
+            self._add_indeterminate_op(invocation)
 
-    def _add_unknown(self, invocation: PendingInvocation) -> None:
+    def _add_indeterminate_op(self, invocation: PendingInvocation) -> None:
         invoked, f, argument = invocation
         if f == "transact":
             self.unknown.append(Write(invoked, inf, argument["put"], argument.get("if", {})))
 
-    def _add_completed(self, invocation: PendingInvocation, position: int, value: Any) -> None:
+    def _add_completed_op(self, invocation: PendingInvocation, position: int, value: Any) -> None:
         invoked, f, argument = invocation
         if f == "read":
             values = {key: value["values"][key] for key in argument}
@@ -182,10 +182,10 @@ def _rank_operations(
     writes: Mapping[int, Write], reads: Sequence[Observation]
 ) -> list[RankedOperation]:
     """Rank operations by revision, with each write before the reads at its revision."""
-    ranked = [
+    ranked_ops = [
         RankedOperation(2 * at, write.invoked, write.completed) for at, write in writes.items()
     ]
-    return ranked + [
+    return ranked_ops + [
         RankedOperation(2 * each.revision + 1, each.invoked, each.completed) for each in reads
     ]
 
@@ -242,7 +242,7 @@ def _replay(
 ) -> CheckResult:
     """Replay the writes in revision order, and compare each observation with the state."""
     state: dict[str, Any] = {}
-    unknown_writes = [
+    indeterminate_writes = [
         *unordered_writes,
         *(write for write in ordered_writes.values() if write.completed == inf),
     ]
@@ -258,14 +258,14 @@ def _replay(
             mismatched_key = _find_mismatch(read, state)
             if mismatched_key is None:
                 continue
-            if not _may_explain_mismatch(read, mismatched_key, unknown_writes):
+            if not _may_explain_mismatch(read, mismatched_key, indeterminate_writes):
                 return _mismatch_result(read, mismatched_key, state)
             is_inconclusive = True
         if revision is None or write is None:
             break
         for key, value in write.guards.items():
             if hashable_key(state.get(key)) != hashable_key(value):
-                if write.completed == inf or _may_write(unknown_writes, key, value):
+                if write.completed == inf or _may_write(indeterminate_writes, key, value):
                     is_inconclusive = True
                     continue
                 reason = f"revision {revision} was written when {key!r} was {state.get(key)!r}"
@@ -292,16 +292,18 @@ def _find_mismatch(read: Observation, state: Mapping[str, Any]) -> str | None:
     return mismatched_keys[0] if mismatched_keys else None
 
 
-def _may_explain_mismatch(read: Observation, key: str, unknown_writes: Sequence[Write]) -> bool:
+def _may_explain_mismatch(
+    read: Observation, key: str, indeterminate_writes: Sequence[Write]
+) -> bool:
     if read.guard_failed:
-        return any(name in write.puts for write in unknown_writes for name in read.values)
-    return _may_write(unknown_writes, key, read.values[key])
+        return any(name in write.puts for write in indeterminate_writes for name in read.values)
+    return _may_write(indeterminate_writes, key, read.values[key])
 
 
-def _may_write(unknown_writes: Sequence[Write], key: str, value: Any) -> bool:
+def _may_write(indeterminate_writes: Sequence[Write], key: str, value: Any) -> bool:
     return any(
         key in each.puts and hashable_key(each.puts[key]) == hashable_key(value)
-        for each in unknown_writes
+        for each in indeterminate_writes
     )
 
 

@@ -57,18 +57,18 @@ class TransitionTable:
         self._states: list[Hashable] = [model.initial, None]  # index 1 is UNSEEN
         self._state_ids: dict[Hashable, int] = {model.initial: 0}
         self._actions: list[Action] = []
-        self._classes: dict[Hashable, int] = {}
+        self._operation_class_ids: dict[Hashable, int] = {}
         self.steps: list[dict[int, int]] = []
         """The memoized transitions: ``steps[class_][state]`` is the next state."""
         self.kinds: list[Kind] = []
         """The kind of each class."""
         self.reads: list[bool] = []
-        self.blind: list[bool] = []
+        self.is_blind_write: list[bool] = []
         self.overwrites: list[bool] = []
-        """``reads``, ``blind`` and ``overwrites`` are indexed by class number.
+        """``reads``, ``is_blind_write`` and ``overwrites`` are indexed by class number.
 
-        ``reads`` is whether the operations of a class are read-only. ``blind`` is whether they are
-        possible in every state. ``overwrites`` is whether they replace the whole state.
+        ``reads`` is whether the operations of a class are read-only. ``is_blind_write`` is whether
+        they are possible in every state. ``overwrites`` is whether they replace the whole state.
         """
         self.signatures: list[Signature] = []
         """The signature of each class."""
@@ -88,23 +88,25 @@ class TransitionTable:
             if is_scalar
             else (f, hashable_key(argument), hashable_key(result), known)
         )
-        found = self._classes.get(key)
+        found = self._operation_class_ids.get(key)
         if found is None:
             action = self.model.action(f, argument, result, known)
             found = (
-                -1 if action is None else self._add_class(action, Signature(f, argument, result))
+                -1
+                if action is None
+                else self._add_operation_class(action, Signature(f, argument, result))
             )
-            self._classes[key] = found
+            self._operation_class_ids[key] = found
         return found
 
-    def _add_class(self, action: Action, signature: Signature) -> int:
+    def _add_operation_class(self, action: Action, signature: Signature) -> int:
         self._actions.append(action)
         self.signatures.append(signature)
         self.steps.append({})
         kind = action.kind
         self.kinds.append(kind)
         self.reads.append(kind is Kind.READ)
-        self.blind.append(kind is Kind.BLIND or kind is Kind.OVERWRITE)
+        self.is_blind_write.append(kind is Kind.BLIND or kind is Kind.OVERWRITE)
         self.overwrites.append(kind is Kind.OVERWRITE)
         return len(self._actions) - 1
 
@@ -122,7 +124,7 @@ class TransitionTable:
         if self.overwrites[class_]:
             number = self.step(class_, 0)
         else:
-            number = UNOBSERVED_STATE if self.blind[class_] else NO_STATE
+            number = UNOBSERVED_STATE if self.is_blind_write[class_] else NO_STATE
         self.steps[class_][UNOBSERVED_STATE] = number
         return number
 
@@ -134,7 +136,7 @@ class TransitionTable:
             self._meter.add(TRANSITION_BYTES + estimate_size(state))
         return number
 
-    def is_constraining(self, class_: int) -> bool:
+    def is_constraining_read(self, class_: int) -> bool:
         """Return whether ``class_`` is a class of reads that constrain earlier states."""
         return self._actions[class_].within is not None
 

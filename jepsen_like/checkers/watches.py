@@ -88,33 +88,33 @@ def check_watches(
     Returns:
         "no" with the first offending response, "unknown" if no watch delivered an event, or "yes".
     """
-    unknown_writes = list(unknown)
-    delivered: ChangesByRevision = {}
+    indeterminate_writes = list(unknown)
+    merged_changes: ChangesByRevision = {}
     for delivery in deliveries:
         violation = (
             _check_order(delivery)
-            or _merge_events(delivery, delivered)
+            or _merge_events(delivery, merged_changes)
             or _check_known_writes(delivery, writes)
         )
         if violation:
             return CheckResult("no", violation, delivery.entry)
     for delivery in deliveries:
-        violation = _find_phantom_event(delivery, writes, unknown_writes) or _find_omitted_event(
-            delivery, delivered
-        )
+        violation = _find_phantom_event(
+            delivery, writes, indeterminate_writes
+        ) or _find_omitted_event(delivery, merged_changes)
         if violation:
             return CheckResult("no", violation, delivery.entry)
-    if not delivered:
+    if not merged_changes:
         return CheckResult("unknown", "no watch delivered an event")
     return CheckResult("yes", "every watch delivered every change once, in order")
 
 
 def delivered_changes(deliveries: Iterable[WatchResponse]) -> ChangesByRevision:
     """Return the changes that all watches delivered, by revision."""
-    delivered: ChangesByRevision = {}
+    merged_changes: ChangesByRevision = {}
     for delivery in deliveries:
-        _merge_events(delivery, delivered)
-    return delivered
+        _merge_events(delivery, merged_changes)
+    return merged_changes
 
 
 def find_write(changes: Mapping[str, Any], unknown: Iterable[Write]) -> Write | None:
@@ -147,10 +147,10 @@ def _check_order(delivery: WatchResponse) -> str | None:
     return None
 
 
-def _merge_events(delivery: WatchResponse, delivered: ChangesByRevision) -> str | None:
-    """Merge a response into ``delivered``, and report any conflict with an earlier response."""
+def _merge_events(delivery: WatchResponse, merged_changes: ChangesByRevision) -> str | None:
+    """Merge a response into ``merged_changes``, and report any conflict with an earlier one."""
     for revision, key, value in delivery.events:
-        changes = delivered.setdefault(revision, {})
+        changes = merged_changes.setdefault(revision, {})
         if hashable_key(changes.setdefault(key, value)) != hashable_key(value):
             return f"watches saw {key!r} as {changes[key]!r} and {value!r} at revision {revision}"
     return None
@@ -173,12 +173,12 @@ def _check_known_writes(delivery: WatchResponse, writes: Mapping[int, Write]) ->
     for revision, write in writes.items():
         if not _covers_revision(delivery, revision):
             continue
-        delivered = changes.get(revision, {})
-        if delivered and write.invoked > delivery.entry:
+        merged_changes = changes.get(revision, {})
+        if merged_changes and write.invoked > delivery.entry:
             return f"a watch delivered revision {revision} before that write was invoked"
-        if not _write_matches_changes(write, delivered, delivery.keys):
+        if not _write_matches_changes(write, merged_changes, delivery.keys):
             return (
-                f"a watch saw {delivered} at revision {revision}, but"
+                f"a watch saw {merged_changes} at revision {revision}, but"
                 f" {dict(write.puts)} was written"
             )
     return None
@@ -191,20 +191,20 @@ def _find_phantom_event(
     for revision, changes in _events_by_revision(delivery).items():
         if revision in writes:
             continue
-        candidates = (w for w in unknown if w.invoked < delivery.entry)
+        candidates = (write for write in unknown if write.invoked < delivery.entry)
         if not any(_write_matches_changes(write, changes, delivery.keys) for write in candidates):
             return f"a watch delivered {changes} at revision {revision}, which was never written"
     return None
 
 
-def _find_omitted_event(delivery: WatchResponse, delivered: ChangesByRevision) -> str | None:
+def _find_omitted_event(delivery: WatchResponse, merged_changes: ChangesByRevision) -> str | None:
     """Report an event that this response omits but another response delivered."""
-    own_events = _events_by_revision(delivery)
-    for revision, changes in delivered.items():
+    response_events = _events_by_revision(delivery)
+    for revision, changes in merged_changes.items():
         if not _covers_revision(delivery, revision):
             continue
         expected = {k: v for k, v in changes.items() if delivery.keys is None or k in delivery.keys}
-        if expected.keys() - own_events.get(revision, {}).keys():
+        if expected.keys() - response_events.get(revision, {}).keys():
             return f"a watch omitted {expected} at revision {revision}, which another delivered"
     return None
 

@@ -104,7 +104,12 @@ def check_command(
     """  # noqa: D301 - \b stops click from rewrapping the next paragraph
     budget = Budget(seconds, megabytes * MEGABYTE)
     statuses = {_check_file(path, model, format_name, budget) for path in files}
-    severity_order = (ExitCode.BAD_INPUT, ExitCode.NO, ExitCode.UNKNOWN, ExitCode.YES)
+    severity_order = (
+        ExitCode.BAD_INPUT,
+        ExitCode.VIOLATION,
+        ExitCode.INCONCLUSIVE,
+        ExitCode.PASSED,
+    )
     return next(status for status in severity_order if status in statuses)
 
 
@@ -135,7 +140,9 @@ def _check_file(path: Path, model: str, format_name: str | None, budget: Budget)
         seconds=round(result.seconds, 6),
         reason=reason,
     )
-    return {"yes": ExitCode.YES, "no": ExitCode.NO, "unknown": ExitCode.UNKNOWN}[result.verdict]
+    return {"yes": ExitCode.PASSED, "no": ExitCode.VIOLATION, "unknown": ExitCode.INCONCLUSIVE}[
+        result.verdict
+    ]
 
 
 def _report_bad_input(path: Path, model: str, text: str) -> ExitCode:

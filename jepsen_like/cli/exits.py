@@ -8,11 +8,11 @@ from enum import IntEnum
 class ExitCode(IntEnum):
     """The exit status of a command."""
 
-    YES = 0
+    PASSED = 0
     """All checks passed."""
-    NO = 1
+    VIOLATION = 1
     """A violation was found."""
-    UNKNOWN = 2
+    INCONCLUSIVE = 2
     """No violation was found, but the result is inconclusive."""
     BAD_INPUT = 3
     """The input is invalid or the harness itself failed, so there is no verdict."""

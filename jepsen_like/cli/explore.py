@@ -130,12 +130,12 @@ def explore_command(
         for line in result.trace:
             click.echo(line)
         click.echo(f"no: violation of {result.violation} ({counts})")
-        return ExitCode.NO
+        return ExitCode.VIOLATION
     if result.exceeded_limit is not None:
         click.echo(
             f"unknown: no violation so far, but the {result.exceeded_limit} limit ended the search"
             f" ({counts}); raise --{result.exceeded_limit} or lower the bounds"
         )
-        return ExitCode.UNKNOWN
+        return ExitCode.INCONCLUSIVE
     click.echo(f"yes: no violation in any reachable state ({counts})")
-    return ExitCode.YES
+    return ExitCode.PASSED

@@ -36,7 +36,7 @@ cli.add_command(mutants_command)
 def main() -> None:
     """Run the command line and exit with the command's status."""
     try:
-        status = int(cli.main(standalone_mode=False) or ExitCode.YES)
+        status = int(cli.main(standalone_mode=False) or ExitCode.PASSED)
     except click.exceptions.Abort:
         status = ExitCode.BAD_INPUT
     except click.ClickException as error:

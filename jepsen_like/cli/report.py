@@ -82,7 +82,9 @@ def report_command(
     report.write(data, page)
     click.echo(f"{data.verdict}: {data.sentence}")
     click.echo(f"wrote {page}")
-    return {"yes": ExitCode.YES, "no": ExitCode.NO, "unknown": ExitCode.UNKNOWN}[data.verdict]
+    return {"yes": ExitCode.PASSED, "no": ExitCode.VIOLATION, "unknown": ExitCode.INCONCLUSIVE}[
+        data.verdict
+    ]
 
 
 def _read_result(path: Path) -> dict[str, Any]:

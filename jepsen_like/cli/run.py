@@ -33,10 +33,10 @@ if TYPE_CHECKING:
     from jepsen_like.live.plan import Plan
     from jepsen_like.live.run import Run
 
-EXIT_BY_VERDICT: dict[Verdict, ExitCode] = {
-    "yes": ExitCode.YES,
-    "no": ExitCode.NO,
-    "unknown": ExitCode.UNKNOWN,
+EXIT_CODE_BY_VERDICT: dict[Verdict, ExitCode] = {
+    "yes": ExitCode.PASSED,
+    "no": ExitCode.VIOLATION,
+    "unknown": ExitCode.INCONCLUSIVE,
 }
 
 NO_FAULTS = "none"
@@ -331,9 +331,9 @@ def _execute(plan: Plan, out: Path, as_json: bool) -> Run:
 def _progress_bar(total: float, as_json: bool) -> Iterator[Callable[[str, float], None]]:
     """Show a progress bar if stderr is a terminal."""
     console = Console(stderr=True)
-    is_hidden = as_json or not console.is_terminal
+    hide_progress = as_json or not console.is_terminal
     columns = (TextColumn("{task.description}"), BarColumn(), TimeRemainingColumn())
-    with Progress(*columns, console=console, transient=True, disable=is_hidden) as progress:
+    with Progress(*columns, console=console, transient=True, disable=hide_progress) as progress:
         task = progress.add_task("start", total=total)
         yield lambda phase, done: progress.update(task, description=phase, completed=done)
 
@@ -366,7 +366,7 @@ def _report_results(run: Run, out: Path, with_report: bool, as_json: bool) -> in
         click.echo(json.dumps(document))
     else:
         _print_summary(run, analysis, out, with_report)
-    return EXIT_BY_VERDICT[analysis.verdict]
+    return EXIT_CODE_BY_VERDICT[analysis.verdict]
 
 
 def _print_summary(run: Run, analysis: Analysis, out: Path, with_report: bool) -> None:
@@ -381,11 +381,11 @@ def _print_summary(run: Run, analysis: Analysis, out: Path, with_report: bool) -
         " at the end"
     )
     for kind in plan.kinds:
-        leader_count = run.leader_effects[kind]
+        leader_fault_count = run.effects_on_leader[kind]
         click.echo(
             f"  {kind}: {run.effects[kind]} with effect,"
             f" {run.in_flight[kind]} of them with operations in flight"
-            + (f", {leader_count} on the leader" if leader_count else "")
+            + (f", {leader_fault_count} on the leader" if leader_fault_count else "")
         )
         details = run.details.get(kind)
         if details:

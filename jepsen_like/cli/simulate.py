@@ -41,9 +41,9 @@ STANDALONE_PROFILES = ("edges", "formation")
 """The profiles that run a separate simulator instead of the protocol simulator."""
 
 VERDICT_BY_EXIT_CODE: dict[int, Verdict] = {
-    ExitCode.YES: "yes",
-    ExitCode.NO: "no",
-    ExitCode.UNKNOWN: "unknown",
+    ExitCode.PASSED: "yes",
+    ExitCode.VIOLATION: "no",
+    ExitCode.INCONCLUSIVE: "unknown",
 }
 
 
@@ -204,7 +204,7 @@ def simulate_command(
     if trace is not None and len(seeds) != 1:
         raise click.UsageError("--trace takes one seed: --seeds N:N+1")
     if profile in STANDALONE_PROFILES:
-        return _simulate_model(profile, seeds, jobs or os.cpu_count() or 1, as_json, trace)
+        return _run_standalone_profile(profile, seeds, jobs or os.cpu_count() or 1, as_json, trace)
     if trace is not None:
         with _open_trace_sink(trace) as sink, time_limit(profile, seeds[0]):
             run_case(generate_case(seeds[0], profile), settings.factory, sink)
@@ -214,23 +214,29 @@ def simulate_command(
     return _report_results(seeds, summary, time.perf_counter() - started_at, settings)
 
 
-def _simulate_model(
+def _run_standalone_profile(
     profile: str, seeds: range, jobs: int, as_json: bool, trace: Path | None
 ) -> int:
     # Imported lazily, because the other profiles need neither trio nor the runtime.
-    from jepsen_like.cli.simulate_models import SIMULATORS, simulate_model
+    from jepsen_like.cli.simulate_models import SIMULATORS, run_standalone_profile
 
     if trace is not None:
         with _open_trace_sink(trace) as sink, time_limit(profile, seeds[0]):
             SIMULATORS[profile].simulate(seeds[0], sink)
     with _progress_bar(len(seeds), as_json) as advance:
-        return simulate_model(profile, seeds, jobs, as_json, advance)
+        return run_standalone_profile(profile, seeds, jobs, as_json, advance)
 
 
 def _report_results(seeds: range, summary: Summary, seconds: float, settings: Settings) -> int:
     """Print the results for a range of seeds, and return the exit status."""
     gaps = summary.coverage_gaps()
-    status = ExitCode.NO if summary.violations else ExitCode.UNKNOWN if gaps else ExitCode.YES
+    status = (
+        ExitCode.VIOLATION
+        if summary.violations
+        else ExitCode.INCONCLUSIVE
+        if gaps
+        else ExitCode.PASSED
+    )
     if summary.violations:
         _print_violations(summary.violations, settings)
     elif settings.report_path is not None:
@@ -258,12 +264,12 @@ def _replay(case: Case, path: Path, settings: Settings, trace: Path | None) -> i
         report.write(case_report(case, settings.factory, line), settings.report_path)
     if outcome.number is None:
         click.echo(_format_success(outcome, settings.as_json))
-        return ExitCode.YES
+        return ExitCode.PASSED
     if settings.as_json:
         click.echo(json.dumps(_violation_fields(outcome, line)))
     else:
         _print_trace_tail(case, outcome, line, settings)
-    return ExitCode.NO
+    return ExitCode.VIOLATION
 
 
 @contextmanager
@@ -280,9 +286,9 @@ def _open_trace_sink(path: Path | None) -> Iterator[Callable[[str], None] | None
 def _progress_bar(total: int, as_json: bool) -> Iterator[Callable[[object], None]]:
     """Show a progress bar if stderr is a terminal."""
     console = Console(stderr=True)
-    is_hidden = as_json or not console.is_terminal
+    hide_progress = as_json or not console.is_terminal
     columns = ("seeds", BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
-    with Progress(*columns, console=console, transient=True, disable=is_hidden) as progress:
+    with Progress(*columns, console=console, transient=True, disable=hide_progress) as progress:
         task = progress.add_task("seeds", total=total)
         yield lambda _: progress.advance(task)
 
@@ -345,9 +351,9 @@ def _print_shrink_result(
 def _print_trace_tail(case: Case, outcome: Outcome, line: str, settings: Settings) -> None:
     """Print a violation that was not shrunk, with the end of its trace."""
     trace: list[str] = []
-    rerun = run_case(case, settings.factory, trace.append)
-    if (rerun.number, rerun.text) != (outcome.number, outcome.text):
-        raise RuntimeError(f"seed {outcome.seed} ran differently the second time: {rerun}")
+    rerun_outcome = run_case(case, settings.factory, trace.append)
+    if (rerun_outcome.number, rerun_outcome.text) != (outcome.number, outcome.text):
+        raise RuntimeError(f"seed {outcome.seed} ran differently the second time: {rerun_outcome}")
     click.echo(f"seed {outcome.seed} violates I{outcome.number}: {_invariant_name(outcome)}")
     click.echo(f"  {outcome.text}")
     click.echo("end of the trace (time, node or client, then | for input or . for output):")
@@ -407,7 +413,9 @@ def _write_passing_report(
 
 def _format_success(outcome: Outcome, as_json: bool) -> str:
     if as_json:
-        return json.dumps({"event": "summary", "status": int(ExitCode.YES), "seed": outcome.seed})
+        return json.dumps(
+            {"event": "summary", "status": int(ExitCode.PASSED), "seed": outcome.seed}
+        )
     return f"no violation: {outcome.deliveries} deliveries, {outcome.commands} commands"
 
 

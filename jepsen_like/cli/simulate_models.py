@@ -24,7 +24,7 @@ SEEDS_PER_CHUNK = 5
 """Seeds per work item."""
 
 
-def simulate_model(
+def run_standalone_profile(
     profile: str, seeds: range, jobs: int, as_json: bool, advance: Callable[[object], None]
 ) -> int:
     """Run the seeds, print each violation and a summary, and return the exit status."""
@@ -40,7 +40,9 @@ def simulate_model(
             _print_violation(profile, outcome, as_json)
     expected = simulator.REQUIRED_EVENTS if len(seeds) > 1 else ()
     gaps = [f"never reached: {event}" for event in expected if not hits[event]]
-    status = ExitCode.NO if violations else ExitCode.UNKNOWN if gaps else ExitCode.YES
+    status = (
+        ExitCode.VIOLATION if violations else ExitCode.INCONCLUSIVE if gaps else ExitCode.PASSED
+    )
     seconds = round(time.perf_counter() - started_at, 1)
     if as_json:
         totals = {"seeds": len(seeds), "violations": violations, "seconds": seconds}

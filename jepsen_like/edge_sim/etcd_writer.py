@@ -11,7 +11,7 @@ from typing import Final, cast
 import trio
 
 from jepsen_like.edge_sim.program import Violation
-from jepsen_like.edge_sim.world import Cluster, Edge, Run, StateMachineHost
+from jepsen_like.edge_sim.world import Cluster, Edge, RunContext, StateMachineHost
 from paxos.core.state_machine import CommandFailed
 from statemachines.edge_config.kv import calls, requests
 from statemachines.edge_config.kv.types import DeleteRange, Put, Range, RangeResult, Txn, TxnResult
@@ -29,7 +29,9 @@ BULK_TRANSACTION_COUNT: Final = 9
 """With 128 keys each, their deletion exceeds the 1,024 items of one response or command."""
 
 
-async def write(run: Run, cluster: Cluster, rng: random.Random, with_bulk_keys: bool) -> None:
+async def write(
+    run: RunContext, cluster: Cluster, rng: random.Random, with_bulk_keys: bool
+) -> None:
     """Write until cancelled. If ``with_bulk_keys``, also create many keys once and delete them."""
 
     def apply(command: bytes, event: str) -> None:

@@ -19,7 +19,7 @@ from paxos.client.sync.wrappers import run_sync
 from paxos.core.state_machine import CommandFailed
 from paxos.edge.saved_conflicts import read_conflict
 from paxos.edge.staleness import elapsed_us
-from paxos.fleet.key_layout import is_setting
+from paxos.fleet.key_layout import is_setting_key
 from statemachines.config_copy.requests import (
     CopyStatus,
     decode_key_infos,
@@ -53,7 +53,7 @@ class SiteWorkload:
         self.edge = edge
         self.is_writing = True
         self._rng = edge.run.rng
-        self._device = f"{edge.site}/cam"
+        self._device_prefix = f"{edge.site}/cam"
         self._site_writes: list[dict[str, bytes | None]] = []  # the acknowledged changes, in order
         self._expected_values: dict[str, bytes] = {}  # their result
         self._shared_key_by_value: dict[
@@ -81,7 +81,9 @@ class SiteWorkload:
 
     def _write_site_keys(self) -> None:
         rng = self._rng
-        keys = [f"{self._device}/{number}" for number in range(rng.choice([1, SITE_KEY_COUNT]))]
+        keys = [
+            f"{self._device_prefix}/{number}" for number in range(rng.choice([1, SITE_KEY_COUNT]))
+        ]
         batch = [
             {key: rng.choice(SITE_VALUES) for key in rng.choices(keys, k=rng.choice([1, 1, 4]))}
             for _ in range(rng.choice([1, 5]))
@@ -123,14 +125,16 @@ class SiteWorkload:
         config, method = ConfigStore(local), self._rng.choice(["get", "list", "effective"])
         expected = self._expected_values
         if method == "get":
-            key = f"{self._device}/{self._rng.randrange(SITE_KEY_COUNT)}"
+            key = f"{self._device_prefix}/{self._rng.randrange(SITE_KEY_COUNT)}"
             entries = [entry] if (entry := await config.get(key)) else []
             expected = {key: expected[key]} if key in expected else {}
         elif method == "list":
-            entries = list(await config.list(f"{self._device}/"))
+            entries = list(await config.list(f"{self._device_prefix}/"))
         else:
-            entries = list((await config.effective(self._device)).values())
-        found = {each.key: each.value for each in entries if each.key.startswith(self._device)}
+            entries = list((await config.effective(self._device_prefix)).values())
+        found = {
+            each.key: each.value for each in entries if each.key.startswith(self._device_prefix)
+        }
         if found != expected:
             text = f"{method} at {self.edge.site} returned {found}, not {expected}"
             raise Violation("read-your-writes", text)
@@ -158,7 +162,7 @@ class SiteWorkload:
         metadata, cluster, site = self._edge_status().position, self.edge.cluster, self.edge.site
         for revision in range(metadata.revision + 1, len(cluster.revisions)):
             keys = [item[KEY] for item in cluster.revisions[revision]]
-            if any(key.startswith(metadata.scope) and is_setting(key) for key in keys):
+            if any(key.startswith(metadata.scope) and is_setting_key(key) for key in keys):
                 actual = elapsed_us() - cluster.acknowledged_at[revision]
                 if actual > age + STALENESS_TOLERANCE_US:
                     text = f"{site} reports an age of {age} us, but lacks revision {revision}"
@@ -182,7 +186,7 @@ class SiteWorkload:
             bool(copy.position.cluster_id)
             and not copy.pending_count
             and all(
-                item[REVISION] <= copy.position.revision or not is_setting(item[KEY])
+                item[REVISION] <= copy.position.revision or not is_setting_key(item[KEY])
                 for prefix in self.edge.scope
                 for item in self.edge.cluster.changes[prefix]
             )
@@ -196,7 +200,7 @@ class SiteWorkload:
             for changes in cluster.revisions
             if (
                 site_changes := {
-                    c[KEY]: c[VALUE] for c in changes if c[KEY].startswith(self._device)
+                    c[KEY]: c[VALUE] for c in changes if c[KEY].startswith(self._device_prefix)
                 }
             )
         ]

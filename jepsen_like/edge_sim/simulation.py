@@ -14,7 +14,7 @@ from trio.testing import MockClock
 
 from jepsen_like.edge_sim import etcd_writer
 from jepsen_like.edge_sim.program import SHARED_KEYS, SiteWorkload, Violation
-from jepsen_like.edge_sim.world import Cluster, Edge, Run
+from jepsen_like.edge_sim.world import Cluster, Edge, RunContext
 from jepsen_like.outcome import Outcome
 from jepsen_like.sim.rng import stream
 from paxos.core.state_machine import CommandFailed
@@ -25,8 +25,8 @@ from statemachines.edge_config.client import compact_command, delete_command, pu
 
 EDGE_FAULTS: Final = ("link down", "lossy link", "lossy link", "disk full", "bad certificate")
 
-ETCD_SEED_FRACTION: Final = 0.3
-BULK_SEED_FRACTION: Final = 0.04
+ETCD_WRITER_PROBABILITY: Final = 0.3
+BULK_WRITE_PROBABILITY: Final = 0.04
 """The fractions of seeds with an etcd client, and with a large revision from that client."""
 
 CONVERGENCE_TIMEOUT_S: Final = 600.0
@@ -53,7 +53,7 @@ def summary(hits: Counter[str]) -> str:
 
 def simulate(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
     """Run one seed. The same seed gives the same run."""
-    run, name, text = Run(seed, trace), "", ""
+    run, name, text = RunContext(seed, trace), "", ""
     try:
         with _deterministic_scheduler(seed):
             trio.run(
@@ -78,7 +78,7 @@ def _deterministic_scheduler(seed: int) -> Iterator[None]:
         yield
 
 
-async def _run_scenario(run: Run, etcd_rng: random.Random) -> None:
+async def _run_scenario(run: RunContext, etcd_rng: random.Random) -> None:
     rng = run.rng
     cluster = Cluster(keep_revisions=rng.choice([10, 100, 10_000]), lag_s=run.lag_s)
     cluster.apply(put_command("elsewhere/key", b""))
@@ -93,9 +93,9 @@ async def _run_scenario(run: Run, etcd_rng: random.Random) -> None:
         for workload in workloads:
             nursery.start_soon(_serve, workload)
         async with trio.open_nursery() as etcd_nursery:
-            if (sample := etcd_rng.random()) < ETCD_SEED_FRACTION:
+            if (sample := etcd_rng.random()) < ETCD_WRITER_PROBABILITY:
                 etcd_nursery.start_soon(
-                    etcd_writer.write, run, cluster, etcd_rng, sample < BULK_SEED_FRACTION
+                    etcd_writer.write, run, cluster, etcd_rng, sample < BULK_WRITE_PROBABILITY
                 )
             await _inject_faults(run, cluster, workloads)
             etcd_nursery.cancel_scope.cancel()
@@ -116,7 +116,7 @@ async def _run_scenario(run: Run, etcd_rng: random.Random) -> None:
         nursery.cancel_scope.cancel()
 
 
-async def _inject_faults(run: Run, cluster: Cluster, workloads: list[SiteWorkload]) -> None:
+async def _inject_faults(run: RunContext, cluster: Cluster, workloads: list[SiteWorkload]) -> None:
     rng = run.rng
     async with trio.open_nursery() as faults:
         for _ in range(rng.randint(5, 25)):
@@ -133,14 +133,14 @@ async def _serve(workload: SiteWorkload) -> None:
         raise Violation("progress", f"{workload.edge.site} stopped: {errors!r}") from errors
 
 
-async def _write_unrelated_keys(run: Run, cluster: Cluster) -> None:
+async def _write_unrelated_keys(run: RunContext, cluster: Cluster) -> None:
     """Advance the history, with writes that no edge follows and that the quota never refuses."""
     while True:
         cluster.apply(put_command("elsewhere/key", b""))
         await trio.sleep(run.rng.random() * 1.5)
 
 
-async def _inject_fault(run: Run, cluster: Cluster, edge: Edge) -> None:
+async def _inject_fault(run: RunContext, cluster: Cluster, edge: Edge) -> None:
     """Inject one fault or concurrent change, and return when it has ended."""
     rng = run.rng
     kind = rng.choice([*EDGE_FAULTS, "crash", "crash", "compaction", "quota", "change", "change"])

@@ -44,7 +44,7 @@ LAG_CHOICES_S: Final = (0.0, 0.0, 0.3, 0.9, 3.0)
 EDGE_LIMITS: Final = EdgeConfigLimits(answer_items_max=3, keep_revisions=200)
 
 
-class Run:
+class RunContext:
     """What all parts of one run share: the randomness, the trace and the coverage counts."""
 
     def __init__(self, seed: int, trace: Callable[[str], None] | None) -> None:
@@ -153,7 +153,7 @@ class Edge(StateMachineHost):
         check: Called after each slot.
     """
 
-    def __init__(self, run: Run, cluster: Cluster, site: str, conflict_rule: str) -> None:
+    def __init__(self, run: RunContext, cluster: Cluster, site: str, conflict_rule: str) -> None:
         super().__init__(ConfigCopy(EDGE_LIMITS))
         self.run, self.cluster, self.site = run, cluster, site
         self.scope = (f"{site}/", "shared/", "defaults/")

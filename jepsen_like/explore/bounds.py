@@ -86,7 +86,7 @@ class Bounds:
                 each.node if each.node <= self.proposers else memberships, []
             ).append(each)
         before = list(chain(*classes.values()))
-        for orders in product(*map(permutations, classes.values())):
-            after = list(chain(*orders))
+        for class_permutations in product(*map(permutations, classes.values())):
+            after = list(chain(*class_permutations))
             if after != before:
                 yield dict(zip(before, after, strict=True))

@@ -40,35 +40,35 @@ class _BackReference:
     """Marks a further reference to a mutable object, which is identified by its visit number."""
 
 
-class _Term(NamedTuple):
+class _InternedValue(NamedTuple):
     kind: type
     label: Any  # the field names of an object, the repr of an atom, or an alias's visit number
     children: tuple[Fingerprint, ...]
 
 
-class _Shape(Enum):
+class _TypeCategory(Enum):
     ATOM, SEQUENCE, SET, MAPPING, OBJECT = range(5)
 
 
 @cache
-def _classify(kind: type) -> tuple[_Shape, bool, tuple[str, ...]]:
+def _classify_type(kind: type) -> tuple[_TypeCategory, bool, tuple[str, ...]]:
     """Return a type's shape, whether it is mutable, and its slots."""
     if kind in _ATOMIC_TYPES or issubclass(kind, Enum):
-        return _Shape.ATOM, False, ()
+        return _TypeCategory.ATOM, False, ()
     if kind in (set, frozenset, UnorderedTuple):
-        return _Shape.SET, kind is set, ()
+        return _TypeCategory.SET, kind is set, ()
     if kind in (dict, Counter):
-        return _Shape.MAPPING, True, ()
+        return _TypeCategory.MAPPING, True, ()
     if kind in (tuple, list, deque):
-        return _Shape.SEQUENCE, kind is not tuple, ()
+        return _TypeCategory.SEQUENCE, kind is not tuple, ()
     if kind.__module__.startswith(_SUPPORTED_PACKAGES):
         if kind.__bases__ == (tuple,) and hasattr(kind, "_fields"):
-            return _Shape.SEQUENCE, False, ()
+            return _TypeCategory.SEQUENCE, False, ()
         if kind.__bases__ == (object,):
             is_immutable = (
                 issubclass(kind, _IMMUTABLE_TYPES) or kind.__module__ == messages.__name__
             )
-            return _Shape.OBJECT, not is_immutable, tuple(getattr(kind, "__slots__", ()))
+            return _TypeCategory.OBJECT, not is_immutable, tuple(getattr(kind, "__slots__", ()))
     raise TypeError(
         f"cannot fingerprint an object of type {kind.__module__}.{kind.__qualname__}:"
         f" add support for it to {__name__}"
@@ -79,7 +79,7 @@ class FingerprintTable:
     """The table of terms. Fingerprints from different tables are not comparable."""
 
     def __init__(self) -> None:
-        self._terms: list[_Term] = []
+        self._interned_values: list[_InternedValue] = []
         self._index: dict[tuple[type, Any, tuple[Fingerprint, ...]], Fingerprint] = {}
         # One instance of each deeply immutable term is shared by all rebuilt objects. The table
         # keeps it alive, so its ``id`` identifies it, and it is never traversed again.
@@ -98,7 +98,7 @@ class FingerprintTable:
         """Return an object with this fingerprint. Its mutable parts are new."""
         if fingerprint in self._shared_instances:
             return self._shared_instances[fingerprint]
-        return self._build(self._terms[fingerprint], [])
+        return self._build(self._interned_values[fingerprint], [])
 
     def permute_voters(
         self,
@@ -115,7 +115,7 @@ class FingerprintTable:
             memo: The caller's cache of results for this permutation.
         """
         if fingerprint not in memo:
-            kind, label, children = self._terms[fingerprint]
+            kind, label, children = self._interned_values[fingerprint]
             if kind is Voter:
                 memo[fingerprint] = self.fingerprint(names[self._shared_instances[fingerprint]])
             elif kind is Configuration or not children:
@@ -127,19 +127,19 @@ class FingerprintTable:
 
     def _visit(self, value: Any, visit_order: dict[int, int]) -> Fingerprint:
         kind: type = type(value)
-        shape, is_mutable, slots = _classify(kind)
-        if shape is _Shape.ATOM:
+        category, is_mutable, slots = _classify_type(kind)
+        if category is _TypeCategory.ATOM:
             return self._intern(kind, repr(value), [], value)
         if is_mutable:
             if id(value) in visit_order:
                 return self._intern(_BackReference, visit_order[id(value)], [])
             visit_order[id(value)] = len(visit_order)
         label: Any = None
-        if shape is _Shape.OBJECT:
+        if category is _TypeCategory.OBJECT:
             fields = getattr(value, "__dict__", {})
             label = (*slots, *fields)
             items = [getattr(value, name) for name in label]
-        elif shape is _Shape.MAPPING:
+        elif category is _TypeCategory.MAPPING:
             items = [each for pair in value.items() for each in pair]
         else:
             items, label = value, value.maxlen if kind is deque else None
@@ -157,41 +157,41 @@ class FingerprintTable:
         key = (kind, label, tuple(children))
         fingerprint = self._index.get(key)
         if fingerprint is None:
-            term = _Term(*key)
-            fingerprint = self._index[term] = len(self._terms)
-            self._terms.append(term)
-            shape, is_mutable, _ = _classify(kind)
+            interned_value = _InternedValue(*key)
+            fingerprint = self._index[interned_value] = len(self._interned_values)
+            self._interned_values.append(interned_value)
+            category, is_mutable, _ = _classify_type(kind)
             if not is_mutable and all(child in self._shared_instances for child in children):
-                shared = atom if shape is _Shape.ATOM else self._build(term, [])
+                shared = atom if category is _TypeCategory.ATOM else self._build(interned_value, [])
                 self._shared_instances[fingerprint] = shared
                 self._fingerprint_by_id[id(shared)] = fingerprint
         return fingerprint
 
-    def _build(self, term: _Term, built_objects: list[Any]) -> Any:
-        kind: Any = term.kind
+    def _build(self, interned_value: _InternedValue, built_objects: list[Any]) -> Any:
+        kind: Any = interned_value.kind
         if kind is _BackReference:
-            return built_objects[term.label]
-        shape, is_mutable, _ = _classify(kind)
+            return built_objects[interned_value.label]
+        category, is_mutable, _ = _classify_type(kind)
         value: Any = None
-        if shape is _Shape.OBJECT:
+        if category is _TypeCategory.OBJECT:
             value = object.__new__(kind)
         elif is_mutable:
-            value = deque(maxlen=term.label) if kind is deque else kind()
+            value = deque(maxlen=interned_value.label) if kind is deque else kind()
         if is_mutable:
             built_objects.append(value)  # before its children, in the order of ``_visit``
-        shared, terms = self._shared_instances, self._terms
+        shared, terms = self._shared_instances, self._interned_values
         items = [
             shared[c] if c in shared else self._build(terms[c], built_objects)
-            for c in term.children
+            for c in interned_value.children
         ]
-        if shape is _Shape.OBJECT:
-            for name, item in zip(term.label, items, strict=True):
+        if category is _TypeCategory.OBJECT:
+            for name, item in zip(interned_value.label, items, strict=True):
                 object.__setattr__(value, name, item)
         elif not is_mutable:
             return frozenset(items) if kind is frozenset else tuple.__new__(kind, items)
-        elif shape is _Shape.MAPPING:
+        elif category is _TypeCategory.MAPPING:
             dict.update(value, zip(items[::2], items[1::2], strict=True))
-        elif shape is _Shape.SET:
+        elif category is _TypeCategory.SET:
             value.update(items)
         else:
             value.extend(items)

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from jepsen_like.explore.bounds import Bounds
 from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants import ObservedNodeState, require, votes
-from jepsen_like.sim.invariants.ledger import Ledger
+from jepsen_like.sim.invariants.ledger import ConsensusLedger
 from jepsen_like.sim.invariants.timeline import ConfigurationTimeline
 from paxos.core.consensus.agreement import Agreement
 from paxos.core.consensus.records import (
@@ -54,21 +54,21 @@ class Fact(NamedTuple):
     content: Any
 
 
-def check_ledger(facts: Iterable[Fact], bounds: Bounds, last_node: Voter) -> None:
-    """Check the proposals, votes and decisions of all nodes. ``last_node`` took the last step."""
+def check_global_invariants(facts: Iterable[Fact], bounds: Bounds, acting_node: Voter) -> None:
+    """Check the proposals, votes and decisions of all nodes. ``acting_node`` took the last step."""
 
     def order(fact: Fact) -> tuple[object, ...]:
         # Slots come first, because the values chosen earlier determine the voters of a slot.
         entry = fact.content
         stage = (Accept, AcceptedRecord, DecidedRecord).index(type(entry))
-        return entry.slot, stage, getattr(entry, "ballot", ()), fact.sender or last_node
+        return entry.slot, stage, getattr(entry, "ballot", ()), fact.sender or acting_node
 
-    ledger = Ledger(
+    ledger = ConsensusLedger(
         ConfigurationTimeline(bounds.initial_configuration, bounds.alpha, _COVERAGE_COUNTERS),
         _COVERAGE_COUNTERS,
     )
     for sender, _, entry in sorted(facts, key=order):
-        node = sender or last_node
+        node = sender or acting_node
         if isinstance(entry, Accept):
             ledger.on_proposal(node.node, entry)
         elif isinstance(entry, AcceptedRecord):
@@ -83,24 +83,24 @@ class StepChecker:
     Args:
         me: The node.
         agreement: Its state before the step.
-        log: Its records, of which the first ``durable_count`` are durable.
-        durable_count: See ``log``.
+        log: Its records, of which the first ``durable_record_count`` are durable.
+        durable_record_count: See ``log``.
     """
 
     def __init__(
-        self, me: Voter, agreement: Agreement, log: Sequence[Record], durable_count: int
+        self, me: Voter, agreement: Agreement, log: Sequence[Record], durable_record_count: int
     ) -> None:
         self._me = me
         self._agreement = agreement
         self._facts: list[Fact] = []
-        self._prev_decided_through = self._applied_through = agreement.learner.decided_through
+        self._prev_decided_through = self._last_applied_slot = agreement.learner.decided_through
         self._history = ObservedNodeState(me, promised=agreement.acceptor.promised)
-        for record in log[:durable_count]:
+        for record in log[:durable_record_count]:
             self._record_durable(record)
 
     def on_restart(self) -> None:
         """Check that the node recovered its ballots. ``on_send`` checks its accepted values."""
-        self._prev_decided_through = self._applied_through = 0
+        self._prev_decided_through = self._last_applied_slot = 0
         votes.check_recovered(self._history, self._agreement)
 
     def on_append(self, record: Record) -> None:
@@ -137,9 +137,14 @@ class StepChecker:
         for slot, value in ready:
             text = "{} applies slot {} after slot {}"
             require(
-                slot == self._applied_through + 1, 5, text, self._me, slot, self._applied_through
+                slot == self._last_applied_slot + 1,
+                5,
+                text,
+                self._me,
+                slot,
+                self._last_applied_slot,
             )
-            self._applied_through = slot
+            self._last_applied_slot = slot
             self._add_entry(DecidedRecord(slot, value))
 
     def finish(self, bounds: Bounds) -> list[Fact]:
@@ -147,7 +152,9 @@ class StepChecker:
         acceptor, through = self._agreement.acceptor, self._agreement.learner.decided_through
         votes.check_in_memory_promise(self._history, acceptor.promised)
         text = "{} has decided through slot {}, but has values only through slot {}"
-        require(through == self._applied_through, 5, text, self._me, through, self._applied_through)
+        require(
+            through == self._last_applied_slot, 5, text, self._me, through, self._last_applied_slot
+        )
         decided = {}
         for slot in acceptor.slots_above(0):
             if (stored := acceptor.entry_at(slot)) is not None and stored.decided:
@@ -190,4 +197,4 @@ class StepChecker:
         if isinstance(record, AcceptedRecord):
             history.durable_votes.add((record.ballot, record.slot))
             history.accepted[record.slot] = (record.ballot, record.value)
-            history.highest_slot = max(history.highest_slot, record.slot)
+            history.highest_accepted_slot = max(history.highest_accepted_slot, record.slot)

@@ -35,7 +35,7 @@ from paxos.core.messages import Accept, Accepted, Decided, Heartbeat, Nack, Prep
 FROZEN_INSTANT = Instant(1.0, 0)
 TIMING = Timing(resend_interval_s=1e-30)
 # Promises arrive too late for their clock readings to be stored, which would record their order.
-LATE_INSTANT = Instant(60.0, 0)
+PROMISE_ARRIVAL_INSTANT = Instant(60.0, 0)
 # Every slot gets its own part of a Promise.
 LIMITS = Limits(promise_bytes_max=1)
 CLIENT_ID = 1
@@ -61,9 +61,9 @@ class Node:
         crashes: How often this node may still crash. Once that is 0, its writes complete at once.
             Without a crash, a slow write only delays messages, which the network does anyway.
         campaign_count: How often it has campaigned.
-        log: Its records, of which the first ``durable_count`` survive a crash.
-        deferred_messages: Messages that wait for an fsync, each with the value of ``durable_count``
-            that it needs.
+        log: Its records, of which the first ``durable_record_count`` survive a crash.
+        deferred_messages: Messages that wait for an fsync, each with the value of
+            ``durable_record_count`` that it needs.
         is_disk_stalled: Whether nothing more becomes durable before the next crash. A step that
             writes behind an unfinished write stalls the disk. If that write is to survive, it can
             complete before the step instead.
@@ -74,11 +74,11 @@ class Node:
         self.crashes = crashes
         self.campaign_count = 0
         self.log: tuple[Record, ...] = (PromisedRecord(BALLOT_ZERO),)
-        self.durable_count = 1
+        self.durable_record_count = 1
         self._start(bounds)
 
     def _start(self, bounds: Bounds) -> Decisions:
-        self.log = self.log[: self.durable_count]
+        self.log = self.log[: self.durable_record_count]
         self.deferred_messages = UnorderedTuple()
         self.is_disk_stalled = False
         self._drop_counts: Counter[str] = Counter()
@@ -103,7 +103,7 @@ class Node:
             Action.RESEND: is_proposer,
             Action.RECONNECT: is_proposer,
             Action.ANNOUNCE: agreement.acceptor.highest > 0,
-            Action.SYNC: self.durable_count < len(self.log),
+            Action.SYNC: self.durable_record_count < len(self.log),
             Action.CRASH: self.crashes > 0,
         }
         return [action for action in Action if enabled_by_action[action]]
@@ -134,7 +134,7 @@ class Node:
         if event is Action.CRASH:
             self.crashes -= 1
             decisions = self._start(bounds)
-        checker = StepChecker(self.me, self.agreement, self.log, self.durable_count)
+        checker = StepChecker(self.me, self.agreement, self.log, self.durable_record_count)
         if event is Action.CRASH:
             checker.on_restart()
         elif event is Action.SYNC:
@@ -152,24 +152,24 @@ class Node:
         self.agreement.proposer.forget(CLIENT_ID)
         self.agreement.proposer.submit_change(None)
         self._drop_counts.clear()  # statistics, which the core never reads
-        if self.durable_count < len(self.log) and any(
+        if self.durable_record_count < len(self.log) and any(
             isinstance(e, Persist) and e.records for e in out
         ):
             self.is_disk_stalled, self.log, self.deferred_messages = (
                 True,
-                self.log[: self.durable_count],
+                self.log[: self.durable_record_count],
                 UnorderedTuple(),
             )
         for effect in out:
             self._execute(effect, checker)
-        while not self.crashes and self.durable_count < len(self.log):
+        while not self.crashes and self.durable_record_count < len(self.log):
             self._sync(checker)
         facts = checker.finish(bounds)
         if not self.crashes:
             # No recovery will read the log again, so keep only what the invariants read.
             kept = [r for r in self.log if isinstance(r, IssuedRecord | AcceptedRecord)]
             self.log = (*kept, PromisedRecord(self.agreement.acceptor.promised))
-            self.durable_count = len(self.log)
+            self.durable_record_count = len(self.log)
         return facts
 
     def _perform_action(self, action: Action, bounds: Bounds, out: list[Effect]) -> None:
@@ -204,7 +204,7 @@ class Node:
                 self._stop_if_preempted()
                 return None
             case Promise():
-                return agreement.on_promise(sender, message, LATE_INSTANT)
+                return agreement.on_promise(sender, message, PROMISE_ARRIVAL_INSTANT)
             case Accept():
                 if not agreement.on_accept(sender, message, BALLOT_ZERO, out):
                     return None
@@ -239,14 +239,14 @@ class Node:
 
     def _sync(self, checker: StepChecker) -> None:
         """Make one more record durable, so that a crash can keep any prefix of the log."""
-        self.durable_count += 1
-        checker.on_sync(self.log[self.durable_count - 1])
+        self.durable_record_count += 1
+        checker.on_sync(self.log[self.durable_record_count - 1])
         self._send_deferred_messages(checker)
 
     def _send_deferred_messages(self, checker: StepChecker) -> None:
         for required, to, message in self.deferred_messages:
-            if required <= self.durable_count:
+            if required <= self.durable_record_count:
                 checker.on_send(to, message)
         self.deferred_messages = UnorderedTuple(
-            each for each in self.deferred_messages if each[0] > self.durable_count
+            each for each in self.deferred_messages if each[0] > self.durable_record_count
         )

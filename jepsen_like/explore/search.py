@@ -56,27 +56,27 @@ def search(bounds: Bounds, seconds: float, memory_bytes: float) -> Result:
         memory_bytes: The limit on the peak resident memory of this process.
     """
     check_limits = partial(_exceeded_limit, time.monotonic() + seconds, memory_bytes)
-    space = StateSpace(bounds)
-    result = visit_states(space, check_limits)
+    state_space = StateSpace(bounds)
+    result = visit_states(state_space, check_limits)
     if result.violation is not None or result.exceeded_limit is not None:
         return result
-    for had_effect in space.deliver_stale_promises():
+    for had_effect in state_space.deliver_stale_promises():
         if had_effect:
-            return visit_states(StateSpace(bounds, discard_stale=False), check_limits)
+            return visit_states(StateSpace(bounds, discard_stale_promises=False), check_limits)
         if limit := check_limits():
             return replace(result, exceeded_limit=limit)
     return result
 
 
-def visit_states(space: StateSpace, check_limits: Callable[[], str | None]) -> Result:
+def visit_states(state_space: StateSpace, check_limits: Callable[[], str | None]) -> Result:
     """Visit the states in the order of their depth, until ``check_limits`` names a limit."""
     # Only the keys are canonical. Each link holds states that were really reached, so a trace needs
     # no renaming.
     shortest_paths: dict[State, _PathNode] = {}
     queues: defaultdict[int, list[_PathNode]] = defaultdict(list)  # by depth
-    for state in space.initial():
+    for state in state_space.initial():
         link = _PathNode(0, state, None, 0, Move((), 0, 0))
-        if shortest_paths.setdefault(space.canonical(state), link) is link:
+        if shortest_paths.setdefault(state_space.canonicalize(state), link) is link:
             queues[0].append(link)
     depth = 0
     while queues:
@@ -84,18 +84,20 @@ def visit_states(space: StateSpace, check_limits: Callable[[], str | None]) -> R
         for link in queues.pop(depth):
             if limit := check_limits():
                 return Result(len(shortest_paths), depth, exceeded_limit=limit)
-            violation = link.move.violation or space.violation(link.state, link.node_index)
+            violation = link.move.violation or state_space.violation(link.state, link.node_index)
             if violation is not None:
-                return Result(len(shortest_paths), depth, violation, _format_trace(space, link))
-            if shortest_paths[space.canonical(link.state)] is not link:
+                return Result(
+                    len(shortest_paths), depth, violation, _format_trace(state_space, link)
+                )
+            if shortest_paths[state_space.canonicalize(link.state)] is not link:
                 continue  # a shorter path was found after this one
-            for node_index, move, state in space.successors(link.state):
+            for node_index, move, state in state_space.successors(link.state):
                 next_depth = depth + len(move.events)
                 if move.violation is not None:
                     queues[next_depth].append(_PathNode(next_depth, state, link, node_index, move))
                 elif (known := shortest_paths.get(state)) is None or next_depth < known.depth:
-                    state = space.apply_silent_steps(state)
-                    key = space.canonical(state)
+                    state = state_space.apply_silent_steps(state)
+                    key = state_space.canonicalize(state)
                     if (known := shortest_paths.get(key)) is None or next_depth < known.depth:
                         shortest_paths[key] = _PathNode(next_depth, state, link, node_index, move)
                         queues[next_depth].append(shortest_paths[key])
@@ -106,11 +108,11 @@ def _exceeded_limit(deadline: float, memory_bytes: float) -> str | None:
     if time.monotonic() >= deadline:
         return "time"
     unit = 1 if sys.platform == "darwin" else 1024
-    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit
-    return "memory" if peak >= memory_bytes else None
+    peak_rss_bytes = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit
+    return "memory" if peak_rss_bytes >= memory_bytes else None
 
 
-def _format_trace(space: StateSpace, link: _PathNode) -> tuple[str, ...]:
+def _format_trace(state_space: StateSpace, link: _PathNode) -> tuple[str, ...]:
     """Describe the steps that lead to ``link``, and the silent steps that they need."""
     steps: list[tuple[int, Bitset]] = []
     while link.parent is not None:
@@ -121,37 +123,37 @@ def _format_trace(space: StateSpace, link: _PathNode) -> tuple[str, ...]:
         tuple[int, Bitset, Bitset, bool]
     ] = []  # node index, event, new facts, whether silent
     for node_index, event in steps:
-        step = space.step(nodes[node_index], event)
+        step = state_space.step(nodes[node_index], event)
         executed_steps.append((node_index, event, step.facts & ~facts, False))
         nodes[node_index], facts = step.node, facts | step.facts
         before = None
         while facts != before:
             before = facts
             for index, node in enumerate(nodes):
-                for each in space.events(node, space.inbox((facts,), index)):
-                    step = space.step(node, each)
+                for each in state_space.events(node, state_space.inbox((facts,), index)):
+                    step = state_space.step(node, each)
                     if step.node == node and step.facts & ~facts:
                         executed_steps.append((index, each, step.facts & ~facts, True))
                         facts |= step.facts
-    required_facts, kept = space.ledger, []
-    for node_index, event, new, is_silent in reversed(executed_steps):
-        if not is_silent or new & required_facts:
-            kept.append((node_index, event, new))
+    required_facts, kept = state_space.ledger, []
+    for node_index, event, new_facts, is_silent in reversed(executed_steps):
+        if not is_silent or new_facts & required_facts:
+            kept.append((node_index, event, new_facts))
             required_facts |= event
     lines = []
-    for number, (node_index, event, new) in enumerate(reversed(kept), 1):
-        cause = space.item_by_bit[event]
+    for number, (node_index, event, new_facts) in enumerate(reversed(kept), 1):
+        cause = state_space.item_by_bit[event]
         if isinstance(cause, Fact):
             text = f"receives {cause.content} from {cause.sender or 'a peer'}"
         else:
             text = cause.value
-        lines.append(f"{number:3}. {space.bounds.nodes[node_index]} {text}")
-        results = (space.item_by_bit[bit] for bit in iter_bits(new & required_facts))
-        lines += [f"       {_describe(each)}" for each in results if isinstance(each, Fact)]
+        lines.append(f"{number:3}. {state_space.bounds.nodes[node_index]} {text}")
+        results = (state_space.item_by_bit[bit] for bit in iter_bits(new_facts & required_facts))
+        lines += [f"       {_describe_fact(each)}" for each in results if isinstance(each, Fact)]
     return tuple(lines)
 
 
-def _describe(fact: Fact) -> str:
+def _describe_fact(fact: Fact) -> str:
     content = fact.content
     if fact.to is not None:
         return f"sends {content} to {fact.to}"

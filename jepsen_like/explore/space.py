@@ -30,7 +30,7 @@ from typing import NamedTuple
 
 from jepsen_like.explore.bounds import Bounds
 from jepsen_like.explore.fingerprints import Fingerprint, FingerprintTable
-from jepsen_like.explore.invariants import Fact, check_ledger
+from jepsen_like.explore.invariants import Fact, check_global_invariants
 from jepsen_like.explore.node import Action, Node
 from jepsen_like.sim.invariants import Violation
 
@@ -70,14 +70,14 @@ class StateSpace:
 
     Args:
         bounds: The cluster and its limits.
-        discard_stale: Whether to discard stale promises.
+        discard_stale_promises: Whether to discard stale promises.
 
     Attributes:
         item_by_bit: The action or fact that each bit stands for.
         ledger: The facts that are not messages.
     """
 
-    def __init__(self, bounds: Bounds, discard_stale: bool = True) -> None:
+    def __init__(self, bounds: Bounds, discard_stale_promises: bool = True) -> None:
         self.bounds = bounds
         self.table = FingerprintTable()
         self.item_by_bit: dict[Bitset, Action | Fact] = {}
@@ -86,7 +86,7 @@ class StateSpace:
         self._inbox_masks = [0] * len(bounds.nodes)  # the messages to each node
         self._outbox_masks = [0] * len(bounds.nodes)  # the facts that each node may add
         self._campaign_bit = self._get_bit(self.table.fingerprint(Action.CAMPAIGN))
-        self._discard_stale = discard_stale
+        self._discard_stale_promises = discard_stale_promises
         self._stale_promises: dict[tuple[Fingerprint, Bitset], Bitset] = {}  # by node and inbox
         self._successors: defaultdict[Fingerprint, set[Fingerprint]] = defaultdict(set)
         self._symmetries = list(bounds.symmetries())
@@ -96,11 +96,11 @@ class StateSpace:
         # The caches belong to the instance, so that they are freed with it.
         self.step = cache(self._step)
         self._cached_node: Callable[[Fingerprint], Node] = lru_cache(1024)(self.table.rebuild)
-        self._cached_summary = cache(self._summarize)
+        self._cached_node_summary = cache(self._summarize_node)
         self._cached_silent_facts = cache(self._find_silent_facts)
         self._cached_steps = cache(self._find_steps)
         self._cached_moves = cache(self._find_moves)
-        self._cached_verdict = cache(self._check_ledger)
+        self._cached_verdict = cache(self._check_global_invariants)
         self._cached_permute_facts = cache(self._permute_facts)
 
     def initial(self) -> Iterator[State]:
@@ -121,13 +121,13 @@ class StateSpace:
 
     def events(self, node: Fingerprint, inbox: Bitset) -> Iterator[Bitset]:
         """Yield the actions and messages that a node can handle, whatever the campaign limit."""
-        return iter_bits(self._cached_summary(node)[0] | inbox)
+        return iter_bits(self._cached_node_summary(node)[0] | inbox)
 
     def successors(self, state: State) -> Iterator[tuple[int, Move, State]]:
         """Yield each move, with its node's index and the resulting state, not yet saturated."""
         *nodes, facts = state
         ballots_exhausted = (
-            sum([self._cached_summary(node)[1] for node in nodes]) >= self.bounds.ballots
+            sum([self._cached_node_summary(node)[1] for node in nodes]) >= self.bounds.ballots
         )
         for node_index, node in enumerate(nodes):
             before, after = nodes[:node_index], nodes[node_index + 1 :]
@@ -146,7 +146,7 @@ class StateSpace:
             before = facts
             for node_index, node in enumerate(nodes):
                 facts |= self._cached_silent_facts(node, facts & self._inbox_masks[node_index])
-        if self._discard_stale:
+        if self._discard_stale_promises:
             for node_index, node in enumerate(nodes[: self.bounds.proposers]):
                 facts &= ~self._find_stale_promises(node, facts & self._inbox_masks[node_index])
         return state if facts == state[-1] else (*nodes, facts)
@@ -179,7 +179,7 @@ class StateSpace:
         """Check the invariants that concern several nodes, after one node has moved."""
         return self._cached_verdict(state[-1] & self.ledger, node_index)
 
-    def canonical(self, state: State) -> State:
+    def canonicalize(self, state: State) -> State:
         """Return the least of the states that differ from this one only by a symmetry."""
         min_state = state
         for number, names in enumerate(self._symmetries):
@@ -225,7 +225,7 @@ class StateSpace:
                     self._outbox_masks[node_index] |= bit if item.sender in (node, None) else 0
         return self._bit_by_fingerprint[fingerprint]
 
-    def _summarize(self, fingerprint: Fingerprint) -> tuple[Bitset, int]:
+    def _summarize_node(self, fingerprint: Fingerprint) -> tuple[Bitset, int]:
         """Return a node's possible actions, and how often it has campaigned."""
         node = self._cached_node(fingerprint)
         actions = sum(
@@ -307,11 +307,11 @@ class StateSpace:
                             moves.append(move._replace(facts=new & ~self._campaign_bit))
         return moves
 
-    def _check_ledger(self, ledger: Bitset, node_index: int) -> Violation | None:
+    def _check_global_invariants(self, ledger: Bitset, node_index: int) -> Violation | None:
         entries = [self.item_by_bit[bit] for bit in iter_bits(ledger)]
         try:
             facts = [each for each in entries if isinstance(each, Fact)]
-            check_ledger(facts, self.bounds, self.bounds.nodes[node_index])
+            check_global_invariants(facts, self.bounds, self.bounds.nodes[node_index])
         except Violation as violation:
             return violation
         return None

@@ -13,7 +13,7 @@ from jepsen_like.formation_sim.disk import Log
 from paxos.core.config import Configuration
 from paxos.core.consensus.membership import change_error
 from paxos.core.ids import Voter
-from paxos.formation.messages import View
+from paxos.formation.messages import ClusterView
 
 LogsByVoter = Mapping[Voter, Log]
 """The open logs of a cluster's nodes that can reach each other."""
@@ -50,13 +50,13 @@ class Cluster:
         """Return whether these nodes include a majority of the voters."""
         return self.latest.quorums.is_phase2(set(voters) & self.latest.quorums.voters)
 
-    def view(self, me: Voter, log: Log, running: LogsByVoter) -> View:
+    def view(self, me: Voter, log: Log, running: LogsByVoter) -> ClusterView:
         """Return what a node knows. One that is cut off, or not a member, knows no leader."""
         configuration = self.history[log.length]
         has_leader = self.leader in running and me in running and me in self.latest.everyone
         leader = self.leader.node if self.leader and has_leader else 0
         peers = [each.node for each in running if each != me and each in configuration.everyone]
-        return View(me.node, configuration, leader, True, tuple(peers), log.length)
+        return ClusterView(me.node, configuration, leader, True, tuple(peers), log.length)
 
     def advance(self, running: LogsByVoter, rng: Random) -> bool:
         """Elect a leader if needed, and let the members catch up. Return whether there is one."""

@@ -39,15 +39,15 @@ class Disk:
 
     Args:
         mounted_at: The step at which it was put in place.
-        crash_point: Called at each crash point with its name. It may raise ``Crash``.
+        on_crash_point: Called at each crash point with its name. It may raise ``Crash``.
 
     Attributes:
         cluster_ids: The ID of every cluster that it was ever bound to.
     """
 
-    def __init__(self, mounted_at: int, crash_point: Callable[[str], None]) -> None:
+    def __init__(self, mounted_at: int, on_crash_point: Callable[[str], None]) -> None:
         self.mounted_at = mounted_at
-        self._crash_point = crash_point
+        self._on_crash_point = on_crash_point
         self.texts: dict[str, str] = {}
         self.logs: dict[str, Log] = {}
         self.cluster_ids: set[str] = set()
@@ -93,14 +93,14 @@ class Disk:
         """See ``NodeFileSystem``."""
         with self._durable_write("creating a log"):
             log = self.logs[file.node(node).data] = Log()
-            self._crash_point("while creating a log")
+            self._on_crash_point("while creating a log")
             log.identity = file.identity(node)
 
     @contextmanager
     def _durable_write(self, operation: str) -> Iterator[None]:
-        self._crash_point(f"before {operation}")
+        self._on_crash_point(f"before {operation}")
         yield
-        self._crash_point(f"after {operation}")
+        self._on_crash_point(f"after {operation}")
 
 
 @lru_cache(maxsize=64)

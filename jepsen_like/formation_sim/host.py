@@ -48,7 +48,7 @@ class Process:
         directory = self.directory
         match step:
             case Bind(record):
-                directory.bind(record)
+                directory.bind_to_cluster(record)
             case Install():
                 directory.install(step)
             case Replaced():

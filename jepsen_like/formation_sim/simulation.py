@@ -36,7 +36,7 @@ REQUIRED_EVENTS: Final = (
 
 def simulate(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
     """Run one seed. The same seed gives the same run."""
-    run = _Run(World(Random(seed), trace))
+    run = _SimulationRun(World(Random(seed), trace))
     try:
         run.inject_faults()
         run.heal()
@@ -54,7 +54,7 @@ def summary(hits: Counter[str]) -> str:
     )
 
 
-class _Run:
+class _SimulationRun:
     def __init__(self, world: World) -> None:
         self.world, rng = world, world.rng
         self._rng = rng
@@ -172,7 +172,7 @@ class _Run:
             host.disk = world.new_disk()
         host.process = None
         self._fault_count += 1
-        world.new_ids_max += 1
+        world.new_node_ids_max += 1
         world.record(kind, host)
 
     def _change_membership(self, host: Host, name: str, cluster: Cluster) -> None:
@@ -182,7 +182,7 @@ class _Run:
             return
         if self._size in (1, 3) and self._rng.random() < 0.5:
             world.add_hosts(self._size + 2)
-            world.new_ids_max += 2
+            world.new_node_ids_max += 2
             world.record("growth")
         elif self._size > 1 and host.process:
             target = plans.without_members(cluster.latest, [host.process.voter.node])

@@ -11,7 +11,7 @@ from jepsen_like.formation_sim.consensus import Cluster, LogsByVoter, Violation
 from jepsen_like.formation_sim.disk import Crash, Disk, Log
 from jepsen_like.formation_sim.host import Host, Process
 from paxos.core.ids import Voter
-from paxos.formation.messages import Answer, View, decode_response, encode_response
+from paxos.formation.messages import ClusterView, ProbeResponse, decode_response, encode_response
 from paxos.formation.rules import Bind, Formation, Placement, Propose, Wait
 from paxos.storage.base import StorageError
 
@@ -33,7 +33,7 @@ class World:
 
     Attributes:
         crash_rate: The probability of a crash at each crash point of a durable write.
-        new_ids_max: How many node IDs the faults and new hosts so far justify.
+        new_node_ids_max: How many node IDs the faults and new hosts so far justify.
         removed: The URL and disk of the node that an operator has removed, if any.
         after_write: Called after a host has made a durable step.
     """
@@ -48,11 +48,13 @@ class World:
         self.probes: list[Probe] = []
         self.proposals: list[tuple[str, Propose]] = []
         self.crash_rate = 0.0
-        self.new_ids_max = 0
+        self.new_node_ids_max = 0
         self.removed: tuple[str, Disk] | None = None
         self.after_write: Callable[[Host], None] = lambda _: None
-        self._created_at: dict[str, int] = {}  # when each cluster's record was written
-        self._disks: dict[int, Disk] = {}  # by the incarnation that has proposed from it
+        self._cluster_created_at: dict[str, int] = {}  # when each cluster's record was written
+        self._disk_by_incarnation: dict[
+            int, Disk
+        ] = {}  # by the incarnation that has proposed from it
         self._has_rejoined = False  # whether another disk has joined at the removed URL
         self._open_logs: dict[tuple[str, Voter], Log] = {}
 
@@ -72,10 +74,10 @@ class World:
         """Return an empty disk."""
         return Disk(self.now, self._maybe_crash)
 
-    def _maybe_crash(self, point: str) -> None:
-        is_rare = point.endswith("renaming a log")
-        if self.rng.random() < self.crash_rate * (4 if is_rare else 1):
-            raise Crash(point)
+    def _maybe_crash(self, crash_point: str) -> None:
+        is_rare_crash_point = crash_point.endswith("renaming a log")
+        if self.rng.random() < self.crash_rate * (4 if is_rare_crash_point else 1):
+            raise Crash(crash_point)
 
     # --- processes --------------------------------------------------------------------------------
 
@@ -86,7 +88,7 @@ class World:
                 host.process = Process(host.disk, host.placement, self.rng)
                 self._check_open_log(host.process)
             elif not host.process.has_exited:
-                self._decide(host, host.process)
+                self._run_formation_step(host, host.process)
         except Crash as crash:
             self.record(f"crash {crash}", host)
             host.process = None
@@ -94,8 +96,8 @@ class World:
             self.record("the node refuses to start", f"{host} ({error})")
             host.process = None
 
-    def _decide(self, host: Host, process: Process) -> None:
-        formation, view = process.formation, self._view(process)
+    def _run_formation_step(self, host: Host, process: Process) -> None:
+        formation, view = process.formation, self._cluster_view(process)
         if view is not None and not process.directory.is_joining:
             me = view.configuration.member(view.node)
             if view.leader and me and me.url:
@@ -103,18 +105,18 @@ class World:
         step = formation.decide(view)
         if isinstance(step, Propose | Wait):
             if isinstance(step, Propose) and not host.is_partitioned:
-                self._disks[process.voter.incarnation] = host.disk
+                self._disk_by_incarnation[process.voter.incarnation] = host.disk
                 self.proposals.append((process.cluster, step))
                 formation.forget_leader()
             probed_urls = [each.url for each in self.probes if each.formation is formation]
-            for url in formation.targets(view):
+            for url in formation.urls_to_probe(view):
                 if url not in probed_urls:
                     probe = Probe(host, formation, url, formation.epoch, formation.may_bootstrap)
                     self.probes.append(probe)
             return
         self.record(type(step).__name__.lower(), host)
         if isinstance(step, Bind):
-            self._created_at.setdefault(step.record.cluster, self.now)
+            self._cluster_created_at.setdefault(step.record.cluster, self.now)
         process.execute(step)
         self._check_open_log(process)
         self.after_write(host)
@@ -128,7 +130,7 @@ class World:
             if each and each.log and each.cluster == cluster and not each.has_exited
         }
 
-    def _view(self, process: Process) -> View | None:
+    def _cluster_view(self, process: Process) -> ClusterView | None:
         if process.log is None:
             return None
         running = self.running(process.cluster)
@@ -158,7 +160,9 @@ class World:
         if process.log is None:
             return encode_response(process.formation.answer(may_bootstrap=probe.may_bootstrap))
         incarnation, record, _ = process.directory.me
-        return encode_response(Answer(probe.url, incarnation, (), record, self._view(process)))
+        return encode_response(
+            ProbeResponse(probe.url, incarnation, (), record, self._cluster_view(process))
+        )
 
     def propose(self, name: str, step: Propose) -> None:
         """Let a request for a membership change reach the leader."""
@@ -167,12 +171,12 @@ class World:
             return
         self.record(" ".join(step.text.split()[:3]), f"{name} ({step.text})")
         used = cluster.latest.next_node - cluster.history[0].next_node
-        if used > self.new_ids_max:
-            raise Violation("one ID per lost disk", f"{used} IDs for {self.new_ids_max} disks")
+        if used > self.new_node_ids_max:
+            raise Violation("one ID per lost disk", f"{used} IDs for {self.new_node_ids_max} disks")
         if self.removed is not None and not self._has_rejoined:
             url, disk = self.removed
             for member in (each for each in step.configuration.members if each.url == url):
-                if self._disks.get(member.incarnation) is disk:
+                if self._disk_by_incarnation.get(member.incarnation) is disk:
                     raise Violation("a removal lasts", f"{url} came back with the same disk")
                 # An empty disk joins as a new node, which the old disk may then replace.
                 self._has_rejoined = True
@@ -205,7 +209,7 @@ class World:
                 was_in_old_cluster = other in disk.cluster_ids or (
                     member.url in old_urls and not disk.mounted_at
                 )
-                if was_in_old_cluster and disk.mounted_at < self._created_at[name]:
+                if was_in_old_cluster and disk.mounted_at < self._cluster_created_at[name]:
                     raise Violation(
                         "one cluster",
                         f"{other} and {name} have both served, although {member.url} has its disk",

@@ -208,7 +208,7 @@ class ClusterTest:
         self._faults = tuple(faults)
         self._nodes_max = nodes_max
         self._clients_max = clients_max
-        self._examples = examples
+        self._example_count = examples
         self._use_subprocesses = elsewhere
         self._invariant = None if invariant is None else Invariant(invariant)
         self._describe = describe
@@ -223,8 +223,8 @@ class ClusterTest:
                 conclusion.
         """
         __tracebackhide__ = True
-        releases = filter(None, (self._machine, self._upgrade_from))
-        with properties.use_formatters(self._describe, make_formatter(*releases)):
+        machine_factories = filter(None, (self._machine, self._upgrade_from))
+        with properties.use_formatters(self._describe, make_formatter(*machine_factories)):
             self._run()
 
     def _run(self) -> None:
@@ -256,11 +256,17 @@ class ClusterTest:
         )
         name = f"{self.options.test or self._machine.__module__} {self.name}"
         failure, self.tally = search(
-            name, strategy, sources, stages, iter_restore_variants, self._examples, self.options
+            name,
+            strategy,
+            sources,
+            stages,
+            iter_restore_variants,
+            self._example_count,
+            self.options,
         )
-        crashes.warn(self.name, self.tally.crashes.values())
+        crashes.warn_about_crashes(self.name, self.tally.crashes.values())
         if failure is not None:
-            self._add_cause(failure.run, location)
+            self._add_divergence_cause(failure.run, location)
             raise self._failure_error(subject, failure.run, _format_search_summary(failure))
         gaps = failure_text.coverage_gaps(
             self.tally,
@@ -316,19 +322,23 @@ class ClusterTest:
     ) -> list[Stage]:
         history_check = HistoryCheck(subject)
         run_on_cluster = partial(run_scenario, subject=subject)
-        standalone = partial(run_standalone, factory=at_newest(self._machine), location=location)
-        determinism = DeterminismCheck(at_newest(self._machine))
+        run_without_cluster = partial(
+            run_standalone, factory=at_newest(self._machine), location=location
+        )
+        determinism_check = DeterminismCheck(at_newest(self._machine))
         return [
-            Stage(_identity, determinism.wrap(history_check.run)),
-            Stage(insert_midpoint_restore, determinism.wrap(run_on_cluster)),
-            Stage(to_standalone_scenario, determinism.wrap(standalone)),
+            Stage(_identity, determinism_check.wrap(history_check.run)),
+            Stage(insert_midpoint_restore, determinism_check.wrap(run_on_cluster)),
+            Stage(to_standalone_scenario, determinism_check.wrap(run_without_cluster)),
             Stage(_identity, history_check.check_history),
         ]
 
-    def _add_cause(self, run: Run, location: other_processes.FactoryLocation | None) -> None:
+    def _add_divergence_cause(
+        self, run: Run, location: other_processes.FactoryLocation | None
+    ) -> None:
         """Add to the report which environment setting causes a cross-process difference."""
         if run.promise == properties.SAME_ACROSS_PROCESSES and location is not None:
-            cause = other_processes.find_cause(location, *split_requests(run.scenario))
+            cause = other_processes.find_divergence_cause(location, *split_requests(run.scenario))
             run.text += f"; the two processes differ in {cause}"
 
     def _replay(
@@ -343,10 +353,10 @@ class ClusterTest:
         for stage in stages:
             runs.append(stage.evaluate(scenario))
             if runs[-1].promise:
-                self._add_cause(runs[-1], location)
+                self._add_divergence_cause(runs[-1], location)
                 raise self._failure_error(subject, runs[-1], "")
         self.tally = runs[0].tally
-        crashes.warn(self.name, self.tally.crashes.values())
+        crashes.warn_about_crashes(self.name, self.tally.crashes.values())
         sys.stdout.write(failure_text.format_success(self.name, runs[0]) + "\n")
 
     def _failure_error(

@@ -42,7 +42,7 @@ def describe_crash(text: str, error: BaseException) -> Crash:
     return Crash(text, "".join(lines).rstrip(), last.filename, last.lineno or 0)
 
 
-def warn(name: str, crashes: Iterable[Crash]) -> None:
+def warn_about_crashes(name: str, crashes: Iterable[Crash]) -> None:
     """Show a warning for each crash: in pytest's summary, or else on standard error.
 
     A filter can ignore the warning, but not turn it into an error. With ``filterwarnings = error``,

@@ -200,7 +200,7 @@ def check_across_processes(
         raise PropertyViolation(properties.SAME_ACROSS_PROCESSES, text)
 
 
-def find_cause(
+def find_divergence_cause(
     location: FactoryLocation, commands: Sequence[bytes], queries: Sequence[bytes] = ()
 ) -> str:
     """Return a description of the environment setting that changes the results.

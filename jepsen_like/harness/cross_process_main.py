@@ -31,8 +31,8 @@ def shift_clocks(offset_s: float) -> None:
     nanoseconds = int(offset_s * 1e9)
     for name in ("time", "monotonic", "perf_counter"):
         setattr(time, name, _offset_clock(getattr(time, name), offset_s))
-        ns_name = f"{name}_ns"
-        setattr(time, ns_name, _offset_clock(getattr(time, ns_name), nanoseconds))
+        ns_clock_name = f"{name}_ns"
+        setattr(time, ns_clock_name, _offset_clock(getattr(time, ns_clock_name), nanoseconds))
     for name in ("localtime", "gmtime", "ctime"):
         setattr(time, name, _default_to_now(getattr(time, name), time.time))
     for name in ("strftime", "asctime"):

@@ -9,7 +9,7 @@ from jepsen_like.harness.instrumented_machine import (
     MACHINE_NAME,
     InstrumentedMachine,
     LogModel,
-    Position,
+    LogPosition,
 )
 from jepsen_like.harness.instrumented_versions import instrument
 from jepsen_like.harness.oracle import Oracle
@@ -36,7 +36,7 @@ class Deployment:
         self._oracle = oracle
         model = cast("StateMachine", LogModel(oracle))  # a model only applies commands
         self.cluster = Cluster(world, self._new_replica, lambda: {MACHINE_NAME: model})
-        self.cluster.invariants.machines.normalize_error = LogModel.canonical
+        self.cluster.invariants.machines.normalize_error = LogModel.normalize_error
         self._release_by_node = dict.fromkeys(self.cluster.nodes, oracle.old)
         self._replicas: dict[Voter, Replica] = {}
         self._machine_by_node: dict[SimNode, InstrumentedMachine] = {}
@@ -58,12 +58,12 @@ class Deployment:
         )
         return {MACHINE_NAME: self._machine_by_node[node]}
 
-    def _position(self, node: SimNode) -> Position:
-        applied, restoring_through = (
+    def _position(self, node: SimNode) -> LogPosition:
+        applied, restore_slot = (
             self._replicas[node.voter].executor.applied_through,
-            node.facts.restoring_through,
+            node.facts.restoring_snapshot_slot,
         )
-        return Position(max(applied, restoring_through), restoring_through > applied)
+        return LogPosition(max(applied, restore_slot), restore_slot > applied)
 
     def get_machine(self, node: SimNode) -> InstrumentedMachine:
         """Return the state machine of a node's latest process."""

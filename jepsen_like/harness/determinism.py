@@ -54,8 +54,8 @@ class DeterminismCheck:
                     return first
                 self._verified_commands = command_steps(scenario)
             found = run(scenario)
-            rerun = self.run(scenario, REPETITIONS_MAX) if found.promise else found
-            return rerun if rerun.promise else found
+            repeated_snapshot = self.run(scenario, REPETITIONS_MAX) if found.promise else found
+            return repeated_snapshot if repeated_snapshot.promise else found
 
         return run_with_check
 
@@ -137,11 +137,11 @@ class _MachinePair:
     ) -> None:
         self._seeder = seeder
         seeder.reseed()
-        self._first = factory()
+        self._first_machine = factory()
         seeder.reseed()
-        self._second = factory()
+        self._second_machine = factory()
         self._shared_state = shared_state
-        self._state = snapshot_bytes(self._second)
+        self._state = snapshot_bytes(self._second_machine)
         self._compare_states("two fresh state machines have")
 
     def run(self, command: bytes, at: Stamp, results: list[str]) -> None:
@@ -151,12 +151,12 @@ class _MachinePair:
             PropertyViolation: They share state, or their results or snapshots differ.
         """
         self._seeder.reseed()
-        first = _apply(self._first, command, at, results)
+        first = _apply(self._first_machine, command, at, results)
         self._check_isolation(command)
         self._seeder.reseed()
-        second = _apply(self._second, command, at, results)
+        second = _apply(self._second_machine, command, at, results)
         self._seeder.detect_random_use()
-        self._state = snapshot_bytes(self._second)
+        self._state = snapshot_bytes(self._second_machine)
         what = f"apply is not deterministic: on the same state {RequestText(command)}"
         if first != second:
             text = f"{what} returned {first or None} and then {second or None}"
@@ -168,12 +168,12 @@ class _MachinePair:
         self._compare_states(f"{what} led to")
 
     def _check_isolation(self, command: bytes) -> None:
-        before, after = self._state, snapshot_bytes(self._second)
+        before, after = self._state, snapshot_bytes(self._second_machine)
         if before == after:
             return
         self._check_snapshot_stable(after)
         shared = self._shared_state.find_change() or find_shared_attribute(
-            self._first, self._second
+            self._first_machine, self._second_machine
         )
         first_diff, second_diff = diff_snapshots(before, after)
         text = (
@@ -184,7 +184,7 @@ class _MachinePair:
         raise PropertyViolation(properties.NO_SHARED_STATE, text)
 
     def _compare_states(self, what: str) -> None:
-        state = snapshot_bytes(self._first)
+        state = snapshot_bytes(self._first_machine)
         if state != self._state:
             self._check_snapshot_stable(self._state)
             first_diff, second_diff = diff_snapshots(state, self._state)
@@ -193,9 +193,9 @@ class _MachinePair:
 
     def _check_snapshot_stable(self, state: bytes) -> None:
         """Check that a second snapshot of the unchanged state machine still equals ``state``."""
-        rerun = snapshot_bytes(self._second)
-        if rerun != state:
-            first_diff, second_diff = diff_snapshots(state, rerun)
+        repeated_snapshot = snapshot_bytes(self._second_machine)
+        if repeated_snapshot != state:
+            first_diff, second_diff = diff_snapshots(state, repeated_snapshot)
             text = (
                 "snapshot is not deterministic: for the same state it returned"
                 f" {first_diff}, then {second_diff}"

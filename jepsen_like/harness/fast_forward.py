@@ -15,20 +15,20 @@ class TimeOffsetTracker:
     """The offset between replicated time and the state machine's time, by slot."""
 
     def __init__(self) -> None:
-        self._jumps: list[tuple[Slot, int]] = []
+        self._time_jumps: list[tuple[Slot, int]] = []
 
     @property
     def offset_us(self) -> int:
         """The offset for future slots."""
-        return sum(jump for _, jump in self._jumps)
+        return sum(jump for _, jump in self._time_jumps)
 
     def jump(self, after: Slot, microseconds: int) -> None:
         """Advance the time of all slots above ``after``, none of which may be applied yet."""
-        self._jumps.append((after, microseconds))
+        self._time_jumps.append((after, microseconds))
 
     def shift_stamp(self, at: Stamp) -> Stamp:
         """Return the stamp that the state machine sees."""
-        offset = sum(jump for after, jump in self._jumps if at.slot > after)
+        offset = sum(jump for after, jump in self._time_jumps if at.slot > after)
         if not offset:
             return at
         shifted_stamp = Stamp(at.slot, at.position, at.time + offset)

@@ -31,7 +31,7 @@ Link = tuple[int, int]
 """A directed link: (sender, receiver)."""
 FaultStep = Restart | Kill | PowerCut | Cut | Mend | Pause | Resume | ClockJump
 
-_SHAPE_DESCRIPTIONS: dict[Shape, str] = {
+_PARTITION_SHAPE_LABELS: dict[Shape, str] = {
     "isolate": "{0} is cut off from the others",
     "mute": "{0} can receive but not send",
     "deaf": "{0} can send but not receive",
@@ -39,7 +39,7 @@ _SHAPE_DESCRIPTIONS: dict[Shape, str] = {
     "bridge": "the nodes below {0} and those above reach only {0}, not each other",
     "ring": "each node reaches only its two neighbors",
 }
-_MODE_DESCRIPTIONS = {
+_PARTITION_MODE_LABELS = {
     "drop": "messages are lost",
     "hold": "messages are held until the partition heals",
     "break": "connections are closed",
@@ -58,7 +58,9 @@ class FaultInjector:
         self.bands: list[Band] = []
         self._cluster = cluster
         self._partitions: list[tuple[list[Link], network.LinkCut]] = []
-        self._started_at: dict[tuple[str, int], float] = {}  # start time by (fault type, node)
+        self._fault_start_times: dict[
+            tuple[str, int], float
+        ] = {}  # start time by (fault type, node)
 
     def leader(self) -> SimNode | None:
         """Return the leader. If several nodes claim to lead, the highest ballot wins."""
@@ -116,7 +118,7 @@ class FaultInjector:
             return f"{node.voter} is killed, but it was already down"
         suffix = " (the leader)" if node.leading else ""
         self._crash("kill", node, power_cut=False)
-        self._started_at["kill", node.voter.node] = self._cluster.world.now
+        self._fault_start_times["kill", node.voter.node] = self._cluster.world.now
         return f"{node.voter}{suffix} is killed"
 
     def _inject_power_loss(self) -> str:
@@ -142,7 +144,7 @@ class FaultInjector:
             return f"{node.voter} is paused, but it was already {'paused' if node.up else 'down'}"
         node.pause()
         self.injected_counts["pause"] += 1
-        self._started_at["pause", node.voter.node] = self._cluster.world.now
+        self._fault_start_times["pause", node.voter.node] = self._cluster.world.now
         return f"{node.voter}{' (the leader)' if node.leading else ''} is paused"
 
     def _resume(self, node: SimNode) -> str:
@@ -153,7 +155,7 @@ class FaultInjector:
         return f"{node.voter} resumes"
 
     def _end_fault(self, kind: str, node: SimNode) -> None:
-        started_at = self._started_at.pop((kind, node.voter.node), None)
+        started_at = self._fault_start_times.pop((kind, node.voter.node), None)
         if started_at is not None:
             self.bands.append(Band(kind, str(node.voter), started_at, self._cluster.world.now, 1))
 
@@ -177,7 +179,8 @@ class FaultInjector:
         self._cluster.network.cut(cut_links, cut)
         self._partitions.append((cut_links, cut))
         return (
-            f"{_SHAPE_DESCRIPTIONS[step.shape].format(node.voter)}: {_MODE_DESCRIPTIONS[step.mode]}"
+            f"{_PARTITION_SHAPE_LABELS[step.shape].format(node.voter)}:"
+            f" {_PARTITION_MODE_LABELS[step.mode]}"
         )
 
     def _heal_partitions(self) -> str:

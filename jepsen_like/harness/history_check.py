@@ -35,9 +35,12 @@ def check_history(history: Sequence[Entry], factory: Factory) -> Result:
             reads are checked.
         factory: Creates the state machine, whose results must not depend on the ``Stamp``.
     """
-    verbs = {APPLY: Verb(_encode, _decode), QUERY: Verb(_encode, _decode, is_query=True)}
-    model = StateMachineModel(factory, verbs, stamp=stamp_for(factory(), ORIGIN))
-    return check([entry for entry in history if entry.f in verbs], model, CHECK_BUDGET)
+    operation_mappings = {
+        APPLY: Verb(_encode, _decode),
+        QUERY: Verb(_encode, _decode, is_query=True),
+    }
+    model = StateMachineModel(factory, operation_mappings, stamp=stamp_for(factory(), ORIGIN))
+    return check([entry for entry in history if entry.f in operation_mappings], model, CHECK_BUDGET)
 
 
 def ignores_stamps(log: Sequence[Logged], factory: Factory) -> bool:
@@ -64,12 +67,12 @@ class HistoryCheck:
     """
 
     def __init__(self, subject: MachineUnderTest) -> None:
-        self._subject = subject
+        self._machine_under_test = subject
         self._last_run: Run | None = None
 
     def run(self, scenario: Scenario) -> Run:
         """Run a scenario, and cache the run for ``check_history``."""
-        self._last_run = run_scenario(scenario, self._subject)
+        self._last_run = run_scenario(scenario, self._machine_under_test)
         return self._last_run
 
     def check_history(self, scenario: Scenario) -> Run:
@@ -77,7 +80,7 @@ class HistoryCheck:
         run = self._last_run
         if run is None or run.scenario != scenario:
             run = self.run(scenario)
-        factory = at_newest(self._subject.factory)
+        factory = at_newest(self._machine_under_test.factory)
         # The checker has one model, so only ``log_check`` covers a history of two releases.
         if not run.promise and not scenario.upgrades and ignores_stamps(run.log, factory):
             result = check_history(run.history, factory)

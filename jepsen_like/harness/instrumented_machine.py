@@ -54,7 +54,7 @@ def split_command_id(data: bytes) -> tuple[int, bytes]:
     return int.from_bytes(data[:_COMMAND_ID_BYTES], "big"), data[_COMMAND_ID_BYTES:]
 
 
-class Position(NamedTuple):
+class LogPosition(NamedTuple):
     """The slot that a node is applying, or the slot of the snapshot that it is restoring."""
 
     slot: Slot
@@ -76,13 +76,13 @@ class InstrumentedMachine:
         node: str,
         oracle: Oracle,
         reference: ReferenceMachine,
-        position: Callable[[], Position],
+        position: Callable[[], LogPosition],
     ) -> None:
         self.applied = 0
         self._position = position
         self._node = node
         self._oracle = oracle
-        self._reference = reference
+        self._reference_machine = reference
         self._machine = reference.factory()
         self._version = 1
         self._restore_label = ""  # text for failure reports that mentions a restore
@@ -131,11 +131,11 @@ class InstrumentedMachine:
             reason = response.data.decode()
             args: tuple[object, ...] = (self._node, entry, reason, *diff_snapshots(before, after))
             require(after == before, properties.FAILURE_PRESERVES_STATE, text, *args)
-        expected = self._oracle.run(self._reference, entry)
+        expected = self._oracle.run(self._reference_machine, entry)
         property_name = (
             properties.SNAPSHOT_COMPLETE if self._restore_label else properties.SAME_STATE
         )
-        expected_entry = self._reference.log[self.applied].entry
+        expected_entry = self._reference_machine.log[self.applied].entry
         text = "{}{} runs {} where a standalone machine with the same log runs {}"
         require(
             entry.key == expected_entry.key,
@@ -147,7 +147,7 @@ class InstrumentedMachine:
             expected_entry,
         )
         self.applied += 1
-        self._compare(entry, response, expected.answer)
+        self._compare_responses(entry, response, expected.answer)
         text = "after {}, {}{} has the snapshot {}; a standalone machine with the same log has {}"
         args = (entry, self._node, self._restore_label, *diff_snapshots(after, expected.state))
         require(after == expected.state, property_name, text, *args)
@@ -174,7 +174,10 @@ class InstrumentedMachine:
 
     def _runs_newest_version(self) -> bool:
         """Whether the user's requirements apply. An older version may have the bug being fixed."""
-        return self._reference is self._oracle.new and self._version == self._oracle.newest_version
+        return (
+            self._reference_machine is self._oracle.new
+            and self._version == self._oracle.newest_version
+        )
 
     def _on_crash(self, what: object, error: Exception) -> None:
         if self._runs_newest_version():
@@ -200,7 +203,9 @@ class InstrumentedMachine:
         if self._snapshot_reader is None or self._snapshot_reader.read() is None:
             self._snapshot_reader = LazySnapshotReader(self._node, self._machine)
 
-    def _compare(self, request: object, response: Answer | None, expected: Answer | None) -> None:
+    def _compare_responses(
+        self, request: object, response: Answer | None, expected: Answer | None
+    ) -> None:
         text = "{}{} answers {} with {}; a standalone machine with the same log returns {}"
         args = (
             self._node,
@@ -216,7 +221,7 @@ class InstrumentedMachine:
 
     def query(self, query: bytes) -> bytes:
         """Run a query, and check that it does not modify the state."""
-        expected, property_name = self._reference.query, properties.QUERY_IS_READ_ONLY
+        expected, property_name = self._reference_machine.query, properties.QUERY_IS_READ_ONLY
         response = self._checked_read(self._machine.query, expected, query, property_name)
         if response is None:
             text = f"query returned None for {RequestText(query)}"
@@ -227,7 +232,7 @@ class InstrumentedMachine:
         """Poll a watch, and check that it does not modify the state."""
         if not isinstance(self._machine, Watchable):
             raise CommandFailed("this release of the state machine has no watches")
-        expected, property_name = self._reference.watch, properties.WATCH_IS_READ_ONLY
+        expected, property_name = self._reference_machine.watch, properties.WATCH_IS_READ_ONLY
         return self._checked_read(self._machine.watch, expected, query, property_name)
 
     def _checked_read(
@@ -245,7 +250,7 @@ class InstrumentedMachine:
         text = "{} ran the query {}, and its state changed from {} to {}"
         args = (self._node, RequestText(query), *diff_snapshots(before, after))
         require(before == after, property_name, text, *args)
-        self._compare(RequestText(query), response, reference(query, self.applied))
+        self._compare_responses(RequestText(query), response, reference(query, self.applied))
         return None if response is None else response.unwrap()
 
     def snapshot(self) -> Iterable[bytes]:
@@ -255,9 +260,9 @@ class InstrumentedMachine:
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Restore a snapshot that the node has read from its disk or from a peer."""
-        self.applied = self._reference.entry_count_at_slot(self._position().slot)
+        self.applied = self._reference_machine.entry_count_at_slot(self._position().slot)
         if self.applied:
-            self._version = self._reference.log[self.applied - 1].entry.at.version
+            self._version = self._reference_machine.log[self.applied - 1].entry.at.version
         self._restore_chunks(list(chunks))
 
     def _restore_chunks(self, chunks: list[bytes]) -> None:
@@ -265,9 +270,13 @@ class InstrumentedMachine:
         machine = restore_machine(self._new_machine, list(chunks))
         before, after = b"".join(chunks), snapshot_bytes(machine)
         text = "{} was restored from the snapshot {}, but its snapshot is now {}"
-        is_equal = before == after
+        snapshots_match = before == after
         require(
-            is_equal, properties.SNAPSHOT_COMPLETE, text, self._node, *diff_snapshots(before, after)
+            snapshots_match,
+            properties.SNAPSHOT_COMPLETE,
+            text,
+            self._node,
+            *diff_snapshots(before, after),
         )
         self._machine = machine
         self._snapshot_reader = None
@@ -275,7 +284,7 @@ class InstrumentedMachine:
 
     def _new_machine(self) -> StateMachine:
         """Return a new state machine, as a node has it just before it restores a snapshot."""
-        return self._reference.factory()
+        return self._reference_machine.factory()
 
     def round_trip_snapshot(self) -> bytes:
         """Replace the state machine with one restored from its snapshot; return the snapshot."""
@@ -309,10 +318,10 @@ class LogModel:
             return b""
         response = self._oracle.outcomes(split_command_id(data)[0])[0].answer
         if response.failed:
-            raise CommandFailed(self.canonical(response.data).decode())
+            raise CommandFailed(self.normalize_error(response.data).decode())
         return response.data
 
     @staticmethod
-    def canonical(_text: bytes) -> bytes:
+    def normalize_error(_text: bytes) -> bytes:
         """Return the same text for every error, because releases may word it differently."""
         return b"failed"

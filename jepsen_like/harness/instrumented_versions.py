@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 
 from jepsen_like.harness import properties
-from jepsen_like.harness.instrumented_machine import MACHINE_NAME, InstrumentedMachine, Position
+from jepsen_like.harness.instrumented_machine import MACHINE_NAME, InstrumentedMachine, LogPosition
 from jepsen_like.harness.log_entries import Adoption, Migration
 from jepsen_like.harness.oracle import Oracle
 from jepsen_like.harness.reference import ReferenceMachine
@@ -22,7 +22,7 @@ from paxos.core.state_machine import (
 )
 
 
-class InstrumentedVersioned(InstrumentedMachine):
+class InstrumentedVersionedMachine(InstrumentedMachine):
     """A ``InstrumentedMachine`` state machine that implements ``Versioned``."""
 
     def __init__(
@@ -30,7 +30,7 @@ class InstrumentedVersioned(InstrumentedMachine):
         node: str,
         oracle: Oracle,
         reference: ReferenceMachine,
-        position: Callable[[], Position],
+        position: Callable[[], LogPosition],
     ) -> None:
         super().__init__(node, oracle, reference, position)
         self.oldest_version, self.machine_version = supported_versions(self._machine)
@@ -57,7 +57,7 @@ class InstrumentedVersioned(InstrumentedMachine):
         return [first]
 
 
-class InstrumentedTyped(InstrumentedVersioned):
+class InstrumentedTypedMachine(InstrumentedVersionedMachine):
     """A ``InstrumentedMachine`` state machine that implements ``HasSchema``."""
 
     def __init__(
@@ -65,11 +65,11 @@ class InstrumentedTyped(InstrumentedVersioned):
         node: str,
         oracle: Oracle,
         reference: ReferenceMachine,
-        position: Callable[[], Position],
+        position: Callable[[], LogPosition],
     ) -> None:
         super().__init__(node, oracle, reference, position)
         self._version = self.machine_version
-        self._adoption: Adoption | None = None
+        self._schema_activation: Adoption | None = None
 
     @property
     def _typed_machine(self) -> HasSchema:
@@ -93,24 +93,28 @@ class InstrumentedTyped(InstrumentedVersioned):
     def adopt(self, version: int, schema: bytes) -> None:
         """Switch to a version and schema, and compare the state with the reference."""
         slot, is_restoring = self._position()
-        self._adoption = Adoption(schema, Stamp(slot, 0, 0).at_version(version))
+        self._schema_activation = Adoption(schema, Stamp(slot, 0, 0).at_version(version))
         if not is_restoring:  # otherwise ``restore`` follows, which adopts it on a new instance
-            self._run(self._adoption)
+            self._run(self._schema_activation)
 
     def _new_machine(self) -> StateMachine:
         machine = super()._new_machine()
-        if self._adoption is not None and (error := self._adoption.run(machine).error):
-            self._on_error(self._adoption, error)
+        if self._schema_activation is not None and (
+            error := self._schema_activation.run(machine).error
+        ):
+            self._on_error(self._schema_activation, error)
         return machine
 
 
 def instrument(
-    node: str, oracle: Oracle, reference: ReferenceMachine, position: Callable[[], Position]
+    node: str, oracle: Oracle, reference: ReferenceMachine, position: Callable[[], LogPosition]
 ) -> InstrumentedMachine:
     """Return a node's wrapped state machine, which has the same version interfaces."""
     kind = (
-        InstrumentedVersioned if isinstance(reference.machine, Versioned) else InstrumentedMachine
+        InstrumentedVersionedMachine
+        if isinstance(reference.machine, Versioned)
+        else InstrumentedMachine
     )
     if isinstance(reference.machine, HasSchema):
-        kind = InstrumentedTyped
+        kind = InstrumentedTypedMachine
     return kind(node, oracle, reference, position)

@@ -23,15 +23,15 @@ class LogChecker:
 
     def __init__(self, oracle: Oracle) -> None:
         self._oracle = oracle
-        self._completed_through: Slot = 0
+        self._last_completed_slot: Slot = 0
         self._rejected_commands: list[tuple[int, bytes]] = []
 
     def min_slot(self) -> Slot:
         """Return the lowest slot that an operation starting now may observe."""
-        return self._completed_through
+        return self._last_completed_slot
 
     def check_command(
-        self, client: str, number: int, command: bytes, floor: Slot, slot: Slot, response: Answer
+        self, client: str, number: int, command: bytes, min_slot: Slot, slot: Slot, response: Answer
     ) -> None:
         """Check the response to a command that was applied."""
         outcomes = self._oracle.outcomes(number)
@@ -49,13 +49,21 @@ class LogChecker:
             expected.answer,
             expected.entry.at.slot,
         )
-        is_match = any((slot, response) == (each.entry.at.slot, each.answer) for each in outcomes)
-        require(is_match, properties.RESPONSES_MATCH_LOG, text, *args)
+        matches_log = any(
+            (slot, response) == (each.entry.at.slot, each.answer) for each in outcomes
+        )
+        require(matches_log, properties.RESPONSES_MATCH_LOG, text, *args)
         text = "{}'s {} took effect in slot {}, but started after an operation in slot {} ended"
         require(
-            slot > floor, properties.LINEARIZABLE, text, client, RequestText(command), slot, floor
+            slot > min_slot,
+            properties.LINEARIZABLE,
+            text,
+            client,
+            RequestText(command),
+            slot,
+            min_slot,
         )
-        self._completed_through = max(self._completed_through, slot)
+        self._last_completed_slot = max(self._last_completed_slot, slot)
 
     def record_rejection(self, number: int, command: bytes) -> None:
         """Record a command that was refused, and so must never be applied."""
@@ -65,7 +73,7 @@ class LogChecker:
         self,
         client: str,
         query: bytes,
-        floor: Slot,
+        min_slot: Slot,
         slot: Slot,
         response: Answer,
         *,
@@ -73,11 +81,17 @@ class LogChecker:
     ) -> None:
         """Check a read of the state at ``slot``.
 
-        ``floor`` is the lowest slot that the read's consistency level allows.
+        ``min_slot`` is the lowest slot that the read's consistency level allows.
         """
         text = "{}'s read of {} reflects slot {}, but it must see slot {}"
         require(
-            slot >= floor, properties.LINEARIZABLE, text, client, RequestText(query), slot, floor
+            slot >= min_slot,
+            properties.LINEARIZABLE,
+            text,
+            client,
+            RequestText(query),
+            slot,
+            min_slot,
         )
         expected = self._oracle.query_results(query, slot)
         text = (
@@ -86,7 +100,7 @@ class LogChecker:
         args = (client, RequestText(query), slot, response, expected[0])
         require(response in expected, properties.SAME_RESULTS, text, *args)
         if linearizable:
-            self._completed_through = max(self._completed_through, slot)
+            self._last_completed_slot = max(self._last_completed_slot, slot)
 
     def check_watch(self, client: str, query: bytes, slot: Slot, response: Answer) -> None:
         """Check a watch event that reflects the state at ``slot``."""

@@ -132,7 +132,7 @@ class LazySnapshotReader:
 
     def __init__(self, name: str, machine: StateMachine) -> None:
         self._name = name
-        self._expected = snapshot_chunks(machine)
+        self._expected_chunks = snapshot_chunks(machine)
         self._chunks_read: list[bytes] = []
         try:
             self._chunks = iter(machine.snapshot())
@@ -156,7 +156,14 @@ class LazySnapshotReader:
         if chunk is not None:
             self._chunks_read.append(chunk)
         text = "a snapshot of {} was {} when read immediately, but {} when read later"
-        expected = self._expected if chunk is None else self._expected[: len(self._chunks_read)]
-        args = (self._name, *diff_snapshots(b"".join(self._expected), b"".join(self._chunks_read)))
+        expected = (
+            self._expected_chunks
+            if chunk is None
+            else self._expected_chunks[: len(self._chunks_read)]
+        )
+        args = (
+            self._name,
+            *diff_snapshots(b"".join(self._expected_chunks), b"".join(self._chunks_read)),
+        )
         require(self._chunks_read == expected, properties.SNAPSHOT_ISOLATED, text, *args)
         return chunk

@@ -41,12 +41,12 @@ class Oracle:
         self.newest_version = supported_versions(self.new.machine)[1]
         self.time = TimeOffsetTracker()
         self.crashes: dict[str, Crash] = {}
-        self._references = list(dict.fromkeys((self.new, self.old)))
+        self._reference_machines = list(dict.fromkeys((self.new, self.old)))
 
     @property
     def latest_reference(self) -> ReferenceMachine:
         """The reference that has applied the most, or the new one if both have applied as much."""
-        return max(self._references, key=lambda each: (len(each.steps), bool(each.log)))
+        return max(self._reference_machines, key=lambda each: (len(each.steps), bool(each.log)))
 
     def run(self, reference: ReferenceMachine, entry: LogEntry) -> Logged:
         """Return the outcome of an entry in one release, and compare it with the other release."""
@@ -60,7 +60,7 @@ class Oracle:
         """Return the outcome of a log entry in each release that has applied it."""
         return [
             each.log[each.index_by_key[key]]
-            for each in self._references
+            for each in self._reference_machines
             if key in each.index_by_key
         ]
 
@@ -84,7 +84,7 @@ class Oracle:
 
     def _references_at_slot(self, slot: Slot) -> Iterable[ReferenceMachine]:
         steps = self.latest_reference.step_count_at_slot(slot)
-        return (each for each in self._references if each.step_count_at_slot(slot) == steps)
+        return (each for each in self._reference_machines if each.step_count_at_slot(slot) == steps)
 
     def record_crash(self, what: object, error: Exception) -> None:
         """Record that ``what`` raised an unexpected exception.
@@ -127,10 +127,15 @@ def _compare_releases(old: Logged, new: Logged) -> None:
     text = "the old code runs {} where the new code runs {}" + _VERSION_HINT
     require(old.entry.key == new.entry.key, property_name, text, old.entry, new.entry)
     # Replicas do not compare the text of a CommandFailed, so a release may reword it.
-    rejected = all(each.answer.failed and not each.answer.crashed for each in (old, new))
+    both_rejected = all(each.answer.failed and not each.answer.crashed for each in (old, new))
     text = "the old code answers {} with {}, but the new code with {}" + _VERSION_HINT
     require(
-        rejected or old.answer == new.answer, property_name, text, old.entry, old.answer, new.answer
+        both_rejected or old.answer == new.answer,
+        property_name,
+        text,
+        old.entry,
+        old.answer,
+        new.answer,
     )
     text = "after {}, the old code has {}, but the new code has {}" + _VERSION_HINT
     require(

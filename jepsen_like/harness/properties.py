@@ -43,7 +43,7 @@ UPGRADE_COMPLETES = "the new version takes effect once every node runs the new c
 _RELATED_PROPERTIES = (SAME_RESULTS, SAME_STATE, SNAPSHOT_COMPLETE)
 
 
-def are_related(one: str, other: str) -> bool:
+def are_related_properties(one: str, other: str) -> bool:
     """Return whether two properties are equal, or so related that one bug can violate either.
 
     For example, a node that diverges after a restore may also diverge without one. Shrinking shows
@@ -94,10 +94,10 @@ _FORMATTERS: ContextVar[tuple[Describe | None, BytesFormatter]] = ContextVar(
 
 @contextmanager
 def use_formatters(
-    describe: Describe | None, fallback: BytesFormatter = _DEFAULT_FORMATTER
+    describe: Describe | None, fallback_formatter: BytesFormatter = _DEFAULT_FORMATTER
 ) -> Iterator[None]:
-    """Within this context, format requests with ``describe``, and all else with ``fallback``."""
-    token = _FORMATTERS.set((describe, fallback))
+    """Temporarily format requests with ``describe``, and all else with ``fallback_formatter``."""
+    token = _FORMATTERS.set((describe, fallback_formatter))
     try:
         yield
     finally:
@@ -115,13 +115,16 @@ class RequestText(NamedTuple):
     data: bytes
 
     def __str__(self) -> str:
-        describe, fallback = _FORMATTERS.get()
+        describe, fallback_formatter = _FORMATTERS.get()
         if describe is None:
-            return fallback.request(self.data)
+            return fallback_formatter.request(self.data)
         try:
             text = str(describe(self.data))
         except Exception as error:  # noqa: BLE001 - a command may be malformed on purpose
-            return f"{fallback.request(self.data)} (not described: {type(error).__qualname__})"
+            return (
+                f"{fallback_formatter.request(self.data)} (not described:"
+                f" {type(error).__qualname__})"
+            )
         return f'"{text}"' if text.isprintable() else repr(text)
 
 

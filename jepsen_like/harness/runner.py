@@ -81,7 +81,7 @@ class _Operation:
     process: int
     f: str
     text: bytes
-    floor: Slot
+    min_slot: Slot
     line: Line
     number: int = 0  # the command number
     linearizable: bool = False  # whether it is a linearizable read
@@ -128,15 +128,15 @@ class _Runner:
         self._checker = LogChecker(self._oracle)
         self._deployment = Deployment(self._world, self._oracle)
         self._cluster = self._deployment.cluster
-        self._faults = FaultInjector(self._cluster)
+        self._fault_injector = FaultInjector(self._cluster)
         numbers = range(1, scenario.clients + 1)
         self._clients = [ClientDriver(self._world, n, self._cluster.endpoints) for n in numbers]
         self._operations: list[_Operation] = []
         self._run = Run(scenario, tally=Tally(runs=1))
-        self._line = Line(0, self._world.now, "cluster", "starts")
-        self._run.lines.append(self._line)
+        self._current_report_line = Line(0, self._world.now, "cluster", "starts")
+        self._run.lines.append(self._current_report_line)
         self._last_leader = ""
-        self._reported_keys: set[object] = (
+        self._reported_entry_keys: set[object] = (
             set()
         )  # the log entries that were considered for the report
         self._is_final_phase = False
@@ -151,7 +151,7 @@ class _Runner:
             Violation: An invariant of the protocol was violated.
         """
         self._cluster.start()
-        self._run_until(STEP_TIMEOUT_S, lambda: self._faults.leader() is not None)
+        self._run_until(STEP_TIMEOUT_S, lambda: self._fault_injector.leader() is not None)
         if self._scenario.upgrades:
             self._write_first_batch()
         self._record_leader()
@@ -168,26 +168,26 @@ class _Runner:
         self._run_until(TIMEOUT_S, lambda: bool(outcomes))
 
     def _record_leader(self) -> None:
-        leader = self._faults.leader()
+        leader = self._fault_injector.leader()
         name = "" if leader is None else str(leader.voter)
         if name not in ("", self._last_leader):
             self._last_leader = name
-            self._line.results.append(f"{name} leads")
+            self._current_report_line.results.append(f"{name} leads")
 
     def _record_log_events(self) -> None:
         """Add the log entries that no client submitted to the current step of the report."""
         entries = [each.entry for each in self._oracle.latest_reference.log]
-        new = [entry for entry in entries if entry.key not in self._reported_keys]
-        self._reported_keys.update(entry.key for entry in new)
-        timers = [entry.at.slot for entry in new if isinstance(entry, Timers)]
+        new_entries = [entry for entry in entries if entry.key not in self._reported_entry_keys]
+        self._reported_entry_keys.update(entry.key for entry in new_entries)
+        timers = [entry.at.slot for entry in new_entries if isinstance(entry, Timers)]
         if timers:
             suffix = f" and {len(timers) - 1} later slots" if len(timers) > 1 else ""
-            self._line.results.append(f"timers fire in slot {timers[0]}{suffix}")
-        self._line.results += [
+            self._current_report_line.results.append(f"timers fire in slot {timers[0]}{suffix}")
+        self._current_report_line.results += [
             f"version {entry.at.version} takes effect in slot {entry.at.slot}"
-            for entry in new
+            for entry in new_entries
             if isinstance(entry, Migration)
-            and self._line.who != "cluster"
+            and self._current_report_line.who != "cluster"
             and self._scenario.upgrades
         ]
 
@@ -212,47 +212,57 @@ class _Runner:
         elif isinstance(step, Watch):
             self._watch(number, step)
         elif isinstance(step, Wait):
-            self._line = self._add_line(number, "nemesis", f"{step.milliseconds} ms pass")
+            self._current_report_line = self._add_report_line(
+                number, "nemesis", f"{step.milliseconds} ms pass"
+            )
             self._run_until(step.milliseconds / 1000, _always_false)
         elif isinstance(step, Snapshot):
             self._round_trip_snapshot(number, step)
         elif isinstance(step, NextTimer):
             self._advance_to_next_timer(number)
         elif isinstance(step, Upgrade):
-            self._upgrade(number, self._faults.node(step.node))
+            self._upgrade(number, self._fault_injector.node(step.node))
         else:
             with self._record_fault(number, "nemesis"):
-                self._line.text = self._faults.inject(step)
+                self._current_report_line.text = self._fault_injector.inject(step)
 
     @contextmanager
     def _record_fault(self, number: int, actor: str) -> Iterator[None]:
         """Record the fault injected in this context, and whether an operation was in flight."""
-        before = self._faults.injected_counts.copy()
-        self._line = self._add_line(number, actor, "")
-        has_pending = any(not operation.is_done for operation in self._operations)
+        before = self._fault_injector.injected_counts.copy()
+        self._current_report_line = self._add_report_line(number, actor, "")
+        has_pending_operations = any(not operation.is_done for operation in self._operations)
         yield
-        injected_counts = self._faults.injected_counts - before
-        self._run.history.append(self._make_entry(NEMESIS, "info", "fault", self._line.text))
-        if has_pending:
+        injected_counts = self._fault_injector.injected_counts - before
+        self._run.history.append(
+            self._make_entry(NEMESIS, "info", "fault", self._current_report_line.text)
+        )
+        if has_pending_operations:
             self._run.tally.in_flight.update(injected_counts)
         self._run_until(STEP_DELAY_S, _always_false)
 
     def _round_trip_snapshot(self, number: int, step: Snapshot) -> None:
-        node = self._faults.node(step.node)
+        node = self._fault_injector.node(step.node)
         name = str(node.voter)
         with self._record_fault(number, name):
             if not node.up:
-                self._line.text = f"{name} is down, so it is not restored from a snapshot"
+                self._current_report_line.text = (
+                    f"{name} is down, so it is not restored from a snapshot"
+                )
                 return
-            self._line.text = (
+            self._current_report_line.text = (
                 f"{name}'s state machine is replaced by a fresh one, restored from its snapshot"
             )
             machine = self._deployment.get_machine(node)
-            self._line.results.append(current_formatter().state(machine.round_trip_snapshot()))
-            self._faults.injected_counts["snapshot"] += machine.applied > 0
+            self._current_report_line.results.append(
+                current_formatter().state(machine.round_trip_snapshot())
+            )
+            self._fault_injector.injected_counts["snapshot"] += machine.applied > 0
 
     def _advance_to_next_timer(self, number: int) -> None:
-        self._line = self._add_line(number, "nemesis", "time advances to the next timer")
+        self._current_report_line = self._add_report_line(
+            number, "nemesis", "time advances to the next timer"
+        )
         entries = len(self._oracle.latest_reference.log)
         delay_us = self._deployment.next_timer_us()
         if delay_us is not None:
@@ -261,13 +271,13 @@ class _Runner:
                 STEP_TIMEOUT_S, lambda: len(self._oracle.latest_reference.log) > entries
             )
         else:
-            self._line.results.append("there is none")
+            self._current_report_line.results.append("there is none")
 
     def _upgrade(self, number: int, node: SimNode) -> None:
         with self._record_fault(number, "nemesis"):
-            self._line.text = f"{node.voter} restarts with the new code"
+            self._current_report_line.text = f"{node.voter} restarts with the new code"
             self._deployment.deploy(node)
-            self._faults.restart(node)
+            self._fault_injector.restart(node)
         if not self._deployment.outdated_nodes():
             self._run_until(STEP_TIMEOUT_S, self._is_upgraded)
 
@@ -295,7 +305,7 @@ class _Runner:
         operation = self._start_operation(number, step.client, f, step.query, what, step.patience)
         operation.linearizable = level is Level.LINEARIZABLE
         if not operation.linearizable:
-            operation.floor = caller.seen_through if level is Level.SESSION else 0
+            operation.min_slot = caller.seen_through if level is Level.SESSION else 0
         timeout_s = _timeout_s(step.patience)
         caller.read(level, MACHINE_NAME, step.query, timeout_s, self._make_callback(operation))
         self._send(caller, operation, step.patience)
@@ -311,9 +321,13 @@ class _Runner:
     ) -> _Operation:
         name = f"c{client}"
         suffixes = {"waits": "", "goes on": " without waiting", "gives up": " with a 0.2 s timeout"}
-        self._line = self._add_line(number, name, f"{name} {what}{suffixes[wait_mode]}")
+        self._current_report_line = self._add_report_line(
+            number, name, f"{name} {what}{suffixes[wait_mode]}"
+        )
         process = self._find_idle_process(client)
-        operation = _Operation(name, process, f, text, self._checker.min_slot(), self._line)
+        operation = _Operation(
+            name, process, f, text, self._checker.min_slot(), self._current_report_line
+        )
         self._operations.append(operation)
         value = text.decode("latin-1")
         self._run.history.append(self._make_entry(process, "invoke", f, value))
@@ -360,9 +374,13 @@ class _Runner:
         self._record(operation, "fail" if is_refused else "info", None, outcome.reason)
 
     def _annotate_timing(self, operation: _Operation, text: str) -> str:
-        if self._line is operation.line:
+        if self._current_report_line is operation.line:
             return text
-        when = "at the end" if self._is_final_phase else f"during step {self._line.number}"
+        when = (
+            "at the end"
+            if self._is_final_phase
+            else f"during step {self._current_report_line.number}"
+        )
         return f"{text} ({when})"
 
     def _record(
@@ -378,16 +396,16 @@ class _Runner:
 
     def _check_response(self, operation: _Operation, slot: Slot, response: Answer) -> None:
         tally, checker = self._run.tally, self._checker
-        client, text, floor = operation.client, operation.text, operation.floor
+        client, text, min_slot = operation.client, operation.text, operation.min_slot
         if operation.f == APPLY:
             tally.commands += 1
             tally.refusals += response.failed
-            checker.check_command(client, operation.number, text, floor, slot, response)
+            checker.check_command(client, operation.number, text, min_slot, slot, response)
         elif operation.f != WATCH:
             tally.reads += 1
             tally.reads_of_writes += self._last_command_slot() > 0
             checker.check_read(
-                client, text, floor, slot, response, linearizable=operation.linearizable
+                client, text, min_slot, slot, response, linearizable=operation.linearizable
             )
         else:
             tally.told += 1
@@ -397,8 +415,10 @@ class _Runner:
 
     def _heal(self) -> None:
         self._is_final_phase = True
-        self._line = self._add_line(0, "nemesis", "all faults end, and pending requests complete")
-        self._faults.heal()
+        self._current_report_line = self._add_report_line(
+            0, "nemesis", "all faults end, and pending requests complete"
+        )
+        self._fault_injector.heal()
         self._wait_for_convergence()
         for node in self._deployment.outdated_nodes():
             self._upgrade(0, node)
@@ -476,7 +496,7 @@ class _Runner:
 
     # --- recording ---
 
-    def _add_line(self, number: int, actor: str, text: str) -> Line:
+    def _add_report_line(self, number: int, actor: str, text: str) -> Line:
         self._record_log_events()
         line = Line(number, self._world.now, actor, text)
         self._run.lines.append(line)
@@ -495,7 +515,7 @@ class _Runner:
         self._run.promise, self._run.text, self._run.way = property_name, text, failure_mode
         if cause is not None:
             self._run.traceback = describe_crash(text, cause).traceback
-        self._line.wrong = True
+        self._current_report_line.wrong = True
         self._run.slots = self._deployment.slots()
 
     def finish(self) -> Run:
@@ -506,9 +526,11 @@ class _Runner:
         run.tally.timers = sum(isinstance(record.entry, Timers) for record in run.log)
         run.tally.crashes = self._oracle.crashes
         run.tally.before_upgrade, run.tally.after_upgrade = self._oracle.upgrade_coverage()
-        run.bands = sorted(self._faults.bands, key=lambda band: band.start_s)
+        run.bands = sorted(
+            self._fault_injector.bands, key=lambda fault_interval: fault_interval.start_s
+        )
         run.tally.deliveries = self._world.deliveries
-        injected_counts = self._faults.injected_counts
+        injected_counts = self._fault_injector.injected_counts
         injected_counts.update({name: effects[name] for name in self._scenario.weather})
         run.tally.effects = +injected_counts  # drop zero counts
         return run

@@ -79,7 +79,7 @@ class _Search:
     search_runs: int = 0
     shrink_runs: int = 0
     started_at: float = field(default_factory=time.monotonic)
-    found_at: float = 0.0
+    failure_found_at: float = 0.0
 
     def finds_violation(self, scenario: Scenario) -> bool:
         """Return whether a generated scenario violates a property. The result is cached."""
@@ -95,7 +95,7 @@ class _Search:
             if stage is self.stages[0]:
                 self.tally.add(run.tally)  # count the original scenario, not derived ones
             if run.promise:
-                self.found_at = time.monotonic()
+                self.failure_found_at = time.monotonic()
                 self.best, self.stage = self._simplify_failure(run, stage)
                 return True
         return False
@@ -126,7 +126,7 @@ class _Search:
         def still_fails(scenario: Scenario) -> bool:
             stage_scenario = stage.derive_scenario(scenario)
             if stage_scenario not in runs:
-                if time.monotonic() - self.found_at > SHRINK_TIMEOUT_S:
+                if time.monotonic() - self.failure_found_at > SHRINK_TIMEOUT_S:
                     return False
                 self.shrink_runs += 1
                 run = stage.run(stage_scenario)
@@ -141,7 +141,7 @@ def _is_same_failure(one: Run, other: Run) -> bool:
     """Return whether two runs appear to fail because of the same bug."""
     if one.promise == other.promise and one.way and other.way:
         return one.way == other.way
-    return properties.are_related(one.promise, other.promise)
+    return properties.are_related_properties(one.promise, other.promise)
 
 
 def search(
@@ -170,13 +170,13 @@ def search(
     """
     state = _Search(stages, simplify, options.budget.seconds)
 
-    def explore(scenario: Scenario) -> None:
+    def run_example(scenario: Scenario) -> None:
         state.check_deadline()
         if state.finds_violation(scenario):
             raise _ViolationFoundError
 
-    explore.__name__ = explore.__qualname__ = re.sub(r"\W", "_", f"explore {name}")
-    test = hypothesis.given(strategy)(explore)
+    run_example.__name__ = run_example.__qualname__ = re.sub(r"\W", "_", f"explore {name}")
+    test = hypothesis.given(strategy)(run_example)
     try:
         _apply_settings(test, options.budget.examples or examples, options)()
     except (_ViolationFoundError, _SearchTimeoutError):

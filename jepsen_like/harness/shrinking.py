@@ -46,22 +46,26 @@ PAYLOAD_EXAMPLES_MAX = 100
 
 
 def shrink(
-    scenario: Scenario, still_fails: FailurePredicate, sources: PayloadStrategies
+    scenario: Scenario, still_fails: FailurePredicate, payload_strategies: PayloadStrategies
 ) -> Scenario:
     """Return the smallest failing scenario that can be found.
 
     Args:
         scenario: A failing scenario.
         still_fails: Runs a candidate and returns whether it still fails.
-        sources: The strategies that generate alternative payloads.
+        payload_strategies: The strategies that generate alternative payloads.
     """
     reduced_scenario = _minimize_scenario(scenario, still_fails)
     # Hypothesis prefers fewer draws, so a payload that may be kept is rarely replaced. Allow that
     # only if replacing all of them loses the failure.
-    candidate = _shrink_payloads(reduced_scenario, still_fails, sources, allow_original=False)
+    candidate = _shrink_payloads(
+        reduced_scenario, still_fails, payload_strategies, allow_original_payload=False
+    )
     candidate = (
         candidate
-        or _shrink_payloads(reduced_scenario, still_fails, sources, allow_original=True)
+        or _shrink_payloads(
+            reduced_scenario, still_fails, payload_strategies, allow_original_payload=True
+        )
         or reduced_scenario
     )
     return (
@@ -74,12 +78,12 @@ def shrink(
 def _minimize_scenario(scenario: Scenario, still_fails: FailurePredicate) -> Scenario:
     """Remove steps and simplify, one change at a time, while the scenario still fails."""
     scenario = _drop_steps(scenario, still_fails)
-    improved = True
-    while improved:
-        improved = False
+    was_reduced = True
+    while was_reduced:
+        was_reduced = False
         for candidate in _simplifications(scenario):
             if still_fails(candidate):
-                scenario, improved = _drop_steps(candidate, still_fails), True
+                scenario, was_reduced = _drop_steps(candidate, still_fails), True
                 break
     return scenario
 
@@ -198,9 +202,9 @@ def _step_simplifications(step: Step) -> Iterator[Step]:
 def _shrink_payloads(
     scenario: Scenario,
     still_fails: FailurePredicate,
-    sources: PayloadStrategies,
+    payload_strategies: PayloadStrategies,
     *,
-    allow_original: bool,
+    allow_original_payload: bool,
 ) -> Scenario | None:
     """Use Hypothesis to find the simplest failing payloads for the same steps, or return None."""
     payloads = [_payload(step) for step in scenario.steps]
@@ -208,13 +212,15 @@ def _shrink_payloads(
         *(
             st.none()
             if payload is None
-            else _payload_strategy(sources.get(type(step)), payload, allow_original)
+            else _payload_strategy(
+                payload_strategies.get(type(step)), payload, allow_original_payload
+            )
             for step, payload in zip(scenario.steps, payloads, strict=True)
         )
     )
     best: Scenario | None = None
 
-    def explore(payloads: tuple[bytes | None, ...]) -> None:
+    def try_payloads(payloads: tuple[bytes | None, ...]) -> None:
         nonlocal best
         steps = zip(scenario.steps, payloads, strict=True)
         candidate = replace(
@@ -236,7 +242,7 @@ def _shrink_payloads(
         verbosity=Verbosity.quiet,
     )
     try:
-        quiet_settings(hypothesis.given(strategy)(explore))()
+        quiet_settings(hypothesis.given(strategy)(try_payloads))()
     except _FailureReproducedError:
         pass  # Hypothesis re-raises it for the smallest example
     return best
@@ -247,11 +253,11 @@ class _FailureReproducedError(Exception):
 
 
 def _payload_strategy(
-    source: st.SearchStrategy[bytes] | None, payload: bytes, allow_original: bool
+    source: st.SearchStrategy[bytes] | None, payload: bytes, allow_original_payload: bool
 ) -> st.SearchStrategy[bytes]:
     if source is None:
         return st.just(payload)
-    return source | st.just(payload) if allow_original else source
+    return source | st.just(payload) if allow_original_payload else source
 
 
 def _payload(step: Step) -> bytes | None:

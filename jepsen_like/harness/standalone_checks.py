@@ -138,9 +138,9 @@ def _record_suite_failure(
         run.text = _COMMAND_INDEX_PATTERN.sub(lambda match: f"command {int(match[1]) + 1}", text)
     _record_steps(run, applied, run_all(factory(), applied), queries)
     if run.promise == properties.RESTORE_REPLACES_STATE:
-        half = len(commands) // 2
+        midpoint = len(commands) // 2
         text = "a second machine, which has run the commands below, is restored from its snapshot"
-        run.lines.insert(half, Line(0, 0.0, "machine", text))
+        run.lines.insert(midpoint, Line(0, 0.0, "machine", text))
         for number, line in enumerate(run.lines, 1):
             line.number = number
 

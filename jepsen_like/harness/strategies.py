@@ -83,9 +83,9 @@ _CLIENT_STRATEGY = st.integers(0, CLIENTS_MAX - 1)
 _NODE_STRATEGY = st.integers(0, NODES_MAX)
 _SEED_STRATEGY = st.integers(0, 255)
 _WAIT_MODE_STRATEGY = st.sampled_from(get_args(Patience))
-_LEVEL_STRATEGY = st.sampled_from(get_args(LevelName))
-_SHAPE_STRATEGY = st.sampled_from(get_args(Shape))
-_MODE_STRATEGY = st.sampled_from(get_args(Mode))
+_CONSISTENCY_STRATEGY = st.sampled_from(get_args(LevelName))
+_PARTITION_SHAPE_STRATEGY = st.sampled_from(get_args(Shape))
+_PARTITION_MODE_STRATEGY = st.sampled_from(get_args(Mode))
 _WAIT_MS_STRATEGY = st.sampled_from(WAIT_CHOICES_MS)
 _CLOCK_JUMP_STRATEGY = st.sampled_from(CLOCK_JUMP_CHOICES_S)
 
@@ -173,7 +173,7 @@ def _step_strategy(
         wait_mode = draw(_WAIT_MODE_STRATEGY)
         if kind == "ask":
             return Ask(client, text, wait_mode)
-        return Read(client, text, draw(_LEVEL_STRATEGY), wait_mode)
+        return Read(client, text, draw(_CONSISTENCY_STRATEGY), wait_mode)
     cluster_steps: dict[str, Step] = {
         "power cut": PowerCut(),
         "mend": Mend(),
@@ -186,8 +186,8 @@ def _step_strategy(
     index = draw(_NODE_STRATEGY)
     node = LEADER if index == NODES_MAX else 1 + index % nodes
     if kind == "cut":
-        shape = draw(_SHAPE_STRATEGY)
-        return Cut(node, shape, draw(_MODE_STRATEGY))
+        shape = draw(_PARTITION_SHAPE_STRATEGY)
+        return Cut(node, shape, draw(_PARTITION_MODE_STRATEGY))
     if kind == "clock jump":
         return ClockJump(node, draw(_CLOCK_JUMP_STRATEGY))
     node_step_types: dict[str, Callable[[int], Step]] = {

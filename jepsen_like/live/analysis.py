@@ -22,7 +22,7 @@ from jepsen_like.checkers.transactions import check_transactions
 from jepsen_like.checkers.watches import CheckResult
 from jepsen_like.history import Entry, read_history
 from jepsen_like.live.coverage import (
-    SECONDARY_REQUIREMENTS,
+    SECONDARY_LOAD_REQUIREMENTS,
     Coverage,
     OperationCounts,
     count_in_intervals,
@@ -46,7 +46,7 @@ CHECK_TIMEOUT_S = 120.0
 
 
 @dataclass(frozen=True, slots=True)
-class Check:
+class CheckerReport:
     """One checker's result for one history.
 
     Attributes:
@@ -90,7 +90,7 @@ class Analysis:
     verdict: Verdict
     reason: str
     warnings: tuple[str, ...]
-    checks: tuple[Check, ...]
+    checks: tuple[CheckerReport, ...]
     history: Sequence[Entry]
     counts: OperationCounts
     fault_free_counts: OperationCounts | None
@@ -124,9 +124,9 @@ def analyze(run: Run, check_seconds: float = CHECK_TIMEOUT_S) -> Analysis:
             missing += load.plan.workload.lacking(entries)
         else:
             name = load.plan.workload.name
-            gaps = coverage_gaps(coverage, SECONDARY_REQUIREMENTS) + load.plan.workload.lacking(
-                entries
-            )
+            gaps = coverage_gaps(
+                coverage, SECONDARY_LOAD_REQUIREMENTS
+            ) + load.plan.workload.lacking(entries)
             missing += [f"{name}: {each}" for each in gaps]
     if run.abort_reason:
         missing.insert(0, run.abort_reason)
@@ -151,7 +151,7 @@ def analyze(run: Run, check_seconds: float = CHECK_TIMEOUT_S) -> Analysis:
 
 
 def _compute_verdict(
-    checks: Sequence[Check], violations: Sequence[str], missing: Sequence[str]
+    checks: Sequence[CheckerReport], violations: Sequence[str], missing: Sequence[str]
 ) -> tuple[Verdict, str]:
     """Return the verdict and its explanation."""
     for each in checks:
@@ -192,7 +192,9 @@ UNKEYED_CHECKERS: Mapping[str, Mapping[str, Checker]] = {
 """The checkers for histories without keys, by model and checker name."""
 
 
-def _run_checkers(load: LoadRunner, entries: Sequence[Entry], budget: Budget) -> Iterator[Check]:
+def _run_checkers(
+    load: LoadRunner, entries: Sequence[Entry], budget: Budget
+) -> Iterator[CheckerReport]:
     """Run every checker that applies to a history's model."""
     workload, name = load.plan.workload, load.recorder.path.name
     if workload.keyed:
@@ -202,14 +204,14 @@ def _run_checkers(load: LoadRunner, entries: Sequence[Entry], budget: Budget) ->
         started_at = time.perf_counter()
         result = checker(entries, budget)
         seconds = time.perf_counter() - started_at
-        yield Check(name, model, result.verdict, result.reason, seconds, result.entry)
+        yield CheckerReport(name, model, result.verdict, result.reason, seconds, result.entry)
 
 
 def _check_linearizability(
     name: str, model: str, entries: Sequence[Entry], budget: Budget
-) -> Check:
+) -> CheckerReport:
     found = check(entries, model, budget)
-    return Check(
+    return CheckerReport(
         name,
         model,
         found.verdict,
@@ -228,12 +230,14 @@ def _collect_coverage(run: Run, load: LoadRunner, entries: Sequence[Entry]) -> C
         for each in run.phases
         if each.name in (PRE_FAULT_PHASE, POST_FAULT_PHASE)
     ]
-    final_start_s = next(
+    final_reads_start_s = next(
         (each.start_s for each in run.phases if each.name == FINAL_READS_PHASE), None
     )
     keys = {entry.key for entry in entries if entry.type == "invoke"}
     final_read_keys = (
-        set() if final_start_s is None else keys_with_final_read(entries, workload, final_start_s)
+        set()
+        if final_reads_start_s is None
+        else keys_with_final_read(entries, workload, final_reads_start_s)
     )
     main = load is run.load_runners[0]
     return Coverage(
@@ -282,7 +286,7 @@ def build_result_json(run: Run, analysis: Analysis) -> dict[str, Any]:
         "keys_read_at_the_end": analysis.keys[1],
         "faults": {kind: run.effects[kind] for kind in plan.kinds},
         "faults_in_flight": {kind: run.in_flight[kind] for kind in plan.kinds},
-        "faults_on_the_leader": {kind: run.leader_effects[kind] for kind in plan.kinds},
+        "faults_on_the_leader": {kind: run.effects_on_leader[kind] for kind in plan.kinds},
         "fault_counts": {
             kind: dict(counters) for kind, counters in run.details.items() if counters
         },
@@ -291,7 +295,7 @@ def build_result_json(run: Run, analysis: Analysis) -> dict[str, Any]:
     }
 
 
-def _check_to_json(each: Check) -> Mapping[str, Any]:
+def _check_to_json(each: CheckerReport) -> Mapping[str, Any]:
     return {
         "history": each.history,
         "model": each.model,

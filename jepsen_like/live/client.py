@@ -27,12 +27,12 @@ def machine_name(workload: Workload) -> str:
 
 
 class OperationOutcome(NamedTuple):
-    """An operation's outcome. ``is_invalid`` marks a response that no correct cluster sends."""
+    """An operation's outcome. ``is_invalid_response`` means that no correct cluster sends it."""
 
     type: EntryType
     value: Any
     error: str | None = None
-    is_invalid: bool = False
+    is_invalid_response: bool = False
 
 
 class Executor(Protocol):
@@ -106,7 +106,9 @@ def decode_outcome(op: Op, reply: Callable[[], Reply]) -> OperationOutcome:
         took_effect, value, error = reply()
     except InvalidResponse as invalid:
         # The operation took effect, but its result is unknown.
-        return OperationOutcome("info", op.value, f"invalid response: {invalid}", is_invalid=True)
+        return OperationOutcome(
+            "info", op.value, f"invalid response: {invalid}", is_invalid_response=True
+        )
     if took_effect:
         return OperationOutcome("ok", value)
     return OperationOutcome("fail", op.value, error)

@@ -143,12 +143,12 @@ class LiveCluster:
         """Return a node's data directory."""
         return self._files[node].parent / self._entries[node].data
 
-    def add_node(self, new: NewNode) -> None:
+    def add_node(self, new_node: NewNode) -> None:
         """Register a new node whose directory exists but whose process has not started."""
-        node = new.entry.id
-        self._entries[node] = new.entry
-        self._files[node] = new.file.path
-        self._added_node_directories[node] = new.file.path.parent
+        node = new_node.entry.id
+        self._entries[node] = new_node.entry
+        self._files[node] = new_node.file.path
+        self._added_node_directories[node] = new_node.file.path.parent
 
     async def wipe(self, node: NodeId) -> None:
         """Kill a node and permanently delete its data."""
@@ -327,8 +327,11 @@ class _SiteTransport:
             scheme, node = _parse_scheme(entry.url), entry.id
             route = _format_url(scheme, network.address(site, node))
             dialers = [node_endpoint(other) for other in cluster.nodes]
-            known = [network.listen_address(node), *(network.address(d, node) for d in dialers)]
-            self.routes.update((_format_url(scheme, address), route) for address in known)
+            node_addresses = [
+                network.listen_address(node),
+                *(network.address(dialer, node) for dialer in dialers),
+            ]
+            self.routes.update((_format_url(scheme, address), route) for address in node_addresses)
         self._inner = transports.transport_for(route)
         self.schemes = self._inner.schemes
 

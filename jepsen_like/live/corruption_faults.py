@@ -26,9 +26,14 @@ from typing import Any, ClassVar
 import trio
 
 from jepsen_like.live.cluster import ClusterFailed
-from jepsen_like.live.disk_corruption import Corruption, TargetKind, corrupt, pick_range
+from jepsen_like.live.disk_corruption import Corruption, CorruptionTarget, corrupt, pick_range
 from jepsen_like.live.fault import ActiveFault, Cleanup, FaultContext, SingleNodeFault, Target
-from jepsen_like.live.member_faults import admin_handle, new_directory, new_url, start_new_node
+from jepsen_like.live.member_faults import (
+    admin_client,
+    new_data_directory,
+    start_new_node,
+    unused_listen_url,
+)
 from paxos.core.ids import NodeId
 from paxos.errors import NoReplicaReachable
 from paxos.exception_groups import unwrap_groups
@@ -55,7 +60,7 @@ def find_replace_command(output: str) -> str | None:
 class CorruptDisk(SingleNodeFault):
     """Overwrites one byte range in a node's data directory for each of ``regions``."""
 
-    regions: tuple[TargetKind, ...] = ("decided",)
+    regions: tuple[CorruptionTarget, ...] = ("decided",)
     target: Target = "any"
     kind: ClassVar[str] = "damage"
 
@@ -86,7 +91,7 @@ class _CorruptedNode:
 
     # --- corruption -------------------------------------------------------------------------------
 
-    async def corrupt_and_kill(self, regions: Sequence[TargetKind]) -> None:
+    async def corrupt_and_kill(self, regions: Sequence[CorruptionTarget]) -> None:
         """Corrupt the data, kill the process and scrub the directory."""
         cluster = self.context.cluster
         status = (await cluster.statuses()).get(self.node)
@@ -94,12 +99,12 @@ class _CorruptedNode:
         if "end" in regions:
             # Kill the node first, or it would append further batches.
             await cluster.processes.kill(self.node)
-        await trio.to_thread.run_sync(self._overwrite, regions, through)
+        await trio.to_thread.run_sync(self._corrupt_regions, regions, through)
         if "end" not in regions:
             await cluster.processes.kill(self.node)
         await trio.to_thread.run_sync(self._scrub)
 
-    def _overwrite(self, regions: Sequence[TargetKind], decided_through: int) -> None:
+    def _corrupt_regions(self, regions: Sequence[CorruptionTarget], decided_through: int) -> None:
         directory, rng = self.context.cluster.data_directory(self.node), self.context.rng
         for region in regions:
             try:
@@ -144,7 +149,7 @@ class _CorruptedNode:
                 await self._replace(self.command)
             elif self.node in self.context.cluster.processes.running:
                 await self._wait_for_repair()
-            elif self.context.is_killed(self.node):
+            elif self.context.is_reserved_by_kill_all(self.node):
                 await trio.sleep(RETRY_DELAY_S)
             else:
                 await self._start()
@@ -165,7 +170,7 @@ class _CorruptedNode:
             with trio.CancelScope(shield=True):
                 await self.context.cluster.processes.start(self.node)
         except ReplicaProcessFailed as failure:
-            if self.context.is_killed(self.node):
+            if self.context.is_reserved_by_kill_all(self.node):
                 return
             self.command = find_replace_command(str(failure))
             if self.command is None:
@@ -203,8 +208,8 @@ class _CorruptedNode:
         """Run the node's replacement command, and start the new node when prompted."""
         cluster = self.context.cluster
         if self.replacement is None:
-            url = new_url(cluster)
-            self.replacement = (url, new_directory(cluster, url))
+            url = unused_listen_url(cluster)
+            self.replacement = (url, new_data_directory(cluster, url))
         url, directory = self.replacement
         args = shlex.split(command.replace(" URL ", f" {url} "))
         args = [sys.executable, "-m", "paxos.cli", *args[1:-1], str(directory)]
@@ -248,7 +253,7 @@ class _CorruptedNode:
     async def _is_removed(self) -> bool:
         """Return whether the node was removed, even if the command reported a failure."""
         try:
-            latest = await admin_handle(self.context.cluster).survey()
+            latest = await admin_client(self.context.cluster).survey()
         except NoReplicaReachable:
             return False
         return latest.governing.configuration.member(self.node) is None

@@ -39,16 +39,16 @@ CORRUPTIONS_MIN = 20
 Shorter runs need proportionally fewer.
 """
 
-CORRUPTIONS_PER_SECOND = 1 / 3
+CORRUPTIONS_PER_SECOND_MIN = 1 / 3
 DECIDED_FRACTION_MIN = 0.5
 """Minimum fraction of corruptions that must lie inside decided records."""
 
-CHURN_KINDS = ("add", "remove", "replace", "replace-wiped", "of the leader")
+MEMBERSHIP_CHANGE_KINDS = ("add", "remove", "replace", "replace-wiped", "of the leader")
 FULL_CHURN_DURATION_S = 45.0
-"""The run duration from which every type of membership change in ``CHURN_KINDS`` is required."""
+"""The run duration from which each of ``MEMBERSHIP_CHANGE_KINDS`` is required."""
 
 DEFAULT_REQUIREMENTS = CoverageRequirements()
-SECONDARY_REQUIREMENTS = CoverageRequirements(
+SECONDARY_LOAD_REQUIREMENTS = CoverageRequirements(
     completed_ops_min=20, ops_per_second_min=0.2, observed_writes_min=5
 )
 """The requirements for the secondary load (``Workload.beside``), which runs at a lower rate."""
@@ -114,19 +114,19 @@ def coverage_gaps(
     if coverage.total.observed_writes < requirements.observed_writes_min:
         text = f"only {coverage.total.observed_writes} operations observed a write"
         missing.append(f"{text}; {requirements.observed_writes_min} required")
-    missing += _fault_free_gaps(coverage.fault_free_counts)
+    missing += _fault_free_coverage_gaps(coverage.fault_free_counts)
     for kind, effects in coverage.effects.items():
         if not effects:
             missing.append(f"the fault {kind} had no effect")
         elif not coverage.in_flight.get(kind, 0):
             missing.append(f"the fault {kind} had no effect while operations were in flight")
     if "damage" in coverage.effects:
-        missing += _corruption_gaps(coverage.details.get("damage", {}), coverage.seconds)
+        missing += _corruption_coverage_gaps(coverage.details.get("damage", {}), coverage.seconds)
     if "churn" in coverage.effects and coverage.seconds >= FULL_CHURN_DURATION_S:
         counters = coverage.details.get("churn", {})
         missing += [
             f"no membership change of type {name!r}"
-            for name in CHURN_KINDS
+            for name in MEMBERSHIP_CHANGE_KINDS
             if not counters.get(name)
         ]
     if not coverage.keys or coverage.keys_read < coverage.keys:
@@ -134,10 +134,10 @@ def coverage_gaps(
     return missing
 
 
-def _corruption_gaps(counters: Mapping[str, int], seconds: float) -> list[str]:
+def _corruption_coverage_gaps(counters: Mapping[str, int], seconds: float) -> list[str]:
     missing = []
     corruptions, decided = counters.get("damages", 0), counters.get("inside decided records", 0)
-    required = max(1, round(min(CORRUPTIONS_MIN, seconds * CORRUPTIONS_PER_SECOND)))
+    required = max(1, round(min(CORRUPTIONS_MIN, seconds * CORRUPTIONS_PER_SECOND_MIN)))
     if corruptions < required:
         missing.append(f"only {corruptions} corruptions were injected; {required} required")
     if decided < DECIDED_FRACTION_MIN * corruptions:
@@ -151,7 +151,7 @@ def _corruption_gaps(counters: Mapping[str, int], seconds: float) -> list[str]:
     return missing
 
 
-def _fault_free_gaps(fault_free_counts: OperationCounts | None) -> list[str]:
+def _fault_free_coverage_gaps(fault_free_counts: OperationCounts | None) -> list[str]:
     if fault_free_counts is None or not fault_free_counts.operations:
         return ["no operation began in a calm phase"]
     if fault_free_counts.completed <= COMPLETION_RATIO_MIN * fault_free_counts.operations:
@@ -213,12 +213,12 @@ def keys_with_final_read(
     history: Sequence[Entry], workload: Workload, since_s: float
 ) -> set[str | None]:
     """Return the keys with a conclusive final operation started after ``since_s``."""
-    since, (final_function, _) = int(since_s * 1e9), workload.final
+    since, (final_op_name, _) = int(since_s * 1e9), workload.final
     return {
         invocation.key
         for invocation, end in pair_entries(history)
         if invocation.time >= since
-        and invocation.f == final_function
+        and invocation.f == final_op_name
         and end is not None
         and workload.settled(end)
     }

@@ -31,7 +31,7 @@ from paxos.storage.segment_format import (
 )
 from paxos.storage.snapshots import SnapshotCorrupt, parse_snapshot_name
 
-TargetKind = Literal["decided", "snapshot", "anywhere", "end"]
+CorruptionTarget = Literal["decided", "snapshot", "anywhere", "end"]
 """The target of corruption.
 
 "decided" is a decided slot's record that no snapshot covers. "snapshot" is a snapshot file.
@@ -99,7 +99,7 @@ def corrupt(byte_range: ByteRange, rng: random.Random) -> Corruption:
 
 
 def pick_range(
-    directory: Path, target: TargetKind, decided_through: Slot, rng: random.Random
+    directory: Path, target: CorruptionTarget, decided_through: Slot, rng: random.Random
 ) -> ByteRange | None:
     """Return a random range of intact data to corrupt, or None if ``target`` has no target.
 
@@ -114,7 +114,7 @@ def pick_range(
         return _pick_range_in_file(rng.sample(snapshots, len(snapshots)), rng)
     batches = list(find_batches(directory))
     if target == "decided":
-        after_slot = latest_snapshot(directory)
+        after_slot = latest_snapshot_slot(directory)
         # The last batch may contain a Paxos promise, so it is corrupted only if ``set_targets`` is
         # "end".
         return _pick_decided_range(batches[:-1], after_slot, decided_through, rng)
@@ -128,7 +128,7 @@ def pick_range(
     return _pick_range_in_batch(rng.sample(candidates, len(candidates)), decided_through, rng)
 
 
-def latest_snapshot(directory: Path) -> Slot:
+def latest_snapshot_slot(directory: Path) -> Slot:
     """Return the slot of the latest snapshot file, or 0 if there is none."""
     return max(
         (int(path.name.split("-")[1]) for path in directory.glob("snapshot-*.snap")), default=0
@@ -173,16 +173,16 @@ def _pick_range_in_batch(
     offset = batch.offset + rng.randrange(batch_bytes - length + 1)
     decided = any(
         each.offset <= offset and offset + length <= each.offset + each.length
-        for each in record_ranges(batch, 0, decided_through)
+        for each in iter_record_ranges(batch, 0, decided_through)
     )
     return ByteRange(batch.file, offset, length, decided)
 
 
 def _pick_decided_range(
-    batches: Sequence[Batch], after_slot: Slot, through: Slot, rng: random.Random
+    batches: Sequence[Batch], after_slot: Slot, last_slot: Slot, rng: random.Random
 ) -> ByteRange | None:
     for batch in rng.sample(batches, len(batches)):
-        records = list(record_ranges(batch, after_slot, through))
+        records = list(iter_record_ranges(batch, after_slot, last_slot))
         if records:
             record = rng.choice(records)
             length = min(rng.choice(CORRUPTION_SIZES_BYTES), record.length)
@@ -198,7 +198,7 @@ def read_body(batch: Batch) -> bytes:
         return file.read(batch.header.length)
 
 
-def record_ranges(batch: Batch, after_slot: Slot, through: Slot) -> Iterator[ByteRange]:
+def iter_record_ranges(batch: Batch, after_slot: Slot, last_slot: Slot) -> Iterator[ByteRange]:
     """Yield the ranges of the records that hold values for slots in (above, through]."""
     body = read_body(batch)
     if batch.header.flags & FLAG_CONTINUATION or not batch.header.matches(body):
@@ -209,7 +209,7 @@ def record_ranges(batch: Batch, after_slot: Slot, through: Slot) -> Iterator[Byt
         length = len(frame_record(record))
         if (
             isinstance(record, AcceptedRecord | DecidedRecord)
-            and after_slot < record.slot <= through
+            and after_slot < record.slot <= last_slot
         ):
             yield ByteRange(batch.file, offset, length, True)
         offset += length

@@ -53,7 +53,7 @@ class Driver:
         self.invalid_responses: list[str] = []
         """Descriptions of responses that no correct cluster sends."""
         self._workload = workload
-        self._threads = threads
+        self._thread_count = threads
         self._connect = connect
         self._recorder = recorder
         self._clock = clock
@@ -68,7 +68,7 @@ class Driver:
 
     async def run(self, nursery: trio.Nursery) -> None:
         """Start the threads in ``nursery``."""
-        for thread in range(self._threads):
+        for thread in range(self._thread_count):
             send, receive = trio.open_memory_channel[Op](1)
             self._channels.append(send)
             nursery.start_soon(self._run_worker, thread, receive)
@@ -86,7 +86,7 @@ class Driver:
                 self._start_operation(step)
             elif isinstance(step, Pending):
                 await self._wait(step.until_s)
-            elif len(self._idle_threads) < self._threads:
+            elif len(self._idle_threads) < self._thread_count:
                 await self._operation_done.wait()
             else:
                 return generator
@@ -100,13 +100,13 @@ class Driver:
             idle_processes=tuple(
                 sorted(self._process_by_thread[thread] for thread in self._idle_threads)
             ),
-            busy_count=self._threads - len(self._idle_threads),
+            busy_count=self._thread_count - len(self._idle_threads),
             key_states=self._key_states,
             completed=self._completions,
         )
 
     def _start_operation(self, op: Op) -> None:
-        thread = op.process % self._threads
+        thread = op.process % self._thread_count
         del self._idle_threads[thread]
         self._next_op_number += 1
         if op.key not in self._completions:
@@ -135,16 +135,16 @@ class Driver:
         outcome = await executor.execute(op)
         entry = self._recorder.end(invocation, outcome.type, outcome.value, outcome.error)
         self._record(op, outcome, entry)
-        is_reusable = outcome.type != "info"
-        if not is_reusable:
-            self._process_by_thread[thread] += self._threads
+        can_reuse_process = outcome.type != "info"
+        if not can_reuse_process:
+            self._process_by_thread[thread] += self._thread_count
         self._idle_threads[thread] = None
         self._operation_done.set()
-        return is_reusable
+        return can_reuse_process
 
     def _record(self, op: Op, outcome: OperationOutcome, entry: Entry) -> None:
         self._completions[op.key][op.process] = Completion(op.number, entry)
-        if outcome.is_invalid:
+        if outcome.is_invalid_response:
             self.invalid_responses.append(str(outcome.error))
         if entry.type == "ok":
             key_state = self._key_states.get(op.key)

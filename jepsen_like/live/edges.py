@@ -15,7 +15,7 @@ from pathlib import Path
 
 import trio
 
-from jepsen_like.workload.staleness import EDGE_WRITE_PREFIX, SCOPE
+from jepsen_like.workload.staleness import EDGE_WRITE_PREFIX, SITE_KEY_PREFIX
 from paxos import cluster as cluster_file
 from paxos import service
 from paxos.cluster import ClusterFile
@@ -70,7 +70,7 @@ class EdgeFleet:
         applied: list[int] = []
         conflicts: list[int] = []
         async with service.open_client(self._file) as client:
-            async for item in EdgeConfigClient(client).items(SCOPE):
+            async for item in EdgeConfigClient(client).items(SITE_KEY_PREFIX):
                 if item.key.startswith(EDGE_WRITE_PREFIX):
                     applied += [int(item.value)] * item.version
                 elif "/conflicts/" in item.key and item.value.isdigit():
@@ -103,7 +103,7 @@ async def open_edges(
     def build_command(site: int) -> list[str]:
         return [
             *(sys.executable, "-m", "paxos.cli", "edge", "--upstream", f"{directories[site]}.toml"),
-            *("--scope", SCOPE, "--data", str(directories[site]), "--listen", urls[site]),
+            *("--scope", SITE_KEY_PREFIX, "--data", str(directories[site]), "--listen", urls[site]),
         ]
 
     await trio.Path(logs).mkdir()

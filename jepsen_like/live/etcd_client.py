@@ -52,7 +52,7 @@ class WatchStreamCache:
         stream, self._stream = self._stream, None
         return stream
 
-    def put_back(self, stream: JsonConnection, through: int) -> None:
+    def release_stream(self, stream: JsonConnection, through: int) -> None:
         """Keep the stream that has advanced further, and close the other one."""
         if self._stream is not None and through <= self._last_revision:
             stream.close()
@@ -109,7 +109,7 @@ class EtcdExecutor:
             reason = f"no result: {lost}"
         except InvalidResponse as invalid:
             return OperationOutcome(
-                "info", op.value, f"invalid response: {invalid}", is_invalid=True
+                "info", op.value, f"invalid response: {invalid}", is_invalid_response=True
             )
         return OperationOutcome("fail" if op.f in ("read", "watch") else "info", op.value, reason)
 
@@ -147,7 +147,7 @@ class EtcdExecutor:
             if not (reply.value["events"] or reply.value["compacted"]):
                 raise Rejected(f"the watch was canceled: {results[-1]}")
         else:
-            self._watch.put_back(stream, reply.value["through"])
+            self._watch.release_stream(stream, reply.value["through"])
         return OperationOutcome("ok", reply.value)
 
     async def _open_watch(self, after: int) -> JsonConnection:

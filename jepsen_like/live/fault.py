@@ -33,10 +33,10 @@ The wait is needed because, even under load, there are many moments when no oper
 """
 
 LOAD_POLL_INTERVAL_S = 0.001
-RESERVE_TIMEOUT_S = 3.0
+NODE_RESERVATION_TIMEOUT_S = 3.0
 """Maximum wait for other faults to release their nodes. Most faults end within this time."""
 
-RESERVE_POLL_INTERVAL_S = 0.02
+NODE_RESERVATION_POLL_S = 0.02
 
 
 @dataclass(slots=True)
@@ -117,17 +117,17 @@ class FaultContext:
         return ActiveFault(kind, format_nodes(nodes), nodes, leader in nodes, reserved_nodes=nodes)
 
     async def reserve_all(self, kind: str) -> ActiveFault | None:
-        """Reserve all running nodes, after waiting up to ``RESERVE_TIMEOUT_S`` for other faults."""
-        with trio.move_on_after(RESERVE_TIMEOUT_S):
+        """Reserve all running nodes, after waiting a limited time for other faults."""
+        with trio.move_on_after(NODE_RESERVATION_TIMEOUT_S):
             while self.reservations.total():  # noqa: ASYNC110 - rare, and soon over
-                await trio.sleep(RESERVE_POLL_INTERVAL_S)
+                await trio.sleep(NODE_RESERVATION_POLL_S)
         leader, nodes = await self.cluster.leader(), tuple(self.running())
         if not nodes:
             return None
         self.reservations.update(nodes)
         return ActiveFault(kind, format_nodes(nodes), nodes, leader in nodes, reserved_nodes=nodes)
 
-    def is_killed(self, node: NodeId) -> bool:
+    def is_reserved_by_kill_all(self, node: NodeId) -> bool:
         """Return whether a kill-all fault also reserves this node, and will restart it."""
         return self.reservations[node] > 1
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from jepsen_like.live.cluster import NetworkKind, NodeProgram
 from jepsen_like.live.corruption_faults import CorruptDisk
-from jepsen_like.live.disk_corruption import TargetKind
+from jepsen_like.live.disk_corruption import CorruptionTarget
 from jepsen_like.live.fault import Fault, Target
 from jepsen_like.live.injected_faults import ClockJump, ClockRate, DiskFull, FailedSync, SlowSync
 from jepsen_like.live.link_faults import ClientPartition, DegradeLinks, EdgeReboot, Partition
@@ -68,14 +68,14 @@ def _make_clock_drift(rng: random.Random, nodes: int) -> Fault:
     return ClockRate(rng.choice((0.5, 0.8, 1.25, 2.0)), _random_target(rng))
 
 
-def _corruption_factory(*regions: TargetKind) -> FaultFactory:
+def _corruption_factory(*regions: CorruptionTarget) -> FaultFactory:
     """Return a function that creates a random corruption fault.
 
     The fault corrupts each target in ``regions``, and also several records of decided slots.
     """
 
     def create(rng: random.Random, nodes: int) -> Fault:
-        extra: list[TargetKind] = ["decided"]
+        extra: list[CorruptionTarget] = ["decided"]
         return CorruptDisk((*regions, *extra * rng.randint(6, 8)), _random_target(rng))
 
     return create
@@ -136,7 +136,7 @@ FAULT_GROUPS: Mapping[str, Sequence[str]] = {
 Faults in the same lane run sequentially, and different lanes run concurrently.
 """
 
-DURATIONS_S: Mapping[str, tuple[float, float]] = {
+FAULT_DURATIONS_S: Mapping[str, tuple[float, float]] = {
     "kill": (0.1, 0.6),
     "kill-all": (0.1, 0.4),
     "kill-gateway": (0.1, 0.6),
@@ -148,9 +148,9 @@ DURATIONS_S: Mapping[str, tuple[float, float]] = {
     "damage": (0.0, 0.2),
     "wipe": (0.0, 0.2),
 }
-"""(minimum, maximum) duration per fault type. Other types use ``DEFAULT_DURATION_S``."""
+"""(minimum, maximum) duration per fault type. Other types use ``DEFAULT_FAULT_DURATION_S``."""
 
-DEFAULT_DURATION_S = (0.8, 2.5)
+DEFAULT_FAULT_DURATION_S = (0.8, 2.5)
 FAULT_INTERVALS_S: Mapping[str, tuple[float, float]] = {
     "processes": (1.1, 1.9),
     "links": (3.5, 6.0),
@@ -167,9 +167,9 @@ other lanes cannot target one.
 FAULT_GAP_MIN_S = 0.1
 """Minimum gap between faults in a lane, even if the run is behind schedule."""
 
-IN_PROCESS_KINDS = frozenset({*FAULT_GROUPS["inside"], "failed-sync"})
-PROXY_KINDS = frozenset({"delay", "bandwidth"})
-DIRECT_NETWORK_KINDS = frozenset(FAULT_GROUPS["years"])
+IN_PROCESS_FAULT_KINDS = frozenset({*FAULT_GROUPS["inside"], "failed-sync"})
+PROXY_FAULT_KINDS = frozenset({"delay", "bandwidth"})
+MEMBERSHIP_FAULT_KINDS = frozenset(FAULT_GROUPS["years"])
 """Faults that add or remove nodes. They need the direct network, where links cannot be cut."""
 
 WIPE_COMPATIBLE_KINDS = ("wipe", "kill", "kill-all", "kill-gateway", "restart-storm", "pause")
@@ -183,7 +183,7 @@ def select_network(kinds: Sequence[str], requested: NetworkKind) -> NetworkKind:
     """Return the network type to use: "direct" replaces "proxy" if the faults require it."""
     return (
         "direct"
-        if requested == "proxy" and not DIRECT_NETWORK_KINDS.isdisjoint(kinds)
+        if requested == "proxy" and not MEMBERSHIP_FAULT_KINDS.isdisjoint(kinds)
         else requested
     )
 
@@ -193,9 +193,9 @@ def validate_faults(kinds: Sequence[str], network: NetworkKind, nodes: int = NOD
     for kind in kinds:
         if kind not in FAULT_FACTORIES:
             return f"unknown fault {kind!r}; choose from: {', '.join(KINDS)}"
-        if kind in DIRECT_NETWORK_KINDS and network != "direct":
+        if kind in MEMBERSHIP_FAULT_KINDS and network != "direct":
             return f"{kind!r} is not supported on this network, which cannot add nodes"
-        if kind in DIRECT_NETWORK_KINDS and nodes < NODES_MIN:
+        if kind in MEMBERSHIP_FAULT_KINDS and nodes < NODES_MIN:
             return f"{kind!r} needs {NODES_MIN} nodes: it destroys one node's data"
         if "wipe" in kinds and kind not in WIPE_COMPATIBLE_KINDS:
             return (
@@ -204,7 +204,7 @@ def validate_faults(kinds: Sequence[str], network: NetworkKind, nodes: int = NOD
             )
         if kind in FAULT_GROUPS["links"] and network == "direct":
             return f"{kind!r} cannot be combined with 'churn' or 'damage': nodes connect directly"
-        if kind in PROXY_KINDS and network != "proxy":
+        if kind in PROXY_FAULT_KINDS and network != "proxy":
             return f"{kind!r} needs the proxy network: the packet filter does not support it"
     return ""
 
@@ -233,4 +233,4 @@ def select_node_program(kinds: Sequence[str]) -> NodeProgram:
 
 def needs_fault_points(kinds: Sequence[str]) -> bool:
     """Return whether faults of these kinds need nodes with fault points."""
-    return any(kind in IN_PROCESS_KINDS for kind in kinds)
+    return any(kind in IN_PROCESS_FAULT_KINDS for kind in kinds)

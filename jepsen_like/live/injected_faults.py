@@ -121,7 +121,7 @@ class FailedSync(SingleNodeFault):
 
 async def _wait_for_error_exit(context: FaultContext, node: NodeId) -> int:
     """Wait for a node to exit. Return 1 if it exited with an error status, otherwise 0."""
-    return int(await context.cluster.processes.wait_exit(node) > 0)
+    return int(await context.cluster.processes.wait_for_exit(node) > 0)
 
 
 @dataclass(frozen=True, slots=True)

@@ -68,14 +68,14 @@ class Churn:
         if active is None:
             return None
         old = next(iter(active.nodes), None)
-        url = new_url(cluster)
+        url = unused_listen_url(cluster)
         await context.inject_under_load(active)
         if step == "replace-wiped" and old is not None:
             # Half of the replacements reuse the lost machine's address.
             url = context.rng.choice((url, cluster.urls[old]))
             await cluster.wipe(old)
         change = _MembershipChange(
-            context, active, step, old, JoinRequest(url, new_directory(cluster, url))
+            context, active, step, old, JoinRequest(url, new_data_directory(cluster, url))
         )
         active.target = f"{step} {format_nodes(active.nodes)}".rstrip()
         active.must_heal_last = True
@@ -92,7 +92,7 @@ def adjust_step_for_size(step: Step, nodes: int, initial_size: int) -> Step:
     return step
 
 
-def new_url(cluster: LiveCluster) -> str:
+def unused_listen_url(cluster: LiveCluster) -> str:
     """Return a free listen URL that no other node uses, including stopped nodes."""
     scheme = cluster.file.nodes[0].url.partition(":")[0]
     while (url := f"{scheme}://127.0.0.1:{free_base_port(1)}") in cluster.urls.values():
@@ -100,29 +100,29 @@ def new_url(cluster: LiveCluster) -> str:
     return url
 
 
-def new_directory(cluster: LiveCluster, url: str) -> Path:
+def new_data_directory(cluster: LiveCluster, url: str) -> Path:
     """Return the directory for a new node that will listen on ``url``."""
     return cluster.file.path.parent / f"joined-{url.rpartition(':')[2]}"
 
 
-def admin_handle(cluster: LiveCluster) -> live_ops.LiveCluster:
+def admin_client(cluster: LiveCluster) -> live_ops.LiveCluster:
     """Return an administrative handle for the cluster, with the URLs of all nodes."""
     urls: Sequence[str] = tuple(cluster.urls.values())
     return live_ops.LiveCluster(urls, cluster.file.cluster, REQUEST_TIMEOUT_S)
 
 
-async def start_new_node(context: FaultContext, new: NewNode) -> None:
+async def start_new_node(context: FaultContext, new_node: NewNode) -> None:
     """Start a newly joined node, unless it was already started."""
-    cluster, node = context.cluster, new.entry.id
+    cluster, node = context.cluster, new_node.entry.id
     if node in cluster.nodes:
         return
-    cluster.add_node(new)
+    cluster.add_node(new_node)
     context.reservations[node] += 1  # a kill during startup would look like a startup failure
     try:
         with trio.CancelScope(shield=True):
             await cluster.processes.start(node)
     except ReplicaProcessFailed:
-        if not context.is_killed(node):
+        if not context.is_reserved_by_kill_all(node):
             raise
     finally:
         context.reservations[node] -= 1
@@ -162,7 +162,7 @@ class _MembershipChange:
 
     async def _attempt(self) -> None:
         cluster = self.context.cluster
-        admin = admin_handle(cluster)
+        admin = admin_client(cluster)
         latest = (await admin.survey()).governing.configuration
         async with trio.open_nursery() as nursery:
             changes = Changes(admin, _NodeStarter(self.context, nursery), JOIN_TIMEOUT_S)

@@ -52,10 +52,10 @@ def unsupported_reason() -> str:
 def remove_stale_namespaces() -> list[str]:
     """Remove the namespaces and links left by dead runs, and return their names."""
     names = _run("ip", "netns", "list") + _run("ip", "-brief", "link", "show")
-    owners: dict[str, int] = {
+    owner_pids: dict[str, int] = {
         match[0]: int(match[1]) for match in _NAMESPACE_NAME_PATTERN.finditer(names)
     }
-    stale = [name for name, run in owners.items() if not Path(f"/proc/{run}").exists()]
+    stale = [name for name, run in owner_pids.items() if not Path(f"/proc/{run}").exists()]
     for name in stale:
         for command in _cleanup_commands(name):
             # Deleting a namespace also deletes its link, so this command may fail.
@@ -193,8 +193,8 @@ class NamespaceNetwork:
         comment = ("-m", "comment", "--comment", f"{link} {'loss' if 'loss' in mode else 'cut'}")
         if mode == "reset":
             # Exempt RST packets, which must reach the other end.
-            tcp = ("-p", "tcp", "!", "--tcp-flags", "RST", "RST")
-            target = [*tcp, "-j", "REJECT", "--reject-with", "tcp-reset"]
+            tcp_match_args = ("-p", "tcp", "!", "--tcp-flags", "RST", "RST")
+            target = [*tcp_match_args, "-j", "REJECT", "--reject-with", "tcp-reset"]
         elif mode == "hold":
             target = ["-j", "DROP"]
         else:

@@ -17,8 +17,8 @@ import trio
 from jepsen_like.live.cluster import ClusterFailed, LiveCluster
 from jepsen_like.live.fault import ActiveFault, Fault, FaultContext
 from jepsen_like.live.fault_catalog import (
-    DEFAULT_DURATION_S,
-    DURATIONS_S,
+    DEFAULT_FAULT_DURATION_S,
+    FAULT_DURATIONS_S,
     FAULT_FACTORIES,
     FAULT_GAP_MIN_S,
     FAULT_GROUPS,
@@ -49,7 +49,7 @@ def pop_next_fault(
     return queue.pop(position)
 
 
-def _ignore(_: str, __: Any) -> None:
+def _ignore_event(_: str, __: Any) -> None:
     """Do nothing; the default callback."""
 
 
@@ -67,8 +67,8 @@ class Nemesis:
     Attributes:
         bands: The faults that have ended.
         effects: Number of confirmed effects per fault type, including zeros.
-        in_flight_effects: The effects that occurred with operations in flight.
-        leader_effects: The effects on the leader at the time.
+        effects_under_load: The effects that occurred with operations in flight.
+        effects_on_leader: The effects on the leader at the time.
         details: Additional counters, by fault type and name.
 
     Raises:
@@ -82,7 +82,7 @@ class Nemesis:
         seed: int,
         *,
         in_flight: Callable[[], int] = lambda: 0,
-        on_event: Callable[[str, Any], None] = _ignore,
+        on_event: Callable[[str, Any], None] = _ignore_event,
         clock: Callable[[], float] | None = None,
     ) -> None:
         reason = validate_faults(kinds, cluster.network_kind, len(cluster.nodes))
@@ -90,13 +90,13 @@ class Nemesis:
             raise ValueError(reason)
         self.bands: list[Band] = []
         self.effects: Counter[str] = Counter(dict.fromkeys(kinds, 0))
-        self.in_flight_effects: Counter[str] = Counter(dict.fromkeys(kinds, 0))
-        self.leader_effects: Counter[str] = Counter(dict.fromkeys(kinds, 0))
+        self.effects_under_load: Counter[str] = Counter(dict.fromkeys(kinds, 0))
+        self.effects_on_leader: Counter[str] = Counter(dict.fromkeys(kinds, 0))
         self.details: dict[str, Counter[str]] = {kind: Counter() for kind in kinds}
         self._cluster = cluster
         self._kinds = tuple(kinds)
         self._seed = seed
-        self._in_flight = in_flight
+        self._count_in_flight = in_flight
         self._on_event = on_event
         self._started_at = trio.current_time()
         self._clock = clock or (lambda: trio.current_time() - self._started_at)
@@ -120,9 +120,9 @@ class Nemesis:
     async def _run_fault_groups(self) -> None:
         async with trio.open_nursery() as nursery:
             for group, kinds in FAULT_GROUPS.items():
-                enabled = [kind for kind in kinds if kind in self._kinds]
-                if enabled:
-                    nursery.start_soon(self._inject_faults, group, enabled)
+                enabled_kinds = [kind for kind in kinds if kind in self._kinds]
+                if enabled_kinds:
+                    nursery.start_soon(self._inject_faults, group, enabled_kinds)
 
     async def inject(self, fault: Fault, duration_s: float) -> ActiveFault | None:
         """Inject one fault and end it after ``duration_s``. Return None if it had no target."""
@@ -171,14 +171,14 @@ class Nemesis:
             if not queue:
                 queue = [(kind, factory) for kind in kinds for factory in FAULT_FACTORIES[kind]]
                 rng.shuffle(queue)
-            kind, factory = pop_next_fault(queue, self.in_flight_effects)
+            kind, factory = pop_next_fault(queue, self.effects_under_load)
             fault = factory(rng, len(self._cluster.nodes))
             next_fault_at = trio.current_time() + rng.uniform(*FAULT_INTERVALS_S[group])
             with trio.CancelScope(shield=True):
                 active = await fault.begin(context)
             if active is not None:
                 await active.follow_up()
-            await trio.sleep(rng.uniform(*DURATIONS_S.get(kind, DEFAULT_DURATION_S)))
+            await trio.sleep(rng.uniform(*FAULT_DURATIONS_S.get(kind, DEFAULT_FAULT_DURATION_S)))
             if active is not None:
                 with trio.CancelScope(shield=True):
                     await self._end_fault(active)
@@ -191,7 +191,7 @@ class Nemesis:
 
     def _new_context(self, rng: random.Random) -> FaultContext:
         return FaultContext(
-            self._cluster, rng, self._in_flight, self._on_inject, self._reservations
+            self._cluster, rng, self._count_in_flight, self._on_inject, self._reservations
         )
 
     def _on_inject(self, active: ActiveFault) -> None:
@@ -212,9 +212,9 @@ class Nemesis:
         self.details[kind].update(active.counts)
         self.effects[kind] += active.effects
         if active.in_flight:
-            self.in_flight_effects[kind] += active.effects
+            self.effects_under_load[kind] += active.effects
         if active.targets_leader:
-            self.leader_effects[kind] += min(1, active.effects)
+            self.effects_on_leader[kind] += min(1, active.effects)
 
     async def _record_exits(self) -> None:
         """Record unexpected node exits.
@@ -225,5 +225,5 @@ class Nemesis:
         for node in processes.running:
             status = processes.exit_status(node)
             if status is not None and not self._reservations[node]:
-                await processes.wait_exit(node)
+                await processes.wait_for_exit(node)
                 self._cluster.record_exit(node, status)

@@ -12,7 +12,7 @@ from jepsen_like.sim.partitions import ONE_WAY_SHAPES
 SHAPES = (*partitions.SHAPES, *ONE_WAY_SHAPES)
 """The partition shapes, as named in reports."""
 
-NODES_MIN: Mapping[str, int] = {"ring": 4, "bridge": 3, "star": 3}
+NODES_MIN_BY_SHAPE: Mapping[str, int] = {"ring": 4, "bridge": 3, "star": 3}
 """Minimum number of nodes for a shape to cut any link. Other shapes need two."""
 
 LEADER_TARGET_PROBABILITY = 0.7
@@ -41,4 +41,4 @@ def random_partition(
 
 def supported_shapes(nodes: int) -> list[str]:
     """Return the shapes that cut at least one link in a cluster of this size."""
-    return [name for name in SHAPES if nodes >= NODES_MIN.get(name, 2)]
+    return [name for name in SHAPES if nodes >= NODES_MIN_BY_SHAPE.get(name, 2)]

@@ -93,8 +93,8 @@ class Plan:
         Some threads time out before a failover can complete. This produces unknown outcomes, which
         are a common source of bugs.
         """
-        is_short = thread % SHORT_TIMEOUT_THREAD_STRIDE == 0
-        return self.timeout_s * (SHORT_TIMEOUT_FACTOR if is_short else 1.0)
+        has_short_timeout = thread % SHORT_TIMEOUT_THREAD_STRIDE == 0
+        return self.timeout_s * (SHORT_TIMEOUT_FACTOR if has_short_timeout else 1.0)
 
     @property
     def secondary_load(self) -> Plan | None:

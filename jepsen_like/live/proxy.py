@@ -48,7 +48,7 @@ class _DirectedLink:
     """A directed link: its cuts, conditions and counters."""
 
     def __init__(self, rng: random.Random) -> None:
-        self.cuts: Counter[CutMode] = Counter()
+        self.cut_counts: Counter[CutMode] = Counter()
         self.conditions = NORMAL_CONDITIONS
         self.blocked_traffic = 0
         self.broken_connections = 0
@@ -60,7 +60,7 @@ class _DirectedLink:
     @property
     def is_cut(self) -> bool:
         """Whether the link is cut."""
-        return bool(self.cuts["hold"] or self.cuts["reset"])
+        return bool(self.cut_counts["hold"] or self.cut_counts["reset"])
 
     def notify(self) -> None:
         """Wake the tasks that wait for the link's state to change."""
@@ -227,7 +227,9 @@ class _LinkListener:
 
     @property
     def _rejects_connections(self) -> bool:
-        return bool(self._forward_link.cuts["reset"] or self._reverse_link.cuts["reset"])
+        return bool(
+            self._forward_link.cut_counts["reset"] or self._reverse_link.cut_counts["reset"]
+        )
 
 
 async def _run_flows(*flows: _Flow) -> None:
@@ -277,7 +279,7 @@ class FaultProxy:
         """See ``Network``."""
         for link in links:
             link_state = self._links[link]
-            link_state.cuts[mode] += 1
+            link_state.cut_counts[mode] += 1
             link_state.notify()
             if mode == "reset":
                 link_state.broken_connections += self._find_listener(link).reset_all()
@@ -286,7 +288,7 @@ class FaultProxy:
         """See ``Network``."""
         for link in links:
             link_state = self._links[link]
-            link_state.cuts[mode] = max(0, link_state.cuts[mode] - 1)
+            link_state.cut_counts[mode] = max(0, link_state.cut_counts[mode] - 1)
             link_state.notify()
 
     def set_conditions(self, links: Iterable[Link], conditions: LinkConditions) -> None:
@@ -297,7 +299,7 @@ class FaultProxy:
     def heal(self) -> None:
         """See ``Network``."""
         for link_state in self._links.values():
-            link_state.cuts.clear()
+            link_state.cut_counts.clear()
             link_state.conditions = NORMAL_CONDITIONS
             link_state.notify()
 

@@ -69,13 +69,13 @@ def watch(lines: Iterable[bytes]) -> None:
     for line in lines:
         message = json.loads(line)
         if "guard" in message:
-            children[message["guard"]] = start_time(message["guard"])
+            children[message["guard"]] = process_start_time(message["guard"])
         commands += message.get("commands", [])
         if message.get("bye"):
             return
     for pid, started_at in children.items():
         # Skip a PID that another process has reused.
-        if start_time(pid) == started_at:
+        if process_start_time(pid) == started_at:
             try:
                 os.kill(pid, signal.SIGKILL)
             except ProcessLookupError:
@@ -84,7 +84,7 @@ def watch(lines: Iterable[bytes]) -> None:
         subprocess.run(command, check=False, capture_output=True)
 
 
-def start_time(pid: int) -> str:
+def process_start_time(pid: int) -> str:
     """Return a process's start time, used to detect PID reuse, or "" if it is unknown."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="ascii", errors="replace")

@@ -38,8 +38,8 @@ def build_report_data(run: Run, analysis: Analysis, replay: str) -> ReportData:
         )
     for kind in plan.kinds:
         counts[f"{kind}, operations in flight"] = run.in_flight[kind]
-        if run.leader_effects[kind]:
-            counts[f"{kind}, on the leader"] = run.leader_effects[kind]
+        if run.effects_on_leader[kind]:
+            counts[f"{kind}, on the leader"] = run.effects_on_leader[kind]
         for name, count in run.details.get(kind, {}).items():
             counts[f"{kind}: {name}"] = count
     return ReportData(

@@ -96,14 +96,18 @@ class LoadRunner:
         plan, read_node = self.plan, None
         if plan.workload.asks == "replicas":
             read_node = cluster.nodes[thread // SITE_COUNT % len(cluster.nodes)]
-        contexts: list[AbstractAsyncContextManager[Client]] = [
+        client_contexts: list[AbstractAsyncContextManager[Client]] = [
             cluster.open_client(thread % SITE_COUNT, timeout=plan.timeout_s, read_node=read_node)
         ]
         for url in cluster.edges.urls if cluster.edges else ():
-            contexts.append(service.open_client([url], timeout=plan.timeout_s))
+            client_contexts.append(service.open_client([url], timeout=plan.timeout_s))
         async with AsyncExitStack() as stack:
-            client, *edges = [await stack.enter_async_context(each) for each in contexts]
-            yield ClientExecutor(client, plan.workload, partial(self._timeout_s, thread), edges)
+            client, *edge_clients = [
+                await stack.enter_async_context(each) for each in client_contexts
+            ]
+            yield ClientExecutor(
+                client, plan.workload, partial(self._timeout_s, thread), edge_clients
+            )
 
     @asynccontextmanager
     async def _open_etcd_client(
@@ -141,7 +145,7 @@ class Run:
         self.bands: list[Band] = []
         self.effects: Counter[str] = Counter()
         self.in_flight: Counter[str] = Counter()
-        self.leader_effects: Counter[str] = Counter()
+        self.effects_on_leader: Counter[str] = Counter()
         self.details: dict[str, Counter[str]] = {}
         self.abort_reason = ""
         """The reason why the run ended early, or ""."""
@@ -247,7 +251,10 @@ class Run:
         )
         # Share the nemesis's objects, so that an aborted run keeps its counts.
         self.bands, self.effects = nemesis.bands, nemesis.effects
-        self.in_flight, self.leader_effects = nemesis.in_flight_effects, nemesis.leader_effects
+        self.in_flight, self.effects_on_leader = (
+            nemesis.effects_under_load,
+            nemesis.effects_on_leader,
+        )
         self.details = nemesis.details
         with self._record_phase(FAULT_PHASE):
             self._set_faults_active(True)

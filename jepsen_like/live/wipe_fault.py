@@ -53,11 +53,11 @@ async def _restart(context: FaultContext, node: NodeId) -> None:
     """Start a node unless it runs, and wait until it votes and its former self is gone."""
     cluster = context.cluster
     while True:
-        if node not in cluster.processes.running and not context.is_killed(node):
+        if node not in cluster.processes.running and not context.is_reserved_by_kill_all(node):
             try:
                 await cluster.processes.start(node)
             except ReplicaProcessFailed:
-                if not context.is_killed(node):
+                if not context.is_reserved_by_kill_all(node):
                     raise
         statuses = await cluster.statuses()
         status, leader_status = statuses[node], statuses.get(find_leader(statuses) or 0)

@@ -40,17 +40,17 @@ EVENT_GAP_PX = 12
 CHAR_WIDTH_PX = 6.7
 """The width of one label character, in pixels."""
 
-Relation = Literal["before", "overlaps", "open", "this", "after"]
+TemporalRelation = Literal["before", "overlaps", "open", "this", "after"]
 
 
-class Bar(NamedTuple):
+class OperationBar(NamedTuple):
     """The bar of one operation. If the outcome is unknown, the bar is open-ended."""
 
     x: float
     width: float
     row: int
     label: str
-    relation: Relation
+    relation: TemporalRelation
     operation: Operation
 
     @property
@@ -62,7 +62,7 @@ class Bar(NamedTuple):
 class TableRow(NamedTuple):
     """A row of the operations table. ``order`` is its one-based linearization position."""
 
-    relation: Relation
+    relation: TemporalRelation
     operation: Operation
     order: int | None
 
@@ -101,13 +101,13 @@ class TimelineLayout(NamedTuple):
     key: KeyStats
     operation: Operation
     origin: str
-    bars: Sequence[Bar]
+    bars: Sequence[OperationBar]
     processes: Sequence[int | str]
     ticks: Sequence[tuple[float, str]]
     rows: Sequence[TableRow]
     linearized: Sequence[Operation]
     linearized_count: int
-    omitted: Mapping[Relation, int]
+    omitted: Mapping[TemporalRelation, int]
     faults: Sequence[str]
     strips: Sequence[FaultBar]
     left: float
@@ -129,17 +129,17 @@ def layout_timeline(
     classified_ops = [(_classify_operation(each, target), each) for each in key.operations]
     chosen, omitted = _select_operations(classified_ops)
     order = {position: rank for rank, position in enumerate(linearized, 1)}
-    rows = [TableRow(relation, each, order.get(each.invoked_at)) for relation, each in chosen]
+    rows = [TableRow(relation, each, order.get(each.invocation_index)) for relation, each in chosen]
     processes = sorted({each.process for _, each in chosen}, key=_process_sort_key)
     labels = _build_labels(chosen)
     xs, right = _x_coordinates([each for _, each in chosen], labels)
     bars = [
-        Bar(
-            xs[each.invoked_at],
-            (right if each.known_end_position is None else xs[each.known_end_position])
-            - xs[each.invoked_at],
+        OperationBar(
+            xs[each.invocation_index],
+            (right if each.known_completion_index is None else xs[each.known_completion_index])
+            - xs[each.invocation_index],
             processes.index(each.process),
-            labels[each.invoked_at],
+            labels[each.invocation_index],
             relation,
             each,
         )
@@ -148,10 +148,10 @@ def layout_timeline(
     visible_faults = _overlapping_faults(bands, chosen, target)
     faults = list(dict.fromkeys(band.kind for band in visible_faults))[:FAULT_KINDS_MAX]
     fault_bars = _layout_fault_bars(visible_faults, faults, _time_axis(chosen, xs), right)
-    left, line = xs[target.invoked_at], right
-    if target.completed_at is not None and target.outcome != "info":
-        line = xs[target.completed_at]
-    op_by_position = {each.invoked_at: each for each in key.operations}
+    left, line = xs[target.invocation_index], right
+    if target.completion_index is not None and target.outcome != "info":
+        line = xs[target.completion_index]
+    op_by_position = {each.invocation_index: each for each in key.operations}
     known = [op_by_position[position] for position in linearized if position in op_by_position]
     return TimelineLayout(
         key,
@@ -177,27 +177,30 @@ def _process_sort_key(process: int | str) -> tuple[int, int, str]:
     return (0, process, "") if isinstance(process, int) else (1, 0, process)
 
 
-def _classify_operation(each: Operation, target: Operation) -> Relation:
+def _classify_operation(each: Operation, target: Operation) -> TemporalRelation:
     """Classify an operation relative to ``target``, by history position rather than timestamp."""
-    if each.invoked_at == target.invoked_at:
+    if each.invocation_index == target.invocation_index:
         return "this"
-    if target.completed_at is not None and each.invoked_at > target.completed_at:
+    if target.completion_index is not None and each.invocation_index > target.completion_index:
         return "after"
-    if each.known_end_position is not None and each.known_end_position < target.invoked_at:
+    if (
+        each.known_completion_index is not None
+        and each.known_completion_index < target.invocation_index
+    ):
         return "before"
-    if each.known_end_position is None and each.invoked_at < target.invoked_at:
+    if each.known_completion_index is None and each.invocation_index < target.invocation_index:
         return "open"
     return "overlaps"
 
 
-ClassifiedOperations = list[tuple[Relation, Operation]]
+ClassifiedOperations = list[tuple[TemporalRelation, Operation]]
 
 
 def _select_operations(
     classified_ops: ClassifiedOperations,
-) -> tuple[ClassifiedOperations, dict[Relation, int]]:
+) -> tuple[ClassifiedOperations, dict[TemporalRelation, int]]:
     """Return the operations to show, in invocation order, and the omitted count per relation."""
-    limits: dict[Relation, int] = {
+    limits: dict[TemporalRelation, int] = {
         "before": PRECEDING_OPS_MAX,
         "overlaps": CONCURRENT_OPS_MAX,
         "open": UNKNOWN_OPS_MAX,
@@ -205,13 +208,13 @@ def _select_operations(
         "after": FOLLOWING_OPS_MAX,
     }
     chosen: ClassifiedOperations = []
-    omitted: dict[Relation, int] = {}
+    omitted: dict[TemporalRelation, int] = {}
     for relation, limit in limits.items():
         group = [pair for pair in classified_ops if pair[0] == relation]
         kept = group[:limit] if relation in ("after", "overlaps") else group[-limit:]
         chosen += kept
         omitted[relation] = len(group) - len(kept)
-    chosen.sort(key=lambda pair: pair[1].invoked_at)
+    chosen.sort(key=lambda pair: pair[1].invocation_index)
     return chosen, omitted
 
 
@@ -228,7 +231,7 @@ def _build_labels(chosen: ClassifiedOperations) -> dict[int, str]:
     """Return the label of each bar, keyed by the history position of its invocation."""
     symbols = {"ok": "", "fail": "✗ ", "info": "? "}
     return {
-        each.invoked_at: ("✖ " if relation == "this" else symbols[each.outcome])
+        each.invocation_index: ("✖ " if relation == "this" else symbols[each.outcome])
         + escaping.label(each)
         for relation, each in chosen
     }
@@ -240,22 +243,26 @@ def _x_coordinates(
     """Return the x coordinate of each event, keyed by history position, and the right edge."""
     events: list[tuple[int, Operation, bool]] = []
     for each in operations:
-        events.append((each.invoked_at, each, True))
-        if each.known_end_position is not None:
-            events.append((each.known_end_position, each, False))
+        events.append((each.invocation_index, each, True))
+        if each.known_completion_index is not None:
+            events.append((each.known_completion_index, each, False))
     events.sort(key=lambda event: event[0])
     xs: dict[int, float] = {}
     x = 4.0
     for position, operation, is_start in events:
         if not is_start:
-            min_x = xs[operation.invoked_at] + text_width(labels[operation.invoked_at]) + 14
+            min_x = (
+                xs[operation.invocation_index] + text_width(labels[operation.invocation_index]) + 14
+            )
             x = max(x, min_x)
         xs[position] = x
         x += EVENT_GAP_PX
     right = x + EVENT_GAP_PX
     for each in operations:
-        if each.known_end_position is None:
-            right = max(right, xs[each.invoked_at] + text_width(labels[each.invoked_at]) + 24)
+        if each.known_completion_index is None:
+            right = max(
+                right, xs[each.invocation_index] + text_width(labels[each.invocation_index]) + 24
+            )
     return xs, right
 
 
@@ -267,7 +274,7 @@ def _compute_ticks(
     decimals = 3 if max(times) - min(times) > NS_PER_SECOND // 10 else 6
     ticks: list[tuple[float, str]] = []
     for _, each in chosen:
-        x = xs[each.invoked_at]
+        x = xs[each.invocation_index]
         if not ticks or x - ticks[-1][0] > 12 * CHAR_WIDTH_PX:
             ticks.append((x, f"{each.start / NS_PER_SECOND:.{decimals}f} s"))
     return ticks
@@ -275,11 +282,11 @@ def _compute_ticks(
 
 def _time_axis(chosen: ClassifiedOperations, xs: Mapping[int, float]) -> list[tuple[float, float]]:
     """Return (time in seconds, x coordinate) for all events, in ascending order."""
-    points = [(each.start / NS_PER_SECOND, xs[each.invoked_at]) for _, each in chosen]
+    points = [(each.start / NS_PER_SECOND, xs[each.invocation_index]) for _, each in chosen]
     points += [
-        (each.stop / NS_PER_SECOND, xs[each.known_end_position])
+        (each.stop / NS_PER_SECOND, xs[each.known_completion_index])
         for _, each in chosen
-        if each.stop is not None and each.known_end_position is not None
+        if each.stop is not None and each.known_completion_index is not None
     ]
     return sorted(points)
 
@@ -350,14 +357,20 @@ def _describe_value_origin(target: Operation, operations: Iterable[Operation]) -
     if not any(each.f in _WRITE_FUNCTIONS for each in operations):
         return ""
     value = escaping.format_value(result)
-    end = target.completed_at if target.completed_at is not None else target.invoked_at
-    candidates = [each for each in writers if each.invoked_at < end]
+    end = (
+        target.completion_index if target.completion_index is not None else target.invocation_index
+    )
+    candidates = [each for each in writers if each.invocation_index < end]
     if not candidates:
-        suffix = f" before this read; {_describe(writers[0])} started later" if writers else ""
+        suffix = (
+            f" before this read; {_describe_operation(writers[0])} started later" if writers else ""
+        )
         return f"No operation wrote {value}{suffix}."
     last = candidates[-1]
     if last.outcome != "ok":
-        return f"The last writer of {value} is {_describe(last)}, whose outcome is unknown."
+        return (
+            f"The last writer of {value} is {_describe_operation(last)}, whose outcome is unknown."
+        )
     overwrites = [
         each
         for each in operations
@@ -366,7 +379,7 @@ def _describe_value_origin(target: Operation, operations: Iterable[Operation]) -
         and _precedes(last, each)
         and _precedes(each, target)
     ]
-    text = f"The last writer of {value} is {_describe(last)}"
+    text = f"The last writer of {value} is {_describe_operation(last)}"
     if overwrites:
         times = "once" if len(overwrites) == 1 else f"{len(overwrites):,} times"
         return f"{text}; the value was then overwritten {times} before this read began."
@@ -374,10 +387,13 @@ def _describe_value_origin(target: Operation, operations: Iterable[Operation]) -
 
 
 def _precedes(one: Operation, other: Operation) -> bool:
-    return one.known_end_position is not None and one.known_end_position < other.invoked_at
+    return (
+        one.known_completion_index is not None
+        and one.known_completion_index < other.invocation_index
+    )
 
 
-def _describe(operation: Operation) -> str:
+def _describe_operation(operation: Operation) -> str:
     return (
         f"process {escaping.escape_text(str(operation.process))} with {escaping.label(operation)}"
     )

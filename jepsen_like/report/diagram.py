@@ -27,7 +27,7 @@ SEND_ROW_HEIGHT_PX, RECEIVE_ROW_HEIGHT_PX, STEP_ROW_HEIGHT_PX = 21, 13, 24
 CHAR_WIDTH_PX = 6.7
 """The width of one character, in pixels."""
 NAME_CHARS_MAX = 12
-TEXT_CHARS_MAX = 64
+MESSAGE_CHARS_MAX = 64
 STEP_CHARS_MAX = 90
 
 DeliveryStatus = Literal["arrived", "lost", "in flight"]
@@ -136,12 +136,12 @@ def _select_arrows(arrows: Sequence[Arrow], all_steps: Sequence[Step]) -> list[A
 
 def _select_lanes(arrows: Sequence[Arrow]) -> tuple[list[str], int]:
     """Return the lane names (nodes, then clients, then others) and the number omitted."""
-    traffic: dict[str, int] = {}
+    message_counts: dict[str, int] = {}
     for arrow in arrows:
         for name in (arrow.sender, arrow.to):
-            traffic[name] = traffic.get(name, 0) + 1
-    kept = sorted(traffic, key=lambda name: -traffic[name])[:LANES_MAX]
-    return sorted(kept, key=_lane_sort_key), len(traffic) - len(kept)
+            message_counts[name] = message_counts.get(name, 0) + 1
+    kept = sorted(message_counts, key=lambda name: -message_counts[name])[:LANES_MAX]
+    return sorted(kept, key=_lane_sort_key), len(message_counts) - len(kept)
 
 
 def _lane_sort_key(name: str) -> tuple[int, int, str]:
@@ -230,8 +230,10 @@ def _layout_arrows(
         full = escaping.escape_text(arrow.text, escaping.DETAIL_CHARS_MAX)
         key = (y, arrow.sender, arrow.text)
         # A label that extends to the left must not overlap the timestamps.
-        max_chars = TEXT_CHARS_MAX if to_x >= x else int((x - GUTTER_WIDTH_PX) / CHAR_WIDTH_PX)
-        text = "" if key in labeled_keys else escaping.shorten(full, min(max_chars, TEXT_CHARS_MAX))
+        max_chars = MESSAGE_CHARS_MAX if to_x >= x else int((x - GUTTER_WIDTH_PX) / CHAR_WIDTH_PX)
+        text = (
+            "" if key in labeled_keys else escaping.shorten(full, min(max_chars, MESSAGE_CHARS_MAX))
+        )
         labeled_keys.add(key)
         message_arrows.append(
             MessageArrow(

@@ -23,7 +23,7 @@ DETAIL_CHARS_MAX = 600
 TEXT_CHARS_MAX = 4000
 """The maximum length of a step description or another sentence."""
 
-ITEMS_MAX = 300
+CONTAINER_ITEMS_MAX = 300
 """Containers are truncated to this many items before encoding, which limits the cost."""
 
 _ENCODER = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), default=repr)
@@ -42,8 +42,8 @@ def escape_text(text: str, limit: int = DETAIL_CHARS_MAX) -> str:
     return shorten(_INVISIBLE_CHAR_PATTERN.sub(_escape, shorten(text, limit)), limit)
 
 
-def _escape(found: re.Match[str]) -> str:
-    code = ord(found.group())
+def _escape(match: re.Match[str]) -> str:
+    code = ord(match.group())
     return f"\\x{code:02x}" if code < 0x100 else f"\\u{code:04x}"
 
 
@@ -62,16 +62,16 @@ def format_value(value: Any, limit: int = CELL_CHARS_MAX) -> str:
     """Format a history value as truncated JSON."""
     if isinstance(value, str) and len(value) > limit:
         value = shorten(value, limit)
-    elif isinstance(value, list | tuple | dict) and len(value) > ITEMS_MAX:
-        value = _truncate(value)
+    elif isinstance(value, list | tuple | dict) and len(value) > CONTAINER_ITEMS_MAX:
+        value = _truncate_container(value)
     return escape_text(_ENCODER.encode(value), limit)
 
 
-def _truncate(value: Any) -> Any:
+def _truncate_container(value: Any) -> Any:
     """Truncate a container, and insert a marker with its original length."""
-    half = ITEMS_MAX // 2
+    half = CONTAINER_ITEMS_MAX // 2
     if isinstance(value, dict):
-        return dict([*islice(value.items(), ITEMS_MAX), ("…", f"{len(value)} in total")])
+        return dict([*islice(value.items(), CONTAINER_ITEMS_MAX), ("…", f"{len(value)} in total")])
     return [*value[:half], f"… {len(value)} in total …", *value[-half:]]
 
 

@@ -58,7 +58,11 @@ def _compute_key_stats(
     latencies = _latencies(operations)
     found = None
     if position is not None:
-        matches = (each for each in operations if position in (each.invoked_at, each.completed_at))
+        matches = (
+            each
+            for each in operations
+            if position in (each.invocation_index, each.completion_index)
+        )
         found = next(matches, None)
     return KeyStats(
         name,

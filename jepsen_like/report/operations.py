@@ -32,8 +32,8 @@ class Operation(NamedTuple):
         outcome: The type of the completion, or ``info`` if none was recorded.
         start: The invocation time, in nanoseconds since the start of the run.
         stop: The completion time, or None if no completion was recorded.
-        invoked_at: The position of the invocation in the history.
-        completed_at: The position of the completion, or None.
+        invocation_index: The position of the invocation in the history.
+        completion_index: The position of the completion, or None.
     """
 
     process: int | str
@@ -45,13 +45,13 @@ class Operation(NamedTuple):
     outcome: Outcome
     start: int
     stop: int | None
-    invoked_at: int
-    completed_at: int | None
+    invocation_index: int
+    completion_index: int | None
 
     @property
-    def known_end_position(self) -> int | None:
+    def known_completion_index(self) -> int | None:
         """The history position of the completion, or None if the outcome is unknown."""
-        return None if self.outcome == "info" else self.completed_at
+        return None if self.outcome == "info" else self.completion_index
 
     @property
     def latency(self) -> int | None:
@@ -105,7 +105,7 @@ def _build_operation(
     common_fields = (invocation.process, invocation.f, invocation.key, invocation.value)
     if response is None:
         return Operation(*common_fields, None, None, "info", invocation.time, None, position, None)
-    completed_at, completion = response
+    completion_index, completion = response
     outcome: Outcome = "info" if completion.type == "invoke" else completion.type
     return Operation(
         *common_fields,
@@ -115,7 +115,7 @@ def _build_operation(
         invocation.time,
         completion.time,
         position,
-        completed_at,
+        completion_index,
     )
 
 

@@ -125,14 +125,14 @@ def _faults_context(data: ReportData) -> dict[str, Any]:
 def _operations_context(
     data: ReportData, history: PairedHistory, index: Sequence[keys.KeyStats]
 ) -> dict[str, Any]:
-    errors = keys.count_errors(history.operations, views.ERRORS_MAX)
+    errors = keys.count_errors(history.operations, views.ERROR_ROWS_MAX)
     return {
         "kinds": [
             views.operation_row(each, history.has_timestamps)
             for each in keys.stats_by_operation(history.operations)
         ],
-        "errors": [views.error_row(*each) for each in errors[: views.ERRORS_MAX]],
-        "errors_left_out": max(0, len(errors) - views.ERRORS_MAX),
+        "errors": [views.error_row(*each) for each in errors[: views.ERROR_ROWS_MAX]],
+        "errors_left_out": max(0, len(errors) - views.ERROR_ROWS_MAX),
         "stray": history.unmatched_count,
         "keys": [
             views.key_row(each, data.verdict, history.has_timestamps) for each in index[:KEYS_MAX]

@@ -120,7 +120,7 @@ def _encode_columns(
 ) -> list[list[int]]:
     columns: list[list[int]] = [[] for _ in range(8)]
     before = 0
-    starts = [each.invoked_at for each in operations]
+    starts = [each.invocation_index for each in operations]
     for number in range(first, last):
         each = operations[number]
         start = round(each.start / 1000)
@@ -134,8 +134,8 @@ def _encode_columns(
             texts.intern(escaping.format_argument(each)),
             texts.intern(escaping.format_result(each)),
             -1
-            if each.known_end_position is None
-            else bisect_left(starts, each.known_end_position) - number - 1,
+            if each.known_completion_index is None
+            else bisect_left(starts, each.known_completion_index) - number - 1,
         )
         for column, value in zip(columns, values, strict=True):
             column.append(value)

@@ -22,16 +22,16 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-POINTS_MAX = 3_000
+SCATTER_POINTS_MAX = 3_000
 """The maximum number of operations that are plotted individually.
 
 A longer history is drawn as a heat map with percentiles.
 """
-MARKERS_MAX = 1_500
+HEAT_MAP_MARKERS_MAX = 1_500
 """The maximum number of markers on a heat map, for each of the outcomes fail and unknown."""
 FAULT_INTERVALS_MAX = 400
 """The maximum number of faults drawn. The page notes how many were omitted."""
-LANES_MAX = 14
+FAULT_LANES_MAX = 14
 """The maximum number of fault types, each of which gets a lane."""
 NAME_CHARS_MAX = 16
 """The maximum length of a fault or phase name."""
@@ -64,7 +64,7 @@ CSS_VARIABLES = {
 }
 HEAT_MAP_COLOR = (0.17, 0.47, 0.75)
 """The heat map color. CSS cannot restyle a bitmap, so this blue suits both themes."""
-MARKERS: Mapping[Outcome, tuple[str, str]] = {
+MARKER_BY_OUTCOME: Mapping[Outcome, tuple[str, str]] = {
     "ok": ("o", OK_COLOR),
     "fail": ("x", FAIL_COLOR),
     "info": ("^", INFO_COLOR),
@@ -119,19 +119,19 @@ def draw(
             bottom=0.45 / figure.get_figheight(),
             hspace=0.1,
         )
-        latency, throughput = axes[0][0], axes[1][0]
-        use_heat_map = len(operations) > POINTS_MAX
-        _draw_latency(latency, operations, span, use_heat_map)
-        _draw_throughput(throughput, operations, span)
-        for each in (latency, throughput):
+        latency_axes, throughput_axes = axes[0][0], axes[1][0]
+        use_heat_map = len(operations) > SCATTER_POINTS_MAX
+        _draw_latency(latency_axes, operations, span, use_heat_map)
+        _draw_throughput(throughput_axes, operations, span)
+        for each in (latency_axes, throughput_axes):
             _shade_faults(each, visible_bands)
-        names = _draw_phases(latency, phases, span)
+        names = _draw_phases(latency_axes, phases, span)
         if kinds:
             _draw_lanes(axes[2][0], kinds, visible_bands)
         figure.align_ylabels()
-        bottom = axes[-1][0]
-        bottom.set_xlim(0, span)
-        bottom.set_xlabel("seconds since the start of the run")
+        bottom_axes = axes[-1][0]
+        bottom_axes.set_xlim(0, span)
+        bottom_axes.set_xlabel("seconds since the start of the run")
         svg = _render_svg(figure)
     return Plot(svg, kinds, names, use_heat_map, len(bands) - len(visible_bands))
 
@@ -165,7 +165,7 @@ def _select_lanes(bands: Sequence[Band]) -> list[str]:
     first: dict[str, float] = {}
     for band in bands:
         first[band.kind] = min(band.start_s, first.get(band.kind, math.inf))
-    return sorted(first, key=lambda kind: (first[kind], kind))[:LANES_MAX]
+    return sorted(first, key=lambda kind: (first[kind], kind))[:FAULT_LANES_MAX]
 
 
 def _time_span_s(
@@ -209,10 +209,10 @@ def _draw_latency(
     if use_heat_map:
         _draw_density(axes, responses, (span, low, high))
         _draw_quantiles(axes, responses, span)
-    for outcome, (marker, color) in MARKERS.items():
+    for outcome, (marker, color) in MARKER_BY_OUTCOME.items():
         chosen = points[outcome]
         if use_heat_map:
-            chosen = chosen[:: max(1, math.ceil(len(chosen) / MARKERS_MAX))]
+            chosen = chosen[:: max(1, math.ceil(len(chosen) / HEAT_MAP_MARKERS_MAX))]
         if chosen:
             hollow_style: Any = {} if marker == "x" else {"markerfacecolor": "none"}
             axes.plot(
@@ -284,10 +284,12 @@ def _draw_quantiles(axes: Axes, points: Sequence[tuple[float, float]], span: flo
         buckets[min(TIME_BUCKETS - 1, int(x / span * TIME_BUCKETS))].append(y)
     for column in buckets:
         column.sort()
-    for fraction, dashes, width in ((0.5, "-", 1.5), (0.95, "--", 1.2), (0.99, ":", 1.4)):
+    for fraction, line_style, width in ((0.5, "-", 1.5), (0.95, "--", 1.2), (0.99, ":", 1.4)):
         xs = [(index + 0.5) * span / TIME_BUCKETS for index in range(TIME_BUCKETS)]
         ys = [quantile(column, fraction) if column else math.nan for column in buckets]
-        axes.plot(xs, ys, dashes, color=FOREGROUND_COLOR, linewidth=width, label=f"{fraction:.0%}")
+        axes.plot(
+            xs, ys, line_style, color=FOREGROUND_COLOR, linewidth=width, label=f"{fraction:.0%}"
+        )
 
 
 # --- throughput ----------------------------------------------------------------------------------
@@ -296,13 +298,15 @@ def _draw_quantiles(axes: Axes, points: Sequence[tuple[float, float]], span: flo
 def _draw_throughput(axes: Axes, operations: Sequence[Operation], span: float) -> None:
     """Plot completions per second by outcome. Operations that never ended count at their start."""
     width = span / TIME_BUCKETS
-    buckets: dict[Outcome, list[int]] = {outcome: [0] * TIME_BUCKETS for outcome in MARKERS}
+    buckets: dict[Outcome, list[int]] = {
+        outcome: [0] * TIME_BUCKETS for outcome in MARKER_BY_OUTCOME
+    }
     for each in operations:
         when = each.start if each.stop is None else each.stop
         buckets[each.outcome][min(TIME_BUCKETS - 1, max(0, int(when / NS_PER_SECOND / width)))] += 1
     bucket_edges = [index * width for index in range(TIME_BUCKETS + 1)]
     lines: dict[Outcome, str] = {"ok": "-", "fail": "--", "info": "-."}
-    for outcome, (_, color) in MARKERS.items():
+    for outcome, (_, color) in MARKER_BY_OUTCOME.items():
         if any(buckets[outcome]):
             rates = [count / width for count in buckets[outcome]]
             axes.stairs(

@@ -65,12 +65,12 @@ def read(lines: Iterable[str], last: int = 200, heartbeats: bool = False) -> Tra
         if found is None:
             continue
         now, text = float(found["time"]), found["text"]
-        output, input_ = _OUTPUT_PATTERN.fullmatch(text), _INPUT_PATTERN.fullmatch(text)
-        if output is not None:
-            collector.on_output(now, output["who"], output["text"])
-            messages.on_output(now, output["who"], output["text"])
-        elif input_ is not None:
-            messages.on_input(now, input_["who"], input_["text"])
+        output_match, input_match = _OUTPUT_PATTERN.fullmatch(text), _INPUT_PATTERN.fullmatch(text)
+        if output_match is not None:
+            collector.on_output(now, output_match["who"], output_match["text"])
+            messages.on_output(now, output_match["who"], output_match["text"])
+        elif input_match is not None:
+            messages.on_input(now, input_match["who"], input_match["text"])
         else:
             collector.on_event(now, text)
     return Trace(list(collector.steps), _mark_in_flight(messages.arrows, now)[-last:])
@@ -206,13 +206,13 @@ class _StepCollector:
 
     def on_output(self, now: float, actor: str, text: str) -> None:
         """Handle an output line of ``actor``, which may start or win an election."""
-        campaign = _CAMPAIGN_PATTERN.match(text)
-        if campaign is not None:
-            self._add(now, actor, f"campaigns with ballot {campaign['ballot']}")
-        heartbeat = _HEARTBEAT_PATTERN.match(text)
-        if heartbeat is not None and heartbeat["ballot"] not in self._leader_ballots:
-            self._leader_ballots.add(heartbeat["ballot"])
-            self._add(now, actor, f"leads with ballot {heartbeat['ballot']}")
+        campaign_match = _CAMPAIGN_PATTERN.match(text)
+        if campaign_match is not None:
+            self._add(now, actor, f"campaigns with ballot {campaign_match['ballot']}")
+        heartbeat_match = _HEARTBEAT_PATTERN.match(text)
+        if heartbeat_match is not None and heartbeat_match["ballot"] not in self._leader_ballots:
+            self._leader_ballots.add(heartbeat_match["ballot"])
+            self._add(now, actor, f"leads with ballot {heartbeat_match['ballot']}")
 
     def on_event(self, now: float, text: str) -> None:
         """Handle an event that affects one node or the whole cluster."""

@@ -15,9 +15,9 @@ from jepsen_like.report.counterexample import (
     BAR_HEIGHT_PX,
     ROW_HEIGHT_PX,
     TOP_MARGIN_PX,
-    Bar,
-    Relation,
+    OperationBar,
     TableRow,
+    TemporalRelation,
     TimelineLayout,
     text_width,
 )
@@ -29,12 +29,12 @@ from jepsen_like.verdict import Verdict
 NAME_CHARS_MAX = 22
 """The maximum length of a name next to a timeline or a step."""
 STEPS_MAX = 300
-ERRORS_MAX = 20
+ERROR_ROWS_MAX = 20
 FAULT_INTERVALS_MAX = 300
 COUNTER_ROWS_MAX = 400
-STATS_MAX = 60
-SLOTS_MAX = 300
-NODES_MAX = 32
+HEADER_STATS_MAX = 60
+SLOT_ROWS_MAX = 300
+NODE_COLUMNS_MAX = 32
 
 CAPTION_WIDTH_PX = 330
 """The approximate width of the caption next to the impossible operation's line, in pixels."""
@@ -47,7 +47,7 @@ FAULT_ROW_HEIGHT_PX = 17
 """The height of a fault row below a timeline, in pixels."""
 
 OUTCOME_SYMBOLS = {"ok": "", "fail": "✗ ", "info": "? "}
-RELATION_LABELS: Mapping[Relation, str] = {
+RELATION_LABELS: Mapping[TemporalRelation, str] = {
     "before": "before",
     "overlaps": "concurrent",
     "open": "earlier, outcome unknown",
@@ -75,7 +75,7 @@ def header_stats(
             escaping.escape_text(name),
             escaping.format_number(str(value) if name == "seed" else value),
         )
-        for name, value in list(merged.items())[:STATS_MAX]
+        for name, value in list(merged.items())[:HEADER_STATS_MAX]
     ]
 
 
@@ -121,7 +121,8 @@ def diagram_view(layout: Diagram) -> dict[str, Any]:
             for arrow in layout.flights
         ],
         "notes": [
-            {**note._asdict(), "x": center if note.x is None else note.x} for note in layout.notes
+            {**marker._asdict(), "x": center if marker.x is None else marker.x}
+            for marker in layout.notes
         ],
         "table": [
             {
@@ -189,13 +190,13 @@ def timeline_view(layout: TimelineLayout, has_timestamps: bool) -> dict[str, Any
         "bars": [_bar_view(bar, layout.left, has_timestamps) for bar in layout.bars],
         "strips": [
             {
-                "x": strip.x,
-                "y": faults[strip.row][1],
-                "width": strip.width,
-                "effects": strip.band.effects,
-                "title": _band_title(strip.band),
+                "x": fault_bar.x,
+                "y": faults[fault_bar.row][1],
+                "width": fault_bar.width,
+                "effects": fault_bar.band.effects,
+                "title": _fault_title(fault_bar.band),
             }
-            for strip in layout.strips
+            for fault_bar in layout.strips
         ],
         "told": [_table_row(each) for each in layout.rows],
     }
@@ -203,7 +204,7 @@ def timeline_view(layout: TimelineLayout, has_timestamps: bool) -> dict[str, Any
 
 def _explain_violation(layout: TimelineLayout, has_timestamps: bool) -> str:
     target = layout.operation
-    before = sum(each.invoked_at < target.invoked_at for each in layout.key.operations)
+    before = sum(each.invocation_index < target.invocation_index for each in layout.key.operations)
     actor = escaping.escape_text(str(target.process))
     when = format_seconds(target.start / NS_PER_SECOND)
     completion = (
@@ -226,7 +227,7 @@ def _explain_violation(layout: TimelineLayout, has_timestamps: bool) -> str:
 
 
 def _format_omitted(layout: TimelineLayout) -> str:
-    labels: Mapping[Relation, str] = {
+    labels: Mapping[TemporalRelation, str] = {
         "before": "before",
         "overlaps": "concurrent",
         "open": "earlier with an unknown outcome",
@@ -240,7 +241,7 @@ def _format_omitted(layout: TimelineLayout) -> str:
     return ", ".join(parts)
 
 
-def _bar_view(bar: Bar, left: float, has_timestamps: bool) -> dict[str, Any]:
+def _bar_view(bar: OperationBar, left: float, has_timestamps: bool) -> dict[str, Any]:
     operation = bar.operation
     is_violation = bar.relation == "this"
     css_class = f"{operation.outcome} {bar.relation}" + (" bad" if is_violation else "")
@@ -259,7 +260,7 @@ def _bar_view(bar: Bar, left: float, has_timestamps: bool) -> dict[str, Any]:
     }
 
 
-def _label_positions(bar: Bar, left: float) -> list[float]:
+def _label_positions(bar: OperationBar, left: float) -> list[float]:
     """Return the x coordinates of a bar's label. A long open bar repeats it near the failure."""
     positions = [bar.x + 7]
     if bar.open and left - bar.x > LABEL_REPEAT_DISTANCE_PX:
@@ -312,9 +313,9 @@ def counter_rows(counts: Mapping[str, int]) -> list[dict[str, Any]]:
     ]
 
 
-def fault_rows(all_bands: Sequence[Band]) -> list[dict[str, Any]]:
+def fault_rows(fault_intervals: Sequence[Band]) -> list[dict[str, Any]]:
     """Return table rows for the first faults, ordered by start time."""
-    ordered = sorted(all_bands, key=lambda band: (band.start_s, band.kind, band.target))
+    ordered = sorted(fault_intervals, key=lambda band: (band.start_s, band.kind, band.target))
     return [
         {
             "start": format_seconds(band.start_s),
@@ -328,7 +329,7 @@ def fault_rows(all_bands: Sequence[Band]) -> list[dict[str, Any]]:
     ]
 
 
-def _band_title(band: Band) -> str:
+def _fault_title(band: Band) -> str:
     return (
         f"{escaping.escape_text(band.kind)}"
         f" {escaping.escape_text(band.target)}\n{format_seconds(band.start_s)} to"
@@ -340,8 +341,8 @@ def slot_table(table: Slots) -> dict[str, Any]:
     """Return the last slots, and any earlier slots in which nodes decided different values."""
     diverged_rows = [index for index, (_, cells) in enumerate(table.rows) if _has_divergence(cells)]
     kept = {
-        *diverged_rows[:SLOTS_MAX],
-        *range(max(0, len(table.rows) - SLOTS_MAX), len(table.rows)),
+        *diverged_rows[:SLOT_ROWS_MAX],
+        *range(max(0, len(table.rows) - SLOT_ROWS_MAX), len(table.rows)),
     }
     rows = [
         {
@@ -352,14 +353,16 @@ def slot_table(table: Slots) -> dict[str, Any]:
                     "text": escaping.escape_text(cell, escaping.DETAIL_CHARS_MAX) or "·",
                     "kind": _cell_kind(cell),
                 }
-                for cell in cells[:NODES_MAX]
+                for cell in cells[:NODE_COLUMNS_MAX]
             ],
         }
         for index, (slot, cells) in enumerate(table.rows)
         if index in kept
     ]
     return {
-        "nodes": [escaping.escape_text(node, NAME_CHARS_MAX) for node in table.nodes[:NODES_MAX]],
+        "nodes": [
+            escaping.escape_text(node, NAME_CHARS_MAX) for node in table.nodes[:NODE_COLUMNS_MAX]
+        ],
         "rows": rows,
         "differing": len(diverged_rows),
         "left_out": len(table.rows) - len(rows),
@@ -408,7 +411,7 @@ def key_row(each: keys.KeyStats, verdict: Verdict, has_timestamps: bool) -> dict
     totals = [
         escaping.format_number(each.counts[name]) for name in ("operations", "ok", "fail", "info")
     ]
-    slowest = (
+    latency_max_text = (
         "—"
         if each.latency_max_ns is None or not has_timestamps
         else escaping.format_duration(each.latency_max_ns)
@@ -422,5 +425,5 @@ def key_row(each: keys.KeyStats, verdict: Verdict, has_timestamps: bool) -> dict
         "name": name,
         "wrong": each.violation is not None,
         "explained": "✓ yes" if verdict == "yes" else "—",
-        "figures": [*totals, slowest],
+        "figures": [*totals, latency_max_text],
     }

@@ -53,7 +53,7 @@ class AclClient(WorkloadClient):
         super().__init__(world, driver, schedule, invariants.histories)
         self._coverage = invariants.coverage
         self._checker = checker
-        self._final_rng = stream(world.seed, "rights finals", self.number)
+        self._final_ops_rng = stream(world.seed, "rights finals", self.number)
         self._sequence = 0
         driver.name = client_name(self.number)
 
@@ -66,7 +66,7 @@ class AclClient(WorkloadClient):
     def finish(self) -> None:
         """Stop the workload and read this client's permissions, which is always allowed."""
         self._is_running = False
-        self._count_started(1)
+        self._record_started_ops(1)
         callback = partial(self._on_done, None, 0)
         self._driver.read(Level.LINEARIZABLE, ACCESS, b"mine", self._timeout_s, callback)
         self._driver.flush()
@@ -93,7 +93,7 @@ class AclClient(WorkloadClient):
         if rng.random() < self._plan.reads:
             required = Permission(client_name(self.number), "read", key)
             callback = partial(self._on_done, required, number)
-            self._count_started(1)
+            self._record_started_ops(1)
             if rng.random() < 0.3:
                 timeout_s = min(timeout_s, self._plan.timing.election_timeout_s)
                 self._driver.watch(
@@ -117,7 +117,7 @@ class AclClient(WorkloadClient):
             for principal, r, path in permissions
         ]
         callback = partial(self._on_change_done, verb == "grant", permissions, turn)
-        self._count_started(1)
+        self._record_started_ops(1)
         wait = self._timeout_s if timeout_s is None else timeout_s
         self._driver.submit(ACCESS, [change(verb, grants)], wait, [callback])
         self._driver.flush()
@@ -126,9 +126,9 @@ class AclClient(WorkloadClient):
         # Number each command so that the checkers can detect duplicate execution.
         self._sequence += 1
         command = numbered(self.number << 32 | self._sequence, put_command(key, b"x"))
-        min_slot = self._histories.min_slot()
+        min_slot = self._history_checker.min_slot()
         required = Permission(client_name(self.number), "write", key)
-        self._count_started(1)
+        self._record_started_ops(1)
         callback = partial(self._on_put_done, command, min_slot, required, turn)
         self._driver.submit(LOCKS_MACHINE, [command], timeout_s, [callback])
         self._driver.flush()
@@ -143,12 +143,16 @@ class AclClient(WorkloadClient):
                 (outcome.slot, is_grant, permission) for permission in permissions
             ]
         elif isinstance(outcome, Unknown):
-            self._checker.unknown_changes += [(is_grant, permission) for permission in permissions]
+            self._checker.indeterminate_changes += [
+                (is_grant, permission) for permission in permissions
+            ]
         required = Permission(client_name(self.number), ADMINISTER, "")
         self.completed += isinstance(outcome, Done | Failed)
         self._on_done(required, turn, outcome)
-        is_final = isinstance(outcome, Done | Failed) or outcome.reason.startswith(DENIED_PREFIX)
-        if not turn and not is_final:  # a denial means that the second client created grants first
+        is_definite = isinstance(outcome, Done | Failed) or outcome.reason.startswith(DENIED_PREFIX)
+        if (
+            not turn and not is_definite
+        ):  # a denial means that the second client created grants first
             self._world.after(self._think_time_s, self._bootstrap_acl)
 
     def _on_put_done(

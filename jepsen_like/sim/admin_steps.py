@@ -11,15 +11,15 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from jepsen_like.sim import membership_plans as changes
-from jepsen_like.sim.administrator import Administrator, Task
+from jepsen_like.sim.administrator import Administrator, AdminTask
 from jepsen_like.sim.node import SimNode
 from paxos.core.config import FEATURE, Configuration, Member, Part
 from paxos.core.messages import TakeSnapshot, TransferLeader
 
-TaskFactory = Callable[[Administrator, random.Random], Task]
+AdminTaskFactory = Callable[[Administrator, random.Random], AdminTask]
 
 
-def add_member(admin: Administrator, rng: random.Random) -> Task:
+def add_member(admin: Administrator, rng: random.Random) -> AdminTask:
     """Add a new node, usually as a learner that is promoted later."""
     node = admin.start_new_node(rng)
     if node is None:
@@ -30,7 +30,7 @@ def add_member(admin: Administrator, rng: random.Random) -> Task:
         yield lambda latest: changes.with_roles(latest, {new.node: Part.VOTER}, rng)
 
 
-def add_witness(admin: Administrator, rng: random.Random) -> Task:
+def add_witness(admin: Administrator, rng: random.Random) -> AdminTask:
     """Add a witness (a voter without state machines), and sometimes remove it again."""
     node = admin.start_new_node(rng, witness=True)
     if node is None:
@@ -43,7 +43,7 @@ def add_witness(admin: Administrator, rng: random.Random) -> Task:
             admin.wipe(node)
 
 
-def remove_member(admin: Administrator, rng: random.Random) -> Task:
+def remove_member(admin: Administrator, rng: random.Random) -> AdminTask:
     """Remove a member, with or without demoting it first, and usually wipe its machine."""
     node = _pick_victim(admin, rng)
     if node is None:
@@ -51,7 +51,7 @@ def remove_member(admin: Administrator, rng: random.Random) -> Task:
     yield from _remove_members(admin, rng, [node])
 
 
-def _remove_members(admin: Administrator, rng: random.Random, nodes: list[SimNode]) -> Task:
+def _remove_members(admin: Administrator, rng: random.Random, nodes: list[SimNode]) -> AdminTask:
     ids = {node.voter.node for node in nodes}
     if rng.random() < 0.5:
         roles = dict.fromkeys(sorted(ids), Part.LEARNER)
@@ -65,7 +65,7 @@ def _remove_members(admin: Administrator, rng: random.Random, nodes: list[SimNod
                 admin.wipe(node)
 
 
-def replace_member(admin: Administrator, rng: random.Random) -> Task:
+def replace_member(admin: Administrator, rng: random.Random) -> AdminTask:
     """Replace one member (preferably a failed one) or all voters with new nodes."""
     victim = _pick_victim(admin, rng)
     if victim is None:
@@ -108,18 +108,18 @@ def _swap_members(
     return changes.next_configuration(latest, members, rng)
 
 
-def change_quorums(_admin: Administrator, rng: random.Random) -> Task:
+def change_quorums(_admin: Administrator, rng: random.Random) -> AdminTask:
     """Change the quorum system or a member's priority, keeping the same voters."""
     yield lambda latest: changes.with_quorums(latest, rng)
 
 
-def transfer_leader(admin: Administrator, rng: random.Random) -> Task:
+def transfer_leader(admin: Administrator, rng: random.Random) -> AdminTask:
     """Transfer leadership to a given node, or to one that the leader selects."""
     nodes = [node.voter.node for node in admin.cluster.nodes]
     yield TransferLeader(0, rng.choice((0, *nodes)))
 
 
-def take_snapshot(_admin: Administrator, _rng: random.Random) -> Task:
+def take_snapshot(_admin: Administrator, _rng: random.Random) -> AdminTask:
     """Request an immediate snapshot from some node."""
     yield TakeSnapshot(0)
 
@@ -131,7 +131,7 @@ def schedule_upgrade(admin: Administrator, rng: random.Random) -> None:
     def raise_feature_level(latest: Configuration) -> Configuration:
         return replace(latest, version=latest.version + 1, feature=FEATURE)
 
-    def upgrade() -> Task:
+    def upgrade() -> AdminTask:
         if timeline.latest.feature < FEATURE:
             yield raise_feature_level
 
@@ -161,7 +161,7 @@ def _pick_victim(admin: Administrator, rng: random.Random) -> SimNode | None:
     return rng.choice(leaders if leaders and sample < 0.8 else nodes)
 
 
-TASKS: dict[str, tuple[TaskFactory, str]] = {
+ADMIN_TASKS: dict[str, tuple[AdminTaskFactory, str]] = {
     "add member": (add_member, "member added"),
     "remove member": (remove_member, "member removed"),
     "replace member": (replace_member, "member replaced"),

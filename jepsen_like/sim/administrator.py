@@ -16,7 +16,7 @@ from dataclasses import replace
 from jepsen_like.sim.client_link import ClientLink
 from jepsen_like.sim.cluster import Cluster
 from jepsen_like.sim.fault_budget import FaultBudget
-from jepsen_like.sim.membership_plans import ChangeFactory
+from jepsen_like.sim.membership_plans import MembershipChangeFactory
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.plan import ADDED_NODES_MAX
 from jepsen_like.sim.rng import stream
@@ -33,13 +33,13 @@ from paxos.core.messages import (
     TransferLeader,
 )
 
-AdminRequest = ChangeFactory | TransferLeader | TakeSnapshot
+AdminRequest = MembershipChangeFactory | TransferLeader | TakeSnapshot
 """A request: a message, or a function that derives a change from the latest configuration."""
 
-Task = Generator[AdminRequest, bool, None]
+AdminTask = Generator[AdminRequest, bool, None]
 """A generator that yields requests. Each ``yield`` returns whether its request succeeded."""
 
-TASKS_MAX = 6
+QUEUED_TASKS_MAX = 6
 """Maximum number of queued tasks. Further tasks are dropped."""
 
 REJECTIONS_MAX = 2
@@ -84,8 +84,8 @@ class Administrator:
         self.cluster = cluster
         self._world = cluster.world
         self._rng = stream(cluster.world.seed, "administrator")
-        self._queue: deque[tuple[Callable[[], Task], Callable[[], None]]] = deque()
-        self._task: Task | None = None
+        self._queue: deque[tuple[Callable[[], AdminTask], Callable[[], None]]] = deque()
+        self._task: AdminTask | None = None
         self._on_done: Callable[[], None] = _no_op
         self._request: AdminRequest | None = None
         self._message: AdminMessage | None = None
@@ -109,12 +109,12 @@ class Administrator:
 
     # --- tasks ---
 
-    def enqueue(self, make_task: Callable[[], Task], on_done: Callable[[], None]) -> bool:
+    def enqueue(self, make_task: Callable[[], AdminTask], on_done: Callable[[], None]) -> bool:
         """Queue a task, and return whether it was accepted.
 
         ``on_done`` is called after each successful request of the task.
         """
-        if self._is_stopping or len(self._queue) >= TASKS_MAX:
+        if self._is_stopping or len(self._queue) >= QUEUED_TASKS_MAX:
             return False
         self._queue.append((make_task, on_done))
         if self._task is None:
@@ -194,10 +194,10 @@ class Administrator:
         members = {m.node for m in self.cluster.invariants.timeline.latest.members}
         candidates = [n for n in nodes if n.voter.node in members and not n.retired] or list(nodes)
         # The leader may be a node that is still faulty, so it may never respond.
-        allow_faulty = self._leader_hint and self._rng.random() < FAULTY_REDIRECT_PROBABILITY
+        allow_faulty_node = self._leader_hint and self._rng.random() < FAULTY_REDIRECT_PROBABILITY
         redirect_targets = [
             node
-            for node in (self.cluster.nodes if allow_faulty else candidates)
+            for node in (self.cluster.nodes if allow_faulty_node else candidates)
             if node.voter.node == self._leader_hint and not node.retired
         ]
         node = self._rng.choice(redirect_targets or candidates)

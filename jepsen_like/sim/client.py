@@ -182,7 +182,7 @@ class SimClient(WorkloadClient):
             then = (Delete(key), Put(other, unique_value))
             command = transaction_command([exists_condition], then, [Put(key, unique_value)])
             effect = CommandEffect(key, True, {key: None, other: unique_value}, {key: unique_value})
-        self._histories.register_command(command, effect)
+        self._history_checker.register_command(command, effect)
         return command
 
     def _submit(
@@ -193,14 +193,14 @@ class SimClient(WorkloadClient):
         machine: str = REGISTERS_MACHINE,
         final: bool = False,
     ) -> None:
-        min_slot = self._histories.min_slot()
+        min_slot = self._history_checker.min_slot()
         ops = [Operation(command, min_slot, final=final) for command in commands]
         if self._recorder is not None and machine == REGISTERS_MACHINE:
             for op in ops:
                 op.invocation = self._recorder.invoke_command(op.request)
         ops[-1].turn = turn if turn.is_last_op else None
         callbacks = [partial(self._on_command_done, op) for op in ops]
-        self._count_started(len(ops))
+        self._record_started_ops(len(ops))
         self._driver.submit(machine, commands, timeout_s, callbacks)
 
     def _read(self, level: Level, timeout_s: float, turn: Turn, final: bool = False) -> None:
@@ -208,13 +208,13 @@ class SimClient(WorkloadClient):
         request = operation(name, _random_key(turn.rng, self._plan.keys))
         min_slot = 0
         if level is Level.LINEARIZABLE:
-            min_slot = self._histories.min_slot()
+            min_slot = self._history_checker.min_slot()
         elif level is Level.SESSION:
-            min_slot = self._histories.session_slot(self.number)
+            min_slot = self._history_checker.session_slot(self.number)
         op = Operation(request, min_slot, turn if turn.is_last_op else None, level, final)
         if self._recorder is not None and level is Level.LINEARIZABLE:
             op.invocation = self._recorder.invoke_read(request)
-        self._count_started(1)
+        self._record_started_ops(1)
         self._driver.read(
             level, REGISTERS_MACHINE, request, timeout_s, partial(self._on_read_done, op)
         )
@@ -251,7 +251,7 @@ class SimClient(WorkloadClient):
         if isinstance(outcome, Done):
             linearizable = op.level is Level.LINEARIZABLE
             slot, data = outcome.slot, outcome.data
-            self._histories.check_read(
+            self._history_checker.check_read(
                 op.request, op.min_slot, slot, data, linearizable, self.number
             )
         self._on_done(op, outcome)
@@ -271,9 +271,9 @@ class SimClient(WorkloadClient):
         if isinstance(outcome, Done):
             self.responses += 1
             if self._driver.link is not request_link:
-                self._histories.record_watch_resume()
+                self._history_checker.record_watch_resume()
             elements = outcome.data.split(b",")
-            self._histories.check_watch(key, start, elements)
+            self._history_checker.check_watch(key, start, elements)
             self._watch_position = (key, start + len(elements))
         self._world.after(self._think_time_s, self._watch)
 
@@ -281,9 +281,9 @@ class SimClient(WorkloadClient):
         if isinstance(outcome, Done):
             self.responses += 1
             if self._driver.link is not request_link:
-                self._histories.record_watch_resume()
+                self._history_checker.record_watch_resume()
             batch = decode_watch(outcome.data)
-            self._histories.check_config_watch(WATCH_PATTERN, self._watch_revision, batch)
+            self._history_checker.check_config_watch(WATCH_PATTERN, self._watch_revision, batch)
             self._watch_revision = batch.revision
         self._world.after(self._think_time_s, self._watch_changes)
 
@@ -292,8 +292,10 @@ class SimClient(WorkloadClient):
         if not self._is_watcher:
             return True
         key, received = self._watch_position
-        changes = self._histories.revision() if self._plan.edge_config else 0
-        return received == self._histories.list_length(key) and self._watch_revision == changes
+        changes = self._history_checker.revision() if self._plan.edge_config else 0
+        return (
+            received == self._history_checker.list_length(key) and self._watch_revision == changes
+        )
 
 
 def _random_key(rng: random.Random, keys: int) -> bytes:

@@ -102,8 +102,8 @@ class ClientLink:
         self._world.at(self._response_arrival_at, self._deliver, self._deliver_response, message)
 
     def _sample_latency(self) -> float:
-        latency_min_s, mean = self._world.plan.latency_s
-        return latency_min_s + mean * self._rng.random() * 2
+        latency_min_s, jitter_mean_s = self._world.plan.latency_s
+        return latency_min_s + jitter_mean_s * self._rng.random() * 2
 
     def _deliver(self, deliver: Callable[[Any], None], message: Any) -> None:
         if not self.open:

@@ -66,9 +66,9 @@ class Clock:
     def read(self, time: float) -> Instant:
         """Return the clock readings at simulation time ``time``."""
         elapsed = time * self._rate
-        wall = EPOCH_US + int(elapsed * 1e6) + self.wall_error_us
+        wall_us = EPOCH_US + int(elapsed * 1e6) + self.wall_error_us
         self.last_read_at = time
-        self.last_reading = new_instant((self._offset + elapsed, wall, self.suspended_us))
+        self.last_reading = new_instant((self._offset + elapsed, wall_us, self.suspended_us))
         return self.last_reading
 
     def seconds(self, microseconds: int) -> float:

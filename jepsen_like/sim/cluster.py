@@ -67,7 +67,7 @@ class Cluster:
         ]
         for node in self.nodes:
             self.network.add(node)
-        self._last_id = plan.nodes  # the highest node ID assigned
+        self._last_node_id = plan.nodes  # the highest node ID assigned
         self.endpoints = {str(node.voter): node for node in self.nodes}
         self.on_join: Callable[[SimNode], None] = lambda _: None
 
@@ -78,8 +78,8 @@ class Cluster:
 
     def join(self, incarnation: int, witness: bool) -> SimNode:
         """Add a stopped node with an unused ID."""
-        self._last_id += 1
-        voter = Voter(self._last_id, incarnation)
+        self._last_node_id += 1
+        voter = Voter(self._last_node_id, incarnation)
         node = SimNode(self.world, self.network, self.invariants, voter, self.setup, witness)
         self.network.add(node)
         self.nodes.append(node)
@@ -97,8 +97,8 @@ class Cluster:
         latest = self.invariants.timeline.latest
         members = [node for node in healed_nodes if node.voter in latest.everyone]
         decided = [node.replica.learner.decided_through for node in members]
-        full_nodes = [node for node in members if not node.witness]
-        applied = [node.replica.executor.applied_through for node in full_nodes]
+        non_witness_nodes = [node for node in members if not node.witness]
+        applied = [node.replica.executor.applied_through for node in non_witness_nodes]
         if len({*decided, *applied}) != 1:
             return f"decided through {decided}, applied through {applied}"
         if decided[0] + 1 < self.invariants.timeline.latest_start_slot:
@@ -121,9 +121,11 @@ class Cluster:
             Violation: The digests differ, or a chosen value is not recoverable.
         """
         members = self.invariants.timeline.latest.everyone
-        full_nodes = [node for node in healed_nodes if node.voter in members and not node.witness]
-        digests = {node.replica.digest() for node in full_nodes}
+        non_witness_nodes = [
+            node for node in healed_nodes if node.voter in members and not node.witness
+        ]
+        digests = {node.replica.digest() for node in non_witness_nodes}
         text = "{} different digests at slot {}"
-        slot = full_nodes[0].replica.executor.applied_through
+        slot = non_witness_nodes[0].replica.executor.applied_through
         require(len(digests) == 1, 6, text, len(digests), slot)
         self.invariants.check_recoverable()

@@ -19,15 +19,15 @@ class CoveragePoint:
     Attributes:
         name: A short, stable description of the state.
         rationale: The rule that the state exercises.
-        requires: The unimplemented feature that the state requires, or "".
-        example: The name of a test that reaches the state, if random seeds reach it too rarely.
-            Otherwise "".
+        required_feature: The unimplemented feature that the state requires, or "".
+        example_test: The name of a test that reaches the state, if random seeds reach it too
+            rarely. Otherwise "".
     """
 
     name: str
     rationale: str
-    requires: str = ""
-    example: str = ""
+    required_feature: str = ""
+    example_test: str = ""
 
 
 _ROLLOUT_TEST_NAME = "test_rollouts_reach_every_version_change_coverage_point"
@@ -157,34 +157,34 @@ COVERAGE_POINTS = (
     CoveragePoint(
         "old token was refused",
         "a stale fencing token must not overwrite the next holder's data",
-        example="test_writes_of_former_lock_holders_are_fenced",
+        example_test="test_writes_of_former_lock_holders_are_fenced",
     ),
     CoveragePoint(
         "right was missing",
         "a request must be authorized against the ACL in effect at its slot",
-        example="test_simulated_clients_get_exactly_their_granted_permissions",
+        example_test="test_simulated_clients_get_exactly_their_granted_permissions",
     ),
     # The etcd workload.
     CoveragePoint(
         "etcd request was refused before the upgrade",
         "other nodes may not know the command",
-        example=_ETCD_TEST_NAME,
+        example_test=_ETCD_TEST_NAME,
     ),
     CoveragePoint(
         "etcd request was applied after the upgrade",
         "all replicas must switch at the same slot",
-        example=_ETCD_TEST_NAME,
+        example_test=_ETCD_TEST_NAME,
     ),
     CoveragePoint("lease expired", "a lease that nobody renews must end, and not before its TTL"),
     CoveragePoint(
         "lease outlived an outage",
         "its holder could not renew it while there was no leader",
-        example=_ETCD_TEST_NAME,
+        example_test=_ETCD_TEST_NAME,
     ),
     CoveragePoint(
         "watch fell behind a compaction",
         "the watcher must be told that it has missed events",
-        example=_ETCD_TEST_NAME,
+        example_test=_ETCD_TEST_NAME,
     ),
     # Snapshots.
     CoveragePoint("snapshot outran the log", "a node needs slots that its peers have compacted"),
@@ -205,7 +205,7 @@ COVERAGE_POINTS = (
     CoveragePoint(
         "piece of another snapshot came",
         "chunks of an abandoned transfer must not enter the current one",
-        example="test_chunks_of_different_snapshots_are_not_mixed",
+        example_test="test_chunks_of_different_snapshots_are_not_mixed",
     ),
     CoveragePoint("accept of a compacted slot", "a compacted slot must not appear empty"),
     CoveragePoint(
@@ -227,7 +227,7 @@ COVERAGE_POINTS = (
     CoveragePoint(
         "two changes stood in one window",
         "the first change is active for only a few slots, which its voters must decide",
-        example="test_two_changes_within_one_window_take_effect_in_order",
+        example_test="test_two_changes_within_one_window_take_effect_in_order",
     ),
     CoveragePoint(
         "all voters were changed at once", "the old and new configurations share no voter"
@@ -290,63 +290,63 @@ COVERAGE_POINTS = (
     CoveragePoint(
         "unknown slot was mended by a snapshot",
         "a peer supplies a snapshot that covers the slot",
-        example="test_corrupt_slots_compacted_on_all_peers_are_repaired_by_a_snapshot",
+        example_test="test_corrupt_slots_compacted_on_all_peers_are_repaired_by_a_snapshot",
     ),
     # State machine versions, in the profile "versions".
     CoveragePoint(
         "version changed under faults",
         "leaders, snapshots and members change around the switch",
-        example=_ROLLOUT_TEST_NAME,
+        example_test=_ROLLOUT_TEST_NAME,
     ),
     CoveragePoint(
         "outdated activation was ignored",
         "a new leader derived its entry from a log that it had not yet applied",
-        example=_ROLLOUT_TEST_NAME,
+        example_test=_ROLLOUT_TEST_NAME,
     ),
     CoveragePoint(
         "member joined after a version change",
         "the member must reach the version from the log or a snapshot",
-        example=_ROLLOUT_TEST_NAME,
+        example_test=_ROLLOUT_TEST_NAME,
     ),
     CoveragePoint(
         "snapshot from before a version change was restored",
         "the new code restores the old state, and then migrates it",
-        example=_ROLLOUT_TEST_NAME,
+        example_test=_ROLLOUT_TEST_NAME,
     ),
     CoveragePoint(
         "command was refused until every member knew it",
         "nodes that know the command must refuse it too",
-        example=_ROLLOUT_TEST_NAME,
+        example_test=_ROLLOUT_TEST_NAME,
     ),
     CoveragePoint(
         "node refused code that could not run the log",
         "the node must stop before it applies anything differently",
-        example=_ROLLOUT_TEST_NAME,
+        example_test=_ROLLOUT_TEST_NAME,
     ),
     CoveragePoint(
         "snapshots differed only in an error text",
         "replicas must not take that for divergence",
-        example=_ROLLOUT_TEST_NAME,
+        example_test=_ROLLOUT_TEST_NAME,
     ),
     CoveragePoint(
         "failed migration was corrected",
         "the first corrected node must not switch the version alone",
-        example=_ROLLOUT_TEST_NAME,
+        example_test=_ROLLOUT_TEST_NAME,
     ),
     CoveragePoint(
         "all nodes restarted without a retired command",
         "a late client's command must be refused before any node reads it",
-        example=_ROLLOUT_TEST_NAME,
+        example_test=_ROLLOUT_TEST_NAME,
     ),
     CoveragePoint(
         "member joined without a retired command",
         "it needs a snapshot instead of the slots that used the command",
-        example=_ROLLOUT_TEST_NAME,
+        example_test=_ROLLOUT_TEST_NAME,
     ),
     CoveragePoint(
         "state machine was added under faults",
         "every replica and replay must start it at one slot",
-        example=_ROLLOUT_TEST_NAME,
+        example_test=_ROLLOUT_TEST_NAME,
     ),
     # Not implemented yet.
     CoveragePoint(
@@ -358,11 +358,11 @@ COVERAGE_POINTS = (
 )
 """All marks, in report order."""
 
-REACHABLE_POINTS = tuple(point.name for point in COVERAGE_POINTS if not point.requires)
+REACHABLE_POINTS = tuple(point.name for point in COVERAGE_POINTS if not point.required_feature)
 """Names of the reachable marks."""
 
 REQUIRED_POINTS = tuple(
-    point.name for point in COVERAGE_POINTS if not point.requires and not point.example
+    point.name for point in COVERAGE_POINTS if not point.required_feature and not point.example_test
 )
 """Names of the marks that a long sweep (a run of many seeds) must reach."""
 

@@ -21,7 +21,7 @@ from paxos.core.ids import Slot
 from paxos.core.messages import NO_LOG_END, LogEnd, SnapshotName
 from paxos.storage.base import SnapshotWriter, StorageFailed, StorageFull
 from paxos.storage.batch_body import retained_records
-from paxos.storage.rollback_detection import Location, LocationHistory, WentBack
+from paxos.storage.rollback_detection import BatchLocation, LocationHistory, WentBack
 
 RETAINED_SNAPSHOT_COUNT = 2
 """Number of snapshots retained, as the storage interface specifies."""
@@ -137,9 +137,9 @@ class SimDisk:
     """A ``NodeDisk`` that stores records in a list."""
 
     def __init__(self) -> None:
-        self.durable: list[Record] = []
+        self.durable_records: list[Record] = []
         self._staged_writes: list[Persist] = []
-        self._in_flight: list[Persist] = []
+        self._in_flight_writes: list[Persist] = []
         self._ready_sends: list[Send] = []  # messages whose writes are durable
         self._fail_next_sync = False
         self._is_full = False
@@ -150,7 +150,7 @@ class SimDisk:
         self._history = LocationHistory()
         self._load_count = 0
         self._name = b""  # distinguishes this directory from its copies
-        self._peer_position = NO_LOG_END
+        self._peer_reported_position = NO_LOG_END
 
     def stage(self, persist: Persist) -> None:
         """Queue a write behind all earlier ones."""
@@ -159,14 +159,14 @@ class SimDisk:
     def write(self) -> tuple[list[Send], bool]:
         """Release messages and start a write. A write without records completes immediately."""
         ready_sends = self._ready_sends
-        if self._in_flight or not self._staged_writes:
+        if self._in_flight_writes or not self._staged_writes:
             if ready_sends:
                 self._ready_sends = []
             return ready_sends, False
         self._ready_sends = []
         group, self._staged_writes = self._staged_writes, []
         if any(persist.records for persist in group):
-            self._in_flight = group
+            self._in_flight_writes = group
             return ready_sends, True
         for persist in group:
             ready_sends.extend(persist.then)
@@ -177,15 +177,15 @@ class SimDisk:
         if self._fail_next_sync:
             raise StorageFailed("the sync failed")
         records: list[Record] = []
-        for persist in self._in_flight:
+        for persist in self._in_flight_writes:
             records.extend(persist.records)
             self._ready_sends.extend(persist.then)
-        self._in_flight = []
+        self._in_flight_writes = []
         self._batch_count += 1
-        self.durable.extend(records)
+        self.durable_records.extend(records)
         if self._compaction_target > self._compacted_through:
             self._compacted_through = self._compaction_target
-            self.durable = retained_records(self.durable, self._compaction_target)
+            self.durable_records = retained_records(self.durable_records, self._compaction_target)
         return records
 
     def fail(self, nth: int = 1) -> None:
@@ -202,27 +202,29 @@ class SimDisk:
 
     def crash(self, rng: random.Random, power_cut: bool) -> tuple[Sequence[Record], int]:
         """Keep a prefix of the in-flight write, or none of it after a power failure."""
-        kept = 0 if power_cut else rng.choice((0, rng.randint(0, len(self._in_flight))))
-        surviving_records = _collect_records(self._in_flight[:kept])
-        lost = len(_collect_records(self._in_flight[kept:])) + len(
+        kept = 0 if power_cut else rng.choice((0, rng.randint(0, len(self._in_flight_writes))))
+        surviving_records = _collect_records(self._in_flight_writes[:kept])
+        lost = len(_collect_records(self._in_flight_writes[kept:])) + len(
             _collect_records(self._staged_writes)
         )
-        self._in_flight, self._staged_writes, self._ready_sends = [], [], []
+        self._in_flight_writes, self._staged_writes, self._ready_sends = [], [], []
         self._fail_next_sync = False
         self._compaction_target = self._compacted_through
         self._batch_count += bool(surviving_records)
-        self.durable.extend(surviving_records)
+        self.durable_records.extend(surviving_records)
         return surviving_records, lost
 
     def load(self) -> DiskContents:
         """Return the durable records and the latest snapshot."""
         self._load_count += 1
-        self._history.add(Location(self._batch_count + 1, b"%d%s" % (self._load_count, self._name)))
-        if self.lacks(self._peer_position):
-            raise WentBack(f"the log lacks {self._peer_position}")
+        self._history.add(
+            BatchLocation(self._batch_count + 1, b"%d%s" % (self._load_count, self._name))
+        )
+        if self.lacks(self._peer_reported_position):
+            raise WentBack(f"the log lacks {self._peer_reported_position}")
         latest = max(self._snapshots, default=None)
         return DiskContents(
-            self.durable, snapshot=latest, compacted_through=self._compacted_through
+            self.durable_records, snapshot=latest, compacted_through=self._compacted_through
         )
 
     # --- copies and rollback detection ---
@@ -244,11 +246,11 @@ class SimDisk:
 
     def record_peer_position(self, end: LogEnd) -> None:
         """Record a log position reported by a peer."""
-        self._peer_position = end
+        self._peer_reported_position = end
 
     def mark_as_copy(self) -> None:
         """Discard volatile state, and make later log positions differ from the original's."""
-        self._staged_writes, self._in_flight, self._ready_sends = [], [], []
+        self._staged_writes, self._in_flight_writes, self._ready_sends = [], [], []
         self._fail_next_sync = False
         self._compaction_target = self._compacted_through
         self._name += b"'"
@@ -285,7 +287,7 @@ class _SnapshotWriter:
 
     def __init__(self, disk: SimDisk, through: Slot) -> None:
         self._disk = disk
-        self._through = through
+        self._last_slot = through
         self._data = bytearray()
 
     @property
@@ -305,7 +307,7 @@ class _SnapshotWriter:
     def finish(self) -> SnapshotName:
         """Make the snapshot durable."""
         data = bytes(self._data)
-        name = SnapshotName(self._through, len(data), self.digest)
+        name = SnapshotName(self._last_slot, len(data), self.digest)
         self._disk.store_snapshot(name, data)
         return name
 

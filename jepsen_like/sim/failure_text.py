@@ -140,19 +140,24 @@ def _message_steps(arrows: Iterable[Arrow], slots: set[int], ballots: set[str]) 
 
 def _summarize(text: str, slots: set[int], ballots: set[str]) -> str:
     """Summarize a message, or return "" if it is irrelevant to the slots and ballots."""
-    vote = _VOTE_PATTERN.match(text)
-    if vote is not None:
-        if int(vote["slot"]) not in slots and (slots or vote["ballot"] not in ballots):
+    vote_match = _VOTE_PATTERN.match(text)
+    if vote_match is not None:
+        if int(vote_match["slot"]) not in slots and (slots or vote_match["ballot"] not in ballots):
             return ""
-        if vote["kind"] == "Accept":
-            return f"proposes {vote['value']} for slot {vote['slot']} at ballot {vote['ballot']}"
-        return f"reports that it accepted slot {vote['slot']} at ballot {vote['ballot']}"
+        if vote_match["kind"] == "Accept":
+            return (
+                f"proposes {vote_match['value']} for slot {vote_match['slot']} at"
+                f" ballot {vote_match['ballot']}"
+            )
+        return (
+            f"reports that it accepted slot {vote_match['slot']} at ballot {vote_match['ballot']}"
+        )
     prepare = _PREPARE_PATTERN.match(text)
     if prepare is not None:
         return f"prepares ballot {prepare['ballot']} for slots above {prepare['after']}"
     promise = _PROMISE_PATTERN.match(text)
     if promise is not None:
-        reported = _describe_reports(promise["reports"], slots)
+        reported = _describe_promise_entries(promise["reports"], slots)
         return f"promises ballot {promise['ballot']} and reports {reported}"
     decided = _DECIDED_PATTERN.match(text)
     if decided is not None and any(
@@ -162,7 +167,7 @@ def _summarize(text: str, slots: set[int], ballots: set[str]) -> str:
     return ""
 
 
-def _describe_reports(reports: str, slots: set[int]) -> str:
+def _describe_promise_entries(reports: str, slots: set[int]) -> str:
     """Describe the entries of a promise that concern ``slots``."""
     relevant_entries = [
         report

@@ -54,7 +54,7 @@ class SimHost(StepOrder, ABC):
         self, world: World, invariants: InvariantMonitor, voter: Voter, witness: bool
     ) -> None:
         self.voter = voter
-        self.facts = invariants.add(voter, runs_machines=not witness)
+        self.facts = invariants.add(voter, runs_state_machines=not witness)
         self.disk: NodeDisk = make_disk(voter, world.plan)
         self.up = False
         self.start_count = 0
@@ -72,7 +72,7 @@ class SimHost(StepOrder, ABC):
         world.effects["clock rate"] += drift > 0
         self.clock = Clock(1.0 + rng.uniform(-drift, drift), rng.random() * 1000)
         timeout_s = self._plan.timing.election_timeout_s
-        invariants.ledger.clocks.add(voter.node, self.clock, timeout_s)
+        invariants.ledger.clock_checker.add(voter.node, self.clock, timeout_s)
         super().__init__(voter, self.clock.read(0.0))
         self._inbox: list[Event] = []
         self._is_syncing = False

@@ -12,7 +12,11 @@ from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import Any
 
-from jepsen_like.sim.faults.recorded import CRASH_KIND, PARTITION_KIND, PAUSE_KIND
+from jepsen_like.sim.faults.recorded import (
+    RECORDED_CRASH_KIND,
+    RECORDED_PARTITION_KIND,
+    RECORDED_PAUSE_KIND,
+)
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.replay import Case
 from jepsen_like.sim.schedule import FaultInterval, Schedule
@@ -49,9 +53,9 @@ class Fault:
     def __str__(self) -> str:
         node_names = " and ".join(map(str, self.nodes))
         what = {
-            CRASH_KIND: "was down",
-            PAUSE_KIND: "was paused",
-            PARTITION_KIND: "were partitioned",
+            RECORDED_CRASH_KIND: "was down",
+            RECORDED_PAUSE_KIND: "was paused",
+            RECORDED_PARTITION_KIND: "were partitioned",
         }[self.kind]
         return f"node {node_names} {what} for {self.end - self.start:.1f} s"
 
@@ -109,15 +113,15 @@ def reconstruct(files: Iterable[Sequence[Event]], lookback_s: float) -> Incident
         raise InsufficientEvents("there are no events")
     last = max(events[-1]["at"] for events in nodes.values())
     since = last - lookback_s
-    startup = max(
+    startup_event = max(
         (e for node_events in nodes.values() for e in node_events if e["event"] == "began"),
         key=_event_time,
     )
-    missing = set(startup["voters"]) - nodes.keys()
-    if len(missing) >= len(startup["voters"]) / 2:
+    missing = set(startup_event["voters"]) - nodes.keys()
+    if len(missing) >= len(startup_event["voters"]) / 2:
         names = ", ".join(map(str, sorted(missing)))
         raise InsufficientEvents(f"the events of most nodes are missing: {names}")
-    timing = Timing(**startup["timing"])
+    timing = Timing(**startup_event["timing"])
     outages = [*_infer_outages(nodes, last), *_infer_pauses(nodes)]
     partitions = [
         cut
@@ -129,7 +133,7 @@ def reconstruct(files: Iterable[Sequence[Event]], lookback_s: float) -> Incident
             _outage_explains_partition(other, cut, timing.election_timeout_s) for other in outages
         )
     ]
-    voters = set(startup["voters"])
+    voters = set(startup_event["voters"])
     min_duration_s = timing.heartbeat_interval_s  # shorter outages go undetected
     found = [
         fault
@@ -142,7 +146,7 @@ def reconstruct(files: Iterable[Sequence[Event]], lookback_s: float) -> Incident
     leaders = _find_leader_sequence(nodes, since)
     if not leaders:
         raise InsufficientEvents("the event logs record no leader in that period")
-    return Incident(tuple(sorted(startup["voters"])), timing, tuple(faults), leaders)
+    return Incident(tuple(sorted(startup_event["voters"])), timing, tuple(faults), leaders)
 
 
 def _event_time(event: Event) -> float:
@@ -156,13 +160,15 @@ def _parse_ballot(event: Event) -> tuple[int, int]:
 
 def _find_leader_sequence(nodes: Mapping[int, Sequence[Event]], since: float) -> tuple[int, ...]:
     """Return the leaders in ballot order, starting with the leader at time ``since``."""
-    seen_at: dict[tuple[int, int], float] = {}
+    first_seen_by_ballot: dict[tuple[int, int], float] = {}
     for event in (each for events in nodes.values() for each in events):
         if event["event"] == "leader changed" and event["leader"]:
             ballot, at = _parse_ballot(event), _event_time(event)
-            seen_at[ballot] = min(seen_at.get(ballot, at), at)
-    ballots = sorted(seen_at)
-    first = max((n for n, each in enumerate(ballots) if seen_at[each] <= since), default=0)
+            first_seen_by_ballot[ballot] = min(first_seen_by_ballot.get(ballot, at), at)
+    ballots = sorted(first_seen_by_ballot)
+    first = max(
+        (n for n, each in enumerate(ballots) if first_seen_by_ballot[each] <= since), default=0
+    )
     return tuple(node for _, node in ballots[first:])
 
 
@@ -170,7 +176,7 @@ def _infer_pauses(nodes: Mapping[int, Sequence[Event]]) -> Iterator[Fault]:
     for node, events in nodes.items():
         for event in events:
             if event["event"] == "stood still":
-                yield Fault(PAUSE_KIND, (node,), event["at"] - event["for_s"], event["at"])
+                yield Fault(RECORDED_PAUSE_KIND, (node,), event["at"] - event["for_s"], event["at"])
 
 
 def _infer_outages(nodes: Mapping[int, Sequence[Event]], last: float) -> Iterator[Fault]:
@@ -189,7 +195,9 @@ def _infer_outages(nodes: Mapping[int, Sequence[Event]], last: float) -> Iterato
         for before, event in pairwise(events):
             if event["event"] == "began":  # a restart: the process exited after the previous event
                 since = [at for at in disconnects if before["at"] <= at <= event["at"]]
-                yield Fault(CRASH_KIND, (node,), min(since, default=before["at"]), event["at"])
+                yield Fault(
+                    RECORDED_CRASH_KIND, (node,), min(since, default=before["at"]), event["at"]
+                )
         final_disconnects = [at for at in disconnects if at > events[-1]["at"]]
         reconnects = [
             event["at"]
@@ -198,7 +206,7 @@ def _infer_outages(nodes: Mapping[int, Sequence[Event]], last: float) -> Iterato
             if event["event"] == "peer connected" and event["peer"] == node
         ]
         if final_disconnects and max(final_disconnects) > max(reconnects, default=0.0):
-            yield Fault(CRASH_KIND, (node,), min(final_disconnects), last)
+            yield Fault(RECORDED_CRASH_KIND, (node,), min(final_disconnects), last)
 
 
 def _infer_partitions(
@@ -213,10 +221,15 @@ def _infer_partitions(
             elif event["event"] == "peer connected" and event["peer"] in disconnected_at:
                 start = disconnected_at.pop(event["peer"]) - timeout_s
                 yield Fault(
-                    PARTITION_KIND, tuple(sorted((node, event["peer"]))), start, event["at"]
+                    RECORDED_PARTITION_KIND,
+                    tuple(sorted((node, event["peer"]))),
+                    start,
+                    event["at"],
                 )
         for peer, start in disconnected_at.items():
-            yield Fault(PARTITION_KIND, tuple(sorted((node, peer))), start - timeout_s, last)
+            yield Fault(
+                RECORDED_PARTITION_KIND, tuple(sorted((node, peer))), start - timeout_s, last
+            )
 
 
 def _infer_leader_partitions(
@@ -234,20 +247,24 @@ def _infer_leader_partitions(
             if event["event"] != "leader changed":
                 continue
             if leader in nodes and leader not in (node, event["leader"]):
-                lost_at = event["at"]
+                leader_lost_at = event["at"]
                 seen_at = (
                     each["at"]
                     for each in nodes[leader]
                     if each["event"] == "leader changed"
                     and each["leader"]
                     and (
-                        each["at"] > lost_at or _parse_ballot(each) >= _parse_ballot(event) > (0, 0)
+                        each["at"] > leader_lost_at
+                        or _parse_ballot(each) >= _parse_ballot(event) > (0, 0)
                     )
                 )
                 end = min(seen_at, default=last)
-                if not event["leader"] or end > lost_at + timeout_s:
+                if not event["leader"] or end > leader_lost_at + timeout_s:
                     yield Fault(
-                        PARTITION_KIND, tuple(sorted((node, leader))), lost_at - timeout_s, end
+                        RECORDED_PARTITION_KIND,
+                        tuple(sorted((node, leader))),
+                        leader_lost_at - timeout_s,
+                        end,
                     )
             leader = event["leader"]
 
@@ -326,17 +343,24 @@ def reproduces_elections(case: Case, leaders: tuple[int, ...]) -> bool:
 
 def _build_schedule(incident: Incident) -> Schedule:
     """Return the incident's faults as a schedule, with long idle periods shortened."""
-    idle_s = IDLE_GAP_FACTOR * incident.timing.election_timeout_s
+    idle_gap_max_s = IDLE_GAP_FACTOR * incident.timing.election_timeout_s
     times = sorted({at for fault in incident.faults for at in (fault.start, fault.end)})
-    sim_time: dict[float, float] = {}
+    sim_time_by_real_time: dict[float, float] = {}
     now = 0.0
-    for before, at in zip([times[0] - idle_s, *times] if times else [], times, strict=False):
-        now += min(at - before, idle_s)
-        sim_time[at] = now
+    for before, at in zip(
+        [times[0] - idle_gap_max_s, *times] if times else [], times, strict=False
+    ):
+        now += min(at - before, idle_gap_max_s)
+        sim_time_by_real_time[at] = now
     return Schedule(
         tuple(
             FaultInterval(
-                n, sim_time[f.start], f.kind, sim_time[f.end] - sim_time[f.start], 0, f.nodes
+                n,
+                sim_time_by_real_time[f.start],
+                f.kind,
+                sim_time_by_real_time[f.end] - sim_time_by_real_time[f.start],
+                0,
+                f.nodes,
             )
             for n, f in enumerate(incident.faults, 1)
         )

@@ -88,8 +88,8 @@ class KvClient(WorkloadClient):
 
     def _submit(self, command: Command, turn: int, timeout_s: float) -> None:
         data = self._checker.register_command(command)
-        callback = partial(self._on_command_done, data, self._histories.min_slot(), turn)
-        self._count_started(1)
+        callback = partial(self._on_command_done, data, self._history_checker.min_slot(), turn)
+        self._record_started_ops(1)
         self._driver.submit(KV_MACHINE, [data], timeout_s, [callback])
         self._driver.flush()
 
@@ -102,8 +102,8 @@ class KvClient(WorkloadClient):
         self._read(kv.Txn(success=[kv.Range(*ALL_KEYS_RANGE)]), 0, self._timeout_s)
 
     def _read(self, read: kv.Txn, turn: int, timeout_s: float) -> None:
-        callback = partial(self._on_read_done, read, self._histories.min_slot(), turn)
-        self._count_started(1)
+        callback = partial(self._on_read_done, read, self._history_checker.min_slot(), turn)
+        self._record_started_ops(1)
         self._driver.read(
             Level.LINEARIZABLE, KV_MACHINE, calls.read_query(read), timeout_s, callback
         )
@@ -112,7 +112,7 @@ class KvClient(WorkloadClient):
     def _on_read_done(self, read: kv.Txn, min_slot: Slot, turn: int, outcome: Outcome) -> None:
         self._count_finished(outcome)
         if isinstance(outcome, Done | Failed):
-            self._histories.check_read_slot(
+            self._history_checker.check_read_slot(
                 calls.read_query(read), min_slot, outcome.slot, True, self.number
             )
             self._checker.read(read, outcome.slot, _to_response(outcome))

@@ -63,10 +63,12 @@ class RequestGenerator:
     def range(self) -> kv.Range:
         """Return a read with random options."""
         rng = self._rng
-        revision, *filters = (self.revision() if rng.random() < 0.15 else 0 for _ in range(5))
+        revision, *revision_filters = (
+            self.revision() if rng.random() < 0.15 else 0 for _ in range(5)
+        )
         options = (rng.choice((0, 0, 1, 3)), revision, rng.randrange(3), rng.randrange(5))
         return kv.Range(
-            *self.key_range(), *options, rng.random() < 0.2, rng.random() < 0.1, *filters
+            *self.key_range(), *options, rng.random() < 0.2, rng.random() < 0.1, *revision_filters
         )
 
     def put(self) -> kv.Put:

@@ -14,7 +14,7 @@ from functools import partial
 from jepsen_like.checkers.fencing import FencingChecker
 from jepsen_like.sim.client_driver import ClientDriver
 from jepsen_like.sim.invariants import InvariantMonitor
-from jepsen_like.sim.invariants.exclusion import ExclusionChecker
+from jepsen_like.sim.invariants.exclusion import MutualExclusionChecker
 from jepsen_like.sim.pacer import WorkloadClient
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
@@ -60,16 +60,16 @@ class LockClient(WorkloadClient):
         schedule: Schedule,
         invariants: InvariantMonitor,
         fencing_checker: FencingChecker,
-        exclusion_checker: ExclusionChecker,
+        exclusion_checker: MutualExclusionChecker,
     ) -> None:
         super().__init__(world, driver, schedule, invariants.histories)
         self._coverage = invariants.coverage
         self._fencing_checker = fencing_checker
         self._exclusion_checker = exclusion_checker
-        self._clocks = invariants.ledger.clocks
+        self._clock_checker = invariants.ledger.clock_checker
         self._sequence = 0
         self._lease = 0
-        self._tokens: list[int] = []  # oldest first; only the last can be current
+        self._fencing_tokens: list[int] = []  # oldest first; only the last can be current
 
     def finish(self) -> None:
         """Stop the workload and request a final lease, which must be granted."""
@@ -77,7 +77,7 @@ class LockClient(WorkloadClient):
         self._grant_lease(1.0, self._timeout_s, 0)
 
     def _now(self) -> float:
-        return self._clocks.fastest_clock_s(self._world.now)
+        return self._clock_checker.fastest_clock_s(self._world.now)
 
     def _grant_lease(self, ttl_s: float, timeout_s: float, turn: int) -> None:
         self._submit(
@@ -96,20 +96,20 @@ class LockClient(WorkloadClient):
         elif sample < 0.3:
             self._exclusion_checker.on_revoke(self._lease)
             self._submit(revoke_command(self._lease), timeout_s, number, self._on_revoke)
-        elif sample < 0.5 or not self._tokens:
+        elif sample < 0.5 or not self._fencing_tokens:
             free = Condition(LOCK_KEY, "version", "==", 0)
             name = b"%d" % self.number
             command = transaction_command([free], [Put(LOCK_KEY, name, lease=self._lease)])
             self._submit(command, timeout_s, number, partial(self._on_acquire, self._lease))
         else:
             stale = rng.random() < STALE_TOKEN_RATE
-            token = rng.choice(self._tokens) if stale else self._tokens[-1]
-            is_holder = Condition(LOCK_KEY, "created", "==", token)
+            token = rng.choice(self._fencing_tokens) if stale else self._fencing_tokens[-1]
+            holder_condition = Condition(LOCK_KEY, "created", "==", token)
             operations: list[Operation] = [Put(GUARDED_KEY, b"%d" % token)]
             if sample > 0.95:
                 self._exclusion_checker.on_release(token)
                 operations.append(Delete(LOCK_KEY))
-            command = transaction_command([is_holder], operations)
+            command = transaction_command([holder_condition], operations)
             self._submit(command, timeout_s, number, partial(self._on_write, token))
 
     def _submit(
@@ -118,8 +118,8 @@ class LockClient(WorkloadClient):
         self._sequence += 1
         # Number each command so that the checkers can detect duplicate execution.
         command = numbered(self.number << 32 | self._sequence, command)
-        min_slot = self._histories.min_slot()
-        self._count_started(1)
+        min_slot = self._history_checker.min_slot()
+        self._record_started_ops(1)
         callback = partial(self._on_done, command, min_slot, turn, on_result)
         self._driver.submit(LOCKS_MACHINE, [command], timeout_s, [callback])
         self._driver.flush()
@@ -162,7 +162,7 @@ class LockClient(WorkloadClient):
         elif isinstance(outcome, Done):
             result = decode_transaction(outcome.data)
             if result.succeeded:
-                self._tokens.append(result.revision)
+                self._fencing_tokens.append(result.revision)
                 self._fencing_checker.record_acquire(result.revision)
                 self._exclusion_checker.on_acquire(result.revision, lease, self._now())
 

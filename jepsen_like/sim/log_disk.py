@@ -53,11 +53,11 @@ CLUSTER_ID = "00c0ffee"
 UNREACHABLE_SYNC_COUNT = 2**62
 """An fsync count that no run reaches."""
 
-DIRECTORY = Path("/data")
+DATA_DIRECTORY = Path("/data")
 
 TAIL_CORRUPTION_RATE = 0.5
-TAIL_BYTES = 1_500
-"""Bit rot targets a file's last ``TAIL_BYTES`` with probability ``TAIL_CORRUPTION_RATE``.
+TAIL_CORRUPTION_BYTES = 1_500
+"""Bit rot targets a file's last ``TAIL_CORRUPTION_BYTES`` at the rate ``TAIL_CORRUPTION_RATE``.
 
 That range holds the last few batches, so the corruption tends to hit undecided slots.
 """
@@ -99,11 +99,11 @@ class LogDisk:
         self._segment_bytes = max(
             SEGMENT_BYTES_MIN, -(-2 * self._free_bytes_min // BLOCK_BYTES) * BLOCK_BYTES
         )
-        create(DIRECTORY, self._identity, disk=self._disk)
+        create(DATA_DIRECTORY, self._identity, disk=self._disk)
         self._durable_records: list[Record] = []  # all records reported as durable
         self._staged_records: list[Record] = []  # staged or in flight
         self._unsynced_records: list[Record] = []  # staged or in flight at the last crash
-        self._peer_position = NO_LOG_END  # log position reported by a peer
+        self._peer_reported_position = NO_LOG_END  # log position reported by a peer
         self._is_corrupted = False  # corruption was injected
         self._storage: SegmentStorage | None = None
         self._writer: LogWriter | None = None
@@ -114,7 +114,7 @@ class LogDisk:
     def load(self) -> DiskContents:
         """Open and read the log, and check it against the records known to be durable."""
         storage = open_segments(
-            DIRECTORY, self._identity, segment_bytes=self._segment_bytes, disk=self._disk
+            DATA_DIRECTORY, self._identity, segment_bytes=self._segment_bytes, disk=self._disk
         )
         self._storage = storage
         try:
@@ -134,9 +134,9 @@ class LogDisk:
             )
             self.close()
             raise
-        if storage.lacks(self._peer_position):
+        if storage.lacks(self._peer_reported_position):
             self.close()
-            raise WentBack(f"the log lacks {self._peer_position}")
+            raise WentBack(f"the log lacks {self._peer_reported_position}")
         surviving_records = self._check_loaded_records(loaded)
         self._durable_records = list(loaded.records)
         self._sync = _DeferredSync(storage)
@@ -201,12 +201,12 @@ class LogDisk:
         after the corruption, so it repairs the slot.
         """
         before, after = replay(self._durable_records).held, replay(kept).held
-        repaired = replay(surviving_records).held
+        repaired_entries = replay(surviving_records).held
         text = "n{} held {} in slot {}, lost it to corruption, and does not report the loss"
         for slot, entry in before.items():
             if slot <= above or any(first <= slot <= last for first, last in unknown):
                 continue
-            if slot in repaired:
+            if slot in repaired_entries:
                 continue
             found = after.get(slot)
             same = found is not None and found.value == entry.value
@@ -310,7 +310,7 @@ class LogDisk:
 
     def record_peer_position(self, end: LogEnd) -> None:
         """Record a log position reported by a peer."""
-        self._peer_position = end
+        self._peer_reported_position = end
 
     def mark_as_copy(self) -> None:
         """Release the directory and mark unsynced records as in doubt."""
@@ -359,26 +359,30 @@ class LogDisk:
             The number of bits flipped.
         """
         names = [
-            name for name in self._disk.names(DIRECTORY) if name.startswith(CORRUPTIBLE_PREFIXES)
+            name
+            for name in self._disk.names(DATA_DIRECTORY)
+            if name.startswith(CORRUPTIBLE_PREFIXES)
         ]
-        written = [DIRECTORY / name for name in names if any(self._disk.read(DIRECTORY / name))]
-        flips = 0
+        written = [
+            DATA_DIRECTORY / name for name in names if any(self._disk.read(DATA_DIRECTORY / name))
+        ]
+        flip_count = 0
         for _ in range(rng.choice((1, 1, 2, 3)) if written else 0):
             path = rng.choice(written)
             data = self._disk.read(path)
             offsets = [offset for offset, byte in enumerate(data) if byte]
             latest = rng.random() < TAIL_CORRUPTION_RATE
-            start = rng.choice(offsets[-TAIL_BYTES:] if latest else offsets)
+            start = rng.choice(offsets[-TAIL_CORRUPTION_BYTES:] if latest else offsets)
             for offset in range(start, min(start + rng.choice((1, 1, 100)), len(data))):
                 self._disk.flip(path, offset, rng.randrange(8))
-                flips += 1
-        self._is_corrupted = self._is_corrupted or flips > 0
-        return flips
+                flip_count += 1
+        self._is_corrupted = self._is_corrupted or flip_count > 0
+        return flip_count
 
     def rejects_second_process(self) -> bool:
         """Return whether the directory lock rejects a second process."""
         try:
-            open_segments(DIRECTORY, self._identity, disk=self._disk)
+            open_segments(DATA_DIRECTORY, self._identity, disk=self._disk)
         except DirectoryInUse:
             return True
         return False

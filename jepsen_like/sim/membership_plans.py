@@ -16,7 +16,7 @@ from paxos.core.consensus.quorum import Quorums, QuorumSets, QuorumSystem
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Voter
 
-ChangeFactory = Callable[[Configuration], Configuration | None]
+MembershipChangeFactory = Callable[[Configuration], Configuration | None]
 """Derives the next configuration from the latest one, or returns None if no change applies."""
 
 QUORUM_ATTEMPTS_MAX = 5

@@ -20,11 +20,11 @@ from jepsen_like.sim.faults import (
     processes,
     recorded,
 )
-from jepsen_like.sim.faults.targets import ActiveFault, FaultContext, Injector, Undo
+from jepsen_like.sim.faults.targets import ActiveFault, FaultContext, FaultInjector, HealCallback
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.schedule import FaultInterval, FaultRecord, Schedule
 
-FAULT_INJECTORS: dict[str, Injector] = {
+FAULT_INJECTORS: dict[str, FaultInjector] = {
     **links.KINDS,
     **processes.KINDS,
     **elections.KINDS,
@@ -53,7 +53,7 @@ class Nemesis:
         self._context = context
         self._world = context.world
         self._schedule = schedule
-        self._active_faults: dict[int, tuple[FaultRecord, Undo]] = {}  # by fault number
+        self._active_faults: dict[int, tuple[FaultRecord, HealCallback]] = {}  # by fault number
 
     @property
     def effective_faults(self) -> tuple[int, ...]:
@@ -108,7 +108,7 @@ class Nemesis:
             if driver.link is not None:
                 driver.link.thaw()
 
-    def inject_permanent(self, faulty_nodes: Sequence[SimNode], rng: random.Random) -> None:
+    def inject_permanent_faults(self, faulty_nodes: Sequence[SimNode], rng: random.Random) -> None:
         """Inject a permanent fault into each of the ``faulty_nodes`` nodes."""
         for node in faulty_nodes:
             interval = FaultInterval(0, self._world.now, "for ever", float("inf"), 0)

@@ -71,42 +71,42 @@ class _DirectedLink:
         self.pair = pair
         self.last_arrival_at = 0.0  # arrival time of the last frame, to preserve order
         self.cuts: list[LinkCut] = []
-        self.buffered: list[Sequence[PeerMessage]] = []
+        self.buffered_frames: list[Sequence[PeerMessage]] = []
         self.buffered_bytes = 0
         self.bytes_per_s = 0.0  # bandwidth limit; 0 for unlimited
         self.draining = False  # a slow link is transmitting the first held frames
         self.throttle_fault: FaultRecord | None = None  # the fault that limits the bandwidth
         self.loss_rate = 0.0  # temporary loss rate
-        self.faulty = True
+        self.faults_enabled = True
         self.latency_random = stream(seed, "latency", sender, to).random
         self._seed = seed
 
-    def _stream(self, purpose: str) -> random.Random:
+    def _make_rng(self, purpose: str) -> random.Random:
         return stream(self._seed, purpose, self.sender, self.to)
 
     @cached_property
     def loss_random(self) -> Callable[[], float]:
-        return self._stream("loss").random
+        return self._make_rng("loss").random
 
     @cached_property
     def delay_rng(self) -> random.Random:
-        return self._stream("delay")
+        return self._make_rng("delay")
 
     @cached_property
     def duplication_rng(self) -> random.Random:
-        return self._stream("duplication")
+        return self._make_rng("duplication")
 
     @cached_property
     def corruption_rng(self) -> random.Random:
-        return self._stream("corruption")
+        return self._make_rng("corruption")
 
     @cached_property
     def reordering_random(self) -> Callable[[], float]:
-        return self._stream("reordering").random
+        return self._make_rng("reordering").random
 
     @cached_property
     def replay_rng(self) -> random.Random:
-        return self._stream("replay")
+        return self._make_rng("replay")
 
 
 class Network:
@@ -139,7 +139,7 @@ class Network:
             return
         if self._plan.codec:
             messages = [codec.decode_peer(codec.encode(message)) for message in messages]
-        if channel.faulty:
+        if channel.faults_enabled:
             if channel.cuts:
                 self._on_blocked(channel, messages)
                 return
@@ -158,29 +158,29 @@ class Network:
 
     def _schedule_delivery(self, channel: _DirectedLink, messages: Sequence[PeerMessage]) -> None:
         world, plan = self._world, self._plan
-        min_latency, mean = plan.latency_s
-        arrival = world.now + min_latency + mean * channel.latency_random() * 2
+        latency_min_s, jitter_mean_s = plan.latency_s
+        arrival_at = world.now + latency_min_s + jitter_mean_s * channel.latency_random() * 2
         before, epoch = channel.last_arrival_at, channel.pair.epoch
         sender = self._nodes[channel.sender].voter
-        if channel.faulty:
+        if channel.faults_enabled:
             if plan.corruption and channel.corruption_rng.random() < plan.corruption:
                 self._corrupt(channel, sender, messages)
                 return
             if plan.spikes:
-                arrival += self._latency_spike_s(channel)
+                arrival_at += self._latency_spike_s(channel)
             if (
                 plan.overtaking
-                and before > arrival
+                and before > arrival_at
                 and channel.reordering_random() < plan.overtaking
             ):
                 world.effects["reordering"] += len(messages)
-                world.at(arrival, self._deliver, channel, sender, epoch, messages)
+                world.at(arrival_at, self._deliver, channel, sender, epoch, messages)
                 return
             if plan.duplication or plan.replays:
-                self._duplicate(channel, sender, messages, arrival)
-        arrival = max(arrival, before)
-        channel.last_arrival_at = arrival
-        world.at(arrival, self._deliver, channel, sender, epoch, messages)
+                self._duplicate(channel, sender, messages, arrival_at)
+        arrival_at = max(arrival_at, before)
+        channel.last_arrival_at = arrival_at
+        world.at(arrival_at, self._deliver, channel, sender, epoch, messages)
 
     def _corrupt(
         self, channel: _DirectedLink, sender: Voter, messages: Sequence[PeerMessage]
@@ -197,7 +197,7 @@ class Network:
         if channel.buffered_bytes > self._plan.outbox_bytes:
             self._world.effects["full outbox"] += len(messages)
             return
-        channel.buffered.append(messages)
+        channel.buffered_frames.append(messages)
         channel.buffered_bytes += _encoded_size(messages)
         self._world.effects["slow link"] += len(messages)
         if channel.throttle_fault is not None:
@@ -211,14 +211,14 @@ class Network:
         """Transmit the first queued frames of a slow link, and schedule the next."""
         if epoch != channel.pair.epoch:
             return
-        if not channel.buffered or channel.cuts or not channel.bytes_per_s:
+        if not channel.buffered_frames or channel.cuts or not channel.bytes_per_s:
             channel.draining = False
             return
-        messages = channel.buffered.pop(0)
+        messages = channel.buffered_frames.pop(0)
         channel.buffered_bytes -= _encoded_size(messages)
         self._schedule_delivery(channel, messages)
-        if channel.buffered:
-            delay = _encoded_size(channel.buffered[0]) / channel.bytes_per_s
+        if channel.buffered_frames:
+            delay = _encoded_size(channel.buffered_frames[0]) / channel.bytes_per_s
             self._world.after(delay, self._drain, channel, epoch)
         else:
             channel.draining = False
@@ -226,8 +226,12 @@ class Network:
     def _release(self, channel: _DirectedLink) -> None:
         """Release the held frames if the link is no longer blocked."""
         if not channel.cuts:
-            buffered, channel.buffered, channel.buffered_bytes = channel.buffered, [], 0
-            for messages in buffered:
+            buffered_frames, channel.buffered_frames, channel.buffered_bytes = (
+                channel.buffered_frames,
+                [],
+                0,
+            )
+            for messages in buffered_frames:
                 self._transmit(channel, messages)
 
     def _apply_loss(
@@ -245,16 +249,22 @@ class Network:
         return channel.delay_rng.random() * 2 * self._plan.timing.election_timeout_s
 
     def _duplicate(
-        self, channel: _DirectedLink, sender: Voter, messages: Sequence[PeerMessage], arrival: float
+        self,
+        channel: _DirectedLink,
+        sender: Voter,
+        messages: Sequence[PeerMessage],
+        arrival_at: float,
     ) -> None:
         plan, world, epoch = self._plan, self._world, channel.pair.epoch
         if channel.duplication_rng.random() < plan.duplication:
             world.effects["duplication"] += len(messages)
-            deliver_at = arrival + channel.duplication_rng.random() * 0.05
+            deliver_at = arrival_at + channel.duplication_rng.random() * 0.05
             world.at(deliver_at, self._deliver, channel, sender, epoch, messages)
         if channel.replay_rng.random() < plan.replays:
             world.effects["late replay"] += len(messages)
-            deliver_at = arrival + channel.replay_rng.random() * 5 * plan.timing.election_timeout_s
+            deliver_at = (
+                arrival_at + channel.replay_rng.random() * 5 * plan.timing.election_timeout_s
+            )
             world.at(deliver_at, self._deliver, channel, sender, None, messages)
 
     def _deliver(
@@ -285,7 +295,7 @@ class Network:
         if channel.buffered_bytes > self._plan.outbox_bytes:
             self._world.effects["full outbox"] += len(messages)
             return
-        channel.buffered.append(messages)
+        channel.buffered_frames.append(messages)
         channel.buffered_bytes += _encoded_size(messages)
 
     # --- connections ---
@@ -328,7 +338,7 @@ class Network:
         for channel in self._both_directions(pair):
             channel.last_arrival_at = 0.0
             channel.draining = False
-            channel.buffered.clear()
+            channel.buffered_frames.clear()
             channel.buffered_bytes = 0
 
     def _notify_disconnect(self, pair: _PeerConnection, peer: int, node: int, epoch: int) -> None:
@@ -397,7 +407,7 @@ class Network:
                 for cut in list(channel.cuts):
                     self.repair([link], cut)
                 channel.bytes_per_s, channel.loss_rate = 0.0, 0.0
-                channel.faulty = False
+                channel.faults_enabled = False
                 self._release(channel)
 
 

@@ -91,8 +91,8 @@ class SimNode(SimHost):
     Attributes:
         machines: Creates the node's state machines at each start. Replace it to deploy different
             code, which takes effect at the next start.
-        on_incompatible: Called after the node has stopped because its code cannot run the log. If
-            it is None, that is an error.
+        on_machine_incompatible: Called after the node has stopped because its code cannot run the
+            log. If it is None, that is an error.
         on_start: Called with each new replica.
         on_step: If set, receives the current event and the effects of each call to the replica.
     """
@@ -113,7 +113,7 @@ class SimNode(SimHost):
         self._network = network
         self._setup = setup
         self.machines = setup.machines
-        self.on_incompatible: Callable[[MachineIncompatible], None] | None = None
+        self.on_machine_incompatible: Callable[[MachineIncompatible], None] | None = None
         self.on_start: Callable[[Replica], None] = lambda _: None
         self.on_step: Callable[[Event, list[Effect]], None] | None = None
         self.is_halted = False  # the replica has raised, and the process is about to end
@@ -124,9 +124,9 @@ class SimNode(SimHost):
         self._roles = frozenset({Role.ACCEPTOR}) if witness else ALL_ROLES
         self._submissions: list[Submission] = []
         self._reads: list[tuple[ClientId, Read]] = []
-        self._event: Event = DeadlinePassed()  # the last event passed to the replica
+        self._last_event: Event = DeadlinePassed()  # the last event passed to the replica
         self._peer_outboxes: dict[int, list[PeerMessage]] = {}
-        self._links: dict[ClientId, ClientLink] = {}
+        self._client_links: dict[ClientId, ClientLink] = {}
         self._last_client_id = 0
         self._wake_at = 0.0  # in the node's monotonic time
         self._wake_generation = 0
@@ -171,10 +171,10 @@ class SimNode(SimHost):
         try:
             self._replica = self._make_replica(recovered)
         except MachineIncompatible as error:
-            if self.on_incompatible is None:
+            if self.on_machine_incompatible is None:
                 raise
             self.disk.crash(self._disk_rng, False)
-            self.on_incompatible(error)
+            self.on_machine_incompatible(error)
             return
         except PaxosError as error:
             if self.start_count == 1:
@@ -286,7 +286,7 @@ class SimNode(SimHost):
         """
         self.mark_lost()
         self.voter = self._me = Voter(self.voter.node, incarnation)
-        self.facts = self._invariants.add(self.voter, runs_machines=not self.witness)
+        self.facts = self._invariants.add(self.voter, runs_state_machines=not self.witness)
         self.disk = make_disk(self.voter, self._plan)
         self._roles -= {Role.PROPOSER}
 
@@ -322,7 +322,7 @@ class SimNode(SimHost):
         self._loopback.clear()
         self._peer_outboxes.clear()
         self._network.disconnect_node(self.voter.node, silent=power_cut)
-        links, self._links = self._links, {}
+        links, self._client_links = self._client_links, {}
         for link in links.values():
             link.abort()
         return lost
@@ -392,7 +392,7 @@ class SimNode(SimHost):
         self._last_client_id += 1
         if name:
             self._inbox.append(ClientProved(self._last_client_id, name, codec.encode_sender(name)))
-        self._links[self._last_client_id] = link
+        self._client_links[self._last_client_id] = link
         return self._last_client_id
 
     def client_disconnected(self, client: ClientId, start_count: int) -> None:
@@ -400,7 +400,7 @@ class SimNode(SimHost):
         if (
             self.up
             and start_count == self.start_count
-            and self._links.pop(client, None) is not None
+            and self._client_links.pop(client, None) is not None
         ):
             self._inbox.append(ClientGone(client))
             self._poll()
@@ -408,7 +408,7 @@ class SimNode(SimHost):
     def on_client_message(self, client: ClientId, message: ClientMessage) -> None:
         """Handle a client request."""
         self._world.deliveries += 1
-        if client not in self._links:
+        if client not in self._client_links:
             return
         if isinstance(message, Submit | OpenSession):
             self._submissions.append(codec.read_submission(client, codec.encode(message)))
@@ -473,7 +473,7 @@ class SimNode(SimHost):
         if self.is_halted:
             return []
         replica, facts = self.replica, self.facts
-        self._event, facts.now = event, now.monotonic
+        self._last_event, facts.now = event, now.monotonic
         self._invariants.before_event(facts, event, replica)
         if self._world.tracing:
             self._world.trace(f"{self.voter} | {event}")
@@ -488,23 +488,23 @@ class SimNode(SimHost):
         try:
             effects = call()
         except Exception as error:
-            if not isinstance(error, MachineIncompatible) or self.on_incompatible is None:
+            if not isinstance(error, MachineIncompatible) or self.on_machine_incompatible is None:
                 raise Violation(0, f"{self.voter} raised {error!r} at {context}") from error
             self.is_halted = True
             self._world.after(0.0, self._stop, error, self.start_count)
             return []
         self.facts.learned_through = self.replica.learner.decided_through
         if self.on_step is not None:
-            self.on_step(self._event, effects)
+            self.on_step(self._last_event, effects)
         return effects
 
     def _stop(self, error: MachineIncompatible, start_count: int) -> None:
-        if self.up and start_count == self.start_count and self.on_incompatible is not None:
+        if self.up and start_count == self.start_count and self.on_machine_incompatible is not None:
             self.crash(power_cut=False)
-            self.on_incompatible(error)
+            self.on_machine_incompatible(error)
 
     def _run_effects(self, effects: Iterable[Effect]) -> None:
-        event = self._event
+        event = self._last_event
         super()._run_effects(effects)
         if not self.is_halted:
             self._invariants.after_event(self.facts, event, self.replica)
@@ -520,8 +520,8 @@ class SimNode(SimHost):
         reply = Reply(client, message)
         if self._world.tracing:
             self._world.trace(f"{self.voter} . {reply}")
-        self._invariants.on_reply(self.facts, self._event, reply)
-        link = self._links.get(client)
+        self._invariants.on_reply(self.facts, self._last_event, reply)
+        link = self._client_links.get(client)
         if link is not None:
             link.respond(message)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from jepsen_like.sim.invariants.ledger import Ledger
+from jepsen_like.sim.invariants.ledger import ConsensusLedger
 from jepsen_like.sim.node import SimNode
 from paxos.core.consensus.value import Value
 from paxos.core.effects import Effect, Send
@@ -25,13 +25,13 @@ class ProposalOrigin(NamedTuple):
 class ProposalOriginTracker:
     """Derives the origins from the messages that the nodes receive and send."""
 
-    def __init__(self, ledger: Ledger) -> None:
-        self._ledger = ledger
+    def __init__(self, ledger: ConsensusLedger) -> None:
+        self._consensus_ledger = ledger
         self._origins: dict[Slot, list[tuple[Value, ProposalOrigin]]] = {}
 
     def origin_of(self, slot: Slot) -> ProposalOrigin | None:
         """Return the origin of a chosen slot, or None if its proposer was the only voter."""
-        chosen = self._ledger.chosen[slot]
+        chosen = self._consensus_ledger.chosen[slot]
         return next((each for value, each in self._origins.get(slot, ()) if value == chosen), None)
 
     def make_observer(self, node: SimNode, release: int) -> Callable[[Event, list[Effect]], None]:

@@ -64,7 +64,7 @@ class WorkloadClient(ABC):
         self._plan = world.plan
         self._driver = driver
         self._schedule = schedule
-        self._histories = histories
+        self._history_checker = histories
         self._active_workers = 0  # workers with turns remaining
         self._is_running = True  # whether to start new operations
         self._think_time_s = world.plan.think_s
@@ -118,7 +118,7 @@ class WorkloadClient(ABC):
     def _start_turn(self, number: int, rng: random.Random) -> None:
         if not self._is_running:
             return
-        if not self._schedule.includes(self.number, number):
+        if not self._schedule.includes_operation(self.number, number):
             self._next_turn(number)
             return
         has_short_timeout = rng.random() < self._plan.impatient
@@ -127,7 +127,7 @@ class WorkloadClient(ABC):
             number, rng, rng.random() * 2 * timeout if has_short_timeout else self._timeout_s
         )
 
-    def _count_started(self, count: int) -> None:
+    def _record_started_ops(self, count: int) -> None:
         self.started += count
         self.in_flight += count
 
@@ -141,10 +141,10 @@ class WorkloadClient(ABC):
             self.completed += 1
             failed = isinstance(outcome, Failed)
             data = outcome.reason.encode() if isinstance(outcome, Failed) else outcome.data
-            self._histories.check_command(
+            self._history_checker.check_command(
                 command, min_slot, outcome.slot, data, failed, self.number
             )
         elif isinstance(outcome, Refused):
-            self._histories.record_refusal(command)
+            self._history_checker.record_refusal(command)
         else:
-            self._histories.record_unknown_outcome()
+            self._history_checker.record_unknown_outcome()

@@ -58,7 +58,7 @@ FEATURE_LEVEL_1_PROBABILITY = 0.1
 DOUBLE_WEIGHT_FAULTS = ("dying leader", "bit rot")
 """Faults with double weight, because their effect depends on what the target has in flight."""
 
-FOCUS_FAULTS = (
+FAVORED_SINGLE_FAULTS = (
     *("partition", "sleeping leader", "stale leader", "dying leader", "dying leaders"),
     "dying candidate",
 )
@@ -107,7 +107,7 @@ FAULT_EFFECT_NAMES = (
 )
 """Names of the effect counters, in report order. "partition" includes one-way partitions."""
 
-CUT_MODES = ("drop", "hold", "break")
+LINK_CUT_MODES = ("drop", "hold", "break")
 """Behaviors of a cut link: drop frames, hold them until it heals, or break the connection."""
 
 
@@ -441,10 +441,10 @@ def _random_limits(rng: random.Random, real_log: bool) -> Limits:
 
 def _random_snapshot_limits(rng: random.Random, limits: Limits) -> Limits:
     """Usually select frequent snapshots and short log retention; otherwise keep the defaults."""
-    is_frequent = rng.random() < SNAPSHOT_PROBABILITY
+    has_frequent_snapshots = rng.random() < SNAPSHOT_PROBABILITY
     entries, kept = rng.randint(3, 50), rng.choice((0, 0, 1, 5, 20))
     log_bytes, chunk = rng.choice((2_000, 10_000, 10**9)), rng.choice((64, 300, 4_000))
-    if not is_frequent:
+    if not has_frequent_snapshots:
         return limits
     return replace(
         limits,
@@ -476,7 +476,7 @@ def _random_faults(rng: random.Random, real_log: bool) -> tuple[str, ...]:
         corruption_faults = (
             CORRUPTION_FAULTS * 48 if real_log else ()
         )  # weighted up: few seeds use the production log
-        main_kind = rng.choice((*candidates, *FOCUS_FAULTS * 2, *corruption_faults))
+        main_kind = rng.choice((*candidates, *FAVORED_SINGLE_FAULTS * 2, *corruption_faults))
         background = tuple(name for name in BACKGROUND_FAULTS if rng.random() < 0.3)
         if (main_kind,) == CORRUPTION_FAULTS:
             background += tuple(name for name in ELECTION_TRIGGER_FAULTS if rng.random() < 0.6)

@@ -32,12 +32,12 @@ class ReadOnlyClient(WorkloadClient):
     ) -> None:
         super().__init__(world, driver, schedule, invariants.histories)
         self._invariants = invariants
-        self._final_rng = stream(world.seed, "last fresh read", self.number)
+        self._final_read_rng = stream(world.seed, "last fresh read", self.number)
 
     def finish(self) -> None:
         """Stop the workload and issue a final read, which must complete."""
         self._is_running = False
-        self._read(self._final_rng, 0, self._timeout_s, None)
+        self._read(self._final_read_rng, 0, self._timeout_s, None)
 
     def _run_turn(self, number: int, rng: random.Random, timeout_s: float) -> None:
         timeout = self._plan.timing.election_timeout_s
@@ -46,9 +46,9 @@ class ReadOnlyClient(WorkloadClient):
 
     def _read(self, rng: random.Random, max_age: int, timeout_s: float, turn: int | None) -> None:
         query = operation(rng.choice((b"p", b"a", b"i")), b"k%d" % rng.randrange(self._plan.keys))
-        min_slot = 0 if max_age else self._histories.min_slot()
+        min_slot = 0 if max_age else self._history_checker.min_slot()
         callback = partial(self._on_done, query, min_slot, max_age, turn)
-        self._count_started(1)
+        self._record_started_ops(1)
         self._driver.read(
             Level.LINEARIZABLE, REGISTERS_MACHINE, query, timeout_s, callback, max_age
         )
@@ -61,7 +61,7 @@ class ReadOnlyClient(WorkloadClient):
         if isinstance(outcome, Done):
             linearizable = not max_age
             slot, data, age = outcome.slot, outcome.data, outcome.age
-            self._histories.check_read(query, min_slot, slot, data, linearizable, self.number)
+            self._history_checker.check_read(query, min_slot, slot, data, linearizable, self.number)
             if age is not None:
                 self._invariants.staleness.check_reported_age(
                     slot, age, self._world.now, self._plan.drift
@@ -70,5 +70,5 @@ class ReadOnlyClient(WorkloadClient):
             self._next_turn(turn)
         elif not isinstance(outcome, Done):
             self._world.after(
-                self._think_time_s, self._read, self._final_rng, 0, self._timeout_s, None
+                self._think_time_s, self._read, self._final_read_rng, 0, self._timeout_s, None
             )

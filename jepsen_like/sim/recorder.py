@@ -25,7 +25,7 @@ OBJECT_TYPES = {b"p": "register", b"c": "register", b"a": "list", b"i": "counter
 
 MODELS = {"register": "cas-register", "list": "append", "counter": "counter"}
 
-COMMANDS = {b"p": "write", b"c": "cas", b"a": "append", b"i": "add"}
+OPERATION_BY_OPCODE = {b"p": "write", b"c": "cas", b"a": "append", b"i": "add"}
 
 
 @dataclass(slots=True)
@@ -50,14 +50,14 @@ class Recorder:
     def invoke_command(self, request: bytes) -> Invocation | None:
         """Record the invocation of a command."""
         name, key, *arguments = request.split(SEPARATOR)
-        if name not in COMMANDS:
+        if name not in OPERATION_BY_OPCODE:
             return None
         value: Any = arguments[-1].decode()
         if name == b"c":
             value = [_decode_value(arguments[0]), value]
         elif name == b"i":
             value = 1
-        return self._record_invocation(COMMANDS[name], _history_key(name, key), value)
+        return self._record_invocation(OPERATION_BY_OPCODE[name], _history_key(name, key), value)
 
     def invoke_read(self, request: bytes) -> Invocation:
         """Record the invocation of a linearizable read."""

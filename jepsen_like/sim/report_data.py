@@ -21,7 +21,7 @@ from jepsen_like.sim.sweep import Summary
 from jepsen_like.sim.world import World
 from jepsen_like.verdict import Verdict
 
-SLOTS_MAX = 400
+SLOT_TABLE_ROWS_MAX = 400
 """Maximum number of rows in the slot table. The highest slots are shown."""
 
 
@@ -67,12 +67,12 @@ def case_report(
     return facts
 
 
-def sweep_report(summary: Summary, verdict: Verdict, sentence: str, replay: str) -> ReportData:
+def sweep_report(summary: Summary, verdict: Verdict, verdict_text: str, replay: str) -> ReportData:
     """Return the report data for a sweep that found no violation."""
     return ReportData(
         title=f"simulation of {summary.seeds} seeds",
         verdict=verdict,
-        sentence=sentence,
+        sentence=verdict_text,
         replay=replay,
         warnings=summary.coverage_gaps(),
         effects=summary.effects_by_fault(),
@@ -110,17 +110,17 @@ def _fault_bands(simulation: Simulation) -> list[Band]:
 
 
 def _build_phases(simulation: Simulation) -> list[Phase]:
-    end, healed_s = simulation.world.now, simulation.healed_s
-    if healed_s is None:
+    end, healed_at_s = simulation.world.now, simulation.healed_at_s
+    if healed_at_s is None:
         return [Phase("faults", 0.0, end)]
-    return [Phase("faults", 0.0, healed_s), Phase("heal", healed_s, end)]
+    return [Phase("faults", 0.0, healed_at_s), Phase("heal", healed_at_s, end)]
 
 
 def _build_slot_table(nodes: Sequence[SimNode], chosen_through: int) -> Slots:
-    highest = max([chosen_through, *(node.facts.highest_slot for node in nodes)])
+    highest = max([chosen_through, *(node.facts.highest_accepted_slot for node in nodes)])
     rows = [
         (slot, [_format_slot_cell(node, slot) for node in nodes])
-        for slot in range(max(1, highest - SLOTS_MAX + 1), highest + 1)
+        for slot in range(max(1, highest - SLOT_TABLE_ROWS_MAX + 1), highest + 1)
     ]
     return Slots([str(node.voter) for node in nodes], rows)
 

@@ -16,7 +16,7 @@ from jepsen_like.sim.admin_steps import add_member
 from jepsen_like.sim.administrator import Administrator
 from jepsen_like.sim.cluster import Cluster
 from jepsen_like.sim.invariants import require
-from jepsen_like.sim.invariants.versions import StockModel, normalize_error_text
+from jepsen_like.sim.invariants.versions import VersionedWorkloadModel, normalize_error_text
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.origins import ProposalOriginTracker
 from jepsen_like.sim.rng import stream
@@ -53,7 +53,7 @@ class Rollout:
 
     Attributes:
         model: The reference for results and reads.
-        is_retiring: Whether clients avoid the command that the next release retires.
+        is_retiring_command: Whether clients avoid the command that the next release retires.
     """
 
     def __init__(self, cluster: Cluster) -> None:
@@ -61,7 +61,7 @@ class Rollout:
         self._world = cluster.world
         self._rng = stream(self._world.seed, "rollout")
         invariants = self._invariants = cluster.invariants
-        self.model = StockModel(invariants.ledger, invariants.coverage)
+        self.model = VersionedWorkloadModel(invariants.ledger, invariants.coverage)
         invariants.machines.models = {
             STOCK_MACHINE: cast("StateMachine", self.model)
         }  # it only applies
@@ -84,21 +84,23 @@ class Rollout:
             )
         )
         self._target = self._rng.choice(initial)
-        self.is_retiring = False
-        self._origins = ProposalOriginTracker(invariants.ledger)
+        self.is_retiring_command = False
+        self._origin_tracker = ProposalOriginTracker(invariants.ledger)
         self._snapshot_slot_at_join: dict[
             SimNode, Slot
         ] = {}  # by every peer's snapshot, when the node joined
         self._release: dict[SimNode, int] = {}
         # The nodes that may lack what the cluster has activated: they joined, or were rolled back.
-        self._exempt_nodes: set[SimNode] = set()
+        self._possibly_outdated_nodes: set[SimNode] = set()
         self._is_active = True
-        is_mixed = not self._will_retire_command and self._rng.random() < MIXED_RELEASE_PROBABILITY
+        has_mixed_releases = (
+            not self._will_retire_command and self._rng.random() < MIXED_RELEASE_PROBABILITY
+        )
         for node in cluster.nodes:
-            self._install(
+            self._install_release(
                 node,
                 self._rng.choice((RELEASE_INITIAL, RELEASE_ADDS_COMMAND, RELEASE_V1_AND_V2))
-                if is_mixed
+                if has_mixed_releases
                 else self._target,
             )
         cluster.on_join = self._on_join
@@ -159,12 +161,18 @@ class Rollout:
         return self.model.migration_slot
 
     def _on_join(self, node: SimNode) -> None:
-        is_old = self._is_active and not self._will_retire_command and self._rng.random() < 0.3
-        self._exempt_nodes.add(node)
+        runs_initial_release = (
+            self._is_active and not self._will_retire_command and self._rng.random() < 0.3
+        )
+        self._possibly_outdated_nodes.add(node)
         self._snapshot_slot_at_join[node] = self._min_snapshot_slot()
-        self._install(
+        self._install_release(
             node,
-            RELEASE_INITIAL if is_old else self._target if self._is_active else RELEASE_V1_AND_V2,
+            RELEASE_INITIAL
+            if runs_initial_release
+            else self._target
+            if self._is_active
+            else RELEASE_V1_AND_V2,
         )
         if self._release[node] == RELEASE_DROPS_COMMAND and not node.witness:
             self._invariants.coverage.hit("member joined without a retired command")
@@ -177,13 +185,13 @@ class Rollout:
 
     def _on_start(self, node: SimNode, replica: Replica) -> None:
         replica.activation.maintain_roster()
-        node.on_step = self._origins.make_observer(node, self._release[node])
+        node.on_step = self._origin_tracker.make_observer(node, self._release[node])
 
-    def _install(self, node: SimNode, number: int) -> None:
+    def _install_release(self, node: SimNode, number: int) -> None:
         self._release[node] = number
         node.machines = partial(machines_for_release, number)
         node.on_start = partial(self._on_start, node)
-        node.on_incompatible = partial(self._on_incompatible, node)
+        node.on_machine_incompatible = partial(self._on_incompatible, node)
 
     def _deploy_next(self) -> None:
         if not self._is_active:
@@ -195,7 +203,7 @@ class Rollout:
             self._retire_command(nodes)
         elif rng.random() < ROLLBACK_PROBABILITY:
             node = rng.choice(nodes)
-            self._exempt_nodes.add(node)
+            self._possibly_outdated_nodes.add(node)
             self._deploy(node, rng.randint(1, max(1, self._release[node] - 1)))
         elif outdated_nodes:
             self._deploy(rng.choice(outdated_nodes), self._target)
@@ -209,10 +217,10 @@ class Rollout:
         """Retire a command once snapshots cover its last use. Late clients then send it again."""
         self.model.catch_up()
         used = self.model.undecodable_slots[RELEASE_DROPS_COMMAND]
-        self.is_retiring = bool(used)
+        self.is_retiring_command = bool(used)
         if not used or max(used) > self._min_snapshot_slot():
             return
-        self._target, self.is_retiring, self._will_retire_command = (
+        self._target, self.is_retiring_command, self._will_retire_command = (
             RELEASE_DROPS_COMMAND,
             False,
             False,
@@ -232,7 +240,7 @@ class Rollout:
             and node.replica.activation.status()[STOCK_MACHINE].migration_error
         ):
             self._invariants.coverage.hit("failed migration was corrected")
-        self._install(node, number)
+        self._install_release(node, number)
         if node.up:
             node.crash(power_cut=False)
             self._start_soon(node)
@@ -248,36 +256,39 @@ class Rollout:
 
     def _on_incompatible(self, node: SimNode, error: MachineIncompatible) -> None:
         number = self._release[node]
-        is_valid = self._may_stop(node, number, int(_SLOT_PATTERN.findall(str(error))[0]))
+        is_valid = self._is_stop_justified(node, number, int(_SLOT_PATTERN.findall(str(error))[0]))
         require(is_valid, 20, "{} stops with release {}: {}", node.voter, number, error)
         self._invariants.coverage.hit("node refused code that could not run the log")
         if self._world.tracing:
             self._world.trace(f"{node.voter} stops: {error}")
-        self._install(node, RELEASE_V1_AND_V2)
+        self._install_release(node, RELEASE_V1_AND_V2)
         self._start_soon(node)
 
-    def _may_stop(self, node: SimNode, number: int, slot: Slot) -> bool:
+    def _is_stop_justified(self, node: SimNode, number: int, slot: Slot) -> bool:
         """Whether a release cannot run a slot, and the cluster could not have spared it that."""
         model, version = self.model, self.model.catch_up()
         if number >= RELEASE_V1_AND_V2:  # the last release needs a snapshot from after the switch
-            return number == RELEASE_V2_ONLY and node.facts.restoring_through < model.migration_slot
+            return (
+                number == RELEASE_V2_ONLY
+                and node.facts.restoring_snapshot_slot < model.migration_slot
+            )
         is_removed = node.voter not in self._invariants.timeline.latest.everyone
-        is_exempt = is_removed or node in self._exempt_nodes
+        may_be_outdated = is_removed or node in self._possibly_outdated_nodes
         if number == RELEASE_BAD_MIGRATION:
-            return is_exempt and slot == model.migration_slot
+            return may_be_outdated and slot == model.migration_slot
         # A new cluster has no data, and does not wait for a member whose report is missing.
         first_slot, oldest = model.first_batch()
-        first = self._origins.origin_of(first_slot)
-        is_exempt |= (
+        first = self._origin_tracker.origin_of(first_slot)
+        may_be_outdated |= (
             number < oldest and first is not None and node.voter not in first.reporting_peers
         )
         if (version == 2 and slot >= model.migration_slot) or 0 < model.machine_added_slot <= slot:
-            return is_exempt
-        origin = self._origins.origin_of(slot)
+            return may_be_outdated
+        origin = self._origin_tracker.origin_of(slot)
         if origin is not None and (origin.node, origin.release) == (node, number):
             return False  # a leader must disable a command that it lacks, before it proposes any
         if slot <= self._snapshot_slot_at_join.get(node, 0):
             return False  # it should have received a snapshot
         return slot in model.undecodable_slots.get(number, ()) and (
-            is_exempt or number == RELEASE_DROPS_COMMAND
+            may_be_outdated or number == RELEASE_DROPS_COMMAND
         )

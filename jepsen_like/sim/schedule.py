@@ -67,7 +67,7 @@ class Schedule:
     skip: frozenset[tuple[int, int]] = frozenset()
     operations_max: int | None = None
 
-    def includes(self, client: int, number: int) -> bool:
+    def includes_operation(self, client: int, number: int) -> bool:
         """Return whether a client runs operation ``number``, counted from 1."""
         if self.operations_max is not None and number > self.operations_max:
             return False

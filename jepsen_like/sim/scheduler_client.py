@@ -113,8 +113,8 @@ class SchedulerClient(WorkloadClient):
     def _run_turn(self, number: int, rng: random.Random, timeout_s: float) -> None:
         payload = generate_command(rng, self._checker, number, self._world.seed % 2 == 0)
         command = numbered(_FIRST_COMMAND_ID + number, payload)
-        self._count_started(1)
-        callback = partial(self._on_done, command, self._histories.min_slot(), number)
+        self._record_started_ops(1)
+        callback = partial(self._on_done, command, self._history_checker.min_slot(), number)
         self._driver.submit(SCHEDULER_MACHINE, [command], timeout_s, [callback])
         self._driver.flush()
 

@@ -277,12 +277,14 @@ def _simplifications(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
     for nodes in (1, 2, 3):
         if nodes < plan.nodes:
             majority = nodes // 2 + 1
-            yield lambda p, n=nodes, q=majority: (  # type: ignore[misc]
-                replace(p, nodes=n, phase1=q, phase2=q) if n < p.nodes else p
+            yield lambda p, node_count=nodes, quorum_size=majority: (  # type: ignore[misc]
+                replace(p, nodes=node_count, phase1=quorum_size, phase2=quorum_size)
+                if node_count < p.nodes
+                else p
             )
     for clients in range(1, plan.clients):
-        yield lambda p, c=clients: replace(  # type: ignore[misc]
-            p, clients=min(c, p.clients), watchers=min(c, p.watchers)
+        yield lambda p, client_count=clients: replace(  # type: ignore[misc]
+            p, clients=min(client_count, p.clients), watchers=min(client_count, p.watchers)
         )
     yield lambda p: replace(p, reader=False)
     yield lambda p: replace(p, kv=False)

@@ -26,7 +26,7 @@ from jepsen_like.sim.fault_budget import FaultBudget
 from jepsen_like.sim.faults.clocks import randomize_wall_clocks
 from jepsen_like.sim.faults.targets import FaultContext
 from jepsen_like.sim.invariants import Violation, require
-from jepsen_like.sim.invariants.exclusion import ExclusionChecker
+from jepsen_like.sim.invariants.exclusion import MutualExclusionChecker
 from jepsen_like.sim.invariants.kv import KvChecker, with_kv_store
 from jepsen_like.sim.kv_client import KvClient
 from jepsen_like.sim.lock_client import LockClient
@@ -156,7 +156,7 @@ class Simulation:
     Attributes:
         world: The clock, event queue and trace.
         recorder: The client history, or None if it is not recorded.
-        healed_s: The end time of the fault phase, or None until then.
+        healed_at_s: The end time of the fault phase, or None until then.
     """
 
     def __init__(self, world: World, factory: ReplicaFactory, schedule: Schedule) -> None:
@@ -182,9 +182,9 @@ class Simulation:
         # Traced runs also record the history, which reports display.
         self.recorder = Recorder(world) if plan.recorded or world.tracing else None
         self._task_tracker = TaskTracker(world) if plan.task_log else None
-        self._kv = KvChecker(self._invariants) if plan.kv else None
+        self._kv_checker = KvChecker(self._invariants) if plan.kv else None
         self._fencing_checker = FencingChecker()
-        self._exclusion_checker = ExclusionChecker()
+        self._exclusion_checker = MutualExclusionChecker()
         self._acl_checker = AclChecker()
         self._clients = [self._make_client(driver, schedule) for driver in drivers]
         self._admin = Administrator(self._cluster, self._make_fault_budget)
@@ -194,7 +194,7 @@ class Simulation:
         )
         self._nemesis = Nemesis(self._context, schedule)
         self._recovered_nodes: list[SimNode] = []
-        self.healed_s: float | None = None
+        self.healed_at_s: float | None = None
 
     def _make_client(self, driver: ClientDriver, schedule: Schedule) -> WorkloadClient:
         histories = self._invariants.histories
@@ -214,8 +214,8 @@ class Simulation:
             )
         if self._plan.rights:
             return AclClient(self.world, driver, schedule, self._invariants, self._acl_checker)
-        if self._kv is not None and driver.number > 1:
-            return KvClient(self.world, driver, schedule, histories, self._kv)
+        if self._kv_checker is not None and driver.number > 1:
+            return KvClient(self.world, driver, schedule, histories, self._kv_checker)
         if self._task_tracker is not None:
             return TaskClient(self.world, driver, schedule, histories, self._task_tracker)
         return SimClient(
@@ -296,11 +296,11 @@ class Simulation:
         while True:
             self.world.advance(next_poll)
             next_poll = self.world.now + POLL_INTERVAL_S
-            elected = tuple(ballot.node for ballot in self._invariants.leadership.ballots)
-            if elected != leaders[: len(elected)]:
+            elected_nodes = tuple(ballot.node for ballot in self._invariants.leadership.ballots)
+            if elected_nodes != leaders[: len(elected_nodes)]:
                 return False
             if self._is_fault_phase_over():
-                return elected == leaders
+                return elected_nodes == leaders
 
     def _begin(self) -> None:
         if self.world.tracing:
@@ -351,11 +351,11 @@ class Simulation:
             self.world.trace(
                 f"nemesis: healed are {' '.join(str(n.voter) for n in self._recovered_nodes)}"
             )
-        self.healed_s = self.world.now
+        self.healed_at_s = self.world.now
         if self._rollout is not None:
             self._rollout.finish()
         self._nemesis.heal(self._recovered_nodes)
-        self._nemesis.inject_permanent(faulty_nodes, rng)
+        self._nemesis.inject_permanent_faults(faulty_nodes, rng)
         if faulty_nodes:
             self._invariants.check_recoverable()  # the remaining faults may still cause elections
         else:
@@ -367,7 +367,7 @@ class Simulation:
     def _run_recovery_phase(self) -> None:
         world = self.world
         bound = STALL_GRACE_S + STALL_TIMEOUT_FACTOR * self._plan.timing.election_timeout_s
-        next_poll, progress, since, is_finishing = 0.0, (-1, 0, 0), world.now, False
+        next_poll, progress, last_progress_at, is_finishing = 0.0, (-1, 0, 0), world.now, False
         while True:
             world.advance(next_poll)
             next_poll = world.now + POLL_INTERVAL_S
@@ -380,13 +380,13 @@ class Simulation:
                 return
             current = self._progress()
             if current > progress:
-                progress, since = current, world.now
+                progress, last_progress_at = current, world.now
             text = "no progress for {:.1f} s although all faults have ended: {}"
-            stuck_s = world.now - since
-            if stuck_s >= bound:
+            stall_duration_s = world.now - last_progress_at
+            if stall_duration_s >= bound:
                 grace_s = FETCH_TIMEOUT_FACTOR * self._plan.timing.election_timeout_s
                 grace_s *= self._needs_snapshot()
-                require(stuck_s < bound + grace_s, 13, text, stuck_s, pending)
+                require(stall_duration_s < bound + grace_s, 13, text, stall_duration_s, pending)
 
     def _needs_snapshot(self) -> bool:
         """Return whether a node needs a snapshot transfer because peers compacted their logs."""

@@ -83,15 +83,15 @@ class SnapshotIO:
         self._pending_snapshot: Snapshot | None = None
         self._chunks: Iterator[bytes] = iter(())
         self._save_writer: SnapshotWriter | None = None
-        self._is_finishing = False
+        self._is_finishing_save = False
         # The snapshot being fetched.
-        self._fetch_name: SnapshotName | None = None
-        self._fetch_writer: SnapshotWriter | None = None
+        self._incoming_name: SnapshotName | None = None
+        self._incoming_writer: SnapshotWriter | None = None
 
     def crash(self) -> None:
         """Stop all I/O. A snapshot in its final fsync may still become durable."""
         self._is_open = False
-        if self._is_finishing and self._save_writer is not None and self._rng.random() < 0.5:
+        if self._is_finishing_save and self._save_writer is not None and self._rng.random() < 0.5:
             self._disk.finish_during_crash(self._save_writer, self._rng)
 
     def _call_later(self, delay: float, action: Callable[[], None]) -> None:
@@ -140,7 +140,7 @@ class SnapshotIO:
             for _ in range(self._rng.choice(CHUNKS_PER_STEP_CHOICES)):
                 piece = next(self._chunks, None)
                 if piece is None:
-                    self._is_finishing = True
+                    self._is_finishing_save = True
                     self._call_later(self._sample_sync_s(), self._finish_save)
                     return
                 writer.write(piece)
@@ -151,7 +151,7 @@ class SnapshotIO:
         self._call_later(self._rng.random() * STEP_DELAY_MAX_S, self._advance_save)
 
     def _finish_save(self) -> None:
-        writer, self._save_writer, self._is_finishing = self._save_writer, None, False
+        writer, self._save_writer, self._is_finishing_save = self._save_writer, None, False
         if writer is None:
             return
         try:
@@ -165,7 +165,7 @@ class SnapshotIO:
         self._notify(SnapshotSaved(name))
 
     def _abort_save(self) -> None:
-        snapshot, self._pending_snapshot, self._save_writer, self._is_finishing = (
+        snapshot, self._pending_snapshot, self._save_writer, self._is_finishing_save = (
             self._pending_snapshot,
             None,
             None,
@@ -201,8 +201,8 @@ class SnapshotIO:
         try:
             if chunk.offset == 0:
                 self._begin_fetch(name)
-            writer = self._fetch_writer
-            if writer is None or name != self._fetch_name or chunk.offset != writer.size:
+            writer = self._incoming_writer
+            if writer is None or name != self._incoming_name or chunk.offset != writer.size:
                 return
             writer.write(chunk.data)
         except StorageFull:
@@ -215,23 +215,23 @@ class SnapshotIO:
 
     def _begin_fetch(self, name: SnapshotName) -> None:
         self._abort_fetch()
-        self._fetch_writer = self._disk.begin_snapshot(name.through)
-        self._fetch_name = name
+        self._incoming_writer = self._disk.begin_snapshot(name.through)
+        self._incoming_name = name
 
     def _abort_fetch(self) -> None:
-        writer, self._fetch_writer, self._fetch_name = self._fetch_writer, None, None
+        writer, self._incoming_writer, self._incoming_name = self._incoming_writer, None, None
         if writer is not None:
             writer.abandon()
 
     def _finish_fetch(self, name: SnapshotName) -> None:
-        writer = self._fetch_writer
-        if writer is None or name != self._fetch_name or writer.size < name.size:
+        writer = self._incoming_writer
+        if writer is None or name != self._incoming_name or writer.size < name.size:
             return
         if writer.size != name.size or writer.digest != name.digest:
             self._abort_fetch()
             self._notify(SnapshotSpoilt(name))
             return
-        self._fetch_writer = self._fetch_name = None
+        self._incoming_writer = self._incoming_name = None
         try:
             writer.finish()
         except StorageFull:

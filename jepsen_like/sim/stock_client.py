@@ -53,12 +53,14 @@ class StockClient(WorkloadClient):
             self._read(key, number, timeout_s)
             return
         common_commands = (Add(command_id, key), Take(command_id, key, rng.choice((1, 5, 5000))))
-        deprecated_commands = () if self._rollout.is_retiring else (Double(command_id, key),)
+        deprecated_commands = (
+            () if self._rollout.is_retiring_command else (Double(command_id, key),)
+        )
         command = request_bytes(
             rng.choice((*common_commands * 3, Add(command_id, key, 7), *deprecated_commands))
         )
-        callback = partial(self._on_command_done, command, self._histories.min_slot(), number)
-        self._count_started(1)
+        callback = partial(self._on_command_done, command, self._history_checker.min_slot(), number)
+        self._record_started_ops(1)
         self._driver.submit(STOCK_MACHINE, [command], timeout_s, [callback])
         self._driver.flush()
 
@@ -70,8 +72,8 @@ class StockClient(WorkloadClient):
         self._next_turn(turn)
 
     def _read(self, key: str, turn: int, timeout_s: float) -> None:
-        callback = partial(self._on_read_done, key, self._histories.min_slot(), turn)
-        self._count_started(1)
+        callback = partial(self._on_read_done, key, self._history_checker.min_slot(), turn)
+        self._record_started_ops(1)
         self._driver.read(
             Level.LINEARIZABLE, STOCK_MACHINE, request_bytes(Count(key)), timeout_s, callback
         )

@@ -22,12 +22,12 @@ from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
 from jepsen_like.workload.base import GeneratedOperation, InvalidResponse, Reply, View
 from jepsen_like.workload.registers import TASK_LOG, numbered
-from jepsen_like.workload.tasks import TASK_WORKLOAD, drain_generator
+from jepsen_like.workload.tasks import TASK_WORKLOAD, make_drain_generator
 from paxos.core.client.events import Done, Failed, Outcome, Refused
 from paxos.core.ids import Slot
 from paxos.core.messages import Level
 
-WORKLOAD = replace(TASK_WORKLOAD, closing=drain_generator(cancel_after_rounds=12))
+WORKLOAD = replace(TASK_WORKLOAD, closing=make_drain_generator(cancel_after_rounds=12))
 """The task workload of the live tests, but it cancels waiting tasks sooner at the end of a run.
 
 A simulated clock jump can stall the replicated clock for hours, so delayed tasks might never become
@@ -64,20 +64,24 @@ class TaskTracker:
         self._operation_count = 0
         self._process_count = 0
         self._idle_processes: list[int] = []
-        self._drain_operations = 0
+        self._drain_operation_count = 0
 
-    def begin(self, rng: random.Random, min_slot: Slot, *, final: bool) -> Invocation:
+    def begin(self, rng: random.Random, min_slot: Slot, *, is_draining: bool) -> Invocation:
         """Generate an operation and record its invocation."""
         process = self._idle_processes.pop() if self._idle_processes else self._process_count
         self._process_count += process == self._process_count
         self._operation_count += 1
-        generate = WORKLOAD.closing if final and WORKLOAD.closing is not None else WORKLOAD.draw
+        generate = (
+            WORKLOAD.closing if is_draining and WORKLOAD.closing is not None else WORKLOAD.draw
+        )
         op = generate(rng, View(None, self._operation_count, (process,), self._view, {}))
         self._record(op, "invoke", op.value)
-        if final:
-            self._drain_operations += 1
+        if is_draining:
+            self._drain_operation_count += 1
             text = "not every task finished within {} operations"
-            require(self._drain_operations <= DRAIN_OPERATIONS_MAX, 13, text, DRAIN_OPERATIONS_MAX)
+            require(
+                self._drain_operation_count <= DRAIN_OPERATIONS_MAX, 13, text, DRAIN_OPERATIONS_MAX
+            )
         return Invocation(self._operation_count, op, min_slot)
 
     def end(self, invocation: Invocation, reply: Reply | None) -> None:
@@ -93,7 +97,7 @@ class TaskTracker:
         entry = self._record(op, "ok", reply.value)
         self._view = WORKLOAD.learn(self._view, op.f, op.value, reply.value)
         self.is_drained = self.is_drained or (
-            self._drain_operations > 0 and WORKLOAD.settled(entry)
+            self._drain_operation_count > 0 and WORKLOAD.settled(entry)
         )
 
     def check_history(self) -> None:
@@ -134,7 +138,7 @@ class TaskClient(WorkloadClient):
         super().__init__(world, driver, schedule, histories)
         self._tracker = tracker
         self._is_draining = False
-        self._final_rng = stream(world.seed, "task finals", self.number)
+        self._drain_rng = stream(world.seed, "task finals", self.number)
 
     @property
     def is_finished(self) -> bool:
@@ -146,7 +150,7 @@ class TaskClient(WorkloadClient):
         self._is_running = False
         if self.number == 1:
             self._is_draining = True
-            self._send(self._final_rng, self._timeout_s, None)
+            self._send(self._drain_rng, self._timeout_s, None)
 
     # --- requests ---
 
@@ -155,8 +159,10 @@ class TaskClient(WorkloadClient):
 
     def _send(self, rng: random.Random, timeout_s: float, number: int | None) -> None:
         """Start the next operation. ``number`` is the turn number, or None in the closing phase."""
-        invocation = self._tracker.begin(rng, self._histories.min_slot(), final=number is None)
-        self._count_started(1)
+        invocation = self._tracker.begin(
+            rng, self._history_checker.min_slot(), is_draining=number is None
+        )
+        self._record_started_ops(1)
         request = WORKLOAD.request(invocation.operation.f, None, invocation.operation.value)
         if request.kind == "command":
             # Number each command so that the checkers can detect duplicate execution.
@@ -187,7 +193,7 @@ class TaskClient(WorkloadClient):
             self._next_turn(number)
         elif not self._tracker.is_drained:
             self._world.after(
-                self._think_time_s, self._send, self._final_rng, self._timeout_s, None
+                self._think_time_s, self._send, self._drain_rng, self._timeout_s, None
             )
 
 

@@ -29,7 +29,7 @@ from jepsen_like.workload.base import (
 from jepsen_like.workload.config import CONFIG_WORKLOAD, next_register_value
 from jepsen_like.workload.keyed import pack
 from jepsen_like.workload.locks import ELECTION_WORKLOAD, LEASE_WORKLOAD, LOCK_WORKLOAD
-from jepsen_like.workload.machines import CAS_MISMATCH
+from jepsen_like.workload.machines import CAS_MISMATCH_ERROR
 from jepsen_like.workload.staleness import EDGE_WORKLOAD, STALENESS_WORKLOAD
 from jepsen_like.workload.tasks import TASK_WORKLOAD
 
@@ -84,7 +84,7 @@ def _decode_reply(is_valid: Callable[[Any], bool], f: str, value: Any, response:
 
 
 def _decode_rejection(f: str, reason: str) -> Reply:
-    if f == "cas" and reason == CAS_MISMATCH:
+    if f == "cas" and reason == CAS_MISMATCH_ERROR:
         return Reply(False)
     return Reply(False, None, REJECTED_PREFIX + reason)
 
@@ -135,10 +135,10 @@ def _keyed_workload(
     machine: str,
     generate: Callable[[Random, View], GeneratedOperation],
     *,
-    read_spec: tuple[str, Any],
+    read_op_and_initial: tuple[str, Any],
     is_valid: Callable[[Any], bool],
     update_state: Callable[[Any, str, Any, Any], Any] = _ignore_result,
-    is_final: Callable[[Entry], bool] = was_done,
+    is_key_finished: Callable[[Entry], bool] = was_done,
     ops_per_key: int = 400,
 ) -> Workload:
     return Workload(
@@ -150,10 +150,10 @@ def _keyed_workload(
         request=_encode_request,
         reply=partial(_decode_reply, is_valid),
         refusal=_decode_rejection,
-        observed=partial(_observes_write, *read_spec),
+        observed=partial(_observes_write, *read_op_and_initial),
         learn=update_state,
-        final=(read_spec[0], None),
-        settled=is_final,
+        final=(read_op_and_initial[0], None),
+        settled=is_key_finished,
         key_operations=ops_per_key,
     )
 
@@ -168,7 +168,7 @@ WORKLOADS: Mapping[str, Workload] = {
             "cas-register",
             "Register",
             generators.generate_register_op,
-            read_spec=("read", None),
+            read_op_and_initial=("read", None),
             is_valid=_is_number_or_null,
             update_state=next_register_value,
         ),
@@ -178,7 +178,7 @@ WORKLOADS: Mapping[str, Workload] = {
             "kv",
             "KeyValue",
             generators.generate_kv_op,
-            read_spec=("read", None),
+            read_op_and_initial=("read", None),
             is_valid=_is_number_or_null,
             update_state=next_register_value,
         ),
@@ -188,7 +188,7 @@ WORKLOADS: Mapping[str, Workload] = {
             "kv-append",
             "KeyValueAppend",
             generators.generate_string_op,
-            read_spec=("get", ""),
+            read_op_and_initial=("get", ""),
             is_valid=_is_text,
             ops_per_key=150,
         ),
@@ -198,7 +198,7 @@ WORKLOADS: Mapping[str, Workload] = {
             "append",
             "AppendList",
             generators.generate_list_op,
-            read_spec=("read", []),
+            read_op_and_initial=("read", []),
             is_valid=_is_list,
             ops_per_key=200,
         ),
@@ -208,7 +208,7 @@ WORKLOADS: Mapping[str, Workload] = {
             "set",
             "GrowingSet",
             generators.generate_set_op,
-            read_spec=("read", []),
+            read_op_and_initial=("read", []),
             is_valid=_is_list,
             ops_per_key=200,
         ),
@@ -218,7 +218,7 @@ WORKLOADS: Mapping[str, Workload] = {
             "counter",
             "Counter",
             generators.generate_counter_op,
-            read_spec=("read", 0),
+            read_op_and_initial=("read", 0),
             is_valid=_is_number,
         ),
         _keyed_workload(
@@ -227,9 +227,9 @@ WORKLOADS: Mapping[str, Workload] = {
             "queue",
             "Queue",
             generators.generate_queue_op,
-            read_spec=("dequeue", None),
+            read_op_and_initial=("dequeue", None),
             is_valid=_is_number_or_null,
-            is_final=_is_drained,
+            is_key_finished=_is_drained,
             ops_per_key=200,
         ),
         _keyed_workload(
@@ -238,10 +238,10 @@ WORKLOADS: Mapping[str, Workload] = {
             "mutex",
             "Mutex",
             generators.generate_mutex_op,
-            read_spec=("acquire", 1),
+            read_op_and_initial=("acquire", 1),
             is_valid=_is_number,
             update_state=_track_token,
-            is_final=_has_response,
+            is_key_finished=_has_response,
         ),
         LOCK_WORKLOAD,
         LEASE_WORKLOAD,

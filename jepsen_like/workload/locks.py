@@ -33,30 +33,30 @@ from statemachines.edge_config.client import AnswerInvalid, Condition, Put
 
 MACHINE_CLASS_PATH = "statemachines.edge_config:EdgeConfig"
 LOCK_KEY, GUARDED_KEY = "lock", "guarded"
-HOLDERS = ("h1", "h2", "h3")
+HOLDER_NAMES = ("h1", "h2", "h3")
 LEASE_TTLS_S = (0.2, 0.5, 2.0)
 """Lease durations, short enough that many leases expire in a run of a few seconds."""
 
 STALE_TOKEN_RATE = 0.2
 """The fraction of writes that use a token chosen at random from the holder's recent tokens."""
 
-TOKENS_MAX = 10
+TOKENS_PER_HOLDER_MAX = 10
 """The number of tokens remembered per holder."""
 
 
-class Holder(NamedTuple):
+class HolderState(NamedTuple):
     """The known state of a holder: its lease (0 for none) and its tokens, oldest first."""
 
     lease: int = 0
     tokens: tuple[int, ...] = ()
 
 
-INITIAL_HOLDER_STATE = Holder()
+INITIAL_HOLDER_STATE = HolderState()
 
 
 def _generate_operation(rng: Random, view: View) -> GeneratedOperation:
-    name = rng.choice(HOLDERS)
-    holder: Holder = (view.known or {}).get(name, INITIAL_HOLDER_STATE)
+    name = rng.choice(HOLDER_NAMES)
+    holder: HolderState = (view.known or {}).get(name, INITIAL_HOLDER_STATE)
     return GeneratedOperation(rng.choice(view.free), *_next_operation(rng, name, holder))
 
 
@@ -68,7 +68,7 @@ def _generate_with_reads(rng: Random, view: View) -> GeneratedOperation:
     )
 
 
-def _next_operation(rng: Random, name: str, holder: Holder) -> tuple[str, dict[str, Any]]:
+def _next_operation(rng: Random, name: str, holder: HolderState) -> tuple[str, dict[str, Any]]:
     if not holder.lease:
         return "grant", {"who": name, "seconds": rng.choice(LEASE_TTLS_S)}
     f = rng.choices(("write", "take", "renew", "end"), (10, 4, 4, 1))[0]
@@ -91,9 +91,9 @@ def _encode_request(f: str, _key: str | None, value: Any) -> Request:
         put = Put(LOCK_KEY, value["who"].encode(), lease=value["lease"])
         return Request("command", config.transaction_command([free], [put]))
     if f == "write":
-        is_holder = Condition(LOCK_KEY, "created", "==", value["token"])
+        holder_condition = Condition(LOCK_KEY, "created", "==", value["token"])
         put = Put(GUARDED_KEY, b"%d" % value["token"])
-        return Request("command", config.transaction_command([is_holder], [put]))
+        return Request("command", config.transaction_command([holder_condition], [put]))
     return Request("query", config.get_query(LOCK_KEY if f == "leader" else GUARDED_KEY))
 
 
@@ -128,13 +128,15 @@ def _update_holders(holders: Any, f: str, argument: Any, value: Any) -> Any:
     if argument is None:
         return holders
     name = argument["who"]
-    holder: Holder = holders.get(name, INITIAL_HOLDER_STATE)
+    holder: HolderState = holders.get(name, INITIAL_HOLDER_STATE)
     if f == "grant":
         holder = holder._replace(lease=value["lease"])
     elif f == "end" or "over" in value:
         holder = holder._replace(lease=0)
     elif f == "take" and value["done"]:
-        holder = holder._replace(tokens=(*holder.tokens, value["revision"])[-TOKENS_MAX:])
+        holder = holder._replace(
+            tokens=(*holder.tokens, value["revision"])[-TOKENS_PER_HOLDER_MAX:]
+        )
     return holders | {name: holder}
 
 
@@ -145,11 +147,11 @@ def _observes_write(f: str, value: Any) -> bool:
 def _coverage_gaps(history: Sequence[Entry]) -> list[str]:
     completions = [entry for entry in history if entry.type == "ok"]
     refused = any(entry.f == "write" and not entry.value["done"] for entry in completions)
-    has_expiry = any(
+    has_expired_lease = any(
         entry.f in ("take", "renew") and "over" in entry.value for entry in completions
     )
     gaps = [] if refused else ["no write with a stale token was rejected"]
-    return gaps if has_expiry else [*gaps, "no lease expired"]
+    return gaps if has_expired_lease else [*gaps, "no lease expired"]
 
 
 LOCK_WORKLOAD = Workload(

@@ -11,7 +11,7 @@ from typing import Any
 from jepsen_like.workload.keyed import DataType, KeyedMachine
 from paxos.core.state_machine import CommandFailed
 
-CAS_MISMATCH = "the value is another"
+CAS_MISMATCH_ERROR = "the value is another"
 """The error message of a compare-and-set whose comparison failed."""
 
 MUTEX_HELD_ERROR = "the mutex is held"
@@ -32,7 +32,7 @@ def _write(_state: Any, value: Any) -> tuple[Any, Any]:
 def _compare_and_set(state: Any, change: Any) -> tuple[Any, Any]:
     expected, value = change
     if state != expected:
-        raise CommandFailed(CAS_MISMATCH)
+        raise CommandFailed(CAS_MISMATCH_ERROR)
     return value, None
 
 

@@ -39,7 +39,7 @@ AUDIT_MACHINE = "audit"
 ERROR_TEXTS = ("out of stock", "sold out now")
 """The error of ``Take`` in release 1, and in later releases."""
 
-MODULUS = 1009
+COUNTER_MODULUS = 1009
 """Keeps a doubled counter small."""
 
 
@@ -107,7 +107,7 @@ class Double(typed.Command[Counts, int]):
 
     def apply(self, state: Counts, at: Stamp) -> int:
         """Return the new count."""
-        state.counts[self.key] = 2 * state.counts.get(self.key, 0) % MODULUS
+        state.counts[self.key] = 2 * state.counts.get(self.key, 0) % COUNTER_MODULUS
         return state.counts[self.key]
 
 

@@ -25,11 +25,11 @@ from jepsen_like.workload.config import CONFIG_WORKLOAD, decode_number
 from statemachines.edge_config import client as config
 from statemachines.edge_config.client import AnswerInvalid, Put
 
-SCOPE = "site/"
+SITE_KEY_PREFIX = "site/"
 SETTING_KEY, EDGE_WRITE_PREFIX, CONFLICT_KEY_PREFIX = (
-    f"{SCOPE}setting",
-    f"{SCOPE}offers/",
-    f"{SCOPE}contested/",
+    f"{SITE_KEY_PREFIX}setting",
+    f"{SITE_KEY_PREFIX}offers/",
+    f"{SITE_KEY_PREFIX}contested/",
 )
 EDGE_IDS = (0, 1)
 
@@ -58,8 +58,8 @@ def _generate_for_edges(rng: Random, view: View) -> GeneratedOperation:
     if sample < 0.15:
         return GeneratedOperation(process, "write", view.number)
     if sample < 0.3:
-        offer = {"edge": edge, "number": view.number, "contested": rng.random() < 0.3}
-        return GeneratedOperation(process, "offer", offer)
+        edge_write = {"edge": edge, "number": view.number, "contested": rng.random() < 0.3}
+        return GeneratedOperation(process, "offer", edge_write)
     return GeneratedOperation(
         process, "read", {"edge": edge, "max_age": rng.choice(EDGE_MAX_AGES_S)}
     )

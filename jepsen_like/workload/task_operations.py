@@ -17,7 +17,7 @@ from statemachines.task_log.responses import AnswerInvalid
 NODES = {"n1": "cloud", "n2": "edge", "n3": "edge"}
 """The worker nodes and their kinds."""
 
-CAPACITY = 500 * MICRO
+NODE_CAPACITY = 500 * MICRO
 """The capacity of each node. No node ever fills up, so tasks are claimed in queue order."""
 
 # --- requests ------------------------------------------------------------------------------------
@@ -56,7 +56,7 @@ def _encode_register(value: Any) -> bytes:
     node = value["node"]
     kind: Any = NODES[node]
     spec = requests.node_spec(
-        node, kind, lease=value["lease"], capacity=CAPACITY, labels={"name": node}
+        node, kind, lease=value["lease"], capacity=NODE_CAPACITY, labels={"name": node}
     )
     return requests.register_command(spec)
 

@@ -32,9 +32,9 @@ BACKOFFS_US = (MICRO // 100, MICRO // 5)
 OPEN_TASKS_MAX = 80
 """No new tasks are submitted while this many are known to be unfinished."""
 
-CLAIMS_MAX = 40
-STALE_CLAIMS_MAX = 30
-SUBMISSIONS_MAX = 10
+TRACKED_CLAIMS_MAX = 40
+TRACKED_STALE_CLAIMS_MAX = 30
+TRACKED_SUBMISSIONS_MAX = 10
 """The numbers of current claims, stale claims and submissions that are remembered."""
 
 PAGE_SIZE = 40
@@ -211,12 +211,14 @@ Delayed tasks would not become due during the run.
 """
 
 
-def drain_generator(cancel_after_rounds: int) -> Callable[[Random, View], GeneratedOperation]:
+def make_drain_generator(cancel_after_rounds: int) -> Callable[[Random, View], GeneratedOperation]:
     """Return the generator of the final operations; see ``CANCEL_AFTER_ROUNDS``."""
-    return partial(_generate_drain, cancel_after_rounds)
+    return partial(_generate_drain_operation, cancel_after_rounds)
 
 
-def _generate_drain(cancel_after_rounds: int, rng: Random, view: View) -> GeneratedOperation:
+def _generate_drain_operation(
+    cancel_after_rounds: int, rng: Random, view: View
+) -> GeneratedOperation:
     """Register all nodes, complete held tasks, claim waiting ones, then list page by page."""
     log: TaskLogView = view.known or EMPTY_VIEW
     process = view.free[0]
@@ -253,11 +255,11 @@ def _is_drained(entry: Any) -> bool:
         entry.type == "ok"
         and entry.f == "list"
         and entry.value["next"] is None
-        and not _has_unfinished(entry.value)
+        and not _has_unfinished_tasks(entry.value)
     )
 
 
-def _has_unfinished(page: Mapping[str, Any]) -> bool:
+def _has_unfinished_tasks(page: Mapping[str, Any]) -> bool:
     return any(state not in FINAL_STATES for _, _, state, _, _ in page["tasks"])
 
 
@@ -265,44 +267,50 @@ def _has_unfinished(page: Mapping[str, Any]) -> bool:
 
 
 def _update_view(log: Any, f: str, argument: Any, value: Any) -> TaskLogView:
-    updated: TaskLogView = log or EMPTY_VIEW
-    updated = updated._replace(ops_since_list=0 if f == "list" else updated.ops_since_list + 1)
+    updated_view: TaskLogView = log or EMPTY_VIEW
+    updated_view = updated_view._replace(
+        ops_since_list=0 if f == "list" else updated_view.ops_since_list + 1
+    )
     if "refused" in value:
-        return _record_rejection(updated, f, argument)
+        return _record_rejection(updated_view, f, argument)
     if f == "submit":
-        submissions = (*updated.submissions, argument)[-SUBMISSIONS_MAX:]
-        return updated._replace(open={**updated.open, **value["created"]}, submissions=submissions)
+        submissions = (*updated_view.submissions, argument)[-TRACKED_SUBMISSIONS_MAX:]
+        return updated_view._replace(
+            open={**updated_view.open, **value["created"]}, submissions=submissions
+        )
     if f == "register":
         now = value["until"] - argument["lease"]
-        registrations = {**updated.registrations, argument["node"]: value["registration"]}
-        return updated._replace(registrations=registrations, now=max(now, updated.now))
+        registrations = {**updated_view.registrations, argument["node"]: value["registration"]}
+        return updated_view._replace(registrations=registrations, now=max(now, updated_view.now))
     if f == "leave":
-        return _without_node(updated, argument["node"])
+        return _without_node(updated_view, argument["node"])
     if f == "claim":
-        return _record_claims(updated, argument, value["claims"])
+        return _record_claims(updated_view, argument, value["claims"])
     if f == "extend":
-        return _release_claims(updated, value["lost"])
+        return _release_claims(updated_view, value["lost"])
     if f == "complete":
-        updated = updated._replace(last_completion=argument)
+        updated_view = updated_view._replace(last_completion=argument)
     if f in ("complete", "fail", "cancel"):
-        updated = _release_claims(updated, [argument["id"]])
-        return updated if f == "fail" else _close_task(updated, argument["id"])
+        updated_view = _release_claims(updated_view, [argument["id"]])
+        return updated_view if f == "fail" else _close_task(updated_view, argument["id"])
     if f == "watch":
-        return updated._replace(watch_revision=max(updated.watch_revision, value["through"]))
+        return updated_view._replace(
+            watch_revision=max(updated_view.watch_revision, value["through"])
+        )
     if f == "list":
-        return _record_listing(updated, argument, value)
-    return updated
+        return _record_listing(updated_view, argument, value)
+    return updated_view
 
 
 def _record_listing(log: TaskLogView, argument: Any, value: Any) -> TaskLogView:
-    unfinished = {
+    unfinished_tasks = {
         id_: created for id_, created, state, _, _ in value["tasks"] if state not in FINAL_STATES
     }
     listed_ids = {id_ for id_, *_ in value["tasks"]}
     rest = {id_: created for id_, created in log.open.items() if id_ not in listed_ids}
-    has_next = not unfinished and value["next"] is not None
+    has_next = not unfinished_tasks and value["next"] is not None
     return log._replace(
-        open={**rest, **unfinished},
+        open={**rest, **unfinished_tasks},
         list_cursor=value["next"] if has_next else 0,
         drain_rounds=log.drain_rounds + (argument["limit"] is None),
     )
@@ -331,7 +339,7 @@ def _record_claims(log: TaskLogView, argument: Any, claims: Any) -> TaskLogView:
     for id_, token, _, until in claims:
         active[id_] = (token, argument["node"])
         now = max(now, until - argument["lease"])
-    released = list(active)[: max(0, len(active) - CLAIMS_MAX)]
+    released = list(active)[: max(0, len(active) - TRACKED_CLAIMS_MAX)]
     return _release_claims(log._replace(claims=active, now=now), released)
 
 
@@ -345,7 +353,7 @@ def _release_claims(log: TaskLogView, ids: Any, token: int | None = None) -> Tas
     released_ids = {id_ for id_, _, _ in released}
     active = {id_: each for id_, each in log.claims.items() if id_ not in released_ids}
     return log._replace(
-        claims=active, stale_claims=(*log.stale_claims, *released)[-STALE_CLAIMS_MAX:]
+        claims=active, stale_claims=(*log.stale_claims, *released)[-TRACKED_STALE_CLAIMS_MAX:]
     )
 
 
@@ -409,6 +417,6 @@ TASK_WORKLOAD = Workload(
     final=("list", {"after": 0, "limit": None}),
     settled=_is_drained,
     keyed=False,
-    closing=drain_generator(CANCEL_AFTER_ROUNDS),
+    closing=make_drain_generator(CANCEL_AFTER_ROUNDS),
     lacking=_coverage_gaps,
 )

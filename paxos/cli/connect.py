@@ -15,7 +15,7 @@ import trio
 
 from paxos import connect
 from paxos.cli.exits import EXIT_INTERRUPTED, CommandError, Exit
-from paxos.cli.options import Seconds, Target
+from paxos.cli.options import DurationParam, Target
 from paxos.client.client import Client
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.state_machine import CommandFailed
@@ -133,31 +133,32 @@ def idle_timeout_option(command: Callable[..., Any]) -> Callable[..., Any]:
     return click.option(
         "--silence",
         "silence_s",
-        type=Seconds(min=0, min_open=True),
+        type=DurationParam(min=0, min_open=True),
         metavar="DURATION",
         help="Idle timeout: fail over to another replica after this long without a response. "
         "Default: 5s.",
     )(command)
 
 
-def status_client(target: Target, *, full_timeout: bool = False) -> LiveCluster:
+def status_client(target: Target, *, use_full_timeout: bool = False) -> LiveCluster:
     """Return a client for status requests.
 
-    A report gives up on a silent node early, unless ``full_timeout`` is set or --timeout was given.
+    A report gives up on a silent node early, unless ``use_full_timeout`` is set or --timeout was
+    given.
     """
     context = click.get_current_context(silent=True)
     source = context.get_parameter_source("timeout_s") if context else None
-    full_timeout = full_timeout or source is click.core.ParameterSource.COMMANDLINE
-    wait_s = target.timeout_s if full_timeout else STATUS_TIMEOUT_S
+    use_full_timeout = use_full_timeout or source is click.core.ParameterSource.COMMANDLINE
+    wait_s = target.timeout_s if use_full_timeout else STATUS_TIMEOUT_S
     return LiveCluster(
         target.endpoints, target.cluster or "", target.timeout_s, status_timeout_s=wait_s
     )
 
 
-async def fetch_statuses(target: Target, *, full_timeout: bool = False) -> list[NodeResponse]:
+async def fetch_statuses(target: Target, *, use_full_timeout: bool = False) -> list[NodeResponse]:
     """Fetch each replica's status: the target's endpoints in order, then any newer members."""
     from paxos.operations.status import match_responses  # lazy: it imports the executor and logging
 
     return match_responses(
-        await status_client(target, full_timeout=full_timeout).ask_members(), target.urls
+        await status_client(target, use_full_timeout=use_full_timeout).ask_members(), target.urls
     )

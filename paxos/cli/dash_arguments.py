@@ -36,25 +36,25 @@ def escape_dash_values(
     arities = _option_arities(command)
     values: list[int] = []
     option_like_indexes: list[int] = []
-    positionals, index = 0, 0
+    positional_count, index = 0, 0
     while index < len(args) and args[index] != "--":
         arg = args[index]
-        consumed = _args_consumed(arg, arities)
-        if consumed is not None:
-            index += consumed
+        consumed_count = _args_consumed(arg, arities)
+        if consumed_count is not None:
+            index += consumed_count
         elif arg[:1] != "-" or arg == "-":
-            positionals += 1
+            positional_count += 1
         elif _OPTION_PATTERN.fullmatch(arg):
             option_like_indexes.append(index)
         else:
             values.append(index)
         index += 1
-    positionals += max(0, len(args) - index - 1)
+    positional_count += max(0, len(args) - index - 1)
     typo_matches = (
         difflib.get_close_matches(args[each].partition("=")[0], arities, cutoff=TYPO_SIMILARITY_MIN)
         for each in option_like_indexes
     )
-    if positionals + len(values) + len(option_like_indexes) <= free_text_args and not any(
+    if positional_count + len(values) + len(option_like_indexes) <= free_text_args and not any(
         typo_matches
     ):
         values += option_like_indexes

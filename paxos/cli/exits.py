@@ -56,4 +56,4 @@ class CommandError(click.ClickException):
 
     def show(self, file: IO[Any] | None = None) -> None:
         """Print the message, and the hint below it."""
-        warn(self.message, remedy=self.hint)
+        warn(self.message, hint=self.hint)

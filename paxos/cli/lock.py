@@ -21,9 +21,9 @@ import trio
 from paxos.cli.connect import open_client, run
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
-from paxos.cli.options import Seconds, Target, client_options
+from paxos.cli.options import DurationParam, Target, client_options
 from paxos.cli.output import print_json, print_line
-from paxos.cli.supervised import StartFailed, SupervisedProcess, open_supervised
+from paxos.cli.supervised import StartFailed, SupervisedProcess, open_supervised_process
 from paxos.exception_groups import unwrap_groups
 from statemachines.common.errors import LeaseLost
 from statemachines.recipes import DEFAULT_TTL_S
@@ -32,7 +32,7 @@ from statemachines.recipes.lock import Lock
 TOKEN_ENV_VAR = "PAXOS_LOCK_TOKEN"  # noqa: S105 - not a secret
 """Environment variable that passes the fencing token to the program."""
 
-GRACE_FRACTION = 0.05
+KILL_GRACE_LEASE_FRACTION = 0.05
 """Time from SIGTERM to SIGKILL after the lock is lost, as a fraction of the lease.
 
 The lock holder treats the lease as expired after 90% of its duration. The program must exit within
@@ -77,14 +77,14 @@ class LockOptions(NamedTuple):
 @click.option(
     "--wait",
     "wait_s",
-    type=Seconds(min=0),
+    type=DurationParam(min=0),
     metavar="DURATION",
     help="Exit with status 1 if the lock is not acquired within this time. Default: wait forever.",
 )
 @click.option(
     "--lease",
     "lease_s",
-    type=Seconds(min=1),
+    type=DurationParam(min=1),
     default=DEFAULT_TTL_S,
     show_default=True,
     metavar="DURATION",
@@ -146,7 +146,9 @@ async def _run_with_lock(target: Target, options: LockOptions) -> int:
                 async with cluster_lock:
                     if options.command:
                         await runner.run(
-                            options.command, cluster_lock, GRACE_FRACTION * options.lease_s
+                            options.command,
+                            cluster_lock,
+                            KILL_GRACE_LEASE_FRACTION * options.lease_s,
                         )
                     else:
                         _print_acquired(target, options.name, cluster_lock.token)
@@ -200,7 +202,7 @@ class _ProgramRunner:
         """
         self._pending_signals = []
         try:
-            async with open_supervised(
+            async with open_supervised_process(
                 command,
                 {**os.environ, TOKEN_ENV_VAR: str(cluster_lock.token)},
                 seconds_left=lambda: cluster_lock.seconds_left,

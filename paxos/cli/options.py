@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 CONFIG_ENV_VAR = "PAXOS_CONFIG"
 TIMEOUT_S = 10.0
-OPERATOR_TIMEOUT_S = 60.0
+ADMIN_TIMEOUT_S = 60.0
 """Timeout for administrative commands.
 
 The leader may take 10 election timeouts to refuse a membership change.
@@ -34,7 +34,7 @@ EXAMPLE_URL = "tcp://127.0.0.1:7001"
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-class Seconds(click.FloatRange):
+class DurationParam(click.FloatRange):
     """A duration parameter (10, 10s, 1m30s), converted to seconds and checked against a range."""
 
     name = "duration"
@@ -200,22 +200,22 @@ def client_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return _with_target(command, TIMEOUT_S)
 
 
-def operator_options(command: Callable[..., Any]) -> Callable[..., Any]:
+def admin_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Like ``client_options``, with a longer default timeout for administrative requests."""
-    return _with_target(command, OPERATOR_TIMEOUT_S)
+    return _with_target(command, ADMIN_TIMEOUT_S)
 
 
 def _with_target(command: Callable[..., Any], timeout_s: float) -> Callable[..., Any]:
-    @unresolved_options(timeout_s)
+    @raw_client_options(timeout_s)
     @wraps(command)
-    def with_target(options: UnresolvedOptions, *args: Any, **kwargs: Any) -> Any:
+    def with_target(options: RawClientOptions, *args: Any, **kwargs: Any) -> Any:
         return command(options.target(), *args, **kwargs)
 
     return with_target
 
 
 @dataclass(frozen=True, slots=True)
-class UnresolvedOptions:
+class RawClientOptions:
     """The unresolved client options, for a command that may not need a cluster."""
 
     config_file: Path | None
@@ -232,15 +232,15 @@ class UnresolvedOptions:
         return resolve_target(self.config_file, self.endpoints, self.timeout_s, self.json)
 
 
-def unresolved_options(default_timeout_s: float) -> Callable[[F], F]:
-    """Like ``client_options``, but pass the options unresolved, as one ``UnresolvedOptions``."""
+def raw_client_options(default_timeout_s: float) -> Callable[[F], F]:
+    """Like ``client_options``, but pass the options unresolved, as one ``RawClientOptions``."""
 
     def decorate(command: F) -> F:
         @json_option
         @click.option(
             "--timeout",
             "timeout_s",
-            type=Seconds(min=0, min_open=True),
+            type=DurationParam(min=0, min_open=True),
             default=default_timeout_s,
             show_default=True,
             metavar="DURATION",
@@ -263,7 +263,7 @@ def unresolved_options(default_timeout_s: float) -> Callable[[F], F]:
             **kwargs: Any,
         ) -> Any:
             return command(
-                UnresolvedOptions(config_file, endpoints, timeout_s, as_json), *args, **kwargs
+                RawClientOptions(config_file, endpoints, timeout_s, as_json), *args, **kwargs
             )
 
         return with_options  # type: ignore[return-value]
@@ -293,7 +293,7 @@ def resolve_target(
         if not config_path:
             return _target_from_environment(timeout_s, as_json)
         config_file = Path(config_path)
-    return target_from_cluster(read_cluster(config_file), timeout_s, as_json)
+    return target_from_cluster(read_cluster_file(config_file), timeout_s, as_json)
 
 
 def _target_from_environment(timeout_s: float, as_json: bool) -> Target:
@@ -302,7 +302,7 @@ def _target_from_environment(timeout_s: float, as_json: bool) -> Target:
 
     data = os.environ.get("PAXOS_DATA")
     if data and os.path.exists(Path(data, FILE_NAME)):
-        file = read_cluster(Path(data, FILE_NAME))
+        file = read_cluster_file(Path(data, FILE_NAME))
         return target_from_cluster(_apply_tls_env_vars(file) or file, timeout_s, as_json)
     url_list = f"{os.environ.get('PAXOS_PEERS', '')},{os.environ.get('PAXOS_URL', '')}"
     urls = tuple(dict.fromkeys(url_list.replace(",", " ").split()))
@@ -330,7 +330,7 @@ def configure_endpoint_tls(endpoints: Iterable[str]) -> None:
     if (file := _apply_tls_env_vars(())) is not None:
         configure_tls_and_proxy(file)
     elif config_path and any(urlsplit(url).scheme in transports.ENCRYPTED for url in endpoints):
-        configure_tls_and_proxy(read_cluster(Path(config_path)))
+        configure_tls_and_proxy(read_cluster_file(Path(config_path)))
 
 
 def _apply_tls_env_vars(target: ClusterFile | tuple[str, ...]) -> ClusterFile | None:
@@ -368,7 +368,7 @@ def target_from_cluster(cluster: ClusterFile, timeout_s: float, as_json: bool = 
     return Target(tuple(urls.values()), timeout_s, as_json, cluster.cluster, urls, cluster)
 
 
-def read_cluster(config_file: Path) -> ClusterFile:
+def read_cluster_file(config_file: Path) -> ClusterFile:
     """Read and validate a cluster file.
 
     Raises:

@@ -158,11 +158,11 @@ def format_bytes(count: int | None) -> str:
     raise AssertionError("the last unit ends the loop")
 
 
-def warn(text: str, style: str = "", remedy: str = "") -> None:
+def warn(text: str, style: str = "", hint: str = "") -> None:
     """Print a message to standard error, followed by an optional hint."""
     for line in _wrap("paxos:", text):
         print_line(line, err=True, style=style)
-    for line in _wrap(_INDENT, remedy) if remedy else ():
+    for line in _wrap(_INDENT, hint) if hint else ():
         print_line(line, err=True)
 
 

@@ -234,7 +234,7 @@ EXAMPLES = [
     ("read it back", "paxos config get site-7/cam-3/fps"),
 ]
 
-EXIT_STATUSES = """\b
+EXIT_STATUS_HELP = """\b
 Exit status, for every command:
   0  success
   1  refused, a condition was false, or the key is absent
@@ -260,7 +260,7 @@ def _print_version(ctx: click.Context, _param: click.Parameter, value: bool) -> 
     sections=COMMAND_GROUPS,
     aliases={"replay": "incident"},
     examples=EXAMPLES,
-    epilog=EXIT_STATUSES,
+    epilog=EXIT_STATUS_HELP,
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 @click.option(

@@ -29,23 +29,23 @@ RETRY_INTERVAL_S: Final = 10.0
 FLUSH_TIMEOUT_S: Final = 1.0
 """How long to wait at exit for buffered lines to be written."""
 
-DropNoticeFormatter = Callable[[int, str], str]
+DroppedLinesFormatter = Callable[[int, str], str]
 """Formats the notice for lost lines, given their number and the reason."""
 
 
 def use_nonblocking_streams(
-    stdout_notice: DropNoticeFormatter, stderr_notice: DropNoticeFormatter
+    format_stdout_notice: DroppedLinesFormatter, format_stderr_notice: DroppedLinesFormatter
 ) -> None:
     """Make standard output and standard error non-blocking for the rest of the process.
 
     Args:
-        stdout_notice: Formats the lost-lines notice for standard output.
-        stderr_notice: Formats the lost-lines notice for standard error.
+        format_stdout_notice: Formats the lost-lines notice for standard output.
+        format_stderr_notice: Formats the lost-lines notice for standard error.
     """
     if not isinstance(getattr(getattr(sys.stdout, "buffer", None), "raw", None), NonRaisingOutput):
         return  # a program that embeds the CLI has replaced the streams
-    sys.stdout = text_stream(NonBlockingOutput(1, stdout_notice), sys.stdout)
-    sys.stderr = text_stream(NonBlockingOutput(2, stderr_notice), sys.stderr)
+    sys.stdout = text_stream(NonBlockingOutput(1, format_stdout_notice), sys.stdout)
+    sys.stderr = text_stream(NonBlockingOutput(2, format_stderr_notice), sys.stderr)
 
 
 class NonBlockingOutput(io.RawIOBase):
@@ -56,7 +56,7 @@ class NonBlockingOutput(io.RawIOBase):
         format_notice: Formats the lost-lines notice.
     """
 
-    def __init__(self, descriptor: int, format_notice: DropNoticeFormatter) -> None:
+    def __init__(self, descriptor: int, format_notice: DroppedLinesFormatter) -> None:
         super().__init__()
         self._descriptor = descriptor
         self._format_notice = format_notice

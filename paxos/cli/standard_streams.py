@@ -104,12 +104,12 @@ def text_stream(raw: io.RawIOBase, original: TextIO | None) -> TextIO:
     A terminal keeps the encoding of the original stream, ``original``, and unsupported characters
     are escaped. Files and pipes always get UTF-8, regardless of the locale.
     """
-    terminal = raw.isatty()
+    is_terminal = raw.isatty()
     return io.TextIOWrapper(
         io.BufferedWriter(raw),
-        encoding=original.encoding if terminal and original is not None else "utf-8",
-        errors="backslashreplace" if terminal else CODEC_ERROR_HANDLER,
-        line_buffering=terminal,
+        encoding=original.encoding if is_terminal and original is not None else "utf-8",
+        errors="backslashreplace" if is_terminal else CODEC_ERROR_HANDLER,
+        line_buffering=is_terminal,
     )
 
 

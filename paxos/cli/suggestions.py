@@ -86,9 +86,9 @@ def _find_in_all_groups(name: str, root: click.Context) -> list[str]:
     """Return the commands with exactly this name, at the top level and in every group."""
     program = root.command
     assert isinstance(program, click.Group)
-    top_level = program.list_commands(root)
-    matches = [f"paxos {name}"] if name in top_level else []
-    for top_level_name in top_level:
+    top_level_names = program.list_commands(root)
+    matches = [f"paxos {name}"] if name in top_level_names else []
+    for top_level_name in top_level_names:
         group = program.get_command(root, top_level_name)
         if isinstance(group, click.Group) and name in group.list_commands(root):
             matches.append(f"paxos {top_level_name} {name}")

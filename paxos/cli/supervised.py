@@ -16,7 +16,7 @@ import trio
 from paxos.cli import watchdog
 from paxos.exception_groups import unwrap_groups
 
-EXTEND_INTERVAL_MIN_S, EXTEND_INTERVAL_MAX_S = 0.005, 1.0
+RENEWAL_INTERVAL_MIN_S, RENEWAL_INTERVAL_MAX_S = 0.005, 1.0
 """Minimum and maximum interval between deadline updates to the watchdog, in seconds."""
 
 
@@ -33,11 +33,15 @@ class SupervisedProcess:
     """
 
     def __init__(
-        self, process: trio.Process, control: trio.socket.SocketType, *, new_process_group: bool
+        self,
+        process: trio.Process,
+        control_socket: trio.socket.SocketType,
+        *,
+        new_process_group: bool,
     ) -> None:
         self.process = process
         self.expired = False
-        self._control = control
+        self._control_socket = control_socket
         self._new_process_group = new_process_group
         self._pid = 0
         self._errno: int | None = None
@@ -58,7 +62,7 @@ class SupervisedProcess:
     async def _send(self, message: str) -> None:
         async with self._send_lock:
             with suppress(OSError):  # the command has ended, and ``_listen`` reports how
-                await self._control.send(f"{message}\n".encode())
+                await self._control_socket.send(f"{message}\n".encode())
 
     async def _extend_deadline(self, seconds_left: Callable[[], float]) -> None:
         while True:
@@ -66,12 +70,14 @@ class SupervisedProcess:
             # calls, the deadline then becomes earlier, never later.
             now, remaining = watchdog.now(), seconds_left()
             await self._send(f"deadline {now + remaining}")
-            await trio.sleep(min(max(remaining / 10, EXTEND_INTERVAL_MIN_S), EXTEND_INTERVAL_MAX_S))
+            await trio.sleep(
+                min(max(remaining / 10, RENEWAL_INTERVAL_MIN_S), RENEWAL_INTERVAL_MAX_S)
+            )
 
     async def _listen(self) -> None:
         received = b""
         with trio.CancelScope(shield=True), suppress(ConnectionError):
-            while data := await self._control.recv(4096):
+            while data := await self._control_socket.recv(4096):
                 *lines, received = (received + data).split(b"\n")
                 for word, number in map(bytes.split, lines):
                     self._handle_message(word, int(number))
@@ -99,7 +105,7 @@ class SupervisedProcess:
 
 
 @asynccontextmanager
-async def open_supervised(
+async def open_supervised_process(
     command: Sequence[str],
     environment: Mapping[str, str],
     *,
@@ -127,7 +133,9 @@ async def open_supervised(
     with (
         parent_end,
         child_end,
-        trio.socket.fromfd(parent_end.fileno(), parent_end.family, parent_end.type) as control,
+        trio.socket.fromfd(
+            parent_end.fileno(), parent_end.family, parent_end.type
+        ) as control_socket,
     ):
         parent_end.close()
         lc_ctype = f"={environment['LC_CTYPE']}" if "LC_CTYPE" in environment else ""
@@ -152,7 +160,7 @@ async def open_supervised(
         except OSError as error:
             raise StartFailed(f"{command[0]} cannot be started: {error.strerror}") from error
         child_end.close()
-        child = SupervisedProcess(process, control, new_process_group=new_process_group)
+        child = SupervisedProcess(process, control_socket, new_process_group=new_process_group)
         try:
             with unwrap_groups():
                 async with trio.open_nursery() as nursery:
@@ -166,7 +174,7 @@ async def open_supervised(
                         yield child
                     finally:
                         with suppress(OSError):  # the watchdog has exited
-                            control.shutdown(socket.SHUT_WR)
+                            control_socket.shutdown(socket.SHUT_WR)
                         nursery.cancel_scope.cancel()
         finally:
             for pipe in (process.stdin, process.stdout, process.stderr):

@@ -54,23 +54,25 @@ def render_table(
         min(each, _WRAP_WIDTH_MIN) if name == wrap_column else each
         for name, each in zip(columns, widths, strict=True)
     ]
-    visible = list(range(len(columns)))
+    visible_indexes = list(range(len(columns)))
     omitted_columns = []
     for name in optional_columns:
-        if sum(min_widths[index] + _COLUMN_GAP for index in visible) - _COLUMN_GAP <= width:
+        if sum(min_widths[index] + _COLUMN_GAP for index in visible_indexes) - _COLUMN_GAP <= width:
             break
-        visible.remove(columns.index(name))
+        visible_indexes.remove(columns.index(name))
         omitted_columns.append(name)
     table = Table(
         box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False, padding=(0, _COLUMN_GAP - 1, 0, 0)
     )
-    fits = sum(min_widths[index] + _COLUMN_GAP for index in visible) - _COLUMN_GAP <= width
-    for index in visible:
+    fits_width = (
+        sum(min_widths[index] + _COLUMN_GAP for index in visible_indexes) - _COLUMN_GAP <= width
+    )
+    for index in visible_indexes:
         table.add_column(
-            columns[index], overflow="fold", no_wrap=fits and columns[index] != wrap_column
+            columns[index], overflow="fold", no_wrap=fits_width and columns[index] != wrap_column
         )
     for row in cells:
-        table.add_row(*(row[index] for index in visible))
+        table.add_row(*(row[index] for index in visible_indexes))
     lines: list[RenderableType] = [Text(escape(title))] if title else []
     lines.append(table)
     if omitted_columns:

@@ -33,7 +33,7 @@ POLL_INTERVAL_S = 0.01
 SLEEP_MAX_S = 0.25
 """Maximum sleep. Timers pause while the machine is suspended, but the lease keeps expiring."""
 
-LINGER_FACTOR = 2
+LINGER_GRACE_PERIODS = 2
 """How long descendants may run after the command exits, as a multiple of the grace period.
 
 They may need this time, for example to flush a pipe.
@@ -54,7 +54,7 @@ class Watchdog:
     """Runs one command.
 
     Args:
-        control: File descriptor of the socket to the lease holder.
+        control_fd: File descriptor of the socket to the lease holder.
         deadline: When the command gets SIGTERM, unless the holder extends it.
         grace_s: Time from SIGTERM to SIGKILL.
         new_process_group: Whether the command gets its own process group. Otherwise it stays in the
@@ -62,11 +62,11 @@ class Watchdog:
     """
 
     def __init__(
-        self, control: int, deadline: float, grace_s: float, *, new_process_group: bool
+        self, control_fd: int, deadline: float, grace_s: float, *, new_process_group: bool
     ) -> None:
-        self._control = control
+        self._control_fd = control_fd
         self._poller = select.poll()  # ``select`` fails on the high descriptors of a busy worker
-        self._poller.register(control, select.POLLIN)
+        self._poller.register(control_fd, select.POLLIN)
         self._deadline = deadline
         self._grace_s = grace_s
         self._new_process_group = new_process_group
@@ -86,7 +86,7 @@ class Watchdog:
         if now() >= self._deadline:
             self._send("expired", 0)
             return
-        os.set_inheritable(self._control, False)
+        os.set_inheritable(self._control_fd, False)
         try:
             wakeup_fd = self._start(command)
         except OSError as error:
@@ -163,7 +163,7 @@ class Watchdog:
             self._reap()
             if self._status is not None:
                 return
-            if self._control in ready:
+            if self._control_fd in ready:
                 if not self._receive():
                     return
             elif now() >= self._deadline:
@@ -173,7 +173,7 @@ class Watchdog:
     def _receive(self) -> bool:
         """Handle the holder's messages; return False if it has closed the socket."""
         try:
-            data = os.read(self._control, 4096)
+            data = os.read(self._control_fd, 4096)
         except ConnectionError:
             return False
         *lines, self._recv_buffer = (self._recv_buffer + data).split(b"\n")
@@ -187,7 +187,7 @@ class Watchdog:
 
     def _send(self, word: str, number: int) -> None:
         try:
-            os.write(self._control, f"{word} {number}\n".encode())
+            os.write(self._control_fd, f"{word} {number}\n".encode())
         except ConnectionError:
             pass  # the holder is gone, which ``_receive`` notices
 
@@ -196,7 +196,7 @@ class Watchdog:
         # A command that ends normally may have started a service, as `pg_ctl start` does.
         skip_daemons = self._status is not None and self._status >= 0 and not self._signaled
         if self._status is not None:
-            linger_deadline = now() + LINGER_FACTOR * self._grace_s
+            linger_deadline = now() + LINGER_GRACE_PERIODS * self._grace_s
             self._wait(min(linger_deadline, self._deadline), skip_daemons)
         kill_at = min(now(), self._deadline) + self._grace_s
         if now() < kill_at:
@@ -314,15 +314,20 @@ def _prctl(option: int, value: int) -> None:
 
 
 def _main(
-    control: str, deadline: str, grace_s: str, new_process_group: str, lc_ctype: str, *command: str
+    control_fd: str,
+    deadline: str,
+    grace_s: str,
+    new_process_group: str,
+    lc_ctype: str,
+    *command: str,
 ) -> None:
-    # Python sets LC_CTYPE when it starts in the C locale. ``ctype`` is "=VALUE", or empty if unset.
+    # Python sets LC_CTYPE in the C locale. ``lc_ctype`` is "=VALUE", or empty if unset.
     if lc_ctype:
         os.environ["LC_CTYPE"] = lc_ctype[1:]
     else:
         os.environ.pop("LC_CTYPE", None)
     watchdog = Watchdog(
-        int(control), float(deadline), float(grace_s), new_process_group=new_process_group == "1"
+        int(control_fd), float(deadline), float(grace_s), new_process_group=new_process_group == "1"
     )
     watchdog.run(list(command))
 

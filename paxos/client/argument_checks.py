@@ -75,50 +75,50 @@ class EventLoopGuard:
 _loop_guards: weakref.WeakSet[EventLoopGuard] = weakref.WeakSet()
 
 
-def _invalidate_all() -> None:
+def _invalidate_loop_guards() -> None:
     for run in _loop_guards:
         run.invalidate()
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_invalidate_all)
+    os.register_at_fork(after_in_child=_invalidate_loop_guards)
 
 
-def validate_item(machine: object, item: object, label: str) -> bytes:
-    """Check that ``machine`` is a string, and return the bytes-like ``item`` as bytes.
+def validate_payload(machine: object, payload: object, label: str) -> bytes:
+    """Check that ``machine`` is a string, and return the bytes-like ``payload`` as bytes.
 
     A buffer is copied, because the caller may reuse it before the request is sent or retried.
 
     Args:
         machine: The state machine's name.
-        item: The command or query.
+        payload: The command or query.
         label: ``"command"`` or ``"query"``, for the error message.
 
     Raises:
         TypeError: An argument has the wrong type.
     """
-    if type(machine) is str and type(item) is bytes:
-        return item
+    if type(machine) is str and type(payload) is bytes:
+        return payload
     if not isinstance(machine, str):
         raise TypeError(f"a state machine's name must be a str, not {_type_name(machine)}")
-    if not isinstance(item, bytes | bytearray | memoryview):
-        raise TypeError(_type_error_text(item, label))
-    return item if isinstance(item, UrgentCommand) else bytes(memoryview(item))
+    if not isinstance(payload, bytes | bytearray | memoryview):
+        raise TypeError(_type_error_text(payload, label))
+    return payload if isinstance(payload, UrgentCommand) else bytes(memoryview(payload))
 
 
-def validate_items(machine: object, items: Sequence[Any], label: str) -> list[bytes]:
-    """Like ``validate_item``, for a sequence of commands or queries, which is copied too."""
-    if isinstance(items, str | bytes | bytearray | memoryview):
+def validate_payloads(machine: object, payloads: Sequence[Any], label: str) -> list[bytes]:
+    """Like ``validate_payload``, for a sequence of commands or queries, which is copied too."""
+    if isinstance(payloads, str | bytes | bytearray | memoryview):
         raise TypeError(
-            f"expected a list of {_pluralize(label)} as bytes, not a single {_type_name(items)}:"
+            f"expected a list of {_pluralize(label)} as bytes, not a single {_type_name(payloads)}:"
             " put it in a list"
         )
     if not isinstance(machine, str):
         raise TypeError(f"a state machine's name must be a str, not {_type_name(machine)}")
-    item_list = [*items]
-    if _BYTES_TYPE_SET.issuperset(map(type, item_list)):
-        return item_list
-    return [validate_item(machine, item, label) for item in item_list]
+    payload_list = [*payloads]
+    if _BYTES_TYPE_SET.issuperset(map(type, payload_list)):
+        return payload_list
+    return [validate_payload(machine, payload, label) for payload in payload_list]
 
 
 def check_choice(value: str, choices: Collection[str], label: str) -> None:
@@ -131,9 +131,9 @@ def check_choice(value: str, choices: Collection[str], label: str) -> None:
         raise ValueError(f"{label} must be one of {', '.join(map(repr, choices))}, not {value!r}")
 
 
-def _type_error_text(item: object, label: str) -> str:
-    text = f"a {label} must be bytes, not {_type_name(item)}"
-    return f"{text}: encode it, as in text.encode()" if isinstance(item, str) else text
+def _type_error_text(payload: object, label: str) -> str:
+    text = f"a {label} must be bytes, not {_type_name(payload)}"
+    return f"{text}: encode it, as in text.encode()" if isinstance(payload, str) else text
 
 
 def _pluralize(label: str) -> str:

@@ -25,7 +25,7 @@ from trio.lowlevel import reschedule, wait_task_rescheduled
 
 from paxos import codec
 from paxos.client.admin.methods import AdminMixin
-from paxos.client.argument_checks import EventLoopGuard, validate_item, validate_items
+from paxos.client.argument_checks import EventLoopGuard, validate_payload, validate_payloads
 
 # These are also re-exported from this module.
 from paxos.client.freshness import LEVELS as LEVELS
@@ -159,7 +159,7 @@ async def running(
                 # Shielded: when the caller is cancelled, its recipes still need the connection
                 # to release locks and restore queue items.
                 serve_scope = trio.CancelScope(shield=True)
-                nursery.start_soon(_run_in_scope, serve_scope, client)
+                nursery.start_soon(_serve_in_scope, serve_scope, client)
                 try:
                     yield client
                 finally:
@@ -171,7 +171,7 @@ async def running(
             client.close()
 
 
-async def _run_in_scope(scope: trio.CancelScope, client: Client) -> None:
+async def _serve_in_scope(scope: trio.CancelScope, client: Client) -> None:
     with scope:
         async with trio.open_nursery() as nursery:
             await client.run(nursery)
@@ -213,7 +213,7 @@ class Client(RecipesMixin, AdminMixin):
         self._batch_deadline = 0.0
         self._thread_bridge: ThreadBridge | None = None
         self._flush_requested = False
-        self._is_waiting = False  # the client task is blocked, so new work must wake it
+        self._is_task_blocked = False  # the client task is blocked, so new work must wake it
         self._wake: Callable[[], None] = (
             poller.wake
         )  # requests an iteration; see ``EmbeddedNodeChannel``
@@ -233,7 +233,7 @@ class Client(RecipesMixin, AdminMixin):
             None  # for background tasks, while ``run`` runs
         )
         self._leases: Leases | None = None
-        self._reader: Client | None = None  # a second client for follower reads and watches
+        self._read_client: Client | None = None  # a second client for follower reads and watches
         self._local_reader: LocalReader | None = None
         self._allows_follower_reads = False  # any replica may serve linearizable reads
         self._measures_staleness = False  # reads use max_age, so measure system suspend time
@@ -263,9 +263,9 @@ class Client(RecipesMixin, AdminMixin):
     @property
     def seen_through(self) -> Slot:
         """The highest slot reflected in any response so far."""
-        if self._reader is None:
+        if self._read_client is None:
             return self._core.seen_through
-        return max(self._core.seen_through, self._reader.seen_through)
+        return max(self._core.seen_through, self._read_client.seen_through)
 
     # --- commands ------------------------------------------------------------
 
@@ -365,7 +365,7 @@ class Client(RecipesMixin, AdminMixin):
             CommandFailed: The state machine rejected the query (``RequestFailed``).
             RequestRefused: The read timed out.
         """
-        query = validate_item(machine, query, "query")
+        query = validate_payload(machine, query, "query")
         consistency = resolve_consistency(level, max_age)
         if max_age and self._local_reader is not None:
             self._deadline(timeout)  # raises if the client is closed or in another run
@@ -374,8 +374,8 @@ class Client(RecipesMixin, AdminMixin):
             if result is not None:
                 return result
         reader = self
-        if self._reader is not None:
-            reader = self._reader
+        if self._read_client is not None:
+            reader = self._read_client
             reader.saw(self._core.seen_through)
         call = reader._queue_call(machine, query, timeout, consistency)
         await wait_task_rescheduled(call)
@@ -476,10 +476,10 @@ class Client(RecipesMixin, AdminMixin):
             CommandFailed: The state machine rejected the query (``RequestFailed``).
             RequestRefused: The watch timed out, or the replica has too many watches.
         """
-        query = validate_item(machine, query, "query")
-        if self._reader is not None:
-            self._reader.saw(self._core.seen_through)
-            return await self._reader.watch_once(machine, query, timeout=timeout)
+        query = validate_payload(machine, query, "query")
+        if self._read_client is not None:
+            self._read_client.saw(self._core.seen_through)
+            return await self._read_client.watch_once(machine, query, timeout=timeout)
         deadline = self._deadline(math.inf if timeout is None else timeout)
         call = AwaitedCall(self._cancel_call, query)
         call.token = self._core.watch(machine, query, deadline)
@@ -498,7 +498,7 @@ class Client(RecipesMixin, AdminMixin):
     async def execute_or_undo(
         self, machine: str, command: bytes, undo: Undo, *, timeout: float | None = None
     ) -> tuple[Slot, bytes]:
-        """Like ``execute``, but undo the command on cancellation; see ``UndoingClient``."""
+        """Like ``execute``, but undo the command on cancellation; see ``UndoCapableClient``."""
         return await execute_or_undo(
             lambda function: function(self), machine, command, undo, timeout
         )
@@ -518,7 +518,7 @@ class Client(RecipesMixin, AdminMixin):
 
         Later commands of this client wait for the response, so the result does not reflect them.
         """
-        query = validate_item(machine, query, "query")
+        query = validate_payload(machine, query, "query")
         pure.check_machine_name(machine)
         if self._closed:
             return partial(self.read, machine, query)  # raises the reason
@@ -535,7 +535,7 @@ class Client(RecipesMixin, AdminMixin):
 
         async def result() -> Answer:
             await done.wait()
-            return (self._reader or self)._unwrap_read(outcomes[0])
+            return (self._read_client or self)._unwrap_read(outcomes[0])
 
         self._begin_queries(machine, [query], on_outcome, "linearizable", None)
         return result
@@ -552,9 +552,9 @@ class Client(RecipesMixin, AdminMixin):
 
     # --- follower reads; see ``paxos.client.follower_reads`` -----------------
 
-    def _set_reader(self, reader: Client) -> None:
+    def _set_read_client(self, reader: Client) -> None:
         """Delegate reads and watches to ``reader``, which may use any replica."""
-        self._reader, reader._allows_follower_reads = reader, True
+        self._read_client, reader._allows_follower_reads = reader, True
 
     def _set_local_reader(self, reader: LocalReader) -> None:
         """Let an embedded node in this trio run serve ``max_age`` reads directly."""
@@ -642,7 +642,7 @@ class Client(RecipesMixin, AdminMixin):
         is_awaited: bool = True,
     ) -> Sequence[int]:
         """Like ``submit_nowait``, but return one token per command for ``_cancel``."""
-        commands = validate_items(machine, commands, "command")
+        commands = validate_payloads(machine, commands, "command")
         deadline = self._deadline(timeout)
         self._submit_queued_calls()  # preserves the submission order
         tokens = self._core.submit(machine, commands, deadline, is_awaited)
@@ -660,10 +660,12 @@ class Client(RecipesMixin, AdminMixin):
         timeout: float | None,
     ) -> Sequence[int]:
         """Like ``read_nowait``, but return one token per query for ``_cancel``."""
-        queries = validate_items(machine, queries, "query")
-        if self._reader is not None:
-            self._reader.saw(self._core.seen_through)
-            tokens = self._reader._begin_queries(machine, queries, callback, consistency, timeout)
+        queries = validate_payloads(machine, queries, "query")
+        if self._read_client is not None:
+            self._read_client.saw(self._core.seen_through)
+            tokens = self._read_client._begin_queries(
+                machine, queries, callback, consistency, timeout
+            )
             return [~token for token in tokens]  # negative tokens belong to the reader
         tokens = self._begin_reads(machine, queries, consistency, self._deadline(timeout))
         for position, token in enumerate(tokens):
@@ -697,7 +699,7 @@ class Client(RecipesMixin, AdminMixin):
         # Wake at most once per iteration, so that requests are batched until the task runs.
         if not self._flush_requested:
             self._flush_requested = True
-            if self._is_waiting:
+            if self._is_task_blocked:
                 self._wake()
 
     def _queue_call(
@@ -714,7 +716,7 @@ class Client(RecipesMixin, AdminMixin):
             if len(self._queued_calls) >= FLUSH_THRESHOLD and self._connection is not None:
                 self._flush()
         else:
-            item = validate_item(machine, item, "command" if consistency is None else "query")
+            item = validate_payload(machine, item, "command" if consistency is None else "query")
             pure.check_machine_name(machine)
             deadline = self._deadline(timeout)
             self._submit_queued_calls()
@@ -756,8 +758,8 @@ class Client(RecipesMixin, AdminMixin):
             if self._waiters.pop(token, None) is not None:
                 self._core.cancel(token)
         self._request_flush()
-        if self._reader is not None:
-            self._reader._cancel([~token for token in tokens if token < 0])
+        if self._read_client is not None:
+            self._read_client._cancel([~token for token in tokens if token < 0])
 
     def _unwrap_read(self, outcome: Outcome | None) -> Answer:
         assert outcome is not None
@@ -790,8 +792,8 @@ class Client(RecipesMixin, AdminMixin):
             return OutcomeUnknown(f"request {name}: {reason}", name)
         connection, reachability = self._connection, self._reachability
         is_connected = connection is not None and connection.is_established
-        if self._reader is not None and not reachability.has_errors and not is_connected:
-            return self._reader.error(outcome)
+        if self._read_client is not None and not reachability.has_errors and not is_connected:
+            return self._read_client.error(outcome)
         return reachability.rejection_error(
             outcome.reason, self._member_count, is_connected=is_connected
         )
@@ -799,8 +801,8 @@ class Client(RecipesMixin, AdminMixin):
     def _record_node_failure(self, node: NodeId, error: BaseException) -> None:
         """Record that the client is about to be closed because its embedded node failed."""
         self._node_failure = node, error
-        if self._reader is not None:
-            self._reader._record_node_failure(node, error)
+        if self._read_client is not None:
+            self._read_client._record_node_failure(node, error)
 
     def _closed_error(self, *, in_flight: bool = False) -> RequestRefused | OutcomeUnknown:
         """Return the error for a request that ends because the client is closed."""
@@ -837,10 +839,10 @@ class Client(RecipesMixin, AdminMixin):
                 self._poller.wake()  # a callback made a request after the last flush
             deadline = core.next_deadline()
             self._poller.patience_s = SOCKET_WAIT_S if self._can_block else 0.0
-            self._is_waiting = True
+            self._is_task_blocked = True
             self._wake_at = min(deadline, self._bridge_deadline)
             ready = await self._poller.wait(self._wake_at)
-            self._is_waiting = False
+            self._is_task_blocked = False
             if self._callback_error is not None:
                 raise self._callback_error
             connection, threads = self._connection, self._thread_bridge
@@ -866,13 +868,13 @@ class Client(RecipesMixin, AdminMixin):
         connection, threads = self._connection, self._thread_bridge
         assert connection is not None  # leaving the connection ends the hosting
         if (
-            not self._is_waiting
+            not self._is_task_blocked
             or self._background_nursery is None
             or self._callback_error is not None
         ):
             self._poller.wake(connection.channel)  # the client task is busy or is ending
             return
-        self._is_waiting = False
+        self._is_task_blocked = False
         try:
             if threads is not None:
                 threads.begin_iteration()
@@ -887,7 +889,7 @@ class Client(RecipesMixin, AdminMixin):
         except Exception as error:  # noqa: BLE001 - a callback's error is raised by the client task
             self._callback_error = error
             self._poller.wake()
-        self._is_waiting = True
+        self._is_task_blocked = True
         if self._flush_requested:
             self._wake()  # a callback made a request after the flush
         if min(self._core.next_deadline(), self._bridge_deadline) < self._wake_at:
@@ -898,7 +900,7 @@ class Client(RecipesMixin, AdminMixin):
         """Whether the client can block on its socket without delaying other tasks."""
         if (
             self._thread_bridge is None
-            or self._reader is not None
+            or self._read_client is not None
             or not self._thread_bridge.can_block
         ):
             return False
@@ -948,8 +950,8 @@ class Client(RecipesMixin, AdminMixin):
     def close(self) -> None:
         """Close the connection, and complete all pending requests with an unknown outcome."""
         self._closed = True
-        if self._reader is not None:
-            self._reader.close()
+        if self._read_client is not None:
+            self._read_client.close()
         self._disconnect()
         self._submit_queued_calls()
         unknown = Unknown(self._closed_error(in_flight=True).reason)
@@ -1005,8 +1007,8 @@ class Client(RecipesMixin, AdminMixin):
         now = self._now()
         self._reachability.record_disconnect(connection.endpoint, reason, now)
         self._disconnect()
-        if denial := self._reachability.denial_reason(self.endpoints, self.urls, now):
-            self._execute(self._core.abandon(denial))
+        if denial_reason := self._reachability.denial_reason(self.endpoints, self.urls, now):
+            self._execute(self._core.abandon(denial_reason))
         self._handle(Disconnected(connection.endpoint, reason))
         self._poller.wake()
 
@@ -1027,26 +1029,26 @@ class Client(RecipesMixin, AdminMixin):
             self._on_connection_lost(connection, str(error))
 
     def _finish_handshake(self, connection: _Connection, frame: bytes) -> None:
-        welcome = handshake.decode_hello_response(frame)
-        if self._cluster and welcome.cluster != self._cluster:
+        hello_response = handshake.decode_hello_response(frame)
+        if self._cluster and hello_response.cluster != self._cluster:
             raise handshake.HandshakeInvalid(
-                f"reached a node of cluster {welcome.cluster}, not of {self._cluster}"
+                f"reached a node of cluster {hello_response.cluster}, not of {self._cluster}"
             )
         # Pin the cluster ID. A different cluster at the same addresses would not know this client's
         # session or requests.
-        self._cluster = welcome.cluster
+        self._cluster = hello_response.cluster
         connection.is_established = True
         self._proxy_urls = {
             node: url for node, url in self._proxy_urls.items() if url != connection.endpoint
         }
-        advertised_url = welcome.members.get(welcome.node, "")
+        advertised_url = hello_response.members.get(hello_response.node, "")
         if connection.endpoint in self.endpoints and normalize_url(advertised_url) != normalize_url(
             connection.endpoint
         ):
-            self._proxy_urls[welcome.node] = connection.endpoint
-        self._update_members(connection, welcome.members)
+            self._proxy_urls[hello_response.node] = connection.endpoint
+        self._update_members(connection, hello_response.members)
         self._reachability.record_connected(connection.endpoint)
-        self._handle(Connected(connection.endpoint, welcome.feature))
+        self._handle(Connected(connection.endpoint, hello_response.feature))
 
     def _update_members(self, connection: _Connection, members: Mapping[NodeId, str]) -> None:
         """Update the replica URLs from the member list that the connected replica reported.

@@ -15,28 +15,28 @@ def async_entry_point(
     function: Callable[P, AsyncIterator[T]],
 ) -> Callable[P, AbstractAsyncContextManager[T, None]]:
     """Like ``asynccontextmanager``, but any use other than ``async with`` names the right call."""
-    manager = asynccontextmanager(function)
+    context_factory = asynccontextmanager(function)
 
     @wraps(function)
     def call(*args: P.args, **kwargs: P.kwargs) -> _AsyncOnlyContext[T]:
-        return _AsyncOnlyContext(manager(*args, **kwargs), function.__name__)
+        return _AsyncOnlyContext(context_factory(*args, **kwargs), function.__name__)
 
     return call
 
 
 class _AsyncOnlyContext(Generic[T]):
-    def __init__(self, manager: AbstractAsyncContextManager[T], name: str) -> None:
-        self._manager = manager
+    def __init__(self, context_manager: AbstractAsyncContextManager[T], name: str) -> None:
+        self._context_manager = context_manager
         self._usage_hint = (
             f"paxos.{name}() is an async context manager: use `async with paxos.{name}(...)`, or"
             f" `with paxos.blocking.{name}(...)` in code without an event loop"
         )
 
     def __aenter__(self) -> Any:
-        return self._manager.__aenter__()
+        return self._context_manager.__aenter__()
 
     def __aexit__(self, *error: Any) -> Any:
-        return self._manager.__aexit__(*error)
+        return self._context_manager.__aexit__(*error)
 
     def __enter__(self, *_: object) -> NoReturn:
         raise TypeError(self._usage_hint)
@@ -45,7 +45,7 @@ class _AsyncOnlyContext(Generic[T]):
 
     def __call__(self, function: Callable[..., Any]) -> Any:
         """Decorate an async function, as the result of ``asynccontextmanager`` does."""
-        return self._manager(function)  # type: ignore[operator]
+        return self._context_manager(function)  # type: ignore[operator]
 
     def __getattr__(self, name: str) -> NoReturn:
         raise AttributeError(f"no attribute {name!r}: {self._usage_hint}")

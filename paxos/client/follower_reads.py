@@ -46,7 +46,7 @@ async def open_with_follower_reads(
         run(endpoints, transport_for, rng) as client,
         run((preferred_url, *endpoints), transport_for, rng) as reader,
     ):
-        client._set_reader(reader)
+        client._set_read_client(reader)
         with unwrap_groups():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_fail_back, reader, preferred_url, transport_for, cluster)

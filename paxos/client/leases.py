@@ -80,8 +80,8 @@ class KeptLease:
         self.lease = lease
         self._store = store
         self._ttl_s = seconds
-        self._sent_at = sent_at  # when the last acknowledged grant or renewal was sent
-        self._restore = restore
+        self._renewal_sent_at = sent_at  # when the last acknowledged grant or renewal was sent
+        self._on_lease_replaced = restore
         self._call_soon = call_soon
         self._pid = os.getpid()
         # Protects the next three attributes. It is reentrant for the sake of signal handlers.
@@ -134,9 +134,9 @@ class KeptLease:
         return self._expired or read_elapsed_s() >= self._local_expiry()
 
     def _local_expiry(self) -> float:
-        if self._restore is not None:
+        if self._on_lease_replaced is not None:
             return math.inf  # an expired lease is replaced, so it is never lost
-        return self._sent_at + TRUSTED_TTL_FRACTION * self._ttl_s
+        return self._renewal_sent_at + TRUSTED_TTL_FRACTION * self._ttl_s
 
     # --- in the client's event loop -----------------------------------------------------------
 
@@ -151,7 +151,9 @@ class KeptLease:
                 if self._is_expired():
                     self._mark_lost()
                 elif (
-                    delay := self._sent_at + self._ttl_s / RENEWALS_PER_TTL - read_elapsed_s()
+                    delay := self._renewal_sent_at
+                    + self._ttl_s / RENEWALS_PER_TTL
+                    - read_elapsed_s()
                 ) > 0:
                     with trio.move_on_after(delay) as self._sleep_scope:
                         await trio.sleep_forever()
@@ -175,17 +177,17 @@ class KeptLease:
             else:
                 with self._lock:
                     if not self._is_expired():
-                        self._sent_at = sent_at
+                        self._renewal_sent_at = sent_at
 
     async def _replace(self) -> None:
-        if self._restore is None:
+        if self._on_lease_replaced is None:
             self._mark_lost()
             return
         try:
             sent_at = read_elapsed_s()
             grant = await self._store.grant(self._ttl_s)
-            await self._restore(self._store, grant.lease)
-            self.lease, self._sent_at = grant.lease, sent_at
+            await self._on_lease_replaced(self._store, grant.lease)
+            self.lease, self._renewal_sent_at = grant.lease, sent_at
         except PaxosError:
             await trio.sleep(RETRY_DELAY_S)  # the next renewal fails again and retries this
 
@@ -212,11 +214,13 @@ async def wake_after_suspend(leases: Collection[KeptLease]) -> None:
 
     One task checks for all, so that thousands of lock waiters do not each wake up every second.
     """
-    lag = read_elapsed_s() - trio.current_time()
+    clock_lag_s = read_elapsed_s() - trio.current_time()
     while leases:
         await trio.sleep(SUSPEND_CHECK_INTERVAL_S)
-        if (current_lag := read_elapsed_s() - trio.current_time()) > lag + SUSPEND_THRESHOLD_S:
-            lag = current_lag
+        if (
+            current_clock_lag_s := read_elapsed_s() - trio.current_time()
+        ) > clock_lag_s + SUSPEND_THRESHOLD_S:
+            clock_lag_s = current_clock_lag_s
             for handle in leases:
                 handle.wake()
 
@@ -267,9 +271,9 @@ class Leases:
         self._start_task(partial(self._run, handle))
         if not self._is_monitoring_suspend:
             self._is_monitoring_suspend = True
-            self._start_task(self._check_suspend)
+            self._start_task(self._monitor_suspend)
 
-    async def _check_suspend(self) -> None:
+    async def _monitor_suspend(self) -> None:
         await wake_after_suspend(self._active_leases)
         self._is_monitoring_suspend = False
 

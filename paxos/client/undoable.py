@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from paxos.client.argument_checks import validate_item
+from paxos.client.argument_checks import validate_payload
 from paxos.core.client.events import Done, Outcome
 from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
@@ -36,8 +36,10 @@ async def execute_or_undo(
     undo: Undo,
     timeout_s: float | None = None,
 ) -> tuple[Slot, bytes]:
-    """Implement ``UndoingClient.execute_or_undo`` for trio, asyncio and plain threads."""
-    request = _UndoableRequest(machine, validate_item(machine, command, "command"), undo, timeout_s)
+    """Implement ``UndoCapableClient.execute_or_undo`` for trio, asyncio and plain threads."""
+    request = _UndoableRequest(
+        machine, validate_payload(machine, command, "command"), undo, timeout_s
+    )
     try:
         done: Done = await run_with_client(request.send)
         return done.slot, done.data

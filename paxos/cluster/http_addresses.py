@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from paxos.cluster.model import ClusterFile, NodeEntry
 
 _UNPRIVILEGED_PORTS = range(1024, 65536)
-_GENERIC_HOSTS = ("0.0.0.0", "::", "127.0.0.1", "::1", "localhost")  # noqa: S104 - only compared
+_WILDCARD_OR_LOOPBACK_HOSTS = ("0.0.0.0", "::", "127.0.0.1", "::1", "localhost")  # noqa: S104 - only compared
 
 
 def with_http_address(
@@ -42,10 +42,13 @@ def with_http_address(
     if not reference.http and not same_host_nodes:
         return entry
     host, _, port = template.http(reference.id).rpartition(":")
-    if url.hostname != reference_url.hostname and host.strip("[]") not in _GENERIC_HOSTS:
+    if (
+        url.hostname != reference_url.hostname
+        and host.strip("[]") not in _WILDCARD_OR_LOOPBACK_HOSTS
+    ):
         # The endpoints have no authentication, so never guess another network to serve them on.
-        is_node_host = host.strip("[]") == reference_url.hostname and url.hostname
-        host = url.netloc.rpartition(":")[0] if is_node_host and url.port else "127.0.0.1"
+        binds_node_hostname = host.strip("[]") == reference_url.hostname and url.hostname
+        host = url.netloc.rpartition(":")[0] if binds_node_hostname and url.port else "127.0.0.1"
     used_ports = {url.port, *(urlsplit(each.url).port for each in same_host_nodes)}
     used_ports |= {
         urlsplit(f"//{each.http or template.serving.http}").port for each in same_host_nodes

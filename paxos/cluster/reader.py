@@ -86,7 +86,7 @@ def parse(text: str, path: Path) -> ClusterFile:
     nodes = _parse_nodes(root)
     joined = _parse_joined_nodes(root, nodes)
     limits = root.read_dataclass("limits", Limits)
-    _check_sizes(path, limits)
+    _check_size_limits(path, limits)
     cluster = ClusterFile(
         path=path,
         cluster=root.read("cluster", check_cluster_id),
@@ -200,7 +200,7 @@ def _validator_for(kind: SettingKind | tuple[str, ...]) -> Callable[[Any], Any]:
         "bytes": _parse_byte_size,
         "seconds": _parse_duration,
         "address": check_http_address,
-        "networks": _parse_forwarders,
+        "networks": _parse_trusted_proxies,
         "origins": _parse_origins,
         "proxy": _parse_connect_proxy,
     }
@@ -259,7 +259,7 @@ def _parse_origins(value: object) -> tuple[str, ...]:
     return tuple(value)
 
 
-def _parse_forwarders(value: object) -> tuple[str, ...]:
+def _parse_trusted_proxies(value: object) -> tuple[str, ...]:
     try:
         if isinstance(value, list) and all(isinstance(each, str) for each in value):
             Forwarders(value)
@@ -321,10 +321,10 @@ def check_http_address(value: object) -> str:
         raise ValueError(hint)
     try:
         parts = urlsplit(f"//{value}")
-        is_address = parts.hostname and parts.port and parts.netloc == value
+        is_host_and_port = parts.hostname and parts.port and parts.netloc == value
     except ValueError as error:
         raise ValueError(hint) from error
-    if value and not (is_address and "@" not in value):
+    if value and not (is_host_and_port and "@" not in value):
         raise ValueError(hint)
     return value
 
@@ -422,7 +422,7 @@ def _parse_machines(root: _Table) -> dict[str, str]:
     return {name: table.read(name, _parse_machine_class) for name in table.values}
 
 
-def _check_sizes(path: Path, limits: Limits) -> None:
+def _check_size_limits(path: Path, limits: Limits) -> None:
     def make_error(text: str) -> ClusterFileInvalid:
         return ClusterFileInvalid(f"{path}: [limits]: {text}")
 

@@ -54,7 +54,7 @@ class HasCommandSchema(Protocol):
         """
 
 
-def check_directory(directory: Path, machines: Mapping[str, StateMachine]) -> None:
+def check_log_replayable(directory: Path, machines: Mapping[str, StateMachine]) -> None:
     """Check a locked data directory before its log is loaded. Blocking.
 
     Raises:
@@ -74,7 +74,7 @@ def check_directory(directory: Path, machines: Mapping[str, StateMachine]) -> No
         values = {slot: each.value for slot, each in entries.items() if slot > after}
         try:
             snapshot = loaded.snapshot and open_snapshot(directory, loaded.snapshot)
-            check_values(directory, machines, values, snapshot)
+            check_values_replayable(directory, machines, values, snapshot)
         except SnapshotInvalid as error:
             raise StorageError(f"{directory}: the snapshot cannot be read: {error}") from error
 
@@ -95,7 +95,7 @@ def record_schemas(directory: Path, machines: Mapping[str, StateMachine]) -> Non
         raise StorageError(f"{path}: cannot be written: {error.strerror or error}") from error
 
 
-def check_values(
+def check_values_replayable(
     directory: Path,
     machines: Mapping[str, StateMachine],
     values: Mapping[Slot, Value],
@@ -137,14 +137,14 @@ def check_values(
                 continue
             if previous is not None and name not in machines:
                 raise _replay_error(
-                    directory, name, slot, "this node does not run it", is_certain=True
+                    directory, name, slot, "this node does not run it", is_known_incompatible=True
                 )
             if name in typed_machines:
                 schema = None if previous is None else previous[name]
                 for command in submit.commands:
                     if reason := typed_machines[name].replay_error(command, schema):
                         raise _replay_error(
-                            directory, name, slot, reason, is_certain=schema is not None
+                            directory, name, slot, reason, is_known_incompatible=schema is not None
                         )
         is_first_batch = False
 
@@ -180,7 +180,7 @@ def _read_schemas(directory: Path) -> CommandSchemas | None:
 
 
 def _replay_error(
-    directory: Path, machine: str, slot: Slot, reason: str, *, is_certain: bool
+    directory: Path, machine: str, slot: Slot, reason: str, *, is_known_incompatible: bool
 ) -> ConfigurationInvalid:
     text = (
         f"state machine {machine!r} cannot replay slot {slot} of the log in {directory}: {reason}."
@@ -188,7 +188,7 @@ def _replay_error(
         " previous name and definition. To retire a command, stop using it and run `paxos snapshot`"
         " with the previous code first"
     )
-    if not is_certain:
+    if not is_known_incompatible:
         text += (
             ". If the state machine is unchanged, the command was refused when it was sent: confirm"
             f" that by creating the empty file {directory / SCHEMAS_FILE_NAME}"

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 import trio
 
 from paxos.cluster import ClusterFile
-from paxos.cluster.replay_check import check_directory, record_schemas
+from paxos.cluster.replay_check import check_log_replayable, record_schemas
 from paxos.cluster.storage import open_storage
 from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
@@ -36,7 +36,7 @@ async def open_validated_storage(
         return storage, None
     directory = cluster.data_directory(node)
     try:
-        await trio.to_thread.run_sync(check_directory, directory, machines)
+        await trio.to_thread.run_sync(check_log_replayable, directory, machines)
         recording = await _check_replay(cluster, node, machines)
         if recording is None or not recording.observed_machines:
             await trio.to_thread.run_sync(record_schemas, directory, machines)
@@ -49,9 +49,11 @@ async def open_validated_storage(
 async def _check_replay(
     cluster: ClusterFile, node: NodeId, machines: Mapping[str, StateMachine]
 ) -> RecordingConfig | None:
-    built_in_names = tuple(name for name, machine in machines.items() if is_built_in(machine))
-    custom_names = tuple(name for name in machines if name not in built_in_names)
-    if not custom_names:
+    built_in_machine_names = tuple(
+        name for name, machine in machines.items() if is_built_in(machine)
+    )
+    custom_machine_names = tuple(name for name in machines if name not in built_in_machine_names)
+    if not custom_machine_names:
         return None
     run = NodeRun(
         secrets.randbits(62),
@@ -60,17 +62,17 @@ async def _check_replay(
         cluster.alpha,
         cluster.limits.sessions_max,
         cluster.limits.session_requests_max,
-        custom_names,
-        built_in_names,
+        custom_machine_names,
+        built_in_machine_names,
     )
     directory = cluster.data_directory(node)
-    exact_replay_names = tuple(
+    exact_replay_machines = tuple(
         name for name, machine in machines.items() if requires_exact_replay(machine)
     )
     can_observe_replay = cluster.storage == "segments" and all(
-        supports_replay_observer(machines[n]) for n in exact_replay_names
+        supports_replay_observer(machines[n]) for n in exact_replay_machines
     )
-    if exact_replay_names and not can_observe_replay:
+    if exact_replay_machines and not can_observe_replay:
         try:
             history = await trio.to_thread.run_sync(read_history, directory)
         except (StorageError, OSError) as error:
@@ -82,5 +84,5 @@ async def _check_replay(
             return RecordingConfig(directory, run, history.record)
     record = await trio.to_thread.run_sync(read_record, directory, cluster.cluster)
     return RecordingConfig(
-        directory, run, record, exact_replay_names if can_observe_replay and record.run else ()
+        directory, run, record, exact_replay_machines if can_observe_replay and record.run else ()
     )

@@ -74,8 +74,8 @@ def unpack(packed: bytes) -> Configuration:
 
 
 def _encode(configuration: Configuration) -> bytes:
-    indexes = {member.voter: index for index, member in enumerate(configuration.members)}
-    phase1, phase2 = _encode_phases(configuration.quorums, indexes)
+    voter_indexes = {member.voter: index for index, member in enumerate(configuration.members)}
+    phase1, phase2 = _encode_quorums(configuration.quorums, voter_indexes)
     head = (
         configuration.version,
         configuration.feature,
@@ -88,16 +88,20 @@ def _encode(configuration: Configuration) -> bytes:
     return packer.pack(head) + b"".join(map(packer.pack, configuration.members))
 
 
-def _encode_phases(
-    quorums: QuorumSystem, indexes: dict[Voter, int]
+def _encode_quorums(
+    quorums: QuorumSystem, voter_indexes: dict[Voter, int]
 ) -> tuple[int | bytes, int | bytes]:
     if isinstance(quorums, Quorums):
         return quorums.phase1, quorums.phase2
-    return _encode_sets(quorums.phase1_sets, indexes), _encode_sets(quorums.phase2_sets, indexes)
+    return _encode_quorum_sets(quorums.phase1_sets, voter_indexes), _encode_quorum_sets(
+        quorums.phase2_sets, voter_indexes
+    )
 
 
-def _encode_sets(sets: Collection[Collection[Voter]], indexes: dict[Voter, int]) -> bytes:
-    rows = sorted(sorted(indexes[voter] for voter in quorum) for quorum in sets)
+def _encode_quorum_sets(
+    quorum_sets: Collection[Collection[Voter]], voter_indexes: dict[Voter, int]
+) -> bytes:
+    rows = sorted(sorted(voter_indexes[voter] for voter in quorum) for quorum in quorum_sets)
     return b"".join(bytes([len(row), *row]) for row in rows)
 
 
@@ -115,7 +119,7 @@ def _decode(packed: bytes) -> Configuration:
     head, *rows = unpacker
     if type(head) is not tuple:
         raise ValueError("the header is not an array")
-    version, feature, next_node, count, phase1, phase2, *hold_flag = head
+    version, feature, next_node, count, phase1, phase2, *holds_versions_flag = head
     if not 1 <= len(rows) <= NODES_MAX or len(rows) != _check_integer(count):
         raise ValueError(f"found {len(rows)} members, expected {count} (1 to {NODES_MAX} allowed)")
     members = tuple(map(_decode_member, rows))
@@ -125,7 +129,7 @@ def _decode(packed: bytes) -> Configuration:
         members,
         _check_integer(feature),
         _check_integer(next_node),
-        bool(hold_flag),
+        bool(holds_versions_flag),
     )
 
 
@@ -147,21 +151,23 @@ def _decode_member(row: object) -> Member:
 def _decode_quorums(phase1: Any, phase2: Any, members: Sequence[Member]) -> QuorumSystem:
     voters = frozenset(member.voter for member in members if member.part)
     if type(phase1) is bytes and type(phase2) is bytes:
-        return QuorumSets(voters, _decode_sets(phase1, members), _decode_sets(phase2, members))
+        return QuorumSets(
+            voters, _decode_quorum_sets(phase1, members), _decode_quorum_sets(phase2, members)
+        )
     return Quorums(voters, _check_integer(phase1), _check_integer(phase2))
 
 
-def _decode_sets(encoded: bytes, members: Sequence[Member]) -> frozenset[frozenset[Voter]]:
+def _decode_quorum_sets(encoded: bytes, members: Sequence[Member]) -> frozenset[frozenset[Voter]]:
     quorums: set[frozenset[Voter]] = set()
     start = 0
     while start < len(encoded):
         if len(quorums) == QUORUM_SETS_MAX:
             raise ValueError(f"one phase lists more than {QUORUM_SETS_MAX} quorums")
         end = start + 1 + encoded[start]
-        indexes = encoded[start + 1 : end]
-        if any(index >= len(members) for index in indexes):
+        voter_indexes = encoded[start + 1 : end]
+        if any(index >= len(members) for index in voter_indexes):
             raise ValueError("a quorum refers to an unknown member")
-        quorums.add(frozenset(members[index].voter for index in indexes))
+        quorums.add(frozenset(members[index].voter for index in voter_indexes))
         start = end
     return frozenset(quorums)
 

@@ -47,8 +47,8 @@ def _quorum_fields(quorums: QuorumSystem) -> dict[str, Any]:
     }
 
 
-def _encode_quorum_sets(sets: frozenset[frozenset[Voter]]) -> list[list[int]]:
-    return sorted(sorted(voter.node for voter in quorum) for quorum in sets)
+def _encode_quorum_sets(quorum_sets: frozenset[frozenset[Voter]]) -> list[list[int]]:
+    return sorted(sorted(voter.node for voter in quorum) for quorum in quorum_sets)
 
 
 def configuration_from_fields(fields: Mapping[str, Any]) -> Governing:
@@ -94,5 +94,7 @@ def _decode_quorums(fields: Mapping[str, Any], voters: Mapping[int, Voter]) -> Q
     )
 
 
-def _decode_quorum_sets(sets: Any, voters: Mapping[int, Voter]) -> frozenset[frozenset[Voter]]:
-    return frozenset(frozenset(voters[node] for node in quorum) for quorum in sets)
+def _decode_quorum_sets(
+    quorum_sets: Any, voters: Mapping[int, Voter]
+) -> frozenset[frozenset[Voter]]:
+    return frozenset(frozenset(voters[node] for node in quorum) for quorum in quorum_sets)

@@ -163,13 +163,13 @@ def check_value(raw: WireValue) -> Value:
     if len(raw) == 3:
         return _check_extended_value(raw)
     if len(raw) == 4:
-        stamp, commands, calendar, follows = raw
+        stamp, commands, calendar, base_timestamp = raw
         return Value(
             check_integer(stamp),
             check_bytes(commands),
             None,
             check_integer(calendar),
-            check_integer(follows),
+            check_integer(base_timestamp),
         )
     stamp, commands = raw
     if type(commands) is not bytes:

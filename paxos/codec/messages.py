@@ -365,8 +365,8 @@ def _encode_supports(m: Supports) -> bytes:
 
 
 def _decode_supports(payload: bytes) -> Supports:
-    (wants_answer,), items = read_fields_and_items(payload)
-    return Supports(check_bool(wants_answer), tuple(map(_decode_support_item, items)))
+    (wants_response,), items = read_fields_and_items(payload)
+    return Supports(check_bool(wants_response), tuple(map(_decode_support_item, items)))
 
 
 def _decode_support_item(raw: WireValue) -> Support:

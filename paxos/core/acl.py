@@ -242,8 +242,10 @@ class AccessControlList:
     def why(self, name: str, machine: str, need: RequiredPermission) -> Grant | None:
         """Return a grant that satisfies ``need``, or None if access is denied."""
         right, path = need
-        allows_implied = machine in self.task_logs or self.feature < FEATURE_OWNERS
-        accepted_permissions = (right, *INCLUDED_IN.get(right, ())) if allows_implied else (right,)
+        uses_implied_permissions = machine in self.task_logs or self.feature < FEATURE_OWNERS
+        accepted_permissions = (
+            (right, *INCLUDED_IN.get(right, ())) if uses_implied_permissions else (right,)
+        )
         if isinstance(need, WorkerPermission):
             accepted_permissions = (right, "claim")
         for who in self.speaks_for(name):

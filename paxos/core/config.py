@@ -73,13 +73,13 @@ FEATURE_KV = 7
 """The feature level at which the configuration store accepts any key and etcd's operations."""
 FEATURE_LRU_TIEBREAK = 7
 """The feature level at which session eviction breaks ties between owners by recency of use."""
-FEATURE_EXACT_REQUESTS = 8
+FEATURE_REQUEST_FORMAT_2 = 8
 """The feature level at which typed state machines accept commands in request format 2."""
 FEATURE_STRICT_BATCHES = 8
 """The feature level at which ``apply_all`` may not return extra results, a mapping or a set."""
 FEATURE_REHEARSALS = 8
 """The feature level at which every member rehearses a migration, and versions can be held."""
-FEATURE_ROSTER = 8
+FEATURE_MACHINE_ROSTER = 8
 """The feature level at which the log names the state machines, so that one can be added."""
 FEATURE_CHAINED_TIME = 8
 """The feature level at which a pipelined batch names the timestamp that it was measured from."""
@@ -87,7 +87,7 @@ FEATURE_SCHEDULER = 8
 """The feature level at which the task log binds tasks to nodes late, and has schedules."""
 FEATURE_URGENT_SUBMIT = 8
 """The feature level of the first release whose nodes accept ``UrgentSubmit``."""
-FEATURE_DELETIONS = 8
+FEATURE_COMPACTED_DELETIONS = 8
 """The feature level at which the configuration store records the keys of compacted deletions."""
 FEATURE = 8
 """The highest feature level that this release supports."""

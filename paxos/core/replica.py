@@ -247,7 +247,7 @@ class Replica:
         )
         self.administration = AdminHandler(me, is_acceptor, self.agreement, self.elector, timeout_s)
         self.peer_logs = PeerLogTracker(recovered.peer_logs)
-        self._peer_logs_rewritten_at: Slot = (
+        self._peer_logs_rewrite_slot: Slot = (
             recovered.compacted_through
         )  # when peer_logs was last rewritten
         self._catch_up_tracker = CatchUpTracker(me, self.agreement, self.elector)
@@ -266,7 +266,7 @@ class Replica:
         )
         self.backpressure = self.reads.backpressure
         self._unapplied_slots: list[tuple[Slot, Value]] = []  # ready slots, left for ``execute``
-        self._results: dict[tuple[ClientId, SessionId], list[Result]] = {}  # not yet sent
+        self._unsent_results: dict[tuple[ClientId, SessionId], list[Result]] = {}  # not yet sent
         self._opened_sessions: list[tuple[ClientId, SessionOpened]] = []
         self._event_dispatch = self._build_event_handlers()
         self._message_dispatch = self._build_message_handlers()
@@ -367,7 +367,7 @@ class Replica:
             self._event_dispatch[type(event)](event, now, out)
         # The event may have unblocked other work. The order of these steps matters. Request
         # promises from new members first, because proposals for their slots need them.
-        if self._configurations.latest is not self.administration.seen_configuration:
+        if self._configurations.latest is not self.administration.last_seen_configuration:
             out.extend(self.administration.on_reconfigured(now))
         # Start leading before proposing, so that the values from phase 1 are proposed at once.
         phase = self.proposer.phase
@@ -380,7 +380,7 @@ class Replica:
                 self.agreement.propose(self.executor.moment.time, now, out)
             else:
                 self._apply_all(now, out)  # the permission check needs the current ACL
-                self._propose_during_change(now, out)
+                self._propose_during_reconfig(now, out)
             if self.reads.barrier.needs_round:
                 self.reads.begin_round(now, out)
         elif phase is Phase.READING:
@@ -426,8 +426,8 @@ class Replica:
             isinstance(each, Persist) and each.records for each in out
         ):
             return
-        if self.acceptor.compacted_through > self._peer_logs_rewritten_at:
-            self._peer_logs_rewritten_at = self.acceptor.compacted_through
+        if self.acceptor.compacted_through > self._peer_logs_rewrite_slot:
+            self._peer_logs_rewrite_slot = self.acceptor.compacted_through
             live = self._configurations.live(self.learner.decided_through)
             self.peer_logs.schedule_rewrite(voter for each in live for voter in each.everyone)
         out.append(Persist(self.peer_logs.take(), ()))
@@ -453,7 +453,7 @@ class Replica:
 
     def is_waiting(self, client: ClientId) -> bool:
         """Whether the client has a pending read or watch."""
-        return self._clients.is_waiting(client)
+        return self._clients.has_pending_queries(client)
 
     def status(self, now: Instant) -> ReplicaStatus:
         """Return this replica's current status."""
@@ -600,7 +600,7 @@ class Replica:
             self._plan_activation(now)
         self._check_preempted(m.promised, m.leader, now, out)
         # A restarted node may receive responses to heartbeats from before the restart.
-        if self.proposer.can_confirm_reads and self.elector.has_sent(m.number):
+        if self.proposer.can_confirm_reads and self.elector.has_sent_heartbeat(m.number):
             self.reads.confirm(sender, m.number, now, out)
         self._compare_digests(sender, m, now, out)
         self._catch_up_tracker.on_peer_progress(sender, m.decided_through, now, out)
@@ -634,8 +634,8 @@ class Replica:
         self, sender: Voter, m: SnapshotChunk, now: Instant, out: list[Effect]
     ) -> None:
         if self.snapshots.on_chunk(sender, m, sorted(self.elector.reachable(now)), now, out):
-            has_won = self.proposer.is_catching_up(self.learner.decided_through)
-            self.elector.on_catch_up(has_won, now)
+            has_won_election = self.proposer.is_catching_up(self.learner.decided_through)
+            self.elector.on_catch_up(has_won_election, now)
 
     def _on_snapshot_fetched(self, event: SnapshotFetched, now: Instant, out: list[Effect]) -> None:
         """Install a fetched snapshot, unless this node has already caught up with it."""
@@ -675,12 +675,12 @@ class Replica:
             for session, results in applied.results.items():
                 client = self._clients.sessions.owner(session)
                 if client is not None:
-                    self._results.setdefault((client, session), []).extend(results)
+                    self._unsent_results.setdefault((client, session), []).extend(results)
             if applied.results_by_sender is not None:
                 for key, results in applied.results_by_sender.items():
                     client = self._clients.sessions.owner(key)
                     if client is not None:
-                        self._results.setdefault((client, key[0]), []).extend(results)
+                        self._unsent_results.setdefault((client, key[0]), []).extend(results)
             for nonce, session in applied.opened:
                 client = self._clients.pending_sessions.owner(nonce)
                 if client is not None:
@@ -700,10 +700,10 @@ class Replica:
         if self._opened_sessions:
             out.extend([Reply(client, opened) for client, opened in self._opened_sessions])
             self._opened_sessions = []
-        if self._results:
-            for (client, session), results in self._results.items():
+        if self._unsent_results:
+            for (client, session), results in self._unsent_results.items():
                 out.append(Reply(client, Results(session, tuple(results))))
-            self._results = {}
+            self._unsent_results = {}
         self.snapshots.on_progress()
         if self._clients.waiting:
             self.reads.serve_ready_reads(out)
@@ -712,7 +712,7 @@ class Replica:
 
     # --- proposing and leading ---
 
-    def _propose_during_change(self, now: Instant, out: list[Effect]) -> None:
+    def _propose_during_reconfig(self, now: Instant, out: list[Effect]) -> None:
         """Propose while a membership change is requested or not yet settled."""
         if self.executor.acl.grants:
             out.extend(self.administration.authorize_change(self.executor.acl))
@@ -749,7 +749,7 @@ class Replica:
         if self.proposer.can_confirm_reads:
             return
         through = self.learner.decided_through
-        verdict = self.elector.check_follower(through, now)
+        verdict = self.elector.next_follower_action(through, now)
         if verdict is not ElectionAction.CAMPAIGN or not self.agreement.may_campaign:
             has_timed_out = self.elector.is_campaign_due or not self.elector.is_eligible(through)
             if has_timed_out and self.proposer.phase is Phase.PREPARING:
@@ -845,9 +845,9 @@ class Replica:
 
     def _on_take_over(self, sender: Voter, m: TakeOver, now: Instant, out: list[Effect]) -> None:
         stale = m.ballot < max(self.acceptor.promised, self.elector.leader(now))
-        busy = self.proposer.phase is not Phase.IDLE or not self.agreement.may_campaign
-        eligible = self.elector.is_eligible(self.learner.decided_through)
-        if m.ballot.node != sender.node or stale or busy or not eligible:
+        cannot_campaign = self.proposer.phase is not Phase.IDLE or not self.agreement.may_campaign
+        is_eligible = self.elector.is_eligible(self.learner.decided_through)
+        if m.ballot.node != sender.node or stale or cannot_campaign or not is_eligible:
             self._count_dropped_message("not to take over now")
         else:
             self._campaign(now, out)
@@ -977,7 +977,7 @@ class Replica:
         self._maybe_campaign(now, out)
 
     def _maybe_step_down(self, now: Instant, out: list[Effect]) -> None:
-        verdict = self.elector.check_leader(
+        verdict = self.elector.next_leader_action(
             self.proposer.ballot,
             self.acceptor.promised,
             self.learner.decided_through,

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple, Protocol, runtime_checkable
 
-from paxos.core.config import FEATURE_BASELINE, FEATURE_EXACT_REQUESTS, FEATURE_KV
+from paxos.core.config import FEATURE_BASELINE, FEATURE_KV, FEATURE_REQUEST_FORMAT_2
 from paxos.core.errors import ConfigurationInvalid, PaxosError
 from paxos.core.ids import Slot
 
@@ -263,7 +263,7 @@ class FeatureGate(Ownership):
 
 class _ExactRequestsGate(FeatureGate):
     __slots__ = ()
-    feature = FEATURE_EXACT_REQUESTS
+    feature = FEATURE_REQUEST_FORMAT_2
 
 
 KV_FEATURE_GATE = FeatureGate("", "")

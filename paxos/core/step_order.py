@@ -101,9 +101,9 @@ class StepOrder:
         self._flush()
         if effects := self._execute(self._now, True):
             self._respond(effects)
-        durable_sends = self._write()
-        if durable_sends:
-            for send in durable_sends:
+        sends_after_fsync = self._write()
+        if sends_after_fsync:
+            for send in sends_after_fsync:
                 self._buffer_message(send)
             if self._loopback:
                 self._now = self._read_clocks()  # the write may have been slow
@@ -111,7 +111,7 @@ class StepOrder:
             self._flush()
         if effects := self._execute(self._now, False):
             self._respond(effects)
-        return bool(durable_sends)
+        return bool(sends_after_fsync)
 
     def _respond(self, effects: list[Effect]) -> None:
         """Carry out the effects of applying slots."""

@@ -61,8 +61,8 @@ def refuse(conflict: Conflict) -> None:
 
 def last_writer(conflict: Conflict) -> Put | Delete | None:
     """Let the last writer win. The cluster wins if the time of its change is unknown."""
-    is_later = conflict.changed is not None and conflict.written > conflict.changed
-    return conflict.site if is_later else None
+    is_site_write_newer = conflict.changed is not None and conflict.written > conflict.changed
+    return conflict.site if is_site_write_newer else None
 
 
 def site_wins(conflict: Conflict) -> Put | Delete:
@@ -102,8 +102,10 @@ class Rules:
         Raises:
             ValueError: The rule returned an operation on a different key.
         """
-        matching = (rule for prefix, rule in self._rules.items() if conflict.key.startswith(prefix))
-        operation = next(matching, refuse)(conflict)
+        matching_rules = (
+            rule for prefix, rule in self._rules.items() if conflict.key.startswith(prefix)
+        )
+        operation = next(matching_rules, refuse)(conflict)
         if operation is not None and operation.key != conflict.key:
             raise ValueError(f"the conflict rule for {conflict.key} changes {operation.key}")
         return operation

@@ -17,9 +17,9 @@ from paxos.core.errors import ConfigurationInvalid
 from paxos.edge.follower import CONFIG_MACHINE
 from paxos.fleet.key_layout import site_from_scope
 from paxos.storage.base import Storage, StorageError
-from paxos.storage.deferred_start import open_deferrable_storage
+from paxos.storage.deferred_start import open_deferred_start_storage
 
-COPY_MACHINE_CLASS = "statemachines.config_copy:ConfigCopy"
+EDGE_MACHINE_CLASS = "statemachines.config_copy:ConfigCopy"
 """The state machine of an edge. The text is stored in every edge's cluster file."""
 
 SITE_FILE_NAME: Final = "site.json"
@@ -27,7 +27,7 @@ SCOPE_FILE_NAME: Final = "scope.json"
 """Written by releases up to 0.4.0, which named the site after the first prefix in this file."""
 
 _NODE_DIRECTORY_NAME: Final = "node-1"
-_UNUSED_LOG_FILES: Final = frozenset({"lock", "identity", "segment-0000000001"})
+_UNOPENED_LOG_FILE_STEMS: Final = frozenset({"lock", "identity", "segment-0000000001"})
 """The file stems of a log that was never opened. Opening a log creates its second segment."""
 
 
@@ -45,12 +45,12 @@ def bootstrap_or_load(data: Path) -> ClusterFile:
                 if not (data / FILE_NAME).exists():
                     _remove_interrupted_bootstrap(data)
                     return cluster_file.bootstrap_cluster(
-                        data, replicas=1, machines={CONFIG_MACHINE: COPY_MACHINE_CLASS}
+                        data, replicas=1, machines={CONFIG_MACHINE: EDGE_MACHINE_CLASS}
                     )
         except OSError as error:
             raise StorageError(f"{data}: cannot be created: {error.strerror or error}") from error
     cluster = cluster_file.load(data / FILE_NAME)
-    if cluster.machines.get(CONFIG_MACHINE) != COPY_MACHINE_CLASS:
+    if cluster.machines.get(CONFIG_MACHINE) != EDGE_MACHINE_CLASS:
         raise ConfigurationInvalid(
             f"{data} holds a replica of a cluster, not an edge: name another directory"
         )
@@ -75,7 +75,7 @@ def _remove_interrupted_bootstrap(data: Path) -> None:
     log, temp_path = data / _NODE_DIRECTORY_NAME, (data / FILE_NAME).with_suffix(".tmp")
     if not log.is_dir() or not set(data.iterdir()) <= {log, temp_path}:
         return
-    if all(path.stem in _UNUSED_LOG_FILES for path in log.iterdir()):
+    if all(path.stem in _UNOPENED_LOG_FILE_STEMS for path in log.iterdir()):
         temp_path.unlink(missing_ok=True)
         shutil.rmtree(log)
 
@@ -84,7 +84,7 @@ def open_log(cluster: ClusterFile) -> Storage:
     """Open the edge's log. Unlike a replica's log, it can be loaded while the disk is full."""
     if cluster.storage != "segments":
         return open_storage(cluster, 1)
-    return open_deferrable_storage(cluster.data_directory(1), cluster.identity(1))
+    return open_deferred_start_storage(cluster.data_directory(1), cluster.identity(1))
 
 
 def read_site_name(data: Path) -> str | None:

@@ -14,7 +14,7 @@ from statemachines.common.client import MachineClient
 from statemachines.common.quota import QUOTA_EXCEEDED_PREFIX
 from statemachines.common.requests import AnswerInvalid, RequestInvalid
 
-_TOO_LONG = re.compile(r"a (command|submission) may have \d+ bytes, not \d+").search
+_match_oversize_error = re.compile(r"a (command|submission) may have \d+ bytes, not \d+").search
 """Matches the refusal of an oversized command, by the client or by the leader."""
 
 
@@ -61,7 +61,7 @@ def classify_error(error: BaseException) -> FailureCause:
             return FailureCause.QUOTA
         case CommandFailed() | RequestInvalid():
             return FailureCause.REJECTED
-        case RequestRefused() if _TOO_LONG(error.reason):
+        case RequestRefused() if _match_oversize_error(error.reason):
             return FailureCause.REJECTED
         case _:
             return FailureCause.UNREACHABLE

@@ -165,10 +165,10 @@ class Follower:
         self._relay = relay
         self._scope = tuple(scope)
         self._internal_prefix = f"{internal_prefix(site)}{name}/"
-        self._local = local
+        self._local_client = local
         self._rate_limiter = RateLimiter(rate)
         self._resynchronizer = Resynchronizer(CONFIG_MACHINE, local, self._rate_limiter, log)
-        self._staleness = staleness
+        self._staleness_tracker = staleness
         self._reporter = Reporter(
             local, CONFIG_MACHINE, report_key(site, name, is_edge=True), staleness, log, rng
         )
@@ -178,13 +178,13 @@ class Follower:
         self._on_result = on_result
         self.synced = trio.Event()
         self.replicas: tuple[str, ...] = ()
-        self._format = FORMAT  # in which the current connection replicates
+        self._query_format = FORMAT  # in which the current connection replicates
         self._seen_revision = 0  # the last revision seen, which may be ahead of the stored one
-        self._stored_at = trio.current_time()  # when the copy was last updated
+        self._copy_updated_at = trio.current_time()  # when the copy was last updated
         self._revision_event = trio.Event()  # set when ``_seen_revision`` changes
         self._change_event = trio.Event()  # set when the copy changes
         self._needs_repair = False  # a relay failed verification, so the copy must be replaced
-        self._bypass_until = 0.0  # when the relay may be used again
+        self._bypass_relay_until = 0.0  # when the relay may be used again
         self._backoff_s = RETRY_MIN_S
         self._uplink = uplink
 
@@ -197,7 +197,7 @@ class Follower:
                 reason = str(_first_error(errors))
                 self._log.error("the relay was wrong: this edge follows the cluster", why=reason)
                 self._needs_repair, self._backoff_s = True, RETRY_MIN_S
-                self._bypass_until = trio.current_time() + RELAY_BYPASS_S
+                self._bypass_relay_until = trio.current_time() + RELAY_BYPASS_S
             except* RECOVERABLE_ERRORS as errors:
                 error, advice = _first_error(errors), ""  # concurrent errors have the same cause
                 if isinstance(error, RequestForbidden) and not self._is_scope_segment_aligned:
@@ -233,33 +233,33 @@ class Follower:
                 )
             self.replicas = cluster.urls
             source = cluster
-            is_relayed = self._relay is not None and trio.current_time() >= self._bypass_until
+            is_relayed = self._relay is not None and trio.current_time() >= self._bypass_relay_until
             if self._relay is not None and is_relayed:
                 source = await clients.enter_async_context(self._relay())
                 if await upstream_cluster_id(source) != cluster.cluster:
                     raise RequestRefused("the relay has no copy of this cluster yet")
             position = decode_status(
-                (await self._local.read(CONFIG_MACHINE, status_query())).data
+                (await self._local_client.read(CONFIG_MACHINE, status_query())).data
             ).position
             scope = await self._readable_scope(source)
             # Keep the copy if only the order of the prefixes differs.
             scope = position.scope if set(position.scope) == set(scope) else scope
             target = CopyPosition(cluster.cluster, scope, 0)
             upstream = (cluster, source) if is_relayed else (cluster,)
-            self._format = await _common_format(upstream, scope)
+            self._query_format = await _negotiate_query_format(upstream, scope)
             mode: int | None = MODE_REPAIR if self._needs_repair else MODE_REPLACE
             if not self._needs_repair and position._replace(revision=0) == target:
                 mode = await self._convert_copy_format(cluster, position)
             if mode is not None:
                 max_age = None if is_relayed else 0.0
                 position = await self._resynchronizer.load(
-                    source, target, mode, self._format, max_age=max_age
+                    source, target, mode, self._query_format, max_age=max_age
                 )
                 self._needs_repair = False
                 self._notify_change()
             uploader = Uploader(
                 writer,
-                self._local,
+                self._local_client,
                 CONFIG_MACHINE,
                 self._internal_prefix,
                 self._log,
@@ -273,7 +273,7 @@ class Follower:
                 nursery.start_soon(self._follow, source, position, is_relayed)
                 if is_relayed:
                     nursery.start_soon(self._verify_relay, cluster, position.scope)
-                if self._format == FORMAT:
+                if self._query_format == FORMAT:
                     self._log.info("upstream is release 0.5.0 or earlier: replicating paths only")
                     await self._wait_for_upgrade(upstream, scope)
                     nursery.cancel_scope.cancel()  # reconnect in the new format
@@ -282,7 +282,7 @@ class Follower:
         """Wait until the upstream supports more than format 1."""
         while True:
             await trio.sleep_until(self._next_poll_time())
-            if await _common_format(upstream, scope) != FORMAT:
+            if await _negotiate_query_format(upstream, scope) != FORMAT:
                 return
 
     async def _convert_copy_format(self, cluster: Client, position: CopyPosition) -> int | None:
@@ -290,23 +290,28 @@ class Follower:
 
         A copy from which nothing was hidden keeps its history, so its watches are not interrupted.
         """
-        if await detect_query_format(self._local, CONFIG_MACHINE, position.scope) == self._format:
+        if (
+            await detect_query_format(self._local_client, CONFIG_MACHINE, position.scope)
+            == self._query_format
+        ):
             return None
-        if self._format == FORMAT:
+        if self._query_format == FORMAT:
             # Mark the copy as incomplete now, because hidden changes would never do so.
             await apply_locally(
-                self._local, CONFIG_MACHINE, apply_changes_command(position, position.revision, ())
+                self._local_client,
+                CONFIG_MACHINE,
+                apply_changes_command(position, position.revision, ()),
             )
             return None
         try:
-            if not await is_complete(CONFIG_MACHINE, position, cluster, self._local):
+            if not await is_complete(CONFIG_MACHINE, position, cluster, self._local_client):
                 return MODE_REPLACE
         except CommandFailed as failure:
             reason = decode_failure(failure)
             if not isinstance(reason, RevisionCompacted | RevisionInFuture):
                 raise
             return MODE_REPAIR if isinstance(reason, RevisionInFuture) else MODE_REPLACE
-        await apply_locally(self._local, CONFIG_MACHINE, confirm_complete_command(position))
+        await apply_locally(self._local_client, CONFIG_MACHINE, confirm_complete_command(position))
         return None
 
     async def _readable_scope(self, source: Client) -> tuple[str, ...]:
@@ -360,7 +365,7 @@ class Follower:
             is_unthrottled = (
                 poll_at > -math.inf
             )  # the rate limit applies only until the copy has caught up
-            query = changes_since_query(position.scope, self._seen_revision, self._format)
+            query = changes_since_query(position.scope, self._seen_revision, self._query_format)
             try:
                 if is_poll_due:
                     response = await source.read(CONFIG_MACHINE, query, max_age=max_age)
@@ -373,7 +378,9 @@ class Follower:
                 if not is_unthrottled and size > self._rate_limiter.rate:
                     # This fails if the source retains these changes only for its readers. At the
                     # rate limit, so long a backlog takes more time than a resynchronization.
-                    await read(key_info_query(position.scope[0], "", 1, revision, self._format))
+                    await read(
+                        key_info_query(position.scope[0], "", 1, revision, self._query_format)
+                    )
             except CommandFailed as failure:
                 reason = decode_failure(failure)
                 # An old release cannot split a large revision. Resynchronization reads single keys.
@@ -395,18 +402,20 @@ class Follower:
             now = trio.current_time()
             needs_checkpoint = (
                 revision - position.revision > CHECKPOINT_REVISIONS
-                and now > self._stored_at + CHECKPOINT_INTERVAL_S
+                and now > self._copy_updated_at + CHECKPOINT_INTERVAL_S
             )
             if items or needs_checkpoint:
-                for command in apply_changes_commands(position, revision, items, self._format):
-                    await apply_locally(self._local, CONFIG_MACHINE, command)
-                position, self._stored_at = position._replace(revision=revision), now
+                for command in apply_changes_commands(
+                    position, revision, items, self._query_format
+                ):
+                    await apply_locally(self._local_client, CONFIG_MACHINE, command)
+                position, self._copy_updated_at = position._replace(revision=revision), now
                 self._notify_change()
             is_caught_up = not items and revision - self._seen_revision != SCAN_REVISIONS_MAX
             if not is_poll_due and revision <= self._seen_revision:
                 await trio.sleep(RETRY_MIN_S)  # an empty watch response means a faulty relay
             if revision > self._seen_revision:
-                self._advance(revision)
+                self._advance_seen_revision(revision)
             await self._rate_limiter.consume(0 if is_unthrottled else size)
             if not is_poll_due:
                 continue
@@ -417,7 +426,7 @@ class Follower:
             target = (
                 _CatchUpTarget(revision, requested_at)
                 if is_caught_up
-                else target or await _fetch_target(source, position.scope)
+                else target or await _fetch_catch_up_target(source, position.scope)
             )
             if self._seen_revision >= target.revision:
                 self._mark_caught_up(target.requested_at)
@@ -431,10 +440,10 @@ class Follower:
             source,
             position._replace(revision=self._seen_revision),
             mode,
-            self._format,
+            self._query_format,
             max_age=max_age,
         )
-        self._advance(position.revision)
+        self._advance_seen_revision(position.revision)
         self._notify_change()
         return position
 
@@ -447,9 +456,9 @@ class Follower:
                     CONFIG_MACHINE,
                     scope,
                     cluster,
-                    self._local,
+                    self._local_client,
                     self._wait_for_revision,
-                    self._format,
+                    self._query_format,
                 )
             except CommandFailed as failure:
                 if not isinstance(decode_failure(failure), RevisionCompacted):
@@ -464,12 +473,12 @@ class Follower:
 
     def _mark_caught_up(self, requested_at: int) -> None:
         """Record that the copy has every write that was acknowledged before ``requested_at``."""
-        self._staleness.mark_synced(requested_at)
+        self._staleness_tracker.mark_synced(requested_at)
         self.synced.set()
         self._uplink.record_caught_up(self._seen_revision)
         self._backoff_s = RETRY_MIN_S
 
-    def _advance(self, through: int) -> None:
+    def _advance_seen_revision(self, through: int) -> None:
         self._seen_revision = through
         self._revision_event.set()
         self._revision_event = trio.Event()
@@ -491,7 +500,7 @@ class Follower:
         return trio.current_time() + POLL_INTERVAL_S * (0.75 + self._rng.random() / 2)
 
 
-async def _common_format(upstream: Sequence[Client], scope: Sequence[str]) -> int:
+async def _negotiate_query_format(upstream: Sequence[Client], scope: Sequence[str]) -> int:
     """Return the newest format that both the cluster and the relay, if there is one, support.
 
     Raises:
@@ -508,7 +517,7 @@ async def _common_format(upstream: Sequence[Client], scope: Sequence[str]) -> in
     return query_format
 
 
-async def _fetch_target(cluster: Client, scope: Sequence[str]) -> _CatchUpTarget:
+async def _fetch_catch_up_target(cluster: Client, scope: Sequence[str]) -> _CatchUpTarget:
     """Fetch the cluster's current revision."""
     requested_at = elapsed_us()
     response = await cluster.read(

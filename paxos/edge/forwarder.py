@@ -69,7 +69,7 @@ CERTIFICATE_RETRY_S = 5.0
 """The interval at which an unusable certificate is read again."""
 
 SESSIONS_MAX = 1000
-REQUESTS_MAX = 10_000
+UNACKED_REQUESTS_MAX = 10_000
 """The limit on unacknowledged requests per session, which matches that of a replica."""
 
 UNREACHABLE_MESSAGE = "this edge cannot reach the cluster"
@@ -112,7 +112,7 @@ class UpstreamForwarder:
             "",
         )  # ACL requests and liveness checks are also local
         self._sessions: dict[SessionId, _Session] = {}  # least recently used first
-        self._evicted_through: SessionId | None = None  # None until ``run`` sets it
+        self._max_evicted_session_id: SessionId | None = None  # None until ``run`` sets it
         self._pending_reads: dict[tuple[ClientId, int], trio.CancelScope] = {}
         self._last_response_at = -PROBE_INTERVAL_S
         self._is_offline = False  # the last liveness check failed
@@ -132,7 +132,7 @@ class UpstreamForwarder:
         """
         async with trio.open_nursery() as self._nursery:
             await self._first_request_event.wait()
-            self._evicted_through = await _new_session(connect)
+            self._max_evicted_session_id = await _new_session(connect)
             while True:
                 try:
                     async with cluster() as self._cluster:
@@ -209,15 +209,17 @@ class UpstreamForwarder:
         results = session.results
         for number in [number for number in results if number <= submit.acked_through]:
             del results[number]
-        if len(results) + len(submit.commands) > REQUESTS_MAX:
+        if len(results) + len(submit.commands) > UNACKED_REQUESTS_MAX:
             self._reject_for_retry(
                 client, submit, "too many requests of this session are in flight"
             )
             return
         commands = dict(enumerate(submit.commands, submit.first))
-        cached = tuple(each for number in commands if (each := results.get(number)) is not None)
-        if cached:
-            self._node.answer(client, Results(submit.session, cached))
+        cached_results = tuple(
+            each for number in commands if (each := results.get(number)) is not None
+        )
+        if cached_results:
+            self._node.answer(client, Results(submit.session, cached_results))
         new_commands = {number: each for number, each in commands.items() if number not in results}
         if new_commands:
             results.update(dict.fromkeys(new_commands))
@@ -226,16 +228,16 @@ class UpstreamForwarder:
     def _get_or_create_session(self, number: SessionId) -> _Session | None:
         """Look up or create a session. Return None if it may have been lost."""
         session = self._sessions.pop(number, None)
-        assert self._evicted_through is not None  # set by ``run``
+        assert self._max_evicted_session_id is not None  # set by ``run``
         if session is None:
-            if number <= self._evicted_through:
+            if number <= self._max_evicted_session_id:
                 return None
             session = _Session()
         self._sessions[number] = session
         if len(self._sessions) > SESSIONS_MAX:
             oldest = next(iter(self._sessions))
             del self._sessions[oldest]
-            self._evicted_through = max(self._evicted_through, oldest)
+            self._max_evicted_session_id = max(self._max_evicted_session_id, oldest)
         return session
 
     async def _forward_commands(

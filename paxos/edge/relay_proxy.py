@@ -165,13 +165,13 @@ async def _pipe_read_requests(
     source: trio.SocketStream, sink: trio.SocketStream, cancel_scope: trio.CancelScope
 ) -> None:
     """Forward a handshake and then reads and watches. Anything else ends the tunnel."""
-    decoder, handshake_frames = FrameDecoder(QUERY_BYTES_MAX, READ_BUFFER_BYTES), 1
+    decoder, handshake_frames_left = FrameDecoder(QUERY_BYTES_MAX, READ_BUFFER_BYTES), 1
     while data := await source.receive_some(READ_BUFFER_BYTES):
         frames = decoder.feed(data)
-        if decoder.error or not all(map(_is_read, frames[handshake_frames:])):
+        if decoder.error or not all(map(_is_read, frames[handshake_frames_left:])):
             break
         if frames:
-            handshake_frames = 0
+            handshake_frames_left = 0
             await sink.send_all(encode_frames(frames))
     cancel_scope.cancel()
 

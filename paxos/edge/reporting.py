@@ -73,19 +73,21 @@ class Reporter:
         log: NodeLog,
         rng: random.Random,
     ) -> None:
-        self._local = local
+        self._local_client = local
         self._machine = machine
         self._key = key
-        self._staleness = staleness
+        self._staleness_tracker = staleness
         self._log = log
         self._rng = rng
         self._next_report_at = 0.0  # the earliest time of the next report
-        self._is_refused = False  # the cluster refused the last report
+        self._was_report_refused = False  # the cluster refused the last report
         self._last_report: EdgeReport | None = None  # the last report that the cluster has stored
         self._reported_at = _now()
-        self._heartbeat_at = -math.inf  # when the next report is due even without a change
-        self._status = SyncStatus()  # the last observed status; ``_status_since`` is when it began
-        self._status_since = _now()
+        self._next_heartbeat_at = -math.inf  # when the next report is due even without a change
+        self._status = (
+            SyncStatus()
+        )  # the last observed status; ``_status_changed_at`` is when it began
+        self._status_changed_at = _now()
         self._covers_all_keys = True  # whether ``_status`` covers the keys that are not paths
         self._previous_status: tuple[SyncStatus, float] | None = (
             None  # as of the last run, and since when
@@ -104,14 +106,14 @@ class Reporter:
         last_revision = -1
         while True:
             changed = next_change()  # get the event before reading, so that no change is missed
-            if last_revision == (await self._read_position()).revision and not self._is_due:
-                with trio.move_on_after(max(0.0, self._heartbeat_at - _now())):
+            if last_revision == (await self._read_position()).revision and not self._is_report_due:
+                with trio.move_on_after(max(0.0, self._next_heartbeat_at - _now())):
                     await changed.wait()
                 continue
             changed_at = _now()
             await trio.sleep(DEBOUNCE_S + self._rng.random() * JITTER_S)
-            last_revision = await self._refresh(changed_at)
-            if self._is_due:
+            last_revision = await self._refresh_sync_status(changed_at)
+            if self._is_report_due:
                 await trio.sleep(max(0.0, self._next_report_at - _now()))
                 await self._send_report(config)
 
@@ -126,17 +128,17 @@ class Reporter:
             await EdgeConfigClient(upstream, self._machine).put(self._key, report.encode(), JSON)
 
     @property
-    def _is_due(self) -> bool:
+    def _is_report_due(self) -> bool:
         return (
             self._last_report is None
             or self._last_report.sync_status != self._status
-            or _now() >= self._heartbeat_at
+            or _now() >= self._next_heartbeat_at
         )
 
     async def _send_report(self, config: EdgeConfigClient) -> None:
         now = _now()
-        through = await self._refresh(now)
-        scope, status_age_s = (await self._read_position()).scope, now - self._status_since
+        through = await self._refresh_sync_status(now)
+        scope, status_age_s = (await self._read_position()).scope, now - self._status_changed_at
         since = (
             self._previous_status[1]
             if self._previous_status and self._previous_status[0] == self._status
@@ -147,10 +149,10 @@ class Reporter:
             through,
             scope,
             status_age_s,
-            self._staleness.age_s(),
+            self._staleness_tracker.age_s(),
             HEARTBEAT_INTERVAL_S,
             since,
-            any_key=self._covers_all_keys,
+            covers_all_keys=self._covers_all_keys,
         )
         self._next_report_at = now + INTERVAL_MIN_S
         try:
@@ -158,27 +160,29 @@ class Reporter:
         except RECOVERABLE_ERRORS as error:
             if classify_error(error) is FailureCause.UNREACHABLE:
                 raise
-            if not self._is_refused:
+            if not self._was_report_refused:
                 is_denied = classify_error(error) is FailureCause.DENIED
                 event = "this site may not say what it runs" if is_denied else "report refused"
                 self._log.warning(event, why=str(error))
-            self._is_refused = True
+            self._was_report_refused = True
         else:
-            self._last_report, self._reported_at, self._is_refused = report, now, False
-            self._heartbeat_at = now + HEARTBEAT_INTERVAL_S
+            self._last_report, self._reported_at, self._was_report_refused = report, now, False
+            self._next_heartbeat_at = now + HEARTBEAT_INTERVAL_S
 
     async def _load_last_report(self) -> None:
         """Read the report that this edge wrote before it was restarted."""
-        item = (await EdgeConfigClient(self._local, self._machine).get(self._key)).item
+        item = (await EdgeConfigClient(self._local_client, self._machine).get(self._key)).item
         report = item and EdgeReport.decode(item.value)
         if item and report:
             self._previous_status = report.sync_status, report.received_at(item.time / 1e6)
             self._last_report = replace(report, since=self._previous_status[1])
 
     async def _read_position(self) -> CopyPosition:
-        return decode_status((await self._local.read(self._machine, status_query())).data).position
+        return decode_status(
+            (await self._local_client.read(self._machine, status_query())).data
+        ).position
 
-    async def _refresh(self, since: float) -> int:
+    async def _refresh_sync_status(self, since: float) -> int:
         """Refresh the sync status, and return the copy's revision.
 
         If the status has changed, ``since`` is recorded as the time of the change.
@@ -191,14 +195,14 @@ class Reporter:
                     raise
                 continue  # the copy was resynchronized between two pages
             if status != self._status:
-                self._status, self._status_since = status, since
+                self._status, self._status_changed_at = status, since
             return revision
 
     async def _read_sync_status(self) -> tuple[int, SyncStatus]:
         status = SyncStatus()
         revision: int | None = None
         scope = (await self._read_position()).scope
-        query_format = await detect_query_format(self._local, self._machine, scope)
+        query_format = await detect_query_format(self._local_client, self._machine, scope)
         self._covers_all_keys = query_format != FORMAT
         for prefix in scope:
             start: str | None = ""
@@ -206,7 +210,7 @@ class Reporter:
                 query = key_info_query(
                     prefix, start, DEFAULT_LIMITS.answer_items_max, revision, query_format
                 )
-                response = await self._local.read(self._machine, query)
+                response = await self._local_client.read(self._machine, query)
                 revision, names, start = decode_key_infos(response.data)
                 status += compute_sync_status((name.key, name.revision) for name in names)
         assert revision is not None  # a scope is never empty

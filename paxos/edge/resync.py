@@ -35,7 +35,11 @@ from statemachines.config_copy.requests import (
     key_info_query,
     switch_state_commands,
 )
-from statemachines.edge_config.format import DEFAULT_LIMITS, UNKNOWN_QUERY, parse_compacted_error
+from statemachines.edge_config.format import (
+    DEFAULT_LIMITS,
+    UNKNOWN_QUERY_ERROR,
+    parse_compacted_error,
+)
 from statemachines.edge_config.mvcc import KEY, REVISION
 
 FETCH_BATCH_SIZE = 256
@@ -84,7 +88,7 @@ class _ResyncSource:
         self._machine = machine
         self._scope = scope
         self._max_age = max_age
-        self._format = query_format
+        self._query_format = query_format
         self.changes: dict[str, Item] = {}
         self.through = self.max_revision = 0
 
@@ -92,7 +96,7 @@ class _ResyncSource:
         self, prefix: str, start: str, limit: int
     ) -> tuple[list[KeyInfo], str | None, int]:
         """Return one page of current keys, the start of the next page, and the bytes received."""
-        data = await self._read(key_info_query(prefix, start, limit, None, self._format))
+        data = await self._read(key_info_query(prefix, start, limit, None, self._query_format))
         revision, names, next_start = decode_key_infos(data)
         self.max_revision = max(self.max_revision, revision)
         return names, next_start, len(data)
@@ -106,7 +110,7 @@ class _ResyncSource:
         """Return the current versions of those ``keys`` that exist, and the bytes received."""
         # Without a revision, a relay would return its own pending writes.
         revision = await self.revision() if self._max_age is None else None
-        queries = [item_query(key, revision, self._format) for key in keys]
+        queries = [item_query(key, revision, self._query_format) for key in keys]
         items, size = [], 0
         for outcome in await self._client.read_many(self._machine, queries, max_age=self._max_age):
             if not isinstance(outcome, Done):
@@ -127,10 +131,10 @@ class _ResyncSource:
         """
         try:
             keys = decode_deleted_keys(
-                await self._read(deleted_keys_query(self._scope, after, self._format))
+                await self._read(deleted_keys_query(self._scope, after, self._query_format))
             )
         except CommandFailed as failure:
-            if str(failure) == UNKNOWN_QUERY or parse_compacted_error(str(failure)):
+            if str(failure) == UNKNOWN_QUERY_ERROR or parse_compacted_error(str(failure)):
                 return []  # the source runs an earlier release, or is a relay that followed one
             raise
         return [] if keys is None else [ALL_DELETIONS_MARKER, *map(_make_tombstone, keys)]
@@ -138,13 +142,13 @@ class _ResyncSource:
     async def watch(self) -> None:
         """Collect changes until cancelled. A pending watch survives compaction."""
         while True:
-            query = changes_since_query(self._scope, self.through, self._format)
+            query = changes_since_query(self._scope, self.through, self._query_format)
             await self._collect_changes((await self._client.watch_once(self._machine, query))[1])
 
     async def catch_up(self) -> None:
         """Collect the changes up to the highest revision seen."""
         while self.through < self.max_revision:
-            query = changes_since_query(self._scope, self.through, self._format)
+            query = changes_since_query(self._scope, self.through, self._query_format)
             await self._collect_changes(await self._read(query))
 
     async def _collect_changes(self, data: bytes) -> None:
@@ -173,11 +177,11 @@ class Resynchronizer:
         self, machine: str, local: Client, rate_limiter: RateLimiter, log: NodeLog
     ) -> None:
         self._machine = machine
-        self._local = local
+        self._local_client = local
         self._rate_limiter = rate_limiter
         self._log = log
         # The values of an interrupted attempt, which the next one reuses if they are still current.
-        self._fetched: dict[str, Item] = {}
+        self._fetched_items: dict[str, Item] = {}
         self._fetch_origin = ("", False, 0)  # the cluster ID, whether it was a relay, the format
 
     async def load(
@@ -200,7 +204,7 @@ class Resynchronizer:
             max_age: The maximum staleness of the source, in seconds. None if the source is a relay.
         """
         if self._fetch_origin != (origin := (target.cluster_id, max_age is None, query_format)):
-            self._fetched, self._fetch_origin = {}, origin
+            self._fetched_items, self._fetch_origin = {}, origin
         local_keys = (
             await self._list_local_keys(target.scope, query_format) if mode == MODE_UPDATE else {}
         )
@@ -221,14 +225,14 @@ class Resynchronizer:
         for command in switch_state_commands(
             target, [*items.values(), *transient_deletions], mode, query_format
         ):
-            await apply_locally(self._local, self._machine, command)
-        self._fetched = {}
+            await apply_locally(self._local_client, self._machine, command)
+        self._fetched_items = {}
         self._log.info("copy brought up to date", revision=target.revision, changed=len(items))
         return target
 
     async def _list_local_keys(self, scope: Sequence[str], query_format: int) -> dict[str, KeyInfo]:
         """Return the keys of the copy, which does not change during a resynchronization."""
-        local = _ResyncSource(self._local, self._machine, scope, None, query_format)
+        local = _ResyncSource(self._local_client, self._machine, scope, None, query_format)
         return await _list_all_keys(local, scope, DEFAULT_LIMITS.answer_items_max, None)
 
     async def _fetch_differences(
@@ -239,18 +243,18 @@ class Resynchronizer:
         limit = max(1, min(rate // 100, DEFAULT_LIMITS.answer_items_max))
         remote_keys = await _list_all_keys(source, scope, limit, self._rate_limiter)
         missing = [name for key, name in remote_keys.items() if local_keys.get(key) != name]
-        fetched = self._fetched
+        fetched_items = self._fetched_items
         sizes = {
             key: len(key) + size
             for key, revision, size in missing
-            if key not in fetched or fetched[key][REVISION] != revision
+            if key not in fetched_items or fetched_items[key][REVISION] != revision
         }
         for keys in split_batches(sizes, rate):
             values, size = await source.values(keys)
-            fetched.update((item[KEY], item) for item in values)
+            fetched_items.update((item[KEY], item) for item in values)
             await self._rate_limiter.consume(size)
         # A key that was deleted after it was listed is among the source's changes.
-        items = {name.key: fetched[name.key] for name in missing if name.key in fetched}
+        items = {name.key: fetched_items[name.key] for name in missing if name.key in fetched_items}
         return items | {key: _make_tombstone(key) for key in local_keys if key not in remote_keys}
 
 
@@ -261,15 +265,15 @@ def _make_tombstone(key: str) -> Item:
 async def _list_all_keys(
     source: _ResyncSource, scope: Sequence[str], limit: int, limiter: RateLimiter | None
 ) -> dict[str, KeyInfo]:
-    by_key: dict[str, KeyInfo] = {}
+    info_by_key: dict[str, KeyInfo] = {}
     for prefix in scope:
         start: str | None = ""
         while start is not None:
             names, start, size = await source.names(prefix, start, limit)
-            by_key |= {name.key: name for name in names}
+            info_by_key |= {name.key: name for name in names}
             if limiter is not None:
                 await limiter.consume(size)
-    return by_key
+    return info_by_key
 
 
 def split_batches(sizes: Mapping[str, int], bytes_max: int) -> Iterator[list[str]]:

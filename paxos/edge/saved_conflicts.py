@@ -55,8 +55,8 @@ async def read_conflict(store: EdgeConfigClient, record_key: str) -> dict[str, b
 
 
 async def _read_saved_value(store: EdgeConfigClient, value_key: str) -> bytes | None:
-    whole_item = (await store.get(value_key)).item
-    if whole_item is not None:
-        return whole_item.value
+    unsplit_item = (await store.get(value_key)).item
+    if unsplit_item is not None:
+        return unsplit_item.value
     parts = [item.value async for item in store.items(f"{value_key}/")]
     return b"".join(parts) if parts else None

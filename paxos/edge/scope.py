@@ -6,13 +6,13 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from paxos.core.errors import ConfigurationInvalid
-from paxos.fleet.key_layout import SCHEMAS_KEY, internal_prefix, is_setting
+from paxos.fleet.key_layout import SCHEMAS_KEY, internal_prefix, is_setting_key
 from statemachines.common.requests import RequestInvalid, as_name_tuple, check
 from statemachines.edge_config.format import DEFAULT_LIMITS, check_prefixes
 from statemachines.edge_config.inheritance import DEFAULTS_SEGMENT
 from statemachines.edge_config.keys import find_key_error, find_prefix_error
 
-SITE_BYTES_MAX: Final = DEFAULT_LIMITS.key_bytes_max - 100
+SITE_NAME_BYTES_MAX: Final = DEFAULT_LIMITS.key_bytes_max - 100
 """The length limit of a site's name, which leaves space for the edge's internal keys below it."""
 
 
@@ -65,7 +65,7 @@ def choose_site(
     if configured_site is not None:
         return _validate_site(configured_site.removesuffix("/"), scope), ""
     paths = [prefix.removesuffix("/") for prefix in scope]
-    candidates = [path for path in paths if not _is_shared(path)]
+    candidates = [path for path in paths if not _is_defaults_or_reserved(path)]
     if stored_site is not None and internal_prefix(stored_site).startswith(scope):
         site, is_inferred = stored_site, False
     elif len(candidates) > 1 and candidates[0] != paths[0]:
@@ -77,7 +77,7 @@ def choose_site(
     else:
         # With several candidates, the first prefix wins, because released programs rely on that.
         site, is_inferred = _validate_site((candidates or paths)[0], scope), len(candidates) > 1
-    if _is_shared(site):
+    if _is_defaults_or_reserved(site):
         return site, "this prefix is shared by all sites: name the site with --site"
     return (
         site,
@@ -85,16 +85,16 @@ def choose_site(
     )
 
 
-def _is_shared(path: str) -> bool:
+def _is_defaults_or_reserved(path: str) -> bool:
     """Return whether a path holds inherited settings or reserved keys, and so is not a site."""
-    return DEFAULTS_SEGMENT in path.split("/") or not is_setting(path)
+    return DEFAULTS_SEGMENT in path.split("/") or not is_setting_key(path)
 
 
 def _validate_site(site: str, scope: tuple[str, ...]) -> str:
-    if len(site.encode(errors="replace")) > SITE_BYTES_MAX:
+    if len(site.encode(errors="replace")) > SITE_NAME_BYTES_MAX:
         raise ConfigurationInvalid(
             f"invalid site: its name (by default a prefix of the scope) is limited to"
-            f" {SITE_BYTES_MAX} bytes, because the edge stores internal keys below it"
+            f" {SITE_NAME_BYTES_MAX} bytes, because the edge stores internal keys below it"
         )
     if site and (problem := find_key_error(site, DEFAULT_LIMITS)):
         raise ConfigurationInvalid(f"invalid site: {problem}")

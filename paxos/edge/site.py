@@ -38,7 +38,7 @@ from paxos.edge.upstream import UpstreamRoutes, find_routes
 from paxos.exception_groups import unwrap_groups
 from paxos.logging import setup as log_setup
 from paxos.runtime.node import Node
-from paxos.storage.deferred_start import DeferrableStorage
+from paxos.storage.deferred_start import DeferredStartStorage
 from paxos.transport import Transport
 from statemachines.config_copy.requests import CopyStatus, decode_status, status_query
 from transports import address
@@ -187,16 +187,16 @@ class _Edge:
     """The parts of one running edge."""
 
     def __init__(self, settings: _Settings, cluster: ClusterFile, site: str) -> None:
-        serving = replace(cluster.serving, http=settings.http or cluster.serving.http)
-        if settings.routes.is_secure and serving.http_values == "auto":
-            serving = replace(serving, http_values="hide")
-        self._cluster = replace(cluster, timing=_EDGE_TIMING, serving=serving)
+        server_settings = replace(cluster.serving, http=settings.http or cluster.serving.http)
+        if settings.routes.is_secure and server_settings.http_values == "auto":
+            server_settings = replace(server_settings, http_values="hide")
+        self._cluster = replace(cluster, timing=_EDGE_TIMING, serving=server_settings)
         self._settings = settings
         self._site = site
         self._log = log_setup.logger(node="edge")
         self._machines = service.load_machines(cluster.machines)
         self._network = MemoryNetwork()
-        self._staleness = EdgeStalenessTracker(settings.routes.source)
+        self._staleness_tracker = EdgeStalenessTracker(settings.routes.source)
         self._uplink = Uplink(self._log)
         self._forwarder: UpstreamForwarder
         self._is_serving = False
@@ -221,7 +221,7 @@ class _Edge:
         ):
             node.client = local
             await local.read_barrier()
-            if isinstance(storage, DeferrableStorage):
+            if isinstance(storage, DeferredStartStorage):
                 storage.stop_deferring()
                 await node.wait_status(
                     lambda status: status.disk_full or not storage.is_waiting_for_space
@@ -243,7 +243,7 @@ class _Edge:
             name=self._cluster.cluster[:12],
             local=node.client,
             rate=settings.rate,
-            staleness=self._staleness,
+            staleness=self._staleness_tracker,
             uplink=self._uplink,
             log=self._log,
             rng=SystemRandom(),
@@ -262,16 +262,19 @@ class _Edge:
     def _configure_node(self, node: Node) -> None:
         self._forwarder = UpstreamForwarder(node, CONFIG_MACHINE)
         node.forward_to(self._forwarder)
-        node.set_staleness(self._staleness)
+        node.set_staleness_tracker(self._staleness_tracker)
         node.edge_status = self._status
         node.url = _INTERNAL_URL
 
     def _transport_for(self, url: str) -> Transport:
         if url == _INTERNAL_URL:
             return self._network.transport("edge")
-        serving = self._cluster.serving
+        server_settings = self._cluster.serving
         return transports.transport_for(
-            url, serving.origins, forwarders=serving.forwarded_by, proxy=serving.connect_proxy
+            url,
+            server_settings.origins,
+            forwarders=server_settings.forwarded_by,
+            proxy=server_settings.connect_proxy,
         )
 
     def _copy_status(self) -> CopyStatus:
@@ -286,7 +289,7 @@ class _Edge:
             "upstream": self._settings.routes.source,
             "has_copy": self._is_serving,
             "revision": copy.position.revision,
-            "age_s": self._staleness.age_s(),
+            "age_s": self._staleness_tracker.age_s(),
             "pending_writes": copy.pending_count,
             **self._uplink.fields(),
         }

@@ -24,7 +24,7 @@ class EdgeStalenessTracker(StalenessTracker):
 
     def __init__(self, source: str) -> None:
         super().__init__(0)
-        self._source = source
+        self._upstream_label = source
         self._synced_at = NEVER_SYNCED_US
 
     def mark_synced(self, timestamp: int) -> None:
@@ -53,7 +53,7 @@ class EdgeStalenessTracker(StalenessTracker):
         """
         return 0 < read.max_age >= self.age(read.arrived_at, applied_through)
 
-    def is_overdue(self, now: Instant) -> bool:
+    def has_overdue_read(self, now: Instant) -> bool:
         """Return True if a read needs a fresher copy, so that it is refused without waiting."""
         return self.needs_barrier
 
@@ -61,7 +61,7 @@ class EdgeStalenessTracker(StalenessTracker):
         """Return the reason that a read was refused."""
         age = self.age(now.elapsed, applied_through)
         age_text = "of unknown age" if age >= -NEVER_SYNCED_US else f"up to {age / 1e6:.1f} s old"
-        return f"is an edge of {self._source}, and its copy is {age_text}"
+        return f"is an edge of {self._upstream_label}, and its copy is {age_text}"
 
 
 def elapsed_us() -> int:

@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 from paxos.edge.failures import FailureCause, classify_error
 from paxos.logging.setup import NodeLog
 
-_FOLLOW_LOG_MESSAGES: Final = {
+_REPLICATION_LOG_MESSAGES: Final = {
     FailureCause.UNREACHABLE: "cluster not reached: this edge goes on by itself",
     FailureCause.CERTIFICATE: "certificate unusable: this edge cannot connect to the cluster",
     FailureCause.DENIED: "permission denied: this edge cannot read its scope",
@@ -34,7 +34,7 @@ class Uplink:
 
     Attributes:
         is_up: Whether the copy has caught up with the cluster since the last failure.
-        follow_failure: Why the edge does not follow the cluster. None also before the first
+        replication_failure: Why the edge does not follow the cluster. None also before the first
             attempt.
         upload_failure: Why the cluster refuses uploads although it is reachable, or None.
     """
@@ -42,30 +42,32 @@ class Uplink:
     def __init__(self, log: NodeLog) -> None:
         self._log = log
         self.is_up = False
-        self.follow_failure: UplinkFailure | None = None
+        self.replication_failure: UplinkFailure | None = None
         self.upload_failure: UplinkFailure | None = None
 
     def fields(self) -> dict[str, Any]:
         """Return the uplink's part of an edge's status."""
         return {
             "connected": self.is_up,
-            "trouble": self.follow_failure and self.follow_failure._asdict(),
+            "trouble": self.replication_failure and self.replication_failure._asdict(),
             "upload_trouble": self.upload_failure and self.upload_failure._asdict(),
         }
 
     def record_caught_up(self, revision: int) -> None:
         """Record that the copy has caught up with the cluster."""
-        if self.follow_failure is not None:
+        if self.replication_failure is not None:
             self._log.info("cluster found again", revision=revision)
-        self.is_up, self.follow_failure = True, None
+        self.is_up, self.replication_failure = True, None
 
     def record_failure(self, error: BaseException, advice: str = "") -> None:
         """Record that the edge has stopped following the cluster."""
         failure = UplinkFailure(classify_error(error), f"{error}{advice}")
-        if self.follow_failure is None or self.follow_failure.cause != failure.cause:
-            fallback = "request rejected: this edge cannot update its copy"
-            self._log.warning(_FOLLOW_LOG_MESSAGES.get(failure.cause, fallback), why=failure.why)
-        self.is_up, self.follow_failure = False, failure
+        if self.replication_failure is None or self.replication_failure.cause != failure.cause:
+            default_message = "request rejected: this edge cannot update its copy"
+            self._log.warning(
+                _REPLICATION_LOG_MESSAGES.get(failure.cause, default_message), why=failure.why
+            )
+        self.is_up, self.replication_failure = False, failure
 
     def record_upload(self) -> None:
         """Record that the cluster has processed an upload."""
@@ -77,6 +79,8 @@ class Uplink:
         """Record that the cluster has refused an upload, which stays pending."""
         failure = UplinkFailure(classify_error(error), str(error))
         if self.upload_failure is None or self.upload_failure.cause != failure.cause:
-            fallback = "uploads rejected: this site's writes wait"
-            self._log.warning(_UPLOAD_LOG_MESSAGES.get(failure.cause, fallback), why=failure.why)
+            default_message = "uploads rejected: this site's writes wait"
+            self._log.warning(
+                _UPLOAD_LOG_MESSAGES.get(failure.cause, default_message), why=failure.why
+            )
         self.upload_failure = failure

@@ -100,8 +100,8 @@ class Uploader:
         rules: Rules,
         on_result: Callable[[UploadResult], object],
     ) -> None:
-        self._config = EdgeConfigClient(upstream, machine)
-        self._local = local
+        self._upstream_store = EdgeConfigClient(upstream, machine)
+        self._local_client = local
         self._machine = machine
         self._prefix = prefix
         self._marker_key = f"{prefix}mark"
@@ -111,7 +111,7 @@ class Uploader:
 
     async def send_next(self) -> None:
         """Wait for a pending write, and try to upload it."""
-        _, data = await self._local.watch_once(self._machine, outbox_head_query())
+        _, data = await self._local_client.watch_once(self._machine, outbox_head_query())
         await self.send(PendingWrite(*decode_outbox_head(data)))
 
     async def send(self, write: PendingWrite) -> None:
@@ -174,7 +174,7 @@ class Uploader:
     ) -> TransactionResult:
         """Run a transaction that has no effect once ``write`` has been processed."""
         marker_condition = Condition(self._marker_key, "value", "==", write.previous_marker)
-        return await self._config.transaction([marker_condition, *conditions], operations)
+        return await self._upstream_store.transaction([marker_condition, *conditions], operations)
 
     async def _resolve_conflicts(self, write: PendingWrite) -> bool:
         """Apply the conflict rules to the modified keys. Return whether they resolved the write."""
@@ -184,17 +184,17 @@ class Uploader:
             conditions: list[Condition] = []
             for operation in write.operations():
                 key = operation.key
-                current = (await self._config.get(key)).item
+                current = (await self._upstream_store.get(key)).item
                 revision = 0 if current is None else current.mod_revision
                 conditions.append(Condition(key, "revision", "==", revision))
-                resolved: Put | Delete | None = operation
+                resolved_operation: Put | Delete | None = operation
                 if base_revisions[key] != revision:
-                    resolved = self._rules.settle(
+                    resolved_operation = self._rules.settle(
                         await self._build_conflict(write, operation, current)
                     )
-                if resolved is None:
+                if resolved_operation is None:
                     return False
-                operations.append(resolved)
+                operations.append(resolved_operation)
             outcome = OUTCOME_APPLIED if operations == write.operations() else OUTCOME_RESOLVED
             if await self._try_upload(write, conditions, operations, outcome):
                 return True
@@ -218,9 +218,9 @@ class Uploader:
         """Run one upload transaction. Return False if it failed because a key was modified."""
         # If release 0.3.0 uploaded an identical write just before this one, the condition on the
         # mark cannot detect a repeated upload. Check the mark's history first.
-        if _idempotency_key(write.previous_marker) == write.digest and await self._check_marker(
-            write
-        ):
+        if _idempotency_key(
+            write.previous_marker
+        ) == write.digest and await self._check_marker_history(write):
             return True
         marker = write.idempotency_key + outcome
         result = await self._run_transaction(
@@ -229,9 +229,9 @@ class Uploader:
         if result.succeeded:
             await self._record_outcome(write, marker, result.revision)
             return True
-        return await self._check_marker(write)
+        return await self._check_marker_history(write)
 
-    async def _check_marker(self, write: PendingWrite) -> bool:
+    async def _check_marker_history(self, write: PendingWrite) -> bool:
         """Check the mark's history. Return True if the write was processed or the mark changed."""
         events = await self._read_history(self._marker_key)
         matches = [
@@ -272,7 +272,7 @@ class Uploader:
         if (
             last.value == write.digest + OUTCOME_CONFLICTED
         ):  # the name of a saved conflict has the write's number
-            return (await self._config.get(self._conflict_key(write))).item is not None
+            return (await self._upstream_store.get(self._conflict_key(write))).item is not None
         # Each upload changes the mark once, so the mark's version is the number of the last upload.
         # The version is lower if earlier writes were skipped, but a single new match is unambiguous
         # even then.
@@ -284,7 +284,7 @@ class Uploader:
         events: list[Event] = []
         after: int | None = 0
         while after is not None:
-            page = await self._config.history(key, after)
+            page = await self._upstream_store.history(key, after)
             events += page.events
             after = page.next_after
         return events
@@ -299,7 +299,9 @@ class Uploader:
             self._on_result(UploadResult(site_values, revision, {}))
             await self._store_outcome(write.number, revision, marker)
             return
-        current = {key: _decode_value((await self._config.get(key)).item) for key in site_values}
+        current = {
+            key: _decode_value((await self._upstream_store.get(key)).item) for key in site_values
+        }
         keys = ", ".join(site_values)
         if marker.endswith(OUTCOME_RESOLVED):
             self._log.info("a write came too late, and a rule settled it", keys=keys)
@@ -314,7 +316,9 @@ class Uploader:
         self, number: int, revision: int | None, previous_marker: bytes | None
     ) -> None:
         await apply_locally(
-            self._local, self._machine, record_outcome_command(number, revision, previous_marker)
+            self._local_client,
+            self._machine,
+            record_outcome_command(number, revision, previous_marker),
         )
 
     def _conflict_key(self, write: PendingWrite) -> str:

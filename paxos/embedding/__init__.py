@@ -120,7 +120,7 @@ async def open_node(
     else:
         from paxos.embedding import node_thread  # lazy: trio programs do not need asyncio
 
-        _check_thread_target(source)
+        _check_usable_from_thread(source)
         async with node_thread.open_asyncio_node(node_factory) as facade:
             yield facade
 
@@ -138,12 +138,12 @@ def open_blocking(
     from paxos.embedding.node_thread import BlockingNode
 
     source = _resolve_node_source(cluster, node, url, **peer_options)
-    _check_thread_target(source)
+    _check_usable_from_thread(source)
     node_factory = partial(_open_with_client, source, transports.transport_for, None)
     return BlockingNode(partial(node_factory, exit_on_failure, machines=machines))
 
 
-class _FileSource(NamedTuple):
+class _ClusterFileNode(NamedTuple):
     """A node of a cluster file, and the URL that overrides its listen address."""
 
     file: ClusterFile
@@ -156,7 +156,7 @@ def _resolve_node_source(
     node: NodeId | None,
     url: str | None,
     **peer_options: Any,
-) -> _FileSource | NodeSettings:
+) -> _ClusterFileNode | NodeSettings:
     """Validate the arguments of either way to start a node."""
     if node is None:
         if not isinstance(cluster, str | None) or (cluster or "").endswith(".toml"):
@@ -168,18 +168,18 @@ def _resolve_node_source(
             " the cluster assigns the node ID"
         )
     file = cluster if isinstance(cluster, ClusterFile) else cluster_file.load(Path(cluster))
-    return _FileSource(file, node, url)
+    return _ClusterFileNode(file, node, url)
 
 
-def _check_thread_target(source: _FileSource | NodeSettings) -> None:
-    service.load_thread_target(
-        source.file if isinstance(source, _FileSource) else source.placement.peers
+def _check_usable_from_thread(source: _ClusterFileNode | NodeSettings) -> None:
+    service.load_target_for_thread(
+        source.file if isinstance(source, _ClusterFileNode) else source.placement.peers
     )
 
 
 @asynccontextmanager
 async def _open_from_source(
-    source: _FileSource | NodeSettings, transport_for: service.TransportFor, **options: Any
+    source: _ClusterFileNode | NodeSettings, transport_for: service.TransportFor, **options: Any
 ) -> AsyncIterator[tuple[Node, ClusterFile]]:
     if isinstance(source, NodeSettings):
         async with peer_node.open_node(source, transport_for=transport_for, **options) as handle:
@@ -194,7 +194,7 @@ async def _open_from_source(
 
 @asynccontextmanager
 async def _open_with_client(
-    source: _FileSource | NodeSettings,
+    source: _ClusterFileNode | NodeSettings,
     transport_for: service.TransportFor,
     rng: Random | None,
     exit_on_failure: bool,

@@ -40,7 +40,7 @@ NodeFactory = Callable[[], AbstractAsyncContextManager[Node]]
 STOP_TIMEOUT_S = 4.0
 """How long a program waits for the node to stop. Acknowledged commands are already durable."""
 
-_STOP_ERRORS = (OutcomeUnknown, RequestRefused)
+_NODE_STOPPED_ERRORS = (OutcomeUnknown, RequestRefused)
 """The errors that a request gets if the node stops before or during it."""
 
 
@@ -88,7 +88,7 @@ class _NodeFacade:
 
     def __init__(self, opener: _NodeOpener, thread: ClientThread) -> None:
         self._thread = thread
-        self._token = opener.token
+        self._trio_token = opener.token
         self._node = node = opener.node
         self.id = node.id
         """The node's ID."""
@@ -129,17 +129,17 @@ class _NodeFacade:
 
     def _call_in_node_thread(self, function: Callable[[], R]) -> R:
         """Call a function in the node's thread, between two event loop iterations."""
-        self._thread.check_process()
+        self._thread.check_not_forked()
         self._thread.check_can_wait()
         try:
-            return trio.from_thread.run_sync(function, trio_token=self._token)
+            return trio.from_thread.run_sync(function, trio_token=self._trio_token)
         except trio.RunFinishedError:
             self._wait_stopped()
             raise RequestRefused("the node is closed") from None
 
     def _start_call(self, function: Callable[[], Awaitable[R]]) -> tuple[CallRequest, Future[R]]:
         """Start an async function in the node's thread. Return the call and its future."""
-        self._thread.check_process()
+        self._thread.check_not_forked()
         self._thread.check_can_wait()
         future: Future[R] = Future()
         future.set_running_or_notify_cancel()  # so that a waiter cannot cancel it
@@ -201,16 +201,18 @@ class AsyncioNode(_NodeFacade):
 
     def leadership(self) -> AsyncIterator[bool]:
         """Iterate over the values of ``is_leader``; see ``paxos.Node.leadership``."""
-        return LeadershipIterator(self._wait_leadership)
+        return LeadershipIterator(self._wait_for_leadership_change)
 
-    async def _wait_leadership(self, last_value: bool | None) -> bool | None:
+    async def _wait_for_leadership_change(self, was_leader: bool | None) -> bool | None:
         lifecycle = self._node.lifecycle
         try:
-            return await self._run_in_node_thread(lambda: lifecycle.wait_leadership(last_value))
+            return await self._run_in_node_thread(
+                lambda: lifecycle.wait_for_leadership_change(was_leader)
+            )
         except Exception:
             if lifecycle.is_running:
                 raise
-        return lifecycle.next_leadership(last_value)
+        return lifecycle.next_leadership_state(was_leader)
 
     async def _run_in_node_thread(self, function: Callable[[], Awaitable[R]]) -> R:
         call, future = self._start_call(function)
@@ -219,7 +221,7 @@ class AsyncioNode(_NodeFacade):
         except asyncio.CancelledError:
             self._thread.cancel(call)
             raise
-        except _STOP_ERRORS:
+        except _NODE_STOPPED_ERRORS:
             await self.wait_stopped()
             raise
 
@@ -247,11 +249,11 @@ async def open_asyncio_node(node_factory: NodeFactory) -> AsyncIterator[AsyncioN
     node = AsyncioNode(opener, thread)
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
     assert task is not None
-    is_body_running, is_cancelled = True, False
+    is_inside_with_block, is_cancelled = True, False
 
     def cancel() -> None:
         nonlocal is_cancelled
-        is_cancelled = is_body_running and task.cancel()
+        is_cancelled = is_inside_with_block and task.cancel()
 
     def on_stopped(future: Future[None]) -> None:  # runs in the node's thread
         if future.exception() is not None:
@@ -262,7 +264,7 @@ async def open_asyncio_node(node_factory: NodeFactory) -> AsyncIterator[AsyncioN
     try:
         yield node
     finally:
-        is_body_running = False
+        is_inside_with_block = False
         if is_cancelled:
             task.uncancel()
         thread.stop()
@@ -306,24 +308,26 @@ class BlockingNode(_NodeFacade):
 
     def leadership(self) -> Iterator[bool]:
         """Iterate over the values of ``is_leader``; see ``paxos.Node.leadership``."""
-        last_value = None
-        while (last_value := self._wait_leadership(last_value)) is not None:
-            yield last_value
+        was_leader = None
+        while (was_leader := self._wait_for_leadership_change(was_leader)) is not None:
+            yield was_leader
 
-    def _wait_leadership(self, last_value: bool | None) -> bool | None:
+    def _wait_for_leadership_change(self, was_leader: bool | None) -> bool | None:
         lifecycle = self._node.lifecycle
         try:
-            return self._run_in_node_thread(lambda: lifecycle.wait_leadership(last_value))
+            return self._run_in_node_thread(
+                lambda: lifecycle.wait_for_leadership_change(was_leader)
+            )
         except Exception:
             if lifecycle.is_running:
                 raise
-        return lifecycle.next_leadership(last_value)
+        return lifecycle.next_leadership_state(was_leader)
 
     def _run_in_node_thread(self, function: Callable[[], Awaitable[R]]) -> R:
         call, future = self._start_call(function)
         try:
             return future.result()
-        except _STOP_ERRORS:
+        except _NODE_STOPPED_ERRORS:
             self._wait_stopped()
             raise
         finally:
@@ -337,7 +341,7 @@ class BlockingNode(_NodeFacade):
             PaxosError: The node had already stopped with this error.
             TimeoutError: The node did not stop within ``STOP_TIMEOUT_S``.
         """
-        self._thread.check_process()
+        self._thread.check_not_forked()
         self._thread.stop()
         if self._thread.can_wait:
             self._wait_stopped()

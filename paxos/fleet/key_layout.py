@@ -20,7 +20,7 @@ ROLLOUTS_ROOT: Final = ".rollouts"
 _RESERVED_SEGMENTS: Final = frozenset({SCHEMAS_KEY, ROLLOUTS_ROOT, EDGE_SEGMENT})
 
 
-def is_setting(key: str) -> bool:
+def is_setting_key(key: str) -> bool:
     """Return True if the key is a user setting rather than a reserved key."""
     return "." not in key or _RESERVED_SEGMENTS.isdisjoint(key.split("/"))
 

@@ -36,8 +36,8 @@ class EdgeReport:
         since: When the edge received these settings, in Unix time on the cluster's clock, if that
             was before its last restart. It takes precedence over ``received_ago_s``.
         stopped: Whether the edge wrote this report while it was shutting down.
-        any_key: Whether ``sync_status`` covers all keys. An edge of release 0.5.0 or earlier
-            receives only the keys that are paths.
+        covers_all_keys: Whether ``sync_status`` covers all keys. An edge of release 0.5.0 or
+            earlier receives only the keys that are paths.
     """
 
     sync_status: SyncStatus
@@ -48,7 +48,7 @@ class EdgeReport:
     heartbeat: float | None = None
     since: float | None = None
     stopped: bool = False
-    any_key: bool = True
+    covers_all_keys: bool = True
 
     def received_at(self, written_at: float) -> float:
         """Return when the edge received its settings, given the Unix time of this report."""
@@ -72,7 +72,7 @@ class EdgeReport:
                 "heartbeat": self.heartbeat,
                 "since": self.since,
                 "stopped": self.stopped,
-                "any_key": self.any_key,
+                "any_key": self.covers_all_keys,
             }
         )
 

@@ -60,7 +60,7 @@ class HealthMonitor:
         self._client = client
         self._machine = machine
         self._store = EdgeConfigClient(client, machine)
-        self._sites_reached = 0
+        self._updated_site_count = 0
         self._change_revisions: dict[
             str, int
         ] = {}  # site -> revision at which the change was written
@@ -79,9 +79,9 @@ class HealthMonitor:
 
     async def poll(self, rollout: ObservedRollout) -> Health:
         """Return the health of the sites to which the change has been written."""
-        if self._sites_reached != rollout.state.reached:
+        if self._updated_site_count != rollout.state.reached:
             self._change_revisions = await self._read_change_revisions(rollout)
-            self._sites_reached, self._healthy_since = rollout.state.reached, None
+            self._updated_site_count, self._healthy_since = rollout.state.reached, None
         unhealthy_sites: dict[str, str] = {}
         lagging_sites: list[str] = []
         sites = list(self._change_revisions)
@@ -108,13 +108,13 @@ class HealthMonitor:
                 item.key.removeprefix(prefix): item.mod_revision for item in page.items
             }
             start = page.next_key
-        by_site: dict[str, int] = {}
+        revisions_by_site: dict[str, int] = {}
         for site in rollout.plan.sites[: rollout.state.reached]:
             keys = (f"{site}/{setting}" for setting in (*rollout.plan.put, *rollout.plan.delete))
             revisions = [revisions_by_key[key] for key in keys if key in revisions_by_key]
             if revisions:
-                by_site[site] = max(revisions)
-        return by_site
+                revisions_by_site[site] = max(revisions)
+        return revisions_by_site
 
     async def _read_reports(self, sites: Sequence[str]) -> list[tuple[KeyValue, ...]]:
         queries = [range_query(reports_prefix(site)) for site in sites]

@@ -87,7 +87,7 @@ class Plan:
                 fields[each] = tuple(fields[each])
             return cls(**fields)
         except (ValueError, TypeError, KeyError):
-            raise corrupt_rollout_error(name) from None
+            raise make_corrupt_rollout_error(name) from None
 
     def deletes_key(self, key: str) -> bool:
         """Return True if the plan deletes ``key``. Each site and setting pair has a unique key."""
@@ -124,13 +124,13 @@ class State:
         try:
             state = cls(**json.loads(item.value))
         except (ValueError, TypeError):
-            raise corrupt_rollout_error(name) from None
+            raise make_corrupt_rollout_error(name) from None
         if state.phase not in get_args(Phase):
-            raise corrupt_rollout_error(name)
+            raise make_corrupt_rollout_error(name)
         return state
 
 
-def corrupt_rollout_error(name: str) -> CommandFailed:
+def make_corrupt_rollout_error(name: str) -> CommandFailed:
     """Return the error for a rollout whose stored keys are corrupt."""
     return CommandFailed(
         f"rollout {name} was modified manually and cannot be read; check the previous values under"

@@ -90,7 +90,7 @@ class StepExecutor:
         existing = await self.read([f"{site}/{setting}" for site in sites for setting in values])
         conditions, operations = [rollout.unchanged_condition], list[Operation]()
         remaining_bytes = STEP_BYTES_MAX
-        reached = state.reached
+        updated_site_count = state.reached
         for site in sites:
             for setting, value in values.items():
                 key = f"{site}/{setting}"
@@ -110,12 +110,12 @@ class StepExecutor:
                     previous = replace(
                         previous, value=current.value, content_type=current.content_type
                     )
-                operations += [_write_operation(key, value), previous]
+                operations += [_make_put_or_delete(key, value), previous]
             else:
-                reached += 1
+                updated_site_count += 1
                 continue
             break
-        operations.append(replace(state, reached=reached).put(rollout.name))
+        operations.append(replace(state, reached=updated_site_count).put(rollout.name))
         await self._validating_store.transaction(conditions, operations)
 
     async def roll_back(self, rollout: ObservedRollout) -> bool:
@@ -141,7 +141,10 @@ class StepExecutor:
                 conditions.append(Condition(key, "revision", "==", _mod_revision(current)))
                 conditions.append(Condition(previous.key, "revision", "==", previous.mod_revision))
                 original = None if previous.content_type == ABSENT_CONTENT_TYPE else previous
-                operations += [_write_operation(VerbatimKey(key), original), Delete(previous.key)]
+                operations += [
+                    _make_put_or_delete(VerbatimKey(key), original),
+                    Delete(previous.key),
+                ]
             if operations:
                 is_done = False
                 if not (await self._store.transaction(conditions, operations)).succeeded:
@@ -205,7 +208,7 @@ def _has_same_value(current: KeyValue | None, value: KeyValue | None) -> bool:
     return (current.value, current.content_type) == (value.value, value.content_type)
 
 
-def _write_operation(key: str, value: KeyValue | None) -> Operation:
+def _make_put_or_delete(key: str, value: KeyValue | None) -> Operation:
     return Delete(key) if value is None else Put(key, value.value, value.content_type)
 
 

@@ -29,7 +29,7 @@ from paxos.fleet.rollout_plan import (
     check_name,
     check_settings,
     check_sites,
-    corrupt_rollout_error,
+    make_corrupt_rollout_error,
     order_sites,
     plan_key,
     state_key,
@@ -162,8 +162,8 @@ class Rollouts:
                 f" got tolerate={tolerate}, soak={soak}"
             )
         check_settings([*put, *delete], sum(len(each.value) for each in values))
-        targets = await self._reporting_sites() if sites is None else as_name_tuple(sites)
-        ordered_sites = order_sites(name, [each.removesuffix("/") for each in targets], canary)
+        target_sites = await self._reporting_sites() if sites is None else as_name_tuple(sites)
+        ordered_sites = order_sites(name, [each.removesuffix("/") for each in target_sites], canary)
         check_sites(name, ordered_sites, [*put, *delete])
         plan = Plan(
             tuple(put),
@@ -206,7 +206,7 @@ class Rollouts:
         """Return the keys that a rollback skips because another client has modified them."""
         observed, _ = await self._load(name)
         prefix = backup_prefix(name)
-        skipped = []
+        skipped_keys = []
         start: str | None = ""
         while start is not None:
             page = await self._store.page(prefix, start=start)
@@ -221,25 +221,25 @@ class Rollouts:
                 if previous.key not in unmodified_keys
             }
             existing = await self._step_executor.read(list(modified_items))
-            skipped += [
+            skipped_keys += [
                 Kept(key, _decode_value(previous), _decode_value(existing.get(key)))
                 for key, previous in modified_items.items()
             ]
-        return tuple(skipped)
+        return tuple(skipped_keys)
 
     # --- operator actions -------------------------------------------------------------------------
 
     async def pause(self, name: str) -> Rollout:
         """Pause a running rollout until ``resume`` is called."""
 
-        def pause_transition(observed: ObservedRollout) -> State:
+        def state_after_pause(observed: ObservedRollout) -> State:
             if observed.state.phase != "running":
                 raise CommandFailed(
                     f"{name} is {observed.state.phase}: only a running rollout can be paused"
                 )
             return replace(observed.state, phase="paused", why="by hand")
 
-        return await self._update_state(name, pause_transition)
+        return await self._update_state(name, state_after_pause)
 
     async def resume(self, name: str, *, skip: bool = False) -> Rollout:
         """Resume a rollout, ignoring bad health reported so far. Call ``drive`` afterward.
@@ -250,7 +250,7 @@ class Rollouts:
         """
         revision = (await self._store.get(state_key(name))).revision
 
-        def resume_transition(observed: ObservedRollout) -> State:
+        def state_after_resume(observed: ObservedRollout) -> State:
             state, plan = observed.state, observed.plan
             if state.phase not in ("running", "paused", "stopped"):
                 raise CommandFailed(f"{name} is {state.phase}: start a new rollout")
@@ -262,7 +262,7 @@ class Rollouts:
                 _next_stage(plan, state) if is_stage_written and (skip or plan.by_hand) else state
             )
 
-        return await self._update_state(name, resume_transition)
+        return await self._update_state(name, state_after_resume)
 
     async def rollback(self, name: str) -> Rollout:
         """Start a rollback. Call ``drive`` to restore the previous values.
@@ -270,12 +270,12 @@ class Rollouts:
         Keys that another client has modified since the rollout are skipped. ``kept`` lists them.
         """
 
-        def rollback_transition(observed: ObservedRollout) -> State:
+        def state_after_rollback(observed: ObservedRollout) -> State:
             if observed.state.phase in ("rolled back", "forgotten"):
                 raise CommandFailed(f"{name} is {observed.state.phase} already")
             return replace(observed.state, phase="rolling back", why="")
 
-        return await self._update_state(name, rollback_transition)
+        return await self._update_state(name, state_after_rollback)
 
     async def forget(self, name: str) -> None:
         """Delete all records of a rollout. It can no longer be rolled back afterward.
@@ -284,7 +284,7 @@ class Rollouts:
             CommandFailed: The rollout is running or rolling back.
         """
 
-        def forget_transition(observed: ObservedRollout) -> State:
+        def state_after_forget(observed: ObservedRollout) -> State:
             if observed.state.phase in ACTIVE_PHASES:
                 raise CommandFailed(
                     f"{name} is {observed.state.phase}: pause it or roll it back first"
@@ -292,7 +292,7 @@ class Rollouts:
             return replace(observed.state, phase="forgotten")
 
         # Set the phase first, so that no rollback can start from partly deleted records.
-        await self._update_state(name, forget_transition)
+        await self._update_state(name, state_after_forget)
         observed, _ = await self._load(name)
         items = self._store.items(f"{plan_key(name)}/")
         keys = [item.key async for item in items if item.key != state_key(name)]
@@ -366,13 +366,13 @@ class Rollouts:
         """Check the stage's health, then stop the rollout, start the next stage or wait."""
         plan, state = observed.plan, observed.state
         health = await monitor.poll(observed)
-        tolerated_count = int(plan.tolerate * state.reached)
-        if len(health.ill) > tolerated_count:
+        tolerated_site_count = int(plan.tolerate * state.reached)
+        if len(health.ill) > tolerated_site_count:
             await self._write_state(observed, replace(state, phase="stopped", why=health.told()))
             return
         now = self._client.leases.now()
         healthy_since = monitor.healthy_since(
-            now, is_healthy=len(health.lacking) <= tolerated_count
+            now, is_healthy=len(health.lacking) <= tolerated_site_count
         )
         delay = max(HEALTH_CHECK_INTERVAL_S, state.reached / 500)
         if healthy_since is not None:
@@ -406,7 +406,7 @@ class Rollouts:
             existing = (await self._store.get(plan_key(name))).item
             # Plan and state are created together. If the revisions differ, the plan was replaced.
             if existing is None or existing.mod_revision != item.create_revision:
-                raise corrupt_rollout_error(name)
+                raise make_corrupt_rollout_error(name)
             plan = Plan.decode(name, existing)
             self._plans[name] = item.create_revision, plan
         return ObservedRollout(name, plan, State.decode(name, item), item.mod_revision), item

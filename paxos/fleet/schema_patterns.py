@@ -69,6 +69,10 @@ def _validate_extra_properties(
 ) -> Iterator[Any]:
     patterns = schema.get("patternProperties")
     if patterns and isinstance(instance, dict):
-        matched = [name for name in instance if any(_matches(each, name) for each in patterns)]
-        schema = {"properties": dict.fromkeys([*schema.get("properties", ()), *matched], True)}
+        matched_names = [
+            name for name in instance if any(_matches(each, name) for each in patterns)
+        ]
+        schema = {
+            "properties": dict.fromkeys([*schema.get("properties", ()), *matched_names], True)
+        }
     yield from builtin_check(validator, additional_schema, instance, schema)

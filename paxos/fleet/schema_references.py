@@ -37,20 +37,22 @@ def check_references(schema: Any, specification: Any, check_target: Callable[[An
         ValueError: A check failed. The message gives the fix.
     """
     validated_ids = {id(each) for each in subschemas(schema, specification)}
-    in_place_graph: dict[int, list[int]] = {}  # the schemas that each one applies to the same value
+    applicator_graph: dict[
+        int, list[int]
+    ] = {}  # the schemas that each one applies to the same value
     pending = [(schema, REGISTRY.resolver_with_root(specification.create_resource(schema)))]
     while pending:
         each, resolver = pending.pop()
-        if not isinstance(each, dict) or id(each) in in_place_graph:
+        if not isinstance(each, dict) or id(each) in applicator_graph:
             continue
         _check_patterns(each)
-        in_place_graph[id(each)] = list(map(id, _in_place_subschemas(each)))
+        applicator_graph[id(each)] = list(map(id, _in_place_subschemas(each)))
         for keyword in each.keys() & {"$ref", "$dynamicRef"}:
             target = _resolve_reference(resolver, each[keyword])
             if id(target.contents) not in validated_ids and not _is_meta_schema_ref(each[keyword]):
                 check_target(target.contents)
             if keyword == "$ref":  # the target of $dynamicRef depends on the path to it
-                in_place_graph[id(each)].append(id(target.contents))
+                applicator_graph[id(each)].append(id(target.contents))
             if not _is_meta_schema_ref(each[keyword]):
                 pending.append((target.contents, target.resolver))
         for inner in specification.subresources_of(each):
@@ -58,7 +60,7 @@ def check_references(schema: Any, specification: Any, check_target: Callable[[An
                 resource = specification.create_resource(inner)
                 pending.append((inner, resolver.in_subresource(resource)))
     try:
-        graphlib.TopologicalSorter(in_place_graph).prepare()
+        graphlib.TopologicalSorter(applicator_graph).prepare()
     except graphlib.CycleError:
         raise ValueError(
             "the schema's references form a loop; a schema may refer to itself only for a part of"

@@ -156,14 +156,14 @@ class SiteStatusReader:
     ) -> None:
         self._client = client
         self._machine = machine
-        self._level: Level = level
+        self._read_level: Level = level
         self._store = EdgeConfigClient(client, machine)
         self._run = run
         self._value_cache: dict[str, KeyValue] = {}  # cache of the values used by the last read
 
     async def read(self, prefix: str = "") -> tuple[Site, ...]:
         """Return the sites whose path starts with ``prefix``, sorted by severity, then name."""
-        listing = await read_listing(self._store, [""], keys_only=True, level=self._level)
+        listing = await read_listing(self._store, [""], keys_only=True, level=self._read_level)
         keys: dict[str, KeySummary] = {item.key: item for item in listing.items}
         report_keys = await self._run(_find_report_keys, keys, prefix)
         values = await self._read(listing.revision, report_keys)
@@ -200,7 +200,7 @@ class SiteStatusReader:
         return values
 
     async def _fetch_values(self, revision: int | None, keys: Sequence[str]) -> dict[str, KeyValue]:
-        level: Level = "local" if self._level == "local" else "session"
+        level: Level = "local" if self._read_level == "local" else "session"
         queries = [get_query(key, revision) for key in keys]
         values: dict[str, KeyValue] = {}
         for outcome in await self._client.read_many(self._machine, queries, level=level):
@@ -249,11 +249,11 @@ def _evaluate_sites(
     keys: Mapping[str, KeySummary], all_reports: Iterable[_StoredReport], desired: Mapping[str, Any]
 ) -> tuple[Site, ...]:
     """Return the status of every site that has reported, sorted by severity, then name."""
-    by_site: dict[str, list[_StoredReport]] = defaultdict(list)
+    reports_by_site: dict[str, list[_StoredReport]] = defaultdict(list)
     for each in all_reports:
-        by_site[each.reporter.site].append(each)
+        reports_by_site[each.reporter.site].append(each)
     evaluator = _SiteEvaluator(keys, desired, time.time())
-    sites = [evaluator.site(name, reports) for name, reports in by_site.items()]
+    sites = [evaluator.site(name, reports) for name, reports in reports_by_site.items()]
     return tuple(sorted(sites, key=lambda site: (STATES_BY_SEVERITY.index(site.state), site.name)))
 
 
@@ -280,8 +280,10 @@ class _SiteEvaluator:
     def __init__(
         self, keys: Mapping[str, KeySummary], desired: Mapping[str, Any], now: float
     ) -> None:
-        self._statuses = SyncStatusIndex((key, item.mod_revision) for key, item in keys.items())
-        self._path_statuses = SyncStatusIndex(
+        self._all_keys_sync_index = SyncStatusIndex(
+            (key, item.mod_revision) for key, item in keys.items()
+        )
+        self._path_keys_sync_index = SyncStatusIndex(
             (key, item.mod_revision) for key, item in keys.items() if is_path(key)
         )
         self._revision_times = {item.mod_revision: item.time / 1e6 for item in keys.values()}
@@ -290,23 +292,27 @@ class _SiteEvaluator:
 
     def site(self, name: str, reports: Sequence[_StoredReport]) -> Site:
         """Compute the status of one site from its reports."""
-        edges = [
+        edge_reports = [
             (each.report, each.written_at)
             for each in reports
             if isinstance(each.report, EdgeReport)
         ]
-        programs = [each.report for each in reports if isinstance(each.report, ProgramReport)]
-        running = {name: value for each in programs for name, value in each.running_values.items()}
+        program_reports = [
+            each.report for each in reports if isinstance(each.report, ProgramReport)
+        ]
+        running = {
+            name: value for each in program_reports for name, value in each.running_values.items()
+        }
         drifts = tuple(self._find_drifts(name, running))
-        unhealthy_reports = [each for each in programs if each.health == "bad"]
+        unhealthy_reports = [each for each in program_reports if each.health == "bad"]
         lag: State = "fine"
         revision = desired = since = age = None
-        if edges:
+        if edge_reports:
             # With several edges, the one furthest behind determines the site's status.
-            report, written_at = min(edges, key=lambda edge: (edge[0].through, edge[1]))
-            status = (self._statuses if report.any_key else self._path_statuses).scope_status(
-                report.scope
-            )
+            report, written_at = min(edge_reports, key=lambda edge: (edge[0].through, edge[1]))
+            status = (
+                self._all_keys_sync_index if report.covers_all_keys else self._path_keys_sync_index
+            ).scope_status(report.scope)
             lag = self._lag_state(report.sync_status, status)
             revision, desired = report.sync_status.revision, status.revision
             since, age = report.received_at(written_at), report.age
@@ -314,7 +320,7 @@ class _SiteEvaluator:
             lag: True,
             "bad": bool(unhealthy_reports),
             "offline": any(
-                report.is_offline(self._now - written_at) for report, written_at in edges
+                report.is_offline(self._now - written_at) for report, written_at in edge_reports
             ),
             "drifts": bool(drifts),
         }
@@ -326,22 +332,24 @@ class _SiteEvaluator:
             wanted=desired,
             since=since,
             age=age,
-            health=("bad" if unhealthy_reports else "ok") if programs else None,
-            detail="; ".join(each.detail for each in unhealthy_reports or programs if each.detail),
+            health=("bad" if unhealthy_reports else "ok") if program_reports else None,
+            detail="; ".join(
+                each.detail for each in unhealthy_reports or program_reports if each.detail
+            ),
             drifts=drifts,
             runs=running,
             told=max(each.written_at for each in reports),
-            seen=min((written_at for _, written_at in edges), default=None),
+            seen=min((written_at for _, written_at in edge_reports), default=None),
         )
 
     def _lag_state(self, actual: SyncStatus, desired: SyncStatus) -> State:
         if actual == desired:
             return "fine"
         changed_at = self._revision_times.get(desired.revision, 0.0)
-        is_recent = (
+        is_in_grace_period = (
             desired.revision > actual.revision and self._now - changed_at < LAG_GRACE_PERIOD_S
         )
-        return "changing" if is_recent else "lags"
+        return "changing" if is_in_grace_period else "lags"
 
     def _find_drifts(self, site: str, running: Mapping[str, Any]) -> Iterable[Drift]:
         for name, value in running.items():
@@ -352,7 +360,7 @@ class _SiteEvaluator:
                 yield Drift(name, self._desired_values[setting], value)
 
 
-def site_fields(site: Site) -> dict[str, Any]:
+def site_to_json(site: Site) -> dict[str, Any]:
     """Return a site as a JSON object. Scripts and the dashboard depend on the field names."""
     return {
         "site": site.name,

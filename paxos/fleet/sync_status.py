@@ -12,7 +12,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from paxos.fleet.key_layout import is_setting
+from paxos.fleet.key_layout import is_setting_key
 
 
 class SyncStatus(NamedTuple):
@@ -34,7 +34,7 @@ class SyncStatus(NamedTuple):
 
 def compute_sync_status(key_revisions: Iterable[tuple[str, int]]) -> SyncStatus:
     """Return the sync status of (key, revision) pairs, ignoring reserved keys."""
-    revisions = [revision for key, revision in key_revisions if is_setting(key)]
+    revisions = [revision for key, revision in key_revisions if is_setting_key(key)]
     return SyncStatus(max(revisions, default=0), len(revisions))
 
 
@@ -46,7 +46,7 @@ class SyncStatusIndex:
     """
 
     def __init__(self, key_revisions: Iterable[tuple[str, int]]) -> None:
-        settings = [(key, revision) for key, revision in key_revisions if is_setting(key)]
+        settings = [(key, revision) for key, revision in key_revisions if is_setting_key(key)]
         self._keys = [key for key, _ in settings]
         self._revisions = [revision for _, revision in settings]
         self._cache: dict[str, SyncStatus] = {}  # cached because many sites share a prefix

@@ -16,7 +16,7 @@ from typing import Any, Final
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import NoReplicaReachable, RequestRefused
 from paxos.fleet.json_schema import Fault, SchemaInvalid, Validator
-from paxos.fleet.key_layout import SCHEMAS_KEY, is_setting
+from paxos.fleet.key_layout import SCHEMAS_KEY, is_setting_key
 from paxos.input.json_document import parse_json
 from statemachines.common.client import Level, MachineClient
 from statemachines.edge_config.client import (
@@ -81,7 +81,7 @@ class ValueRefused(RequestInvalid):
 
 def prefix_covers_key(prefix: str, key: str) -> bool:
     """Return True if ``key`` is a setting at or under ``prefix``, so that its schema applies."""
-    if not is_setting(key):
+    if not is_setting_key(key):
         return False
     prefix_segments, key_segments = prefix.split("/"), key.split("/")
     return len(prefix_segments) <= len(key_segments) and all(
@@ -134,7 +134,7 @@ class ValidatingStore(EdgeConfigClient):
         super().__init__(client, machine, limits)
         self._cache: _SchemaCache | None = None
         # Start with local reads, which never block. The write's condition detects a stale schema.
-        self._level: Level = "local"
+        self._read_level: Level = "local"
 
     async def put(
         self, key: str, value: bytes, content_type: str = BYTES, lease: int = 0
@@ -200,7 +200,7 @@ class ValidatingStore(EdgeConfigClient):
             *results, latest = result.results
             if _mod_revision(latest) == cache.revision:
                 return TransactionResult(False, result.revision, tuple(results), result.slot)
-            self._cache, self._level = None, "linearizable"  # a schema changed: validate again
+            self._cache, self._read_level = None, "linearizable"  # a schema changed: validate again
 
     async def import_entries(
         self, entries: Iterable[Put], progress: Callable[[int], object] = lambda _written: None
@@ -240,10 +240,10 @@ class ValidatingStore(EdgeConfigClient):
             except NoReplicaReachable:
                 raise
             except RequestRefused:
-                if self._level == "linearizable":
+                if self._read_level == "linearizable":
                     raise
                 # A removed node rejects local reads, but redirects other reads to the leader.
-                self._level = "linearizable"
+                self._read_level = "linearizable"
                 self._cache = await self._load_schemas()
         cache = self._cache
         violations: list[SchemaViolation] = []
@@ -258,7 +258,7 @@ class ValidatingStore(EdgeConfigClient):
 
     async def _load_schemas(self) -> _SchemaCache:
         try:
-            item = (await self.get(SCHEMAS_KEY, level=self._level)).item
+            item = (await self.get(SCHEMAS_KEY, level=self._read_level)).item
         except CommandFailed:
             # The schemas are outside this edge's scope, or the ACL denies reading them.
             return _SchemaCache((), (), 0)
@@ -267,7 +267,7 @@ class ValidatingStore(EdgeConfigClient):
             # the conflict resolution rules.
             guards = (
                 ()
-                if await self.is_edge(self._level)
+                if await self.is_edge(self._read_level)
                 else (Condition(SCHEMAS_KEY, "revision", "==", 0),)
             )
             return _SchemaCache((), guards, 0)

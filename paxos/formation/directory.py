@@ -23,9 +23,9 @@ from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
 from paxos.formation.files import NodeFileSystem
 from paxos.formation.messages import (
+    BootstrapRecord,
     Candidate,
     FormatInvalid,
-    Record,
     decode_candidate,
     encode_candidate,
 )
@@ -100,7 +100,7 @@ class NodeDirectory:
         settings = inherited_settings(self.file)
         return Formation(self._placement, self.me, settings, self._rng, is_joining=self.is_joining)
 
-    def bind(self, record: Record) -> None:
+    def bind_to_cluster(self, record: BootstrapRecord) -> None:
         """Bind the candidate to a cluster for good."""
         file_from_record(record, self.file)  # an invalid record must not be stored
         self._write_candidate(self.me._replace(record=record))
@@ -110,9 +110,9 @@ class NodeDirectory:
         assert self.me.record is not None
         files, node = self._files, step.member.node
         file = file_from_record(self.me.record, self.file, step.members)
-        own_log = file.node(node).data
+        own_log_path = file.node(node).data
         for name in files.names():
-            if name == own_log:
+            if name == own_log_path:
                 files.remove(name)  # from an interrupted attempt, so it was never opened
             elif _LOG_NAME_PATTERN.fullmatch(name):
                 files.rename(name, f"{name}{OLD_LOG_SUFFIX}")

@@ -12,7 +12,7 @@ from paxos.core.messages import Reconfigure
 from paxos.errors import NoReplicaReachable, OutcomeUnknown
 from paxos.exception_groups import unwrap_groups
 from paxos.formation import probes
-from paxos.formation.messages import View
+from paxos.formation.messages import ClusterView
 from paxos.formation.rules import Formation, Propose, Step, Wait
 from paxos.logging.setup import logger
 
@@ -20,13 +20,13 @@ PROBE_INTERVAL_MIN_S = 0.05
 PROBE_INTERVAL_MAX_S = 0.5
 """The interval between rounds of probes doubles up to this while the node waits."""
 
-CHANGE_TIMEOUT_S = 10.0
+MEMBERSHIP_CHANGE_TIMEOUT_S = 10.0
 """The timeout of a membership change, after which the node probes again and plans anew."""
 
-LOG_DELAY_S = 2.0
+WAIT_LOGGING_DELAY_S = 2.0
 """A wait is logged once it has lasted this long. Shorter ones are part of every start."""
 
-LOG_INTERVAL_S = 30.0
+WAIT_LOGGING_INTERVAL_S = 30.0
 """An unchanged reason to wait is logged again at this interval."""
 
 
@@ -44,7 +44,10 @@ class FormationDriver:
         self.reason = ""
 
     async def next_step(
-        self, formation: Formation, cluster: str, own_view: Callable[[], View | None] = lambda: None
+        self,
+        formation: Formation,
+        cluster: str,
+        own_view: Callable[[], ClusterView | None] = lambda: None,
     ) -> Step:
         """Probe, wait and make membership changes, until another kind of step is due.
 
@@ -73,7 +76,7 @@ class FormationDriver:
             async with trio.open_nursery() as nursery:
                 while True:
                     probes_done, deadline = trio.Event(), trio.current_time() + pause_s
-                    for url in formation.targets(own_view()):
+                    for url in formation.urls_to_probe(own_view()):
                         if url not in in_flight:
                             in_flight.add(url)
                             nursery.start_soon(probe_peer, url)
@@ -97,7 +100,11 @@ class FormationDriver:
         request = Reconfigure(1, step.configuration)
         try:
             await send_to_leader(
-                [step.url], self._transport_for, request, cluster=cluster, timeout=CHANGE_TIMEOUT_S
+                [step.url],
+                self._transport_for,
+                request,
+                cluster=cluster,
+                timeout=MEMBERSHIP_CHANGE_TIMEOUT_S,
             )
         except (AdminRefused, NoReplicaReachable, OutcomeUnknown) as error:
             return Wait(f"cannot {step.text}: {error.reason}")
@@ -108,6 +115,8 @@ class FormationDriver:
         self.reason = reason
         last_reason, since = self._last_logged
         now = trio.current_time()
-        if now - since >= (LOG_INTERVAL_S if reason == last_reason else LOG_DELAY_S):
+        if now - since >= (
+            WAIT_LOGGING_INTERVAL_S if reason == last_reason else WAIT_LOGGING_DELAY_S
+        ):
             self._last_logged = (reason, now)
             self._log.warning("waiting", why=reason)

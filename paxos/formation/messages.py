@@ -20,7 +20,7 @@ from paxos.core.ids import NodeId, Slot
 
 T = TypeVar("T")
 
-Setting = int | float | str
+SettingValue = int | float | str
 
 
 class FormatInvalid(PaxosError):
@@ -28,7 +28,7 @@ class FormatInvalid(PaxosError):
 
 
 @dataclass(frozen=True, slots=True)
-class Record:
+class BootstrapRecord:
     """The founding record: what a node must know to start a log of this cluster.
 
     Attributes:
@@ -39,7 +39,7 @@ class Record:
 
     cluster: str
     founders: tuple[Member, ...]
-    settings: Mapping[str, Setting]
+    settings: Mapping[str, SettingValue]
 
 
 class Candidate(NamedTuple):
@@ -52,12 +52,12 @@ class Candidate(NamedTuple):
     """
 
     incarnation: int
-    record: Record | None = None
+    record: BootstrapRecord | None = None
     was_member: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class ClusterView:
     """What a running node knows about its cluster.
 
     Attributes:
@@ -78,7 +78,7 @@ class View:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class ProbeResponse:
     """The answer to a probe.
 
     Attributes:
@@ -92,11 +92,11 @@ class Answer:
     url: str
     incarnation: int
     peers: tuple[str, ...] = ()
-    record: Record | None = None
-    view: View | None = None
+    record: BootstrapRecord | None = None
+    view: ClusterView | None = None
 
 
-def encode_response(response: Answer) -> bytes:
+def encode_response(response: ProbeResponse) -> bytes:
     """Return the body of the frame that answers a probe."""
     view = response.view
     fields = {
@@ -117,7 +117,7 @@ def encode_response(response: Answer) -> bytes:
     return json.dumps(fields, separators=(",", ":")).encode()
 
 
-def decode_response(body: bytes) -> Answer:
+def decode_response(body: bytes) -> ProbeResponse:
     """Decode the answer to a probe.
 
     Raises:
@@ -128,7 +128,7 @@ def decode_response(body: bytes) -> Answer:
         record, view = fields["record"], fields["view"]
         if view is not None and record is None:
             raise ValueError("a running node without a record")
-        return Answer(
+        return ProbeResponse(
             _validate_field(fields["url"], str),
             _validate_field(fields["incarnation"], int),
             tuple(_validate_field(url, str) for url in _validate_field(fields["peers"], list)),
@@ -166,12 +166,12 @@ def _checksum(text: str) -> str:
     return f"crc32 {zlib.crc32(text.encode()):08x}"
 
 
-def _record_fields(record: Record) -> dict[str, Any]:
+def _record_fields(record: BootstrapRecord) -> dict[str, Any]:
     initial_members = [[m.node, m.incarnation, m.part.name.lower(), m.url] for m in record.founders]
     return asdict(record) | {"founders": initial_members}
 
 
-def _decode_record(fields: Any) -> Record:
+def _decode_record(fields: Any) -> BootstrapRecord:
     initial_members = tuple(
         Member(
             _validate_field(node, int),
@@ -185,14 +185,14 @@ def _decode_record(fields: Any) -> Record:
         key: value if type(value) in (int, float) else _validate_field(value, str)
         for key, value in fields["settings"].items()
     }
-    return Record(_validate_field(fields["cluster"], str), initial_members, settings)
+    return BootstrapRecord(_validate_field(fields["cluster"], str), initial_members, settings)
 
 
-def _decode_view(fields: Any) -> View:
+def _decode_view(fields: Any) -> ClusterView:
     configuration = configuration_from_fields(fields["configuration"]).configuration
     for member in configuration.members:
         _validate_field(member.url, str)
-    return View(
+    return ClusterView(
         _validate_field(fields["node"], int),
         configuration,
         _validate_field(fields["leader"], int),

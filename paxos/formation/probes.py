@@ -10,10 +10,10 @@ import trio
 from paxos.connect import TransportFor
 from paxos.exception_groups import unwrap_groups
 from paxos.formation.messages import (
-    Answer,
+    BootstrapRecord,
+    ClusterView,
     FormatInvalid,
-    Record,
-    View,
+    ProbeResponse,
     decode_response,
     encode_response,
 )
@@ -29,7 +29,9 @@ PROBE_TIMEOUT_S = 3.0
 """The timeout of a probe. A silent peer does not delay the probes of the others."""
 
 
-async def probe(url: str, transport_for: TransportFor, *, may_bootstrap: bool) -> Answer | str:
+async def probe(
+    url: str, transport_for: TransportFor, *, may_bootstrap: bool
+) -> ProbeResponse | str:
     """Return the answer of the node at ``url``, or the reason that there is none."""
     try:
         with trio.move_on_after(PROBE_TIMEOUT_S):
@@ -58,10 +60,10 @@ async def _send_request(url: str, transport_for: TransportFor, request: bytes) -
     return frames[0]
 
 
-def build_view(node: Node) -> View:
+def build_view(node: Node) -> ClusterView:
     """Return what a running node knows about its cluster."""
     replica, runtime = node.metrics()
-    return View(
+    return ClusterView(
         node.id,
         runtime.latest_configuration.configuration,
         replica.leader,
@@ -71,18 +73,18 @@ def build_view(node: Node) -> View:
     )
 
 
-def probe_response(record: Record, url: str, incarnation: int, node: Node) -> bytes:
+def build_probe_response(record: BootstrapRecord, url: str, incarnation: int, node: Node) -> bytes:
     """Return a running node's answer. ``url`` applies unless the configuration has another."""
     view = build_view(node)
     member = view.configuration.member(node.id)
     url = member.url if member and member.url else url
-    return encode_response(Answer(url, incarnation, (), record, view))
+    return encode_response(ProbeResponse(url, incarnation, (), record, view))
 
 
 async def listen(
     url: str,
     transport_for: TransportFor,
-    get_response: Callable[[bool], Answer],
+    get_response: Callable[[bool], ProbeResponse],
     reason: Callable[[], str],
     *,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,

@@ -9,7 +9,7 @@ from typing import Any
 from paxos.cluster import ClusterFile, NodeEntry, PartName, dump, parse
 from paxos.core.config import Member, Part
 from paxos.core.limits import Limits, Timing
-from paxos.formation.messages import Record, Setting
+from paxos.formation.messages import BootstrapRecord, SettingValue
 
 _TOP_LEVEL_KEYS = ("alpha", "feature", "storage")
 _ROLE_NAMES: Mapping[Part, PartName] = {
@@ -19,19 +19,21 @@ _ROLE_NAMES: Mapping[Part, PartName] = {
 }
 
 
-def inherited_settings(file: ClusterFile) -> dict[str, Setting]:
+def inherited_settings(file: ClusterFile) -> dict[str, SettingValue]:
     """Return the settings that a new node inherits from its peers."""
     top_level_settings = {key: getattr(file, key) for key in _TOP_LEVEL_KEYS}
     return top_level_settings | asdict(file.limits) | asdict(file.timing)
 
 
-def record_from_file(file: ClusterFile) -> Record:
+def record_from_file(file: ClusterFile) -> BootstrapRecord:
     """Return the record of the cluster in a file."""
-    return Record(file.cluster, file.configurations().latest.members, inherited_settings(file))
+    return BootstrapRecord(
+        file.cluster, file.configurations().latest.members, inherited_settings(file)
+    )
 
 
 def file_from_record(
-    record: Record, local: ClusterFile, members: Iterable[Member] = ()
+    record: BootstrapRecord, local: ClusterFile, members: Iterable[Member] = ()
 ) -> ClusterFile:
     """Return a validated cluster file.
 
@@ -48,13 +50,13 @@ def file_from_record(
         settings = record.settings
         return {k: settings[k] for k, v in defaults.items() if type(settings.get(k)) is type(v)}
 
-    initial_count = len(record.founders)
+    initial_member_count = len(record.founders)
     merged = replace(
         local,
         cluster=record.cluster,
         nodes=tuple(_make_node_entry(each, _ROLE_NAMES[each.part]) for each in record.founders),
         joined=tuple(
-            _make_node_entry(m, "voter") for m in members if m.node > initial_count and m.url
+            _make_node_entry(m, "voter") for m in members if m.node > initial_member_count and m.url
         ),
         limits=Limits(**inherit_settings(asdict(local.limits))),
         timing=Timing(**inherit_settings(asdict(local.timing))),

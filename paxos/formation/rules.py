@@ -1,7 +1,7 @@
 """The rules by which nodes form a cluster, join it, and replace their former selves.
 
-This module does no I/O. A driver probes the URLs in ``Formation.targets``, reports the answers to
-``record_response``, and carries out the step that ``decide`` returns.
+This module does no I/O. A driver probes the URLs in ``Formation.urls_to_probe``, reports the
+answers to ``record_response``, and carries out the step that ``decide`` returns.
 
 Two clusters never share a disk, because a disk stores one record for good, and a cluster starts
 only after the disks at all its URLs have stored its record. Silence never counts as an answer. A
@@ -17,7 +17,13 @@ from random import Random
 from typing import NamedTuple
 
 from paxos.core.config import Configuration, Member, Part
-from paxos.formation.messages import Answer, Candidate, Record, Setting, View
+from paxos.formation.messages import (
+    BootstrapRecord,
+    Candidate,
+    ClusterView,
+    ProbeResponse,
+    SettingValue,
+)
 from paxos.net.urls import format_url_errors, normalize_url
 from paxos.operations import membership_plans as plans
 
@@ -48,7 +54,7 @@ class Placement(NamedTuple):
 class Bind:
     """Store ``record`` durably, before any further probe is answered."""
 
-    record: Record
+    record: BootstrapRecord
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +120,7 @@ class Formation:
         self,
         placement: Placement,
         me: Candidate,
-        settings: Mapping[str, Setting],
+        settings: Mapping[str, SettingValue],
         rng: Random,
         *,
         is_joining: bool = False,
@@ -125,9 +131,9 @@ class Formation:
         self._settings = settings
         self._rng = rng
         self._is_joining = is_joining
-        self._responses: dict[str, Answer] = {}  # all three by address
+        self._responses: dict[str, ProbeResponse] = {}  # all three by address
         self._errors: dict[str, str] = {}
-        self._epochs: dict[str, int] = {}
+        self._response_epochs: dict[str, int] = {}
         self.epoch = 0
 
     # --- probes -----------------------------------------------------------------------------------
@@ -138,28 +144,28 @@ class Formation:
         url, peers, cluster = self._placement
         return self._me.record is None and not cluster and url == peers[0]
 
-    def answer(self, *, may_bootstrap: bool) -> Answer:
+    def answer(self, *, may_bootstrap: bool) -> ProbeResponse:
         """Answer a probe while this node has no log. ``may_bootstrap`` is that of the sender."""
         if may_bootstrap and not self.may_bootstrap:
             # The sender may now write a record. A record that is still on its way to this node may
             # be from the sender's previous disk, and binding to it would split the founders.
             self.epoch += 1
         url, peers, _ = self._placement
-        return Answer(url, self._me.incarnation, peers, self._me.record)
+        return ProbeResponse(url, self._me.incarnation, peers, self._me.record)
 
-    def targets(self, own_view: View | None = None) -> tuple[str, ...]:
+    def urls_to_probe(self, own_view: ClusterView | None = None) -> tuple[str, ...]:
         """Return the URLs to probe. ``own_view`` is this node's view, once it runs."""
         record, latest = self._me.record, self._latest_configuration(own_view)
         members = latest.members if latest else record.founders if record else ()
         urls = (*(each.url for each in members if each.url), *self._placement.peers)
         return tuple({address(url): url for url in urls}.values())
 
-    def record_response(self, url: str, epoch: int, response: Answer | str) -> None:
+    def record_response(self, url: str, epoch: int, response: ProbeResponse | str) -> None:
         """Record the answer from ``url``, or the reason that there was none."""
         key = address(url)
         incarnation = self._me.incarnation
         if (
-            isinstance(response, Answer)
+            isinstance(response, ProbeResponse)
             and response.incarnation != incarnation
             and address(response.url) != key
         ):
@@ -168,7 +174,7 @@ class Formation:
             self._responses.pop(key, None)
             self._errors[key] = response
         else:
-            self._responses[key], self._epochs[key] = response, epoch
+            self._responses[key], self._response_epochs[key] = response, epoch
 
     def forget_leader(self) -> None:
         """Discard the leader's answer, which is out of date after a ``Propose``."""
@@ -177,7 +183,7 @@ class Formation:
 
     # --- decisions --------------------------------------------------------------------------------
 
-    def decide(self, own_view: View | None = None) -> Step:
+    def decide(self, own_view: ClusterView | None = None) -> Step:
         """Return the next step. ``own_view`` is this node's view, once it runs."""
         record = self._me.record
         if record is None:
@@ -192,7 +198,11 @@ class Formation:
     def _decide_unbound(self) -> Step:
         peers, cluster = self._placement.peers, self._placement.cluster
         for key, response in self._responses.items():
-            if response.record and self._epochs[key] == self.epoch and self._may_bind(response):
+            if (
+                response.record
+                and self._response_epochs[key] == self.epoch
+                and self._may_bind(response)
+            ):
                 return Bind(response.record)
         blockers = self._bootstrap_blockers()
         if cluster:
@@ -209,9 +219,9 @@ class Formation:
             )
         if not self.may_bootstrap:
             return Wait(f"every peer is empty, and {peers[0]} is about to form the cluster")
-        return Bind(self._new_record())
+        return Bind(self._new_bootstrap_record())
 
-    def _may_bind(self, response: Answer) -> bool:
+    def _may_bind(self, response: ProbeResponse) -> bool:
         """Whether a peer's cluster is ours, and not a stranger's at a reused address."""
         assert response.record is not None
         if self._placement.cluster:
@@ -241,19 +251,21 @@ class Formation:
                 blockers[url] = f"has another peer list: {','.join(response.peers)}"
         return blockers
 
-    def _new_record(self) -> Record:
+    def _new_bootstrap_record(self) -> BootstrapRecord:
         incarnations = {key: response.incarnation for key, response in self._responses.items()}
         incarnations[self._address] = self._me.incarnation
         initial_members = tuple(
             Member(node, incarnations[address(url)], Part.VOTER, url)
             for node, url in enumerate(self._placement.peers, 1)
         )
-        return Record(f"{self._rng.getrandbits(128):032x}", initial_members, self._settings)
+        return BootstrapRecord(
+            f"{self._rng.getrandbits(128):032x}", initial_members, self._settings
+        )
 
-    def _decide_bootstrap(self, record: Record, initial_member: Member) -> Step:
+    def _decide_bootstrap(self, record: BootstrapRecord, initial_member: Member) -> Step:
         # If two founders served and were then wiped, a third that had never stored the record
         # would form a second cluster with them.
-        unbound_reasons = self._unbound_reasons(
+        unbound_reasons = self._explain_unbound_members(
             each for each in record.founders if each != initial_member
         )
         if unbound_reasons and self._latest_configuration() is None:
@@ -263,7 +275,7 @@ class Formation:
             )
         return Install(initial_member, record.founders)
 
-    def _decide_join(self, record: Record) -> Step:
+    def _decide_join(self, record: BootstrapRecord) -> Step:
         latest = self._latest_configuration()
         if latest is not None and (member := self._find_own_member(latest.members)) is not None:
             return Install(member, latest.members)
@@ -277,14 +289,14 @@ class Formation:
                 f"no member of cluster {record.cluster} has the URL {self._placement.url}, so this"
                 " node was removed. To join as a new node, empty its data directory"
             )
-        if reason := self._url_conflict(view):
+        if reason := self._url_conflict_reason(view):
             return Wait(reason)
         node = view.configuration.next_node
         learner = Member(node, self._me.incarnation, Part.LEARNER, self._placement.url)
         new_config = plans.with_member(self._with_url_released(view.configuration), learner)
         return Propose(url, new_config, f"add this node as learner {node}")
 
-    def _decide_running(self, record: Record, own_view: View) -> Step:
+    def _decide_running(self, record: BootstrapRecord, own_view: ClusterView) -> Step:
         leader = self._find_leader()
         if leader is None:
             return self._wait_for_leader(record, self._latest_configuration(own_view))
@@ -300,7 +312,7 @@ class Formation:
             return Propose(url, plans.without_members(latest, replaced_nodes), text)
         if not me.url:
             # This disk was away, and a successor began to replace it.
-            if reason := self._url_conflict(view):
+            if reason := self._url_conflict_reason(view):
                 return Wait(reason)
             restored = [me._replace(url=self._placement.url)]
             return Propose(
@@ -314,7 +326,9 @@ class Formation:
             return Wait(f"configuration {latest.version} is not settled yet")
         return Done()
 
-    def _request_promotion(self, url: str, view: View, own_view: View, me: Member) -> Step:
+    def _request_promotion(
+        self, url: str, view: ClusterView, own_view: ClusterView, me: Member
+    ) -> Step:
         latest = view.configuration
         if me.node not in view.connected:
             return Wait(f"node {me.node} has no connection to the leader; the log gives the cause")
@@ -330,7 +344,7 @@ class Formation:
             return Wait(f"{error.reason}: run `paxos member promote {me.node}` with new quorums")
         return Propose(url, new_config, "promote this node to a voter")
 
-    def _wait_for_leader(self, record: Record, latest: Configuration | None) -> Wait:
+    def _wait_for_leader(self, record: BootstrapRecord, latest: Configuration | None) -> Wait:
         voters = [each for each in (latest.members if latest else record.founders) if each.part]
         reasons_by_url = {
             each.url or f"node {each.node}": reason
@@ -361,7 +375,7 @@ class Formation:
         members = (each._replace(url="") if each == holder else each for each in latest.members)
         return replace(latest, members=tuple(each for each in members if each.part or each.url))
 
-    def _url_conflict(self, leader: View) -> str:
+    def _url_conflict_reason(self, leader: ClusterView) -> str:
         """Keep two live processes from replacing each other. Safety does not depend on this."""
         url = self._placement.url
         if reason := self._unreachable_reason():
@@ -394,11 +408,11 @@ class Formation:
     def _probe_error(self, url: str) -> str:
         return self._errors.get(address(url), "no answer yet")
 
-    def _is_same_cluster(self, response: Answer) -> bool:
+    def _is_same_cluster(self, response: ProbeResponse) -> bool:
         local, remote = self._me.record, response.record
         return local is not None and remote is not None and local.cluster == remote.cluster
 
-    def _unbound_reasons(self, members: Iterable[Member]) -> dict[str, str]:
+    def _explain_unbound_members(self, members: Iterable[Member]) -> dict[str, str]:
         """Return why each member's URL is not bound to this node's cluster, if it is not."""
         reasons_by_url = {}
         for member in members:
@@ -417,24 +431,24 @@ class Formation:
     def _down_reason(self, member: Member) -> str:
         if not member.url:
             return "is being replaced"
-        if reasons_by_url := self._unbound_reasons([member]):
+        if reasons_by_url := self._explain_unbound_members([member]):
             return reasons_by_url[member.url]
         response = self._responses[address(member.url)]
         if response.incarnation != member.incarnation:
             return "has lost its data"
         return "" if response.view else "is starting"
 
-    def _peer_views(self) -> list[tuple[str, View]]:
+    def _peer_views(self) -> list[tuple[str, ClusterView]]:
         return [
             (a.url, a.view) for a in self._responses.values() if a.view and self._is_same_cluster(a)
         ]
 
-    def _latest_configuration(self, own_view: View | None = None) -> Configuration | None:
+    def _latest_configuration(self, own_view: ClusterView | None = None) -> Configuration | None:
         configurations = [view.configuration for _, view in self._peer_views()]
         configurations += [own_view.configuration] if own_view else []
         return max(configurations, key=lambda each: each.version, default=None)
 
-    def _find_leader(self) -> tuple[str, View] | None:
+    def _find_leader(self) -> tuple[str, ClusterView] | None:
         """Return the URL and view of a leader that knows the latest configuration."""
         latest = self._latest_configuration()
         for url, view in self._peer_views():

@@ -28,7 +28,7 @@ from paxos.errors import RequestFailed, RequestForbidden, RequestRefused
 from paxos.exception_groups import unwrap_groups
 from paxos.gateway.tls import GatewayTls, load_gateway_tls
 from paxos.gateway.wire import messages
-from paxos.gateway.wire.rpc import Call, Code, Handlers, Message, RpcError
+from paxos.gateway.wire.rpc import Call, Handlers, Message, RpcError, StatusCode
 from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import logger
 from paxos.net.peer_identity import Identity
@@ -226,13 +226,13 @@ class CallerRegistry:
 
     async def _authenticate(self, call: Call, request: Message) -> Message:
         if self.tls is None:
-            raise RpcError(Code.FAILED_PRECONDITION, AUTH_NOT_ENABLED)
+            raise RpcError(StatusCode.FAILED_PRECONDITION, AUTH_NOT_ENABLED)
         _verify_peer_identity(call)
         async with self._throttle_login(call):
             credential = _Credential(BEARER, hash_token(request.password))
-            name = await self._token_name(credential, "linearizable")
+            name = await self._look_up_token_name(credential, "linearizable")
             if not name or name != request.name:
-                raise RpcError(Code.INVALID_ARGUMENT, LOGIN_FAILED)
+                raise RpcError(StatusCode.INVALID_ARGUMENT, LOGIN_FAILED)
         # Any gateway can pass the token itself on, so no gateway has to remember this login.
         return messages.AuthenticateResponse(
             header=messages.ResponseHeader(), token=request.password
@@ -244,7 +244,7 @@ class CallerRegistry:
         if token:
             return _Credential(BEARER, hash_token(token))
         if identity is None:
-            raise RpcError(Code.INVALID_ARGUMENT, NO_CREDENTIALS)
+            raise RpcError(StatusCode.INVALID_ARGUMENT, NO_CREDENTIALS)
         return _Credential(IMPERSONATE, identity.proved_name)
 
     @asynccontextmanager
@@ -260,7 +260,7 @@ class CallerRegistry:
                 await trio.sleep(FAILED_LOGIN_DELAY_S)
                 raise
 
-    async def _token_name(self, credential: _Credential, level: LevelName) -> str:
+    async def _look_up_token_name(self, credential: _Credential, level: LevelName) -> str:
         """Return the name of a token, or "" if it is invalid."""
         query = "\t".join(credential).encode()
         return (await self.gateway_caller.client.read(ACCESS, query, level=level))[1].decode()
@@ -275,22 +275,22 @@ class CallerRegistry:
         """
         assert self.tls is not None
         if credential.kind == BEARER:
-            if name := await self._token_name(credential, level):
+            if name := await self._look_up_token_name(credential, level):
                 return name
-            denial = RpcError(Code.UNAUTHENTICATED, INVALID_TOKEN)
+            auth_error = RpcError(StatusCode.UNAUTHENTICATED, INVALID_TOKEN)
         elif fault := impersonation_error(self.tls.own, credential.value):
-            raise RpcError(Code.PERMISSION_DENIED, fault)
+            raise RpcError(StatusCode.PERMISSION_DENIED, fault)
         else:
             try:
                 await self.gateway_caller.client.read(
                     ACCESS, "\t".join(credential).encode(), level=level
                 )
             except RequestForbidden as error:
-                denial = RpcError(Code.PERMISSION_DENIED, error.reason)
+                auth_error = RpcError(StatusCode.PERMISSION_DENIED, error.reason)
             else:
                 return credential.value
         if level == "linearizable":
-            raise denial
+            raise auth_error
         return await self._check_credential(credential, "linearizable")
 
     # --- the table of identities ---
@@ -324,7 +324,7 @@ class CallerRegistry:
                 f"the gateway serves {IDENTITIES_MAX} identities, its limit: use another gateway"
             )
             self._warn("caller refused", reason)
-            raise RpcError(Code.RESOURCE_EXHAUSTED, reason)
+            raise RpcError(StatusCode.RESOURCE_EXHAUSTED, reason)
         self._entries.pop(min(idle)[1]).run_scope.cancel()
 
     async def _run_client(
@@ -384,5 +384,5 @@ def _verify_peer_identity(call: Call) -> Identity | None:
     """
     identity: Identity | None = call.connection.peer
     if identity is not None and identity.fault:
-        raise RpcError(Code.UNAUTHENTICATED, f"{identity}: {identity.fault}")
+        raise RpcError(StatusCode.UNAUTHENTICATED, f"{identity}: {identity.fault}")
     return identity

@@ -16,7 +16,7 @@ from paxos.gateway.callers import CallerRegistry
 from paxos.gateway.errors import NO_LEADER
 from paxos.gateway.leader_probe import LeaderProbe
 from paxos.gateway.wire import messages
-from paxos.gateway.wire.rpc import Call, Code, Handlers, Message, PageHandlers, RpcError
+from paxos.gateway.wire.rpc import Call, Handlers, Message, PageHandlers, RpcError, StatusCode
 
 ETCD_VERSION = "3.5.13"
 """The version reported to clients, which choose routes and features by it.
@@ -106,7 +106,7 @@ class ClusterService:
     async def _handle_alarm(self, call: Call, request: Message) -> Message:
         # A full quota needs no alarm: writes succeed again as soon as there is room.
         if request.action == messages.AlarmRequest.ACTIVATE:
-            raise RpcError(Code.UNIMPLEMENTED, "paxos: alarms cannot be activated")
+            raise RpcError(StatusCode.UNIMPLEMENTED, "paxos: alarms cannot be activated")
         async with self._callers.authenticate(call):
             return messages.AlarmResponse(header=self.header(0))
 

@@ -15,7 +15,7 @@ from paxos.errors import (
     RequestRefused,
     ResultTooLarge,
 )
-from paxos.gateway.wire.rpc import Code, RpcError
+from paxos.gateway.wire.rpc import RpcError, StatusCode
 from statemachines.common.requests import RequestInvalid
 from statemachines.edge_config.kv import types
 
@@ -29,40 +29,46 @@ LEASE_NOT_FOUND = "etcdserver: requested lease not found"
 PERMISSION_DENIED = "etcdserver: permission denied"
 
 # A text of None stands for the exception's own: etcd has no such error.
-_STATUS_BY_ERROR: dict[type[Exception], tuple[Code, str | None]] = {
+_STATUS_BY_ERROR: dict[type[Exception], tuple[StatusCode, str | None]] = {
     types.KeyCompacted: (
-        Code.OUT_OF_RANGE,
+        StatusCode.OUT_OF_RANGE,
         "etcdserver: mvcc: required revision has been compacted",
     ),
     types.FutureRevision: (
-        Code.OUT_OF_RANGE,
+        StatusCode.OUT_OF_RANGE,
         "etcdserver: mvcc: required revision is a future revision",
     ),
-    types.LeaseNotFound: (Code.NOT_FOUND, LEASE_NOT_FOUND),
-    types.LeaseExists: (Code.FAILED_PRECONDITION, "etcdserver: lease already exists"),
-    types.LeaseTooLong: (Code.OUT_OF_RANGE, "etcdserver: too large lease TTL"),
-    types.KeyMissing: (Code.INVALID_ARGUMENT, "etcdserver: key is not provided"),
-    types.KeyNotFound: (Code.INVALID_ARGUMENT, "etcdserver: key not found"),
-    types.DuplicateKey: (Code.INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request"),
+    types.LeaseNotFound: (StatusCode.NOT_FOUND, LEASE_NOT_FOUND),
+    types.LeaseExists: (StatusCode.FAILED_PRECONDITION, "etcdserver: lease already exists"),
+    types.LeaseTooLong: (StatusCode.OUT_OF_RANGE, "etcdserver: too large lease TTL"),
+    types.KeyMissing: (StatusCode.INVALID_ARGUMENT, "etcdserver: key is not provided"),
+    types.KeyNotFound: (StatusCode.INVALID_ARGUMENT, "etcdserver: key not found"),
+    types.DuplicateKey: (
+        StatusCode.INVALID_ARGUMENT,
+        "etcdserver: duplicate key given in txn request",
+    ),
     types.TooManyOperations: (
-        Code.INVALID_ARGUMENT,
+        StatusCode.INVALID_ARGUMENT,
         "etcdserver: too many operations in txn request",
     ),
-    types.RequestTooLarge: (Code.INVALID_ARGUMENT, "etcdserver: request is too large"),
-    types.ValueProvided: (Code.INVALID_ARGUMENT, "etcdserver: value is provided"),
-    types.LeaseProvided: (Code.INVALID_ARGUMENT, "etcdserver: lease is provided"),
-    types.QuotaExceeded: (Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded"),
-    types.ResponseTooLarge: (Code.RESOURCE_EXHAUSTED, None),
-    RequestForbidden: (Code.PERMISSION_DENIED, PERMISSION_DENIED),
-    RequestRefused: (Code.UNAVAILABLE, NO_LEADER),
-    OutcomeUnknown: (Code.UNAVAILABLE, TIMED_OUT),
+    types.RequestTooLarge: (StatusCode.INVALID_ARGUMENT, "etcdserver: request is too large"),
+    types.ValueProvided: (StatusCode.INVALID_ARGUMENT, "etcdserver: value is provided"),
+    types.LeaseProvided: (StatusCode.INVALID_ARGUMENT, "etcdserver: lease is provided"),
+    types.QuotaExceeded: (
+        StatusCode.RESOURCE_EXHAUSTED,
+        "etcdserver: mvcc: database space exceeded",
+    ),
+    types.ResponseTooLarge: (StatusCode.RESOURCE_EXHAUSTED, None),
+    RequestForbidden: (StatusCode.PERMISSION_DENIED, PERMISSION_DENIED),
+    RequestRefused: (StatusCode.UNAVAILABLE, NO_LEADER),
+    OutcomeUnknown: (StatusCode.UNAVAILABLE, TIMED_OUT),
     # A command that fails in these two ways was applied, so the code must not invite a retry.
-    ResultTooLarge: (Code.INTERNAL, None),
-    CommandCrashed: (Code.INTERNAL, None),
+    ResultTooLarge: (StatusCode.INTERNAL, None),
+    CommandCrashed: (StatusCode.INTERNAL, None),
     # Such as a write at an edge, or a cluster that needs `paxos upgrade`.
-    CommandFailed: (Code.FAILED_PRECONDITION, None),
-    RequestInvalid: (Code.INVALID_ARGUMENT, None),
-    PaxosError: (Code.INTERNAL, None),
+    CommandFailed: (StatusCode.FAILED_PRECONDITION, None),
+    RequestInvalid: (StatusCode.INVALID_ARGUMENT, None),
+    PaxosError: (StatusCode.INTERNAL, None),
 }
 
 

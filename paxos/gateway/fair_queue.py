@@ -40,8 +40,8 @@ class FairQueue:
         )
         self._last_success_at = -timeout_s
         self._arrival_counter = count()
-        self._heap: list[tuple[int, int, trio.Event]] = []  # a heap
-        self._sizes: dict[trio.Event, int] = {}  # of the writes that still wait
+        self._waiter_heap: list[tuple[int, int, trio.Event]] = []  # a heap
+        self._queued_write_sizes: dict[trio.Event, int] = {}  # of the writes that still wait
 
     async def run(self, call: Call, request: Message, write: Callable[[], Awaitable[T]]) -> T:
         """Call ``write`` when it is the turn of ``request``.
@@ -64,7 +64,7 @@ class FairQueue:
             if admit_event is None or admit_event.is_set():
                 self._release(size)
             else:
-                del self._sizes[admit_event]
+                del self._queued_write_sizes[admit_event]
 
     def _enqueue(self, call: Call, size: int) -> trio.Event:
         # A connection has two flows, because a program's locks share it with its bulk writes.
@@ -74,8 +74,8 @@ class FairQueue:
             trio.Event(),
         )
         state[flow] = max(state.get(flow, 0), self._virtual_time) + size
-        heappush(self._heap, (state[flow], next(self._arrival_counter), admit_event))
-        self._sizes[admit_event] = size
+        heappush(self._waiter_heap, (state[flow], next(self._arrival_counter), admit_event))
+        self._queued_write_sizes[admit_event] = size
         return admit_event
 
     async def _wait(self, admit_event: trio.Event) -> None:
@@ -89,8 +89,8 @@ class FairQueue:
 
     def _release(self, size: int) -> None:
         self._in_flight_bytes -= size
-        while self._heap and self._in_flight_bytes < WINDOW_BYTES:
-            self._virtual_time, _, admit_event = heappop(self._heap)
-            if admit_event in self._sizes:
-                self._in_flight_bytes += self._sizes.pop(admit_event)
+        while self._waiter_heap and self._in_flight_bytes < WINDOW_BYTES:
+            self._virtual_time, _, admit_event = heappop(self._waiter_heap)
+            if admit_event in self._queued_write_sizes:
+                self._in_flight_bytes += self._queued_write_sizes.pop(admit_event)
                 admit_event.set()

@@ -9,7 +9,7 @@ from paxos.gateway.callers import CallerRegistry
 from paxos.gateway.errors import PERMISSION_DENIED
 from paxos.gateway.fair_queue import FairQueue
 from paxos.gateway.wire import messages
-from paxos.gateway.wire.rpc import Call, Code, Handlers, Message, RpcError
+from paxos.gateway.wire.rpc import Call, Handlers, Message, RpcError, StatusCode
 from statemachines.edge_config.kv.types import (
     Compare,
     CompareResult,
@@ -48,7 +48,7 @@ def handlers(callers: CallerRegistry, header: HeaderFactory, writes: FairQueue) 
             if (request.key, request.range_end) != (b"health", b""):
                 raise
             # `etcdctl endpoint health` reads this key, and counts only this error as healthy.
-            raise RpcError(Code.PERMISSION_DENIED, PERMISSION_DENIED) from None
+            raise RpcError(StatusCode.PERMISSION_DENIED, PERMISSION_DENIED) from None
         return _range_response(result, header)
 
     async def put(call: Call, request: Message) -> Message:
@@ -110,7 +110,7 @@ def _decode_range(request: Message) -> Range:
     if not (
         0 <= request.sort_order < len(SortOrder) and 0 <= request.sort_target < len(SortTarget)
     ):
-        raise RpcError(Code.INVALID_ARGUMENT, "etcdserver: invalid sort option")
+        raise RpcError(StatusCode.INVALID_ARGUMENT, "etcdserver: invalid sort option")
     return Range(
         request.key,
         request.range_end,
@@ -154,7 +154,7 @@ def _decode_compare(request: Message) -> Compare:
     if not (
         0 <= request.target < len(_OPERAND_FIELDS) and 0 <= request.result < len(CompareResult)
     ):
-        raise RpcError(Code.INVALID_ARGUMENT, "paxos: unknown compare target or result")
+        raise RpcError(StatusCode.INVALID_ARGUMENT, "paxos: unknown compare target or result")
     operand = getattr(request, _OPERAND_FIELDS[request.target])  # zero if unset, as in etcd
     return Compare(request.key, request.range_end, request.target, request.result, operand)
 
@@ -217,6 +217,6 @@ def _operation_response(
         case DeleteResult():
             return messages.ResponseOp(response_delete_range=_delete_response(result, header))
         case TxnResult():
-            nested = _txn_response(result, header)
-            nested.header.Clear()  # as in etcd
-            return messages.ResponseOp(response_txn=nested)
+            nested_response = _txn_response(result, header)
+            nested_response.header.Clear()  # as in etcd
+            return messages.ResponseOp(response_txn=nested_response)

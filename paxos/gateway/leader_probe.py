@@ -11,7 +11,7 @@ import trio
 from paxos.client.client import Client
 from paxos.errors import ConnectionDenied, RequestFailed, RequestRefused
 from paxos.gateway.errors import NO_LEADER
-from paxos.gateway.wire.rpc import Code, RpcError
+from paxos.gateway.wire.rpc import RpcError, StatusCode
 from paxos.logging.setup import logger
 
 PROBE_INTERVAL_S = 0.5
@@ -29,7 +29,7 @@ class LeaderProbe:
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self._streams: set[trio.CancelScope] = set()
+        self._stream_cancel_scopes: set[trio.CancelScope] = set()
         self._log = logger()
         self._is_available = True
         self._is_denied = False
@@ -55,7 +55,7 @@ class LeaderProbe:
             ):  # no other probe succeeded
                 self._log.warning("the cluster is unavailable", why=error.reason)
                 self._is_available = False
-                for stream in self._streams:
+                for stream in self._stream_cancel_scopes:
                     stream.cancel()
             # A denial usually follows an outage, whose log line does not say that it is permanent.
             if isinstance(error, ConnectionDenied) and not self._is_denied:
@@ -94,10 +94,10 @@ class LeaderProbe:
         That error tells the client that nothing was applied, so the body must not write keys.
         """
         with trio.CancelScope() as stream:
-            self._streams.add(stream)
+            self._stream_cancel_scopes.add(stream)
             try:
                 yield
             finally:
-                self._streams.remove(stream)
+                self._stream_cancel_scopes.remove(stream)
         if stream.cancelled_caught:
-            raise RpcError(Code.UNAVAILABLE, NO_LEADER)
+            raise RpcError(StatusCode.UNAVAILABLE, NO_LEADER)

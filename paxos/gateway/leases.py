@@ -9,7 +9,7 @@ import trio
 from paxos.gateway.callers import CallerRegistry
 from paxos.gateway.kv import HeaderFactory
 from paxos.gateway.wire import messages
-from paxos.gateway.wire.rpc import Call, Handlers, Message, Send
+from paxos.gateway.wire.rpc import Call, Handlers, Message, SendResponse
 
 KEEP_ALIVES_MAX = 256
 """The most keep-alives of one stream that are in flight. Further ones wait under flow control.
@@ -31,7 +31,7 @@ def handlers(callers: CallerRegistry, header: HeaderFactory) -> Handlers:
             revision = await caller.kv.revoke(request.ID)
         return messages.LeaseRevokeResponse(header=header(revision))
 
-    async def keep_alive(call: Call, requests: AsyncIterator[Message], send: Send) -> None:
+    async def keep_alive(call: Call, requests: AsyncIterator[Message], send: SendResponse) -> None:
         capacity = trio.Semaphore(KEEP_ALIVES_MAX)
 
         async def renew(lease: int, previous_sent: trio.Event, sent: trio.Event) -> None:
@@ -53,11 +53,11 @@ def handlers(callers: CallerRegistry, header: HeaderFactory) -> Handlers:
 
     async def time_to_live(call: Call, request: Message) -> Message:
         async with callers.authenticate(call) as caller:
-            revision, ttl_s, granted_s, keys = await caller.kv.time_to_live(
+            revision, ttl_s, granted_ttl_s, keys = await caller.kv.time_to_live(
                 request.ID, keys=request.keys
             )
         return messages.LeaseTimeToLiveResponse(
-            header=header(revision), ID=request.ID, TTL=ttl_s, grantedTTL=granted_s, keys=keys
+            header=header(revision), ID=request.ID, TTL=ttl_s, grantedTTL=granted_ttl_s, keys=keys
         )
 
     async def leases(call: Call, _request: Message) -> Message:

@@ -16,7 +16,7 @@ from itertools import groupby
 import trio
 
 from paxos.errors import ConnectionDenied, RequestRefused
-from paxos.gateway.wire.rpc import Code, RpcError
+from paxos.gateway.wire.rpc import RpcError, StatusCode
 from statemachines.common.quota import ENTRY_OVERHEAD_BYTES
 from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.types import Event, KeyCompacted, KeyValue, Range
@@ -27,7 +27,7 @@ RETRY_DELAY_S = 0.5
 QUEUES_MAX = 16_000
 """The limit on the followed queues of one identity. Each uses one of its ``watches_max``."""
 
-OBSERVER_BYTES_MAX = 4 * 1024 * 1024
+OBSERVER_BACKLOG_BYTES_MAX = 4 * 1024 * 1024
 """The backlog at which an observer skips the oldest changes of the leader."""
 
 
@@ -110,30 +110,30 @@ class LeaderObserver:
 
     def __init__(self, shared: _SharedQueue) -> None:
         self._shared_queue = shared
-        self._leaders: deque[tuple[int, KeyValue]] = deque()
+        self._leader_backlog: deque[tuple[int, KeyValue]] = deque()
         self._backlog_bytes = 0
 
-    async def wait_loaded(self) -> None:
+    async def wait_until_loaded(self) -> None:
         """Wait until every later change is certain to be reported."""
         while not self._shared_queue.queue.revision:
             await self._shared_queue.wait_for_change()
 
     async def next_leader(self) -> tuple[int, KeyValue]:
         """Wait for a new leader or a proclamation, and return its revision and the leader."""
-        while not self._leaders:
+        while not self._leader_backlog:
             await self._shared_queue.wait_for_change()
         return self._pop()
 
     def add(self, revision: int, leader: KeyValue) -> None:
         """Queue a change."""
-        while self._backlog_bytes > OBSERVER_BYTES_MAX:
+        while self._backlog_bytes > OBSERVER_BACKLOG_BYTES_MAX:
             self._pop()
-        self._leaders.append((revision, leader))
+        self._leader_backlog.append((revision, leader))
         self._backlog_bytes += _entry_size(leader)
 
     def _pop(self) -> tuple[int, KeyValue]:
-        self._backlog_bytes -= _entry_size(self._leaders[0][1])
-        return self._leaders.popleft()
+        self._backlog_bytes -= _entry_size(self._leader_backlog[0][1])
+        return self._leader_backlog.popleft()
 
 
 def _entry_size(entry: KeyValue) -> int:
@@ -149,11 +149,11 @@ class _SharedQueue:
         self.observers: set[LeaderObserver] = set()
         self._leader: KeyValue | None = None
         self._changed = trio.lowlevel.ParkingLot()
-        self.follow_scope = trio.CancelScope()
+        self.cancel_scope = trio.CancelScope()
         self.error: Exception | None = None
 
     async def follow(self) -> None:
-        with self.follow_scope:
+        with self.cancel_scope:
             try:
                 while True:
                     for changed in await self.queue.advance():
@@ -247,7 +247,7 @@ class LockQueueRegistry:
         if shared is None or shared.error is not None:
             if self._queue_counts[kv] >= QUEUES_MAX:
                 raise RpcError(
-                    Code.RESOURCE_EXHAUSTED,
+                    StatusCode.RESOURCE_EXHAUSTED,
                     f"paxos: this gateway follows {QUEUES_MAX} locks and elections for the caller,"
                     " its limit: use another gateway",
                 )
@@ -258,7 +258,7 @@ class LockQueueRegistry:
 
     def _close_if_unused(self, kv: KvClient, name: bytes, shared: _SharedQueue) -> None:
         if not (shared.waiters or shared.observers):
-            shared.follow_scope.cancel()
+            shared.cancel_scope.cancel()
             self._queue_counts -= Counter([kv])
             if self._shared_queues.get((kv, name)) is shared:
                 del self._shared_queues[kv, name]

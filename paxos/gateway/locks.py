@@ -17,7 +17,7 @@ from paxos.gateway.kv import HeaderFactory, encode_key_value
 from paxos.gateway.lock_queue import RETRY_DELAY_S, LockQueueRegistry, key_range
 from paxos.gateway.watch_feeds import retry_read
 from paxos.gateway.wire import messages
-from paxos.gateway.wire.rpc import Call, Code, Handlers, Message, RpcError, Send
+from paxos.gateway.wire.rpc import Call, Handlers, Message, RpcError, SendResponse, StatusCode
 from paxos.logging.setup import logger
 from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.types import (
@@ -36,7 +36,7 @@ from statemachines.edge_config.kv.types import (
 DEFAULT_TTL_S = 60
 """The TTL of the lease that is granted for a request without one, as in etcd."""
 
-_CREATE, _MOD = CompareTarget.CREATE, CompareTarget.MOD
+_CREATE_REVISION, _MOD_REVISION = CompareTarget.CREATE, CompareTarget.MOD
 _EQUAL, _GREATER = CompareResult.EQUAL, CompareResult.GREATER
 
 
@@ -71,11 +71,13 @@ class _QueueEntry(NamedTuple):
         a later call, which has rewritten the key, or an earlier one, if the key is first.
         """
         delete = (DeleteRange(self.key),)
-        is_latest = Compare(self.key, b"", _MOD, _EQUAL, self.mod_revision)
+        is_unmodified = Compare(self.key, b"", _MOD_REVISION, _EQUAL, self.mod_revision)
         if self.create_revision == self.mod_revision:
-            return Txn((is_latest,), delete, ())
-        is_first = Compare(*key_range(self.name), _CREATE, _GREATER, self.create_revision - 1)
-        return Txn((is_latest,), (Txn((is_first,), (), delete),), ())
+            return Txn((is_unmodified,), delete, ())
+        is_first_in_queue = Compare(
+            *key_range(self.name), _CREATE_REVISION, _GREATER, self.create_revision - 1
+        )
+        return Txn((is_unmodified,), (Txn((is_first_in_queue,), (), delete),), ())
 
 
 class _LockService:
@@ -85,37 +87,37 @@ class _LockService:
         self, callers: CallerRegistry, header: HeaderFactory, nursery: trio.Nursery
     ) -> None:
         self._callers = callers
-        self._header = header
+        self._make_header = header
         self._nursery = nursery
         self._queues = LockQueueRegistry(nursery)
 
     async def lock(self, call: Call, request: Message) -> Message:
         entry, revision = await self._acquire(call, request, b"", "mutex")
-        return messages.LockResponse(header=self._header(revision), key=entry.key)
+        return messages.LockResponse(header=self._make_header(revision), key=entry.key)
 
     async def unlock(self, call: Call, request: Message) -> Message:
         async with self._callers.authenticate(call) as caller:
             result = await caller.kv.delete(DeleteRange(request.key))
-        return messages.UnlockResponse(header=self._header(result.revision))
+        return messages.UnlockResponse(header=self._make_header(result.revision))
 
     async def campaign(self, call: Call, request: Message) -> Message:
         entry, revision = await self._acquire(call, request, request.value, "election")
         leader = messages.LeaderKey(
             name=entry.name, key=entry.key, rev=entry.create_revision, lease=entry.lease
         )
-        return messages.CampaignResponse(header=self._header(revision), leader=leader)
+        return messages.CampaignResponse(header=self._make_header(revision), leader=leader)
 
     async def proclaim(self, call: Call, request: Message) -> Message:
         leader = _require_leader_key(request)
         put = Put(leader.key, request.value, ignore_lease=True)
-        exists = Compare(leader.key, b"", _CREATE, _GREATER, 0)
+        exists = Compare(leader.key, b"", _CREATE_REVISION, _GREATER, 0)
         async with self._callers.authenticate(call) as caller:
             result = await caller.kv.txn(
                 Txn((_compare_leader_revision(leader), exists), (put,), ())
             )
         if not result.succeeded:
-            raise RpcError(Code.UNKNOWN, "election: not leader")
-        return messages.ProclaimResponse(header=self._header(result.revision))
+            raise RpcError(StatusCode.UNKNOWN, "election: not leader")
+        return messages.ProclaimResponse(header=self._make_header(result.revision))
 
     async def resign(self, call: Call, request: Message) -> Message:
         leader = _require_leader_key(request)
@@ -123,30 +125,34 @@ class _LockService:
             result = await caller.kv.txn(
                 Txn((_compare_leader_revision(leader),), (DeleteRange(leader.key),), ())
             )
-        return messages.ResignResponse(header=self._header(result.revision))
+        return messages.ResignResponse(header=self._make_header(result.revision))
 
     async def leader(self, call: Call, request: Message) -> Message:
         async with self._callers.authenticate(call) as caller:
             result = await caller.kv.range(_oldest_key_query(request.name))
         if not result.kvs:
-            raise RpcError(Code.UNKNOWN, "election: no leader")
+            raise RpcError(StatusCode.UNKNOWN, "election: no leader")
         return messages.LeaderResponse(
-            header=self._header(result.revision), kv=encode_key_value(result.kvs[0])
+            header=self._make_header(result.revision), kv=encode_key_value(result.kvs[0])
         )
 
-    async def observe(self, call: Call, requests: AsyncIterator[Message], send: Send) -> None:
+    async def observe(
+        self, call: Call, requests: AsyncIterator[Message], send: SendResponse
+    ) -> None:
         request = await anext(requests, None)
         if request is None:
-            raise RpcError(Code.INVALID_ARGUMENT, "paxos: Observe needs a request with a name")
+            raise RpcError(
+                StatusCode.INVALID_ARGUMENT, "paxos: Observe needs a request with a name"
+            )
         async with self._callers.authenticate(call) as caller:
             with self._queues.observe(caller.kv, request.name) as observer:
-                await observer.wait_loaded()
+                await observer.wait_until_loaded()
                 # The shared copy may lag, and the first response must be current.
                 start = await retry_read(lambda: caller.kv.range(_oldest_key_query(request.name)))
                 revision, first, reported = start.revision, next(iter(start.kvs), None), None
                 while True:
                     if first is not None and first != reported and revision >= start.revision:
-                        reported, header = first, self._header(revision)
+                        reported, header = first, self._make_header(revision)
                         await send(
                             messages.LeaderResponse(header=header, kv=encode_key_value(first))
                         )
@@ -171,7 +177,7 @@ class _LockService:
                 await self._dequeue(call, caller.kv, entry)
                 raise
         if revision is None:
-            raise RpcError(Code.UNKNOWN, f"{kind}: session is expired")
+            raise RpcError(StatusCode.UNKNOWN, f"{kind}: session is expired")
         return entry, max(revision, entry.mod_revision)
 
     async def _dequeue(self, call: Call, kv: KvClient, entry: _QueueEntry) -> None:
@@ -211,7 +217,7 @@ async def _enqueue(kv: KvClient, name: bytes, lease: int, value: bytes) -> _Queu
     try:
         result = await kv.put(Put(key, value, lease=lease, prev_kv=True))
     except LeaseNotFound:
-        raise RpcError(Code.UNKNOWN, LEASE_NOT_FOUND) from None
+        raise RpcError(StatusCode.UNKNOWN, LEASE_NOT_FOUND) from None
     create_revision = result.revision if result.prev_kv is None else result.prev_kv.create_revision
     return _QueueEntry(name, key, lease, create_revision, result.revision)
 
@@ -224,9 +230,9 @@ def _oldest_key_query(name: bytes) -> Range:
 
 def _require_leader_key(request: Message) -> Message:
     if not request.HasField("leader"):
-        raise RpcError(Code.UNKNOWN, '"leader" field must be provided')
+        raise RpcError(StatusCode.UNKNOWN, '"leader" field must be provided')
     return request.leader
 
 
 def _compare_leader_revision(leader: Message) -> Compare:
-    return Compare(leader.key, b"", _CREATE, _EQUAL, leader.rev)
+    return Compare(leader.key, b"", _CREATE_REVISION, _EQUAL, leader.rev)

@@ -22,7 +22,7 @@ from paxos.gateway.cluster import ClusterService
 from paxos.gateway.errors import NO_LEADER, to_rpc_error
 from paxos.gateway.fair_queue import FairQueue
 from paxos.gateway.leader_probe import LeaderProbe
-from paxos.gateway.wire.rpc import Call, Code, Message, RpcError, StreamHandler, UnaryHandler
+from paxos.gateway.wire.rpc import Call, Message, RpcError, StatusCode, StreamHandler, UnaryHandler
 from paxos.gateway.wire.server import Limits, serve
 from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import logger
@@ -151,7 +151,7 @@ class _Interceptor:
             if call.metadata.get("hasleader") != "true":
                 return await handler(call, *arguments)
             if not await self._leader.has_leader():
-                raise RpcError(Code.UNAVAILABLE, NO_LEADER)
+                raise RpcError(StatusCode.UNAVAILABLE, NO_LEADER)
             # A unary call is only checked before it starts, because it may be a write.
             is_stream = len(arguments) > 1
             with self._leader.require_leader() if is_stream else nullcontext():

@@ -183,8 +183,12 @@ class _WatchStream:
         self.barrier = revision = max(revision, self.backlog.max_revision)
         started = await _advance_watches(self._watches.values(), revision)
         # A client resumes from the reported revision, which must not precede a watch's start.
-        is_broadcast = all(watch.base_revision <= revision for watch in self._watches.values())
-        for watch_id in [NO_WATCH_ID] if is_broadcast else [watch.id for watch in started]:
+        can_broadcast_progress = all(
+            watch.base_revision <= revision for watch in self._watches.values()
+        )
+        for watch_id in (
+            [NO_WATCH_ID] if can_broadcast_progress else [watch.id for watch in started]
+        ):
             self.backlog.add_progress(revision, watch_id)
         self.barrier = None
         self._barrier_released.set()
@@ -194,7 +198,7 @@ class _WatchStream:
         while True:
             await trio.sleep(PROGRESS_INTERVAL_S)
             await self.backlog.wait_for_capacity()
-            idle = [watch for watch in self._watches.values() if watch.pop_progress_due()]
+            idle = [watch for watch in self._watches.values() if watch.consume_progress_due()]
             if idle:
                 synced_watches = await _advance_watches(idle, await self.current_revision())
                 for watch in (
@@ -240,7 +244,7 @@ class _Watch:
         start: int = request.start_revision
         self.base_revision = max(start - 1, 0) if start else revision
         self._stream = stream
-        self._keys = keys
+        self._key_range = keys
         self._options = WatchOptions(watch_id, request.prev_kv, request.fragment)
         self._filters = frozenset(request.filters)
         self._wants_progress: bool = request.progress_notify
@@ -264,21 +268,21 @@ class _Watch:
         """Queue events until the watch ends. ``revision`` is a recent revision of the store."""
         with self._run_scope:
             while True:
-                async with self._stream.feeds.acquire(self._keys, revision) as feed:
+                async with self._stream.feeds.acquire(self._key_range, revision) as feed:
                     error = await self._follow(feed)
                 if not isinstance(error, (KeyCompacted, *READ_DENIED_ERRORS)):
                     raise error
                 # The feed may be wider than this watch, or further behind. Only a query for this
                 # watch's own range and position shows whether the error applies to it.
                 await trio.sleep(RETRY_DELAY_S)
-                revision = await self._stream.current_revision(self._keys)
+                revision = await self._stream.current_revision(self._key_range)
 
     def end(self) -> None:
         """Stop the watch. It queues no further event."""
         self._run_scope.cancel()
         self._unsubscribe()
 
-    def pop_progress_due(self) -> bool:
+    def consume_progress_due(self) -> bool:
         """Return whether a periodic progress notification is due, and start a new interval."""
         was_idle, self._is_idle = self._is_idle, True
         return was_idle and self._wants_progress
@@ -305,14 +309,14 @@ class _Watch:
         is_complete = True
         if barrier is not None and events and events[-1].kv.mod_revision > barrier:
             through, is_complete = barrier, False
-        matching = [
+        matching_events = [
             event
             for event in events
             if self._position < event.kv.mod_revision <= through
             and (_FILTER_NO_DELETE if event.deleted else _FILTER_NO_PUT) not in self._filters
         ]
-        if matching:
-            self._stream.backlog.add_events(matching, self._options)
+        if matching_events:
+            self._stream.backlog.add_events(matching_events, self._options)
             self._is_idle = False
         self._position = max(self._position, through)
         return is_complete
@@ -329,7 +333,7 @@ class _Watch:
                 await self._catch_up()
                 continue
             if not self.has_ended:
-                feed.subscribe(self._keys, self)
+                feed.subscribe(self._key_range, self)
                 self._feed = feed
                 self._changed.unpark_all()
             try:
@@ -343,12 +347,12 @@ class _Watch:
         await stream.wait_for_barrier(self._position)
         async with stream.catch_up_lock:
             await stream.backlog.wait_for_capacity()
-            changes = await fetch_changes(stream.kv, self._keys, self._position)
+            changes = await fetch_changes(stream.kv, self._key_range, self._position)
         if not self.has_ended:
             self.deliver(changes.events, changes.through)
             self._changed.unpark_all()
 
     def _unsubscribe(self) -> None:
         if self._feed is not None:
-            self._feed.unsubscribe(self._keys, self)
+            self._feed.unsubscribe(self._key_range, self)
         self.on_dropped(self.position)

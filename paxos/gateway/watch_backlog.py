@@ -22,7 +22,7 @@ RESPONSE_BYTES_MAX: Final = 1024 * 1024
 UNMERGED_REVISIONS_MAX: Final = 8
 """A batch of up to this many revisions gets one response per revision, like etcd's live events."""
 
-_OVERHEAD_BYTES = 256  # an upper bound on the framing of an event, and roughly its memory
+_EVENT_OVERHEAD_BYTES = 256  # an upper bound on the framing of an event, and roughly its memory
 
 
 class WatchOptions(NamedTuple):
@@ -42,7 +42,7 @@ class Backlog:
 
     def __init__(self, header: HeaderFactory) -> None:
         self.max_revision = 0
-        self._header = header
+        self._make_header = header
         self._entries: deque[tuple[Iterable[messages.WatchResponse], int]] = deque()
         self._queued_bytes = 0
         self._send_waiters = trio.lowlevel.ParkingLot()
@@ -60,8 +60,8 @@ class Backlog:
 
     def add_control_response(self, revision: int, response: messages.WatchResponse) -> None:
         """Queue a response without events."""
-        response.header.CopyFrom(self._header(revision))
-        self._add((response,), _OVERHEAD_BYTES)
+        response.header.CopyFrom(self._make_header(revision))
+        self._add((response,), _EVENT_OVERHEAD_BYTES)
 
     def add_progress(self, revision: int, watch_id: int) -> None:
         """Queue a progress notification: a promise that no event up to ``revision`` follows."""
@@ -100,7 +100,7 @@ class Backlog:
             revisions = list(_merge_groups(revisions, options))
         for batch in revisions:
             # Some clients resume after the header's revision, so it must not pass the events.
-            header = self._header(batch[-1].kv.mod_revision)
+            header = self._make_header(batch[-1].kv.mod_revision)
             parts = (
                 list(_merge_groups(([each] for each in batch), options))
                 if options.fragment
@@ -130,7 +130,7 @@ def _merge_groups(groups: Iterable[list[Event]], options: WatchOptions) -> Itera
 
 
 def _events_size(events: Sequence[Event], *, prev_kv: bool) -> int:
-    size = _OVERHEAD_BYTES * len(events)
+    size = _EVENT_OVERHEAD_BYTES * len(events)
     for event in events:
         size += len(event.kv.key) + len(event.kv.value)
         if prev_kv and event.prev_kv is not None:

@@ -31,7 +31,7 @@ from statemachines.edge_config.kv.types import (
     Txn,
 )
 
-NARROW_FEEDS_MAX: Final = 32
+EXACT_RANGE_FEEDS_MAX: Final = 32
 """The number of feeds from which a caller's new feeds cover whole paths."""
 
 RETRY_DELAY_S: Final = 0.25
@@ -181,7 +181,7 @@ class FeedPool:
         if feed is None:
             feed_range = (
                 keys
-                if len(self._feeds) < NARROW_FEEDS_MAX
+                if len(self._feeds) < EXACT_RANGE_FEEDS_MAX
                 else await self._widest_readable_range(keys)
             )
             feed = self._find(keys) or self._open(
@@ -199,7 +199,8 @@ class FeedPool:
 
     def _find(self, keys: KeyRange) -> Feed | None:
         candidates = map(
-            self._feeds.get, [(keys, False), *((each, True) for each in keys.parents())]
+            self._feeds.get,
+            [(keys, False), *((each, True) for each in keys.enclosing_prefix_ranges())],
         )
         return next((feed for feed in candidates if feed and feed.error is None), None)
 
@@ -211,7 +212,7 @@ class FeedPool:
         return feed
 
     async def _widest_readable_range(self, keys: KeyRange) -> KeyRange:
-        for parent in keys.parents():
+        for parent in keys.enclosing_prefix_ranges():
             try:
                 await retry_read(partial(current_revision, self._kv, parent))
             except READ_DENIED_ERRORS:

@@ -39,7 +39,7 @@ class KeyRange(NamedTuple):
             return key == self.key
         return self.key <= key and (self.end == UNBOUNDED_END or key < self.end)
 
-    def parents(self) -> Iterator[KeyRange]:
+    def enclosing_prefix_ranges(self) -> Iterator[KeyRange]:
         """Yield the ranges of the paths that contain this range, widest first."""
         length = 0
         for _ in range(PREFIX_DEPTH_MAX):
@@ -60,7 +60,7 @@ class RangeIndex(Generic[T]):
         self._items: dict[KeyRange, dict[T, None]] = {}
         self._prefixes: dict[bytes, KeyRange] = {}
         self._prefix_lengths: Counter[int] = Counter()  # the number of those prefixes, by length
-        self._other_ranges: dict[KeyRange, None] = {}  # neither a single key nor a prefix
+        self._non_prefix_ranges: dict[KeyRange, None] = {}  # neither a single key nor a prefix
 
     def __iter__(self) -> Iterator[tuple[KeyRange, T]]:
         return ((keys, item) for keys, items in self._items.items() for item in items)
@@ -73,7 +73,7 @@ class RangeIndex(Generic[T]):
                 self._prefixes[keys.key] = keys
                 self._prefix_lengths[len(keys.key)] += 1
             elif keys.end:
-                self._other_ranges[keys] = None
+                self._non_prefix_ranges[keys] = None
         self._items[keys][item] = None
 
     def remove(self, keys: KeyRange, item: T) -> None:
@@ -82,7 +82,7 @@ class RangeIndex(Generic[T]):
         if self._items[keys]:
             return
         del self._items[keys]
-        self._other_ranges.pop(keys, None)
+        self._non_prefix_ranges.pop(keys, None)
         if self._prefixes.get(keys.key) == keys:
             del self._prefixes[keys.key]
             self._prefix_lengths[len(keys.key)] -= 1
@@ -91,12 +91,12 @@ class RangeIndex(Generic[T]):
 
     def ranges_containing(self, key: bytes) -> Iterator[KeyRange]:
         """Yield each range in the index that contains ``key``."""
-        if (single := KeyRange(key, b"")) in self._items:
-            yield single
+        if (single_key_range := KeyRange(key, b"")) in self._items:
+            yield single_key_range
         for length in self._prefix_lengths:
             if length <= len(key) and (match := self._prefixes.get(key[:length])):
                 yield match
-        yield from (keys for keys in self._other_ranges if keys.contains(key))
+        yield from (keys for keys in self._non_prefix_ranges if keys.contains(key))
 
     def items_for_range(self, keys: KeyRange) -> Iterator[T]:
         """Yield the items that were added with exactly this range."""

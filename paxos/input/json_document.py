@@ -127,8 +127,12 @@ def json_text(document: object) -> str:
     if isinstance(document, ExactNumber):
         return document.text
     if isinstance(document, dict | list):
-        json.dumps(document)  # rejects circular references, on which _iter_levels would never end
-        if any(isinstance(each, ExactNumber) for level in _iter_levels(document) for each in level):
+        json.dumps(document)  # rejects circular references, whose nesting never ends
+        if any(
+            isinstance(each, ExactNumber)
+            for level in _iter_nesting_levels(document)
+            for each in level
+        ):
             return _encode_exact_numbers(document)
     return _encode_compact(document)
 
@@ -139,7 +143,7 @@ _encode_compact = json.JSONEncoder(
 ).encode
 
 
-class _Fragment(str):
+class _SerializedFragment(str):
     """A fragment of output that is already serialized."""
 
     __slots__ = ()
@@ -150,19 +154,24 @@ def _encode_exact_numbers(document: object) -> str:
     pending = [document]
     while pending:
         match pending.pop():
-            case _Fragment() as piece:
+            case _SerializedFragment() as piece:
                 pieces.append(piece)
             case ExactNumber() as number:
                 pieces.append(number.text)
             case dict() as members:
-                parts: list[object] = [_Fragment("{")]
+                parts: list[object] = [_SerializedFragment("{")]
                 for name in sorted(members):
                     comma = "," if len(parts) > 1 else ""
-                    parts += [_Fragment(f"{comma}{_encode_compact(str(name))}:"), members[name]]
-                pending += reversed([*parts, _Fragment("}")])
+                    parts += [
+                        _SerializedFragment(f"{comma}{_encode_compact(str(name))}:"),
+                        members[name],
+                    ]
+                pending += reversed([*parts, _SerializedFragment("}")])
             case list() as items:
-                parts = [part for item in items for part in (_Fragment(","), item)]
-                pending += reversed([_Fragment("["), *parts[1:], _Fragment("]")])
+                parts = [part for item in items for part in (_SerializedFragment(","), item)]
+                pending += reversed(
+                    [_SerializedFragment("["), *parts[1:], _SerializedFragment("]")]
+                )
             case other:
                 pieces.append(_encode_compact(other))
     return "".join(pieces)
@@ -217,21 +226,21 @@ def _parse_document(text: str, start: int) -> tuple[Any, int]:
 
 def check_depth(document: object) -> None:
     """Raise ``InputInvalid`` if a document is nested deeper than ``DEPTH_MAX`` levels."""
-    for depth, _ in enumerate(_iter_levels(document)):
+    for depth, _ in enumerate(_iter_nesting_levels(document)):
         if depth > DEPTH_MAX:
             raise depth_error()
 
 
-def _iter_levels(document: object) -> Iterator[list[Any]]:
+def _iter_nesting_levels(document: object) -> Iterator[list[Any]]:
     """Yield the values at each nesting level, breadth first."""
     level = [document]
     while level:
         yield level
         level = [
-            inner
-            for outer in level
-            if isinstance(outer, dict | list)
-            for inner in (outer.values() if isinstance(outer, dict) else outer)
+            child
+            for container in level
+            if isinstance(container, dict | list)
+            for child in (container.values() if isinstance(container, dict) else container)
         ]
 
 

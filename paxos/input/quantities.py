@@ -112,14 +112,14 @@ def parse_duration(text: str) -> int:
         QuantityInvalid: The text is neither a number of seconds nor a sequence of numbers with
             units, is more precise than a microsecond, or is too large.
     """
-    precision_error = f"{text!r} is finer than a microsecond"
+    too_precise_message = f"{text!r} is finer than a microsecond"
     if len(text) <= _DIGITS_MAX:
         if _SECONDS_PATTERN.fullmatch(text):
-            return _scale_exactly(text, MICRO, precision_error)
+            return _scale_exactly(text, MICRO, too_precise_message)
         parts = list(_DURATION_PATTERN.finditer(text))
         if parts and "".join(part[0] for part in parts) == text:
             total = sum(
-                _scale_exactly(part[1], _MICROS_PER_UNIT[part[2]], precision_error)
+                _scale_exactly(part[1], _MICROS_PER_UNIT[part[2]], too_precise_message)
                 for part in parts
             )
             return _check_range(total, text)
@@ -225,14 +225,14 @@ def timestamp_text(micros: int) -> str:
     return timestamp.isoformat().replace("+00:00", "Z")
 
 
-def _scale_exactly(number: str, scale: int, precision_error: str) -> int:
+def _scale_exactly(number: str, scale: int, too_precise_message: str) -> int:
     try:
         # Decimal multiplication would round to 28 digits.
         value = Fraction(Decimal(number)) * scale
     except InvalidOperation:
         raise QuantityInvalid(f"{number!r} is not a number") from None
     if value != int(value):
-        raise QuantityInvalid(precision_error)
+        raise QuantityInvalid(too_precise_message)
     return _check_range(int(value), number)
 
 

@@ -33,7 +33,7 @@ def format_bytes(data: bytes) -> str:
     )
 
 
-def format_pair(left: bytes, right: bytes) -> tuple[str, str]:
+def format_differing_bytes(left: bytes, right: bytes) -> tuple[str, str]:
     """Format two different byte strings so that the difference is visible."""
     formatted = format_bytes(left), format_bytes(right)
     if formatted[0] != formatted[1]:

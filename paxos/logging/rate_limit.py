@@ -29,7 +29,9 @@ class LogRateLimiter:
 
     def __init__(self, log: NodeLog) -> None:
         self._log = log
-        self._counts: dict[tuple[str, str], tuple[float, int]] = {}  # interval start, and count
+        self._suppressed_counts: dict[
+            tuple[str, str], tuple[float, int]
+        ] = {}  # interval start, and count
 
     def warn(self, event: str, why: str, now: float, **fields: object) -> None:
         """Log a warning, or only count it if the same one was logged recently.
@@ -41,23 +43,26 @@ class LogRateLimiter:
             fields: Additional fields for the first occurrence.
         """
         key = (event, why)
-        if key not in self._counts and len(self._counts) >= DISTINCT_WARNINGS_MAX:
+        if (
+            key not in self._suppressed_counts
+            and len(self._suppressed_counts) >= DISTINCT_WARNINGS_MAX
+        ):
             key = _OVERFLOW_KEY
-        entry = self._counts.get(key)
+        entry = self._suppressed_counts.get(key)
         if entry is None:
-            self._counts[key] = (now, 0)
+            self._suppressed_counts[key] = (now, 0)
             self._log.warning(event, why=why, **fields)
         else:
-            self._counts[key] = (entry[0], entry[1] + 1)
+            self._suppressed_counts[key] = (entry[0], entry[1] + 1)
 
     def flush(self, now: float) -> None:
         """Log the summaries that are due. Call this periodically."""
-        for key, (since, count) in list(self._counts.items()):
+        for key, (since, count) in list(self._suppressed_counts.items()):
             if now - since < INTERVAL_S:
                 continue
             if count:
-                self._counts[key] = (now, 0)
+                self._suppressed_counts[key] = (now, 0)
                 event, why = key
                 self._log.warning(event, why=why, more=count, within_s=round(now - since))
             else:
-                del self._counts[key]
+                del self._suppressed_counts[key]

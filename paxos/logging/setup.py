@@ -163,8 +163,8 @@ _STDLIB_LOGGER.addFilter(_should_emit)
 def _render_text(_logger: object, _method: str, event: MutableMapping[str, Any]) -> str:
     """Format an event as one line, such as ``leader changed: node=1``, and then any traceback."""
     text = escape(str(event.pop("event")))
-    blocks = [
+    multiline_values = [
         escape_multiline(str(event.pop(name))) for name in sorted(_MULTILINE_FIELDS & event.keys())
     ]
     fields = " ".join(f"{name}={escape(str(each))}" for name, each in event.items())
-    return "\n".join([f"{text}: {fields}", *blocks])
+    return "\n".join([f"{text}: {fields}", *multiline_values])

@@ -26,7 +26,7 @@ from paxos import connect
 from paxos.core.state_machine import StateMachine
 from paxos.errors import NoReplicaReachable, RequestFailed, RequestRefused
 from paxos.fleet.sites import STATES_BY_SEVERITY as SITE_STATES
-from paxos.fleet.sites import SiteStatusReader, site_fields
+from paxos.fleet.sites import SiteStatusReader, site_to_json
 from paxos.monitoring.http import Page
 from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose
 from paxos.operations.live import LiveCluster
@@ -53,7 +53,7 @@ CACHE_TTL_S = 1.0
 SITES_TTL_S = 10.0
 """Minimum time for which the fleet's sites are cached. Reading them scans all keys."""
 
-SCAN_TTL_FACTOR = 50
+TTL_TO_SCAN_TIME_RATIO = 50
 """The sites stay cached for at least this many times the duration of the last scan."""
 
 SITES_MAX = 100
@@ -95,7 +95,7 @@ class Dashboard:
         self._lock = trio.Lock()
         self._cached_document = b""
         self._expires_at = 0.0
-        self._fleets: dict[str, _FleetCache] = {}
+        self._fleet_caches: dict[str, _FleetCache] = {}
 
     async def page(self) -> Page:
         """Return the HTML page, whose script polls the JSON document."""
@@ -165,7 +165,7 @@ class Dashboard:
                 if isinstance(machine, EdgeConfig):
                     stats = await EdgeConfigClient(self._client, name).stats("local")
                     configurations[name] = {"keys": stats.keys, "revision": stats.revision}
-                    fleet = self._fleets.setdefault(name, _FleetCache(self._client, name))
+                    fleet = self._fleet_caches.setdefault(name, _FleetCache(self._client, name))
                     if sites := await fleet.document():
                         fleets[name] = sites
                 elif isinstance(machine, TaskLog):
@@ -188,7 +188,7 @@ class _FleetCache:
 
     def __init__(self, client: Client, machine: str) -> None:
         # Process the keys in a thread, so that a large store does not stall the node.
-        self._sites = SiteStatusReader(client, machine, "local", trio.to_thread.run_sync)
+        self._site_reader = SiteStatusReader(client, machine, "local", trio.to_thread.run_sync)
         self._cached_document: dict[str, Any] = {}
         self._expires_at = 0.0
 
@@ -196,13 +196,13 @@ class _FleetCache:
         """Return the site counts by state and the sites to show. Empty if there are no sites."""
         if trio.current_time() >= self._expires_at:
             start = trio.current_time()
-            sites = await self._sites.read()
+            sites = await self._site_reader.read()
             counts = Counter(site.state for site in sites)
             states = {state: counts[state] for state in SITE_STATES if counts[state]}
-            rows = [site_fields(site) for site in sites[:SITES_MAX]]
+            rows = [site_to_json(site) for site in sites[:SITES_MAX]]
             self._cached_document = {"states": states, "sites": rows} if sites else {}
             now = trio.current_time()
-            self._expires_at = now + max(SITES_TTL_S, SCAN_TTL_FACTOR * (now - start))
+            self._expires_at = now + max(SITES_TTL_S, TTL_TO_SCAN_TIME_RATIO * (now - start))
         return self._cached_document
 
 

@@ -45,10 +45,10 @@ class NodeEndpoints:
         wait_reason: Callable[[], str] = lambda: "",
         backlogs: Callable[[], Backlogs] = dict,
     ) -> None:
-        self._wait_reason = wait_reason
-        self._backlogs = backlogs
+        self._get_wait_reason = wait_reason
+        self._get_backlogs = backlogs
         self._get_metrics = get_metrics
-        self._metrics = metrics
+        self._collector = metrics
         self._limiter = trio.CapacityLimiter(1)
 
     async def health(self) -> Page:
@@ -58,31 +58,33 @@ class NodeEndpoints:
 
     async def readiness(self) -> Page:
         """Readiness probe: return 200 if the node can serve clients, else 503 with the reason."""
-        reason = self._wait_reason() or not_ready_reason(self._get_metrics())
+        reason = self._get_wait_reason() or not_ready_reason(self._get_metrics())
         return Page(503, f"{reason}\n".encode()) if reason else Page(200, b"ready\n")
 
     async def metrics(self) -> Page:
         """Return the metrics in the Prometheus text format."""
-        if self._metrics is None:
+        if self._collector is None:
             return Page(501, f"{NO_PROMETHEUS_MESSAGE}\n".encode())
         text = await trio.to_thread.run_sync(
-            self._metrics.text,
+            self._collector.text,
             self._get_metrics(),
-            self._backlogs(),
+            self._get_backlogs(),
             abandon_on_cancel=True,  # a hung disk blocks at most one thread
             limiter=self._limiter,
         )
-        return Page(200, text, self._metrics.kind)
+        return Page(200, text, self._collector.kind)
 
 
 def _format_edge_status(edge: Mapping[str, Any]) -> str:
-    down = f"down ({edge['trouble']['cause'] if edge['trouble'] else 'connecting'})"
-    refused = f" (refused: {edge['upload_trouble']['cause']})" if edge["upload_trouble"] else ""
+    uplink_down_text = f"down ({edge['trouble']['cause'] if edge['trouble'] else 'connecting'})"
+    upload_refused_text = (
+        f" (refused: {edge['upload_trouble']['cause']})" if edge["upload_trouble"] else ""
+    )
     staleness = "unknown" if edge["age_s"] is None else f"{edge['age_s']:.1f} s"
     return (
-        f"uplink: {'up' if edge['connected'] else down}\n"
+        f"uplink: {'up' if edge['connected'] else uplink_down_text}\n"
         f"staleness: {staleness}\n"
-        f"pending writes: {edge['pending_writes']}{refused}\n"
+        f"pending writes: {edge['pending_writes']}{upload_refused_text}\n"
     )
 
 
@@ -123,7 +125,7 @@ async def serve_endpoints(
         TransportError: Listening on the address failed.
     """
     log = logger(node=node)
-    metrics = _metrics_or_none(directory)
+    metrics = _try_create_collector(directory)
     if metrics is None:
         log.warning("no metrics", why=NO_PROMETHEUS_MESSAGE)
     pages = NodeEndpoints(get_metrics, metrics, wait_reason, cluster.backlogs)
@@ -171,7 +173,7 @@ async def _listen(server: HttpServer, address: str, log: NodeLog) -> AsyncIterat
             nursery.cancel_scope.cancel()
 
 
-def _metrics_or_none(directory: Path | None) -> PrometheusCollector | None:
+def _try_create_collector(directory: Path | None) -> PrometheusCollector | None:
     try:
         from paxos.monitoring.metrics import PrometheusCollector
     except ModuleNotFoundError as error:

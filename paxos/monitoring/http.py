@@ -25,7 +25,7 @@ REQUEST_BYTES_MAX = 16 * 1024
 TIMEOUT_S = 5.0
 """Maximum lifetime of a connection. It is below Prometheus's default scrape timeout of 10 s."""
 
-READ_BYTES = 4096
+READ_CHUNK_BYTES = 4096
 
 
 class Page(NamedTuple):
@@ -124,7 +124,7 @@ async def _next_request(stream: trio.SocketStream, http: h11.Connection) -> h11.
     while True:
         event = http.next_event()
         if event is h11.NEED_DATA:
-            http.receive_data(await stream.receive_some(READ_BYTES))
+            http.receive_data(await stream.receive_some(READ_CHUNK_BYTES))
         else:
             return event if isinstance(event, h11.Request) else None
 
@@ -135,6 +135,6 @@ async def _drain_before_close(stream: trio.SocketStream) -> None:
     Closing a socket that has unread input could make the client lose the response.
     """
     await stream.send_eof()
-    for _ in range(REQUEST_BYTES_MAX // READ_BYTES):
-        if not await stream.receive_some(READ_BYTES):
+    for _ in range(REQUEST_BYTES_MAX // READ_CHUNK_BYTES):
+        if not await stream.receive_some(READ_CHUNK_BYTES):
             return

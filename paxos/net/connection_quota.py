@@ -23,14 +23,14 @@ class ConnectionQuota(Generic[Holder]):
     def __init__(self, count: int) -> None:
         self._limit = count
         self._group_by_holder: dict[Holder, str] = {}
-        self._holders: dict[str, dict[Holder, None]] = {}  # by party, oldest first
+        self._holders_by_group: dict[str, dict[Holder, None]] = {}  # by party, oldest first
 
     def __len__(self) -> int:
         return len(self._group_by_holder)
 
     def group_size(self, group: str) -> int:
         """Return the number of slots held by the connections of one address or client name."""
-        return len(self._holders.get(group, ()))
+        return len(self._holders_by_group.get(group, ()))
 
     def acquire(self, holder: Holder, group: str) -> Holder | None:
         """Give a slot to the connection ``holder``, which belongs to the group ``group``.
@@ -40,10 +40,10 @@ class ConnectionQuota(Generic[Holder]):
                 group. Otherwise None.
         """
         self._group_by_holder[holder] = group
-        self._holders.setdefault(group, {})[holder] = None
+        self._holders_by_group.setdefault(group, {})[holder] = None
         if len(self._group_by_holder) <= self._limit:
             return None
-        largest = max(self._holders.values(), key=len)
+        largest = max(self._holders_by_group.values(), key=len)
         evicted = next(iter(largest))
         self.release(evicted)
         return evicted
@@ -52,10 +52,10 @@ class ConnectionQuota(Generic[Holder]):
         """Release the holder's slot, if it has one."""
         group = self._group_by_holder.pop(holder, None)
         if group is not None:
-            holders = self._holders[group]
+            holders = self._holders_by_group[group]
             del holders[holder]
             if not holders:
-                del self._holders[group]
+                del self._holders_by_group[group]
 
 
 def parse_host(remote: str) -> str:

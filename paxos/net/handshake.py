@@ -51,7 +51,7 @@ HANDSHAKE_BYTES_MAX = 64 * 1024
 
 CLUSTER_ID_CHARS_MAX = 64
 URL_CHARS_MAX = 512
-MACHINES_CHARS_MAX = 512
+MACHINE_NAMES_CHARS_MAX = 512
 SETTINGS_CHARS_MAX = 512
 LOCATION_ID_BYTES_MAX = 16
 REASON_CHARS_MAX = 2_000
@@ -63,7 +63,7 @@ _INITIAL_VERSION = 1
 _MAGIC = b"mpaxos"
 _FRAME_HEADER = struct.Struct(">6sHB")
 _HELLO, _WELCOME, _REJECTED, _PROBE, _PROBE_RESPONSE = 1, 2, 3, 4, 5
-_NUMBER_MAX = 2**63 - 1
+_INT64_MAX = 2**63 - 1
 
 
 ROLLBACK_PREFIX = "this data directory went back"
@@ -183,7 +183,7 @@ def format_machine_names(names: Iterable[str]) -> str:
     The field is empty on nodes that run none or whose log has a roster (see
     ``paxos.core.serving.roster``), and absent in releases that predate it.
     """
-    return ", ".join(sorted(names))[:MACHINES_CHARS_MAX]
+    return ", ".join(sorted(names))[:MACHINE_NAMES_CHARS_MAX]
 
 
 def encode(handshake: Handshake) -> bytes:
@@ -323,13 +323,20 @@ def decode_rejection(frame: bytes) -> str | None:
     return message.reason if isinstance(message, Rejected) else None
 
 
-def build_welcome(hello: Hello, me: Welcome) -> Welcome:
+def build_welcome(hello: Hello, local_welcome: Welcome) -> Welcome:
     """Return this node's ``Welcome`` in a form that the sender of ``hello`` can decode."""
-    return replace(me, feature=FEATURE_BASELINE) if hello.feature == FEATURE_BASELINE else me
+    return (
+        replace(local_welcome, feature=FEATURE_BASELINE)
+        if hello.feature == FEATURE_BASELINE
+        else local_welcome
+    )
 
 
 def hello_error(
-    hello: Hello, me: Welcome, voters: Mapping[NodeId, Voter], feature: int = FEATURE_BASELINE
+    hello: Hello,
+    local_welcome: Welcome,
+    voters: Mapping[NodeId, Voter],
+    feature: int = FEATURE_BASELINE,
 ) -> str | None:
     """Validate a ``Hello``. Return the reason to refuse it, or None to accept it.
 
@@ -337,31 +344,34 @@ def hello_error(
 
     Args:
         hello: The frame from the dialing side.
-        me: This node's own ``Welcome``.
+        local_welcome: This node's own ``Welcome``.
         voters: All members by node ID, with their incarnations.
         feature: The feature level that members must support. Clients are exempt.
     """
-    if hello.cluster != me.cluster and not (hello.kind is Kind.CLIENT and not hello.cluster):
+    if hello.cluster != local_welcome.cluster and not (
+        hello.kind is Kind.CLIENT and not hello.cluster
+    ):
         return (
-            f"node {me.node} belongs to cluster {me.cluster}, not to {hello.cluster or '(none)'}: "
+            f"node {local_welcome.node} belongs to cluster {local_welcome.cluster}, not to"
+            f" {hello.cluster or '(none)'}: "
             "check the endpoint or the configuration file"
         )
     if hello.kind is Kind.CLIENT:
         return None
-    if hello.expected != me.node:
+    if hello.expected != local_welcome.node:
         return (
-            f"this is node {me.node}, not node {hello.expected}: "
+            f"this is node {local_welcome.node}, not node {hello.expected}: "
             f"check the url of node {hello.expected} in the configuration file"
         )
     voter = voters.get(hello.node)
-    if voter is None or hello.node == me.node:
+    if voter is None or hello.node == local_welcome.node:
         return (
-            f"node {hello.node} is not another member of cluster {me.cluster} "
+            f"node {hello.node} is not another member of cluster {local_welcome.cluster} "
             f"(it has nodes {', '.join(map(str, sorted(voters)))})"
         )
     if voter.incarnation != hello.incarnation:
         return _incarnation_error(voter, hello.incarnation)
-    return _compatibility_error(voter, hello, me, me.node, feature)
+    return _compatibility_error(voter, hello, local_welcome, local_welcome.node, feature)
 
 
 def identity_mismatch(frame: bytes, identity: Identity) -> str:
@@ -393,19 +403,19 @@ def identity_mismatch(frame: bytes, identity: Identity) -> str:
 
 
 def welcome_error(
-    welcome: Welcome, me: Hello, expected: Voter, feature: int = FEATURE_BASELINE
+    welcome: Welcome, local_hello: Hello, expected: Voter, feature: int = FEATURE_BASELINE
 ) -> str | None:
     """Validate a ``Welcome``. Return the reason to refuse it, or None to accept it.
 
     Args:
         welcome: The response.
-        me: The ``Hello`` that this node sent.
+        local_hello: The ``Hello`` that this node sent.
         expected: The voter that this node dialed.
         feature: The feature level that members must support.
     """
-    if welcome.cluster != me.cluster:
+    if welcome.cluster != local_hello.cluster:
         return (
-            f"reached a node of cluster {welcome.cluster}, not of {me.cluster}: "
+            f"reached a node of cluster {welcome.cluster}, not of {local_hello.cluster}: "
             f"check the url of node {expected.node} in the configuration file"
         )
     if welcome.node != expected.node:
@@ -415,15 +425,15 @@ def welcome_error(
         )
     if welcome.incarnation != expected.incarnation:
         return _incarnation_error(expected, welcome.incarnation)
-    return _compatibility_error(expected, welcome, me, me.node, feature)
+    return _compatibility_error(expected, welcome, local_hello, local_hello.node, feature)
 
 
 def _compatibility_error(
     member: Voter, remote: Hello | Welcome, local: Hello | Welcome, me: NodeId, feature: int
 ) -> str | None:
     """Return why a member's feature level, state machines or settings are incompatible, or None."""
-    reason = _feature_error(member, remote.feature, feature)
-    reason = reason or _machines_error(member, remote.machines, me, local.machines)
+    reason = _feature_level_error(member, remote.feature, feature)
+    reason = reason or _machine_mismatch_error(member, remote.machines, me, local.machines)
     if reason is None and feature >= FEATURE_ROLLBACK_DETECTION:
         mismatches = find_fatal_mismatches(remote.settings, local.settings)
         reason = describe_mismatches(member.node, me, mismatches) if mismatches else None
@@ -441,7 +451,7 @@ def describe_mismatches(
     return f"{', '.join(texts)}: {MISMATCH_SUFFIX}"
 
 
-def _feature_error(member: Voter, supported: int, feature: int) -> str | None:
+def _feature_level_error(member: Voter, supported: int, feature: int) -> str | None:
     if supported >= feature:
         return None
     return (
@@ -450,7 +460,7 @@ def _feature_error(member: Voter, supported: int, feature: int) -> str | None:
     )
 
 
-def _machines_error(member: Voter, remote: str, me: NodeId, local: str) -> str | None:
+def _machine_mismatch_error(member: Voter, remote: str, me: NodeId, local: str) -> str | None:
     """Refuse a member with different state machines, because the replicas would diverge."""
     if not remote or not local or remote == local:
         return None
@@ -522,7 +532,7 @@ def _decode_fields(body: bytes, count: int, version: int) -> tuple[list[object],
             ][:4]
             return fields[:count], (
                 max(FEATURE_BASELINE, _require_int(feature)),
-                _require_str(machines, MACHINES_CHARS_MAX),
+                _require_str(machines, MACHINE_NAMES_CHARS_MAX),
                 _parse_log_end(receiver_log_end),
                 _require_str(settings, SETTINGS_CHARS_MAX),
             )
@@ -580,7 +590,7 @@ def _parse_welcome(fields: list[object], optional_fields: _OptionalFields) -> We
 
 def _require_int(value: object) -> int:
     # isinstance would accept a bool as an int.
-    if type(value) is not int or not 0 <= value <= _NUMBER_MAX:
+    if type(value) is not int or not 0 <= value <= _INT64_MAX:
         raise HandshakeInvalid("malformed: not a number within 0..2**63-1")
     return value
 

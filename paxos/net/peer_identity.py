@@ -167,7 +167,7 @@ def identify(certificate: Mapping[str, Any], cluster: str, names: Mapping[str, s
             elif role_name in {role.value for role in Role}:
                 identities[Role(role_name), identity_name] = None
         else:
-            identities |= dict.fromkeys(_map_name(kind, name, names))
+            identities |= dict.fromkeys(_identities_for_name(kind, name, names))
     display_name = cert_names[0][1] if cert_names else "unnamed peer"
     if len(identities) == 1:
         ((role, name),) = identities
@@ -211,13 +211,19 @@ def _san_type(pattern: str) -> str:
     return "email" if "@" in pattern else "DNS"
 
 
-def _map_name(kind: str, name: str, names: Mapping[str, str]) -> Iterator[tuple[Role, str]]:
+def _identities_for_name(
+    kind: str, name: str, names: Mapping[str, str]
+) -> Iterator[tuple[Role, str]]:
     for pattern, identity in names.items():
         if kind not in (_COMMON_NAME, _san_type(pattern)):
             continue
-        start, star, end = pattern.lower().partition("*")
-        lower = name.lower()
-        matches = lower.startswith(start) and lower.endswith(end) and len(lower) >= len(start + end)
-        if matches if star else lower == start:
+        start, wildcard, end = pattern.lower().partition("*")
+        lowercase_name = name.lower()
+        matches = (
+            lowercase_name.startswith(start)
+            and lowercase_name.endswith(end)
+            and len(lowercase_name) >= len(start + end)
+        )
+        if matches if wildcard else lowercase_name == start:
             role, identity_name = parse_identity(identity)
             yield role, identity_name or name

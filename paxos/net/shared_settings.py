@@ -1,7 +1,7 @@
 """The settings that must be the same on every node, and their comparison in the handshake.
 
-A difference in a ``STRICT_KEYS`` setting would make replicas diverge, so the peer is refused. Other
-differences only cause a warning: with different snapshot intervals, nodes take snapshots at
+A difference in a ``MUST_MATCH_KEYS`` setting would make replicas diverge, so the peer is refused.
+Other differences only cause a warning: with different snapshot intervals, nodes take snapshots at
 different slots and cannot compare them.
 
 The Python version is compared too, because a deeply recursive command can fail on one version and
@@ -16,7 +16,7 @@ from paxos.core.limits import Limits
 
 PYTHON_VERSION_KEY = "python"
 
-STRICT_KEYS = ("alpha", "sessions_max", "session_requests_max")
+MUST_MATCH_KEYS = ("alpha", "sessions_max", "session_requests_max")
 """If these differed, nodes would decide under different rules or return different results."""
 
 SettingMismatch = tuple[str, str, str]
@@ -38,13 +38,17 @@ def encode_settings(alpha: int, limits: Limits) -> str:
 
 def find_mismatches(remote: str, local: str) -> list[SettingMismatch]:
     """Return the settings that differ, ignoring those that only one side sent."""
-    other, own = _parse(remote), _parse(local)
-    return [(key, other[key], own[key]) for key in own if other.get(key, own[key]) != own[key]]
+    remote_settings, local_settings = _parse(remote), _parse(local)
+    return [
+        (key, remote_settings[key], local_settings[key])
+        for key in local_settings
+        if remote_settings.get(key, local_settings[key]) != local_settings[key]
+    ]
 
 
 def find_fatal_mismatches(remote: str, local: str) -> list[SettingMismatch]:
     """Return the differences for which a member must be refused."""
-    return [each for each in find_mismatches(remote, local) if each[0] in STRICT_KEYS]
+    return [each for each in find_mismatches(remote, local) if each[0] in MUST_MATCH_KEYS]
 
 
 def _parse(text: str) -> dict[str, str]:

@@ -37,7 +37,7 @@ BACKUP_FORMAT = 1
 DIGEST_BYTES = 16
 HEADER_BYTES_MAX = 1024 * 1024
 """Maximum length of the JSON line, which includes a cluster file."""
-READ_BYTES = 1024 * 1024
+READ_CHUNK_BYTES = 1024 * 1024
 DOWNLOAD_ATTEMPTS_MAX = 3
 """Maximum number of attempts when the node replaces its snapshot during the download."""
 STALL_TIMEOUT_S = 30.0
@@ -170,7 +170,7 @@ def verify_backup(
         def chunks() -> Iterator[bytes]:
             done = 0
             while done < backup.head.size:
-                chunk = file.read(min(READ_BYTES, backup.head.size - done))
+                chunk = file.read(min(READ_CHUNK_BYTES, backup.head.size - done))
                 if not chunk:
                     raise BackupInvalid(f"{path}: is truncated")
                 total.update(chunk)
@@ -230,7 +230,7 @@ class _BackupWriter:
         flush_and_fsync(self._file)
         self._file.close()
         verify_backup(self._temp_path)
-        _check_absent(self._path)
+        _require_unused_path(self._path)
         rename_durably(self._temp_path, self._path)
 
     def discard(self) -> None:
@@ -239,7 +239,7 @@ class _BackupWriter:
         self._temp_path.unlink(missing_ok=True)
 
 
-def _check_absent(path: Path) -> None:
+def _require_unused_path(path: Path) -> None:
     if path.exists():
         raise DirectoryTaken(
             f"{path} exists, and a backup never overwrites a file",
@@ -275,7 +275,7 @@ async def take_backup(
         RequestRefused: No leader could confirm the last acknowledged write.
         OSError: The file cannot be written.
     """
-    _check_absent(path)
+    _require_unused_path(path)
     discovery = await cluster.survey()
     required_slot = await _required_slot(cluster, discovery, node)
     cluster_id = next(iter(discovery.documents.values()))["cluster_id"]

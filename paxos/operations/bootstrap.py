@@ -104,7 +104,7 @@ def bootstrap_from_snapshot(
         NodeEntry(node, url, f"node-{node}", secrets.randbelow(2**62) + 1)
         for node, url in enumerate(plan.urls, 1)
     )
-    draft = replace(
+    draft_cluster = replace(
         plan.template,
         path=directory / FILE_NAME,
         cluster=secrets.token_hex(16),
@@ -116,10 +116,14 @@ def bootstrap_from_snapshot(
         tls=None if plan.template.tls is None else INITIAL_SETTINGS,
     )
     if plan.http is not None:
-        draft = replace(draft, serving=replace(draft.serving, http=plan.http))
-    cluster_file.parse(cluster_file.dump(draft), draft.path)  # validates the addresses
-    text = cluster_file.dump(replace(draft, nodes=_assign_http_addresses(nodes, plan)))
-    cluster = cluster_file.parse(text, draft.path)
+        draft_cluster = replace(
+            draft_cluster, serving=replace(draft_cluster.serving, http=plan.http)
+        )
+    cluster_file.parse(
+        cluster_file.dump(draft_cluster), draft_cluster.path
+    )  # validates the addresses
+    text = cluster_file.dump(replace(draft_cluster, nodes=_assign_http_addresses(nodes, plan)))
+    cluster = cluster_file.parse(text, draft_cluster.path)
     directory.mkdir(parents=True, exist_ok=True)
     state_path = directory / STATE_FILE_NAME
     try:
@@ -181,7 +185,9 @@ def _initial_parts(
     machines = load_machines(cluster.machines)
     remaining, versions = sorted(machines), VersionRegistry(machines)
     old_parts = _strip_sessions(state, acl, cluster.tls is not None)
-    for section, parts in groupby(_extend_roster(old_parts, machines), key=attrgetter("section")):
+    for section, parts in groupby(
+        _register_machine_names(old_parts, machines), key=attrgetter("section")
+    ):
         while (
             section not in (SESSIONS_SECTION, ACCESS, VERSIONS_SECTION)
             and remaining
@@ -202,7 +208,9 @@ def _initial_parts(
         yield from _new_machine_parts(name, machines[name])
 
 
-def _extend_roster(parts: Iterator[SnapshotPart], names: Iterable[str]) -> Iterator[SnapshotPart]:
+def _register_machine_names(
+    parts: Iterator[SnapshotPart], names: Iterable[str]
+) -> Iterator[SnapshotPart]:
     """Yield a snapshot's parts, with ``names`` added to its roster."""
     versions, chunks = VersionRegistry({}), []
     for part in parts:
@@ -261,12 +269,12 @@ def _snapshot_parts(name: str, machine: StateMachine) -> Iterator[SnapshotPart]:
 
 
 def _strip_sessions(
-    state: Snapshot, acl: AccessControlList, is_secure: bool
+    state: Snapshot, acl: AccessControlList, uses_tls: bool
 ) -> Iterator[SnapshotPart]:
     for section, parts in groupby(state.parts(), key=attrgetter("section")):
         if section == ACCESS:
             acl.restore(part.chunk for part in parts)
-            if is_secure:
+            if uses_tls:
                 acl.name_administrator(INITIAL_ADMIN_NAME)
                 yield from (SnapshotPart(ACCESS, chunk) for chunk in acl.capture([]))
             continue

@@ -138,12 +138,12 @@ class Changes:
         """
         for _ in range(RACES_MAX):
             latest = (await self._cluster.survey()).governing.configuration
-            planned = plan(latest)
-            if plans.equal_except_version(latest, planned):
+            planned_config = plan(latest)
+            if plans.equal_except_version(latest, planned_config):
                 # Already decided, perhaps by an interrupted run. Wait until it is settled.
-                planned = latest
+                planned_config = latest
             try:
-                done = await self._cluster.reconfigure(planned)
+                done = await self._cluster.reconfigure(planned_config)
             except AdminRefused:
                 current = (await self._cluster.survey()).governing.configuration
                 if current.version == latest.version:
@@ -155,8 +155,8 @@ class Changes:
                     (f"; still waiting for the change {pending_change}") if pending_change else ""
                 )
                 raise OutcomeUnknown(f"{error.reason}{suffix}") from error
-            self._watcher.changed(planned, done.text)
-            return planned
+            self._watcher.changed(planned_config, done.text)
+            return planned_config
         raise PlanRefused(
             f"the change conflicted with other configuration changes {RACES_MAX} times",
             "Coordinate with the other administrators, then retry. Completed steps remain in"
@@ -184,11 +184,11 @@ class Changes:
             member = node.member(joining.priority)
             existing = latest.member(member.node)
             if existing is None or existing.voter != member.voter:
-                planned = plans.with_member(
+                planned_config = plans.with_member(
                     _clear_reused_url(latest, member.url, instead_of), member
                 )
                 try:
-                    text = (await self._cluster.reconfigure(planned)).text
+                    text = (await self._cluster.reconfigure(planned_config)).text
                 except AdminRefused:
                     current = (await self._cluster.survey()).governing.configuration
                     if member not in current.members:
@@ -203,7 +203,7 @@ class Changes:
                     if member not in current.members:
                         raise
                     text = f"configuration {current.version} is decided but not settled yet"
-                self._watcher.changed(planned, text)
+                self._watcher.changed(planned_config, text)
                 existing = member
             self._watcher.joined(node)
             return existing
@@ -232,20 +232,20 @@ class Changes:
         file: ClusterFile,
         latest: Configuration,
         request: JoinRequest,
-        replaces: NodeId | None,
+        replaced_node: NodeId | None,
     ) -> NewNode:
         """Return the new node, reusing its directory from an earlier run or creating it."""
         is_witness = request.part is Part.WITNESS
         node = load_directory(file, request.directory)
         if node is None:
-            _check_url_unused(latest, request.url, replaces)
+            _check_url_unused(latest, request.url, replaced_node)
             return make_directory(
                 file,
                 latest,
                 request.directory,
                 request.url,
                 is_witness=is_witness,
-                replaces=replaces,
+                replaced_node=replaced_node,
             )
         if (node.member().part is Part.WITNESS) != is_witness:
             article = "not a" if is_witness else "a"
@@ -274,8 +274,8 @@ class Changes:
             CatchUpTimeout: A node did not catch up in time.
         """
         pending = dict.fromkeys(members, False)  # whether each has responded
-        waits = [partial(self._wait_caught_up, member, pending) for member in pending]
-        await run_all(waits, self._timeout_s)
+        catch_up_tasks = [partial(self._wait_caught_up, member, pending) for member in pending]
+        await run_all(catch_up_tasks, self._timeout_s)
         for member, appeared in pending.items():
             progress = "caught up" if appeared else f"responded at {member.url}"
             text = f"node {member.node} has not {progress} within {self._timeout_s:g} s"
@@ -283,7 +283,7 @@ class Changes:
 
     async def _wait_caught_up(self, member: Member, pending: dict[Member, bool]) -> None:
         while True:
-            target_slot = await self._decided_through()
+            target_slot = await self._fetch_decided_slot()
             status = await self._cluster.status(member.url)
             if target_slot is None:
                 self._watcher.waiting(member, "no other replica responds")
@@ -299,7 +299,7 @@ class Changes:
                 pending[member] = True
             await sleep(POLL_S)
 
-    async def _decided_through(self) -> int | None:
+    async def _fetch_decided_slot(self) -> int | None:
         try:
             return (await self._cluster.survey()).decided_through
         except NoReplicaReachable:
@@ -339,7 +339,11 @@ class Changes:
             for each in joinings
             if each.part is not Part.WITNESS
         }
-        parts = {node: planned for node, planned in joined.items() if planned[0] is Part.VOTER}
+        parts = {
+            node: planned_config
+            for node, planned_config in joined.items()
+            if planned_config[0] is Part.VOTER
+        }
         if not parts:
             return (await self._cluster.survey()).governing.configuration
         return await self.promote(parts, quorums)
@@ -466,9 +470,9 @@ def _clear_reused_url(configuration: Configuration, url: str, old: NodeId | None
     return replace(configuration, members=members)
 
 
-def _check_url_unused(configuration: Configuration, url: str, replaces: NodeId | None) -> None:
+def _check_url_unused(configuration: Configuration, url: str, replaced_node: NodeId | None) -> None:
     for member in configuration.members:
-        if member.url.rstrip("/") == url.rstrip("/") and member.node != replaces:
+        if member.url.rstrip("/") == url.rstrip("/") and member.node != replaced_node:
             raise PlanRefused(
                 f"node {member.node} already listens at {url}",
                 "Give the new node a different URL, or use `paxos member replace` to replace the"

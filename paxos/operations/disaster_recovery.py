@@ -19,7 +19,7 @@ from pathlib import Path
 from paxos import codec
 from paxos.cluster import ClusterFile
 from paxos.cluster.machines import load_machines
-from paxos.cluster.replay_check import SCHEMAS_FILE_NAME, check_values
+from paxos.cluster.replay_check import SCHEMAS_FILE_NAME, check_values_replayable
 from paxos.core.config import Configuration, Governing
 from paxos.core.consensus.records import Held, replay
 from paxos.core.consensus.value import Value
@@ -263,10 +263,10 @@ def build_snapshot(file: ClusterFile, recovered: RecoveredState) -> Snapshot:
     directories = [source.directory for source in recovered.sources]
     snapshot = None if recovered.base is None else _open_source_snapshot(recovered.base)
     # A witness records no schemas; neither did release 0.3.0.
-    for directory in [d for d in directories if (d / SCHEMAS_FILE_NAME).exists()] or directories[
-        :1
-    ]:
-        check_values(directory, machines, recovered.values, snapshot)
+    for directory in [
+        data_dir for data_dir in directories if (data_dir / SCHEMAS_FILE_NAME).exists()
+    ] or directories[:1]:
+        check_values_replayable(directory, machines, recovered.values, snapshot)
     for history in map(read_history, directories):
         if history.record.run is not None:
             check_at_startup(history, history.record.run, machines)

@@ -29,12 +29,12 @@ def split_by_host(cluster: ClusterFile) -> dict[NodeId, Path]:
     for entry in cluster.nodes:
         directory = directories[entry.id] = cluster.path.parent / f"machine-{entry.id}"
         directory.mkdir()
-        host_file = cluster
+        node_cluster_file = cluster
         if cluster.tls is not None:
-            host_file = replace(cluster, tls=joining_node_settings(cluster.tls, entry.id))
+            node_cluster_file = replace(cluster, tls=joining_node_settings(cluster.tls, entry.id))
             authority.copy_trust_files(cluster.tls, directory)
             certificate = authority.path(Role.NODE, str(entry.id))
             certificate.rename(authority.path(Role.NODE, str(entry.id), directory))
         cluster.data_directory(entry.id).rename(directory / entry.data)
-        write_durably(directory / FILE_NAME, dump(host_file))
+        write_durably(directory / FILE_NAME, dump(node_cluster_file))
     return directories

@@ -47,7 +47,7 @@ def make_directory(
     url: str,
     *,
     is_witness: bool = False,
-    replaces: NodeId | None = None,
+    replaced_node: NodeId | None = None,
 ) -> NewNode:
     """Create the directory of the next node. On failure, the new files are deleted.
 
@@ -57,7 +57,7 @@ def make_directory(
         directory: Must be empty or absent.
         url: The URL on which the node will listen.
         is_witness: Whether the node votes without storing application state.
-        replaces: The node that it replaces, whose monitoring address it inherits.
+        replaced_node: The node that it replaces, whose monitoring address it inherits.
 
     Raises:
         DirectoryTaken: The directory is not empty.
@@ -75,22 +75,24 @@ def make_directory(
     entry = NodeEntry(node, url, f"node-{node}", incarnation, role)
     members = _member_entries(file, configuration)
     # A node that reuses a URL also takes over the ports of the node that had it.
-    entry = with_http_address(entry, file, [each for each in members if each.url != url], replaces)
+    entry = with_http_address(
+        entry, file, [each for each in members if each.url != url], replaced_node
+    )
     text = cluster_file.dump(_build_cluster_file(file, members, directory / FILE_NAME, entry))
-    node_file = cluster_file.parse(text, directory / FILE_NAME)
+    node_cluster_file = cluster_file.parse(text, directory / FILE_NAME)
     directory.mkdir(parents=True, exist_ok=True)
     try:
-        cluster_file.create_data_directory(node_file, node)
+        cluster_file.create_data_directory(node_cluster_file, node)
         if file.tls is not None:
             authority = Authority(file.path.parent, file.cluster)
             authority.copy_trust_files(file.tls, directory)
             if authority.can_issue:
                 authority.issue(Role.NODE, str(node), directory=directory)
-        cluster_file.write_durably(node_file.path, text)
+        cluster_file.write_durably(node_cluster_file.path, text)
     except BaseException:
-        clear_directory(NewNode(node_file, entry))
+        clear_directory(NewNode(node_cluster_file, entry))
         raise
-    return NewNode(node_file, node_file.node(node))
+    return NewNode(node_cluster_file, node_cluster_file.node(node))
 
 
 def _member_entries(file: ClusterFile, configuration: Configuration) -> list[NodeEntry]:

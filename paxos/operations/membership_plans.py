@@ -94,11 +94,11 @@ def with_updated_members(
         PlanRefused: A node is not a member, or the voters change in a cluster with custom quorums
             and no new quorums are given.
     """
-    by_node = {member.node: member for member in configuration.members}
+    members_by_id = {member.node: member for member in configuration.members}
     for member in changed:
         require_member(configuration, member.node)
-        by_node[member.node] = member
-    return _next_configuration(configuration, tuple(by_node.values()), quorums)
+        members_by_id[member.node] = member
+    return _next_configuration(configuration, tuple(members_by_id.values()), quorums)
 
 
 def without_members(
@@ -150,26 +150,26 @@ def with_replacements(
     Raises:
         PlanRefused: A new node's ID is not the next unused one.
     """
-    by_node = {member.node: member for member in configuration.members}
+    members_by_id = {member.node: member for member in configuration.members}
     replacements: dict[Voter, Voter] = {}
     next_node = configuration.next_node
     for old_node, new in successors.items():
-        old = by_node.get(old_node)
+        old = members_by_id.get(old_node)
         if old is None or not old.part:
             continue
-        if new.node not in by_node:
+        if new.node not in members_by_id:
             check_next_id(replace(configuration, next_node=next_node), new)
             next_node = new.node + 1
-        by_node[new.node] = new._replace(part=old.part, priority=old.priority)
+        members_by_id[new.node] = new._replace(part=old.part, priority=old.priority)
         if old.part is Part.WITNESS:
-            del by_node[old_node]
+            del members_by_id[old_node]
         else:
-            by_node[old_node] = old._replace(part=Part.LEARNER)
+            members_by_id[old_node] = old._replace(part=Part.LEARNER)
         replacements[old.voter] = new.voter
     return replace(
         configuration,
         version=configuration.version + 1,
-        members=tuple(sorted(by_node.values())),
+        members=tuple(sorted(members_by_id.values())),
         quorums=_replace_voters(configuration.quorums, replacements),
         next_node=next_node,
     )
@@ -188,7 +188,7 @@ def _replace_voters(quorums: QuorumSystem, replacements: Mapping[Voter, Voter]) 
     )
 
 
-def with_feature(configuration: Configuration, feature: int) -> Configuration:
+def with_feature_level(configuration: Configuration, feature: int) -> Configuration:
     """Return the next configuration, with a higher feature level.
 
     Raises:
@@ -278,11 +278,11 @@ def _choose_quorums(
     if choice.sizes is not None:
         return Quorums(voters, *choice.sizes)
     if choice.phase1_sets or choice.phase2_sets:
-        by_node = {voter.node: voter for voter in voters}
+        members_by_id = {voter.node: voter for voter in voters}
         return QuorumSets(
             voters,
-            _resolve_sets(choice.phase1_sets, by_node),
-            _resolve_sets(choice.phase2_sets, by_node),
+            _resolve_quorum_sets(choice.phase1_sets, members_by_id),
+            _resolve_quorum_sets(choice.phase2_sets, members_by_id),
         )
     if choice.majority or (
         current.voters != voters and current == Quorums.majority(current.voters)
@@ -297,10 +297,10 @@ def _choose_quorums(
     )
 
 
-def _resolve_sets(
-    sets: Sequence[Sequence[NodeId]], voters: Mapping[NodeId, Voter]
+def _resolve_quorum_sets(
+    quorum_sets: Sequence[Sequence[NodeId]], voters: Mapping[NodeId, Voter]
 ) -> frozenset[frozenset[Voter]]:
-    for quorum in sets:
+    for quorum in quorum_sets:
         for node in quorum:
             if node not in voters:
                 raise PlanRefused(
@@ -308,7 +308,7 @@ def _resolve_sets(
                     " not be a voter",
                     f"The voters would be {', '.join(map(str, sorted(voters)))}.",
                 )
-    return frozenset(frozenset(voters[node] for node in quorum) for quorum in sets)
+    return frozenset(frozenset(voters[node] for node in quorum) for quorum in quorum_sets)
 
 
 def quorums_text(quorums: QuorumSystem) -> str:
@@ -324,6 +324,6 @@ def quorums_text(quorums: QuorumSystem) -> str:
     )
 
 
-def _format_quorum_sets(sets: frozenset[frozenset[Voter]]) -> str:
-    names = sorted(tuple(sorted(voter.node for voter in quorum)) for quorum in sets)
+def _format_quorum_sets(quorum_sets: frozenset[frozenset[Voter]]) -> str:
+    names = sorted(tuple(sorted(voter.node for voter in quorum)) for quorum in quorum_sets)
     return " or ".join("{" + ",".join(map(str, quorum)) + "}" for quorum in names)

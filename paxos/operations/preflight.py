@@ -133,7 +133,7 @@ def check_disk(subject: str, directory: Path) -> PreflightResult:
     """Check a data directory's file system type, free space and fsync latency."""
     kind = _file_system_type(directory, MOUNT_TABLE_PATH)
     free = shutil.disk_usage(directory).free
-    sync_s = _fsync_latency_s(directory)
+    fsync_latency_s = _fsync_latency_s(directory)
     diagnostics = []
     if kind in MEMORY_FILE_SYSTEMS:
         diagnostics.append(
@@ -152,21 +152,21 @@ def check_disk(subject: str, directory: Path) -> PreflightResult:
     if free < FREE_BYTES_MIN:
         remedy = "free up disk space: a node with a full disk accepts no writes"
         diagnostics.append(Diagnostic(f"only {free >> 20} MiB are free", remedy))
-    if sync_s > SLOW_FSYNC_THRESHOLD_S:
+    if fsync_latency_s > SLOW_FSYNC_THRESHOLD_S:
         diagnostics.append(
             Diagnostic(
-                f"an fsync takes {1000 * sync_s:.0f} ms, and every write waits for one",
+                f"an fsync takes {1000 * fsync_latency_s:.0f} ms, and every write waits for one",
                 "use a faster or dedicated disk",
             )
         )
     text = f"{kind + ', ' if kind else ''}{free / (1 << 30):.1f} GiB free, an fsync takes"
-    return PreflightResult(subject, f"{text} {1000 * sync_s:.1f} ms", tuple(diagnostics))
+    return PreflightResult(subject, f"{text} {1000 * fsync_latency_s:.1f} ms", tuple(diagnostics))
 
 
-def _file_system_type(directory: Path, mounts: Path) -> str:
+def _file_system_type(directory: Path, mount_table: Path) -> str:
     """Return the file system type of a directory, or ``""`` if it is unknown."""
     try:
-        lines = mounts.read_bytes().split(b"\n")[:-1]
+        lines = mount_table.read_bytes().split(b"\n")[:-1]
     except OSError:
         return ""
     ancestors = {directory.resolve(), *directory.resolve().parents}
@@ -203,7 +203,7 @@ def _fsync_latency_s(directory: Path) -> float:
 
 def check_python_versions(documents: Sequence[Mapping[str, Any]]) -> PreflightResult:
     """Check that all replicas run the same minor version of Python."""
-    versions = {d["node"]: d.get("python") or "unknown" for d in documents}
+    versions = {document["node"]: document.get("python") or "unknown" for document in documents}
     minor_versions = {version.rpartition(".")[0] for version in versions.values()}
     text = ", ".join(f"{version} on node {node}" for node, version in versions.items())
     diagnostic = Diagnostic(

@@ -86,18 +86,18 @@ def match_responses(
             each._replace(node=each.node or nodes.get(normalize_url(each.url)))
             for each in responses
         ]
-    return _match_members(responses, latest.configuration.members, explicit_urls=not urls)
+    return _match_members(responses, latest.configuration.members, has_explicit_urls=not urls)
 
 
 def _match_members(
-    responses: list[NodeResponse], members: Sequence[Member], *, explicit_urls: bool
+    responses: list[NodeResponse], members: Sequence[Member], *, has_explicit_urls: bool
 ) -> list[NodeResponse]:
     """Match the responses to the members.
 
     Args:
         responses: One response per URL.
         members: The members of the latest configuration.
-        explicit_urls: Whether the operator gave the URLs directly. If so, unreachable URLs that
+        has_explicit_urls: Whether the operator gave the URLs directly. If so, unreachable URLs that
             belong to no member are included.
     """
     responding_nodes = {response.node for response in responses}
@@ -113,7 +113,7 @@ def _match_members(
             if member.node not in responding_nodes:
                 reason = response.reason or f"node {response.node} responds at that URL"
                 rows.append(NodeResponse(response.url, member.node, None, reason))
-        if explicit_urls and not members_at_url and response.document is None:
+        if has_explicit_urls and not members_at_url and response.document is None:
             rows.append(response)
     return rows
 

@@ -97,18 +97,18 @@ def check_data_directory(directory: Path, machines: Mapping[str, StateMachine]) 
     notes = [f"the node did not run a state machine named {name!r}" for name in added]
     if history.is_corrupt:
         notes.append("the log is corrupt or was copied during a write; see `paxos inspect`")
-    *older_snapshots, latest = history.starting_points()
+    *older_snapshots, latest = history.starting_snapshots()
     # A node does not replay what its latest snapshot covers, so that code may have been deleted.
     for start in older_snapshots:
-        with scratch_machines(app_machines) as scratch:
-            comparison = ReplayComparison(history, run, scratch, history.record.entries)
+        with scratch_machines(app_machines) as trial_machines:
+            comparison = ReplayComparison(history, run, trial_machines, history.record.entries)
             try:
                 _replay(comparison, start)
             except (ReplayFailed, StorageError) as error:
                 reason = str(error)
             else:
                 if not (reason := _describe_removed_command(comparison, snapshot_slot(latest))):
-                    return _build_report(history, comparison, scratch, notes)
+                    return _build_report(history, comparison, trial_machines, notes)
         notes.append(f"the replay from slot {snapshot_slot(start) + 1} was skipped: {reason}")
     comparison = ReplayComparison(history, run, app_machines, history.record.entries)
     _replay(comparison, latest)
@@ -153,8 +153,8 @@ def _replay(comparison: ReplayComparison, start: SnapshotName | None) -> None:
 def _describe_removed_command(comparison: ReplayComparison, snapshot_through: Slot) -> str:
     """Describe the difference if it is a deleted command that a snapshot covers."""
     difference = comparison.result
-    is_unknown = comparison.replayed_result.startswith(NOT_KNOWN.encode())
-    if difference is None or difference.slot > snapshot_through or not is_unknown:
+    is_unknown_command = comparison.replayed_result.startswith(NOT_KNOWN.encode())
+    if difference is None or difference.slot > snapshot_through or not is_unknown_command:
         return ""
     return f"this code does not know the command {difference.command} in slot {difference.slot}"
 
@@ -191,7 +191,7 @@ def _build_report(
         last,
         comparison.compared_counts.total(),
         comparison.unrecorded_count,
-        comparison.state_through,
+        comparison.last_matching_slots,
         _migrate(comparison.executor, machines),
         tuple(notes),
     )

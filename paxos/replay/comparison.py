@@ -109,7 +109,7 @@ class ReplayComparison:
         replayed_counts: The number of commands that were replayed, by state machine.
         compared_counts: The number of commands whose result was compared, by state machine.
         unrecorded_count: The number of replayed commands that have no recorded result.
-        state_through: The last slot at which the state matched, by state machine.
+        last_matching_slots: The last slot at which the state matched, by state machine.
         verified_counts: The number of commands up to that slot, by state machine.
     """
 
@@ -126,14 +126,14 @@ class ReplayComparison:
         self._snapshots = {name.through: name for name in history.snapshots}
         self._set_machines(machines)
         # Only the feature level of each slot matters here, so any member will do.
-        bootstrap = Configuration(1, Quorums.majority([Voter(1, 1)]), feature=run.feature)
-        self._configurations = Configurations(bootstrap, run.alpha)
+        initial_config = Configuration(1, Quorums.majority([Voter(1, 1)]), feature=run.feature)
+        self._configurations = Configurations(initial_config, run.alpha)
         self.result: ResultDifference | None = None
         self.replayed_result = b""
         self.state: StateDifference | None = None
         self.compared_counts: Counter[str] = Counter()
         self.unrecorded_count = 0
-        self.state_through: dict[str, Slot] = {}
+        self.last_matching_slots: dict[str, Slot] = {}
         self.verified_counts: Counter[str] = Counter()
         self.replayed_counts: Counter[str] = Counter()
         self.start: Slot = 0
@@ -168,7 +168,7 @@ class ReplayComparison:
             self._configurations.install(snapshot.head.governing)
         self._replay_remaining()
 
-    def continue_on_copies(
+    def finish_replay_on_copies(
         self, copies: Mapping[str, StateMachine], configurations: Configurations
     ) -> None:
         """Replay the rest of the log on copies of the state machines, in a copy of ``executor``."""
@@ -247,10 +247,13 @@ class ReplayComparison:
             if name not in digests or name not in self.executor.versions.running:
                 continue
             if chunks_digest(read_snapshot(machine)) != digests[name]:
-                first = self.state_through.get(name, self.start) + 1
+                first = self.last_matching_slots.get(name, self.start) + 1
                 self.state = StateDifference(name, min(first, slot), slot)
                 return
-            self.state_through[name], self.verified_counts[name] = slot, self.replayed_counts[name]
+            self.last_matching_slots[name], self.verified_counts[name] = (
+                slot,
+                self.replayed_counts[name],
+            )
 
     def _snapshot_digests(self, name: SnapshotName) -> dict[str, bytes]:
         parts = open_snapshot(self._history.directory, name).parts()

@@ -9,7 +9,7 @@ from typing import Any
 from paxos.core.messages import Result
 from paxos.core.serving.results import REJECTED_PLACEHOLDER
 from paxos.core.state_machine import CRASH_PREFIX, StateMachine
-from paxos.logging.format_bytes import format_bytes, format_pair
+from paxos.logging.format_bytes import format_bytes, format_differing_bytes
 from paxos.replay.record import VERBATIM_BYTES_MAX
 from statemachines import typed
 from statemachines.typed.requests import decode_request, decode_request_result
@@ -34,7 +34,7 @@ def describe_results(
 ) -> tuple[str, str]:
     """Return the recorded and the new result of a command."""
     prefix = recorded[:VERBATIM_BYTES_MAX]
-    before, now = format_pair(prefix, result.data)
+    before, now = format_differing_bytes(prefix, result.data)
     if recorded == REJECTED_PLACEHOLDER:
         before = "CommandFailed"
     elif recorded.startswith(CRASH_PREFIX.encode()):
@@ -48,7 +48,7 @@ def describe_results(
         if result.status
         else _describe_result(machine, command, result.data) or now
     )
-    return (before, now) if before != now else format_pair(recorded, result.data)
+    return (before, now) if before != now else format_differing_bytes(recorded, result.data)
 
 
 def is_printable_text(recorded: bytes) -> bool:

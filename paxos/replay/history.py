@@ -48,7 +48,7 @@ class History:
                 return
             yield slot, entry.value
 
-    def starting_points(self) -> list[SnapshotName | None]:
+    def starting_snapshots(self) -> list[SnapshotName | None]:
         """Return the snapshots from which the log leads to the latest state, oldest first.
 
         None stands for the empty state before slot 1.

@@ -45,7 +45,7 @@ RESULTS_GLOB = "results*.log"
 MAGIC = b"paxos results format 1\n"
 RUN_FRAME, RESULTS_FRAME, STATE_FRAME, TRUSTED_FRAME = range(4)
 
-PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
+PYTHON_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 
 FILE_BYTES_MAX = 32 * 1024 * 1024
 """The size at which the file is rotated, even if the log still has the previous file's slots."""
@@ -103,11 +103,11 @@ class RecordedEntries:
     states: dict[Slot, dict[str, bytes]] = field(default_factory=dict)
     state_checksums: dict[Slot, int | None] = field(default_factory=dict)
 
-    def add(self, run: RecordedEntries, results_through: float, states_through: float) -> None:
+    def add(self, run: RecordedEntries, last_result_slot: float, last_state_slot: float) -> None:
         """Add the entries of a later run, up to these slots."""
-        self.results |= {s: each for s, each in run.results.items() if s <= results_through}
+        self.results |= {s: each for s, each in run.results.items() if s <= last_result_slot}
         for slot, digests in run.states.items():
-            if slot <= states_through:
+            if slot <= last_state_slot:
                 applied = run.results.get(slot) or self.results.get(slot)
                 self.states[slot] = digests
                 self.state_checksums[slot] = None if applied is None else applied.checksum
@@ -122,7 +122,7 @@ class ResultsRecord:
         trusted: The trusted entries of all runs.
         entries: ``trusted``, and all entries of the latest run.
         valid_bytes: The length of the readable start of the current file.
-        rotated_through: The highest slot in the previous file.
+        last_rotated_slot: The highest slot in the previous file.
         python_versions: The highest slot that was recorded on each Python version. Empty for
             releases before 0.7.0.
     """
@@ -131,7 +131,7 @@ class ResultsRecord:
     trusted: RecordedEntries = field(default_factory=RecordedEntries)
     entries: RecordedEntries = field(default_factory=RecordedEntries)
     valid_bytes: int = 0
-    rotated_through: Slot = 0
+    last_rotated_slot: Slot = 0
     python_versions: dict[str, Slot] = field(default_factory=dict)
 
 
@@ -206,7 +206,7 @@ def parse(rotated: bytes, current: bytes, cluster: str) -> ResultsRecord:
         if is_current:
             record.valid_bytes = end
         else:
-            record.rotated_through = through
+            record.last_rotated_slot = through
     for number, entries in runs.items():
         if isinstance(raw_version := entries.states.pop(0, {}).get("python"), bytes):
             python = raw_version.decode(errors="replace")
@@ -291,10 +291,10 @@ class RecordWriter:
         self._bytes_max = bytes_max
         self._size = record.valid_bytes
         self._last_slot = max((*record.entries.results, *record.entries.states), default=0)
-        self._rotated_through = record.rotated_through
+        self._last_rotated_slot = record.last_rotated_slot
         self._rotation_slot: Slot = 0
         self._run_frame = self._encode_frame((RUN_FRAME, *run)) + self._encode_frame(
-            (STATE_FRAME, 0, {"python": PYTHON.encode()})
+            (STATE_FRAME, 0, {"python": PYTHON_VERSION.encode()})
         )
         self._has_run_frame = False  # whether the current file has the frame of this run
         self.buffer = bytearray()
@@ -307,7 +307,7 @@ class RecordWriter:
         """Buffer the shortened results of a slot."""
         self.buffer += self._encode_frame((RESULTS_FRAME, slot, checksum, results))
 
-    def add_state(self, slot: Slot, digests: dict[str, bytes]) -> None:
+    def add_state_digests(self, slot: Slot, digests: dict[str, bytes]) -> None:
         """Buffer the state digests after a slot."""
         self.buffer += self._encode_frame((STATE_FRAME, slot, digests))
 
@@ -323,12 +323,12 @@ class RecordWriter:
             OSError: The buffered frames are lost. A later call may succeed.
         """
         frames, self.buffer = self.buffer, bytearray()
-        is_outdated = compacted_through > self._rotation_slot and (
-            compacted_through >= self._rotated_through
+        is_rotated_file_obsolete = compacted_through > self._rotation_slot and (
+            compacted_through >= self._last_rotated_slot
         )
-        if self._size and (is_outdated or self._size + len(frames) > self._bytes_max):
+        if self._size and (is_rotated_file_obsolete or self._size + len(frames) > self._bytes_max):
             self._size, self._rotation_slot = 0, compacted_through
-            self._rotated_through = self._last_slot
+            self._last_rotated_slot = self._last_slot
             self.path.replace(self.path.with_name(ROTATED_FILE_NAME))
         self._last_slot = max(self._last_slot, through)
         self._append(frames + self._encode_frame((TRUSTED_FRAME, *trusted)))

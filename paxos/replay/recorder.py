@@ -104,12 +104,12 @@ class ResultsRecorder:
         self._last_catch_up_slot: Slot = 0  # the last slot with commands that arrived by catch-up
         self._confirmed_slot: Slot = 0
         self._trusted_slots = (0, 0)  # as last written
-        self._has_written = False
+        self._has_flushed = False
         self._last_digest_slot = base
         self._started_at: float | None = None
         self._next_flush_at = self._next_digest_at = 0.0
         self._diverged_slot: Slot = 0
-        self._is_failing = self._has_warned = False
+        self._last_flush_failed = self._has_warned = False
 
     def on_results(self, slot: Slot, pieces: list[bytes]) -> None:
         """Record the results of a batch, or compare them if an earlier run has recorded them."""
@@ -117,14 +117,14 @@ class ResultsRecorder:
         if pieces and max(map(len, pieces)) > VERBATIM_BYTES_MAX:
             pieces = list(map(truncate_result, pieces))
         entry = self._entries.get(slot)
-        if self._recorded_results and self._compare(slot, entry, pieces):
+        if self._recorded_results and self._compare_with_recorded(slot, entry, pieces):
             return
         if pieces and (entry is None or entry.ballot == BALLOT_ZERO):
             self._last_catch_up_slot = slot
         if entry is not None:
             self._writer.add_results(slot, value_checksum(entry.value), pieces)
 
-    def _compare(self, slot: Slot, entry: Held | None, pieces: list[bytes]) -> bool:
+    def _compare_with_recorded(self, slot: Slot, entry: Held | None, pieces: list[bytes]) -> bool:
         """Note if a slot replays differently. Return whether an earlier run has recorded it.
 
         Typed and versioned state machines were checked before the node started, so this concerns
@@ -160,16 +160,16 @@ class ResultsRecorder:
             self._next_digest_at = now + max(DIGEST_INTERVAL_S, elapsed_s / DIGEST_TIME_FRACTION)
         self._flush(replica, now)
 
-    def close(self, replica: Replica, now: float, *, is_clean: bool) -> None:
-        """Write the rest. Unless ``is_clean``, a command may be half applied."""
-        if is_clean:
+    def close(self, replica: Replica, now: float, *, is_clean_shutdown: bool) -> None:
+        """Write the rest. Unless ``is_clean_shutdown``, a command may be half applied."""
+        if is_clean_shutdown:
             self._record_state_digests(replica, STATE_BYTES_MAX_AT_EXIT)
         self._flush(replica, now)
 
     def _record_state_digests(self, replica: Replica, bytes_max: int) -> None:
         self._last_digest_slot = replica.executor.applied_through
         if self._last_digest_slot and (digests := self._compute_digests(bytes_max)):
-            self._writer.add_state(self._last_digest_slot, digests)
+            self._writer.add_state_digests(self._last_digest_slot, digests)
 
     def _compute_digests(self, bytes_max: int) -> dict[str, bytes]:
         digests = {}
@@ -195,22 +195,22 @@ class ResultsRecorder:
                 " command; see docs/replay-check.md",
             )
         trusted = self._compute_trusted_slots(replica, now)
-        if self._has_written and not self._writer.buffer and trusted == self._trusted_slots:
+        if self._has_flushed and not self._writer.buffer and trusted == self._trusted_slots:
             return
         self._next_flush_at = now + FLUSH_INTERVAL_S
         through = replica.executor.applied_through
         try:
             self._writer.flush(through, trusted, replica.acceptor.compacted_through)
         except OSError as error:
-            if not self._is_failing:
+            if not self._last_flush_failed:
                 self._log.warning(
                     "results cannot be recorded, so the replay check will skip them",
                     path=str(self._writer.path),
                     why=error.strerror or str(error),
                 )
-            self._is_failing = True
+            self._last_flush_failed = True
         else:
-            self._trusted_slots, self._has_written, self._is_failing = trusted, True, False
+            self._trusted_slots, self._has_flushed, self._last_flush_failed = trusted, True, False
 
     def _compute_trusted_slots(self, replica: Replica, now: float) -> tuple[Slot, Slot]:
         """Return the slots through which the results and states of this run are trusted."""
@@ -221,9 +221,9 @@ class ResultsRecorder:
             return 0, 0
         self._confirmed_slot = max(self._confirmed_slot, snapshots.agreed_through)
         is_past_probation = self._started_at is not None and now >= self._started_at + PROBATION_S
-        is_established = (
+        is_run_trusted = (
             is_past_probation and self._confirmed_slot >= self._last_catch_up_slot
         ) or (self._is_first_run and not self._last_catch_up_slot)
-        if is_established and not snapshots.diverged_peers:
+        if is_run_trusted and not snapshots.diverged_peers:
             return applied, applied
         return self._confirmed_slot, min(self._confirmed_slot, self._trusted_slots[1])

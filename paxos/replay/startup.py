@@ -26,7 +26,7 @@ from paxos.core.serving.results import Applied
 from paxos.core.state_machine import StateMachine, Versioned
 from paxos.replay.comparison import ReplayComparison
 from paxos.replay.history import History, snapshot_slot
-from paxos.replay.record import PYTHON, RESULTS_GLOB, NodeRun
+from paxos.replay.record import PYTHON_VERSION, RESULTS_GLOB, NodeRun
 from paxos.replay.recorder import RecordingConfig
 from paxos.replay.scratch import scratch_machines
 from paxos.storage.base import StorageError
@@ -51,10 +51,10 @@ def check_at_startup(history: History, run: NodeRun, machines: Mapping[str, Stat
     enforced_machines = {
         n: m
         for n, m in machines.items()
-        if requires_exact_replay(m) and _can_trial_replay(history, n, m)
+        if requires_exact_replay(m) and _can_undo_replay(history, n, m)
     }
-    with scratch_machines(enforced_machines) as scratch:
-        comparison = ReplayComparison(history, run, scratch, history.record.trusted)
+    with scratch_machines(enforced_machines) as trial_machines:
+        comparison = ReplayComparison(history, run, trial_machines, history.record.trusted)
         try:
             comparison.replay(history.latest)
         except (StorageError, SnapshotInvalid):
@@ -99,7 +99,7 @@ class ReplayObserver:
         if any(self._history.iter_decided_values(executor.applied_through)):
             self._comparison.executor = executor
             with scratch_machines(self._machines) as copies:
-                self._comparison.continue_on_copies(copies, configurations)
+                self._comparison.finish_replay_on_copies(copies, configurations)
                 for each in copies.values():  # free the states now: an executor is a cycle
                     transfer_state(each, cast("Any", each)._blank())
         _raise_if_diverged(self._history, self._comparison)
@@ -107,13 +107,15 @@ class ReplayObserver:
 
 def _raise_if_diverged(history: History, comparison: ReplayComparison) -> None:
     if comparison.differences:
-        fix = "Restore the previous code, or make the change in a new version of the state machine"
+        fix_hint = (
+            "Restore the previous code, or make the change in a new version of the state machine"
+        )
         if comparison.result is not None and NOT_KNOWN in comparison.result.recorded:
-            fix = "To add this command, start the previous code and run `paxos snapshot` first"
+            fix_hint = "To add this command, start the previous code and run `paxos snapshot` first"
         raise MachineIncompatible(
             f"this code does not reproduce the log in {history.directory}:"
             f" {comparison.differences[0]}. Running it would change acknowledged writes, so nothing"
-            f" was changed. {fix}{python_version_hint(history, comparison)}. If the code has"
+            f" was changed. {fix_hint}{python_version_hint(history, comparison)}. If the code has"
             " not changed,"
             " it is not deterministic, or a query or watch changes the state, which the log does"
             " not record. If the recorded results are wrong and this code is right, delete"
@@ -121,7 +123,7 @@ def _raise_if_diverged(history: History, comparison: ReplayComparison) -> None:
         )
 
 
-def _can_trial_replay(history: History, name: str, machine: StateMachine) -> bool:
+def _can_undo_replay(history: History, name: str, machine: StateMachine) -> bool:
     """Whether a trial replay can be undone, which takes a snapshot of a hand-written machine.
 
     Raises:
@@ -151,11 +153,12 @@ def python_version_hint(history: History, comparison: ReplayComparison) -> str:
     )
     slot = state.last if state is not None else 0 if result is None else result.slot
     recorded = next((python for python, last in python_versions.items() if last >= slot), "")
-    if recorded == PYTHON:
+    if recorded == PYTHON_VERSION:
         return ""
     cause = f"The log was recorded on Python {recorded or 'of an unknown version'}"
     return (
-        f". {cause}, and this is Python {PYTHON}: results such as sum() of floats differ between"
+        f". {cause}, and this is Python {PYTHON_VERSION}: results such as sum() of floats"
+        " differ between"
         " versions. To finish that upgrade, start the node on the previous Python, stop the writes"
         " or deploy code that is the same on both, run `paxos snapshot` on every node, and then"
         " change the interpreter"

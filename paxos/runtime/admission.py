@@ -101,7 +101,7 @@ class ConnectionLimits:
         node: This node's ID, for messages.
         options: The limits.
         clients: The node's admitted clients, oldest first.
-        is_waiting: Returns whether a client has a request that may wait indefinitely.
+        is_client_waiting: Returns whether a client has a request that may wait indefinitely.
         drop: Closes a connection for a reason, and calls ``release``.
         log_limiter: The rate-limited log.
 
@@ -115,15 +115,15 @@ class ConnectionLimits:
         options: NodeOptions,
         *,
         clients: Mapping[ClientId, Connection],
-        is_waiting: Callable[[ClientId], bool],
+        is_client_waiting: Callable[[ClientId], bool],
         drop: Callable[[Connection, str], None],
         log_limiter: LogRateLimiter,
     ) -> None:
         self._node = node
         self._options = options
         self._clients = clients
-        self._is_waiting = is_waiting
-        self._drop = drop
+        self._is_client_waiting = is_client_waiting
+        self._drop_connection = drop
         self._log_limiter = log_limiter
         self._pending: ConnectionQuota[Connection] = ConnectionQuota(PENDING_HANDSHAKES_MAX)
         """Inbound connections whose handshake is pending."""
@@ -143,7 +143,7 @@ class ConnectionLimits:
             reason = f"evicted: more than {PENDING_HANDSHAKES_MAX} pending handshakes"
             now = trio.current_time()
             self._log_limiter.warn("connection refused", reason, now, remote=evicted.channel.remote)
-            self._drop(evicted, reason)
+            self._drop_connection(evicted, reason)
 
     def add_client(self, connection: Connection) -> None:
         """Count a connection as a client, now that its handshake has completed."""
@@ -156,7 +156,7 @@ class ConnectionLimits:
         self._receive_budget.remove(connection)
         self._operator_count -= connection.is_operator
 
-    def enforce(self, now: float) -> None:
+    def evict_slow_clients(self, now: float) -> None:
         """Evict clients that send a frame too slowly or do not read their responses.
 
         Call this periodically.
@@ -179,14 +179,14 @@ class ConnectionLimits:
             return None
         idle = self._longest_idle_client(for_operator)
         if idle is not None:
-            self._drop(idle, "evicted at the connection limit: idle")
+            self._drop_connection(idle, "evicted at the connection limit: idle")
             return None
         evicted = self._pick_eviction_victim(for_operator, group)
         if evicted is not None:
             reason = "evicted at the connection limit: its address or name has the most connections"
             remote = evicted.channel.remote
             self._log_limiter.warn("client cut off", reason, trio.current_time(), remote=remote)
-            self._drop(evicted, reason)
+            self._drop_connection(evicted, reason)
             return None
         node = self._node
         if for_operator:
@@ -222,7 +222,7 @@ class ConnectionLimits:
                 longest_idle.received_at, longest_idle.replied_at
             ):
                 continue
-            if not self._is_waiting(client):
+            if not self._is_client_waiting(client):
                 longest_idle = connection
         return longest_idle
 
@@ -249,14 +249,14 @@ class ConnectionLimits:
         self.bad_frames += 1
         remote = connection.channel.remote
         self._log_limiter.warn("client cut off", reason, trio.current_time(), remote=remote)
-        self._drop(connection, reason)
+        self._drop_connection(connection, reason)
 
     def _limit_send_buffers(self) -> None:
         """Limit the total unsent bytes of clients that share an authenticated name or address."""
-        unsent = Counter[str]()
+        unsent_bytes_by_group = Counter[str]()
         for connection in self._clients.values():
-            unsent[connection.group] += connection.channel.unsent_bytes
-        for group, size in unsent.items():
+            unsent_bytes_by_group[connection.group] += connection.channel.unsent_bytes
+        for group, size in unsent_bytes_by_group.items():
             if size > GROUP_SEND_BUFFER_FACTOR * self._options.client_unsent_bytes_max:
                 connections = [
                     connection for connection in self._clients.values() if connection.group == group
@@ -270,7 +270,7 @@ class ConnectionLimits:
                 )
                 fields = {"remote": remote, "unsent_bytes": size}
                 self._log_limiter.warn("client cut off", reason, trio.current_time(), **fields)
-                self._drop(slowest_client, reason)
+                self._drop_connection(slowest_client, reason)
 
 
 class HandshakeHandler:
@@ -284,7 +284,7 @@ class HandshakeHandler:
         peers: The node's admitted peers.
         duplicate_window_s: A second process that claims a node ID is refused if the first one sent
             a frame within this time.
-        peer_log_end: Returns the last known end of a peer's log.
+        get_peer_last_batch: Returns the last known end of a peer's log.
         is_batch_missing: Returns whether this node's log lacks a batch that a peer has seen in it.
         admit_client: Registers a connection as a client.
         admit_peer: Registers a connection as a peer, given its voter, boot ID and settings.
@@ -310,7 +310,7 @@ class HandshakeHandler:
         voters: Mapping[NodeId, Voter],
         peers: Mapping[NodeId, Connection],
         duplicate_window_s: float,
-        peer_log_end: Callable[[Voter], LogEnd],
+        get_peer_last_batch: Callable[[Voter], LogEnd],
         is_batch_missing: Callable[[LogEnd], bool],
         admit_client: Callable[[Connection], None],
         admit_peer: Callable[[Connection, Voter, int, str], None],
@@ -327,18 +327,18 @@ class HandshakeHandler:
         self._voters = voters
         self._peers = peers
         self._duplicate_window_s = duplicate_window_s
-        self._peer_log_end = peer_log_end
+        self._get_peer_last_batch = get_peer_last_batch
         self._is_batch_missing = is_batch_missing
         self._admit_client = admit_client
         self._admit_peer = admit_peer
-        self._drop = drop
+        self._drop_connection = drop
         self._fail = fail
         self._emit = emit
         self._handle_probe = handle_probe
         self._log = log
         self._log_limiter = log_limiter
-        self._next_node: NodeId | None = None
-        self._feature = FEATURE_BASELINE
+        self._next_node_id: NodeId | None = None
+        self._feature_level = FEATURE_BASELINE
         self.peer_errors: dict[NodeId, str] = {}
         self.bad_frames = 0
 
@@ -347,8 +347,8 @@ class HandshakeHandler:
     ) -> None:
         """Apply a membership change to later handshakes, for ``ConnectionManager``."""
         self._welcome = replace(self._welcome, members=urls)
-        self._next_node = next_node
-        self._feature = feature
+        self._next_node_id = next_node
+        self._feature_level = feature
 
     def hello(self, expected: Voter) -> Hello:
         """Return the first frame to send on a connection to ``expected``."""
@@ -362,7 +362,7 @@ class HandshakeHandler:
             expected.node,
             me.feature,
             self._machines(),
-            self._peer_log_end(expected),
+            self._get_peer_last_batch(expected),
             me.settings,
         )
 
@@ -382,7 +382,7 @@ class HandshakeHandler:
         if handshake.decode_probe(frame) is not None and (body := self._handle_probe()):
             with suppress(ChannelClosed):  # the sender needs no answer any more
                 connection.channel.send_nowait([handshake.encode_probe_response(body)])
-            self._drop(connection, "the probe was answered")
+            self._drop_connection(connection, "the probe was answered")
             return False
         try:
             hello = handshake.decode_hello(frame)
@@ -391,7 +391,7 @@ class HandshakeHandler:
             return self._refuse(connection, str(error))
         voters = self._acceptable_voters(hello)
         welcome = replace(self._welcome, machines=self._machines())
-        reason = handshake.hello_error(hello, welcome, voters, self._feature)
+        reason = handshake.hello_error(hello, welcome, voters, self._feature_level)
         if reason is None:
             reason = self._admission_error(connection, hello)
         elif self._was_removed(hello):
@@ -405,13 +405,13 @@ class HandshakeHandler:
         if hello.kind is Kind.REPLICA:
             if self._is_batch_missing(hello.receiver_log_end):
                 return self._report_rollback(connection, peer, hello.receiver_log_end)
-            welcome = replace(welcome, receiver_log_end=self._peer_log_end(peer))
+            welcome = replace(welcome, receiver_log_end=self._get_peer_last_batch(peer))
         try:
             connection.channel.send_nowait(
                 [handshake.encode(handshake.build_welcome(hello, welcome))]
             )
         except ChannelClosed as error:
-            self._drop(connection, str(error))
+            self._drop_connection(connection, str(error))
             return False
         if hello.kind is Kind.CLIENT:
             connection.is_operator = is_operator(hello)
@@ -423,13 +423,17 @@ class HandshakeHandler:
 
     def _was_removed(self, hello: Hello) -> bool:
         is_same_cluster = hello.kind is Kind.REPLICA and hello.cluster == self._welcome.cluster
-        if not is_same_cluster or self._next_node is None or hello.expected != self._welcome.node:
+        if (
+            not is_same_cluster
+            or self._next_node_id is None
+            or hello.expected != self._welcome.node
+        ):
             return False
-        return 0 < hello.node < self._next_node and hello.node not in self._voters
+        return 0 < hello.node < self._next_node_id and hello.node not in self._voters
 
     def _acceptable_voters(self, hello: Hello) -> Mapping[NodeId, Voter]:
         """Return the acceptable voters: the members, plus the sender if it may be a new member."""
-        node, next_node = hello.node, self._next_node
+        node, next_node = hello.node, self._next_node_id
         if hello.kind is Kind.CLIENT or next_node is None or node in self._voters:
             return self._voters
         unknown_peers = sum(1 for each in self._peers if each not in self._voters)
@@ -449,7 +453,7 @@ class HandshakeHandler:
         except handshake.HandshakeInvalid as error:
             self._fail(connection, str(error))
             return False
-        reason = handshake.welcome_error(welcome, connection.hello, expected, self._feature)
+        reason = handshake.welcome_error(welcome, connection.hello, expected, self._feature_level)
         if reason is not None:
             self._fail(connection, reason)
             return False
@@ -484,7 +488,7 @@ class HandshakeHandler:
         except ChannelClosed:
             # The remote end has already disconnected, so it does not need the reason.
             self._log.debug("refused connection was gone", remote=connection.channel.remote)
-        self._drop(connection, reason)
+        self._drop_connection(connection, reason)
         return False
 
     def _admission_error(self, connection: Connection, hello: Hello) -> str | None:

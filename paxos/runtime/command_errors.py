@@ -17,7 +17,7 @@ from paxos.core.acl import NotAllowed
 from paxos.core.ids import NodeId, Slot, Voter
 from paxos.core.serving.divergence.result_diff import Difference
 from paxos.core.serving.hooks import raise_if_fatal, summarize_error
-from paxos.logging.format_bytes import format_bytes, format_pair
+from paxos.logging.format_bytes import format_bytes, format_differing_bytes
 from paxos.logging.rate_limit import LogRateLimiter
 from paxos.logging.setup import NodeLog
 
@@ -106,7 +106,7 @@ class CommandErrorLogger:
 
 def difference_fields(difference: Difference) -> dict[str, Any]:
     """Return a command and its results on this node and the other, as readable log fields."""
-    local, remote = format_pair(difference.here, difference.there)
+    local, remote = format_differing_bytes(difference.here, difference.there)
     return {
         "slot": difference.slot,
         "request": None if difference.request is None else str(difference.request),

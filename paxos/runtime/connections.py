@@ -87,7 +87,7 @@ This gives it time to learn of its removal, and gives the members time to confir
 other.
 """
 
-Origin = Voter | ClientId | None
+FrameOrigin = Voter | ClientId | None
 """The sender of frames: a replica, a client connection, or None if there are no frames to use."""
 
 
@@ -137,12 +137,12 @@ class ReceivedFrames(NamedTuple):
     """Frames received together on one channel, and their sender."""
 
     channel: Channel
-    origin: Origin
+    origin: FrameOrigin
     frames: list[bytes]
 
 
-_new_received_frames: Callable[[tuple[Channel, Origin, list[bytes]]], ReceivedFrames] = partial(
-    tuple.__new__, ReceivedFrames
+_new_received_frames: Callable[[tuple[Channel, FrameOrigin, list[bytes]]], ReceivedFrames] = (
+    partial(tuple.__new__, ReceivedFrames)
 )
 
 
@@ -199,7 +199,7 @@ class Connection:
         self.channel = channel
         self.expected = expected
         """The peer that this node dialed, or None for an inbound connection."""
-        self.origin: Origin = None
+        self.origin: FrameOrigin = None
         """None until the handshake has completed."""
         self.hello: Hello | None = None
         """The ``Hello`` that this node sent, for an outbound connection."""
@@ -251,10 +251,10 @@ class ConnectionManager:
         machines: Describes this node's state machines, or returns "". A member with a different
             description is refused.
         settings: The settings that must be the same on all nodes, as sent in the handshake.
-        peer_log_end: Returns the last known end of a peer's log, which the handshake sends to that
-            peer for rollback detection.
+        get_peer_last_batch: Returns the last known end of a peer's log, which the handshake sends
+            to that peer for rollback detection.
         is_batch_missing: Returns whether this node's log lacks a batch that a peer has seen in it.
-        is_waiting: Returns whether a client has a request that may wait indefinitely.
+        is_client_waiting: Returns whether a client has a request that may wait indefinitely.
         handle_probe: Returns the answer to a probe, or None if this node answers none.
     """
 
@@ -271,9 +271,9 @@ class ConnectionManager:
         election_timeout_s: float,
         machines: Callable[[], str] = str,
         settings: str = "",
-        peer_log_end: Callable[[Voter], LogEnd] = lambda _: NO_LOG_END,
+        get_peer_last_batch: Callable[[Voter], LogEnd] = lambda _: NO_LOG_END,
         is_batch_missing: Callable[[LogEnd], bool] = lambda _: False,
-        is_waiting: Callable[[ClientId], bool] = lambda _: False,
+        is_client_waiting: Callable[[ClientId], bool] = lambda _: False,
         handle_probe: Callable[[], bytes | None] = lambda: None,
     ) -> None:
         self._node = identity.node
@@ -281,7 +281,7 @@ class ConnectionManager:
         """All nodes that may connect, including recently removed ones."""
         self._voters: dict[NodeId, Voter] = {}
         """The same nodes, with their expected incarnations."""
-        self._grace_deadlines: dict[NodeId, float] = {}
+        self._removal_deadlines: dict[NodeId, float] = {}
         """Recently removed nodes, and when their grace period ends."""
         self._nursery: trio.Nursery | None = None
         self._dial_scopes: dict[NodeId, trio.CancelScope] = {}
@@ -311,8 +311,8 @@ class ConnectionManager:
             identity.node,
             options,
             clients=self._clients,
-            is_waiting=is_waiting,
-            drop=self._drop,
+            is_client_waiting=is_client_waiting,
+            drop=self._drop_connection,
             log_limiter=self._log_limiter,
         )
         self._handshake_handler = HandshakeHandler(
@@ -329,11 +329,11 @@ class ConnectionManager:
             voters=self._voters,
             peers=self._peers,
             duplicate_window_s=election_timeout_s,
-            peer_log_end=peer_log_end,
+            get_peer_last_batch=get_peer_last_batch,
             is_batch_missing=is_batch_missing,
             admit_client=self._admit_client,
             admit_peer=self._admit_peer,
-            drop=self._drop,
+            drop=self._drop_connection,
             fail=self._fail,
             emit=lambda event: self.events.append(event),
             handle_probe=handle_probe,
@@ -366,7 +366,7 @@ class ConnectionManager:
                 task_status.started(bound)
         finally:
             for connection in list(self._connections.values()):
-                self._drop(connection, "this node is stopping")
+                self._drop_connection(connection, "this node is stopping")
 
     async def listen(
         self, url: str, *, task_status: trio.TaskStatus[str] = trio.TASK_STATUS_IGNORED
@@ -423,7 +423,7 @@ class ConnectionManager:
         try:
             channel.send_nowait([handshake.encode(hello)])
         except ChannelClosed as error:
-            self._drop(connection, str(error))
+            self._drop_connection(connection, str(error))
         return connection
 
     async def _check_timeouts(self) -> None:
@@ -445,9 +445,11 @@ class ConnectionManager:
                     isinstance(connection.origin, Voter)
                     and now - connection.received_at > self._idle_timeout_s
                 ):
-                    self._drop(connection, f"silent for {now - connection.received_at:.1f} s")
-            self._limits.enforce(now)
-            if self._grace_deadlines:
+                    self._drop_connection(
+                        connection, f"silent for {now - connection.received_at:.1f} s"
+                    )
+            self._limits.evict_slow_clients(now)
+            if self._removal_deadlines:
                 self._expire_removed_members(now)
             self._log_limiter.flush(now)
 
@@ -478,24 +480,24 @@ class ConnectionManager:
         for node, before in list(self._members.items()):
             current = members.get(node)
             if current is None:
-                self._grace_deadlines.setdefault(node, deadline)
+                self._removal_deadlines.setdefault(node, deadline)
             elif current.incarnation != before.incarnation:
                 self._remove_member(node, f"node {node} has another incarnation now")
         for node, member in members.items():
-            self._grace_deadlines.pop(node, None)
+            self._removal_deadlines.pop(node, None)
             self._members[node] = member
             self._voters[node] = Voter(node, member.incarnation)
             self._dropped_sends.setdefault(node, 0)
             connection = self._peers.get(node)
             if connection is not None and connection.origin != self._voters[node]:
-                self._drop(connection, f"node {node} has another incarnation")
+                self._drop_connection(connection, f"node {node} has another incarnation")
         urls = {node: member.url for node, member in sorted(members.items())}
         self._handshake_handler.update_members(urls, next_node, feature)
         self._dial_members()
 
     def _expire_removed_members(self, now: float) -> None:
-        for node in [node for node, deadline in self._grace_deadlines.items() if now >= deadline]:
-            del self._grace_deadlines[node]
+        for node in [node for node, deadline in self._removal_deadlines.items() if now >= deadline]:
+            del self._removal_deadlines[node]
             self._remove_member(node, f"node {node} is no longer a member")
         self._dial_members()
 
@@ -507,7 +509,7 @@ class ConnectionManager:
             if connection is self._peers.get(node) or (
                 connection.expected and connection.expected.node == node
             ):
-                self._drop(connection, reason)
+                self._drop_connection(connection, reason)
         scope = self._dial_scopes.pop(node, None)
         if scope is not None:
             scope.cancel()
@@ -562,12 +564,12 @@ class ConnectionManager:
         if refusal is not None:
             assert isinstance(connection.origin, Voter)
             self._handshake_handler.on_refusal(connection.origin, refusal)
-            self._drop(connection, refusal)
+            self._drop_connection(connection, refusal)
         else:
             self._bad_frames += 1
             fields = {"remote": channel.remote, "origin": str(connection.origin)}
             self._log_limiter.warn("bad frame", reason, self._now, **fields)
-            self._drop(connection, reason)
+            self._drop_connection(connection, reason)
 
     def take_events(self) -> list[ConnectionEvent]:
         """Return the connection events since the last call, in order.
@@ -621,7 +623,7 @@ class ConnectionManager:
                 "unsent_bytes": connection.channel.unsent_bytes,
             }
             self._log_limiter.warn("client cut off", reason, self._now, **fields)
-            self._drop(connection, reason)
+            self._drop_connection(connection, reason)
 
     def peer_unsent_bytes(self, node: NodeId) -> int:
         """Return the number of bytes in a peer's send buffer."""
@@ -670,14 +672,14 @@ class ConnectionManager:
         try:
             connection.channel.send_nowait(frames)
         except ChannelClosed as error:
-            self._drop(connection, str(error))
+            self._drop_connection(connection, str(error))
             return False
         except ValueError as error:
             # Senders split their messages to fit, but a custom transport may have a lower limit.
             self._log.error(
                 "frame too large to send", remote=connection.channel.remote, why=str(error)
             )
-            self._drop(connection, str(error))
+            self._drop_connection(connection, str(error))
             return False
         return True
 
@@ -687,9 +689,9 @@ class ConnectionManager:
             self._record_dial_error(
                 connection.expected.node, f"{connection.channel.remote}: {reason}"
             )
-        self._drop(connection, reason)
+        self._drop_connection(connection, reason)
 
-    def _drop(self, connection: Connection, reason: str) -> None:
+    def _drop_connection(self, connection: Connection, reason: str) -> None:
         if self._connections.pop(connection.channel, None) is None:
             return
         connection.channel.close()
@@ -733,7 +735,7 @@ class ConnectionManager:
     def _admit_peer(self, connection: Connection, peer: Voter, boot_id: int, settings: str) -> None:
         existing = self._peers.get(peer.node)
         if existing is not None:
-            self._drop(existing, "replaced by a newer connection")
+            self._drop_connection(existing, "replaced by a newer connection")
         self._limits.release(connection)
         connection.origin = peer
         connection.buffered_channel = None

@@ -31,7 +31,7 @@ class DiskSpaceManager:
         storage: The node's storage.
         writer: Provides the counts of written bytes and compactions.
         min_free_bytes: The disk is considered full below this many bytes of space.
-        retry_s: Interval between retries while the disk is full, in seconds.
+        retry_interval_s: Interval between retries while the disk is full, in seconds.
         node: This node's ID, for logging.
         on_change: Called when ``full`` may have changed or a blocked write may proceed.
     """
@@ -41,18 +41,18 @@ class DiskSpaceManager:
         storage: Storage,
         writer: LogWriter,
         min_free_bytes: int,
-        retry_s: float,
+        retry_interval_s: float,
         node: NodeId,
         on_change: Callable[[], None],
     ) -> None:
         self._storage = storage
         self._writer = writer
         self._min_free_bytes = min_free_bytes
-        self._retry_s = retry_s
+        self._retry_interval_s = retry_interval_s
         self._log = logger(node=node)
         self._on_change = on_change
         self._last_reserve_offset = 0  # Writer.written_bytes at the last reservation
-        self._compactions = 0  # Writer.compactions at the last reservation
+        self._compactions_at_last_reserve = 0  # Writer.compactions at the last reservation
         self._reserve_requested = trio.Event()
         self.should_trim_heap = False
         """Whether to release memory after a compaction, which affects the whole process."""
@@ -64,11 +64,11 @@ class DiskSpaceManager:
         writer = self._writer
         if (
             writer.written_bytes - self._last_reserve_offset >= RESERVE_INTERVAL_BYTES
-            or writer.compactions != self._compactions
+            or writer.compactions != self._compactions_at_last_reserve
             or self._storage.room_bytes < self._min_free_bytes
         ):
             self._last_reserve_offset = writer.written_bytes
-            self._compactions = writer.compactions
+            self._compactions_at_last_reserve = writer.compactions
             self._reserve_requested.set()
 
     async def run(self) -> None:
@@ -77,7 +77,7 @@ class DiskSpaceManager:
         Raises:
             StorageFailed: The storage failed. This is fatal.
         """
-        last_trim_compaction = 0
+        compactions_at_last_trim = 0
         while True:
             self._reserve_requested = trio.Event()
             reason = None
@@ -91,16 +91,19 @@ class DiskSpaceManager:
                 # A write is in flight on another thread and may be switching to the reserved space,
                 # so this reading is unreliable. Check again after the write.
                 full = self.full
-            self._set_full(full, reason or f"only {available_bytes} bytes available")
-            if self.should_trim_heap and last_trim_compaction != self._compactions:
-                last_trim_compaction = self._compactions
+            self._set_disk_full(full, reason or f"only {available_bytes} bytes available")
+            if (
+                self.should_trim_heap
+                and compactions_at_last_trim != self._compactions_at_last_reserve
+            ):
+                compactions_at_last_trim = self._compactions_at_last_reserve
                 await trio.to_thread.run_sync(trim_heap)
             if reason is None and not self.full:
                 await self._reserve_requested.wait()
             else:
-                await trio.sleep(self._retry_s)
+                await trio.sleep(self._retry_interval_s)
 
-    def _set_full(self, full: bool, reason: str) -> None:
+    def _set_disk_full(self, full: bool, reason: str) -> None:
         if full and not self.full:
             self._log.error("disk full", why=reason)
         elif self.full and not full:

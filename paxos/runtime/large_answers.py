@@ -34,10 +34,10 @@ if TYPE_CHECKING:
     from paxos.runtime.connections import ConnectionManager
     from paxos.runtime.options import NodeOptions
 
-OVERHEAD_BYTES = 64
+RESULT_OVERHEAD_BYTES = 64
 """Upper bound on the encoding overhead of one result in a frame."""
 
-RESULT_BYTES_MAX = FRAME_BYTES_MAX - OVERHEAD_BYTES
+RESULT_BYTES_MAX = FRAME_BYTES_MAX - RESULT_OVERHEAD_BYTES
 """The largest result of a command, query or watch that a client can receive."""
 
 LARGE_RESPONSE_BYTES = 256 * 1024
@@ -64,7 +64,7 @@ _get_result_data = itemgetter(3)  # Result.data
 def payload_bytes(message: Message) -> int:
     """Return the size of the variable-length parts of a response."""
     if type(message) is Results:
-        return sum(map(len, map(_get_result_data, message.results))) + OVERHEAD_BYTES * len(
+        return sum(map(len, map(_get_result_data, message.results))) + RESULT_OVERHEAD_BYTES * len(
             message.results
         )
     if isinstance(message, ReadAnswer):
@@ -96,7 +96,7 @@ def _split_results(message: Results) -> Iterator[Results]:
             yield Results(message.session, tuple(part))
             part, size = [], 0
         part.append(result)
-        size += len(result.data) + OVERHEAD_BYTES
+        size += len(result.data) + RESULT_OVERHEAD_BYTES
     yield Results(message.session, tuple(part))
 
 
@@ -122,12 +122,12 @@ def _memory_bytes(message: Message) -> int:
     The data of command results is not counted, because the session table holds it anyway.
     """
     if isinstance(message, Results):
-        return OVERHEAD_BYTES * (1 + len(message.results))
-    return OVERHEAD_BYTES + payload_bytes(message)
+        return RESULT_OVERHEAD_BYTES * (1 + len(message.results))
+    return RESULT_OVERHEAD_BYTES + payload_bytes(message)
 
 
 @dataclass(slots=True)
-class _Queue:
+class _ClientQueue:
     messages: deque[Message] = field(default_factory=deque)
     memory_bytes: int = 0
 
@@ -154,11 +154,11 @@ class LargeResponseQueue:
         self._window_bytes = backpressure.window_bytes = options.client_unsent_bytes_max // 4
         self._memory_bytes_max = 4 * options.client_unsent_bytes_max + FRAME_BYTES_MAX
         self._blocked_since: dict[ClientId, float] = {}
-        self.queues: dict[ClientId, _Queue] = {}
+        self.queues: dict[ClientId, _ClientQueue] = {}
 
     def add(self, client: ClientId, message: Message) -> None:
         """Queue a response of any size."""
-        queue = self.queues.setdefault(client, _Queue())
+        queue = self.queues.setdefault(client, _ClientQueue())
         for part in _split_response(message):
             queue.messages.append(part)
             queue.memory_bytes += _memory_bytes(part)
@@ -178,16 +178,16 @@ class LargeResponseQueue:
 
     def resume(self, now: float) -> list[tuple[ClientId, Read | Watch]]:
         """Return the deferred reads and watches of clients that have caught up."""
-        resumed: list[tuple[ClientId, Read | Watch]] = []
-        for client in list(self._backpressure.unsent):
-            if len(self._backpressure.deferred.get(client, ())) > DEFERRED_REQUESTS_MAX:
+        resumed_requests: list[tuple[ClientId, Read | Watch]] = []
+        for client in list(self._backpressure.unsent_bytes_by_client):
+            if len(self._backpressure.deferred_requests.get(client, ())) > DEFERRED_REQUESTS_MAX:
                 self._connections.disconnect_slow_client(client)
             elif client not in self.queues and self._has_capacity(client, now):
                 requests = self._backpressure.resume(
                     client, self._connections.client_unsent_bytes(client)
                 )
-                resumed += [(client, request) for request in requests]
-        return resumed
+                resumed_requests += [(client, request) for request in requests]
+        return resumed_requests
 
     def remove_client(self, client: ClientId) -> None:
         """Drop the responses of a client that has disconnected."""

@@ -68,14 +68,14 @@ class Lifecycle:
         self._changed.set()
         self._changed = trio.Event()
 
-    async def wait_leadership(self, last_seen: bool | None) -> bool | None:
+    async def wait_for_leadership_change(self, last_seen: bool | None) -> bool | None:
         """Wait until ``is_leader`` differs from ``last_seen``, or the node stops."""
         await trio.lowlevel.checkpoint()
         while self.is_running and self.is_leader is last_seen:
             await self._changed.wait()
-        return self.next_leadership(last_seen)
+        return self.next_leadership_state(last_seen)
 
-    def next_leadership(self, last_seen: bool | None) -> bool | None:
+    def next_leadership_state(self, last_seen: bool | None) -> bool | None:
         """Return the value after ``last_seen``, or None at the end. Raise the node's failure.
 
         A node that stops as the leader reports False first, so that the program stops its work.
@@ -91,7 +91,7 @@ class LeadershipIterator:
     """An async iterator over the values of ``is_leader``. It can resume after a cancellation.
 
     Args:
-        wait: Works like ``Lifecycle.wait_leadership``.
+        wait: Works like ``Lifecycle.wait_for_leadership_change``.
     """
 
     def __init__(self, wait: Callable[[bool | None], Awaitable[bool | None]]) -> None:

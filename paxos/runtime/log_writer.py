@@ -107,7 +107,7 @@ class ThreadSyncer:
     def __init__(self, storage: Storage, wake: Callable[[], None]) -> None:
         self._storage = storage
         self._wake = wake
-        self._requests: SimpleQueue[bool] = SimpleQueue()
+        self._sync_requests: SimpleQueue[bool] = SimpleQueue()
         self._is_done = True
         self._failure: BaseException | None = None
         self._thread = threading.Thread(target=self._run, name="paxos-sync", daemon=True)
@@ -116,7 +116,7 @@ class ThreadSyncer:
     def begin(self) -> None:
         """Start an fsync in the thread."""
         self._is_done = False
-        self._requests.put(True)
+        self._sync_requests.put(True)
 
     def finished(self) -> bool:
         """Return whether the fsync has completed, or re-raise its exception."""
@@ -126,11 +126,11 @@ class ThreadSyncer:
 
     def close(self) -> None:
         """Wait for the thread to exit."""
-        self._requests.put(False)
+        self._sync_requests.put(False)
         self._thread.join()
 
     def _run(self) -> None:
-        while self._requests.get() and isinstance(self._failure, StorageFull | None):
+        while self._sync_requests.get() and isinstance(self._failure, StorageFull | None):
             self._failure = None
             try:
                 self._storage.sync()
@@ -151,7 +151,7 @@ class LogWriter:
     def __init__(self, storage: Storage, syncer: Syncer) -> None:
         self._storage = storage
         self._syncer = syncer
-        self._staged: deque[tuple[Persist, int]] = deque()  # with their maximum size on disk
+        self._staged_writes: deque[tuple[Persist, int]] = deque()  # with their maximum size on disk
         self._in_flight: list[Persist] = []  # appended, not yet known to be durable
         self._is_syncing = False  # an fsync is in flight
         self._needs_retry = False  # the last fsync found the disk full and must be retried
@@ -162,15 +162,15 @@ class LogWriter:
         self.writes = 0
         """The number of fsyncs that have completed or found the disk full."""
         self.syncs = 0
-        self.sync_s = 0.0
+        self.total_sync_time_s = 0.0
         """Total fsync time in seconds, as observed by the event loop."""
         self._sync_started_at = 0.0
         self.written_bytes = 0
         self.compactions = 0
         """Number of durable compactions. The data that they made obsolete can be deleted."""
-        self._rollback_storage = storage if isinstance(storage, DetectsRollback) else None
+        self._rollback_detector = storage if isinstance(storage, DetectsRollback) else None
         self.log_end = (
-            NO_LOG_END if self._rollback_storage is None else self._rollback_storage.log_end
+            NO_LOG_END if self._rollback_detector is None else self._rollback_detector.log_end
         )
         """The last durable batch, if the storage supports rollback detection."""
 
@@ -187,11 +187,11 @@ class LogWriter:
             return self._has_space(1)
         if self._compaction_pending and self._has_space(1):
             return True
-        return bool(self._staged and self._has_space(self._staged[0][1]))
+        return bool(self._staged_writes and self._has_space(self._staged_writes[0][1]))
 
     def stage(self, persist: Persist) -> None:
         """Queue records, and the messages that depend on them, behind all earlier ones."""
-        self._staged.append((persist, record_bytes(persist.records)))
+        self._staged_writes.append((persist, record_bytes(persist.records)))
         self.has_work = True
 
     def compact(self, through: Slot) -> None:
@@ -207,11 +207,11 @@ class LogWriter:
         """
         released: list[Send] = []
         if self._is_syncing:
-            self._check_sync(released)
+            self._poll_sync_completion(released)
         if self._needs_retry and self._has_space(1):
-            self._sync(released)
+            self._start_sync(released)
         should_compact = self._compaction_pending and self._has_space(1)
-        if self._is_syncing or self._needs_retry or not (self._staged or should_compact):
+        if self._is_syncing or self._needs_retry or not (self._staged_writes or should_compact):
             return released
         records = self._take_next_batch()
         if records or should_compact:
@@ -221,23 +221,23 @@ class LogWriter:
                 should_compact,
                 self._compaction_pending and not should_compact,
             )
-            self._sync(released)
+            self._start_sync(released)
         else:
             self._release_messages(released)  # only barriers were staged, and no write is in flight
         return released
 
-    def _sync(self, released: list[Send]) -> None:
+    def _start_sync(self, released: list[Send]) -> None:
         """Start making the appended records durable."""
         self.syncs += 1
         self._is_syncing, self._needs_retry = True, False
         self._sync_started_at = time.perf_counter()
         self._syncer.begin()
-        self._check_sync(released)
+        self._poll_sync_completion(released)
 
-    def _check_sync(self, released: list[Send]) -> None:
+    def _poll_sync_completion(self, released: list[Send]) -> None:
         try:
             if self._syncer.finished():
-                self.sync_s += time.perf_counter() - self._sync_started_at
+                self.total_sync_time_s += time.perf_counter() - self._sync_started_at
                 self.writes += 1
                 self._release_messages(released)
         except StorageFull:
@@ -253,10 +253,10 @@ class LogWriter:
         for persist in self._in_flight:
             released.extend(persist.then)
         self._in_flight.clear()
-        self.has_work = bool(self._staged) or self._compaction_pending
+        self.has_work = bool(self._staged_writes) or self._compaction_pending
         self._is_syncing = False
-        if self._rollback_storage is not None:
-            self.log_end = self._rollback_storage.log_end
+        if self._rollback_detector is not None:
+            self.log_end = self._rollback_detector.log_end
         if self._compaction_in_flight:
             self._compaction_in_flight = False
             self.compactions += 1
@@ -268,8 +268,8 @@ class LogWriter:
         """Mark as many staged entries as fit on disk as outstanding, and return their records."""
         records: list[Record] = []
         total = 0
-        while self._staged and self._has_space(total + self._staged[0][1]):
-            persist, size = self._staged.popleft()
+        while self._staged_writes and self._has_space(total + self._staged_writes[0][1]):
+            persist, size = self._staged_writes.popleft()
             total += size
             records.extend(persist.records)
             self._in_flight.append(persist)

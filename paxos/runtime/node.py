@@ -26,7 +26,7 @@ import trio
 from paxos import codec
 from paxos.clocks import read_suspended_us
 from paxos.core.client.events import Done
-from paxos.core.config import FEATURE_ROSTER, Configurations, Governing, Part
+from paxos.core.config import FEATURE_MACHINE_ROSTER, Configurations, Governing, Part
 from paxos.core.consensus.records import PeerLogRecord
 from paxos.core.consensus.thrifty import ThriftyRouter
 from paxos.core.effects import (
@@ -77,7 +77,7 @@ from paxos.core.messages import (
 )
 from paxos.core.replica import ALL_ROLES, Replica, ReplicaStatus, Role
 from paxos.core.serving.reads.staleness import StalenessTracker
-from paxos.core.serving.recursion import locate_counter
+from paxos.core.serving.recursion import locate_recursion_counter
 from paxos.core.serving.roster import ROSTER_NAME
 from paxos.core.state_machine import StateMachine
 from paxos.core.step_order import StepOrder
@@ -118,7 +118,7 @@ from paxos.runtime.log_writer import InlineSyncer, LogWriter, Syncer, ThreadSync
 from paxos.runtime.membership import MembershipTracker, initial_role
 from paxos.runtime.metrics import NodeMetrics
 from paxos.runtime.options import NodeOptions
-from paxos.runtime.recovery import Recovery, recover, rollback_error
+from paxos.runtime.recovery import RecoveryResult, recover, rollback_error
 from paxos.runtime.redaction import redacted_status
 from paxos.runtime.removal import Removal, RemovalWatcher
 from paxos.runtime.request_lookup import find_request
@@ -153,7 +153,7 @@ DIGEST_BYTES_MAX = 128 * 1024
 DIGEST_BYTES_MAX_IDLE = 4 * 1024 * 1024
 """The digest size limit on an idle node. Hashing this much takes less than an election timeout."""
 
-POLL_BLOCK_S = 0.003
+BLOCKING_POLL_TIMEOUT_S = 0.003
 """How long the poller may block. In a busy cluster, the next message usually arrives sooner."""
 
 STATUS_TIMEOUT_S = 2.0
@@ -259,7 +259,7 @@ def _check_interpreter() -> None:
             f"a node cannot run on {name}: a command must reach the recursion limit at the same"
             " depth on every replica, and only CPython guarantees that. Run the node on CPython"
         )
-    locate_counter()
+    locate_recursion_counter()
 
 
 def _make_syncer(setup: NodeSetup, poller: Poller) -> Syncer:
@@ -274,7 +274,7 @@ class Node(StepOrder):
     client: Client
     """A client of the cluster whose reads this node serves. Set by ``paxos.open_node``."""
 
-    def __init__(self, setup: NodeSetup, recovery: Recovery, poller: Poller) -> None:
+    def __init__(self, setup: NodeSetup, recovery: RecoveryResult, poller: Poller) -> None:
         self._setup = setup
         self._storage = setup.storage
         self._poller = poller
@@ -288,7 +288,7 @@ class Node(StepOrder):
         """The member role that the node was started with."""
         # A witness runs no state machines.
         machines = {} if self.part is Part.WITNESS else setup.machines
-        self._quota_machines = {n: m for n, m in machines.items() if isinstance(m, HasQuota)}
+        self._machines_with_quota = {n: m for n, m in machines.items() if isinstance(m, HasQuota)}
         self._connections = self._make_connections(machines)
         self._local_clients = LocalClientManager(poller, self._connections.accept)
         self._wait_deadline = (
@@ -314,8 +314,8 @@ class Node(StepOrder):
         self._authenticated_until = -math.inf  # for ``read_nowait``
         self.lifecycle = Lifecycle()
         self._acl_name = ""  # the last result of ``_local_acl_name``
-        self._command_errors = CommandErrorLogger(self._log)
-        self._replica.executor.on_error = self._command_errors.log_exception
+        self._command_error_logger = CommandErrorLogger(self._log)
+        self._replica.executor.on_error = self._command_error_logger.log_exception
         self._last_progress = (
             0,
             0.0,
@@ -335,7 +335,7 @@ class Node(StepOrder):
         ] = ()  # frames received for the current iteration
         self._leader: NodeId = 0  # as last logged
         self._last_leader: NodeId = 0  # the last one that was known
-        self._versions: dict[str, int] = {}  # as last logged
+        self._logged_versions: dict[str, int] = {}  # as last logged
         self._request_stats = RequestStats(self._now.monotonic)
         self._waiters: list[tuple[Callable[[ReplicaStatus], bool], trio.Event]] = []
         self._forwarder: Forwarder | None = None
@@ -360,9 +360,9 @@ class Node(StepOrder):
 
     def _make_connections(self, machines: Mapping[str, StateMachine]) -> ConnectionManager:
         setup = self._setup
-        starts_with_roster = setup.configurations.at(1).feature >= FEATURE_ROSTER
+        starts_with_roster = setup.configurations.at(1).feature >= FEATURE_MACHINE_ROSTER
 
-        def handshake_machines() -> str:
+        def advertised_machine_names() -> str:
             has_roster = starts_with_roster or ROSTER_NAME in self._replica.executor.versions.active
             return "" if has_roster else format_machine_names(machines)
 
@@ -375,15 +375,17 @@ class Node(StepOrder):
             rng=setup.rng,
             options=setup.options,
             election_timeout_s=setup.timing.election_timeout_s,
-            machines=handshake_machines,
+            machines=advertised_machine_names,
             settings=encode_settings(setup.configurations.alpha, setup.limits),
-            peer_log_end=self._peer_log_end,
+            get_peer_last_batch=self._get_peer_last_batch,
             is_batch_missing=self._is_batch_missing,
-            is_waiting=self._is_client_waiting,
+            is_client_waiting=self._is_client_waiting,
             handle_probe=lambda: setup.handle_probe(self),
         )
 
-    def _start_replica(self, recovery: Recovery, machines: Mapping[str, StateMachine]) -> None:
+    def _start_replica(
+        self, recovery: RecoveryResult, machines: Mapping[str, StateMachine]
+    ) -> None:
         """Restore the snapshot and replay the log, and check and record the results."""
         setup, recovered = self._setup, recovery.recovered
         observer = None
@@ -420,7 +422,7 @@ class Node(StepOrder):
         if observer is not None:
             observer.finish(self._replica.executor, setup.configurations)
 
-    def _peer_log_end(self, peer: Voter) -> LogEnd:
+    def _get_peer_last_batch(self, peer: Voter) -> LogEnd:
         return self._replica.peer_logs.position(peer)
 
     def _is_batch_missing(self, end: LogEnd) -> bool:
@@ -438,7 +440,7 @@ class Node(StepOrder):
             self._connections,
             self._queue_event,
             self._poller.wake,
-            new_executor=self._replica.executor.empty_copy,
+            executor_factory=self._replica.executor.empty_copy,
         )
 
     def _make_removal_watcher(self) -> RemovalWatcher:
@@ -473,7 +475,7 @@ class Node(StepOrder):
 
     def leadership(self) -> AsyncIterator[bool]:
         """Iterate over the values of ``is_leader``: the current one, and then each change."""
-        return LeadershipIterator(self.lifecycle.wait_leadership)
+        return LeadershipIterator(self.lifecycle.wait_for_leadership_change)
 
     @property
     def applied_through(self) -> int:
@@ -508,7 +510,7 @@ class Node(StepOrder):
         """
         return NodeMetrics(self._status(), self._runtime_status())
 
-    def set_staleness(self, staleness: StalenessTracker) -> None:
+    def set_staleness_tracker(self, staleness: StalenessTracker) -> None:
         """Set the staleness tracker for bounded-staleness reads. Used by an edge's node."""
         self._replica.staleness = staleness
 
@@ -618,7 +620,7 @@ class Node(StepOrder):
         The process may then exit and its data directory may be deleted. The node does not stop
         automatically.
         """
-        return await self._removal_watcher.wait_released()
+        return await self._removal_watcher.wait_for_removal()
 
     # --- lifecycle --------------------------------------------------------------------------------
 
@@ -654,7 +656,7 @@ class Node(StepOrder):
 
     def set_dedicated_process(self) -> None:
         """Declare that the node has the process to itself, so its poller may block briefly."""
-        self._poller.patience_s = POLL_BLOCK_S
+        self._poller.patience_s = BLOCKING_POLL_TIMEOUT_S
         self._disk_space.should_trim_heap = True
 
     async def listen(self, url: str, nursery: trio.Nursery) -> None:
@@ -677,7 +679,7 @@ class Node(StepOrder):
         self._writer.close()
         if self._results_recorder is not None:
             self._results_recorder.close(
-                self._replica, self._now.monotonic, is_clean=self._is_state_consistent
+                self._replica, self._now.monotonic, is_clean_shutdown=self._is_state_consistent
             )
 
     async def _serve(self) -> None:
@@ -690,12 +692,12 @@ class Node(StepOrder):
                     self._poller.wake()
                 self._wait_deadline = self._replica.next_deadline()
                 wake = min(self._wait_deadline, self._thrifty_router.deadline)
-                if self._large_responses.queues or self._replica.backpressure.deferred:
+                if self._large_responses.queues or self._replica.backpressure.deferred_requests:
                     wake = min(wake, self._monotonic() + POLL_INTERVAL_S)
                 self._local_clients.run_iteration(self._run_once, await self._poller.wait(wake))
         except StatesDiffer as error:
             self._check_divergence()
-            raise StatesDiffer(f"{error}{self._difference_text()}") from error
+            raise StatesDiffer(f"{error}{self._describe_first_divergence()}") from error
         finally:
             self._is_serving = False  # a failed iteration may have left a command half applied
 
@@ -733,13 +735,18 @@ class Node(StepOrder):
         self._now = self._read_clocks()
         now = self._now.monotonic
         # Detect a stall: a slow write in the last iteration, or a late start of this one.
-        stalled_s = before - self._iteration_started_at
+        iteration_duration_s = before - self._iteration_started_at
         wakeup_delay_s = now - (before if before > self._wait_deadline else self._wait_deadline)
         self._iteration_started_at = now
-        if wakeup_delay_s > self._stall_threshold_s or stalled_s > self._stall_threshold_s:
-            self._log.warning("stood still", for_s=round(max(wakeup_delay_s, stalled_s), 3))
+        if (
+            wakeup_delay_s > self._stall_threshold_s
+            or iteration_duration_s > self._stall_threshold_s
+        ):
+            self._log.warning(
+                "stood still", for_s=round(max(wakeup_delay_s, iteration_duration_s), 3)
+            )
         if self._connections.events:
-            self._handle_connections(self._connections.take_events())
+            self._handle_connection_events(self._connections.take_events())
         if (
             self._queued_events
             or self._snapshots.deferred_chunks
@@ -749,15 +756,15 @@ class Node(StepOrder):
         client_frames = []
         for received in self._received_frames:
             if type(received.origin) is Voter:
-                self._handle_peer(received.channel, received.origin, received.frames)
+                self._handle_peer_frames(received.channel, received.origin, received.frames)
             else:
                 client_frames.append(received)
-        if self._replica.backpressure.unsent:
-            self._resume_deferred()
+        if self._replica.backpressure.unsent_bytes_by_client:
+            self._resume_deferred_reads()
         if client_frames:
             self._handle_clients(client_frames)
 
-    def _resume_deferred(self) -> None:
+    def _resume_deferred_reads(self) -> None:
         """Resubmit the reads and watches that were deferred until their clients caught up."""
         reads: list[tuple[ClientId, Read]] = []
         for client, request in self._large_responses.resume(self._now.monotonic):
@@ -776,7 +783,7 @@ class Node(StepOrder):
             self._disk_space.check()
             self._log_leader_change()
             self._log_version_changes()
-            self._command_errors.log_timer_errors(self._replica.executor.timer_errors())
+            self._command_error_logger.log_timer_errors(self._replica.executor.timer_errors())
             credentials = listener_credentials.get(self.url)
             if credentials is not None:
                 credentials.tokens = self._replica.executor.acl.tokens
@@ -784,9 +791,9 @@ class Node(StepOrder):
 
     def _check_divergence(self) -> None:
         snapshots = self._replica.snapshots
-        self._command_errors.log_divergence(snapshots.diverged_peers, snapshots.differences)
+        self._command_error_logger.log_divergence(snapshots.diverged_peers, snapshots.differences)
 
-    def _difference_text(self) -> str:
+    def _describe_first_divergence(self) -> str:
         """Describe the first command whose result differed from another node's, if known."""
         for voter, difference in self._replica.snapshots.differences.items():
             text = difference_text(difference_fields(difference), self.id, voter.node)
@@ -839,7 +846,7 @@ class Node(StepOrder):
 
     # --- incoming events and frames ---------------------------------------------------------------
 
-    def _handle_connections(self, events: Iterable[ConnectionEvent]) -> None:
+    def _handle_connection_events(self, events: Iterable[ConnectionEvent]) -> None:
         for event in events:
             match event:
                 case PeerUp(peer, feature, python):
@@ -878,7 +885,7 @@ class Node(StepOrder):
             self._log.warning("could not be noted in the log", what="it went back", why=str(error))
         raise rollback_error(self._me.node, end, f"node {peer.node} remembers")
 
-    def _handle_peer(self, channel: Channel, peer: Voter, frames: list[bytes]) -> None:
+    def _handle_peer_frames(self, channel: Channel, peer: Voter, frames: list[bytes]) -> None:
         for frame in frames:
             try:
                 message = codec.decode_peer(frame)
@@ -1026,8 +1033,8 @@ class Node(StepOrder):
 
     def _log_version_changes(self) -> None:
         for name, (entry, slot) in self._replica.executor.versions.active.items():
-            if name != ROSTER_NAME and self._versions.get(name) != entry.version:
-                self._versions[name] = entry.version
+            if name != ROSTER_NAME and self._logged_versions.get(name) != entry.version:
+                self._logged_versions[name] = entry.version
                 self._log.info("machine version", machine=name, version=entry.version, slot=slot)
 
     def _encode_client_status(self, client: ClientId) -> bytes:
@@ -1050,7 +1057,7 @@ class Node(StepOrder):
             peers=tuple(peer.node for peer in connections.peers if peer.connected),
             disk_bytes=self._storage.disk_bytes,
             syncs=self._writer.syncs,
-            sync_s=self._writer.sync_s,
+            sync_s=self._writer.total_sync_time_s,
             dropped={
                 "bad frames": connections.bad_frames,
                 "peer outbox full": sum(peer.sends_dropped for peer in connections.peers),
@@ -1072,7 +1079,7 @@ class Node(StepOrder):
             removal=self._removal_watcher.removal,
             quotas={
                 name: usage
-                for name, machine in self._quota_machines.items()
+                for name, machine in self._machines_with_quota.items()
                 if (usage := machine.quota_usage()) is not None
             },
             requests=copy.deepcopy(self._request_stats.totals),

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from paxos.core.ids import NodeId
 
 
-class Recovery(NamedTuple):
+class RecoveryResult(NamedTuple):
     """The result of loading a log.
 
     Attributes:
@@ -49,10 +49,10 @@ class Recovery(NamedTuple):
     finish: Callable[[], None]
 
 
-def recover(storage: Storage, identity: Identity, *, defer_writes: bool = False) -> Recovery:
+def recover(storage: Storage, identity: Identity, *, defer_writes: bool = False) -> RecoveryResult:
     """Load the log, and refuse to start if the node may have lost votes. Blocking.
 
-    With ``defer_writes``, a segment log stays unchanged until ``Recovery.finish``.
+    With ``defer_writes``, a segment log stays unchanged until ``RecoveryResult.finish``.
 
     Raises:
         WrongIdentity: The log belongs to another node.
@@ -93,16 +93,18 @@ def recover(storage: Storage, identity: Identity, *, defer_writes: bool = False)
                 f"node {identity.node} cannot read its snapshot {loaded.snapshot}: {error}"
             ) from error
     recovered = replay(loaded.records, snapshot, loaded.compacted_through, unknown)
-    reported_end = recovered.peer_logs.get(Voter(identity.node, identity.incarnation))
-    if reported_end is not None and isinstance(storage, DetectsRollback):
+    reported_last_batch = recovered.peer_logs.get(Voter(identity.node, identity.incarnation))
+    if reported_last_batch is not None and isinstance(storage, DetectsRollback):
         finish()  # only the new segment shows where the previous run ended
-        if storage.lacks(reported_end):
-            raise rollback_error(identity.node, reported_end, "a peer reported during its last run")
+        if storage.lacks(reported_last_batch):
+            raise rollback_error(
+                identity.node, reported_last_batch, "a peer reported during its last run"
+            )
     if isinstance(storage, DetectsRollback):
         writes.append(partial(_write_start_marker, storage, identity.node))
     if not defer_writes:
         finish()
-    return Recovery(recovered, diagnostics, finish)
+    return RecoveryResult(recovered, diagnostics, finish)
 
 
 def _write_start_marker(storage: Storage, node: NodeId) -> None:

@@ -38,8 +38,8 @@ POLL_BACKOFF_MAX_S = 30.0
 POLLED_URLS_MAX = 200
 """Maximum number of nodes polled in one round."""
 
-Status = Mapping[str, Any]
-FetchStatus = Callable[[str], Awaitable[Status | None]]
+StatusDocument = Mapping[str, Any]
+FetchStatus = Callable[[str], Awaitable[StatusDocument | None]]
 """Requests the status of the node at a URL. Returns None if there is no response."""
 
 
@@ -86,20 +86,20 @@ class RemovalWatcher:
         self._fetch_status = fetch_status
         self._log = logger(node=me.node)
         self._leaderless_checks = 0  # consecutive checks without a leader
-        self._released = trio.Event()
+        self._removal_complete = trio.Event()
         self.removal: Removal | None = None
         """The known removal, or None while this node considers itself a member."""
 
-    async def wait_released(self) -> Removal:
+    async def wait_for_removal(self) -> Removal:
         """Wait until this node was removed and is no longer needed."""
-        await self._released.wait()
+        await self._removal_complete.wait()
         assert self.removal is not None
         return self.removal
 
     async def run(self) -> None:
         """Check periodically until this node is released."""
         pause_s = self._interval_s
-        while not self._released.is_set():
+        while not self._removal_complete.is_set():
             await trio.sleep(pause_s)
             pause_s = self._interval_s
             self.check()
@@ -123,7 +123,9 @@ class RemovalWatcher:
         """Poll the members, and the members that they list, until a leader releases this node."""
         pending_urls = list(self._urls())
         visited: set[str] = set()
-        while pending_urls and len(visited) < POLLED_URLS_MAX and not self._released.is_set():
+        while (
+            pending_urls and len(visited) < POLLED_URLS_MAX and not self._removal_complete.is_set()
+        ):
             url = pending_urls.pop(0)
             if url in visited or not url:
                 continue
@@ -147,10 +149,10 @@ class RemovalWatcher:
         self.removal = removal
         self._log.warning(str(removal), configuration=removal.version)
         if removal.settled:
-            self._released.set()
+            self._removal_complete.set()
 
 
-def removal_from_status(me: Voter, latest: Governing, status: Status) -> Removal | None:
+def removal_from_status(me: Voter, latest: Governing, status: StatusDocument) -> Removal | None:
     """Return this node's removal according to another node's status, or None.
 
     Args:

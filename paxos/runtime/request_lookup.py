@@ -32,7 +32,7 @@ def find_request(replica: Replica, request: RequestName, now: Instant) -> dict[s
     ``waiting`` field of a node's status.
     """
     base = {"stage": "unknown", "slot": None, "failed": None, "waiting": None}
-    session, was_assigned = replica.executor.session(request.session)
+    session, was_session_id_assigned = replica.executor.session(request.session)
     result = None if session is None else session.results.get(request.number)
     if result is not None:
         failed = result.status == Status.FAILED
@@ -50,7 +50,7 @@ def find_request(replica: Replica, request: RequestName, now: Instant) -> dict[s
         return base | {"stage": "queued", "waiting": _wait_status_fields(replica, now)}
     if session is not None and request.number <= session.acked_through:
         return base | {"stage": "ended"}
-    return base | {"stage": "expired"} if session is None and was_assigned else base
+    return base | {"stage": "expired"} if session is None and was_session_id_assigned else base
 
 
 def _find_request_slot(replica: Replica, request: RequestName) -> Slot | None:
@@ -64,13 +64,17 @@ def _find_request_slot(replica: Replica, request: RequestName) -> Slot | None:
         commands = entry.value.commands
         first_request_numbers = codec.scan_request_numbers(session_bytes, commands)
         if first_request_numbers and _contains_request(commands, first_request_numbers, request):
-            submits = [
+            earlier_submissions = [
                 each
                 for batch in previous_batches
                 for each in codec.find_session_submits(request.session, batch)
             ]
             # A request that its client has already acknowledged is not applied.
-            return None if any(each.acked_through >= request.number for each in submits) else slot
+            return (
+                None
+                if any(each.acked_through >= request.number for each in earlier_submissions)
+                else slot
+            )
         if first_request_numbers and max(first_request_numbers) > request.number:
             previous_batches.append(commands)
     return None

@@ -25,8 +25,10 @@ class StartupProgress:
         if recovered.snapshot is not None:
             name, snapshot = recovered.snapshot
             self._first_slot = name.through
-            wrapped = Snapshot(snapshot.head, lambda: self._iter_parts(snapshot, name.size))
-            recovered.snapshot = name, wrapped
+            snapshot_with_progress = Snapshot(
+                snapshot.head, lambda: self._iter_parts(snapshot, name.size)
+            )
+            recovered.snapshot = name, snapshot_with_progress
 
     def _iter_parts(self, snapshot: Snapshot, size: int) -> Iterator[SnapshotPart]:
         done = 0

@@ -168,7 +168,7 @@ class Authority:
                 "Run `paxos cert renew` first, which also renews the CA.",
             )
 
-    def extend(self) -> None:
+    def renew_ca(self) -> None:
         """Renew the CA's certificate. The certificates that it has issued stay valid.
 
         Raises:
@@ -242,8 +242,11 @@ class Authority:
             self.directory / _ISSUED_LIST_FILE, f"{pair.serial} {expires_at} {role.value} {name}\n"
         )
         _update_ca_file(path.with_name(_CA_CERT_FILE), authority)
-        is_bundle = self._cluster == WILDCARD_ID or (role, name) == (Role.NODE, WILDCARD_ID)
-        _write(path, pair.certificate + pair.key + (authority if is_bundle else b""))
+        include_ca_certificate = self._cluster == WILDCARD_ID or (role, name) == (
+            Role.NODE,
+            WILDCARD_ID,
+        )
+        _write(path, pair.certificate + pair.key + (authority if include_ca_certificate else b""))
         return IssuedCertificate(role, name, pair.serial, pair.expires_at, revoked=False)
 
     def list_issued(self) -> list[IssuedCertificate]:
@@ -355,12 +358,12 @@ def _write_if_changed(path: Path, data: bytes) -> None:
 
 def _write(path: Path, data: bytes) -> None:
     """Write a file atomically and durably, readable only by its owner."""
-    temporary = path.with_name(f".{path.name}.tmp")
-    temporary.unlink(missing_ok=True)
-    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+    temp_path = path.with_name(f".{path.name}.tmp")
+    temp_path.unlink(missing_ok=True)
+    with open(os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         file.write(data)
         flush_and_fsync(file)
-    rename_durably(temporary, path)
+    rename_durably(temp_path, path)
 
 
 def _append(path: Path, text: str) -> None:

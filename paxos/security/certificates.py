@@ -29,7 +29,7 @@ _match_dns_name = re.compile(
 
 _PEM_BLOCK = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
 
-_CLOCK_SKEW = datetime.timedelta(hours=1)
+_CLOCK_SKEW_TOLERANCE = datetime.timedelta(hours=1)
 """Certificates are backdated by this much to tolerate clock skew."""
 
 
@@ -63,7 +63,7 @@ def make_authority(cluster: str, days: float = CA_VALIDITY_DAYS) -> CertificateA
     )
     key_usage = dict.fromkeys(_KEY_USAGES, False) | {"key_cert_sign": True, "crl_sign": True}
     builder = (
-        _builder(crypto, name, name, key.public_key(), days)
+        _certificate_builder(crypto, name, name, key.public_key(), days)
         .add_extension(crypto.x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(crypto.x509.KeyUsage(**key_usage), critical=True)
     )
@@ -90,7 +90,9 @@ def renew_ca_certificate(authority: bytes, authority_key: bytes) -> bytes:
     key = crypto.serialization.load_pem_private_key(authority_key, None)
     if old.issuer != old.subject or old.public_key() != key.public_key():
         raise ValueError("the CA's certificate is not self-signed with the CA's private key")
-    builder = _builder(crypto, old.subject, old.subject, key.public_key(), CA_VALIDITY_DAYS)
+    builder = _certificate_builder(
+        crypto, old.subject, old.subject, key.public_key(), CA_VALIDITY_DAYS
+    )
     for each in old.extensions:
         if not isinstance(each.value, crypto.x509.SubjectKeyIdentifier):
             builder = builder.add_extension(each.value, each.critical)
@@ -102,14 +104,14 @@ def replace_ca_certificate(trusted: bytes, authority: bytes) -> bytes:
     crypto = _import_cryptography()
     new = crypto.x509.load_pem_x509_certificate(authority)
 
-    def replace_block(block: re.Match[bytes]) -> bytes:
+    def replace_pem_block(block: re.Match[bytes]) -> bytes:
         old = crypto.x509.load_pem_x509_certificate(block[0])
-        is_same = (old.subject, old.public_key()) == (new.subject, new.public_key())
-        if is_same and old.not_valid_after_utc < new.not_valid_after_utc:
+        is_same_ca = (old.subject, old.public_key()) == (new.subject, new.public_key())
+        if is_same_ca and old.not_valid_after_utc < new.not_valid_after_utc:
             return bytes(new.public_bytes(crypto.serialization.Encoding.PEM)).strip()
         return block[0]
 
-    return _PEM_BLOCK.sub(replace_block, trusted)
+    return _PEM_BLOCK.sub(replace_pem_block, trusted)
 
 
 def issue(
@@ -149,7 +151,7 @@ def issue(
     subject = _make_x509_name(crypto, f"{role.value} {name}")
     builder = (
         # A certificate never outlives the CA, so its expiry warning also covers the CA's expiry.
-        _builder(
+        _certificate_builder(
             crypto, subject, issuer.subject, key.public_key(), days, issuer.not_valid_after_utc
         )
         .add_extension(crypto.x509.BasicConstraints(ca=False, path_length=None), critical=True)
@@ -210,7 +212,7 @@ _KEY_USAGES = (
 )
 
 
-def _builder(
+def _certificate_builder(
     crypto: Any, subject: Any, issuer: Any, public_key: Any, days: float, expires_at_max: Any = None
 ) -> Any:
     now = datetime.datetime.now(datetime.UTC)
@@ -223,7 +225,7 @@ def _builder(
         .issuer_name(issuer)
         .public_key(public_key)
         .serial_number(crypto.x509.random_serial_number())
-        .not_valid_before(min(now, expires_at) - _CLOCK_SKEW)
+        .not_valid_before(min(now, expires_at) - _CLOCK_SKEW_TOLERANCE)
         .not_valid_after(expires_at)
         .add_extension(crypto.x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
     )

@@ -51,9 +51,9 @@ def load_contexts(files: CredentialFiles) -> TlsContexts:
     unverified_context.verify_mode = ssl.CERT_NONE
     for context in (server, client, unverified_context):
         _load_certificate(context, files)
-    certificate = _self_test(files, unverified_context, server, "clientAuth")
+    certificate = _handshake_in_memory(files, unverified_context, server, "clientAuth")
     if files.listens:
-        _self_test(files, client, server, "serverAuth")
+        _handshake_in_memory(files, client, server, "serverAuth")
     return TlsContexts(server, client, trusted, certificate)
 
 
@@ -133,14 +133,16 @@ def _refuse_password() -> str:
 
 def _renewal_hint(files: CredentialFiles, context: ssl.SSLContext) -> str:
     """Advise on an expired chain. OpenSSL's error does not say which certificate has expired."""
-    fix = "run `paxos cert renew` on the host with the CA key, or ask your own CA for a new one"
+    fix_hint = (
+        "run `paxos cert renew` on the host with the CA key, or ask your own CA for a new one"
+    )
     for ca in context.get_ca_certs():
         if ssl.cert_time_to_seconds(str(ca["notAfter"])) < time.time():
-            return f"a CA in {files.authority} expired on {ca['notAfter']}; {fix}"
-    return fix
+            return f"a CA in {files.authority} expired on {ca['notAfter']}; {fix_hint}"
+    return fix_hint
 
 
-def _self_test(
+def _handshake_in_memory(
     files: CredentialFiles, client: ssl.SSLContext, server: ssl.SSLContext, usage: str
 ) -> Mapping[str, Any]:
     """Run a handshake in memory, and return the client's certificate as the server sees it."""

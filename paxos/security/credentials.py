@@ -90,7 +90,7 @@ class Credentials:
         self._files = files
         self._checked_at = time.monotonic()
         paths = (files.certificate, files.key, files.authority)
-        self._tls = ReloadableValue(paths, partial(load_contexts, files))
+        self._tls_contexts = ReloadableValue(paths, partial(load_contexts, files))
         self._revocations = ReloadableValue(
             [files.revoked], partial(read_revocation_list, files.revoked)
         )
@@ -109,7 +109,7 @@ class Credentials:
     def context(self, *, listening: bool) -> ssl.SSLContext:
         """Return the TLS context for a new connection."""
         self._refresh()
-        loaded = self._tls.value
+        loaded = self._tls_contexts.value
         if not listening:
             return loaded.client
         # A client certificate is optional only if the cluster has tokens.
@@ -143,7 +143,7 @@ class Credentials:
         """Return why a connection must be refused, or "" if it is acceptable.
 
         It is refused if the identity ``who`` is invalid, or does not match the connection's first
-        frame. See ``paxos.net.handshake.impostor``.
+        frame. See ``paxos.net.handshake.identity_mismatch``.
         """
         return (who.fault and f"{who}: {who.fault}") or handshake.identity_mismatch(frame, who)
 
@@ -181,7 +181,7 @@ class Credentials:
     def own(self) -> Identity:
         """The identity of this process's certificate."""
         self._refresh()
-        return self._identity(self._tls.value.certificate)
+        return self._identity(self._tls_contexts.value.certificate)
 
     @property
     def files(self) -> CredentialFiles:
@@ -210,15 +210,15 @@ class Credentials:
         if not self._is_reload_due():
             return
         # Reload separately, so that a bad certificate does not delay a revocation, or vice versa.
-        if any([self._tls.refresh(), self._revocations.refresh()]):
+        if any([self._tls_contexts.refresh(), self._revocations.refresh()]):
             from paxos.logging.setup import logger  # lazy, for faster client startup
 
-            own = self._identity(self._tls.value.certificate)
+            own = self._identity(self._tls_contexts.value.certificate)
             logger().info("certificates read again", own=str(own), ends=format_date(own.ends))
 
     @property
     def _trusted_cas(self) -> tuple[bytes, ...]:
-        return self._tls.value.trusted
+        return self._tls_contexts.value.trusted
 
     def _identity(self, certificate: Mapping[str, Any]) -> Identity:
         identity = identify(certificate, self._files.cluster, self._files.names)

@@ -18,7 +18,7 @@ _FRAME_PREFIX = b"paxos caller "
 _CALLER_KEY = "paxos caller"
 """The key that ``with_caller`` adds to a certificate."""
 
-NAMES_BYTES_MAX = 1_000
+COMBINED_NAME_BYTES_MAX = 1_000
 """The limit for the names of the caller and the gateway together. Both are one text in the log."""
 
 
@@ -58,6 +58,9 @@ def impersonation_error(gateway: Identity, caller: str) -> str:
         return "its certificate is not a gateway's, so it cannot act for a caller"
     if not is_client_name(caller):
         return "a gateway can act only for a client, not for a node or a group"
-    if len((caller + gateway.name).encode()) > NAMES_BYTES_MAX:
-        return f"the names of the caller and the gateway exceed {NAMES_BYTES_MAX} bytes together"
+    if len((caller + gateway.name).encode()) > COMBINED_NAME_BYTES_MAX:
+        return (
+            "the names of the caller and the gateway exceed"
+            f" {COMBINED_NAME_BYTES_MAX} bytes together"
+        )
     return ""

@@ -31,12 +31,14 @@ class ReloadableValue(Generic[T]):
         self._paths = [path for path in paths if path is not None]
         self._load = load
         self._error = ""  # from the last load; kept so that a repeated error is logged once
-        self._fingerprints = self._stat()
+        self._fingerprints = self._read_fingerprints()
         self.value = load()
 
     def refresh(self) -> bool:
         """Reload if the files changed or the last load failed. Return True if it reloaded."""
-        versions = self._stat()  # before the load, so that a change during it is seen next time
+        versions = (
+            self._read_fingerprints()
+        )  # before the load, so that a change during it is seen next time
         if versions == self._fingerprints and not self._error:
             return False
         try:
@@ -51,7 +53,7 @@ class ReloadableValue(Generic[T]):
         self._fingerprints, self._error = versions, ""
         return True
 
-    def _stat(self) -> list[tuple[int, int, int] | None]:
+    def _read_fingerprints(self) -> list[tuple[int, int, int] | None]:
         return [_file_fingerprint(path) for path in self._paths]
 
 

@@ -28,7 +28,7 @@ Attribute types and order are ignored, because tools print them differently.
 Revocations = Mapping[str, set[Issuer]]
 """The issuers for which each serial number is revoked."""
 
-UNIQUE_SERIAL_DIGITS = 14
+RANDOM_SERIAL_DIGITS_MIN = 14
 """A serial number with this many hex digits is taken to be random, and so unique among all CAs."""
 
 _ANY_ISSUER: Issuer = frozenset()
@@ -95,7 +95,7 @@ def is_revoked(revoked: Revocations, certificate: Mapping[str, Any], *, is_ca: b
     if _ANY_ISSUER not in issuers:
         _warn_revocation_ignored(serial, "the entry names another issuer")
         return False
-    if is_ca and len(serial) < UNIQUE_SERIAL_DIGITS:
+    if is_ca and len(serial) < RANDOM_SERIAL_DIGITS_MIN:
         # With sequential serials, a CA often has the same one as a certificate that it issued.
         # Revoking that certificate must not lock out the whole cluster.
         _warn_revocation_ignored(serial, "it is a CA, and the entry names no issuer")
@@ -116,8 +116,10 @@ def _warn_revocation_ignored(serial: str, reason: str) -> None:
 
 
 def _parse_serial(line: str) -> str | None:
-    if (decimal := _DECIMAL_SERIAL_PATTERN.match(line)) and int(decimal[1]) == int(decimal[2], 16):
-        return decimal[2]  # "4096 (0x1000)", from `openssl x509 -text`
+    if (decimal_match := _DECIMAL_SERIAL_PATTERN.match(line)) and int(decimal_match[1]) == int(
+        decimal_match[2], 16
+    ):
+        return decimal_match[2]  # "4096 (0x1000)", from `openssl x509 -text`
     if pairs := _HEX_PAIRS_PATTERN.match(line):
         return pairs[0].replace(" ", "")
     match = _match_serial_line(line)

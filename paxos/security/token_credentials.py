@@ -39,8 +39,8 @@ class TokenCredentials(Credentials):
         self._files = files
         self._token = token
         self._checked_at = time.monotonic()
-        load_trust = partial(load_trust_store, files, ssl.PROTOCOL_TLS_CLIENT)
-        self._trust_store = ReloadableValue([files.authority], load_trust)
+        trust_store_loader = partial(load_trust_store, files, ssl.PROTOCOL_TLS_CLIENT)
+        self._trust_store = ReloadableValue([files.authority], trust_store_loader)
         self._revocations = ReloadableValue(
             [files.revoked], partial(read_revocation_list, files.revoked)
         )

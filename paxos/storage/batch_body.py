@@ -41,7 +41,7 @@ def read_records(body: bytes | memoryview) -> tuple[list[Record], bytes]:
     unpacker = Unpacker(None, max_buffer_size=0)
     unpacker.feed(body)
     records: list[Record] = []
-    consumed = 0
+    consumed_bytes = 0
     try:
         for framed_record in unpacker:
             if type(framed_record) is not bytes:
@@ -49,12 +49,12 @@ def read_records(body: bytes | memoryview) -> tuple[list[Record], bytes]:
                     f"expected a record as bytes, found {type(framed_record).__name__}"
                 )
             records.append(decode_record(framed_record))
-            consumed = (
+            consumed_bytes = (
                 unpacker.tell()
             )  # after the loop, this would include part of a partial record
     except (ValueError, UnpackException) as error:
         raise ProtocolError(f"the batch is not a sequence of records: {error}") from error
-    return records, bytes(body[consumed:])
+    return records, bytes(body[consumed_bytes:])
 
 
 def drop_compacted_records(records: Iterable[Record], through: Slot) -> list[Record]:
@@ -78,16 +78,16 @@ def retained_records(records: Iterable[Record], through: Slot) -> list[Record]:
     These are the accepted and decided records above that slot, the watermarks that may apply to
     them, the highest promised and issued ballots, and the latest known log end of each peer.
     """
-    high_water = HighWaterMarks()
+    high_water_marks = HighWaterMarks()
     kept: list[Record] = []
     peers: dict[Voter, Record] = {}
     for record in records:
-        slot = high_water.update(record)
+        slot = high_water_marks.update(record)
         if isinstance(record, PeerLogRecord):
             peers[record.peer] = record
         elif slot > through or (isinstance(record, WatermarkRecord) and record.through > through):
             kept.append(record)
-    return [*high_water.records(), *peers.values(), *kept]
+    return [*high_water_marks.records(), *peers.values(), *kept]
 
 
 class HighWaterMarks:

@@ -31,16 +31,16 @@ class StagedBatch:
         self.promised = BALLOT_ZERO
         self.issued = BALLOT_ZERO
 
-    def add(self, framed_record: bytes, slot: Slot, high_water: HighWaterMarks) -> None:
+    def add(self, framed_record: bytes, slot: Slot, high_water_marks: HighWaterMarks) -> None:
         """Append a record, or a fragment of one."""
         self.parts.append(framed_record)
         self.size += len(framed_record)
         if slot:
             lowest, highest = self.slots
             self.slots = (min(lowest, slot) if lowest else slot, max(highest, slot))
-        self.highest = high_water.highest
-        self.promised = high_water.promised
-        self.issued = high_water.issued
+        self.highest = high_water_marks.highest
+        self.promised = high_water_marks.promised
+        self.issued = high_water_marks.issued
 
 
 class EncodedBatch(NamedTuple):
@@ -53,34 +53,36 @@ class EncodedBatch(NamedTuple):
     oldest_segment: int
 
 
-def usable_bytes(remaining: int, reserved: int, capacity: int) -> int:
+def usable_bytes(remaining_bytes: int, reserved_bytes: int, capacity: int) -> int:
     """Return how many bytes of records are guaranteed to fit, in one batch or several.
 
     Args:
-        remaining: Bytes left in the current segment.
-        reserved: Bytes in the reserved segment, or 0.
+        remaining_bytes: Bytes left in the current segment.
+        reserved_bytes: Bytes in the reserved segment, or 0.
         capacity: Maximum body size of one batch.
     """
-    single_batch_bytes = min(capacity, max(remaining, reserved) - SECTOR_BYTES)
+    single_batch_bytes = min(capacity, max(remaining_bytes, reserved_bytes) - SECTOR_BYTES)
     # Any two consecutive batches together hold more than `capacity` bytes, so n bytes need at most
     # `2 * n / capacity + 2` batches. A batch never spans segments, so the end of the current
     # segment may stay unused.
     padding = SECTOR_BYTES + BLOCK_BYTES
-    unused = capacity + padding if reserved else 0
+    wasted_bytes = capacity + padding if reserved_bytes else 0
     multi_batch_bytes = (
-        (remaining + reserved - unused - 2 * padding) * capacity // (capacity + 2 * padding)
+        (remaining_bytes + reserved_bytes - wasted_bytes - 2 * padding)
+        * capacity
+        // (capacity + 2 * padding)
     )
     return max(0, single_batch_bytes, multi_batch_bytes)
 
 
 def batch_slot_range(batch: Batch) -> tuple[Slot, Slot]:
     """Return the lowest and highest slot of a loaded batch, or a range that contains them."""
-    whole_range = (1, batch.header.highest)
+    widest_slot_range = (1, batch.header.highest)
     if batch.header.flags:
-        return whole_range  # a continuation of a record that spans batches
+        return widest_slot_range  # a continuation of a record that spans batches
     records, rest = read_records(batch.body)
     if rest:
-        return whole_range
-    high_water = HighWaterMarks()
-    slots = [slot for slot in map(high_water.update, records) if slot]
+        return widest_slot_range
+    high_water_marks = HighWaterMarks()
+    slots = [slot for slot in map(high_water_marks.update, records) if slot]
     return (min(slots), max(slots)) if slots else (0, 0)

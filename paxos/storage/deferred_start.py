@@ -22,27 +22,27 @@ from paxos.storage.recovery import LogScan
 from paxos.storage.segments import SEGMENT_BYTES, SegmentStorage
 
 
-def open_deferrable_storage(directory: Path, expected: Identity) -> DeferrableStorage:
+def open_deferred_start_storage(directory: Path, expected: Identity) -> DeferredStartStorage:
     """Open a log and lock its directory; see ``open_segments``."""
     disk = RealDisk()
     lock, identity = lock_directory(disk, directory, expected)
-    return DeferrableStorage(disk, directory, identity, lock)
+    return DeferredStartStorage(disk, directory, identity, lock)
 
 
-class DeferrableStorage(SegmentStorage):
+class DeferredStartStorage(SegmentStorage):
     """A segment log that defers the writes of its startup while the disk is full."""
 
     def __init__(self, disk: Disk, directory: Path, identity: Identity, lock: Lock) -> None:
         super().__init__(disk, directory, identity, lock, SEGMENT_BYTES)
         self._startup_lock = threading.Lock()  # ``reserve`` runs in another thread
-        self._pending_start: LogScan | None = None  # set until this run's first segment exists
+        self._startup_scan: LogScan | None = None  # set until this run's first segment exists
         self._deferred_records: list[Record] = []
         self._is_deferring = True
 
     @property
     def is_waiting_for_space(self) -> bool:
         """Whether the disk has been full ever since the log was loaded."""
-        return self._pending_start is not None
+        return self._startup_scan is not None
 
     def stop_deferring(self) -> None:
         """Report no more records as durable unless they are. Call this before serving clients."""
@@ -51,7 +51,7 @@ class DeferrableStorage(SegmentStorage):
     @property
     def room_bytes(self) -> int:
         """See ``SegmentStorage.room_bytes``."""
-        if self._pending_start is None:
+        if self._startup_scan is None:
             return super().room_bytes
         return SEGMENT_BYTES if self._is_deferring else 0
 
@@ -59,12 +59,12 @@ class DeferrableStorage(SegmentStorage):
         try:
             super()._rewrite_last_batch(scan)
         except StorageFull:
-            self._pending_start = scan
+            self._startup_scan = scan
 
     def append(self, records: Sequence[Record]) -> None:
         """See ``SegmentStorage.append``."""
         with self._startup_lock:
-            if self._pending_start is None:
+            if self._startup_scan is None:
                 super().append(records)
             else:
                 self._deferred_records += records
@@ -72,7 +72,7 @@ class DeferrableStorage(SegmentStorage):
     def sync(self) -> None:
         """See ``SegmentStorage.sync``."""
         with self._startup_lock:
-            is_started = self._pending_start is None
+            is_started = self._startup_scan is None
         if is_started:
             super().sync()
         elif not self._is_deferring:
@@ -81,9 +81,9 @@ class DeferrableStorage(SegmentStorage):
     def reserve(self) -> None:
         """Start this run's first segment if that was deferred; see ``SegmentStorage.reserve``."""
         with self._startup_lock:
-            if self._pending_start is not None:
+            if self._startup_scan is not None:
                 self._require_usable()
-                super()._rewrite_last_batch(self._pending_start)
+                super()._rewrite_last_batch(self._startup_scan)
                 super().append(self._deferred_records)
-                self._pending_start, self._deferred_records = None, []
+                self._startup_scan, self._deferred_records = None, []
         super().reserve()

@@ -157,14 +157,14 @@ def _acquire_lock(disk: Disk, directory: Path) -> Lock:
 def write_identity(disk: Disk, directory: Path, identity: Identity) -> None:
     """Write the identity file durably. This is the last step of creating a data directory."""
     path = directory / IDENTITY_FILE_NAME
-    temporary = path.with_suffix(TEMPORARY_SUFFIX)
-    file = disk.create(temporary)
+    temp_path = path.with_suffix(TEMPORARY_SUFFIX)
+    file = disk.create(temp_path)
     try:
         data = encode_identity(identity)
         if file.write((data,), 0) != len(data):
-            raise StorageError(f"{temporary}: could not be written in full")
+            raise StorageError(f"{temp_path}: could not be written in full")
         file.sync()
     finally:
         file.close()
-    disk.rename(temporary, path)
+    disk.rename(temp_path, path)
     disk.sync_directory(directory)

@@ -144,7 +144,9 @@ class RealDisk:
     @property
     def sync_method(self) -> str:
         """The system calls that make a batch durable on this machine."""
-        return "pwritev(RWF_DSYNC)" if self.flags is not None else f"pwritev + {_data_sync_name()}"
+        return (
+            "pwritev(RWF_DSYNC)" if self.flags is not None else f"pwritev + {_sync_syscall_name()}"
+        )
 
     def random_bytes(self, size: int) -> bytes:
         """See ``Disk``."""
@@ -255,7 +257,7 @@ class _RealFile:
         os.close(self._descriptor)
 
 
-def _data_sync_name() -> str:
+def _sync_syscall_name() -> str:
     if sys.platform == "darwin":
         return "F_FULLFSYNC"
     return "fdatasync" if hasattr(os, "fdatasync") else "fsync"
@@ -303,9 +305,9 @@ def flush_and_fsync(file: IO[Any]) -> None:
     full_fsync(file.fileno())
 
 
-def rename_durably(temporary: Path, path: Path) -> None:
-    """Atomically and durably replace ``path`` with ``temporary``, which must already be synced."""
-    temporary.replace(path)
+def rename_durably(temp_path: Path, path: Path) -> None:
+    """Atomically and durably replace ``path`` with ``temp_path``, which must already be synced."""
+    temp_path.replace(path)
     fsync_directory(path.parent)
 
 

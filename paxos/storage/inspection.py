@@ -18,7 +18,7 @@ from paxos.core.messages import SnapshotName
 from paxos.storage.base import Damage, Identity
 from paxos.storage.disk import Disk, RealDisk
 from paxos.storage.read_only import read_directory
-from paxos.storage.snapshots import file_bytes
+from paxos.storage.snapshots import snapshot_file_size
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +126,8 @@ def inspect(directory: Path, *, disk: Disk | None = None) -> Inspection:
         decided_through=through,
         promised=recovered.promised,
         issued=recovered.issued,
-        disk_bytes=stored.log_bytes + sum(file_bytes(each.size) for each in stored.snapshots),
+        disk_bytes=stored.log_bytes
+        + sum(snapshot_file_size(each.size) for each in stored.snapshots),
         in_use_by=stored.in_use_by,
         torn=stored.torn,
         damage=loaded.damage,

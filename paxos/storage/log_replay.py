@@ -78,9 +78,9 @@ class LogContents:
             ]
         return {record.peer for record in records if type(record) is PeerLogRecord}
 
-    def mark_lost(self, lowest: Slot, highest: Slot) -> None:
+    def mark_slots_lost(self, lowest_slot: Slot, highest_slot: Slot) -> None:
         """Note that records for this slot range were lost at the current position."""
-        self._lost_ranges.append((len(self._slots_after_loss), lowest, highest))
+        self._lost_ranges.append((len(self._slots_after_loss), lowest_slot, highest_slot))
         self._partial_record = b""
 
     def add_header_ballots(self, header: BatchHeader) -> None:
@@ -90,41 +90,43 @@ class LogContents:
         if header.issued_round:
             self.records.append(IssuedRecord(Ballot(header.issued_round, self._node)))
 
-    def unknown_ranges(self, covered_through: Slot) -> tuple[tuple[Slot, Slot], ...]:
+    def unknown_ranges(self, compacted_slot: Slot) -> tuple[tuple[Slot, Slot], ...]:
         """Return the ranges of lost slots that no later record or snapshot has restored.
 
         Args:
-            covered_through: Slots at or below this one are decided and may have been compacted.
+            compacted_slot: Slots at or below this one are decided and may have been compacted.
         """
         parts = [
             part
-            for position, lowest, highest in self._lost_ranges
+            for position, lowest_slot, highest_slot in self._lost_ranges
             for part in _unrestored_ranges(
-                self._slots_after_loss[position:], max(lowest, covered_through + 1), highest
+                self._slots_after_loss[position:],
+                max(lowest_slot, compacted_slot + 1),
+                highest_slot,
             )
         ]
         return _merge_ranges(parts)
 
 
 def _unrestored_ranges(
-    restored: Sequence[Slot], lowest: Slot, highest: Slot
+    restored: Sequence[Slot], lowest_slot: Slot, highest_slot: Slot
 ) -> Iterator[tuple[Slot, Slot]]:
     """Yield the parts of a range that no record after the loss restores."""
-    if not highest:
+    if not highest_slot:
         return
-    for slot in sorted({slot for slot in restored if lowest <= slot <= highest}):
-        if lowest < slot:
-            yield lowest, slot - 1
-        lowest = slot + 1
-    if lowest <= highest:
-        yield lowest, highest
+    for slot in sorted({slot for slot in restored if lowest_slot <= slot <= highest_slot}):
+        if lowest_slot < slot:
+            yield lowest_slot, slot - 1
+        lowest_slot = slot + 1
+    if lowest_slot <= highest_slot:
+        yield lowest_slot, highest_slot
 
 
 def _merge_ranges(ranges: Sequence[tuple[Slot, Slot]]) -> tuple[tuple[Slot, Slot], ...]:
     merged: list[tuple[Slot, Slot]] = []
-    for lowest, highest in sorted(ranges):
-        if merged and lowest <= merged[-1][1] + 1:
+    for lowest_slot, highest in sorted(ranges):
+        if merged and lowest_slot <= merged[-1][1] + 1:
             merged[-1] = (merged[-1][0], max(merged[-1][1], highest))
         else:
-            merged.append((lowest, highest))
+            merged.append((lowest_slot, highest))
     return tuple(merged)

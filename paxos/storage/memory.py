@@ -26,13 +26,13 @@ from paxos.storage.base import (
     WrongIdentity,
 )
 from paxos.storage.batch_body import retained_records
-from paxos.storage.rollback_detection import Location, LocationHistory
+from paxos.storage.rollback_detection import BatchLocation, LocationHistory
 
 DEFAULT_CAPACITY_BYTES = 2**40
 """The default capacity in bytes, effectively unlimited."""
 
-_RECORD_BYTES = 64
-_ID_BYTES = 16
+_RECORD_OVERHEAD_BYTES = 64
+_LOCATION_ID_BYTES = 16
 
 
 class _MemoryDisk:
@@ -42,11 +42,11 @@ class _MemoryDisk:
         self.identity = identity
         self.capacity = capacity
         self.used_bytes = 0
-        self.durable: list[Record] = []
-        self.unsynced: list[Record] = []
+        self.durable_records: list[Record] = []
+        self.unsynced_records: list[Record] = []
         self.compacted_through = 0
         self.snapshots: dict[SnapshotName, bytes] = {}  # oldest first
-        self.corrupt: set[SnapshotName] = set()
+        self.corrupt_snapshots: set[SnapshotName] = set()
         self.open_storage: MemoryStorage | None = None
         self.batches = 0  # number of durable batches
         self.history = LocationHistory()
@@ -67,7 +67,7 @@ class MemoryStorage:
     def __init__(self, identity: Identity, *, capacity: int = DEFAULT_CAPACITY_BYTES) -> None:
         self.identity = identity
         self.fails_next_sync = False
-        self._staged: list[Record] = []
+        self._staged_records: list[Record] = []
         self._compaction_target: Slot = 0  # requested, but not yet durable
         self._write_error: StorageError | None = StorageError("load the log before appending to it")
         self._disk = _MemoryDisk(identity, capacity)
@@ -107,7 +107,9 @@ class MemoryStorage:
     @property
     def snapshots(self) -> tuple[SnapshotName, ...]:
         """The finished snapshots that are not corrupt, oldest first."""
-        return tuple(name for name in self._disk.snapshots if name not in self._disk.corrupt)
+        return tuple(
+            name for name in self._disk.snapshots if name not in self._disk.corrupt_snapshots
+        )
 
     @property
     def log_end(self) -> LogEnd:
@@ -123,27 +125,27 @@ class MemoryStorage:
         if self._disk.open_storage is not self:
             self._require_usable()
         disk = self._disk
-        disk.batches += bool(disk.unsynced)
-        disk.history.add(Location(disk.batches + 1, os.urandom(_ID_BYTES)))
-        disk.durable += disk.unsynced
-        disk.unsynced.clear()
+        disk.batches += bool(disk.unsynced_records)
+        disk.history.add(BatchLocation(disk.batches + 1, os.urandom(_LOCATION_ID_BYTES)))
+        disk.durable_records += disk.unsynced_records
+        disk.unsynced_records.clear()
         self._write_error = None
         self._compaction_target = disk.compacted_through
         damage = None
-        if disk.corrupt:
-            lines = [f"snapshot {name}: corrupt" for name in sorted(disk.corrupt)]
+        if disk.corrupt_snapshots:
+            lines = [f"snapshot {name}: corrupt" for name in sorted(disk.corrupt_snapshots)]
             damage = Damage((), False, tuple(lines))
         # A snapshot older than the compaction point is unusable: the records after it are gone.
         usable_snapshots = [
             each for each in self.snapshots if each.through >= disk.compacted_through
         ]
         snapshot = usable_snapshots[-1] if usable_snapshots else None
-        return Loaded(tuple(disk.durable), damage, snapshot, disk.compacted_through)
+        return Loaded(tuple(disk.durable_records), damage, snapshot, disk.compacted_through)
 
     def append(self, records: Sequence[Record]) -> None:
         """Stage records for the next ``sync``."""
         self._require_usable()
-        self._staged += records
+        self._staged_records += records
 
     def write(self) -> None:
         """Write the staged records without syncing, to simulate a crash between the two steps.
@@ -152,26 +154,26 @@ class MemoryStorage:
             StorageFull: The records do not fit. They stay staged.
         """
         self._require_usable()
-        size = sum(map(_record_size, self._staged))
+        size = sum(map(_record_size, self._staged_records))
         if size > self.room_bytes:
             raise StorageFull("the memory log is full; raise its capacity")
         self._disk.used_bytes += size
-        self._disk.unsynced += self._staged
-        self._staged.clear()
+        self._disk.unsynced_records += self._staged_records
+        self._staged_records.clear()
 
     def sync(self) -> None:
         """Make everything staged durable."""
         self.write()
         disk = self._disk
-        batches = disk.batches + bool(disk.unsynced)
+        batches = disk.batches + bool(disk.unsynced_records)
         if self.fails_next_sync:
             # As on a real disk, the records stay readable but may not be durable.
             self._write_error = StorageFailed(
                 "the sync of the memory log failed; the node must stop"
             )
             self._require_usable()
-        disk.durable += disk.unsynced
-        disk.unsynced.clear()
+        disk.durable_records += disk.unsynced_records
+        disk.unsynced_records.clear()
         disk.batches = batches
         if self._compaction_target > disk.compacted_through:
             self._compact()
@@ -179,8 +181,8 @@ class MemoryStorage:
     def _compact(self) -> None:
         disk = self._disk
         disk.compacted_through = self._compaction_target
-        disk.durable = retained_records(disk.durable, self._compaction_target)
-        disk.used_bytes = sum(map(_record_size, disk.durable))
+        disk.durable_records = retained_records(disk.durable_records, self._compaction_target)
+        disk.used_bytes = sum(map(_record_size, disk.durable_records))
 
     def reserve(self) -> None:
         """Check that the log is not full.
@@ -207,13 +209,13 @@ class MemoryStorage:
         data = self._disk.snapshots.get(name)
         if data is None:
             raise LookupError(f"the memory log has no snapshot {name}")
-        if name in self._disk.corrupt:
+        if name in self._disk.corrupt_snapshots:
             raise DataDamaged(f"snapshot {name} of the memory log is corrupt")
         return data[offset : offset + length]
 
     def spoil_snapshot(self, name: SnapshotName) -> None:
         """Mark a snapshot as corrupt, to simulate a faulty disk."""
-        self._disk.corrupt.add(name)
+        self._disk.corrupt_snapshots.add(name)
 
     def compact(self, through: Slot) -> None:
         """Make the next ``sync`` discard the records of slots at or below ``through``."""
@@ -231,7 +233,7 @@ class MemoryStorage:
     def power_cut(self) -> None:
         """Simulate power loss: staged and unsynced records are lost."""
         self._shut_down("the machine that used this log lost power")
-        self._disk.unsynced.clear()
+        self._disk.unsynced_records.clear()
 
     def reopen(self, expected: Identity | None = None) -> MemoryStorage:
         """Open the same log again, as a restarted process would.
@@ -250,7 +252,7 @@ class MemoryStorage:
         return reopened
 
     def _shut_down(self, text: str) -> None:
-        self._staged.clear()
+        self._staged_records.clear()
         self._write_error = StorageError(text)
         if self._disk.open_storage is self:
             self._disk.open_storage = None
@@ -267,7 +269,7 @@ class MemoryStorage:
         others.insert(index, name)
         contents = {**disk.snapshots, name: data}
         disk.snapshots = {each: contents[each] for each in others[-SNAPSHOT_RETENTION_COUNT:]}
-        disk.corrupt.clear()
+        disk.corrupt_snapshots.clear()
 
     def _require_usable(self) -> None:
         if self._write_error is not None:
@@ -283,7 +285,7 @@ class MemorySnapshot:
         available_bytes: Callable[[], int],
         publish: Callable[[SnapshotName, bytes], None],
     ) -> None:
-        self._through = through
+        self._last_slot = through
         self._available_bytes = available_bytes
         self._publish = publish
         self._data: bytearray | None = bytearray()
@@ -314,7 +316,7 @@ class MemorySnapshot:
     def finish(self) -> SnapshotName:
         """Publish the snapshot."""
         data = bytes(self._buffer())
-        name = SnapshotName(self._through, len(data), self.digest)
+        name = SnapshotName(self._last_slot, len(data), self.digest)
         self._publish(name, data)
         self._data = None
         return name
@@ -331,5 +333,5 @@ class MemorySnapshot:
 
 def _record_size(record: Record) -> int:
     if isinstance(record, AcceptedRecord | DecidedRecord):
-        return _RECORD_BYTES + record.value.size
-    return _RECORD_BYTES
+        return _RECORD_OVERHEAD_BYTES + record.value.size
+    return _RECORD_OVERHEAD_BYTES

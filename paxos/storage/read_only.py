@@ -26,7 +26,7 @@ from paxos.storage.segment_format import owner_digest
 from paxos.storage.snapshot_choice import build_load_result, choose_snapshot
 from paxos.storage.snapshots import find_snapshots, parse_snapshot_name, read_chunks
 
-ATTEMPTS_MAX = 8
+READ_ATTEMPTS_MAX = 8
 """Maximum number of read attempts when a running node deletes a file during the read."""
 
 _T = TypeVar("_T")
@@ -126,7 +126,7 @@ def snapshot_names(disk: ReadableDisk, directory: Path) -> list[SnapshotName]:
 
 
 def _retry_on_deletion(read: Callable[[], _T]) -> _T:
-    for _ in range(ATTEMPTS_MAX - 1):
+    for _ in range(READ_ATTEMPTS_MAX - 1):
         try:
             return read()
         except FileNotFoundError:
@@ -141,7 +141,7 @@ def _read_segments(
     # these snapshots are too old for the log.
     owner = owner_digest(identity)
     snapshot_scan = find_snapshots(disk, directory, owner, verify=keep)
-    snapshots = tuple(each.name for each in snapshot_scan.valid)
+    snapshots = tuple(each.name for each in snapshot_scan.valid_snapshots)
     snapshot_errors = snapshot_scan.findings
     segments = find_segments(disk, directory)
     scan = scan_log(segments, identity, keep=keep)

@@ -28,7 +28,7 @@ from paxos.codec import ProtocolError
 from paxos.core.ids import Slot, Voter
 from paxos.storage.base import SLOT_UNBOUNDED, Identity, StorageError
 from paxos.storage.log_replay import LogContents
-from paxos.storage.rollback_detection import Location, LocationHistory
+from paxos.storage.rollback_detection import BatchLocation, LocationHistory
 from paxos.storage.segment_format import (
     BLOCK_BYTES,
     SECTOR_BYTES,
@@ -128,7 +128,7 @@ class LogScan:
     Attributes:
         contents: The records and the lost slots.
         segments: The retained segments, in order.
-        obsolete: Compacted segments that still exist and can be deleted.
+        obsolete_segments: Compacted segments that still exist and can be deleted.
         batches: The number of valid batches.
         last: The last valid batch, at the location of its latest copy. That copy may be corrupt.
         last_header: The header of the newest segment, if it is valid.
@@ -145,7 +145,7 @@ class LogScan:
 
     contents: LogContents
     segments: list[SegmentScan] = field(default_factory=list)
-    obsolete: list[Segment] = field(default_factory=list)
+    obsolete_segments: list[Segment] = field(default_factory=list)
     batches: int = 0
     last: Batch | None = None
     last_header: SegmentHeader | None = None
@@ -171,10 +171,10 @@ def scan_log(segments: Sequence[Segment], identity: Identity, *, keep: bool = Tr
         StorageError: The log is in the format of another version.
     """
     scan = LogScan(LogContents(identity.node, keep=keep))
-    headers, corrupt = _read_segment_headers(segments, owner_digest(identity))
+    headers, corrupt_segments = _read_segment_headers(segments, owner_digest(identity))
     _read_compaction_point(segments, headers, scan)
     oldest = scan.oldest_segment
-    scan.obsolete = [segment for segment in segments if segment.number < oldest]
+    scan.obsolete_segments = [segment for segment in segments if segment.number < oldest]
     chain = _BatchChainValidator(scan)
     expected = oldest
     for index, segment in enumerate(segments):
@@ -188,7 +188,7 @@ def scan_log(segments: Sequence[Segment], identity: Identity, *, keep: bool = Tr
         next_header = headers[index + 1] if index + 1 < len(segments) else None
         is_last = index == len(segments) - 1
         chain.start_segment(segment)
-        if segment.name in corrupt and header is not None:
+        if segment.name in corrupt_segments and header is not None:
             if is_last and not chain.continues_chain(segment, header):
                 header = headers[-1] = None
             else:
@@ -196,7 +196,7 @@ def scan_log(segments: Sequence[Segment], identity: Identity, *, keep: bool = Tr
                 scan.findings.append(f"{segment.name}: offset 0: {problem}")
         if header is None:
             problem = "the segment's header is corrupt, or belongs to another log"
-            chain.add_invalid(InvalidBatch(segment.name, 0, problem, None, torn=False))
+            chain.add_invalid_batch(InvalidBatch(segment.name, 0, problem, None, torn=False))
             continue
         end = _recorded_end_offset(segment, header, next_header)
         _add_segment(chain, segment, header, end, is_last)
@@ -205,7 +205,9 @@ def scan_log(segments: Sequence[Segment], identity: Identity, *, keep: bool = Tr
                 f"the file ends here instead of at {header.size}: it is truncated, or the next"
                 " segment is missing"
             )
-            chain.add_invalid(InvalidBatch(segment.name, segment.size, problem, None, torn=False))
+            chain.add_invalid_batch(
+                InvalidBatch(segment.name, segment.size, problem, None, torn=False)
+            )
     if headers:
         scan.last_header = headers[-1]
     chain.finish()
@@ -221,8 +223,8 @@ def scan_log(segments: Sequence[Segment], identity: Identity, *, keep: bool = Tr
 
 def segment_location(
     header: SegmentHeader, first: int, older_headers: Mapping[int, SegmentHeader]
-) -> Location:
-    """Return the ``Location`` of a segment whose first batch has sequence number ``first``.
+) -> BatchLocation:
+    """Return the ``BatchLocation`` of a segment whose first batch has sequence number ``first``.
 
     Each run of the process starts by rewriting the previous run's last batch, so a segment's first
     batch may also have been stored in the previous segment. If that segment held no other batch,
@@ -230,13 +232,13 @@ def segment_location(
     """
     previous_ids = {header.previous_id}
     previous = header
-    while previous.previous_end == BLOCK_BYTES:
+    while previous.previous_end_offset == BLOCK_BYTES:
         predecessor = older_headers.get(previous.previous_number)
         if predecessor is None:
-            return Location(first, header.id, None)
+            return BatchLocation(first, header.id, None)
         previous = predecessor
         previous_ids.add(previous.previous_id)
-    return Location(first, header.id, frozenset(previous_ids))
+    return BatchLocation(first, header.id, frozenset(previous_ids))
 
 
 def _read_segment_headers(
@@ -250,32 +252,32 @@ def _read_segment_headers(
     caller checks that the newest segment continues the log.
     """
     headers: list[SegmentHeader | None] = []
-    corrupt: set[str] = set()
+    corrupt_segments: set[str] = set()
     for segment in segments:
         try:
             header = decode_segment_header(segment.head)
         except UnsupportedFormat as error:
             raise StorageError(f"{segment.name}: {error}") from None
         if header is None:
-            corrupt.add(segment.name)
+            corrupt_segments.add(segment.name)
         elif header.number != segment.number or header.owner != owner:
             header = None
         headers.append(header)
-    if len(segments) > 1 and segments[-1].name in corrupt:
+    if len(segments) > 1 and segments[-1].name in corrupt_segments:
         newest, previous = segments[-1], headers[-2]
         if previous is not None and previous.size == newest.size:
             headers[-1] = _reconstruct_header(newest, owner)
     for index, next_header in enumerate(headers[1:]):
         segment = segments[index]
         if (
-            segment.name in corrupt
+            segment.name in corrupt_segments
             and next_header is not None
             and next_header.previous_number == segment.number
         ):
             headers[index] = SegmentHeader(
                 segment.number, next_header.previous_id, segment.size, 0, b"", 0, owner
             )
-    return headers, corrupt
+    return headers, corrupt_segments
 
 
 def _reconstruct_header(segment: Segment, owner: bytes) -> SegmentHeader | None:
@@ -324,7 +326,7 @@ def _add_segment(
         else:
             # The first batch cannot be torn: a segment is published only once it is durable.
             torn = item.torn and item.offset != BLOCK_BYTES
-            chain.add_invalid(item._replace(torn=torn))
+            chain.add_invalid_batch(item._replace(torn=torn))
 
 
 def _replaces_missing_segment(segment: Segment, header: SegmentHeader | None, missing: int) -> bool:
@@ -336,7 +338,7 @@ def _replaces_missing_segment(segment: Segment, header: SegmentHeader | None, mi
     """
     if header is None or segment.number != missing + 1 or missing == 1:
         return False
-    return header.previous_number == missing and header.previous_end == BLOCK_BYTES
+    return header.previous_number == missing and header.previous_end_offset == BLOCK_BYTES
 
 
 def _recorded_end_offset(
@@ -345,7 +347,7 @@ def _recorded_end_offset(
     """Return the segment's end offset as recorded by the next segment, if there is one."""
     if next_header is None or next_header.previous_number != segment.number:
         return None
-    return next_header.previous_end if next_header.previous_id == header.id else None
+    return next_header.previous_end_offset if next_header.previous_id == header.id else None
 
 
 def _scan_segment(
@@ -423,7 +425,7 @@ class _BatchChainValidator:
         self._invalid_batches: list[
             InvalidBatch
         ] = []  # problems since the last valid header, including its body
-        self._unbounded_segments: list[
+        self._segments_missing_max_slot: list[
             SegmentScan
         ] = []  # their highest slot comes from the next header
         self._min_compacted_slot = (
@@ -434,7 +436,7 @@ class _BatchChainValidator:
         """Start processing the next segment."""
         segment_scan = SegmentScan(segment.name, segment.number, segment.size)
         self._result.segments.append(segment_scan)
-        self._unbounded_segments.append(segment_scan)
+        self._segments_missing_max_slot.append(segment_scan)
 
     def mark_segment_missing(self) -> None:
         """Note that a segment is missing."""
@@ -445,11 +447,11 @@ class _BatchChainValidator:
         first = next(_scan_segment(segment, header, None))
         if not isinstance(first, Batch):
             return False
-        is_next = (
+        is_next_batch = (
             first.header.sequence == self._next_sequence
             and first.header.previous_checksum == self._checksum
         )
-        return is_next or self._is_rewrite(first.header, first.offset)
+        return is_next_batch or self._is_rewrite(first.header, first.offset)
 
     def _is_rewrite(self, header: BatchHeader, offset: int) -> bool:
         """Return whether this batch is a new run's copy of the previous batch."""
@@ -495,7 +497,7 @@ class _BatchChainValidator:
         segment_scan = self._result.segments[-1]
         segment_scan.first_sequence = segment_scan.last_sequence = batch.header.sequence
 
-    def add_invalid(self, invalid: InvalidBatch) -> None:
+    def add_invalid_batch(self, invalid: InvalidBatch) -> None:
         """Process a location where a valid batch was expected."""
         last, segment_scan = self._result.last, self._result.segments[-1]
         if (
@@ -520,8 +522,8 @@ class _BatchChainValidator:
             return
         self._invalid_batches.append(invalid)
         segment_scan.highest = SLOT_UNBOUNDED if invalid.header is None else invalid.header.highest
-        if invalid.header is None and segment_scan not in self._unbounded_segments:
-            self._unbounded_segments.append(segment_scan)
+        if invalid.header is None and segment_scan not in self._segments_missing_max_slot:
+            self._segments_missing_max_slot.append(segment_scan)
 
     def finish(self) -> None:
         """Finish the scan, and classify an invalid end of the log as torn or corrupt."""
@@ -533,11 +535,11 @@ class _BatchChainValidator:
             scan.is_tail_corrupt = True
             header = invalid[-1].header
             # The lost batch cannot contain a slot above its header's highest slot.
-            scan.contents.mark_lost(1, SLOT_UNBOUNDED if header is None else header.highest)
+            scan.contents.mark_slots_lost(1, SLOT_UNBOUNDED if header is None else header.highest)
         elif scan.last is not None and scan.last.number != scan.segments[-1].number:
             # The newest segment does not continue the log. That finding is already recorded.
             scan.is_tail_corrupt = True
-            scan.contents.mark_lost(1, SLOT_UNBOUNDED)
+            scan.contents.mark_slots_lost(1, SLOT_UNBOUNDED)
         if scan.oldest_segment > 1:
             scan.deleted_through = min(self._min_compacted_slot, scan.compacted_through)
 
@@ -556,9 +558,9 @@ class _BatchChainValidator:
             self._check_gap(header, missing, location)
         scan.findings += map(str, self._invalid_batches)
         self._invalid_batches.clear()
-        for segment_scan in self._unbounded_segments:
+        for segment_scan in self._segments_missing_max_slot:
             segment_scan.highest = header.highest
-        self._unbounded_segments.clear()
+        self._segments_missing_max_slot.clear()
         scan.segments[-1].highest = header.highest
         if header.oldest_segment == scan.oldest_segment:
             self._min_compacted_slot = min(self._min_compacted_slot, header.compacted_through)
@@ -590,6 +592,6 @@ class _BatchChainValidator:
                 f"{location}: the checksum chain from the previous batch is broken"
             )
 
-    def _record_gap(self, header: BatchHeader, lowest: Slot, highest: Slot) -> None:
+    def _record_gap(self, header: BatchHeader, lowest_slot: Slot, highest_slot: Slot) -> None:
         self._result.contents.add_header_ballots(header)
-        self._result.contents.mark_lost(lowest, highest)
+        self._result.contents.mark_slots_lost(lowest_slot, highest_slot)

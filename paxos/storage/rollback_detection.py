@@ -37,7 +37,7 @@ class DetectsRollback(Protocol):
         """
 
 
-class Location(NamedTuple):
+class BatchLocation(NamedTuple):
     """A location that stores consecutive batches, up to the first batch of the next location.
 
     Attributes:
@@ -60,17 +60,17 @@ class LocationHistory:
 
     __slots__ = ("locations",)
 
-    def __init__(self, locations: Iterable[Location] = ()) -> None:
+    def __init__(self, locations: Iterable[BatchLocation] = ()) -> None:
         self.locations = tuple(locations)
 
-    def add(self, location: Location) -> None:
+    def add(self, location: BatchLocation) -> None:
         """Record that new batches are written to this location.
 
         Compacted locations are remembered until the process exits, so a restored copy is detected
         even after it has written many new batches.
         """
-        older = [each for each in self.locations if each.first < location.first]
-        self.locations = (*older[1 - LOCATIONS_MAX :], location)
+        older_locations = [each for each in self.locations if each.first < location.first]
+        self.locations = (*older_locations[1 - LOCATIONS_MAX :], location)
 
     def end(self, batch: int) -> LogEnd:
         """Return the end of a log whose last batch is ``batch``."""
@@ -87,7 +87,7 @@ class LocationHistory:
         return location.previous_ids is not None and end.place not in location.previous_ids
 
 
-def _find_location(locations: tuple[Location, ...], batch: int) -> Location | None:
+def _find_location(locations: tuple[BatchLocation, ...], batch: int) -> BatchLocation | None:
     if locations and locations[-1].first <= batch:
         return locations[-1]  # fast path: called for every write
     return next((location for location in reversed(locations) if location.first <= batch), None)

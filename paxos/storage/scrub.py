@@ -25,7 +25,7 @@ from paxos.storage.snapshots import SnapshotCorrupt, read_chunks
 READ_ATTEMPTS = 3
 """How many times a directory in use is read before corruption is reported."""
 
-Progress = Callable[[int, int], None]
+ProgressCallback = Callable[[int, int], None]
 """A callback that receives the bytes read so far and the total. It may sleep to limit the rate."""
 
 
@@ -75,7 +75,7 @@ class ScrubReport:
 
 
 def scrub(
-    directory: Path, *, disk: ReadableDisk | None = None, progress: Progress | None = None
+    directory: Path, *, disk: ReadableDisk | None = None, progress: ProgressCallback | None = None
 ) -> ScrubReport:
     """Read and verify a whole data directory. Its node may be running.
 
@@ -98,7 +98,9 @@ def scrub(
     return report
 
 
-def _scrub_once(disk: ReadableDisk, directory: Path, progress: Progress | None) -> ScrubReport:
+def _scrub_once(
+    disk: ReadableDisk, directory: Path, progress: ProgressCallback | None
+) -> ScrubReport:
     metered_disk = _MeteredDisk(disk, directory, progress)
     identity = read_identity(metered_disk, directory)
     stored = read_directory(directory, disk=metered_disk, keep=False)
@@ -118,9 +120,11 @@ def _scrub_once(disk: ReadableDisk, directory: Path, progress: Progress | None) 
             intact_snapshots.append(name)
     damage = stored.loaded.damage
     reported = () if damage is None else damage.findings
-    if new := [finding for finding in findings if finding not in reported]:
+    if new_findings := [finding for finding in findings if finding not in reported]:
         previous = Damage((), False, ()) if damage is None else damage
-        damage = Damage(previous.unknown, previous.hides_promise, (*previous.findings, *new))
+        damage = Damage(
+            previous.unknown, previous.hides_promise, (*previous.findings, *new_findings)
+        )
     if stored.storage == "sqlite":
         metered_disk.count(stored.log_bytes)
     return ScrubReport(
@@ -141,10 +145,12 @@ def _scrub_once(disk: ReadableDisk, directory: Path, progress: Progress | None) 
 class _MeteredDisk:
     """A disk wrapper that bypasses the page cache and reports progress."""
 
-    def __init__(self, inner: ReadableDisk, directory: Path, progress: Progress | None) -> None:
+    def __init__(
+        self, inner: ReadableDisk, directory: Path, progress: ProgressCallback | None
+    ) -> None:
         self._inner = inner
         self._progress = progress
-        self._total = _total_bytes(inner, directory)
+        self._expected_bytes = _total_bytes(inner, directory)
         self.bytes_read = 0
         self.files: set[Path] = set()
 
@@ -177,7 +183,7 @@ class _MeteredDisk:
         """Add to the count of bytes read, and report progress."""
         self.bytes_read += read
         if self._progress is not None:
-            self._progress(self.bytes_read, max(self._total, self.bytes_read))
+            self._progress(self.bytes_read, max(self._expected_bytes, self.bytes_read))
 
 
 def _total_bytes(disk: ReadableDisk, directory: Path) -> int:

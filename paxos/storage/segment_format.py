@@ -57,7 +57,7 @@ _BATCH_MAGIC = b"MPXB"
 _CHECKSUM_STRUCT = struct.Struct(">I")
 _SEGMENT_HEADER = struct.Struct(">HQ16sQQ16sQ16s")
 _BATCH_HEADER = struct.Struct(">HHI16sQIIQQQQQQQQ400s")
-FIELDS_OFFSET = len(_BATCH_MAGIC) + _CHECKSUM_STRUCT.size
+HEADER_FIELDS_OFFSET = len(_BATCH_MAGIC) + _CHECKSUM_STRUCT.size
 """The offset of a header's fields, after the magic and the checksum."""
 
 _FORMAT_STRUCT = struct.Struct(">H")
@@ -78,7 +78,7 @@ class SegmentHeader:
         size: The preallocated size in bytes.
         previous_number: The number of the previous segment, or 0.
         previous_id: The previous segment's ID.
-        previous_end: The previous segment's end offset. Data at or after it is ignored.
+        previous_end_offset: The previous segment's end offset. Data at or after it is ignored.
         owner: The digest of the identity that owns the log.
     """
 
@@ -87,7 +87,7 @@ class SegmentHeader:
     size: int
     previous_number: int
     previous_id: bytes
-    previous_end: int
+    previous_end_offset: int
     owner: bytes
 
 
@@ -138,7 +138,7 @@ def encode_header_block(magic: bytes, fields: bytes) -> bytes:
         magic: Four bytes that identify the type of header.
         fields: The header fields, starting with the format number.
     """
-    fields = fields.ljust(SECTOR_BYTES - FIELDS_OFFSET, b"\0")
+    fields = fields.ljust(SECTOR_BYTES - HEADER_FIELDS_OFFSET, b"\0")
     return (magic + _CHECKSUM_STRUCT.pack(zlib.crc32(fields)) + fields).ljust(BLOCK_BYTES, b"\0")
 
 
@@ -157,9 +157,9 @@ def verify_header(magic: bytes, formats: tuple[int, ...], block: bytes) -> int |
     if len(sector) != SECTOR_BYTES or not sector.startswith(magic):
         return None
     (checksum,) = _CHECKSUM_STRUCT.unpack_from(sector, len(magic))
-    if checksum != zlib.crc32(memoryview(sector)[FIELDS_OFFSET:]):
+    if checksum != zlib.crc32(memoryview(sector)[HEADER_FIELDS_OFFSET:]):
         return None
-    (number,) = _FORMAT_STRUCT.unpack_from(sector, FIELDS_OFFSET)
+    (number,) = _FORMAT_STRUCT.unpack_from(sector, HEADER_FIELDS_OFFSET)
     if number not in formats:
         supported = " and ".join(map(str, formats))
         raise UnsupportedFormat(
@@ -179,7 +179,7 @@ def encode_segment_header(header: SegmentHeader) -> bytes:
         header.size,
         header.previous_number,
         header.previous_id,
-        header.previous_end,
+        header.previous_end_offset,
         header.owner,
     )
     return encode_header_block(_SEGMENT_MAGIC, fields)
@@ -193,7 +193,7 @@ def decode_segment_header(data: bytes) -> SegmentHeader | None:
     """
     if verify_header(_SEGMENT_MAGIC, (FORMAT,), data) is None:
         return None
-    _, *fields = _SEGMENT_HEADER.unpack_from(data, FIELDS_OFFSET)
+    _, *fields = _SEGMENT_HEADER.unpack_from(data, HEADER_FIELDS_OFFSET)
     return SegmentHeader(*fields)
 
 
@@ -204,7 +204,7 @@ def encode_batch_header(
     segment_id: bytes,
     sequence: int,
     previous_checksum: int,
-    previous_slots: tuple[Slot, Slot],
+    previous_slot_range: tuple[Slot, Slot],
     highest: Slot,
     promised: Ballot,
     issued_round: int,
@@ -221,7 +221,7 @@ def encode_batch_header(
         sequence,
         zlib.crc32(body),
         previous_checksum,
-        *previous_slots,
+        *previous_slot_range,
         highest,
         *promised,
         issued_round,
@@ -242,7 +242,7 @@ def decode_batch_header(sector: bytes, segment_id: bytes) -> BatchHeader | None:
     checksum = verify_header(_BATCH_MAGIC, _BATCH_FORMATS, sector)
     if checksum is None:
         return None
-    fields = _BATCH_HEADER.unpack_from(sector, FIELDS_OFFSET)
+    fields = _BATCH_HEADER.unpack_from(sector, HEADER_FIELDS_OFFSET)
     if fields[3] != segment_id or fields[2] > BODY_BYTES_MAX:
         return None
     ballot = Ballot(*fields[10:12])
@@ -257,7 +257,7 @@ def batch_segment_id(sector: bytes) -> bytes | None:
     """
     if verify_header(_BATCH_MAGIC, _BATCH_FORMATS, sector) is None:
         return None
-    return bytes(_BATCH_HEADER.unpack_from(sector, FIELDS_OFFSET)[3])
+    return bytes(_BATCH_HEADER.unpack_from(sector, HEADER_FIELDS_OFFSET)[3])
 
 
 def nonzero_sectors(body: bytes) -> bytes:

@@ -162,7 +162,7 @@ class _ClosedSegment(NamedTuple):
     """A closed segment. ``highest`` is an upper bound on the slots in it and all earlier ones."""
 
     number: int
-    bytes: int
+    size: int
     highest: Slot
 
 
@@ -195,7 +195,7 @@ class SegmentStorage(SnapshotFilesMixin):
         self._lock: Lock | None = lock
         self._segment_bytes = segment_bytes
         # Maximum body size of a batch, which never spans two segments.
-        self._capacity = min(BODY_BYTES_MAX, segment_bytes - BLOCK_BYTES - SECTOR_BYTES)
+        self._batch_capacity = min(BODY_BYTES_MAX, segment_bytes - BLOCK_BYTES - SECTOR_BYTES)
         # The error that writes raise, or None while the log is writable.
         self._write_error: StorageError | None = StorageError("load the log before appending to it")
         self._reserve_lock = threading.Lock()  # guards the next two fields
@@ -214,14 +214,14 @@ class SegmentStorage(SnapshotFilesMixin):
         self._oldest_segment = 1  # oldest retained segment, according to the last durable batch
         self._snapshots = SnapshotFiles(disk, directory, owner_digest(identity), self._fail)
         self._high_water = HighWaterMarks()  # includes the staged records
-        self._staged: deque[StagedBatch] = deque()
+        self._staged_batches: deque[StagedBatch] = deque()
         # Fields of the last durable batch that the next header repeats.
         self._sequence = 0
         self._checksum = 0
-        self._slots: tuple[Slot, Slot] = (0, 0)
+        self._last_slot_range: tuple[Slot, Slot] = (0, 0)
         self._highest_slot: Slot = 0
         self._history = LocationHistory()
-        self._headers: Mapping[int, SegmentHeader] = {}  # of the segments found at startup
+        self._segment_headers: Mapping[int, SegmentHeader] = {}  # of the segments found at startup
         self._peer_segments: dict[Voter, int] = {}  # segment of each peer's latest PeerLogRecord
 
     @property
@@ -233,10 +233,10 @@ class SegmentStorage(SnapshotFilesMixin):
     def disk_bytes(self) -> int:
         """The total size of all segments, including the reserved one, and all snapshots."""
         active = (self._segment, self._reserved_segment)
-        older = (*self._obsolete_segments.copy(), *self._closed_segments.copy())
+        older_segments = (*self._obsolete_segments.copy(), *self._closed_segments.copy())
         return (
             sum(each.size for each in active if each is not None)
-            + sum(each.bytes for each in older)
+            + sum(each.size for each in older_segments)
             + self._snapshots.disk_bytes
         )
 
@@ -248,8 +248,8 @@ class SegmentStorage(SnapshotFilesMixin):
             return 0
         remaining = 0 if self._needs_rollover else current.size - self._offset
         if reserved is None:
-            return usable_bytes(remaining, 0, self._capacity)
-        return usable_bytes(remaining, reserved.size - BLOCK_BYTES, self._capacity)
+            return usable_bytes(remaining, 0, self._batch_capacity)
+        return usable_bytes(remaining, reserved.size - BLOCK_BYTES, self._batch_capacity)
 
     @property
     def reserve_due(self) -> bool:
@@ -330,7 +330,7 @@ class SegmentStorage(SnapshotFilesMixin):
     def append(self, records: Sequence[Record]) -> None:
         """Stage records for the next ``sync``. Nothing is written yet."""
         self._require_usable()
-        staged, high_water, capacity = self._staged, self._high_water, self._capacity
+        staged, high_water, capacity = self._staged_batches, self._high_water, self._batch_capacity
         batch = staged[-1] if staged else None
         for record in records:
             framed_record = frame_record(record)
@@ -348,10 +348,10 @@ class SegmentStorage(SnapshotFilesMixin):
 
     def _stage_fragments(self, framed_record: bytes, slot: Slot) -> None:
         """Split a record that exceeds the batch capacity across dedicated batches."""
-        for start in range(0, len(framed_record), self._capacity):
+        for start in range(0, len(framed_record), self._batch_capacity):
             piece = StagedBatch(FLAG_CONTINUATION if start else 0)
-            piece.add(framed_record[start : start + self._capacity], slot, self._high_water)
-            self._staged.append(piece)
+            piece.add(framed_record[start : start + self._batch_capacity], slot, self._high_water)
+            self._staged_batches.append(piece)
 
     def sync(self) -> None:
         """Make the staged records durable, in one write unless they exceed the batch capacity.
@@ -361,7 +361,7 @@ class SegmentStorage(SnapshotFilesMixin):
             StorageFull: The disk is full. The records stay staged.
         """
         self._require_usable()
-        staged = self._staged
+        staged = self._staged_batches
         if not staged and self._compaction_target > self._durable_compaction_slot:
             staged.append(self._empty_batch())
         while staged:
@@ -451,12 +451,12 @@ class SegmentStorage(SnapshotFilesMixin):
         self._newest_segment_number = segments[-1].number
         self._oldest_segment = scan.oldest_segment
         self._obsolete_segments.extend(
-            _ClosedSegment(each.number, each.size, 0) for each in scan.obsolete
+            _ClosedSegment(each.number, each.size, 0) for each in scan.obsolete_segments
         )
         self._closed_segments.extend(
             _ClosedSegment(each.number, each.bytes, each.highest) for each in scan.segments
         )
-        self._history, self._headers = scan.history, scan.headers
+        self._history, self._segment_headers = scan.history, scan.headers
         for segment in scan.segments:
             self._peer_segments |= dict.fromkeys(segment.peers, segment.number)
         return scan, snapshot_errors
@@ -470,23 +470,26 @@ class SegmentStorage(SnapshotFilesMixin):
         assert segment_header is not None
         ensure(segment_header.number == last.number, "the last batch is not in the last segment")
         header = last.header
-        rewrite = StagedBatch(header.flags)
-        rewrite.parts.append(bytes(last.body))
-        rewrite.size = header.length
-        rewrite.slots = batch_slot_range(last)
-        rewrite.highest = header.highest
-        rewrite.promised = header.promised
-        rewrite.issued = Ballot(header.issued_round, self.identity.node)
-        self._high_water = HighWaterMarks(rewrite.promised, rewrite.issued, rewrite.highest)
+        replacement_batch = StagedBatch(header.flags)
+        replacement_batch.parts.append(bytes(last.body))
+        replacement_batch.size = header.length
+        replacement_batch.slots = batch_slot_range(last)
+        replacement_batch.highest = header.highest
+        replacement_batch.promised = header.promised
+        replacement_batch.issued = Ballot(header.issued_round, self.identity.node)
+        self._high_water = HighWaterMarks(
+            replacement_batch.promised, replacement_batch.issued, replacement_batch.highest
+        )
         self._sequence = header.sequence - 1
         self._checksum = header.previous_checksum
-        self._slots = (header.previous_lowest, header.previous_highest)
+        self._last_slot_range = (header.previous_lowest, header.previous_highest)
         # The last batch may exceed the currently configured segment size.
         size = max(self._segment_bytes, BLOCK_BYTES + header.span)
         self._write_error = None
         self._reserved_segment = self._preallocate(size)
         self._roll_segment(
-            rewrite, _PreviousSegment(segment_header.number, segment_header.id, last.offset)
+            replacement_batch,
+            _PreviousSegment(segment_header.number, segment_header.id, last.offset),
         )
         self._truncate_previous_segment(last)
 
@@ -501,7 +504,7 @@ class SegmentStorage(SnapshotFilesMixin):
             self._fail("truncating the previous run's segment", error)
         for closed in (self._closed_segments, self._obsolete_segments):
             if closed and closed[-1].number == last.number:
-                closed[-1] = closed[-1]._replace(bytes=last.offset)
+                closed[-1] = closed[-1]._replace(size=last.offset)
 
     # --- writing --------------------------------------------------------------------------------
 
@@ -519,9 +522,10 @@ class SegmentStorage(SnapshotFilesMixin):
             raise self._disk_full_error(size) from error
 
     def _disk_full_error(self, size: int) -> StorageFull:
-        spare = (f" plus {self._spare_bytes} spare bytes") if self._spare_bytes else ""
+        spare_space_text = (f" plus {self._spare_bytes} spare bytes") if self._spare_bytes else ""
         return StorageFull(
-            f"{self._directory}: not enough disk space for a segment of {size} bytes{spare}; free"
+            f"{self._directory}: not enough disk space for a segment of {size}"
+            f" bytes{spare_space_text}; free"
             " up space on this disk"
         )
 
@@ -558,7 +562,7 @@ class SegmentStorage(SnapshotFilesMixin):
             segment_id=segment.id,
             sequence=self._sequence + 1,
             previous_checksum=self._checksum,
-            previous_slots=self._slots,
+            previous_slot_range=self._last_slot_range,
             highest=batch.highest,
             promised=batch.promised,
             issued_round=batch.issued.round,
@@ -574,7 +578,7 @@ class SegmentStorage(SnapshotFilesMixin):
         self._offset += encoded.length
         self._sequence += 1
         self._checksum = encoded.checksum
-        self._slots = batch.slots
+        self._last_slot_range = batch.slots
         self._highest_slot = batch.highest
         self._durable_compaction_slot = encoded.compacted_through
         self._oldest_segment = encoded.oldest_segment
@@ -613,7 +617,7 @@ class SegmentStorage(SnapshotFilesMixin):
         self._segment = segment
         self._offset = BLOCK_BYTES
         self._needs_rollover = False
-        self._history.add(segment_location(header, self._sequence + 1, self._headers))
+        self._history.add(segment_location(header, self._sequence + 1, self._segment_headers))
         self._commit_batch(batch, encoded)
 
     def _discard_temp_segment(self, segment: SegmentFile) -> None:

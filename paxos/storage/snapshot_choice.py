@@ -56,7 +56,7 @@ def build_load_result(
     snapshot: SnapshotName | None,
     compacted_through: Slot,
     findings: Sequence[str],
-    get_unknown_ranges: Callable[[Slot], tuple[tuple[Slot, Slot], ...]],
+    get_lost_slot_ranges: Callable[[Slot], tuple[tuple[Slot, Slot], ...]],
     hides_promise: bool,
 ) -> Loaded:
     """Build the result of ``load``.
@@ -70,15 +70,15 @@ def build_load_result(
         snapshot: The snapshot chosen by ``choose_snapshot``.
         compacted_through: The compaction point chosen by ``choose_snapshot``.
         findings: Descriptions of any corruption.
-        get_unknown_ranges: Returns the ranges of lost slots above a given slot.
+        get_lost_slot_ranges: Returns the ranges of lost slots above a given slot.
         hides_promise: Whether a promise may be lost.
     """
     damage = None
     if findings:
-        lost = get_unknown_ranges(compacted_through)
+        lost = get_lost_slot_ranges(compacted_through)
         if snapshot is not None and lost and lost[0][0] <= snapshot.through:
             compacted_through = snapshot.through
-            lost = get_unknown_ranges(compacted_through)
+            lost = get_lost_slot_ranges(compacted_through)
         damage = Damage(lost, hides_promise, tuple(findings))
     kept = drop_compacted_records(records, compacted_through) if compacted_through else records
     return Loaded(kept, damage, snapshot, compacted_through)

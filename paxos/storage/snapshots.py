@@ -31,7 +31,7 @@ from paxos.storage.directory import TEMPORARY_SUFFIX
 from paxos.storage.disk import Disk, File, ReadableDisk
 from paxos.storage.segment_format import (
     BLOCK_BYTES,
-    FIELDS_OFFSET,
+    HEADER_FIELDS_OFFSET,
     ID_BYTES,
     UnsupportedFormat,
     encode_header_block,
@@ -39,10 +39,10 @@ from paxos.storage.segment_format import (
 )
 
 SNAPSHOT_BLOCK_BYTES = 64 * 1024
-PAYLOAD_BYTES = SNAPSHOT_BLOCK_BYTES - 4
+BLOCK_PAYLOAD_BYTES = SNAPSHOT_BLOCK_BYTES - 4
 """Bytes of snapshot data in one block."""
 
-IO_CHUNK_BYTES = 16 * PAYLOAD_BYTES
+IO_CHUNK_BYTES = 16 * BLOCK_PAYLOAD_BYTES
 """Bytes written or verified at a time."""
 
 FSYNC_INTERVAL_BYTES = 8 * IO_CHUNK_BYTES
@@ -85,9 +85,9 @@ def parse_snapshot_name(file_name: str) -> SnapshotName | None:
     return SnapshotName(int(match[1]), int(match[2]), bytes.fromhex(match[3]))
 
 
-def file_bytes(size: int) -> int:
+def snapshot_file_size(size: int) -> int:
     """Return the file size of a snapshot with ``size`` bytes of data."""
-    return BLOCK_BYTES + size + _CHECKSUM_STRUCT.size * -(-size // PAYLOAD_BYTES)
+    return BLOCK_BYTES + size + _CHECKSUM_STRUCT.size * -(-size // BLOCK_PAYLOAD_BYTES)
 
 
 def _checksum(id_: bytes, number: int, payload: bytes | memoryview) -> int:
@@ -111,12 +111,12 @@ def read_header(disk: ReadableDisk, directory: Path, name: SnapshotName, owner: 
         raise StorageError(f"{file_name}: {error}") from None
     if checksum is None:
         raise SnapshotCorrupt(f"{file_name}: the snapshot's header is corrupt")
-    _, id_, *name_fields, file_owner = _HEADER.unpack_from(head, FIELDS_OFFSET)
+    _, id_, *name_fields, file_owner = _HEADER.unpack_from(head, HEADER_FIELDS_OFFSET)
     if file_owner != owner:
         raise SnapshotCorrupt(f"{file_name}: the snapshot belongs to another directory")
     if SnapshotName(*name_fields) != name:
         raise SnapshotCorrupt(f"{file_name}: the header does not match the file name")
-    size, expected = disk.size(path), file_bytes(name.size)
+    size, expected = disk.size(path), snapshot_file_size(name.size)
     if size != expected:
         raise SnapshotCorrupt(f"{file_name}: the file has {size} bytes, not {expected}")
     return bytes(id_)
@@ -134,7 +134,7 @@ def read_range(
     end = min(offset + length, name.size)
     if offset < 0 or offset >= end:
         return b""
-    first, last = offset // PAYLOAD_BYTES, -(-end // PAYLOAD_BYTES)
+    first, last = offset // BLOCK_PAYLOAD_BYTES, -(-end // BLOCK_PAYLOAD_BYTES)
     file_name = snapshot_file_name(name)
     stored = disk.read(
         directory / file_name,
@@ -143,8 +143,8 @@ def read_range(
     )
     view, parts = memoryview(stored), []
     for number in range(first, last):
-        start = number * PAYLOAD_BYTES
-        length = min(PAYLOAD_BYTES, name.size - start)
+        start = number * BLOCK_PAYLOAD_BYTES
+        length = min(BLOCK_PAYLOAD_BYTES, name.size - start)
         position = (number - first) * SNAPSHOT_BLOCK_BYTES
         payload = view[position + 4 : position + 4 + length]
         if len(payload) < length or _CHECKSUM_STRUCT.unpack_from(stored, position)[0] != _checksum(
@@ -186,16 +186,16 @@ class SnapshotScan(NamedTuple):
     """The snapshot files of a directory.
 
     Attributes:
-        valid: The valid snapshots to keep, oldest first.
-        obsolete: The names of corrupt or obsolete files.
+        valid_snapshots: The valid snapshots to keep, oldest first.
+        obsolete_files: The names of corrupt or obsolete files.
         findings: One line per corrupt file.
-        bytes: The total size of all files.
+        disk_bytes: The total size of all files.
     """
 
-    valid: list[StoredSnapshot]
-    obsolete: set[str]
+    valid_snapshots: list[StoredSnapshot]
+    obsolete_files: set[str]
     findings: list[str]
-    bytes: int
+    disk_bytes: int
 
 
 def find_snapshots(
@@ -215,27 +215,27 @@ def find_snapshots(
     Raises:
         StorageError: A file is in the format of another version.
     """
-    valid: list[StoredSnapshot] = []
-    obsolete: set[str] = set()
+    valid_snapshots: list[StoredSnapshot] = []
+    obsolete_files: set[str] = set()
     findings: list[str] = []
     size = 0
     files = [(name, each) for each in disk.names(directory) if (name := parse_snapshot_name(each))]
     for name, file_name in sorted(files, reverse=True):
         size += disk.size(directory / file_name)
-        if len(valid) == SNAPSHOT_RETENTION_COUNT:
-            obsolete.add(file_name)
+        if len(valid_snapshots) == SNAPSHOT_RETENTION_COUNT:
+            obsolete_files.add(file_name)
             continue
         try:
             id_ = read_header(disk, directory, name, owner)
-            if verify and not valid:
+            if verify and not valid_snapshots:
                 for offset in range(0, name.size, IO_CHUNK_BYTES):
                     read_range(disk, directory, name, id_, offset, IO_CHUNK_BYTES)
         except SnapshotCorrupt as error:
             findings.append(str(error))
-            obsolete.add(file_name)
+            obsolete_files.add(file_name)
             continue
-        valid.insert(0, StoredSnapshot(name, id_))
-    return SnapshotScan(valid, obsolete, findings, size)
+        valid_snapshots.insert(0, StoredSnapshot(name, id_))
+    return SnapshotScan(valid_snapshots, obsolete_files, findings, size)
 
 
 class SnapshotFiles:
@@ -264,7 +264,7 @@ class SnapshotFiles:
         self._lock = threading.Lock()  # guards the fields below
         self._valid_snapshots: list[StoredSnapshot] = []  # oldest first
         self._obsolete_files: set[str] = set()  # names of corrupt or obsolete files
-        self._temporary_count = 0
+        self._temp_file_count = 0
         self._disk_bytes = 0  # total size, including unfinished files
 
     @property
@@ -285,9 +285,9 @@ class SnapshotFiles:
             StorageError: A file is in the format of another version.
         """
         scan = find_snapshots(self._disk, self._directory, self._owner)
-        self._valid_snapshots = scan.valid
-        self._obsolete_files = scan.obsolete
-        self._disk_bytes = scan.bytes
+        self._valid_snapshots = scan.valid_snapshots
+        self._obsolete_files = scan.obsolete_files
+        self._disk_bytes = scan.disk_bytes
         return scan.findings
 
     def read(self, name: SnapshotName, offset: int, length: int) -> bytes:
@@ -330,14 +330,14 @@ class SnapshotFiles:
         if through < 1:
             raise ValueError(f"a snapshot's slot must be at least 1, not {through}")
         with self._lock:
-            self._temporary_count += 1
-            label = f"snapshot-{through:019d}-{self._temporary_count}{TEMPORARY_SUFFIX}"
-        temporary = self._directory / label
+            self._temp_file_count += 1
+            temp_name = f"snapshot-{through:019d}-{self._temp_file_count}{TEMPORARY_SUFFIX}"
+        temp_path = self._directory / temp_name
         try:
-            file = self._disk.create(temporary)
+            file = self._disk.create(temp_path)
         except OSError as error:
             self.raise_storage_error("starting a snapshot", error)
-        return SnapshotFile(self, file, temporary, through)
+        return SnapshotFile(self, file, temp_path, through)
 
     def raise_storage_error(self, operation: str, error: OSError) -> NoReturn:
         """Raise the storage error that corresponds to an ``OSError`` from writing a snapshot."""
@@ -350,15 +350,15 @@ class SnapshotFiles:
 
     # --- used by SnapshotFile -------------------------------------------------------------------
 
-    def adjust_size(self, delta: int) -> None:
+    def adjust_disk_bytes(self, delta: int) -> None:
         """Adjust the total size when an unfinished file grows or is deleted."""
         with self._lock:
             self._disk_bytes += delta
 
-    def remove_temp_file(self, temporary: Path) -> None:
+    def remove_temp_file(self, temp_path: Path) -> None:
         """Delete an unfinished file. If that fails, it is deleted at the next startup."""
         try:
-            self._disk.remove(temporary)
+            self._disk.remove(temp_path)
         except OSError:
             pass  # harmless: a temporary file is ignored
 
@@ -366,7 +366,7 @@ class SnapshotFiles:
         """Return the first block of a file."""
         return encode_header_block(_MAGIC, _HEADER.pack(_FORMAT_VERSION, id_, *name, self._owner))
 
-    def publish(self, temporary: Path, name: SnapshotName, id_: bytes) -> None:
+    def publish(self, temp_path: Path, name: SnapshotName, id_: bytes) -> None:
         """Durably rename a synced file to its final name, then delete obsolete snapshots."""
         path = self._directory / snapshot_file_name(name)
         with self._lock:
@@ -374,7 +374,7 @@ class SnapshotFiles:
                 each.name == name for each in self._valid_snapshots
             )
             replaced_bytes = self._disk.size(path) if exists else 0
-            self._disk.rename(temporary, path)
+            self._disk.rename(temp_path, path)
             self._disk.sync_directory(self._directory)
             self._disk_bytes -= replaced_bytes
             others = [each for each in self._valid_snapshots if each.name != name]
@@ -403,16 +403,16 @@ class SnapshotFiles:
 class SnapshotFile:
     """A snapshot that is being written. Used by one thread at a time."""
 
-    def __init__(self, files: SnapshotFiles, file: File, temporary: Path, through: Slot) -> None:
+    def __init__(self, files: SnapshotFiles, file: File, temp_path: Path, through: Slot) -> None:
         self._files = files
         self._file: File | None = file
-        self._temp_path = temporary
+        self._temp_path = temp_path
         self._last_slot = through
         self._id = files.random_bytes(ID_BYTES)
         self._digest = hashlib.blake2b(digest_size=16)
         self._size = 0
         self._buffer = bytearray()  # buffered data that is not yet written
-        self._blocks = 0  # number of blocks written
+        self._blocks_written = 0  # number of blocks written
         self._offset = BLOCK_BYTES  # of the next block
         self._unsynced_bytes = 0
 
@@ -458,7 +458,7 @@ class SnapshotFile:
         try:
             self._write_blocks(file, len(self._buffer))
             self._write_all(file, [self._files.header(name, self._id)], 0)
-            self._files.adjust_size(BLOCK_BYTES)
+            self._files.adjust_disk_bytes(BLOCK_BYTES)
             file.sync()
             self._files.publish(self._temp_path, name, self._id)
         except OSError as error:
@@ -473,7 +473,7 @@ class SnapshotFile:
             self._file.close()
             self._file = None
             self._files.remove_temp_file(self._temp_path)
-            self._files.adjust_size(BLOCK_BYTES - self._offset)
+            self._files.adjust_disk_bytes(BLOCK_BYTES - self._offset)
 
     def _open_file(self) -> File:
         if self._file is None:
@@ -483,17 +483,20 @@ class SnapshotFile:
     def _write_blocks(self, file: File, length: int) -> None:
         view = memoryview(self._buffer)
         buffers: list[bytes] = []
-        for start in range(0, length, PAYLOAD_BYTES):
-            payload = bytes(view[start : min(start + PAYLOAD_BYTES, length)])
-            buffers += [_CHECKSUM_STRUCT.pack(_checksum(self._id, self._blocks, payload)), payload]
-            self._blocks += 1
+        for start in range(0, length, BLOCK_PAYLOAD_BYTES):
+            payload = bytes(view[start : min(start + BLOCK_PAYLOAD_BYTES, length)])
+            buffers += [
+                _CHECKSUM_STRUCT.pack(_checksum(self._id, self._blocks_written, payload)),
+                payload,
+            ]
+            self._blocks_written += 1
         view.release()
         del self._buffer[:length]
         if buffers:
             written = self._write_all(file, buffers, self._offset)
             self._offset += written
             self._unsynced_bytes += written
-            self._files.adjust_size(written)
+            self._files.adjust_disk_bytes(written)
 
     @staticmethod
     def _write_all(file: File, buffers: list[bytes], offset: int) -> int:

@@ -95,8 +95,8 @@ _FORMATS = (FORMAT, FORMAT_COMPACTED, FORMAT_CLOSED, FORMAT_RUNNING)
 _APPLICATION_ID = 0x4D50584C
 _CHECKPOINT_PAGES = 4000
 _LOCATION_ID_BYTES = 4
-_CHAIN_PREFIX = struct.Struct(">QI")
-_SUMMARY_STRUCT = struct.Struct(">QIQQQQQQ")
+_CHECKSUM_PREFIX_STRUCT = struct.Struct(">QI")
+_COMPACTION_SUMMARY_STRUCT = struct.Struct(">QIQQQQQQ")
 
 
 class _BatchRow(NamedTuple):
@@ -213,13 +213,15 @@ class SqliteStorage(SnapshotFilesMixin):
         self._free_bytes = _free_bytes if free_bytes is None else free_bytes
         self._write_error: StorageError | None = StorageError("load the log before appending to it")
         self._connection: sqlite3.Connection | None = None
-        self._staged: list[bytes] = []
-        self._peer_batches: dict[Voter, int] = {}  # batch of each peer's latest PeerLogRecord
+        self._staged_records: list[bytes] = []
+        self._latest_batch_by_peer: dict[
+            Voter, int
+        ] = {}  # batch of each peer's latest PeerLogRecord
         self._sequence = 0  # of the last durable batch
         self._checksum = 0
         self._available_bytes = 0
         self._high_water = HighWaterMarks()  # includes the staged records
-        self._rows: deque[_BatchRow] = deque()  # the stored batches, oldest first
+        self._batch_rows: deque[_BatchRow] = deque()  # the stored batches, oldest first
         self._last_deleted_row = _BatchRow(
             0, 0, BALLOT_ZERO, BALLOT_ZERO, 0
         )  # the last deleted batch
@@ -244,7 +246,7 @@ class SqliteStorage(SnapshotFilesMixin):
     @property
     def batches(self) -> int:
         """The number of stored batches."""
-        return len(self._rows)
+        return len(self._batch_rows)
 
     @property
     def disk_bytes(self) -> int:
@@ -260,7 +262,7 @@ class SqliteStorage(SnapshotFilesMixin):
 
     def lacks(self, end: LogEnd) -> bool:
         """Return whether a batch that was once durable is missing or has been replaced."""
-        rows = self._rows.copy()  # another thread may be writing
+        rows = self._batch_rows.copy()  # another thread may be writing
         index = end.batch - rows[0].sequence
         if index < 0:
             return False
@@ -304,21 +306,23 @@ class SqliteStorage(SnapshotFilesMixin):
             (check,) = connection.execute("PRAGMA quick_check(1)").fetchone()
             if check != "ok":
                 self._raise_corrupt(check)
-            finding = self._read_compaction_summary(connection) if self._format > FORMAT else None
+            corruption = (
+                self._read_compaction_summary(connection) if self._format > FORMAT else None
+            )
             rows = connection.execute("SELECT sequence, body, checksum FROM batches ORDER BY 1")
-            records, finding = self._read(rows) if finding is None else ([], finding)
+            records, corruption = self._read(rows) if corruption is None else ([], corruption)
             rows.close()
-            if not self._rows and not finding:
+            if not self._batch_rows and not corruption:
                 self._raise_corrupt("the database contains no batch")
             if not self._sequence:
-                self._raise_corrupt(finding or "the database contains no batch")
+                self._raise_corrupt(corruption or "the database contains no batch")
             # SQLite recovers its write-ahead log (WAL) from the page cache without syncing it, so
             # force a checkpoint. After that, the database file holds all data, and the WAL file is
             # not needed until this process starts writing.
             if self._is_marked_running:
                 self._set_format(connection, FORMAT_CLOSED)
             (busy, _, _) = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
-            if self._format == FORMAT_CLOSED and finding is None and not busy:
+            if self._format == FORMAT_CLOSED and corruption is None and not busy:
                 self._set_format(connection, FORMAT_RUNNING)
                 self._checkpoint(connection)
         except (sqlite3.Error, OverflowError) as error:
@@ -327,12 +331,12 @@ class SqliteStorage(SnapshotFilesMixin):
             self._raise_corrupt(str(error))
         if busy:
             raise StorageError(f"{self._path}: another process is using this database")
-        if finding is not None:
+        if corruption is not None:
             self._write_error = DataDamaged(
-                f"{self._path}: {finding}; a promise may be lost, so this node must never vote"
+                f"{self._path}: {corruption}; a promise may be lost, so this node must never vote"
                 " again. Replace it with a node that has a new ID"
             )
-            findings = (f"{DATABASE_NAME}: {finding}", *snapshot_errors)
+            findings = (f"{DATABASE_NAME}: {corruption}", *snapshot_errors)
             return build_load_result(
                 records, None, 0, findings, lambda _: ((1, SLOT_UNBOUNDED),), True
             )
@@ -384,7 +388,7 @@ class SqliteStorage(SnapshotFilesMixin):
         """Stage records for the next ``sync``."""
         self._require_usable()
         for record in records:
-            self._staged.append(frame_record(record))
+            self._staged_records.append(frame_record(record))
             self._track_record(record, self._sequence + 1)
             self._required_format = max(self._required_format, _min_format_version(record))
 
@@ -404,9 +408,9 @@ class SqliteStorage(SnapshotFilesMixin):
             or self._compaction_target > self._durable_compaction_slot
         ):
             self._write_and_compact(self._last_deleted_row if last is None else last)
-        elif self._staged:
-            self._write(b"".join(self._staged))
-        self._staged.clear()
+        elif self._staged_records:
+            self._write(b"".join(self._staged_records))
+        self._staged_records.clear()
 
     def _last_deletable_row(self) -> _BatchRow | None:
         """Return the last row of the prefix that can be deleted, if any.
@@ -414,8 +418,8 @@ class SqliteStorage(SnapshotFilesMixin):
         The newest row is always kept, as is each peer's latest ``PeerLogRecord``.
         """
         last = None
-        first_needed_batch = min(self._peer_batches.values(), default=self._sequence + 1)
-        for row in islice(self._rows, min(DELETES_PER_SYNC_MAX, len(self._rows) - 1)):
+        first_needed_batch = min(self._latest_batch_by_peer.values(), default=self._sequence + 1)
+        for row in islice(self._batch_rows, min(DELETES_PER_SYNC_MAX, len(self._batch_rows) - 1)):
             if row.highest > self._compaction_target or row.sequence >= first_needed_batch:
                 break
             last = row
@@ -425,10 +429,10 @@ class SqliteStorage(SnapshotFilesMixin):
         """In one transaction: delete rows through ``last``, summarize them, and write the batch."""
         connection = self._require_connection()
         compacted = self._compaction_target
-        summary = _SUMMARY_STRUCT.pack(
+        summary = _COMPACTION_SUMMARY_STRUCT.pack(
             last.sequence, last.checksum, *last.promised, *last.issued, last.highest, compacted
         )
-        body = b"".join(self._staged)
+        body = b"".join(self._staged_records)
         format_ = max(self._required_format, FORMAT_COMPACTED)
         number = FORMAT_RUNNING if format_ == FORMAT_CLOSED else format_
         try:
@@ -455,8 +459,8 @@ class SqliteStorage(SnapshotFilesMixin):
             self._checkpoint(connection)
         self._format = self._required_format = format_
         self._durable_compaction_slot = compacted
-        while self._rows[0].sequence <= last.sequence:
-            self._rows.popleft()
+        while self._batch_rows[0].sequence <= last.sequence:
+            self._batch_rows.popleft()
 
     def compact(self, through: Slot) -> None:
         """Mark the slots at or below ``through`` as compacted.
@@ -571,11 +575,15 @@ class SqliteStorage(SnapshotFilesMixin):
     def _read_compaction_summary(self, connection: sqlite3.Connection) -> str | None:
         """Load the summary of the deleted batches. Return a finding if it is missing or corrupt."""
         row = connection.execute("SELECT said, checksum FROM removed").fetchone()
-        if row is None or not isinstance(row[0], bytes) or len(row[0]) != _SUMMARY_STRUCT.size:
+        if (
+            row is None
+            or not isinstance(row[0], bytes)
+            or len(row[0]) != _COMPACTION_SUMMARY_STRUCT.size
+        ):
             return "the summary of compacted batches is missing"
         if zlib.crc32(row[0]) != row[1]:
             return "the summary of compacted batches is corrupt"
-        sequence, checksum, *ballots, highest, compacted = _SUMMARY_STRUCT.unpack(row[0])
+        sequence, checksum, *ballots, highest, compacted = _COMPACTION_SUMMARY_STRUCT.unpack(row[0])
         promised, issued = Ballot(*ballots[:2]), Ballot(*ballots[2:])
         self._last_deleted_row = _BatchRow(sequence, checksum, promised, issued, highest)
         self._durable_compaction_slot = compacted
@@ -605,7 +613,9 @@ class SqliteStorage(SnapshotFilesMixin):
         return records, None
 
     def _chained_checksum(self, body: bytes) -> int:
-        return zlib.crc32(body, zlib.crc32(_CHAIN_PREFIX.pack(self._sequence + 1, self._checksum)))
+        return zlib.crc32(
+            body, zlib.crc32(_CHECKSUM_PREFIX_STRUCT.pack(self._sequence + 1, self._checksum))
+        )
 
     def _write(self, body: bytes) -> None:
         """Make one row durable."""
@@ -632,11 +642,11 @@ class SqliteStorage(SnapshotFilesMixin):
         """Update the tally and the peer index from a stored or staged record."""
         self._high_water.update(record)
         if type(record) is PeerLogRecord:
-            self._peer_batches[record.peer] = sequence
+            self._latest_batch_by_peer[record.peer] = sequence
 
     def _track_row(self) -> None:
         high_water = self._high_water
-        self._rows.append(
+        self._batch_rows.append(
             _BatchRow(
                 self._sequence,
                 self._checksum,

@@ -93,10 +93,10 @@ class TaskFunction(Generic[P, R_co]):
             raise TypeError(f"{_describe_parameter(self.kind, name)}: {error}") from None
 
     def _decode_arguments(self, payload: bytes) -> dict[str, Any]:
-        decoded = from_bytes(payload) if payload else {}
-        if type(decoded) is not dict:
+        raw_arguments = from_bytes(payload) if payload else {}
+        if type(raw_arguments) is not dict:
             raise TypeError("they are not a map")
-        arguments = self._signature.bind(**decoded).arguments
+        arguments = self._signature.bind(**raw_arguments).arguments
         return {name: self._serializers[name].unpack(value) for name, value in arguments.items()}
 
     def _encode_result(self, value: Any) -> bytes:
@@ -136,9 +136,10 @@ def _build_serializers(
     serializers = {}
     for name in (*signature.parameters, "return"):
         if name not in hints:
-            example = "-> None" if name == "return" else f"{name}: str"
+            example_annotation = "-> None" if name == "return" else f"{name}: str"
             raise TypeError(
-                f"{_describe_parameter(kind, name)} needs a type annotation, such as `{example}`"
+                f"{_describe_parameter(kind, name)} needs a type annotation, such as"
+                f" `{example_annotation}`"
             )
         try:
             serializers[name] = form_of(hints[name])
@@ -156,14 +157,14 @@ def check_task(function: object) -> None:
         )
 
 
-class _Decorator(Protocol):
+class _TaskDecorator(Protocol):
     def __call__(self, function: Callable[P, R], /) -> TaskFunction[P, R]: ...
 
 
 @overload
 def task(function: Callable[P, R], /) -> TaskFunction[P, R]: ...
 @overload
-def task(*, kind: str = "", **options: Unpack[TaskOptions]) -> _Decorator: ...
+def task(*, kind: str = "", **options: Unpack[TaskOptions]) -> _TaskDecorator: ...
 def task(
     function: Callable[..., Any] | None = None, /, *, kind: str = "", **options: Unpack[TaskOptions]
 ) -> Any:

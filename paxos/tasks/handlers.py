@@ -58,7 +58,7 @@ class RunningTask:
         self.id, self.attempt, self.token = work.job.id, work.job.attempt, work.job.token
         self.cancelled = False
         self._work = work
-        self._loop = trio.lowlevel.current_trio_token()
+        self._trio_token = trio.lowlevel.current_trio_token()
         self._latest_progress = b""
         self._changed = Notifier()
 
@@ -68,7 +68,7 @@ class RunningTask:
             : DEFAULT_LIMITS.progress_bytes_max
         ]
         with suppress(trio.RunFinishedError):  # an abandoned thread can outlive its worker
-            self._loop.run_sync_soon(self._changed.notify, idempotent=True)
+            self._trio_token.run_sync_soon(self._changed.notify, idempotent=True)
 
     async def _publish_progress(self) -> None:
         while True:

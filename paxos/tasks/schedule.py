@@ -24,10 +24,10 @@ from statemachines.task_log.recurrence import (
 from statemachines.task_log.requests import RequestInvalid
 
 _EPOCH = datetime(1970, 1, 1)
-_SCAN_START_MINUTE = (
+_ZONE_SCAN_START_MINUTE = (
     50 * 365 * MINUTES_PER_DAY
 )  # a constant, so that compiling again gives the same table
-_SCAN_STEP_MINUTES = 3 * MINUTES_PER_DAY  # no zone changes its offset twice within this time
+_ZONE_SCAN_STEP_MINUTES = 3 * MINUTES_PER_DAY  # no zone changes its offset twice within this time
 
 
 @dataclass(frozen=True)
@@ -73,10 +73,12 @@ def _compile_cron(cron: str, zone: str) -> Timetable:
     try:
         if len(fields) != 5:
             raise CronSimError("it needs five fields")
-        minutes = _build_cron_bitmap(
+        minute_bitmap = _build_cron_bitmap(
             [*fields[:2], "*", "*", "*"], timedelta(minutes=1), MINUTES_PER_DAY
         )
-        days = _build_cron_bitmap(["0", "0", *fields[2:]], timedelta(days=1), CALENDAR_CYCLE_DAYS)
+        day_bitmap = _build_cron_bitmap(
+            ["0", "0", *fields[2:]], timedelta(days=1), CALENDAR_CYCLE_DAYS
+        )
     except CronSimError as error:
         raise RequestInvalid(
             f"invalid cron expression {cron!r}: {str(error).lower()}; write minute, hour, day,"
@@ -84,7 +86,11 @@ def _compile_cron(cron: str, zone: str) -> Timetable:
         ) from None
     is_fixed_time = not any(field.startswith("*") for field in fields[:2])
     return Timetable(
-        " ".join([*fields, zone]), minutes, days, _encode_utc_offsets(zone), is_fixed_time
+        " ".join([*fields, zone]),
+        minute_bitmap,
+        day_bitmap,
+        _encode_utc_offsets(zone),
+        is_fixed_time,
     )
 
 
@@ -113,10 +119,10 @@ def _encode_utc_offsets(name: str) -> bytes:
         assert utc_offset is not None
         return utc_offset // timedelta(minutes=1)
 
-    spans = [(0, offset(_SCAN_START_MINUTE))]
-    for probe in range(_SCAN_START_MINUTE, TIME_MAX_US // MINUTE_US, _SCAN_STEP_MINUTES):
+    spans = [(0, offset(_ZONE_SCAN_START_MINUTE))]
+    for probe in range(_ZONE_SCAN_START_MINUTE, TIME_MAX_US // MINUTE_US, _ZONE_SCAN_STEP_MINUTES):
         if offset(probe) != spans[-1][1]:
-            minutes = range(probe - _SCAN_STEP_MINUTES, probe + 1)
+            minutes = range(probe - _ZONE_SCAN_STEP_MINUTES, probe + 1)
             change = minutes[bisect_left(minutes, True, key=lambda m: offset(m) != spans[-1][1])]
             spans.append((change, offset(change)))
     return b"".join(UTC_OFFSET_STRUCT.pack(*span) for span in spans)

@@ -74,14 +74,16 @@ class EmbeddedWorker:
         check_options(options, WorkerOptions.__annotations__)
         self._machine = machine
         self._functions = collect_task_functions(sources)
-        self._slots = options.get("concurrency", 1)
-        if type(self._slots) is not int or self._slots < 1:
-            raise ValueError(f"concurrency must be an integer of at least 1, not {self._slots!r}")
+        self._concurrency = options.get("concurrency", 1)
+        if type(self._concurrency) is not int or self._concurrency < 1:
+            raise ValueError(
+                f"concurrency must be an integer of at least 1, not {self._concurrency!r}"
+            )
         self._node = node_spec(
             options.get("name") or unique_node_name(),
             options.get("node_kind", "cloud"),
             lease=to_micro_units(options.get("lease", 15), "lease"),
-            capacity=self._slots * MICRO,
+            capacity=self._concurrency * MICRO,
             labels=options.get("labels"),
             speed=to_micro_units(options.get("speed", 1), "speed"),
             price=to_micro_units(options.get("price", 0), "price"),
@@ -94,10 +96,12 @@ class EmbeddedWorker:
 
     async def _run(self, client: MachineClient) -> None:
         handlers = {
-            each.kind: make_handler(each, self._loop, self._slots) for each in self._functions
+            each.kind: make_handler(each, self._loop, self._concurrency) for each in self._functions
         }
         log = TaskLogClient(client, self._machine)
-        worker = TaskWorker(log, self._node, handlers, slots=self._slots, observe=self._on_event)
+        worker = TaskWorker(
+            log, self._node, handlers, slots=self._concurrency, observe=self._on_event
+        )
 
         async def stop() -> None:
             if not await wait_future(self._should_drain):

@@ -46,62 +46,62 @@ class Unsynced(NamedTuple):
 class _Inode:
     def __init__(self, label: str) -> None:
         self.label = label
-        self.cached = bytearray()
-        self.durable = bytearray()
-        self.dirty: set[int] = set()
+        self.cached_data = bytearray()
+        self.durable_data = bytearray()
+        self.dirty_sectors: set[int] = set()
 
     def mark_dirty(self, start: int, stop: int) -> None:
         for sector in range(start // SECTOR_BYTES, -(-stop // SECTOR_BYTES)):
             span = slice(sector * SECTOR_BYTES, (sector + 1) * SECTOR_BYTES)
             # A sector rewritten with identical contents cannot be lost.
-            if self.cached[span] != self.durable[span]:
-                self.dirty.add(sector)
+            if self.cached_data[span] != self.durable_data[span]:
+                self.dirty_sectors.add(sector)
 
     def flush(self, sectors: Collection[int]) -> None:
         """Make the given dirty sectors durable, extending the durable length as needed."""
-        if len(self.cached) == len(self.durable):
+        if len(self.cached_data) == len(self.durable_data):
             for sector in sectors:
                 span = slice(sector * SECTOR_BYTES, (sector + 1) * SECTOR_BYTES)
-                self.durable[span] = self.cached[span]
-        elif self.dirty and self.dirty.issubset(sectors):
-            self.durable = bytearray(self.cached)
+                self.durable_data[span] = self.cached_data[span]
+        elif self.dirty_sectors and self.dirty_sectors.issubset(sectors):
+            self.durable_data = bytearray(self.cached_data)
         else:
-            self.durable = self._merge_sectors(sectors)
-        self.dirty.difference_update(sectors)
+            self.durable_data = self._merge_sectors(sectors)
+        self.dirty_sectors.difference_update(sectors)
 
     def power_cut(self, kept: Collection[int]) -> None:
         """Apply a power cut, keeping only durable data and the sectors in ``kept``."""
-        self.durable = self._merge_sectors(kept)
-        self.cached = bytearray(self.durable)
-        self.dirty.clear()
+        self.durable_data = self._merge_sectors(kept)
+        self.cached_data = bytearray(self.durable_data)
+        self.dirty_sectors.clear()
 
     def _merge_sectors(self, kept: Collection[int]) -> bytearray:
-        size = max(len(self.cached), len(self.durable))
+        size = max(len(self.cached_data), len(self.durable_data))
         merged = bytearray(size)
-        end = len(self.durable)
+        end = len(self.durable_data)
         for sector in range(-(-size // SECTOR_BYTES)):
             span = slice(sector * SECTOR_BYTES, min((sector + 1) * SECTOR_BYTES, size))
-            source = self.cached if sector in kept else self.durable
+            source = self.cached_data if sector in kept else self.durable_data
             merged[span] = source[span].ljust(span.stop - span.start, b"\0")
             if sector in kept:
-                end = max(end, min(span.stop, len(self.cached)))
-        if len(self.cached) < len(self.durable) and kept:
-            end = len(self.cached)
+                end = max(end, min(span.stop, len(self.cached_data)))
+        if len(self.cached_data) < len(self.durable_data) and kept:
+            end = len(self.cached_data)
         return merged[:end]
 
 
 class _DirEntryChange(NamedTuple):
     number: int
     directory: str
-    old: str | None
-    new: str | None
+    old_name: str | None
+    new_name: str | None
     inode: int
 
     def apply(self, names: dict[str, int]) -> None:
-        if self.old is not None and names.get(self.old) == self.inode:
-            del names[self.old]
-        if self.new is not None:
-            names[self.new] = self.inode
+        if self.old_name is not None and names.get(self.old_name) == self.inode:
+            del names[self.old_name]
+        if self.new_name is not None:
+            names[self.new_name] = self.inode
 
 
 class _DiskState:
@@ -115,12 +115,12 @@ class _DiskState:
         self.crash_at: int | None = None
         self.has_crashed = False
         self.syncs_until_failure: int | None = None
-        self.sync_error = errno.EIO
+        self.sync_errno = errno.EIO
         self.write_limits: deque[int] = deque()
         self.locks: set[str] = set()
         self.inodes: dict[int, _Inode] = {}
-        self.cached: dict[str, dict[str, int]] = {}  # names by directory
-        self.durable: dict[str, dict[str, int]] = {}
+        self.cached_entries: dict[str, dict[str, int]] = {}  # names by directory
+        self.durable_entries: dict[str, dict[str, int]] = {}
 
     def step(self) -> None:
         if self.has_crashed:
@@ -138,12 +138,14 @@ class _DiskState:
                 return True
         return False
 
-    def allocatable_bytes(self, growth: int) -> int:
+    def allocatable_bytes(self, requested_bytes: int) -> int:
         if self.capacity is None:
-            return growth
-        linked_inodes = {inode for names in self.cached.values() for inode in names.values()}
-        used = sum(len(self.inodes[number].cached) for number in linked_inodes)
-        return min(growth, max(0, self.capacity - used))
+            return requested_bytes
+        linked_inodes = {
+            inode for names in self.cached_entries.values() for inode in names.values()
+        }
+        used = sum(len(self.inodes[number].cached_data) for number in linked_inodes)
+        return min(requested_bytes, max(0, self.capacity - used))
 
     def write(self, inode: _Inode, data: bytes, offset: int) -> int:
         if self.write_limits:
@@ -156,14 +158,14 @@ class _DiskState:
             data = data[: self.allocatable_bytes(len(data))]
             if not data:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        growth = offset + len(data) - len(inode.cached)
-        if growth > 0:
-            data = data[: len(data) - growth + self.allocatable_bytes(growth)]
+        requested_bytes = offset + len(data) - len(inode.cached_data)
+        if requested_bytes > 0:
+            data = data[: len(data) - requested_bytes + self.allocatable_bytes(requested_bytes)]
             if not data:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-            end = max(len(inode.cached), offset + len(data))
-            inode.cached.extend(bytes(end - len(inode.cached)))
-        inode.cached[offset : offset + len(data)] = data
+            end = max(len(inode.cached_data), offset + len(data))
+            inode.cached_data.extend(bytes(end - len(inode.cached_data)))
+        inode.cached_data[offset : offset + len(data)] = data
         inode.mark_dirty(offset, offset + len(data))
         return len(data)
 
@@ -171,9 +173,15 @@ class _DiskState:
         """Make a file durable, or only the given sectors, as ``RWF_DSYNC`` does."""
         if self.should_fail_sync():
             # The pages are marked clean although they never reached the disk.
-            inode.dirty.clear()
-            raise OSError(self.sync_error, os.strerror(self.sync_error))
-        inode.flush(set(inode.dirty if sectors is None else inode.dirty.intersection(sectors)))
+            inode.dirty_sectors.clear()
+            raise OSError(self.sync_errno, os.strerror(self.sync_errno))
+        inode.flush(
+            set(
+                inode.dirty_sectors
+                if sectors is None
+                else inode.dirty_sectors.intersection(sectors)
+            )
+        )
 
 
 class ModelDisk:
@@ -192,7 +200,9 @@ class ModelDisk:
         self.process = 4242
         self.random_bytes: Callable[[int], bytes] = os.urandom
         self._state = _DiskState(capacity)
-        self._changes: list[_DirEntryChange] = []  # unsynced changes to directory entries
+        self._unsynced_dir_changes: list[
+            _DirEntryChange
+        ] = []  # unsynced changes to directory entries
         self._change_count = 0
 
     @property
@@ -227,7 +237,7 @@ class ModelDisk:
     def fail_sync(self, nth: int = 1, error: int = errno.EIO) -> None:
         """Make the ``nth`` upcoming fsync of a file or directory fail. Later ones succeed."""
         self._state.syncs_until_failure = nth
-        self._state.sync_error = error
+        self._state.sync_errno = error
 
     def script_writes(self, taken: Iterable[int]) -> None:
         """Limit the next writes to the given byte counts, one count per write.
@@ -250,20 +260,24 @@ class ModelDisk:
         sectors = [
             Unsynced("sector", inode.label, sector)
             for inode in self._state.inodes.values()
-            for sector in sorted(inode.dirty)
+            for sector in sorted(inode.dirty_sectors)
         ]
-        return sectors + [Unsynced("name", each.directory, each.number) for each in self._changes]
+        return sectors + [
+            Unsynced("name", each.directory, each.number) for each in self._unsynced_dir_changes
+        ]
 
     def power_cut(self, kept: Collection[Unsynced] = ()) -> None:
         """Simulate power loss. Of the unsynced changes, only those in ``kept`` survive."""
         self.kill()
         for inode in self._state.inodes.values():
-            inode.power_cut({each for each in inode.dirty if ("sector", inode.label, each) in kept})
-        for change in self._changes:
+            inode.power_cut(
+                {each for each in inode.dirty_sectors if ("sector", inode.label, each) in kept}
+            )
+        for change in self._unsynced_dir_changes:
             if ("name", change.directory, change.number) in kept:
-                change.apply(self._state.durable[change.directory])
-        self._changes.clear()
-        self._state.cached = copy.deepcopy(self._state.durable)
+                change.apply(self._state.durable_entries[change.directory])
+        self._unsynced_dir_changes.clear()
+        self._state.cached_entries = copy.deepcopy(self._state.durable_entries)
 
     def copy(self) -> ModelDisk:
         """Return an independent copy of the disk, with no open files or locks."""
@@ -274,13 +288,13 @@ class ModelDisk:
     def flip(self, path: Path, offset: int, bit: int = 0) -> None:
         """Flip one bit of a file, durably."""
         inode = self._inode(path)
-        self.overwrite(path, offset, bytes([inode.cached[offset] ^ 1 << bit]))
+        self.overwrite(path, offset, bytes([inode.cached_data[offset] ^ 1 << bit]))
 
     def overwrite(self, path: Path, offset: int, data: bytes) -> None:
         """Durably overwrite part of a file, to simulate corruption."""
         inode = self._inode(path)
-        inode.flush(set(inode.dirty))
-        for contents in (inode.durable, inode.cached):
+        inode.flush(set(inode.dirty_sectors))
+        for contents in (inode.durable_data, inode.cached_data):
             contents[offset : offset + len(data)] = data
 
     # --- the Disk interface ---------------------------------------------------------------------
@@ -288,21 +302,21 @@ class ModelDisk:
     def make_directory(self, path: Path) -> None:
         """Create a directory, which is durable immediately."""
         self._state.step()
-        self._state.cached.setdefault(str(path), {})
-        self._state.durable.setdefault(str(path), {})
+        self._state.cached_entries.setdefault(str(path), {})
+        self._state.durable_entries.setdefault(str(path), {})
 
     def names(self, directory: Path) -> list[str]:
         """Return a directory's entries, including unsynced ones."""
-        return sorted(self._state.cached[str(directory)])
+        return sorted(self._state.cached_entries[str(directory)])
 
     def read(self, path: Path, offset: int = 0, length: int | None = None) -> bytes:
         """Read a file, including unsynced data."""
         end = None if length is None else offset + length
-        return bytes(self._inode(path).cached[offset:end])
+        return bytes(self._inode(path).cached_data[offset:end])
 
     def size(self, path: Path) -> int:
         """Return a file's size, including unsynced data."""
-        return len(self._inode(path).cached)
+        return len(self._inode(path).cached_data)
 
     def uncache(self, path: Path) -> None:
         """Do nothing. The model does not simulate cache eviction."""
@@ -311,7 +325,7 @@ class ModelDisk:
         """Create a file; its name is not durable until the directory is synced."""
         self._state.step()
         directory, name = str(path.parent), path.name
-        if name in self._state.cached[directory]:
+        if name in self._state.cached_entries[directory]:
             raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
         number = len(self._state.inodes)
         self._state.inodes[number] = _Inode(f"{path}#{number}")
@@ -332,21 +346,23 @@ class ModelDisk:
         """Change a file's size. Truncated data may reappear after a power cut."""
         self._state.step()
         inode = self._inode(path)
-        old_size = len(inode.cached)
-        del inode.cached[size:]
-        inode.cached.extend(bytes(size - len(inode.cached)))
+        old_size = len(inode.cached_data)
+        del inode.cached_data[size:]
+        inode.cached_data.extend(bytes(size - len(inode.cached_data)))
         inode.mark_dirty(min(size, old_size), max(size, old_size))
 
     def sync_directory(self, directory: Path) -> None:
         """Make all changes to a directory's entries durable."""
         self._state.step()
-        changes = [each for each in self._changes if each.directory == str(directory)]
-        self._changes = [each for each in self._changes if each.directory != str(directory)]
+        changes = [each for each in self._unsynced_dir_changes if each.directory == str(directory)]
+        self._unsynced_dir_changes = [
+            each for each in self._unsynced_dir_changes if each.directory != str(directory)
+        ]
         if self._state.should_fail_sync():
-            error = self._state.sync_error
+            error = self._state.sync_errno
             raise OSError(error, os.strerror(error))
         for change in changes:
-            change.apply(self._state.durable[change.directory])
+            change.apply(self._state.durable_entries[change.directory])
 
     def free_bytes(self, directory: Path) -> int:
         """Return the unused part of ``capacity``, or a very large number if it is None."""
@@ -365,7 +381,7 @@ class ModelDisk:
 
     def _inode_number(self, path: Path) -> int:
         try:
-            return self._state.cached[str(path.parent)][path.name]
+            return self._state.cached_entries[str(path.parent)][path.name]
         except KeyError:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), str(path)) from None
 
@@ -375,8 +391,8 @@ class ModelDisk:
     def _record_change(self, directory: str, old: str | None, new: str | None, inode: int) -> None:
         self._change_count += 1
         change = _DirEntryChange(self._change_count, directory, old, new, inode)
-        self._changes.append(change)
-        change.apply(self._state.cached[directory])
+        self._unsynced_dir_changes.append(change)
+        change.apply(self._state.cached_entries[directory])
 
 
 class _ModelFile:

@@ -17,7 +17,7 @@ from statemachines import typed
 
 VALUE_BYTES_MAX = 4096
 """Longer values are truncated."""
-CONTEXT_BYTES_MAX = 200
+DIFF_CONTEXT_BYTES_MAX = 200
 """The number of bytes shown around the first difference between two snapshots."""
 
 
@@ -52,15 +52,15 @@ class BytesFormatter:
 
     def difference(self, snapshot: bytes, other: bytes) -> str:
         """Format the part of ``snapshot`` in which it first differs from ``other``."""
-        if max(len(snapshot), len(other)) <= CONTEXT_BYTES_MAX:
+        if max(len(snapshot), len(other)) <= DIFF_CONTEXT_BYTES_MAX:
             return format_bytes(snapshot)
         pairs = enumerate(zip(snapshot, other, strict=False))
         min_length = min(len(snapshot), len(other))
-        first_diff = next(
+        first_diff_offset = next(
             (index for index, (first, second) in pairs if first != second), min_length
         )
-        start = max(0, first_diff - CONTEXT_BYTES_MAX // 10)
-        excerpt = snapshot[start : start + CONTEXT_BYTES_MAX]
+        start = max(0, first_diff_offset - DIFF_CONTEXT_BYTES_MAX // 10)
+        excerpt = snapshot[start : start + DIFF_CONTEXT_BYTES_MAX]
         return f"{excerpt!r} (from byte {start} of {len(snapshot)})"
 
 
@@ -143,10 +143,10 @@ def _first_difference(path: str, first: Any, other: Any) -> tuple[str, object]:
     """Return the path of the first difference, and the value that ``first`` has there."""
     if type(first) is not type(other):
         return path, first
-    members, other_members = _child_values(first), _child_values(other)
+    children, other_children = _child_values(first), _child_values(other)
     # Sorted, so that both sides of a comparison name the same member.
-    for name in sorted(members.keys() | other_members.keys(), key=lambda name: (len(name), name)):
-        value, other_value = members.get(name, _Missing()), other_members.get(name, _Missing())
+    for name in sorted(children.keys() | other_children.keys(), key=lambda name: (len(name), name)):
+        value, other_value = children.get(name, _Missing()), other_children.get(name, _Missing())
         # Values that are equal can have different encodings, such as 1 and True.
         if repr(value) != repr(other_value):
             return _first_difference(path + name, value, other_value)

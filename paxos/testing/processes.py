@@ -74,7 +74,7 @@ def _is_port_free(port: int) -> bool:
     return True
 
 
-class _Child:
+class _ChildProcess:
     """One child process and its buffered output."""
 
     def __init__(self, process: trio.Process) -> None:
@@ -141,10 +141,10 @@ class ReplicaProcesses:
         accepts_requests: bool = False,
     ) -> None:
         self._make_command = make_command
-        self._logs = logs
+        self._log_directory = logs
         self._on_start = on_start
         self._accepts_requests = accepts_requests
-        self._children: dict[int, _Child] = {}
+        self._children: dict[int, _ChildProcess] = {}
 
     @property
     def running(self) -> tuple[int, ...]:
@@ -182,7 +182,7 @@ class ReplicaProcesses:
                 # Ctrl-C should reach only the parent, which then stops its children cleanly.
                 process_group=0,
             )
-            self._children[node] = child = _Child(process)
+            self._children[node] = child = _ChildProcess(process)
         if self._on_start is not None:
             self._on_start(process.pid)
         with trio.move_on_after(READY_TIMEOUT_S):
@@ -191,7 +191,7 @@ class ReplicaProcesses:
                 child.ready = True
                 ready: dict[str, Any] = json.loads(line)
                 return ready
-            status = await self.wait_exit(node)
+            status = await self.wait_for_exit(node)
             raise ReplicaProcessFailed(
                 f"node {node} exited with status {status} before it was"
                 f" ready\n{self.log_tail(node)}"
@@ -224,12 +224,13 @@ class ReplicaProcesses:
         """Send SIGKILL to all the given nodes, then wait until they have exited.
 
         Returns:
-            The exit status of each, as for ``wait_exit``. A node that had already exited keeps its
+            The exit status of each, as for ``wait_for_exit``. A node that had already exited keeps
+            its
                 original status.
         """
         for node in nodes:
             self._children[node].process.send_signal(signal.SIGKILL)
-        return tuple([await self.wait_exit(node) for node in nodes])
+        return tuple([await self.wait_for_exit(node) for node in nodes])
 
     async def pause(self, node: int) -> bool:
         """Pause a node with SIGSTOP, and wait until the kernel confirms it.
@@ -260,9 +261,9 @@ class ReplicaProcesses:
             await process.wait()
         if scope.cancelled_caught:
             process.kill()
-        return await self.wait_exit(node)
+        return await self.wait_for_exit(node)
 
-    async def wait_exit(self, node: int) -> int:
+    async def wait_for_exit(self, node: int) -> int:
         """Wait for a node to exit. Return its exit status, as ``Popen`` does."""
         child = self._children[node]
         status = await child.process.wait()
@@ -301,7 +302,7 @@ class ReplicaProcesses:
         return "\n".join(f"    {line}" for line in lines[-LOG_TAIL_LINES:])
 
     def _log_path(self, node: int) -> Path:
-        return self._logs / f"node-{node}.log"
+        return self._log_directory / f"node-{node}.log"
 
 
 @asynccontextmanager

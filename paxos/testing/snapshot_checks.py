@@ -26,7 +26,7 @@ from paxos.core.ids import Slot
 from paxos.core.messages import SnapshotName
 from paxos.storage.base import DataDamaged, Loaded, Storage, StorageFull
 from paxos.storage.batch_body import drop_compacted_records
-from paxos.storage.snapshots import IO_CHUNK_BYTES, PAYLOAD_BYTES
+from paxos.storage.snapshots import BLOCK_PAYLOAD_BYTES, IO_CHUNK_BYTES
 from paxos.testing.storage_cases import (
     Check,
     accepted_batch,
@@ -42,21 +42,21 @@ from paxos.testing.storage_fixtures import StorageFixture, StorageOperation
 SNAPSHOT_SIZES = (
     0,
     1,
-    PAYLOAD_BYTES - 1,
-    PAYLOAD_BYTES,
-    PAYLOAD_BYTES + 1,
-    IO_CHUNK_BYTES + 5 * PAYLOAD_BYTES,
+    BLOCK_PAYLOAD_BYTES - 1,
+    BLOCK_PAYLOAD_BYTES,
+    BLOCK_PAYLOAD_BYTES + 1,
+    IO_CHUNK_BYTES + 5 * BLOCK_PAYLOAD_BYTES,
 )
 
 
-def snapshot_bytes(through: Slot, size: int) -> bytes:
+def make_snapshot_data(through: Slot, size: int) -> bytes:
     """Return the contents of the snapshot that the checks store at a slot."""
     return Random(through).randbytes(size)
 
 
 def save(storage: Storage, through: Slot, size: int = 5000) -> SnapshotName:
     """Store a snapshot, writing it in pieces of irregular sizes."""
-    data = snapshot_bytes(through, size)
+    data = make_snapshot_data(through, size)
     writer = storage.begin_snapshot(through)
     start, step = 0, 1
     while start < len(data):
@@ -82,7 +82,7 @@ def compact(storage: Storage, through: Slot) -> None:
 
 
 def _expect_intact(storage: Storage, name: SnapshotName, context: str) -> None:
-    data = snapshot_bytes(name.through, name.size)
+    data = make_snapshot_data(name.through, name.size)
     actual = storage.read_snapshot(name, 0, name.size + 1)
     expect(actual == data, f"{context}: snapshot {name} differs from what was written")
 
@@ -103,7 +103,7 @@ def check_snapshot_round_trip(factory: Callable[[], StorageFixture]) -> None:
         storage = fixture.open()
         storage.load()
         name = save(storage, through, size)
-        data = snapshot_bytes(through, size)
+        data = make_snapshot_data(through, size)
         for number in range(3):
             expect(storage.snapshots[-1] == name, f"{name} is not the latest")
             for _ in range(20):
@@ -133,12 +133,13 @@ def check_latest_two_snapshots_are_kept(factory: Callable[[], StorageFixture]) -
     expect(storage.snapshots == (first, second), f"kept {storage.snapshots}")
     expect(save(storage, 7) == second, "identical data got a different name")
     expect(storage.snapshots == (first, second), f"written again, kept {storage.snapshots}")
-    third = save(storage, 9)
-    expect(storage.snapshots == (second, third), f"of three, kept {storage.snapshots}")
+    third_snapshot = save(storage, 9)
+    expect(storage.snapshots == (second, third_snapshot), f"of three, kept {storage.snapshots}")
     _expect_unreadable(storage, first, "after two newer snapshots")
     late_snapshot = save(storage, 8)
     expect(
-        storage.snapshots == (late_snapshot, third), f"after a late one, kept {storage.snapshots}"
+        storage.snapshots == (late_snapshot, third_snapshot),
+        f"after a late one, kept {storage.snapshots}",
     )
     before = storage.disk_bytes
     for through in range(10, 20):
@@ -190,7 +191,7 @@ def check_unfinished_snapshot_is_discarded(factory: Callable[[], StorageFixture]
     storage.close()
 
 
-class _History:
+class _BatchGenerator:
     """A generator of batches that remembers all records written to a log."""
 
     def __init__(self, rng: Random) -> None:
@@ -258,7 +259,7 @@ def expect_compacted(loaded: Loaded, written: Sequence[Record], context: str) ->
 def check_compaction_keeps_newer_records(factory: Callable[[], StorageFixture]) -> None:
     """Uncompacted records survive random writes, snapshots, compactions and crashes."""
     for seed in range(30, 36):
-        history = _History(Random(seed))
+        history = _BatchGenerator(Random(seed))
         fixture = factory()
         through = 0
         for _ in range(6):
@@ -280,7 +281,7 @@ def check_compaction_keeps_newer_records(factory: Callable[[], StorageFixture]) 
 def check_compaction_frees_space(factory: Callable[[], StorageFixture]) -> None:
     """With regular compaction, disk usage stays bounded across many restarts."""
     fixture = factory()
-    history = _History(Random(40))
+    history = _BatchGenerator(Random(40))
     sizes = []
     for _ in range(12):
         storage = fixture.open()
@@ -298,7 +299,7 @@ def check_log_continues_after_snapshot_install(factory: Callable[[], StorageFixt
     fixture = factory()
     storage = fixture.open()
     storage.load()
-    history = _History(Random(41))
+    history = _BatchGenerator(Random(41))
     write(storage, history.batches(9))
     snapshot_slot = history.highest + 1000
     name = save(storage, snapshot_slot)
@@ -347,32 +348,32 @@ def check_crash_during_snapshot_loses_no_data(factory: Callable[[], StorageFixtu
     The recovered snapshot must be complete, and the log must continue from it. Everything that
     recovery returns must be durable from then on.
     """
-    history = _History(Random(42))
+    history = _BatchGenerator(Random(42))
     operations: list[StorageOperation] = []
-    checkpoints: list[
+    expected_states: list[
         tuple[int, Slot, Slot]
     ] = []  # after each act: record count, snapshot, compaction
-    saved = compacted = 0
+    snapshot_slot = compaction_slot = 0
     for _ in range(2):
         batch = history.batches(1)
         operations.append(partial(write, batches=batch))
-        checkpoints.append((len(history.written), saved, compacted))
-        saved = history.highest
-        operations.append(partial(_save, through=saved))
-        checkpoints.append((len(history.written), saved, compacted))
-        compacted = saved - 1
-        operations.append(partial(compact, through=compacted))
-        checkpoints.append((len(history.written), saved, compacted))
+        expected_states.append((len(history.written), snapshot_slot, compaction_slot))
+        snapshot_slot = history.highest
+        operations.append(partial(_save, through=snapshot_slot))
+        expected_states.append((len(history.written), snapshot_slot, compaction_slot))
+        compaction_slot = snapshot_slot - 1
+        operations.append(partial(compact, through=compaction_slot))
+        expected_states.append((len(history.written), snapshot_slot, compaction_slot))
     extra = accepted_batch(history.highest + 9)
     for number, (fixture, done) in enumerate(factory().crashes(operations)):
         context = f"crash {number}, after {done} acts"
-        records, saved, compacted = checkpoints[done - 1] if done else (0, 0, 0)
+        records, snapshot_slot, compaction_slot = expected_states[done - 1] if done else (0, 0, 0)
         storage = fixture.open()
         loaded = storage.load()
         expect(loaded.damage is None, f"{context}: false report of corruption: {loaded.damage}")
         actual = 0 if loaded.snapshot is None else loaded.snapshot.through
-        expect(actual >= saved, f"{context}: the snapshot of {saved} is lost")
-        expect(compacted <= loaded.compacted_through <= actual, f"{context}: {loaded}")
+        expect(actual >= snapshot_slot, f"{context}: the snapshot of {snapshot_slot} is lost")
+        expect(compaction_slot <= loaded.compacted_through <= actual, f"{context}: {loaded}")
         if loaded.snapshot is not None:
             _expect_intact(storage, loaded.snapshot, context)
         prefix = next(
@@ -421,7 +422,7 @@ def check_corrupt_snapshot_is_reported_and_replaced(factory: Callable[[], Storag
     Recovery falls back to the older snapshot if the log still has all records after that snapshot.
     Otherwise the state machines' state is lost, but the node's votes are kept.
     """
-    for size in (0, 3000, 3 * PAYLOAD_BYTES):
+    for size in (0, 3000, 3 * BLOCK_PAYLOAD_BYTES):
         fixture = factory()
         storage = fixture.open()
         storage.load()

@@ -64,12 +64,12 @@ _ENVIRONMENTS = (
     {"PYTHONHASHSEED": "1", "TZ": "UTC", "LC_ALL": "C"},
     {"PYTHONHASHSEED": "2", "TZ": "Pacific/Kiritimati", "LC_ALL": "C.UTF-8"},
 )
-_LENGTH_BYTES = 4
+_LENGTH_PREFIX_BYTES = 4
 _BATCH_SIZE = 5
 _CHILD_TIMEOUT_S = 120
 _SNAPSHOT_POINTS_MAX = 8
-_TIMERS_MAX = 20
-_ISOLATION_ERROR = "a snapshot includes commands applied after snapshot() was called"
+_TIMER_FIRINGS_MAX = 20
+_ISOLATION_ERROR_TEXT = "a snapshot includes commands applied after snapshot() was called"
 
 
 class StateMachineBroken(AssertionError):
@@ -184,7 +184,7 @@ def fire_timers(machine: StateMachine) -> None:
     at = next(stamps())
     # A replica ignores an exception from a timer, and keeps the state that it left.
     with suppress(Exception):
-        for _ in range(_TIMERS_MAX):
+        for _ in range(_TIMER_FIRINGS_MAX):
             due = machine.due() if isinstance(machine, Timed) else None
             if due is None:
                 return
@@ -233,17 +233,17 @@ def check_environment_ignored(name: str, commands: Sequence[bytes]) -> None:
 
 def check_snapshot_round_trip(factory: Factory, commands: Sequence[bytes]) -> None:
     """An instance restored from a mid-run snapshot behaves exactly like the original."""
-    half = len(commands) // 2
+    midpoint = len(commands) // 2
     original, copy = factory(), factory()
     at = stamps()
-    for command in commands[:half]:
+    for command in commands[:midpoint]:
         run(original, command, next(at))
     # Give the copy a different state first: restore must replace all of it.
-    run_all(copy, commands[half:])
+    run_all(copy, commands[midpoint:])
     copy.restore(list(original.snapshot()))
     text = "a restored machine has a different snapshot"
     _expect_same_state(factory, chunks_of(copy), chunks_of(original), text)
-    for number, command in enumerate(commands[half:], half):
+    for number, command in enumerate(commands[midpoint:], midpoint):
         stamp = next(at)
         first, second = run(original, command, stamp), run(copy, command, stamp)
         if first != second:
@@ -288,11 +288,13 @@ def check_snapshot_stands_still(factory: Factory, commands: Sequence[bytes]) -> 
     While the chunks are being read, the check applies commands, starts, drops and reads other
     snapshots, and restores the state machine.
     """
-    for point in _snapshot_points(len(commands)):
+    for snapshot_point in _snapshot_points(len(commands)):
         for schedule in _INTERLEAVINGS:
-            _check_isolation(factory, commands[:point], commands[point:], schedule)
-        _check_concurrent_snapshots(factory, commands[:point], commands[point:])
-        _check_isolation_from_restore(factory, commands[:point])
+            _check_isolation(
+                factory, commands[:snapshot_point], commands[snapshot_point:], schedule
+            )
+        _check_concurrent_snapshots(factory, commands[:snapshot_point], commands[snapshot_point:])
+        _check_isolation_from_restore(factory, commands[:snapshot_point])
 
 
 _INTERLEAVINGS: Sequence[Callable[[int], int]] = (
@@ -332,7 +334,7 @@ def _check_isolation(
         if chunk is None:
             break
         chunks_read.append(chunk)
-    _expect(chunks_read == expected, _ISOLATION_ERROR)
+    _expect(chunks_read == expected, _ISOLATION_ERROR_TEXT)
     for command in rest:
         run(machine, command, next(at))
     reference = factory()
@@ -350,13 +352,13 @@ def _check_concurrent_snapshots(
     first, dropped_snapshot = iter(machine.snapshot()), iter(machine.snapshot())
     chunks_read = [chunk for chunk in (_next_chunk(first),) if chunk is not None]
     _next_chunk(dropped_snapshot)
-    half = len(after) // 2
-    for command in after[:half]:
+    midpoint = len(after) // 2
+    for command in after[:midpoint]:
         run(machine, command, next(at))
     del dropped_snapshot
     second_expected = chunks_of(machine)
     second_snapshot = machine.snapshot()
-    for command in after[half:]:
+    for command in after[midpoint:]:
         run(machine, command, next(at))
     for text, chunks, expected_chunks in (
         ("a snapshot changes when another one is taken", chain(chunks_read, first), expected),
@@ -387,7 +389,7 @@ def _next_chunk(chunks: Iterator[bytes]) -> bytes | None:
     try:
         return next(chunks, None)
     except Exception as error:
-        text = f"reading a snapshot raised {error!r}: {_ISOLATION_ERROR}"
+        text = f"reading a snapshot raised {error!r}: {_ISOLATION_ERROR_TEXT}"
         raise StateMachineBroken(text) from error
 
 
@@ -459,8 +461,8 @@ def check_queries_change_nothing(
         first, second = _query_and_watch(machine, query), _query_and_watch(machine, query)
         for one, other in zip(first, second, strict=True):
             if one != other:
-                one_text, other_text = _format_outcomes(factory, query, one, other)
-                raise StateMachineBroken(f"query {number} gave {one_text}, then {other_text}")
+                first_text, second_text = _format_outcomes(factory, query, one, other)
+                raise StateMachineBroken(f"query {number} gave {first_text}, then {second_text}")
         text = f"query {number} changed the state"
         _expect_same_state(factory, [before], [state_of(machine)], text)
 
@@ -481,17 +483,17 @@ def _query_and_watch(machine: StateMachine, query: bytes) -> list[bytes]:
 
 
 def _format_outcomes(factory: Factory, request: bytes, *results: bytes) -> list[str]:
-    display = make_formatter(factory)
-    return [display.outcome(request, result) for result in results]
+    formatter = make_formatter(factory)
+    return [formatter.outcome(request, result) for result in results]
 
 
 def _expect_same_state(factory: Factory, one: list[bytes], other: list[bytes], text: str) -> None:
     """Compare two snapshots. For a typed state machine, the error names the field that differs."""
     if one == other:
         return
-    display, first, second = make_formatter(factory), b"".join(one), b"".join(other)
-    if isinstance(display, TypedFormatter):
-        text += f": {display.difference(first, second)} and {display.difference(second, first)}"
+    formatter, first, second = make_formatter(factory), b"".join(one), b"".join(other)
+    if isinstance(formatter, TypedFormatter):
+        text += f": {formatter.difference(first, second)} and {formatter.difference(second, first)}"
     raise StateMachineBroken(text)
 
 
@@ -504,7 +506,7 @@ def _expect(condition: bool, text: str) -> None:
 
 
 def _run_in_subprocess(name: str, commands: Sequence[bytes], environment: dict[str, str]) -> str:
-    packed = b"".join(len(data).to_bytes(_LENGTH_BYTES, "big") + data for data in commands)
+    packed = b"".join(len(data).to_bytes(_LENGTH_PREFIX_BYTES, "big") + data for data in commands)
     path = os.pathsep.join(entry or os.getcwd() for entry in sys.path)
     child = subprocess.run(
         [sys.executable, "-m", "paxos.testing.state_machine_suite", name],
@@ -527,7 +529,7 @@ def main(name: str) -> None:
     lines = []
     start = 0
     while start < len(packed):
-        stop = start + _LENGTH_BYTES
+        stop = start + _LENGTH_PREFIX_BYTES
         length = int.from_bytes(packed[start:stop], "big")
         lines.append(run(machine, packed[stop : stop + length], next(at)))
         start = stop + length

@@ -130,7 +130,7 @@ class SteppedCluster:
         self._rng = random.Random(seed)
         self.now = Instant(0.0, 1_000_000)
         self.log: dict[NodeId, list[Record]] = {node: [] for node in self.identity}
-        self.unsynced: dict[NodeId, list[Persist]] = {node: [] for node in self.identity}
+        self.unsynced_writes: dict[NodeId, list[Persist]] = {node: [] for node in self.identity}
         self.sync_paused_nodes: set[NodeId] = set()
         # one durable snapshot per node
         self.snapshots: dict[NodeId, tuple[SnapshotName, bytes]] = {}
@@ -151,7 +151,7 @@ class SteppedCluster:
 
     def start(self, node: NodeId) -> Replica:
         """Start a node, or restart it from its durable state."""
-        self.unsynced[node].clear()
+        self.unsynced_writes[node].clear()
         self.partial_snapshots.pop(node, None)
         roles = self.roles[node]
         stored = self.snapshots.get(node)
@@ -178,14 +178,14 @@ class SteppedCluster:
     def stop(self, node: NodeId) -> None:
         """Stop a node, dropping its unsynced writes and the messages in flight to it."""
         del self.replicas[node]
-        self.unsynced[node].clear()
+        self.unsynced_writes[node].clear()
         self.drop(lambda in_flight: in_flight.target == node)
 
     def join(self, node: NodeId, roles: frozenset[Role] = ALL_ROLES) -> Voter:
         """Create and start a node that is not in the initial configuration."""
         self.identity[node] = Voter(node, 100 + node)
         self.roles[node] = roles
-        self.log[node], self.unsynced[node] = [], []
+        self.log[node], self.unsynced_writes[node] = [], []
         self.start(node)
         return self.identity[node]
 
@@ -193,7 +193,7 @@ class SteppedCluster:
         """Stop a node and erase its disk. Messages that it sent may still be delivered."""
         if node in self.replicas:
             self.stop(node)
-        for table in (self.log, self.unsynced, self.snapshots, self.compacted_through):
+        for table in (self.log, self.unsynced_writes, self.snapshots, self.compacted_through):
             table.pop(node, None)
 
     def configuration(self, node: NodeId) -> Configuration:
@@ -311,8 +311,8 @@ class SteppedCluster:
         return [node for node, replica in self.replicas.items() if replica.proposer.leading]
 
     def _set_clock(self, monotonic: float) -> None:
-        wall = 1_000_000 + int(monotonic * 1e6)
-        self.now = Instant(monotonic, wall)
+        wall_time_us = 1_000_000 + int(monotonic * 1e6)
+        self.now = Instant(monotonic, wall_time_us)
 
     def apply_snapshot_effect(
         self, node: NodeId, effect: SaveSnapshot | Compact | ServeSnapshot | StoreChunk
@@ -368,7 +368,7 @@ class _Node(StepOrder):
         self._node = node
         self._inbox: list[Event] = []
         self._outbox: list[InFlightMessage] = []
-        self._stage_write = cluster.unsynced[node].append
+        self._stage_write = cluster.unsynced_writes[node].append
 
     def process(self, event: Event) -> None:
         self._inbox.append(event)
@@ -390,10 +390,10 @@ class _Node(StepOrder):
         cluster, node = self._cluster, self._node
         if node in cluster.sync_paused_nodes:
             return []
-        staged = cluster.unsynced[node]
+        staged_writes = cluster.unsynced_writes[node]
         released: list[Send] = []
-        while staged:
-            persist = staged.pop(0)
+        while staged_writes:
+            persist = staged_writes.pop(0)
             cluster.make_durable(node, persist)
             released += persist.then
         return released

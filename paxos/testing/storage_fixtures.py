@@ -33,7 +33,7 @@ from paxos.testing.disk import Crashed, ModelDisk
 IDENTITY = Identity("c0ffee00c0ffee00c0ffee00c0ffee00", 3, 1234567890123)
 """The identity of the directories that these fixtures create."""
 
-EXHAUSTIVE_SUBSETS_MAX = 7
+EXHAUSTIVE_CHANGES_MAX = 7
 """The largest number of unsynced changes for which every subset is tested, not just a sample."""
 
 _T = TypeVar("_T")
@@ -83,13 +83,13 @@ class StorageFixture(Protocol):
 
 
 def subsets(
-    things: Sequence[_T], rng: Random, samples: int = EXHAUSTIVE_SUBSETS_MAX
+    things: Sequence[_T], rng: Random, samples: int = EXHAUSTIVE_CHANGES_MAX
 ) -> Iterator[tuple[_T, ...]]:
     """Yield all subsets of a short sequence, or a sample of the subsets of a long one.
 
     The sample has the empty set, the full set, single items, their complements, and random subsets.
     """
-    if len(things) <= EXHAUSTIVE_SUBSETS_MAX:
+    if len(things) <= EXHAUSTIVE_CHANGES_MAX:
         sizes = range(len(things) + 1)
         yield from chain.from_iterable(combinations(things, size) for size in sizes)
         return
@@ -310,7 +310,7 @@ class SqliteFixture:
         self.identity = IDENTITY
         self.full = False
         self._directory = directory
-        self._storage: _TrackedSqlite | None = None
+        self._storage: _SqliteDurabilityTracker | None = None
         if data is None:
             data = self._new_directory()
             sqlite.create(data, IDENTITY, feature=feature)
@@ -327,7 +327,7 @@ class SqliteFixture:
             free_bytes=lambda _: 0 if self.full else 2**40,
             disk=_FillableDisk(lambda: self.full),
         )
-        self._storage = _TrackedSqlite(storage, self.data)
+        self._storage = _SqliteDurabilityTracker(storage, self.data)
         return self._storage
 
     def kill(self) -> None:
@@ -364,8 +364,8 @@ class SqliteFixture:
                 != before.get(name, b"")[offset : offset + SECTOR_BYTES]
             ]
             for kept in subsets(changed, rng, samples=3):
-                other_files = after if len(kept) == len(changed) else before
-                torn_image = {name: bytearray(data) for name, data in other_files.items()}
+                base_image = after if len(kept) == len(changed) else before
+                torn_image = {name: bytearray(data) for name, data in base_image.items()}
                 torn_image |= {
                     name: bytearray(data)
                     for name, data in before.items()
@@ -440,7 +440,7 @@ def _read_directory_image(directory: Path) -> dict[str, bytes]:
     return {file.name: file.read_bytes() for file in directory.iterdir() if file.name != "lock"}
 
 
-class _TrackedSqlite:
+class _SqliteDurabilityTracker:
     """A log wrapper that copies the files whenever they become durable, and can fail a sync."""
 
     def __init__(self, inner: sqlite.SqliteStorage, directory: Path) -> None:
@@ -473,12 +473,12 @@ class _TrackedSqlite:
     def sync(self) -> None:
         if self.fail_next_sync:
             self.fail_next_sync = False
-            soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-            resource.setrlimit(resource.RLIMIT_FSIZE, (0, hard))
+            soft_limit, hard_limit = resource.getrlimit(resource.RLIMIT_FSIZE)
+            resource.setrlimit(resource.RLIMIT_FSIZE, (0, hard_limit))
             try:
                 self._inner.sync()
             finally:
-                resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
+                resource.setrlimit(resource.RLIMIT_FSIZE, (soft_limit, hard_limit))
         else:
             self._inner.sync()
         self.durable_image = _read_directory_image(self._directory)
@@ -491,7 +491,9 @@ class _TrackedSqlite:
         return self._inner.snapshots
 
     def begin_snapshot(self, through: Slot) -> SnapshotWriter:
-        return _TrackedSnapshotWriter(self._inner.begin_snapshot(through), self._save_durable_image)
+        return _NotifyingSnapshotWriter(
+            self._inner.begin_snapshot(through), self._save_durable_image
+        )
 
     def read_snapshot(self, name: SnapshotName, offset: int, length: int) -> bytes:
         return self._inner.read_snapshot(name, offset, length)
@@ -506,7 +508,7 @@ class _TrackedSqlite:
         self._inner.close()
 
 
-class _TrackedSnapshotWriter:
+class _NotifyingSnapshotWriter:
     """A snapshot writer that calls back once the snapshot is durable."""
 
     def __init__(self, inner: SnapshotWriter, on_durable: Callable[[], None]) -> None:

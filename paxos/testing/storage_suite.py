@@ -195,15 +195,17 @@ def check_synced_records_survive_any_crash(make: Callable[[], StorageFixture]) -
 
 def check_failed_sync_is_final(make: Callable[[], StorageFixture]) -> None:
     """After a failed sync, the log rejects all writes and keeps the records synced earlier."""
-    for synced in range(6):
+    for synced_batch_count in range(6):
         fixture = make()
         storage = fixture.open()
         storage.load()
-        batches = record_batches(Random(synced), synced)
+        batches = record_batches(Random(synced_batch_count), synced_batch_count)
         write(storage, batches)
         storage.append(accepted_batch(50))
         fixture.break_sync()
-        expect_raises(StorageFailed, storage.sync, f"sync {synced + 1} failed without raising")
+        expect_raises(
+            StorageFailed, storage.sync, f"sync {synced_batch_count + 1} failed without raising"
+        )
         expect_raises(StorageFailed, storage.sync, "a sync succeeded after a failed sync")
         extra = partial(storage.append, accepted_batch(51))
         expect_raises(StorageFailed, extra, "records are accepted after a failed sync")

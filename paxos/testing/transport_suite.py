@@ -164,58 +164,66 @@ class TransportSuite:
 
     @_trio_test
     async def test_frames_in_one_call_arrive_in_order(self) -> None:
-        async with self.wired() as wires:
-            wires.near.channel.send_nowait(numbered(100))
-            expect(await wires.far.take(100) == numbered(100), "frames are wrong or out of order")
+        async with self.wired() as channel_pair:
+            channel_pair.near.channel.send_nowait(numbered(100))
+            expect(
+                await channel_pair.far.take(100) == numbered(100),
+                "frames are wrong or out of order",
+            )
 
     @_trio_test
     async def test_frames_to_the_dialler_arrive_in_order(self) -> None:
-        async with self.wired() as wires:
-            wires.far.channel.send_nowait(numbered(100))
-            expect(await wires.near.take(100) == numbered(100), "frames are wrong or out of order")
+        async with self.wired() as channel_pair:
+            channel_pair.far.channel.send_nowait(numbered(100))
+            expect(
+                await channel_pair.near.take(100) == numbered(100),
+                "frames are wrong or out of order",
+            )
 
     @_trio_test
     async def test_many_small_frames_over_many_calls_arrive_once_each(self) -> None:
         frames = [bytes([number % 256]) * (number % 41) for number in range(20_000)]
-        async with self.wired() as wires, trio.open_nursery() as nursery:
+        async with self.wired() as channel_pair, trio.open_nursery() as nursery:
             nursery.start_soon(
-                _send_all, wires.near, [frames[i : i + 97] for i in range(0, 20_000, 97)]
+                _send_all, channel_pair.near, [frames[i : i + 97] for i in range(0, 20_000, 97)]
             )
-            expect(await wires.far.take(20_000) == frames, "frames differ from those sent")
+            expect(await channel_pair.far.take(20_000) == frames, "frames differ from those sent")
 
     @_trio_test
     async def test_frames_of_every_header_size_arrive_whole(self) -> None:
         sizes = (0, 1, 31, 32, 255, 256, 65_535, 65_536, 300_000)
-        async with self.wired() as wires, trio.open_nursery() as nursery:
+        async with self.wired() as channel_pair, trio.open_nursery() as nursery:
             frames = [b"\x93" * size for size in sizes]
-            nursery.start_soon(_send_all, wires.near, [frames])
-            expect(await wires.far.take(len(sizes)) == frames, "frames differ from those sent")
+            nursery.start_soon(_send_all, channel_pair.near, [frames])
+            expect(
+                await channel_pair.far.take(len(sizes)) == frames, "frames differ from those sent"
+            )
 
     @_trio_test
     async def test_nothing_to_take_without_frames_is_an_empty_list(self) -> None:
-        async with self.wired() as wires:
-            expect(wires.near.channel.receive_nowait() == [], "received unexpected frames")
-            wires.near.channel.send_nowait([])
-            wires.near.channel.send_nowait([b"after nothing"])
+        async with self.wired() as channel_pair:
+            expect(channel_pair.near.channel.receive_nowait() == [], "received unexpected frames")
+            channel_pair.near.channel.send_nowait([])
+            channel_pair.near.channel.send_nowait([b"after nothing"])
             expect(
-                await wires.far.take(1) == [b"after nothing"],
+                await channel_pair.far.take(1) == [b"after nothing"],
                 "sending an empty list produced a frame",
             )
 
     @_trio_test
     async def test_frames_both_ways_at_once_all_arrive(self) -> None:
         frames = numbered(64, 64 * 1024)
-        async with self.wired() as wires, trio.open_nursery() as nursery:
-            for end in (wires.near, wires.far):
+        async with self.wired() as channel_pair, trio.open_nursery() as nursery:
+            for end in (channel_pair.near, channel_pair.far):
                 # Both sides send more than any buffer holds before either side receives.
                 end.channel.send_nowait(frames)
-            for end in (wires.near, wires.far):
+            for end in (channel_pair.near, channel_pair.far):
                 nursery.start_soon(_expect_frames, end, frames)
 
     @_trio_test
     async def test_remote_of_each_end_is_a_text_for_logs(self) -> None:
-        async with self.wired() as wires:
-            for end in (wires.near, wires.far):
+        async with self.wired() as channel_pair:
+            for end in (channel_pair.near, channel_pair.far):
                 expect(end.channel.remote, "the channel's remote is empty")
 
     # --- limits -------------------------------------------------------------------------------
@@ -223,14 +231,17 @@ class TransportSuite:
     @_trio_test
     async def test_frame_at_the_limit_arrives_whole(self) -> None:
         frame = bytes(range(256)) * (FRAME_BYTES_MAX // 256)
-        async with self.wired() as wires, trio.open_nursery() as nursery:
-            nursery.start_soon(_send_all, wires.near, [[frame]])
-            expect(await wires.far.take(1) == [frame], "the largest frame differs")
+        async with self.wired() as channel_pair, trio.open_nursery() as nursery:
+            nursery.start_soon(_send_all, channel_pair.near, [[frame]])
+            expect(await channel_pair.far.take(1) == [frame], "the largest frame differs")
 
     @_trio_test
     async def test_frame_over_the_limit_when_sent_raises_and_sends_nothing(self) -> None:
-        async with self.wired(1_000, 1_000) as wires:
-            for end, other in ((wires.near, wires.far), (wires.far, wires.near)):
+        async with self.wired(1_000, 1_000) as channel_pair:
+            for end, other in (
+                (channel_pair.near, channel_pair.far),
+                (channel_pair.far, channel_pair.near),
+            ):
                 try:
                     end.channel.send_nowait([b"before", b"x" * 1_001])
                 except ValueError:
@@ -244,10 +255,10 @@ class TransportSuite:
     @_trio_test
     async def test_frame_over_the_limit_when_received_closes_the_channel(self) -> None:
         for size in (1_001, 1_000_000):
-            async with self.wired(2_000_000, 1_000) as wires:
-                await self._expect_rejection(wires.near, wires.far, size)
-            async with self.wired(1_000, 2_000_000) as wires:
-                await self._expect_rejection(wires.far, wires.near, size)
+            async with self.wired(2_000_000, 1_000) as channel_pair:
+                await self._expect_rejection(channel_pair.near, channel_pair.far, size)
+            async with self.wired(1_000, 2_000_000) as channel_pair:
+                await self._expect_rejection(channel_pair.far, channel_pair.near, size)
 
     @staticmethod
     async def _expect_rejection(sender: End, receiver: End, size: int) -> None:
@@ -268,9 +279,9 @@ class TransportSuite:
 
     @_trio_test
     async def test_close_by_this_side_ends_both_verbs(self) -> None:
-        async with self.wired() as wires:
-            channel = wires.near.channel
-            wires.far.channel.send_nowait([b"unread"])
+        async with self.wired() as channel_pair:
+            channel = channel_pair.near.channel
+            channel_pair.far.channel.send_nowait([b"unread"])
             expect(not channel.closed, "closed before close")
             channel.close()
             channel.close()
@@ -287,30 +298,30 @@ class TransportSuite:
 
     @_trio_test
     async def test_close_by_other_side_rings_and_says_so(self) -> None:
-        async with self.wired() as wires:
-            expect(await _drain(wires.near) == [], "received unexpected frames")
-            wires.far.channel.close()
-            frames, error = await wires.near.rest()
+        async with self.wired() as channel_pair:
+            expect(await _drain(channel_pair.near) == [], "received unexpected frames")
+            channel_pair.far.channel.close()
+            frames, error = await channel_pair.near.rest()
             expect(frames == [], "received unexpected frames")
             expect(not isinstance(error, FrameInvalid), "a close was reported as FrameInvalid")
             expect(str(error), "ChannelClosed has an empty message")
 
     @_trio_test
     async def test_close_after_frames_that_left_lets_them_arrive(self) -> None:
-        async with self.wired() as wires:
-            wires.near.channel.send_nowait(numbered(50))
-            await wires.near.flush()
-            wires.near.channel.close()
-            frames, _ = await wires.far.rest()
+        async with self.wired() as channel_pair:
+            channel_pair.near.channel.send_nowait(numbered(50))
+            await channel_pair.near.flush()
+            channel_pair.near.channel.close()
+            frames, _ = await channel_pair.far.rest()
             expect(frames == numbered(50), f"{len(frames)} of 50 frames arrived")
 
     @_trio_test
     async def test_close_amid_large_frames_never_delivers_a_part(self) -> None:
         frames = numbered(100, 200_000)
-        async with self.wired() as wires:
-            wires.near.channel.send_nowait(frames)
-            wires.near.channel.close()
-            received, error = await wires.far.rest()
+        async with self.wired() as channel_pair:
+            channel_pair.near.channel.send_nowait(frames)
+            channel_pair.near.channel.close()
+            received, error = await channel_pair.far.rest()
             expect(
                 received == frames[: len(received)], "what arrived is not a prefix of whole frames"
             )
@@ -318,16 +329,18 @@ class TransportSuite:
 
     @_trio_test
     async def test_send_after_close_by_other_side_raises_in_the_end(self) -> None:
-        async with self.wired() as wires:
-            wires.far.channel.close()
+        async with self.wired() as channel_pair:
+            channel_pair.far.channel.close()
             try:
                 while True:
-                    wires.near.channel.send_nowait([b"anyone?"])
-                    await wires.near.doorbell.wait(trio.current_time() + 0.01)
+                    channel_pair.near.channel.send_nowait([b"anyone?"])
+                    await channel_pair.near.doorbell.wait(trio.current_time() + 0.01)
             except ChannelClosed:
-                expect(wires.near.channel.closed, "send raised, but the channel is not closed")
-            wires.near.doorbell.wake(wires.near.channel)
-            frames, _ = await wires.near.rest()
+                expect(
+                    channel_pair.near.channel.closed, "send raised, but the channel is not closed"
+                )
+            channel_pair.near.doorbell.wake(channel_pair.near.channel)
+            frames, _ = await channel_pair.near.rest()
             expect(frames == [], "received unexpected frames")
 
     # --- backpressure -------------------------------------------------------------------------
@@ -335,22 +348,22 @@ class TransportSuite:
     @_trio_test
     async def test_other_side_that_takes_nothing_makes_unsent_bytes_grow_then_drain(self) -> None:
         frame, sent = bytes(1024 * 1024), 0
-        async with self.wired() as wires, trio.open_nursery() as nursery:
-            channel = wires.near.channel
+        async with self.wired() as channel_pair, trio.open_nursery() as nursery:
+            channel = channel_pair.near.channel
             while channel.unsent_bytes <= 32 * len(frame):
                 expect(sent < 1_000, "no backpressure: the receiver buffers without limit")
                 channel.send_nowait([frame])
                 sent += 1
-                await wires.near.doorbell.wait(trio.current_time() + 0.001)
+                await channel_pair.near.doorbell.wait(trio.current_time() + 0.001)
             unsent_bytes = math.inf
             while channel.unsent_bytes < unsent_bytes:
                 # Let any intermediate buffers fill up.
                 unsent_bytes = channel.unsent_bytes
                 with trio.move_on_after(0.1):
-                    await wires.near.flush()
+                    await channel_pair.near.flush()
             expect(channel.unsent_bytes, "no backpressure: the receiver buffered all unread frames")
-            nursery.start_soon(wires.near.flush)
-            received = await wires.far.take(sent)
+            nursery.start_soon(channel_pair.near.flush)
+            received = await channel_pair.far.take(sent)
             expect(received == [frame] * sent, "frames differ from those sent")
         expect(channel.unsent_bytes == 0, "all frames arrived, but unsent_bytes is not 0")
 
@@ -358,10 +371,10 @@ class TransportSuite:
 
     @_trio_test
     async def test_dialling_again_after_a_close_makes_a_fresh_channel(self) -> None:
-        async with self.wired() as wires:
-            wires.near.channel.send_nowait([b"never taken"])
-            wires.near.channel.close()
-            near, far = await wires.dial()
+        async with self.wired() as channel_pair:
+            channel_pair.near.channel.send_nowait([b"never taken"])
+            channel_pair.near.channel.close()
+            near, far = await channel_pair.dial()
             near.channel.send_nowait([b"hello again"])
             far.channel.send_nowait([b"and again"])
             expect(await far.take(1) == [b"hello again"], "the new channel received an old frame")
@@ -374,11 +387,13 @@ class TransportSuite:
 
     @_trio_test
     async def test_listening_where_somebody_listens_says_so(self) -> None:
-        async with self.wired() as wires:
+        async with self.wired() as channel_pair:
             with Poller() as poller:
-                text = await _expect_transport_error(self._listen(wires.url, poller))
+                text = await _expect_transport_error(self._listen(channel_pair.url, poller))
             expect("in use" in text, f"the error does not mention 'in use': {text}")
-            expect(wires.url in text, f"the error does not mention {wires.url}: {text}")
+            expect(
+                channel_pair.url in text, f"the error does not mention {channel_pair.url}: {text}"
+            )
 
     @_trio_test
     async def test_listening_after_the_listener_left_works_again(self) -> None:
@@ -413,16 +428,19 @@ class TransportSuite:
     @_trio_test
     async def test_many_channels_on_one_doorbell_lose_no_ring(self) -> None:
         channels, rounds = 20, 25
-        async with self.wired() as wires, trio.open_nursery() as nursery:
-            pairs = [(wires.near, wires.far), *[await wires.dial() for _ in range(channels - 1)]]
-            nursery.start_soon(_echo, wires.far.doorbell, {far.channel for _, far in pairs})
+        async with self.wired() as channel_pair, trio.open_nursery() as nursery:
+            pairs = [
+                (channel_pair.near, channel_pair.far),
+                *[await channel_pair.dial() for _ in range(channels - 1)],
+            ]
+            nursery.start_soon(_echo, channel_pair.far.doorbell, {far.channel for _, far in pairs})
             echo_counts = dict.fromkeys((near.channel for near, _ in pairs), 0)
             for channel in echo_counts:
                 channel.send_nowait([b"0"])
             # Each channel sends its next frame only after the previous echo, so one lost wake-up
             # stalls it forever.
             while any(count < rounds for count in echo_counts.values()):
-                ready = await wires.near.doorbell.wait(math.inf)
+                ready = await channel_pair.near.doorbell.wait(math.inf)
                 expect(len(set(ready)) == len(ready), "a channel is in the list twice")
                 for channel in ready:
                     for frame in channel.receive_nowait():
@@ -433,11 +451,11 @@ class TransportSuite:
 
     @_trio_test
     async def test_idle_channel_until_the_deadline_rings_for_nothing(self) -> None:
-        async with self.wired() as wires:
-            expect(await _drain(wires.near) == [], "received unexpected frames")
+        async with self.wired() as channel_pair:
+            expect(await _drain(channel_pair.near) == [], "received unexpected frames")
             deadline = trio.current_time() + 0.05
             while trio.current_time() < deadline:
-                for channel in await wires.near.doorbell.wait(deadline):
+                for channel in await channel_pair.near.doorbell.wait(deadline):
                     expect(channel.receive_nowait() == [], "received unexpected frames")
 
 
@@ -446,8 +464,8 @@ async def _poll_until_accepted(poller: Poller, accepted: list[Channel]) -> None:
         await poller.wait(math.inf)
 
 
-async def _send_all(end: End, calls: list[list[bytes]]) -> None:
-    for frames in calls:
+async def _send_all(end: End, frame_batches: list[list[bytes]]) -> None:
+    for frames in frame_batches:
         end.channel.send_nowait(frames)
         await end.flush()
 

@@ -35,7 +35,7 @@ class MachineClient(Protocol):
         """Send a watch query, and wait until the state machine has an event to report."""
 
 
-class UndoingClient(MachineClient, Protocol):
+class UndoCapableClient(MachineClient, Protocol):
     """A connection that can undo a cancelled command. All built-in connections can."""
 
     async def execute_or_undo(self, machine: str, command: bytes, undo: Undo) -> tuple[int, bytes]:
@@ -46,7 +46,7 @@ class UndoingClient(MachineClient, Protocol):
         """
 
 
-class EagerClient(MachineClient, Protocol):
+class PipelinedQueryClient(MachineClient, Protocol):
     """A connection that can send a query outside a coroutine. All built-in connections can."""
 
     def start_query(self, machine: str, query: bytes) -> Callable[[], Awaitable[tuple[int, bytes]]]:

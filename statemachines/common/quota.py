@@ -65,7 +65,7 @@ class Quota(NamedTuple):
                 fail_malformed("a quota is not a number from 1")
         return Quota(fields[2] or self.state_bytes, fields[3] or self.history_bytes)
 
-    def exceeded_error(self) -> CommandFailed:
+    def quota_exceeded_error(self) -> CommandFailed:
         """Return the error for a command that would add data to a full state."""
         return CommandFailed(
             f"{QUOTA_EXCEEDED_PREFIX}the state has reached its limit of {self.state_bytes}"

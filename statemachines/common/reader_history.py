@@ -31,7 +31,7 @@ RETENTION_FACTOR: Final = 10
 PINS_MAX: Final = 65_536
 """The limit on pinned keys and prefixes. The least recently used pin is dropped first."""
 
-Pattern = tuple[str, bool]
+KeyPattern = tuple[str, bool]
 """A key and True, or a prefix and False."""
 
 
@@ -64,20 +64,22 @@ class ReaderHistory(Generic[Changes]):
         pins: The pins, least recently used first.
         log: The retained changes, by revision.
         size: Their bytes. A revision that matches several pins counts once.
-        period_end: The replicated time at which ``end_period`` is due.
+        period_end_us: The replicated time at which ``end_pin_period`` is due.
     """
 
     def __init__(self) -> None:
-        self.pins: OrderedDict[Pattern, Pin] = OrderedDict()
+        self.pins: OrderedDict[KeyPattern, Pin] = OrderedDict()
         self.log: dict[int, Changes] = {}
         self.size = 0
-        self.period_end = 0
+        self.period_end_us = 0
         self._prefix_length_counts: Counter[int] = (
             Counter()
         )  # the number of pinned prefixes, by length
-        self._refcounts: dict[int, tuple[int, int]] = {}  # each revision's bytes and number of pins
+        self._sizes_and_refcounts: dict[
+            int, tuple[int, int]
+        ] = {}  # each revision's bytes and number of pins
 
-    def pin(self, pattern: Pattern, after: int) -> None:
+    def pin(self, pattern: KeyPattern, after: int) -> None:
         """Retain the changes after a revision that has not been compacted yet."""
         if pattern in self.pins:
             pin = self.pins[pattern]
@@ -94,7 +96,7 @@ class ReaderHistory(Generic[Changes]):
         if len(self.pins) > PINS_MAX:
             self._remove(next(iter(self.pins)))
 
-    def renew(self, pattern: Pattern, after: int) -> Pin | None:
+    def renew(self, pattern: KeyPattern, after: int) -> Pin | None:
         """Renew and return the narrowest pin that has a pattern's changes after a revision."""
         for candidate in self._covering_patterns(*pattern):
             pin = self.pins.get(candidate)
@@ -103,7 +105,7 @@ class ReaderHistory(Generic[Changes]):
                 return pin
         return None
 
-    def _covering_patterns(self, text: str, exact: bool) -> Iterator[Pattern]:
+    def _covering_patterns(self, text: str, exact: bool) -> Iterator[KeyPattern]:
         if exact:
             yield text, True
         yield from (
@@ -126,7 +128,7 @@ class ReaderHistory(Generic[Changes]):
         self, revision: int, changes: Changes, size: int, pins: dict[Pin, None], keep_revisions: int
     ) -> None:
         """Take over a revision of ``size`` bytes from a store that keeps ``keep_revisions``."""
-        self.log[revision], self._refcounts[revision] = changes, (size, len(pins))
+        self.log[revision], self._sizes_and_refcounts[revision] = changes, (size, len(pins))
         self.size += size
         for pin in pins:
             pin.revisions.append(revision)
@@ -143,9 +145,9 @@ class ReaderHistory(Generic[Changes]):
                 while pin.size > size_limit:
                     self._release_oldest(pin)
 
-    def end_period(self, now: int) -> None:
+    def end_pin_period(self, now: int) -> None:
         """Free what no reader has requested in the period that ends at replicated time ``now``."""
-        self.period_end = now + PIN_PERIOD_US
+        self.period_end_us = now + PIN_PERIOD_US
         for pattern, pin in list(self.pins.items()):
             if pin.lowest_revision == _REVISION_MAX:
                 self._remove(pattern)
@@ -158,7 +160,7 @@ class ReaderHistory(Generic[Changes]):
         for pin in self.pins.values():
             self._release_through(pin, revision)
 
-    def _remove(self, pattern: Pattern) -> None:
+    def _remove(self, pattern: KeyPattern) -> None:
         self._release_through(self.pins.pop(pattern), _REVISION_MAX)
         if not pattern[1]:
             self._prefix_length_counts -= Counter([len(pattern[0])])
@@ -170,10 +172,10 @@ class ReaderHistory(Generic[Changes]):
 
     def _release_oldest(self, pin: Pin) -> None:
         pin.since = revision = pin.revisions.popleft()
-        size, count = self._refcounts.pop(revision)
+        size, count = self._sizes_and_refcounts.pop(revision)
         pin.size -= size
         if count > 1:
-            self._refcounts[revision] = size, count - 1
+            self._sizes_and_refcounts[revision] = size, count - 1
         else:
             del self.log[revision]
             self.size -= size

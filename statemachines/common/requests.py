@@ -18,11 +18,11 @@ from paxos.core.errors import CopyableError
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.client import (
     BoundedStalenessClient,
-    EagerClient,
     Level,
     MachineClient,
+    PipelinedQueryClient,
     Undo,
-    UndoingClient,
+    UndoCapableClient,
 )
 
 
@@ -87,7 +87,7 @@ def expect_row(items: object, count: int) -> tuple[Any, ...]:
     return items
 
 
-def response_age(response: tuple[int, bytes]) -> float | None:
+def response_staleness_s(response: tuple[int, bytes]) -> float | None:
     """Return a response's maximum staleness in seconds, or None if the read had no ``max_age``."""
     age: float | None = getattr(response, "age", None)
     return age
@@ -127,7 +127,7 @@ class MachineCaller:
         if not hasattr(type(self._client), "execute_or_undo"):
             return await self.execute(command)
         try:
-            client = cast(UndoingClient, self._client)
+            client = cast(UndoCapableClient, self._client)
             return await client.execute_or_undo(self._machine, command, undo)
         except CommandFailed as failure:
             raise self._convert_error(failure) from None
@@ -137,7 +137,7 @@ class MachineCaller:
     ) -> tuple[int, bytes]:
         """Run a query at a read level or with bounded staleness. Return the slot and the response.
 
-        Pass the result to ``response_age`` to get its staleness.
+        Pass the result to ``response_staleness_s`` to get its staleness.
         """
         try:
             if max_age is None:
@@ -154,7 +154,7 @@ class MachineCaller:
         """
         pending = None
         if hasattr(type(self._client), "start_query"):  # on the type, as in ``execute_or_undo``
-            pending = cast(EagerClient, self._client).start_query(self._machine, query)
+            pending = cast(PipelinedQueryClient, self._client).start_query(self._machine, query)
 
         async def await_result() -> tuple[int, bytes]:
             nonlocal pending

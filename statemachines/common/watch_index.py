@@ -74,8 +74,8 @@ class WatchIndex:
     def __init__(self, pending_max: int = PENDING_WATCHES_MAX) -> None:
         self._pending_max = pending_max
         self._pending: OrderedDict[bytes, PendingWatch] = OrderedDict()  # by query, in LRU order
-        self._keys: dict[str, WatchedPattern] = {}  # unmatched patterns, by key
-        self._prefixes: dict[str, WatchedPattern] = {}  # unmatched patterns, by prefix
+        self._patterns_by_key: dict[str, WatchedPattern] = {}  # unmatched patterns, by key
+        self._patterns_by_prefix: dict[str, WatchedPattern] = {}  # unmatched patterns, by prefix
         self._prefix_length_counts: dict[int, int] = {}  # the number of those prefixes, by length
         self._sorted_prefix_lengths: tuple[
             int, ...
@@ -88,7 +88,7 @@ class WatchIndex:
     @property
     def pattern_count(self) -> int:
         """The number of watched keys and prefixes that have not changed."""
-        return len(self._keys) + len(self._prefixes)
+        return len(self._patterns_by_key) + len(self._patterns_by_prefix)
 
     def mark_dirty(self, query: bytes) -> None:
         """Note that a watch must be polled again."""
@@ -102,29 +102,30 @@ class WatchIndex:
         """Note that every watch must be polled again."""
         self.dirty, self._dirty_queries = True, None
 
-    def take_dirty_flag(self, period: int) -> bool:
+    def take_dirty_flag(self, period_revisions: int) -> bool:
         """Return whether the caller must poll all watches now.
 
-        That is also due every ``period`` revisions, so that idle ones get progress notifications.
+        That is also due every ``period_revisions`` revisions, so that idle ones get progress
+        notifications.
         """
-        if not self.dirty and self.through - self._last_full_poll_revision < period:
+        if not self.dirty and self.through - self._last_full_poll_revision < period_revisions:
             return False
         self.dirty, self._dirty_queries, self._last_full_poll_revision = False, {}, self.through
         return True
 
-    def take_dirty_queries(self, period: int) -> Collection[bytes] | None:
+    def take_dirty_queries(self, period_revisions: int) -> Collection[bytes] | None:
         """Like ``take_dirty_flag``, but return the watches to poll, or None for all."""
         queries, self._dirty_queries, self.dirty = self._dirty_queries, {}, False
-        if queries is not None and self.through - self._last_full_poll_revision < period:
+        if queries is not None and self.through - self._last_full_poll_revision < period_revisions:
             return queries
         self._last_full_poll_revision = self.through
         return None
 
-    def advance(self, keys_at: ChangedKeysLookup, through: int) -> None:
+    def advance(self, changed_keys_at: ChangedKeysLookup, through: int) -> None:
         """Match each new change up to revision ``through`` against the watched patterns."""
-        if self._keys or self._prefixes:
+        if self._patterns_by_key or self._patterns_by_prefix:
             for revision in range(self.through + 1, through + 1):
-                for key in keys_at(revision):
+                for key in changed_keys_at(revision):
                     self._match_key(key, revision)
         self.through = through
 
@@ -141,7 +142,7 @@ class WatchIndex:
 
     def is_unchanged(self, pattern: str | tuple[str, ...], exact: bool, after: int) -> bool:
         """Return whether the index proves that no change in ``(after, through]`` matched."""
-        table = self._keys if exact else self._prefixes
+        table = self._patterns_by_key if exact else self._patterns_by_prefix
         patterns = (pattern,) if isinstance(pattern, str) else pattern
         return all(each in table and table[each].since <= after for each in patterns)
 
@@ -166,26 +167,26 @@ class WatchIndex:
 
     def _subscribe(self, query: bytes, pattern: str, exact: bool) -> WatchedPattern:
         """Return the pattern for a key or prefix, and add a watch to it."""
-        table = self._keys if exact else self._prefixes
+        table = self._patterns_by_key if exact else self._patterns_by_prefix
         watched_pattern = table.get(pattern)
         if watched_pattern is None:
             watched_pattern = table[pattern] = WatchedPattern(pattern, exact, self.through)
             if not exact:
-                self._adjust_length_count(len(pattern), 1)
+                self._adjust_prefix_length_count(len(pattern), 1)
         watched_pattern.queries[query] = None
         return watched_pattern
 
     def _match_key(self, key: str, revision: int) -> None:
-        watched_pattern = self._keys.pop(key, None)
+        watched_pattern = self._patterns_by_key.pop(key, None)
         if watched_pattern is not None:
             self._record_match(watched_pattern, revision)
         for length in self._sorted_prefix_lengths:
             if length > len(key):
                 break
-            watched_pattern = self._prefixes.pop(key[:length], None)
+            watched_pattern = self._patterns_by_prefix.pop(key[:length], None)
             if watched_pattern is not None:
                 self._record_match(watched_pattern, revision)
-                self._adjust_length_count(length, -1)
+                self._adjust_prefix_length_count(length, -1)
 
     def _record_match(self, watched_pattern: WatchedPattern, revision: int) -> None:
         watched_pattern.matched_at = revision
@@ -199,12 +200,12 @@ class WatchIndex:
             if watched_pattern.queries or watched_pattern.matched_at:
                 continue
             if watched_pattern.exact:
-                del self._keys[watched_pattern.pattern]
+                del self._patterns_by_key[watched_pattern.pattern]
             else:
-                del self._prefixes[watched_pattern.pattern]
-                self._adjust_length_count(len(watched_pattern.pattern), -1)
+                del self._patterns_by_prefix[watched_pattern.pattern]
+                self._adjust_prefix_length_count(len(watched_pattern.pattern), -1)
 
-    def _adjust_length_count(self, length: int, delta: int) -> None:
+    def _adjust_prefix_length_count(self, length: int, delta: int) -> None:
         count = self._prefix_length_counts.get(length, 0) + delta
         if count:
             self._prefix_length_counts[length] = count

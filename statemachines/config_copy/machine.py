@@ -160,8 +160,8 @@ class ConfigCopy(EdgeConfig):
         newest_format = FORMAT if self._first_complete_revision is None else FORMAT_ANY_KEY
         fields = unpack_fields(command, FORMAT, newest_format)
         kind = fields[1]
-        if at.time >= self._store.readers.period_end:
-            self._store.readers.end_period(at.time)
+        if at.time >= self._store.readers.period_end_us:
+            self._store.readers.end_pin_period(at.time)
         if kind in self._sync_handlers:
             return self._pack(self._sync_handlers[kind](fmt.unpack_request(command)))
         if fields[0] != FORMAT and kind in kv.COMMAND_KINDS:
@@ -220,8 +220,8 @@ class ConfigCopy(EdgeConfig):
         # cluster's next change.
         return pattern, exact, self._store.revision if after >= PENDING_REVISION_BASE else after
 
-    def _decode_since_query(self, fields: Fields) -> tuple[tuple[str, ...], bool, int]:
-        prefixes, exact, after = super()._decode_since_query(fields)
+    def _decode_changes_since_query(self, fields: Fields) -> tuple[tuple[str, ...], bool, int]:
+        prefixes, exact, after = super()._decode_changes_since_query(fields)
         if fields[0] == FORMAT_WITH_LEASES:
             self._check_complete_at(after)
         return prefixes, exact, after
@@ -244,8 +244,8 @@ class ConfigCopy(EdgeConfig):
     def _admit_query(self, query: bytes, fields: Fields) -> bytes:
         """Reject a query or watch that the copy cannot answer fully. Return the one to run."""
         format_id, kind = fields[:2]
-        is_kv = format_id != FORMAT and kind in kv.QUERY_KINDS
-        if is_kv:
+        is_kv_query = format_id != FORMAT and kind in kv.QUERY_KINDS
+        if is_kv_query:
             self._check_scope(())
             check_spans_in_scope(kv.query_spans(fields, self._limits), self._scope)
         elif len(fields) > 2:
@@ -343,10 +343,16 @@ class ConfigCopy(EdgeConfig):
                 " reached"
             )
         touched_keys = dict.fromkeys((*condition_keys, *(each[1] for each in operations)))
-        bases = {key: self._outbox.base(key, self._store.live_version(key)) for key in touched_keys}
-        is_blind = not condition_keys and touched_keys.keys() == changes.keys()
+        base_revisions = {
+            key: self._outbox.base(key, self._store.live_version(key)) for key in touched_keys
+        }
+        is_blind_write = not condition_keys and touched_keys.keys() == changes.keys()
         revision = self._outbox.add(
-            self._command_hash, at.calendar, tuple(changes.values()), bases, is_blind=is_blind
+            self._command_hash,
+            at.calendar,
+            tuple(changes.values()),
+            base_revisions,
+            is_blind_write=is_blind_write,
         )
         return succeeded, revision, results
 
@@ -393,22 +399,22 @@ class ConfigCopy(EdgeConfig):
         write = self._outbox.head
         if write is None:
             return None
-        bases = tuple(write.bases.items())
+        base_revisions = tuple(write.base_revisions.items())
         metadata = (
             write.number,
             write.command_hash,
             write.time,
             write.changes,
-            write.is_blind,
-            bases,
+            write.is_blind_write,
+            base_revisions,
         )
-        return self._pack((FORMAT, *metadata, self._outbox.last_upload))
+        return self._pack((FORMAT, *metadata, self._outbox.last_upload_marker))
 
     def _record_outcome(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
-        _, _, number, revision, last_upload = fields
-        self._outbox.record_outcome(number, revision, last_upload)
-        self._outbox.drop_replicated(self._store.revision)
+        _, _, number, revision, last_upload_marker = fields
+        self._outbox.record_outcome(number, revision, last_upload_marker)
+        self._outbox.drop_replicated_writes(self._store.revision)
         return FORMAT, self._outbox.pending_count
 
     # --- updates from the cluster -----------------------------------------------------------------
@@ -432,7 +438,7 @@ class ConfigCopy(EdgeConfig):
                 store.stage_any_key(key, value, content_type, time, *item[LEASE : LEASE + 1])
         store.commit()
         self._skip_to(through)
-        self._outbox.drop_replicated(store.revision)
+        self._outbox.drop_replicated_writes(store.revision)
         if format_id == FORMAT:
             self._first_complete_revision = None
         return FORMAT, self._trim_history(store.revision)
@@ -505,7 +511,7 @@ class ConfigCopy(EdgeConfig):
         )
         self._first_complete_revision = through if is_complete else None
         self._staged_items, self._staged_part_count = [], 0
-        self._outbox.drop_replicated(through)
+        self._outbox.drop_replicated_writes(through)
         return FORMAT, through
 
     def _inherit_deletions(self, previous: MvccStore) -> None:
@@ -565,16 +571,18 @@ class ConfigCopy(EdgeConfig):
 
 
 class _CopyReader(RangeReader):
-    """A reader that also applies ``check`` to a past revision."""
+    """A reader that also applies ``check_complete_at`` to a past revision."""
 
-    def __init__(self, store: MvccStore, leases: LeaseTable, check: Callable[[int], None]) -> None:
+    def __init__(
+        self, store: MvccStore, leases: LeaseTable, check_complete_at: Callable[[int], None]
+    ) -> None:
         super().__init__(store, leases)
-        self._check = check
+        self._check_complete_at = check_complete_at
 
     def check_revision(self, revision: int) -> None:
         """See ``RangeReader``."""
         if revision > 0:
-            self._check(revision)
+            self._check_complete_at(revision)
         super().check_revision(revision)
 
 

@@ -17,8 +17,8 @@ from statemachines.common.fields import Fields
 from statemachines.edge_config.format import PENDING_REVISION_BASE
 from statemachines.edge_config.mvcc import REVISION, VALUE, Version
 
-WRITES_MAX: Final = 10_000
-BYTES_MAX: Final = 4 * 1024 * 1024
+OUTBOX_WRITES_MAX: Final = 10_000
+OUTBOX_BYTES_MAX: Final = 4 * 1024 * 1024
 """The size limit of the outbox. One response must fit all pending writes plus keys of the copy."""
 
 Change = tuple[str, bytes | None, str]
@@ -26,7 +26,7 @@ Change = tuple[str, bytes | None, str]
 
 
 @dataclass(slots=True)
-class Write:
+class OutboxWrite:
     """One write to one or more keys, which is uploaded atomically.
 
     Attributes:
@@ -36,10 +36,10 @@ class Write:
             unique even among copies of the data directory.
         time: When the write was made, in microseconds since the Unix epoch.
         changes: The changed keys and values.
-        is_blind: Whether this is a blind write, with no conditions or reads. Conflict rules apply
-            only to blind writes.
-        bases: For each key, the revision or earlier pending write that this write is based on. None
-            means that the cluster did not accept that earlier write.
+        is_blind_write: Whether this is a blind write, with no conditions or reads. Conflict rules
+            apply only to blind writes.
+        base_revisions: For each key, the revision or earlier pending write that this write is based
+            on. None means that the cluster did not accept that earlier write.
         applied_revision: The revision at which the cluster applied the write, or 0 while it is
             pending.
     """
@@ -48,13 +48,13 @@ class Write:
     command_hash: bytes
     time: int
     changes: tuple[Change, ...]
-    is_blind: bool
-    bases: dict[str, int | None] = field(default_factory=dict)
+    is_blind_write: bool
+    base_revisions: dict[str, int | None] = field(default_factory=dict)
     applied_revision: int = 0
 
     @property
     def size(self) -> int:
-        """The number of bytes that the write counts toward ``BYTES_MAX``."""
+        """The number of bytes that the write counts toward ``OUTBOX_BYTES_MAX``."""
         return sum(len(key) + len(value or b"") for key, value, _ in self.changes)
 
 
@@ -62,20 +62,22 @@ class Outbox:
     """Pending writes, and uploaded writes that the copy does not have yet. Replicated state.
 
     Attributes:
-        last_number: The number of the most recent write.
-        last_upload: The value of the site's mark (the cluster key that identifies its last upload)
-            after the last processed write, or None if no write has been processed.
+        last_write_number: The number of the most recent write.
+        last_upload_marker: The value of the site's mark (the cluster key that identifies its last
+            upload) after the last processed write, or None if no write has been processed.
         overlay: The versions to overlay on the copy, by key.
     """
 
     def __init__(self) -> None:
-        self.last_number = 0
-        self.last_upload: bytes | None = None
+        self.last_write_number = 0
+        self.last_upload_marker: bytes | None = None
         self.overlay: dict[str, Version] = {}
-        self._writes: dict[int, Write] = {}
+        self._writes: dict[int, OutboxWrite] = {}
         # Indexes over ``_writes``, so that the cost per upload does not grow with the backlog.
-        self._uploaded_writes: dict[int, Write] = {}
-        self._dependents: dict[int, list[Write]] = {}  # dependent writes, by their base's number
+        self._uploaded_writes: dict[int, OutboxWrite] = {}
+        self._dependent_writes: dict[
+            int, list[OutboxWrite]
+        ] = {}  # dependent writes, by their base's number
         self._write_numbers_by_key: dict[str, list[int]] = {}
         self._total_bytes = 0
 
@@ -85,10 +87,10 @@ class Outbox:
     @property
     def is_full(self) -> bool:
         """Whether the outbox has reached its count or size limit."""
-        return len(self._writes) >= WRITES_MAX or self._total_bytes >= BYTES_MAX
+        return len(self._writes) >= OUTBOX_WRITES_MAX or self._total_bytes >= OUTBOX_BYTES_MAX
 
     @property
-    def head(self) -> Write | None:
+    def head(self) -> OutboxWrite | None:
         """The oldest pending write."""
         return next((write for write in self._writes.values() if not write.applied_revision), None)
 
@@ -100,7 +102,7 @@ class Outbox:
     def version(self, change: Change, time: int) -> Version | None:
         """Return the version that ``change`` would have as part of the next write."""
         key, value, content_type = change
-        revision = PENDING_REVISION_BASE + self.last_number + 1
+        revision = PENDING_REVISION_BASE + self.last_write_number + 1
         return None if value is None else (key, value, content_type, revision, revision, 1, time)
 
     def base(self, key: str, committed_version: Version | None) -> int:
@@ -123,32 +125,39 @@ class Outbox:
         command_hash: bytes,
         time: int,
         changes: Sequence[Change],
-        bases: Mapping[str, int],
+        base_revisions: Mapping[str, int],
         *,
-        is_blind: bool,
+        is_blind_write: bool,
     ) -> int:
         """Append a pending write, and return its provisional revision."""
-        self.last_number += 1
+        self.last_write_number += 1
         self._insert_write(
-            Write(self.last_number, command_hash, time, tuple(changes), is_blind, dict(bases))
+            OutboxWrite(
+                self.last_write_number,
+                command_hash,
+                time,
+                tuple(changes),
+                is_blind_write,
+                dict(base_revisions),
+            )
         )
-        return PENDING_REVISION_BASE + self.last_number
+        return PENDING_REVISION_BASE + self.last_write_number
 
-    def record_outcome(self, number: int, revision: int | None, last_upload: bytes) -> None:
+    def record_outcome(self, number: int, revision: int | None, last_upload_marker: bytes) -> None:
         """Record the outcome of uploading the write with this ``number``.
 
         ``revision`` is the revision at which the cluster applied the write, or None if the cluster
         did not apply it as written.
         """
-        self.last_upload = last_upload
+        self.last_upload_marker = last_upload_marker
         write = self._writes.get(number)
         if write is None or write.applied_revision:
             return
         deleted_keys = {key for key, value, _ in write.changes if value is None}
-        for other in self._dependents.pop(number, ()):
-            for key, base in other.bases.items():
+        for other in self._dependent_writes.pop(number, ()):
+            for key, base in other.base_revisions.items():
                 if base == PENDING_REVISION_BASE + number:
-                    other.bases[key] = (
+                    other.base_revisions[key] = (
                         0 if revision is not None and key in deleted_keys else revision
                     )
         if revision is None:
@@ -157,26 +166,26 @@ class Outbox:
             write.applied_revision = revision
             self._uploaded_writes[number] = write
 
-    def drop_replicated(self, revision: int) -> None:
+    def drop_replicated_writes(self, revision: int) -> None:
         """Drop the uploaded writes that the copy, now at ``revision``, has received."""
         for write in [
             each for each in self._uploaded_writes.values() if each.applied_revision <= revision
         ]:
             self._drop_write(write)
 
-    def _insert_write(self, write: Write) -> None:
+    def _insert_write(self, write: OutboxWrite) -> None:
         self._writes[write.number] = write
         self._total_bytes += write.size
         if write.applied_revision:
             self._uploaded_writes[write.number] = write
-        for base in write.bases.values():
+        for base in write.base_revisions.values():
             if base is not None and base > PENDING_REVISION_BASE:
-                self._dependents.setdefault(base - PENDING_REVISION_BASE, []).append(write)
+                self._dependent_writes.setdefault(base - PENDING_REVISION_BASE, []).append(write)
         for key, _, _ in write.changes:
             self._write_numbers_by_key.setdefault(key, []).append(write.number)
             self._update_overlay(key)
 
-    def _drop_write(self, write: Write) -> None:
+    def _drop_write(self, write: OutboxWrite) -> None:
         del self._writes[write.number]
         self._uploaded_writes.pop(write.number, None)
         self._total_bytes -= write.size
@@ -199,20 +208,20 @@ class Outbox:
 
     def records(self) -> list[Fields]:
         """Return the outbox as snapshot records. The first record gives the number of writes."""
-        head = (self.last_number, self.last_upload, len(self._writes))
+        head = (self.last_write_number, self.last_upload_marker, len(self._writes))
         return [
             head,
             *(
                 (
-                    w.number,
-                    w.command_hash,
-                    w.time,
-                    w.changes,
-                    w.is_blind,
-                    tuple(w.bases.items()),
-                    w.applied_revision,
+                    write.number,
+                    write.command_hash,
+                    write.time,
+                    write.changes,
+                    write.is_blind_write,
+                    tuple(write.base_revisions.items()),
+                    write.applied_revision,
                 )
-                for w in self._writes.values()
+                for write in self._writes.values()
             ),
         ]
 
@@ -220,10 +229,26 @@ class Outbox:
     def from_records(cls, records: Iterator[Fields]) -> Outbox:
         """Rebuild an outbox from the output of ``records``, consuming only those records."""
         outbox = cls()
-        outbox.last_number, outbox.last_upload, count = next(records)
+        outbox.last_write_number, outbox.last_upload_marker, count = next(records)
         for _ in range(count):
-            number, command_hash, time, changes, is_blind, bases, applied_revision = next(records)
+            (
+                number,
+                command_hash,
+                time,
+                changes,
+                is_blind_write,
+                base_revisions,
+                applied_revision,
+            ) = next(records)
             outbox._insert_write(
-                Write(number, command_hash, time, changes, is_blind, dict(bases), applied_revision)
+                OutboxWrite(
+                    number,
+                    command_hash,
+                    time,
+                    changes,
+                    is_blind_write,
+                    dict(base_revisions),
+                    applied_revision,
+                )
             )
         return outbox

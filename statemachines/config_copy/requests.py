@@ -143,12 +143,14 @@ def decode_outbox_head(data: bytes) -> tuple[Any, ...]:
     return unpack_response(data, 7, FORMAT, _MACHINE_LABEL)
 
 
-def record_outcome_command(number: int, revision: int | None, last_upload: bytes | None) -> bytes:
+def record_outcome_command(
+    number: int, revision: int | None, last_upload_marker: bytes | None
+) -> bytes:
     """Build a command that records the outcome of an upload.
 
     ``revision`` is None if the cluster did not apply the write as written.
     """
-    return request(FORMAT, copy.RECORD_OUTCOME, number, revision, last_upload)
+    return request(FORMAT, copy.RECORD_OUTCOME, number, revision, last_upload_marker)
 
 
 def apply_changes_command(

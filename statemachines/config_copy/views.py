@@ -13,7 +13,7 @@ from typing import Final
 from statemachines.edge_config.format import compacted_error
 from statemachines.edge_config.mvcc import Version
 
-ENTRIES_MAX: Final = 200_000
+OVERLAY_ENTRIES_MAX: Final = 200_000
 """The limit on keys in all earlier overlays, about 10 MB. The values are shared with the store."""
 
 
@@ -32,7 +32,7 @@ class OverlayCache:
             return
         while self._overlays:
             first = next(iter(self._overlays))
-            if first >= oldest and self._entry_count <= ENTRIES_MAX:
+            if first >= oldest and self._entry_count <= OVERLAY_ENTRIES_MAX:
                 break
             self._entry_count -= len(self._overlays.pop(first))
             self._last_evicted_revision = first

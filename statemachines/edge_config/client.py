@@ -23,7 +23,7 @@ from statemachines.common.requests import AnswerInvalid as AnswerInvalid
 from statemachines.common.requests import (
     MachineCaller,
     request,
-    response_age,
+    response_staleness_s,
 )
 from statemachines.common.requests import RequestInvalid as RequestInvalid
 from statemachines.edge_config.format import (
@@ -32,7 +32,7 @@ from statemachines.edge_config.format import (
     EDGE_STATUS,
     FORMAT,
     JSON,
-    UNKNOWN_COMMAND,
+    UNKNOWN_COMMAND_ERROR,
     EdgeConfigLimits,
 )
 from statemachines.edge_config.keys import VerbatimKey
@@ -266,7 +266,7 @@ class EdgeConfigClient:
                 lambda response: [revoke_command(decode_grant_response(response, 0).lease)],
             )
         except CommandFailed as failure:
-            if str(failure) == UNKNOWN_COMMAND:
+            if str(failure) == UNKNOWN_COMMAND_ERROR:
                 raise LeasesUnavailable from None
             raise
         return decode_grant_response(data, slot)
@@ -487,7 +487,7 @@ class EdgeConfigClient:
     ) -> _T:
         """Run a query that supports bounded staleness, and decode its response."""
         response = await self._caller.query(query, level, max_age)
-        return decode(response[1], response[0], response_age(response))
+        return decode(response[1], response[0], response_staleness_s(response))
 
 
 async def _read_complete_revisions(
@@ -531,7 +531,7 @@ class KeyValues:
         max_age: float | None = None,
     ) -> None:
         self.age: float | None = None
-        self._config = config
+        self._config_client = config
         self._prefix = prefix
         self._revision = revision  # None until the first page arrives
         self._level: Level = level
@@ -557,7 +557,7 @@ class KeyValues:
         while not self._items:
             if self._next_key is None:
                 raise StopAsyncIteration
-            page = await self._config.page(
+            page = await self._config_client.page(
                 self._prefix,
                 start=self._next_key,
                 revision=self._revision,
@@ -586,10 +586,10 @@ class WatchBatches:
     def __init__(
         self, config: EdgeConfigClient, pattern: str, after: int | None, exact: bool
     ) -> None:
-        self._config = config
+        self._config_client = config
         self._pattern = pattern
         self._last_revision = after
-        self._exact = exact
+        self._is_exact_key = exact
         if after is None:
             self._await_initial_stats = config._caller.start_query(stats_query())
 
@@ -600,7 +600,9 @@ class WatchBatches:
         if self._last_revision is None:
             slot, data = await self._await_initial_stats()
             self._last_revision = decode_stats(data, slot).revision
-        batch = await self._config.watch_once(self._pattern, self._last_revision, self._exact)
+        batch = await self._config_client.watch_once(
+            self._pattern, self._last_revision, self._is_exact_key
+        )
         self._last_revision = batch.revision
         return batch
 

@@ -13,7 +13,7 @@ from heapq import merge
 from itertools import islice, takewhile
 from typing import Any, cast
 
-from statemachines.common.reader_history import Pattern
+from statemachines.common.reader_history import KeyPattern
 from statemachines.edge_config.format import is_path
 from statemachines.edge_config.mvcc import KEY, REVISION, Change, MvccStore, Version
 
@@ -23,7 +23,7 @@ KeyBounds = tuple[str, str | None]
 
 def changes_from(
     store: MvccStore,
-    patterns: Sequence[Pattern],
+    patterns: Sequence[KeyPattern],
     first: int,
     keys_max: int,
     bounds: KeyBounds = ("", None),
@@ -47,18 +47,18 @@ def changes_from(
         elif not _is_unchanged(store, pattern, bounds, after, keys_max):
             return store, first
         store.readers.pin(pattern, store.oldest)
-    return (store if start > store.oldest else _LogView(store, after)), start
+    return (store if start > store.oldest else _PinnedChangesView(store, after)), start
 
 
-def store_at_revision(store: MvccStore, pattern: Pattern, revision: int) -> MvccStore:
+def store_at_revision(store: MvccStore, pattern: KeyPattern, revision: int) -> MvccStore:
     """Return a store in which to read the keys of ``pattern`` at ``revision``."""
     if revision >= store.oldest or (pin := store.readers.renew(pattern, revision)) is None:
         return store
-    return _StateView(store, revision, pin.revisions_after(revision))
+    return _PinnedKeysView(store, revision, pin.revisions_after(revision))
 
 
 def _is_unchanged(
-    store: MvccStore, pattern: Pattern, bounds: KeyBounds, after: int, keys_max: int
+    store: MvccStore, pattern: KeyPattern, bounds: KeyBounds, after: int, keys_max: int
 ) -> bool:
     """Return whether it is certain that no key of a range changed in ``(after, store.oldest]``."""
     (text, exact), (start, stop) = pattern, bounds
@@ -108,7 +108,7 @@ class _NonPathKeys:
         return not is_path(key)
 
 
-class _LogView(_StoreView):
+class _PinnedChangesView(_StoreView):
     """The changes of pinned keys after the revision ``oldest``."""
 
     def __init__(self, store: MvccStore, oldest: int) -> None:
@@ -120,7 +120,7 @@ class _LogView(_StoreView):
         return max(self._store.oldest, self._store.last_change_revision(pattern, exact, keys_max))
 
 
-class _StateView(_StoreView):
+class _PinnedKeysView(_StoreView):
     """The pinned keys at the revision ``oldest``, given the retained revisions after it."""
 
     def __init__(self, store: MvccStore, oldest: int, retained_revisions: Iterator[int]) -> None:

@@ -113,20 +113,20 @@ EDGE_STATUS: Final = 43
 QUEUE_POSITION: Final = 20
 DELETED_KEYS: Final = 48
 
-DIGITS_MAX: Final = 600
+INTEGER_DIGITS_MAX: Final = 600
 """The maximum number of digits that ADD accepts.
 
 Python's limit for converting text to ``int`` can be set as low as 640 digits. Staying below that
 limit gives the same result on every replica.
 """
 
-NOT_AN_INTEGER_ERROR: Final = f"holds no whole number of up to {DIGITS_MAX} digits"
-_INTEGER_PATTERN: Final = re.compile(rb"\s*[-+]?[0-9]{1,%d}\s*" % DIGITS_MAX)
+NOT_AN_INTEGER_ERROR: Final = f"holds no whole number of up to {INTEGER_DIGITS_MAX} digits"
+_INTEGER_PATTERN: Final = re.compile(rb"\s*[-+]?[0-9]{1,%d}\s*" % INTEGER_DIGITS_MAX)
 
-UNKNOWN_COMMAND: Final = "malformed: unknown command"
+UNKNOWN_COMMAND_ERROR: Final = "malformed: unknown command"
 """The error for a command kind that is unknown, or not enabled at the current feature level."""
 
-UNKNOWN_QUERY: Final = "malformed: unknown query"
+UNKNOWN_QUERY_ERROR: Final = "malformed: unknown query"
 
 EMPTY_KEY_ERROR: Final = "bad key: it is empty"
 
@@ -291,7 +291,7 @@ def find_non_path_keys(keys: list[str]) -> list[str]:
     return [key for key in keys if not is_path(key)]
 
 
-def resume_bound(key: str, limits: EdgeConfigLimits) -> str | None:
+def listing_resume_key(key: str, limits: EdgeConfigLimits) -> str | None:
     """Return a bound at which a format 1 listing can resume at ``key``, or None if it is done.
 
     The bound is valid in format 1, is at least ``key``, and skips no path.
@@ -367,7 +367,7 @@ def check_count(count: object, label: str, minimum: int = 0) -> None:
         fail_malformed(f"{label} is not a number from {minimum}")
 
 
-def parse_skip(fields: Fields, count: int) -> int:
+def parse_skip_count(fields: Fields, count: int) -> int:
     """Validate that a WATCH or SINCE has ``count`` fields, and return its optional ``skip``."""
     if fields[0] == FORMAT or len(fields) != count + 1:
         expect_fields(fields, count)
@@ -484,15 +484,16 @@ def parse_lease_expired_error(text: str) -> int | None:
 
 def parse_compacted_error(text: str) -> tuple[int, ...] | None:
     """Return the arguments of a ``compacted_error`` message, or None for any other text."""
-    restore_pattern = r"is from before the cluster was restored, at revision (\d+)"
+    restore_error_pattern = r"is from before the cluster was restored, at revision (\d+)"
     match = re.fullmatch(
-        rf"compacted: revision (\d+) (?:{restore_pattern}|.*); the oldest kept revision is (\d+)",
+        rf"compacted: revision (\d+) (?:{restore_error_pattern}|.*);"
+        r" the oldest kept revision is (\d+)",
         text,
     )
     return None if match is None else (int(match[1]), int(match[3]), int(match[2] or 0))
 
 
-def parse_future_revision(text: str) -> tuple[int, int] | None:
+def parse_future_revision_error(text: str) -> tuple[int, int] | None:
     """Return (requested, current revision) from a ``future_revision_error`` message, or None."""
     return _parse_int_pair(r"future revision: (\d+) .* revision is (\d+)", text)
 

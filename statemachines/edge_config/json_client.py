@@ -16,7 +16,7 @@ from typing import Any, Protocol, cast
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.client import BoundedStalenessClient, Level, MachineClient
 from statemachines.common.errors import LeaseLost
-from statemachines.common.requests import as_name_tuple, response_age
+from statemachines.common.requests import as_name_tuple, response_staleness_s
 from statemachines.edge_config.client import (
     Condition,
     Delete,
@@ -210,7 +210,7 @@ class ConfigStore:
             raise decode_failure(failure) from None
         revision, data, content_type, mod_revision = decode_value(response[1])
         value = None if data is None else plain(data, content_type)
-        return Entry(key, value, mod_revision, revision, response_age(response))
+        return Entry(key, value, mod_revision, revision, response_staleness_s(response))
 
     async def delete(self, key: str) -> DeleteResult:
         """Delete a key. The result has ``deleted`` (whether it existed) and the ``revision``."""

@@ -29,7 +29,9 @@ ESCAPE_PREFIX: Final = "bytes://"
 """The start of a percent-encoded key. A path has no double slash, so it cannot start with this."""
 
 _UNPRINTABLE_PATTERN = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
-_SURROGATE_ESCAPE = re.compile(r"[\udc80-\udcff]")  # Python's surrogate escapes for non-UTF-8 bytes
+_SURROGATE_ESCAPE_PATTERN = re.compile(
+    r"[\udc80-\udcff]"
+)  # Python's surrogate escapes for non-UTF-8 bytes
 _BAD_ESCAPE_PATTERN = re.compile(r"%(?![0-9A-Fa-f]{2})")
 _DISPLAY_LENGTH_MAX = 60
 
@@ -48,17 +50,17 @@ def find_path_error(key: str, limits: EdgeConfigLimits) -> str | None:
     try:
         check_key(key, limits)
     except CommandFailed as failure:
-        return _explain_failure(key, str(failure), limits, has_root_slash=False)
+        return _explain_failure(key, str(failure), limits, has_leading_slash=False)
     return None
 
 
 def find_key_error(key: Any, limits: EdgeConfigLimits) -> str | None:
     """Like ``find_path_error``, but allow a leading slash. This is the rule for a new key."""
-    has_root_slash = isinstance(key, str) and key[:1] == "/"
+    has_leading_slash = isinstance(key, str) and key[:1] == "/"
     try:
-        check_key(f"_{key[1:]}" if has_root_slash and key[1:2] not in ("", "/") else key, limits)
+        check_key(f"_{key[1:]}" if has_leading_slash and key[1:2] not in ("", "/") else key, limits)
     except CommandFailed as failure:
-        return _explain_failure(key, str(failure), limits, has_root_slash=has_root_slash)
+        return _explain_failure(key, str(failure), limits, has_leading_slash=has_leading_slash)
     return None
 
 
@@ -115,10 +117,10 @@ def printable_key(key: str) -> str:
     ``parse_key`` is the inverse.
     """
     key = to_stored_key(key)
-    is_plain = not (
+    is_printable = not (
         _UNPRINTABLE_PATTERN.search(key) or key.startswith(ESCAPE_PREFIX) or is_binary(key)
     )
-    return key if is_plain else escape_key(key)
+    return key if is_printable else escape_key(key)
 
 
 def parse_key(text: str) -> str:
@@ -158,20 +160,20 @@ def _as_path(key: str) -> str:
 
 
 def _explain_failure(
-    key: object, failure: str, limits: EdgeConfigLimits, *, has_root_slash: bool
+    key: object, failure: str, limits: EdgeConfigLimits, *, has_leading_slash: bool
 ) -> str:
     if not isinstance(key, str) or len(key) > limits.key_bytes_max:
         return failure
     if not key.strip("/"):
         return "the key is empty: write a path like site-7/fps"
-    if _SURROGATE_ESCAPE.search(key):
+    if _SURROGATE_ESCAPE_PATTERN.search(key):
         return (
             f"bad key {_short_repr(key)}: it is not UTF-8; is the terminal or file in"
             " another encoding?"
         )
     if _UNPRINTABLE_PATTERN.search(key):
         problem = "it contains a newline or another control character"
-    elif key[0] == "/" and not has_root_slash:
+    elif key[0] == "/" and not has_leading_slash:
         problem = "it begins with a slash"
     elif key[-1] == "/":
         problem = "it ends with a slash"
@@ -181,7 +183,7 @@ def _explain_failure(
         return failure
     return (
         f"bad key {_short_repr(key)}: {problem}; write"
-        f" {_short_repr('/' * has_root_slash + _as_path(key))}"
+        f" {_short_repr('/' * has_leading_slash + _as_path(key))}"
     )
 
 

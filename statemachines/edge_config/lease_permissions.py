@@ -8,7 +8,7 @@ from paxos.core.state_machine import Ownership, RequiredPermission, SharedUse, S
 from statemachines.edge_config.leases import LeaseTable
 
 
-def holder_permissions(
+def lease_holder_permissions(
     leases: LeaseTable, lease: int, permission: str
 ) -> Iterator[RequiredPermission | Ownership]:
     """Yield what renewing or revoking a lease needs: ownership, and ``permission`` on its keys."""

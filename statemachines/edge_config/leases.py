@@ -80,7 +80,7 @@ class LeaseTable:
             int, int
         ] = {}  # per outage-proof lease: outages since its renewal
         self._reused_ids: set[int] = set()  # chosen IDs that the counter had passed
-        self._next_tick_at = 0
+        self._next_tick_us = 0
 
     def __len__(self) -> int:
         return len(self._leases)
@@ -133,7 +133,7 @@ class LeaseTable:
     def next_timer_time(self) -> int | None:
         """Return the time of the next expiry or tick, or None if there are no leases."""
         due = self.due()
-        return min(due, self._next_tick_at) if due is not None and self._outage_counts else due
+        return min(due, self._next_tick_us) if due is not None and self._outage_counts else due
 
     def tick(self, now: int) -> None:
         """Extend the outage-proof leases if the timer fires late. Precedes ``first_expired``."""
@@ -143,14 +143,16 @@ class LeaseTable:
             or next_timer_time > now
         ):
             return
-        self._next_tick_at = now + TICK_INTERVAL_US
+        self._next_tick_us = now + TICK_INTERVAL_US
         if now - next_timer_time <= TICK_DELAY_US_MAX:
             return
-        for lease_id, outages in self._outage_counts.items():
+        for lease_id, outage_counts in self._outage_counts.items():
             ttl, expires_at, owner = self._leases[lease_id]
-            remaining = ttl if outages < TTL_RESETS_MAX else min(ttl, expires_at - next_timer_time)
+            remaining = (
+                ttl if outage_counts < TTL_RESETS_MAX else min(ttl, expires_at - next_timer_time)
+            )
             self._leases[lease_id] = Lease(ttl, now + remaining, owner)
-            self._outage_counts[lease_id] = min(outages + 1, TTL_RESETS_MAX)
+            self._outage_counts[lease_id] = min(outage_counts + 1, TTL_RESETS_MAX)
 
     def first_expired(self, now: int) -> int | None:
         """Return the ID of the lease that expired first, or None if none has expired by ``now``.
@@ -179,7 +181,7 @@ class LeaseTable:
     def grant_outage_proof(self, ttl: int, now: int, owner: str, requested_id: int) -> int:
         """Create an outage-proof lease with a free ``requested_id`` (0: any). Return its ID."""
         if not self._outage_counts:
-            self._next_tick_at = now + TICK_INTERVAL_US
+            self._next_tick_us = now + TICK_INTERVAL_US
         if requested_id:
             self._insert(requested_id, Lease(ttl, now + ttl, owner))
             if 0 < requested_id <= self.last_id:
@@ -238,11 +240,11 @@ class LeaseTable:
             _lease_records(
                 self.last_id, dict(self._leases), dict(self.lease_by_key), set(self._non_owner_keys)
             ),
-            _outage_records(self._next_tick_at, dict(self._outage_counts), set(self._reused_ids)),
+            _outage_records(self._next_tick_us, dict(self._outage_counts), set(self._reused_ids)),
         )
 
     @staticmethod
-    def is_record(record: Fields) -> bool:
+    def is_lease_record(record: Fields) -> bool:
         """Return whether a snapshot record is short enough to belong to the lease table."""
         return len(record) <= _RECORD_FIELDS_MAX
 
@@ -254,7 +256,7 @@ class LeaseTable:
         elif type(first) is int:
             self._insert(first, Lease(*rest))
         elif len(record) == _RECORD_FIELDS_MAX:
-            self._restore_outages(*record)
+            self._restore_outage_count(*record)
         else:
             lease, *is_non_owner = rest
             if lease not in self._leases:
@@ -263,12 +265,14 @@ class LeaseTable:
             if is_non_owner:
                 self._non_owner_keys.add(first)
 
-    def _restore_outages(self, name: str, lease_id: int, outages: int, is_reused: bool) -> None:
+    def _restore_outage_count(
+        self, name: str, lease_id: int, outage_count: int, is_reused_id: bool
+    ) -> None:
         if name == _TICK_RECORD_TAG:
-            self._next_tick_at = lease_id
+            self._next_tick_us = lease_id
         elif name == _OUTAGE_RECORD_TAG and lease_id in self._leases:
-            self._outage_counts[lease_id] = outages
-            if is_reused:
+            self._outage_counts[lease_id] = outage_count
+            if is_reused_id:
                 self._reused_ids.add(lease_id)
         else:
             raise ValueError(f"unknown record {name!r} for lease {lease_id}")
@@ -293,10 +297,10 @@ def _lease_records(
 
 
 def _outage_records(
-    next_tick_at: int, outages: dict[int, int], reused_ids: set[int]
+    next_tick_us: int, outage_counts: dict[int, int], reused_ids: set[int]
 ) -> Iterator[Fields]:
     # These records have four fields, which distinguishes their names from attached keys.
-    if outages:
-        yield _TICK_RECORD_TAG, next_tick_at, None, None
-    for lease_id, count in outages.items():
+    if outage_counts:
+        yield _TICK_RECORD_TAG, next_tick_us, None, None
+    for lease_id, count in outage_counts.items():
         yield _OUTAGE_RECORD_TAG, lease_id, count, lease_id in reused_ids

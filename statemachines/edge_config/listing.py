@@ -23,7 +23,7 @@ from statemachines.edge_config.client import (
     SummaryPage,
 )
 
-RESTARTS_MAX: Final = 20
+LISTING_RESTARTS_MAX: Final = 20
 """How often a listing starts again, if the history does not even cover a single request."""
 
 
@@ -69,14 +69,14 @@ async def read_listing(
         RevisionCompacted: The given ``revision`` has been compacted.
     """
     request = _ListingRequest(store, tuple(prefixes), start, stop, limit, keys_only, level, max_age)
-    for _ in range(RESTARTS_MAX):
+    for _ in range(LISTING_RESTARTS_MAX):
         try:
             return await request.read(revision)
         except RevisionCompacted:
             if revision is not None:
                 raise
         # The changes that an edge reports omit pending writes, and could overwrite them here.
-        request = replace(request, follows_changes=not await store.is_edge("local"))
+        request = replace(request, catches_up_between_pages=not await store.is_edge("local"))
     return await request.read(revision)
 
 
@@ -90,7 +90,7 @@ class _ListingRequest:
     keys_only: bool
     level: Level
     max_age: float | None
-    follows_changes: bool = False
+    catches_up_between_pages: bool = False
 
     async def read(self, revision: int | None) -> ListingResult:
         read_page = self.store.summary_page if self.keys_only else self.store.page
@@ -109,19 +109,19 @@ class _ListingRequest:
                     start=start,
                     stop=self.stop,
                     limit=self.limit,
-                    revision=None if self.follows_changes else revision,
+                    revision=None if self.catches_up_between_pages else revision,
                     level=level,
                     max_age=max_age,
                 )
                 if first_page is None:
                     first_page = page
-                elif revision is not None and self.follows_changes:
+                elif revision is not None and self.catches_up_between_pages:
                     await self._catch_up(groups, [*group_end_keys, start], revision, page.revision)
                 items.update((item.key, item) for item in page.items)
                 start, revision = page.next_key, page.revision
                 # A past revision is identical on all nodes, so later pages need no read barrier. A
                 # session read still makes a lagging node catch up first.
-                is_local = level == "local" and not self.follows_changes
+                is_local = level == "local" and not self.catches_up_between_pages
                 level, max_age = "local" if is_local else "session", None
             group_end_keys.append(self.stop if start is None else start)
         assert first_page is not None  # there is at least one prefix

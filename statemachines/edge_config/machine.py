@@ -24,7 +24,7 @@ from typing import Any
 
 from msgpack import Packer
 
-from paxos.core.config import FEATURE_DELETIONS, FEATURE_KV, FEATURE_QUOTAS
+from paxos.core.config import FEATURE_COMPACTED_DELETIONS, FEATURE_KV, FEATURE_QUOTAS
 from paxos.core.state_machine import CommandFailed, Ownership, RequiredPermission, Stamp
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
 from statemachines.common.quota import QUOTA, Quota, Usage
@@ -60,7 +60,7 @@ from statemachines.edge_config.mvcc import (
 from statemachines.edge_config.paging import ResponseBudget, version_size
 from statemachines.edge_config.scans import (
     ITEM_FIELD_COUNTS,
-    is_hidden,
+    is_key_hidden,
     scan_changes,
     scan_keys,
     to_item,
@@ -74,7 +74,7 @@ _KV_LEASE_COMMANDS = {
     kv.TIME_TO_LIVE: leasing.time_to_live,
     kv.LIST_LEASES: leasing.list_leases,
 }
-_PUT_PREFIX = b"\x95\x01\x01"
+_ENCODED_PUT_PREFIX = b"\x95\x01\x01"
 """The first bytes of a put, as encoded by the built-in clients."""
 _COMPARE_FIELDS = {
     fmt.VALUE: VALUE,
@@ -134,8 +134,8 @@ class EdgeConfig:
             fmt.DELETED_KEYS: self._query_deleted_keys,
             fmt.LIST_KEYS: self._list_keys,
             fmt.DIGEST: self._query_digest,
-            fmt.QUEUE_POSITION: self._query_position,
-            QUOTA: self._query_usage,
+            fmt.QUEUE_POSITION: self._query_queue_position,
+            QUOTA: self._query_quota_usage,
         }
 
     # --- the StateMachine interface --------------------------------------------------------------
@@ -144,16 +144,16 @@ class EdgeConfig:
         """Apply a command; see ``StateMachine.apply`` and ``statemachines.edge_config.format``."""
         fields = unpack_fields(command, FORMAT, FORMAT_ANY_KEY if at.feature >= FEATURE_KV else 0)
         self._enforces_quota = at.feature >= FEATURE_QUOTAS
-        self._tracks_deletions = at.feature >= FEATURE_DELETIONS
-        if at.time >= self._store.readers.period_end:
-            self._store.readers.end_period(at.time)
+        self._tracks_deletions = at.feature >= FEATURE_COMPACTED_DELETIONS
+        if at.time >= self._store.readers.period_end_us:
+            self._store.readers.end_pin_period(at.time)
         if fields[0] != FORMAT and fields[1] in kv.COMMAND_KINDS:
             return self._pack(self._apply_kv_command(fields, at))
         handler = self._command_handlers.get(fields[1])
         if handler is None and at.has_calendar:
             handler = self._feature_gated_handlers.get(fields[1])
         if handler is None:
-            raise CommandFailed(fmt.UNKNOWN_COMMAND)
+            raise CommandFailed(fmt.UNKNOWN_COMMAND_ERROR)
         return self._pack(handler(fields, at))
 
     def apply_all(self, commands: Sequence[bytes], at: Stamp) -> list[bytes | Exception]:
@@ -161,19 +161,19 @@ class EdgeConfig:
         results: list[bytes | Exception] = []
         pack, store, calendar = self._pack, self._store, at.calendar
         self._enforces_quota = at.feature >= FEATURE_QUOTAS
-        self._tracks_deletions = at.feature >= FEATURE_DELETIONS
-        if at.time >= store.readers.period_end:
-            store.readers.end_period(at.time)
+        self._tracks_deletions = at.feature >= FEATURE_COMPACTED_DELETIONS
+        if at.time >= store.readers.period_end_us:
+            store.readers.end_pin_period(at.time)
         trimmed_revision = (
             store.revision
         )  # as in ``apply``, only a write that succeeds trims history
         for position, command in enumerate(commands, at.position):
             try:
-                if command.startswith(_PUT_PREFIX):
+                if command.startswith(_ENCODED_PUT_PREFIX):
                     _, _, key, value, content_type = unpack_fields(command, FORMAT)
                     content_type = self._check_put(key, value, content_type, self._limits)
                     if store.state_bytes >= self._quota.state_bytes:
-                        self._check_growth([(key, value)])
+                        self._check_state_quota([(key, value)])
                     if self._leases.lease_by_key:
                         self._leases.detach(key)
                     revision = store.put(key, value, content_type, calendar)
@@ -197,7 +197,7 @@ class EdgeConfig:
     def pass_time(self, at: Stamp) -> None:
         """End all expired leases. Each lease's keys are deleted at a separate revision."""
         self._enforces_quota = at.feature >= FEATURE_QUOTAS
-        self._tracks_deletions = at.feature >= FEATURE_DELETIONS
+        self._tracks_deletions = at.feature >= FEATURE_COMPACTED_DELETIONS
         self._leases.tick(at.time)
         while (lease := self._leases.first_expired(at.time)) is not None:
             self._delete_lease(lease, at)
@@ -225,20 +225,24 @@ class EdgeConfig:
         store = self._store
         self._watches.advance(store.changed_keys, store.revision)
         pending = self._watches.find(query)
-        matched_at = 0 if pending is None else pending.matched_at
-        if pending is not None and not matched_at and not self._needs_progress(pending.after):
+        first_match_revision = 0 if pending is None else pending.matched_at
+        if (
+            pending is not None
+            and not first_match_revision
+            and not self._needs_progress_notification(pending.after)
+        ):
             return None
         fields = fmt.unpack_request(query)
-        is_kv = fields[0] != FORMAT and fields[1] in kv.WATCH_KINDS
-        if pending is not None and not matched_at:
-            return self._pack(_progress_notification(store.revision, is_kv=is_kv))
-        if is_kv:
-            return self._watch_span(query, fields, matched_at)
+        is_kv_watch = fields[0] != FORMAT and fields[1] in kv.WATCH_KINDS
+        if pending is not None and not first_match_revision:
+            return self._pack(_progress_notification(store.revision, is_kv_watch=is_kv_watch))
+        if is_kv_watch:
+            return self._poll_kv_watch(query, fields, first_match_revision)
         pattern, exact, after = self._decode_watch(fields)
         if after > store.revision:
             self._watches.mark_dirty(query)
             return None  # this replica lags behind the one that sent the previous response
-        return self._poll_events(query, fields, pattern, exact, matched_at or after + 1)
+        return self._poll_events(query, fields, pattern, exact, first_match_revision or after + 1)
 
     def stirs(self) -> bool:
         """Return whether any pending watch may have a new event; see ``ReportsChanges``.
@@ -265,7 +269,7 @@ class EdgeConfig:
 
     def quota_usage(self) -> Usage | None:
         """Return the size of the state and of its history; see ``HasQuota``."""
-        return Usage(*self._query_usage((FORMAT, QUOTA))[1:])
+        return Usage(*self._query_quota_usage((FORMAT, QUOTA))[1:])
 
     def snapshot(self) -> Iterator[bytes]:
         """Return the state as chunks: all keys at the oldest revision, then the later changes.
@@ -292,9 +296,11 @@ class EdgeConfig:
         self._watches = WatchIndex()
 
     def _snapshot_records(self) -> Iterator[Fields | bytes]:
-        tables = chain(self._quota.records(self._default_quota), self._leases.records())
+        table_records = chain(self._quota.records(self._default_quota), self._leases.records())
         deletions = self._deletion_records()  # there are some only if all members read batches
-        return snapshot_records(self._store, chain(tables, deletions), use_batches=bool(deletions))
+        return snapshot_records(
+            self._store, chain(table_records, deletions), use_batches=bool(deletions)
+        )
 
     def _deletion_records(self) -> Sequence[Fields]:
         deletions = self._store.compacted_deletions
@@ -319,7 +325,7 @@ class EdgeConfig:
         format_id, _, key, value, content_type = fields
         content_type = self._check_put(key, value, content_type, self._limits_by_format[format_id])
         if self._store.state_bytes >= self._quota.state_bytes:
-            self._check_growth([(key, value)])
+            self._check_state_quota([(key, value)])
         if self._leases.lease_by_key:
             self._leases.detach(key)
         if format_id != FORMAT:
@@ -346,7 +352,7 @@ class EdgeConfig:
         current = self._store.live_version(key)
         if not evaluate_condition(current, field, fmt.EQUAL, expected):
             return FORMAT, False, self._store.revision, to_item(current)
-        self._check_growth([(key, value)])
+        self._check_state_quota([(key, value)])
         self._leases.detach(key)
         self._store.stage_any_key(key, value, content_type, at.calendar)
         return FORMAT, True, self._commit(), None
@@ -366,7 +372,7 @@ class EdgeConfig:
         operations = then if succeeded else otherwise
         self._check_response_size(operations, at)
         self._check_leases(operations)
-        self._check_growth(
+        self._check_state_quota(
             (key, rest[0] if rest else None) for kind, key, *rest in operations if kind != fmt.GET
         )
         results = [self._apply_operation(operation, at) for operation in operations]
@@ -402,10 +408,10 @@ class EdgeConfig:
 
     def _set_quota(self, fields: Fields, _at: Stamp) -> Fields:
         if not self._enforces_quota:
-            raise CommandFailed(fmt.UNKNOWN_COMMAND)
+            raise CommandFailed(fmt.UNKNOWN_COMMAND_ERROR)
         self._quota = self._quota.apply_command(fields)
         self._commit()
-        return self._query_usage(fields[:2])
+        return self._query_quota_usage(fields[:2])
 
     def _grant_lease(self, fields: Fields, at: Stamp) -> Fields:
         expect_fields(fields, 3)
@@ -447,18 +453,18 @@ class EdgeConfig:
         fmt.check_value(value, limits)
         return fmt.check_content_type(content_type, self._limits)
 
-    def _check_growth(self, changes: Iterable[tuple[str, bytes | None]]) -> None:
+    def _check_state_quota(self, changes: Iterable[tuple[str, bytes | None]]) -> None:
         """If the state has reached its quota, reject changes that would grow it.
 
         A value of None in ``changes`` is a deletion.
         """
         store = self._store
         if store.state_bytes >= self._quota.state_bytes and self._enforces_quota:
-            growth = (
+            size_deltas = (
                 entry_bytes(k, value) - version_bytes(store.live_version(k)) for k, value in changes
             )
-            if sum(growth) > 0:
-                raise self._quota.exceeded_error()
+            if sum(size_deltas) > 0:
+                raise self._quota.quota_exceeded_error()
 
     def _check_response_size(self, operations: Fields, at: Stamp) -> None:
         """Before a transaction runs, reject it if its reads would return too many bytes."""
@@ -485,16 +491,18 @@ class EdgeConfig:
 
     def _check_leases(self, operations: Fields) -> None:
         """Reject puts that attach a key to an ended lease, or exceed ``lease_keys_max``."""
-        new_keys: dict[int, int] = {}
+        new_key_counts: dict[int, int] = {}
         for operation in operations:
             if len(operation) == 5:
                 lease = operation[4]
                 if not self._leases.native_id(lease):
                     raise fmt.lease_expired_error(lease)
                 if self._leases.lease_by_key.get(operation[1]) != lease:
-                    new_keys[lease] = new_keys.get(lease, 0) + 1
+                    new_key_counts[lease] = new_key_counts.get(lease, 0) + 1
         limit = self._limits.lease_keys_max
-        if any(self._leases.count(lease) + count > limit for lease, count in new_keys.items()):
+        if any(
+            self._leases.count(lease) + count > limit for lease, count in new_key_counts.items()
+        ):
             raise CommandFailed(f"too many keys on one lease: the limit is {limit}")
 
     def _apply_operation(self, operation: Fields, at: Stamp) -> object:
@@ -557,7 +565,7 @@ class EdgeConfig:
             operation = kv.parse_operation(kv.parse_arguments(fields, tuple)[0], limits)
             plan = TransactionPlan(operation, self._create_reader(store), limits)
             if store.state_bytes >= self._quota.state_bytes and plan.growth_bytes() > 0:
-                raise self._quota.exceeded_error()
+                raise self._quota.quota_exceeded_error()
             self._enable_kv()
             plan.stage(at)
             return FORMAT, self._commit(), plan.result
@@ -590,27 +598,27 @@ class EdgeConfig:
         kind, store, limits = fields[1], self._store, self._limits_by_format[FORMAT_ANY_KEY]
         if kind == kv.READ:
             plan = TransactionPlan(
-                kv.parse_read(fields, limits), self._create_reader(store), limits
+                kv.parse_read_query(fields, limits), self._create_reader(store), limits
             )
             return FORMAT, store.revision, plan.result
         if kind == kv.PAGE:
-            return FORMAT, *self._read_page(*kv.parse_page(fields, limits))
+            return FORMAT, *self._read_page(*kv.parse_page_query(fields, limits))
         if kind in kv.WATCH_KINDS:
-            span, after, skip = kv.parse_changes(fields, limits)
+            span, after, skip = kv.parse_changes_query(fields, limits)
             return FORMAT, *self._read_span_changes(
                 kind, span, self._check_resume_revision(after) + 1, skip
             )
         expect_fields(fields, 2)
         return FORMAT, store.revision, store.oldest, store.state_bytes
 
-    def _read_page(self, read: kv.RangeOp, with_rows: bool) -> Fields:
+    def _read_page(self, read: kv.RangeOp, include_rows: bool) -> Fields:
         store, span = self._store, kv.to_span(read.key, read.end)
         revision = read.revision if read.revision > 0 else store.revision
         source = store
         if revision < store.oldest:
             source = store_at_revision(store, watched_pattern(span), revision)
         page = ranges.read_page(
-            self._create_reader(source), read, with_rows, self._limits_by_format[FORMAT_ANY_KEY]
+            self._create_reader(source), read, include_rows, self._limits_by_format[FORMAT_ANY_KEY]
         )
         _, rows, _, matches, next_key = page
         # etcd's clients also page by themselves, with a limit.
@@ -685,7 +693,7 @@ class EdgeConfig:
         counts = (store.key_count, store.version_count, store.keep_revisions)
         return (FORMAT, store.revision, store.oldest, *counts)
 
-    def _query_usage(self, fields: Fields) -> Fields:
+    def _query_quota_usage(self, fields: Fields) -> Fields:
         expect_fields(fields, 2)
         return FORMAT, self._store.state_bytes, self._store.history_bytes, *self._quota
 
@@ -695,10 +703,10 @@ class EdgeConfig:
         lease_id = self._leases.native_id(fields[2])
         lease, keys = self._leases.get(lease_id), self._leases.keys(lease_id)
         if fields[0] == FORMAT:
-            keys = [key for key in keys if not is_hidden(self._store, key, self._limits)]
+            keys = [key for key in keys if not is_key_hidden(self._store, key, self._limits)]
         return FORMAT, self._store.revision, None if lease is None else lease.ttl, keys
 
-    def _query_position(self, fields: Fields) -> Fields:
+    def _query_queue_position(self, fields: Fields) -> Fields:
         expect_fields(fields, 4)
         _, _, key, other = fields
         fmt.check_key(key, self._limits_by_format[fields[0]])
@@ -715,7 +723,7 @@ class EdgeConfig:
         return FORMAT, store.revision, *position, length
 
     def _query_changes(self, fields: Fields) -> Fields:
-        prefixes, _, after = self._decode_since_query(fields)
+        prefixes, _, after = self._decode_changes_since_query(fields)
         store = self._store
         if after > store.revision:
             raise fmt.future_revision_error(after, store.revision)
@@ -736,7 +744,7 @@ class EdgeConfig:
         return scan_changes(source, self._watches, self._limits, fields, pattern, exact, first)
 
     def _query_deleted_keys(self, fields: Fields) -> Fields:
-        prefixes, _, after = self._decode_since_query(fields)
+        prefixes, _, after = self._decode_changes_since_query(fields)
         deleted = self._store.deleted_keys(after)
         if deleted is None:
             return FORMAT, None
@@ -775,10 +783,10 @@ class EdgeConfig:
 
     def _decode_watch(self, fields: Fields) -> tuple[str | tuple[str, ...], bool, int]:
         if fields[1] == fmt.CHANGES_SINCE:
-            return self._decode_since_query(fields)
+            return self._decode_changes_since_query(fields)
         if fields[1] != fmt.WATCH:
             fail_malformed("not a watch")
-        fmt.parse_skip(fields, 5)
+        fmt.parse_skip_count(fields, 5)
         pattern, exact, after = fields[2:5]
         fmt.check_flag(exact, "exact")
         if exact:
@@ -788,8 +796,8 @@ class EdgeConfig:
         fmt.check_count(after, "the revision")
         return pattern, exact, after
 
-    def _decode_since_query(self, fields: Fields) -> tuple[tuple[str, ...], bool, int]:
-        fmt.parse_skip(fields, 4)
+    def _decode_changes_since_query(self, fields: Fields) -> tuple[tuple[str, ...], bool, int]:
+        fmt.parse_skip_count(fields, 4)
         prefixes, after = fields[2:4]
         fmt.check_prefixes(prefixes, self._limits_by_format[fields[0]])
         fmt.check_count(after, "the revision")
@@ -810,29 +818,35 @@ class EdgeConfig:
         after = min(fields[4], first - 1) if isinstance(pattern, str) else fmt.PENDING_REVISION_BASE
         self._watches.wait(query, pattern, exact, after)
         return (
-            self._pack(_progress_notification(through, is_kv=False))
-            if self._needs_progress(after)
+            self._pack(_progress_notification(through, is_kv_watch=False))
+            if self._needs_progress_notification(after)
             else None
         )
 
-    def _watch_span(self, query: bytes, fields: Fields, matched_at: int) -> bytes | None:
+    def _poll_kv_watch(
+        self, query: bytes, fields: Fields, first_match_revision: int
+    ) -> bytes | None:
         """Poll a watch of ``KvClient``.
 
         The index tracks the prefix that covers the span. If a change matches only that prefix, the
         watch waits again, and its next scan starts at the next such change.
         """
-        span, after, skip = kv.parse_changes(fields, self._limits_by_format[FORMAT_ANY_KEY])
+        span, after, skip = kv.parse_changes_query(fields, self._limits_by_format[FORMAT_ANY_KEY])
         after = self._check_resume_revision(after)
         if after > self._store.revision:
             self._watches.mark_dirty(query)
             return None
-        page = self._read_span_changes(fields[1], span, matched_at or after + 1, skip)
-        if page.events or page.through < self._store.revision or self._needs_progress(after):
+        page = self._read_span_changes(fields[1], span, first_match_revision or after + 1, skip)
+        if (
+            page.events
+            or page.through < self._store.revision
+            or self._needs_progress_notification(after)
+        ):
             return self._pack((FORMAT, *page))
         self._watches.wait(query, *watched_pattern(span), after)
         return None
 
-    def _needs_progress(self, after: int) -> bool:
+    def _needs_progress_notification(self, after: int) -> bool:
         """Return whether an idle watch needs progress: it lags by half the retained history."""
         store = self._store
         if after >= store.oldest and store.revision - after < max(1, self._retention_window() // 2):
@@ -851,13 +865,13 @@ class EdgeConfig:
         store, history_bytes_max = self._store, self._quota.history_bytes
         if 2 * store.history_bytes <= history_bytes_max:
             return store.keep_revisions
-        charged_bytes = max(1, store.history_bytes - store.exempt_revision()[1])
+        charged_bytes = max(1, store.history_bytes - store.quota_exempt_revision()[1])
         retained_count = store.revision - store.oldest
         return min(store.keep_revisions, retained_count * history_bytes_max // charged_bytes)
 
 
-def _progress_notification(revision: int, *, is_kv: bool) -> Fields:
-    return (FORMAT, revision, revision, (), 0) if is_kv else (FORMAT, revision, ())
+def _progress_notification(revision: int, *, is_kv_watch: bool) -> Fields:
+    return (FORMAT, revision, revision, (), 0) if is_kv_watch else (FORMAT, revision, ())
 
 
 def evaluate_condition(version: Version | None, field: int, comparison: int, operand: Any) -> bool:

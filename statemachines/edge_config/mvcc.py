@@ -68,17 +68,19 @@ Change = tuple[Version, Version | None]
 """A key's new and previous versions. For a new key, the previous one is None or a deletion."""
 
 LARGE_REVISION_BYTES: Final = 4 * 1024**2
-GRACE_PERIOD_US: Final = 60_000_000
+LARGE_REVISION_GRACE_US: Final = 60_000_000
 """The newest revision that replaces over ``LARGE_REVISION_BYTES`` is outside the history quota for
 this many microseconds. Watchers need many requests to read it, and the next write would otherwise
 compact it. Replicated state depends on both values.
 """
 
-_LINEAR_SEARCH_MAX = 8
+_LINEAR_SEARCH_CHANGES_MAX = 8
 """A revision with more changes than this is indexed by key when one of them is first looked up."""
 
 
-_ENCODED_BYTES_MAX = 1024  # for a larger value, encoding saves little and each read would copy it
+_ENCODED_VALUE_BYTES_MAX = (
+    1024  # for a larger value, encoding saves little and each read would copy it
+)
 
 
 class EncodedBatch(NamedTuple):
@@ -170,21 +172,21 @@ class MvccStore:
         self.readers: ReaderHistory[tuple[Change, ...]] = ReaderHistory()
         self.wait_queues = WaitQueueIndex()
         self._pack = Packer().pack
-        self._load_base(base)
+        self._load_base_versions(base)
         self._index = KeyIndex(list(self.latest))
         self.log: dict[int, tuple[Change, ...]] = {}
-        self._change_index: dict[int, dict[str, Change]] = {}  # see ``_LINEAR_SEARCH_MAX``
+        self._change_index: dict[int, dict[str, Change]] = {}  # see ``_LINEAR_SEARCH_CHANGES_MAX``
         self._staged_changes: list[Change] = []  # written at revision + 1, not yet committed
         self._staged_bytes = 0  # what those changes add to ``history_bytes``
         self._large_revision = (
             0,
             0,
-        )  # the newest large revision and its bytes; see ``GRACE_PERIOD_US``
+        )  # the newest large revision and its bytes; see ``LARGE_REVISION_GRACE_US``
         self._tombstone_count = 0  # keys whose newest version is a deletion
         self._tombstones: deque[Version] = deque()  # the tombstones in the log, oldest first
         self._captures: list[weakref.ref[StoreCapture]] = []  # captures that may still be read
 
-    def _load_base(self, base: Iterable[Version | EncodedBatch]) -> None:
+    def _load_base_versions(self, base: Iterable[Version | EncodedBatch]) -> None:
         for each in base:
             if isinstance(each, EncodedBatch):
                 keys = each.keys
@@ -200,7 +202,11 @@ class MvccStore:
 
     def _encode_version(self, version: Version) -> Version | bytes:
         value = version[VALUE]
-        return version if value is None or len(value) > _ENCODED_BYTES_MAX else self._pack(version)
+        return (
+            version
+            if value is None or len(value) > _ENCODED_VALUE_BYTES_MAX
+            else self._pack(version)
+        )
 
     @property
     def key_count(self) -> int:
@@ -372,18 +378,18 @@ class MvccStore:
         The latest revision is always kept, so that an up-to-date watch does not miss that
         revision's changes.
         """
-        exempt_revision, exempt_bytes = self.exempt_revision()
+        quota_exempt_revision, exempt_bytes = self.quota_exempt_revision()
         oldest, size = self.oldest, self.history_bytes - exempt_bytes
         while size > history_bytes_max and oldest < self.revision - 1:
             oldest += 1
             if oldest not in (
-                exempt_revision,
+                quota_exempt_revision,
                 self.revision - 1,
             ):  # after the last step, size is unused
                 size -= sum(version_bytes(previous) for _, previous in self.log[oldest])
         return oldest
 
-    def exempt_revision(self) -> tuple[int, int]:
+    def quota_exempt_revision(self) -> tuple[int, int]:
         """Return the revision that is exempt from the history quota and its bytes, or zeros."""
         revision = self._large_revision[0]
         if (
@@ -391,7 +397,7 @@ class MvccStore:
         ):  # older releases exempt nothing
             return 0, 0
         started_at, now = (self.log[each][0][0][TIMESTAMP] for each in (revision, self.revision))
-        return self._large_revision if abs(now - started_at) < GRACE_PERIOD_US else (0, 0)
+        return self._large_revision if abs(now - started_at) < LARGE_REVISION_GRACE_US else (0, 0)
 
     def restart_history(self, min_revision: int) -> None:
         """Discard all history, and continue at a new revision that is at least ``min_revision``."""
@@ -464,7 +470,7 @@ class MvccStore:
     def find_change(self, revision: int, key: str) -> Change | None:
         """Return the net change of a key at a revision, if the log has one."""
         changes = self.log.get(revision, ())
-        if len(changes) > _LINEAR_SEARCH_MAX:
+        if len(changes) > _LINEAR_SEARCH_CHANGES_MAX:
             if revision not in self._change_index:
                 self._change_index[revision] = net_changes(changes)
             return self._change_index[revision].get(key)
@@ -528,7 +534,7 @@ class StoreCapture:
     Args:
         store: The live store, which supplies all data that has not been compacted since the
             capture.
-        blocks: The retained keys, in order.
+        key_blocks: The retained keys, in order.
 
     Attributes:
         revision: The store's ``revision`` at the time of the capture.
@@ -537,13 +543,13 @@ class StoreCapture:
         restore_revision: The store's ``restore_revision`` at that time.
     """
 
-    def __init__(self, store: MvccStore, blocks: Sequence[Sequence[str]]) -> None:
+    def __init__(self, store: MvccStore, key_blocks: Sequence[Sequence[str]]) -> None:
         self.revision = store.revision
         self.oldest = store.oldest
         self.keep_revisions = store.keep_revisions
         self.restore_revision = store.restore_revision
         self._store = store
-        self._blocks = blocks
+        self._key_blocks = key_blocks
         self._last_read_key = ""  # the base has been read up to this key
         self._last_read_revision = store.oldest  # the log has been read up to this revision
         # Base versions and changes that the store has compacted but this capture has not read yet.
@@ -554,7 +560,7 @@ class StoreCapture:
         """Save any unread data that the store is about to lose by compacting ``changes``."""
         if self._last_read_revision < revision <= self.revision:
             self._saved_changes[revision] = changes
-        if not self._blocks:
+        if not self._key_blocks:
             return
         for version, previous in changes:
             if version[KEY] > self._last_read_key:
@@ -564,7 +570,7 @@ class StoreCapture:
     def base(self) -> Iterator[tuple[str, Version | bytes]]:
         """Yield the keys at ``oldest`` in order, with their versions, encoded unless large."""
         saved_versions, store = self._saved_versions, self._store
-        for block in self._blocks:
+        for block in self._key_blocks:
             for key, entry in zip(block, list(map(store.latest.get, block)), strict=True):
                 if type(entry) is bytes and key not in saved_versions:  # it is older than the log
                     yield key, entry
@@ -577,7 +583,7 @@ class StoreCapture:
                 if version is not None and version[VALUE] is not None:
                     yield key, store._encode_version(version)
             self._last_read_key = block[-1]
-        self._blocks = ()
+        self._key_blocks = ()
         saved_versions.clear()
 
     def log(self) -> Iterator[Version]:

@@ -50,7 +50,7 @@ def version_size(version: Version) -> int:
     return len(version[KEY]) + len(version[VALUE] or b"")
 
 
-def is_too_large(changes: Sequence[Version], *, for_edge: bool) -> bool:
+def exceeds_response_limit(changes: Sequence[Version], *, for_edge: bool) -> bool:
     """Return whether the changes of one revision are too large for one WATCH or SINCE response."""
     if for_edge and len(changes) > _COMMAND_ITEMS_MAX:
         return True

@@ -22,7 +22,10 @@ from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.kv import permissions as kv_permissions
 from statemachines.edge_config.kv import requests as kv
-from statemachines.edge_config.lease_permissions import attachment_permission, holder_permissions
+from statemachines.edge_config.lease_permissions import (
+    attachment_permission,
+    lease_holder_permissions,
+)
 from statemachines.edge_config.leases import LeaseTable
 
 
@@ -53,13 +56,13 @@ def command_permissions(
         yield RequiredPermission("lease", None)
         if kind != fmt.GRANT:
             permission = "lease" if kind == fmt.RENEW else "write"
-            yield from holder_permissions(
+            yield from lease_holder_permissions(
                 leases, leases.native_id(_parse_lease_id(fields)), permission
             )
     elif kind == QUOTA:
         yield SET_QUOTA_PERMISSION
     else:
-        raise CommandFailed(fmt.UNKNOWN_COMMAND)
+        raise CommandFailed(fmt.UNKNOWN_COMMAND_ERROR)
 
 
 def _transaction_permissions(
@@ -103,7 +106,7 @@ def query_permissions(
             for key in leases.keys(leases.native_id(_parse_lease_id(fields)))
         )
     elif kind in (fmt.CHANGES_SINCE, fmt.DELETED_KEYS):
-        fmt.parse_skip(fields, 4)
+        fmt.parse_skip_count(fields, 4)
         fmt.check_prefixes(fields[2], limits)
         yield from (RequiredPermission("read", _replication_path(prefix)) for prefix in fields[2])
     elif kind in (fmt.RANGE, fmt.LIST_KEYS, fmt.DIGEST):
@@ -119,7 +122,7 @@ def query_permissions(
             fmt.check_pattern(fields[3], limits)
             yield RequiredPermission("read", _parent_path(fields[3]))
     elif kind == fmt.WATCH:
-        fmt.parse_skip(fields, 5)
+        fmt.parse_skip_count(fields, 5)
         pattern, exact = fields[2:4]
         fmt.check_pattern(pattern, limits)
         yield RequiredPermission("read", pattern if exact is True else _parent_path(pattern))

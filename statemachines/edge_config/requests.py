@@ -420,11 +420,11 @@ def _describe_json_error(value: bytes) -> str:
     return "it must be in UTF-8, without a byte order mark"
 
 
-def _reject_constant(name: str) -> NoReturn:
+def _reject_non_finite_number(name: str) -> NoReturn:
     raise ValueError(f"{name} is not allowed")
 
 
-_JSON_DECODER = json.JSONDecoder(parse_constant=_reject_constant)
+_JSON_DECODER = json.JSONDecoder(parse_constant=_reject_non_finite_number)
 """A shared decoder, because ``json.loads`` would create a new one for each value."""
 
 

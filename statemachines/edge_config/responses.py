@@ -44,7 +44,7 @@ from statemachines.edge_config.types import (
 
 _MACHINE_LABEL = "the configuration store"
 _FOUR_ITEM_ARRAY_HEADER = b"\x94"
-_OLD_NODE_ERROR = f"malformed: unknown format; this node knows format {FORMAT}"
+_UNKNOWN_FORMAT_ERROR = f"malformed: unknown format; this node knows format {FORMAT}"
 
 
 # --- responses ------------------------------------------------------------------------------------
@@ -124,8 +124,10 @@ def decode_summary_page(data: bytes, slot: int = 0, age: float | None = None) ->
 
 def decode_history(data: bytes, slot: int = 0) -> HistoryPage:
     """Decode the response to ``history_query``."""
-    revision, items, next_after = _decode_fields(data, 3)
-    return HistoryPage(tuple(map(_decode_event, expect_list(items))), revision, next_after, slot)
+    revision, items, next_after_revision = _decode_fields(data, 3)
+    return HistoryPage(
+        tuple(map(_decode_event, expect_list(items))), revision, next_after_revision, slot
+    )
 
 
 def decode_stats(data: bytes, slot: int = 0) -> Stats:
@@ -156,12 +158,12 @@ def decode_watch_part(data: bytes, slot: int = 0) -> tuple[WatchBatch, int]:
 def decode_failure(failure: CommandFailed) -> CommandFailed:
     """Return the typed error that matches a failure's message, or else the failure itself."""
     text = str(failure)
-    if text == _OLD_NODE_ERROR:
+    if text == _UNKNOWN_FORMAT_ERROR:
         return KeysUnavailable()
     parsed = fmt.parse_compacted_error(text)
     if parsed is not None:
         return RevisionCompacted(*parsed)
-    parsed = fmt.parse_future_revision(text)
+    parsed = fmt.parse_future_revision_error(text)
     if parsed is not None:
         return RevisionInFuture(*parsed)
     return decode_lease_failure(text) or failure

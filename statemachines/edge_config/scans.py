@@ -15,7 +15,7 @@ from statemachines.edge_config.format import (
     EdgeConfigLimits,
 )
 from statemachines.edge_config.mvcc import KEY, MvccStore, Version
-from statemachines.edge_config.paging import ResponseBudget, is_too_large, version_size
+from statemachines.edge_config.paging import ResponseBudget, exceeds_response_limit, version_size
 
 ITEM_FIELD_COUNTS: Final = {FORMAT: 7, FORMAT_ANY_KEY: 7, FORMAT_WITH_LEASES: 8}
 """The greatest number of fields in an item, by the format of the request."""
@@ -32,7 +32,7 @@ def summary_fields(version: Version) -> Fields:
     return key, len(value or b""), *rest
 
 
-def is_hidden(store: MvccStore, key: str, limits: EdgeConfigLimits) -> bool:
+def is_key_hidden(store: MvccStore, key: str, limits: EdgeConfigLimits) -> bool:
     """Return whether format 1 hides a key."""
     return key in store.non_path_keys and not fmt.is_path(key, limits)
 
@@ -55,12 +55,12 @@ def scan_keys(
         key_size = 0  # the item limit already bounds a page of paths
         if key in non_path_keys:
             key_size = len(key)
-            if format_id == FORMAT and is_hidden(store, key, limits):
+            if format_id == FORMAT and is_key_hidden(store, key, limits):
                 version = None
         size = None if version is None else key_size if keys_only else version_size(version)
         if not budget.reserve(size):
             is_valid = format_id != FORMAT or key not in non_path_keys
-            return items, key if is_valid else fmt.resume_bound(key, limits)
+            return items, key if is_valid else fmt.listing_resume_key(key, limits)
         if version is not None:
             items.append(summary_fields(version) if keys_only else version[:field_count])
     return items, None
@@ -97,7 +97,11 @@ def scan_changes(
     through = first - 1
     for revision in range(first, last + 1):
         matches = _matching_changes(store, limits, fields[0], pattern, exact, revision)
-        if matches[1:] and not events and (skip or is_too_large(matches, for_edge=is_edge_query)):
+        if (
+            matches[1:]
+            and not events
+            and (skip or exceeds_response_limit(matches, for_edge=is_edge_query))
+        ):
             if fields[0] == FORMAT:
                 raise fmt.compacted_error(revision - 1, revision)
             part = list(takewhile(lambda each: budget.reserve(version_size(each)), matches[skip:]))
@@ -130,7 +134,7 @@ def _matching_changes(
     if not matches:
         return matches
     if format_id == FORMAT and store.non_path_keys:
-        matches = [new for new in matches if not is_hidden(store, new[KEY], limits)]
+        matches = [new for new in matches if not is_key_hidden(store, new[KEY], limits)]
     # Clients expect one change per key and revision, so a deletion replaces an earlier write.
     items_by_key = {new[KEY]: new[: ITEM_FIELD_COUNTS[format_id]] for new in matches}
     return cast(list[Version], list(items_by_key.values()))

@@ -83,7 +83,7 @@ def restore_state(
             *restore_revision,
         )
         for record in table_records:
-            if not leases.is_record(record):
+            if not leases.is_lease_record(record):
                 raise SnapshotDamaged("the snapshot has records in an unknown format")
             if len(record) == 4 and record[0] == _COMPACT_REVISION_TAG:
                 compact_revision = record[1]

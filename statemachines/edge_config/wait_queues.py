@@ -12,14 +12,14 @@ from statemachines.common.key_index import KeyIndex
 QUEUE_MARKER = "/@/"
 """Only keys that contain this string are indexed."""
 
-SHARED_PREFIX = "shared-"
+SHARED_WAITER_PREFIX = "shared-"
 """In shared mode, the last segment of a waiter's key starts with this string."""
 
 
 def parse_queue_key(key: str) -> tuple[str, bool]:
     """Return the prefix of a key's queue, and whether the key is a waiter in shared mode."""
     parent, slash, name = key.rpartition("/")
-    return parent + slash, name.startswith(SHARED_PREFIX)
+    return parent + slash, name.startswith(SHARED_WAITER_PREFIX)
 
 
 class WaitQueueIndex:
@@ -52,7 +52,7 @@ class WaitQueueIndex:
         count, predecessors = 0, []
         for mode in (False,) if shared else (False, True):
             if queue := self._queues.get((prefix, mode)):
-                older_count, predecessor = queue.rank_and_predecessor((create_revision, ""))
-                count += older_count
+                older_key_count, predecessor = queue.rank_and_predecessor((create_revision, ""))
+                count += older_key_count
                 predecessors += [] if predecessor is None else [predecessor]
         return count, max(predecessors)[1] if predecessors else None

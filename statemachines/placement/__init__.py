@@ -38,7 +38,7 @@ Kind = Literal["cloud", "edge", "any"]
 Policy = Literal["balanced", "cost", "latency", "energy"]
 
 _UNIT_SQUARED: Final = UNIT * UNIT
-_REASONS_MAX: Final = 3
+_REPORTED_REASONS_MAX: Final = 3
 """The maximum number of nodes that a rejection message lists, to keep the message short."""
 
 _NO_LABELS: Final[Mapping[str, str]] = {}
@@ -388,8 +388,8 @@ def impossible(job: Job, nodes: Mapping[str, Node]) -> str:
         reasons.append(f"{id_}: {reason}")
     if not reasons:
         return ""
-    summary = "; ".join(reasons[:_REASONS_MAX])
-    omitted_count = len(reasons) - _REASONS_MAX
+    summary = "; ".join(reasons[:_REPORTED_REASONS_MAX])
+    omitted_count = len(reasons) - _REPORTED_REASONS_MAX
     return (
         "no node could run it:"
         f" {summary}{f'; and {omitted_count} more' if omitted_count > 0 else ''}"

@@ -31,8 +31,8 @@ from statemachines.placement import (
 )
 from statemachines.placement.assignment import assign
 
-_ASSIGN_CELLS_MAX: Final = 1_000
-_ASSIGN_STEPS_MAX: Final = 4_000
+_TASK_NODE_PAIRS_MAX: Final = 1_000
+_SOLVER_STEPS_MAX: Final = 4_000
 """The limits for calling ``assign``: the number of (task, node) pairs, and the search steps."""
 
 # Costs are in units of 1e-15. These penalties exceed any real cost. In increasing order, they mark
@@ -71,7 +71,7 @@ def place_many(
         plan.add_load(job, index)
         chosen_nodes.append(index)
         greedy_costs.append(cost)
-    if len(jobs) * len(nodes) <= _ASSIGN_CELLS_MAX:
+    if len(jobs) * len(nodes) <= _TASK_NODE_PAIRS_MAX:
         _optimize_assignment(plan, jobs, chosen_nodes, greedy_costs)
     return [None if index is None else plan.ids[index] for index in chosen_nodes]
 
@@ -103,7 +103,7 @@ def _optimize_assignment(
             plan.add_load(job, chosen_nodes[number])
     demands = [jobs[number].demand for number in feasible_jobs]
     start = None if is_overloaded else [chosen_nodes[number] for number in feasible_jobs]
-    assignment = assign(costs, demands, plan.free, _ASSIGN_STEPS_MAX, start)
+    assignment = assign(costs, demands, plan.free, _SOLVER_STEPS_MAX, start)
     if None not in assignment.choice and assignment.total <= sum(
         greedy_costs[number] for number in feasible_jobs
     ):
@@ -181,10 +181,10 @@ class _PlacementPlan:
         row = self._linear_costs(job, job.policy)
         if job.policy == LATENCY:
             if job.deadline:
-                data_index = self._index_by_id.get(job.data)
+                data_node_index = self._index_by_id.get(job.data)
                 row = [
                     cost
-                    if index == data_index and self._nodes[index].kind == EDGE
+                    if index == data_node_index and self._nodes[index].kind == EDGE
                     else cost + _NOT_PREFERRED_PENALTY
                     for index, cost in enumerate(row)
                 ]
@@ -275,8 +275,8 @@ class _PlacementPlan:
         if not job.deadline:
             return False
         byte_costs, fixed_costs = self._link_costs(_DURATION_POLICY, job.data)
-        slope = self._unit_costs(_DURATION_POLICY, job.demand)[index]
-        duration = job.size * slope + job.transfer * byte_costs[index] + fixed_costs[index]
+        unit_cost = self._unit_costs(_DURATION_POLICY, job.demand)[index]
+        duration = job.size * unit_cost + job.transfer * byte_costs[index] + fixed_costs[index]
         if job.demand > self._free_capacity[index]:
             duration += self._queue_times[index]
         return duration > self._time_left(job)
@@ -289,14 +289,17 @@ class _PlacementPlan:
         return -(-wait * self._weights.time_weight // UNIT)
 
     def _linear_costs(self, job: Job, policy: str) -> list[int]:
-        slopes = self._unit_costs(policy, job.demand)
+        unit_costs = self._unit_costs(policy, job.demand)
         byte_costs, fixed_costs = self._link_costs(policy, job.data)
         size, transfer = job.size, job.transfer
         if not transfer:
-            return [size * slope + start for slope, start in zip(slopes, fixed_costs, strict=True)]
+            return [
+                size * unit_cost + start
+                for unit_cost, start in zip(unit_costs, fixed_costs, strict=True)
+            ]
         return [
-            size * slope + transfer * byte_cost + start
-            for slope, byte_cost, start in zip(slopes, byte_costs, fixed_costs, strict=True)
+            size * unit_cost + transfer * byte_cost + start
+            for unit_cost, byte_cost, start in zip(unit_costs, byte_costs, fixed_costs, strict=True)
         ]
 
     def _unit_costs(self, policy: str, demand: int) -> list[int]:
@@ -304,36 +307,38 @@ class _PlacementPlan:
         weights = _POLICY_WEIGHTS.get(policy, self._weights)
         if not weights.price_weight:
             demand = 0
-        slopes = self._unit_cost_cache.get((policy, demand))
-        if slopes is None:
+        unit_costs = self._unit_cost_cache.get((policy, demand))
+        if unit_costs is None:
             time = weights.time_weight * _COST_SCALE
             price = weights.price_weight * demand
-            slopes = [-(-(time + price * node.price // 1000) // node.speed) for node in self._nodes]
-            self._unit_cost_cache[policy, demand] = slopes
-        return slopes
+            unit_costs = [
+                -(-(time + price * node.price // 1000) // node.speed) for node in self._nodes
+            ]
+            self._unit_cost_cache[policy, demand] = unit_costs
+        return unit_costs
 
     def _link_costs(self, policy: str, data: str) -> tuple[list[int], list[int]]:
         """Return each node's transfer cost per byte, and its fixed latency cost."""
         links = self._link_cost_cache.get((policy, data))
         if links is None:
             weight = _POLICY_WEIGHTS.get(policy, self._weights).delay_weight
-            holder = self._all_nodes.get(data)
-            holder_delay, bandwidth_max = (
+            data_node = self._all_nodes.get(data)
+            data_node_delay, bandwidth_max = (
                 (0, _INFEASIBLE_COST)
-                if holder is None
+                if data_node is None
                 else (
-                    holder.delay,
-                    holder.bandwidth,
+                    data_node.delay,
+                    data_node.bandwidth,
                 )
             )
             byte_costs = [
                 -(-weight * _COST_SCALE // min(node.bandwidth, bandwidth_max))
                 for node in self._nodes
             ]
-            fixed_costs = [(node.delay + holder_delay) * weight * 1000 for node in self._nodes]
-            data_index = self._index_by_id.get(data)
-            if data_index is not None:
-                byte_costs[data_index] = fixed_costs[data_index] = 0
+            fixed_costs = [(node.delay + data_node_delay) * weight * 1000 for node in self._nodes]
+            data_node_index = self._index_by_id.get(data)
+            if data_node_index is not None:
+                byte_costs[data_node_index] = fixed_costs[data_node_index] = 0
             links = self._link_cost_cache[policy, data] = byte_costs, fixed_costs
         return links
 
@@ -353,9 +358,11 @@ class _PlacementPlan:
         if curves is None:
             curves = self._curve_cache[demand] = _EnergyCurves([], [], [])
             for node in self._nodes:
-                square, slope, _ = node.curve
-                saving_per_unit = 2 * square * _COST_SCALE * UNIT // node.speed
-                base_energy = (square * demand + slope * UNIT) * _COST_SCALE * UNIT // node.speed
+                quadratic_coeff, slope, _ = node.curve
+                saving_per_unit = 2 * quadratic_coeff * _COST_SCALE * UNIT // node.speed
+                base_energy = (
+                    (quadratic_coeff * demand + slope * UNIT) * _COST_SCALE * UNIT // node.speed
+                )
                 curves.intercept.append(saving_per_unit * node.capacity + base_energy)
                 curves.saving_per_unit.append(saving_per_unit)
                 overload_cost = saving_per_unit * (node.capacity - demand) + base_energy

@@ -108,16 +108,16 @@ def _validate_and_sort(load: int, nodes: Iterable[Node]) -> list[Node]:
 
 
 def _node_energy(node: Node, share: int) -> int:
-    square, slope, idle = node.curve
-    return (square * share + slope * UNIT) * share + idle * UNIT * UNIT
+    quadratic_coeff, slope, idle = node.curve
+    return (quadratic_coeff * share + slope * UNIT) * share + idle * UNIT * UNIT
 
 
 def _make_split(
     nodes: Sequence[Node], shares: Sequence[int], *, idle_is_free: bool, exact: bool = True
 ) -> Split:
     energy = _total_energy(nodes, shares, idle_is_free=idle_is_free)
-    by_id = {node.id: share for node, share in zip(nodes, shares, strict=True)}
-    return Split(by_id, -(-energy // (UNIT * UNIT)), exact)
+    share_by_node_id = {node.id: share for node, share in zip(nodes, shares, strict=True)}
+    return Split(share_by_node_id, -(-energy // (UNIT * UNIT)), exact)
 
 
 def _total_energy(nodes: Sequence[Node], shares: Sequence[int], *, idle_is_free: bool) -> int:
@@ -132,7 +132,7 @@ def _total_energy(nodes: Sequence[Node], shares: Sequence[int], *, idle_is_free:
 class _MarginalCost:
     """A node's marginal cost: the k-th micro-unit of load costs square·(2k - 1) + base."""
 
-    square: int
+    quadratic_coeff: int
     base: int
     capacity: int
 
@@ -142,16 +142,16 @@ class _MarginalCost:
 
     def count(self, level: int) -> int:
         """Return how many micro-units cost at most ``level``."""
-        if level < self.base + self.square:
+        if level < self.base + self.quadratic_coeff:
             return 0
-        if self.square == 0:
+        if self.quadratic_coeff == 0:
             return self.capacity
-        return min(self.capacity, ((level - self.base) // self.square + 1) // 2)
+        return min(self.capacity, ((level - self.base) // self.quadratic_coeff + 1) // 2)
 
     @property
     def max_cost(self) -> int:
         """The marginal cost at full capacity."""
-        return self.square * (2 * self.capacity - 1) + self.base
+        return self.quadratic_coeff * (2 * self.capacity - 1) + self.base
 
 
 def _allocate_load(load: int, marginal_costs: Sequence[_MarginalCost]) -> list[int] | None:
@@ -194,7 +194,7 @@ class _EnergySplitSolver:
         self._marginal_costs = [_MarginalCost.from_node(node) for node in self._nodes]
         self._relaxed_costs = [
             _MarginalCost(
-                marginal_cost.square,
+                marginal_cost.quadratic_coeff,
                 marginal_cost.base + node.curve.idle * UNIT * UNIT // node.capacity,
                 marginal_cost.capacity,
             )
@@ -224,9 +224,12 @@ class _EnergySplitSolver:
         shares = {
             node.id: share for node, share in zip(self._nodes, self._best_solution[1], strict=True)
         }
-        by_id = sorted(self._nodes, key=lambda node: node.id)
+        share_by_node_id = sorted(self._nodes, key=lambda node: node.id)
         return _make_split(
-            by_id, [shares[node.id] for node in by_id], idle_is_free=True, exact=self._is_optimal
+            share_by_node_id,
+            [shares[node.id] for node in share_by_node_id],
+            idle_is_free=True,
+            exact=self._is_optimal,
         )
 
     def _equals_previous_node(self, index: int) -> bool:
@@ -261,5 +264,5 @@ class _EnergySplitSolver:
                 bound += _node_energy(node, share) if power_states[index] else 0
             else:
                 marginal_cost = self._relaxed_costs[index]
-                bound += (marginal_cost.square * share + marginal_cost.base) * share
+                bound += (marginal_cost.quadratic_coeff * share + marginal_cost.base) * share
         return bound if bound < self._best_solution[0] else None

@@ -20,7 +20,12 @@ from statemachines.recipes.fenced import LeasedKey
 from statemachines.recipes.key_layout import recipe_prefix
 from statemachines.recipes.lease_holder import LeasedResource, LeaseLostOutcomeUnknown
 from statemachines.recipes.protocols import RecipeClient
-from statemachines.recipes.wait_queue import join_queue, list_keys, read_position, wait_for_change
+from statemachines.recipes.wait_queue import (
+    join_queue,
+    list_keys,
+    read_queue_position,
+    wait_for_change,
+)
 
 _RELEASE_MARKER = b"met"
 """The value that releases a waiter.
@@ -95,7 +100,7 @@ class Barrier(LeasedResource):
         # The last caller of a group has all the others ahead of it, so a caller with fewer can
         # leave the work to a later one.
         while (
-            predecessor_count := (await read_position(store, waiter)).ahead or 0
+            predecessor_count := (await read_queue_position(store, waiter)).ahead or 0
         ) >= self._size - 1:
             waiters = []
             if predecessor_count >= _FIFO_GROUP_COUNT * self._size:

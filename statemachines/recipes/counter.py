@@ -46,7 +46,7 @@ class Counter:
         try:
             _, response = await self._client.execute(self._machine, add_command(self._key, number))
         except CommandFailed as failure:
-            if str(failure) == fmt.UNKNOWN_COMMAND:
+            if str(failure) == fmt.UNKNOWN_COMMAND_ERROR:
                 raise CommandFailed(
                     "this cluster does not support counters yet: upgrade all its nodes, then run"
                     " `paxos upgrade`"

@@ -65,7 +65,7 @@ class DeadlineClient:
         return result.slot, result.data
 
     async def execute_or_undo(self, machine: str, command: bytes, undo: Undo) -> tuple[int, bytes]:
-        """Submit a command that is undone on cancellation; see ``UndoingClient``."""
+        """Submit a command that is undone on cancellation; see ``UndoCapableClient``."""
         if not hasattr(type(self._client), "execute_or_undo"):  # as in ``Calls.execute_or_undo``
             return await self.execute(machine, command)
         with self._request_timeout() as timeout:

@@ -112,7 +112,7 @@ class RecipeClient(MachineClient, Protocol):
     async def execute_or_undo(
         self, machine: str, command: bytes, undo: Undo, *, timeout: float | None = None
     ) -> tuple[int, bytes]:
-        """Like ``UndoingClient.execute_or_undo``, with a timeout in seconds."""
+        """Like ``UndoCapableClient.execute_or_undo``, with a timeout in seconds."""
 
     async def read(
         self,

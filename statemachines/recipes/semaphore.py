@@ -12,7 +12,7 @@ from statemachines.recipes.key_layout import recipe_prefix
 from statemachines.recipes.protocols import RecipeClient
 from statemachines.recipes.wait_queue import (
     join_queue,
-    read_position,
+    read_queue_position,
     wait_for_change,
     wait_for_deletion,
 )
@@ -78,7 +78,7 @@ class Semaphore(FencedResource):
 
         The permit stays free, because every later waiter counts this one.
         """
-        status = await read_position(store, waiter, self._holders_prefix)
+        status = await read_queue_position(store, waiter, self._holders_prefix)
         if status.holders + (status.ahead or 0) < self._permits:
             return True
         if wait and status.predecessor is None:

@@ -11,9 +11,9 @@ from __future__ import annotations
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.errors import LeaseLost
 from statemachines.edge_config.client import EdgeConfigClient, KeySummary, RevisionCompacted
-from statemachines.edge_config.format import BYTES, UNKNOWN_QUERY
+from statemachines.edge_config.format import BYTES, UNKNOWN_QUERY_ERROR
 from statemachines.edge_config.lease_requests import Position
-from statemachines.edge_config.wait_queues import SHARED_PREFIX, parse_queue_key
+from statemachines.edge_config.wait_queues import SHARED_WAITER_PREFIX, parse_queue_key
 from statemachines.recipes.fenced import LeasedKey
 
 
@@ -27,7 +27,7 @@ async def join_queue(
     shared: bool = False,
 ) -> LeasedKey:
     """Join the end of the queue. The key contains the lease ID, so it is unique."""
-    key = f"{prefix}{SHARED_PREFIX if shared else ''}{lease}"
+    key = f"{prefix}{SHARED_WAITER_PREFIX if shared else ''}{lease}"
     return LeasedKey(key, (await store.put(key, value, content_type, lease=lease)).revision)
 
 
@@ -37,11 +37,11 @@ async def wait_for_turn(store: EdgeConfigClient, waiter: LeasedKey) -> None:
     Raises:
         LeaseLost: The waiter's key was deleted.
     """
-    while (status := await read_position(store, waiter)).predecessor is not None:
+    while (status := await read_queue_position(store, waiter)).predecessor is not None:
         await wait_for_deletion(store, status.predecessor, status.revision)
 
 
-async def read_position(
+async def read_queue_position(
     store: EdgeConfigClient, waiter: LeasedKey, holders: str | None = None
 ) -> Position:
     """Locate ``waiter`` in its queue, and count the keys below ``holders`` at the same revision.
@@ -52,7 +52,7 @@ async def read_position(
     try:
         status = await store.position(waiter.key, holders)
     except CommandFailed as failure:
-        if str(failure) != UNKNOWN_QUERY:
+        if str(failure) != UNKNOWN_QUERY_ERROR:
             raise
         status = await _position_by_listing(store, waiter, holders)
     if status.ahead is None:

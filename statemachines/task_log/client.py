@@ -20,7 +20,7 @@ from statemachines.common.requests import MachineCaller
 from statemachines.task_log import requests, responses
 from statemachines.task_log.format import (
     DEFAULT_LIMITS,
-    UNKNOWN_COMMAND,
+    UNKNOWN_COMMAND_ERROR,
     Backlog,
     NodeChange,
     NodeSpec,
@@ -102,12 +102,12 @@ class TaskLogClient:
         try:
             slot, data = await self._caller.execute(command)
         except CommandFailed as failure:
-            needs_dates = str(failure) == requests.refusal_of_durations(specs, self.limits)
-            if self._now_us is None or not needs_dates:
+            needs_absolute_times = str(failure) == requests.refusal_of_durations(specs, self.limits)
+            if self._now_us is None or not needs_absolute_times:
                 raise
-            dated_specs = requests.with_dates(specs, self._now_us())
+            absolute_time_specs = requests.with_dates(specs, self._now_us())
             slot, data = await self._caller.execute(
-                requests.submit_command(dated_specs, self.limits)
+                requests.submit_command(absolute_time_specs, self.limits)
             )
         return responses.decode_submit(data, slot)
 
@@ -166,7 +166,7 @@ class TaskLogClient:
         try:
             return await self._caller.execute(command)
         except CommandFailed as failure:
-            if str(failure) != UNKNOWN_COMMAND:
+            if str(failure) != UNKNOWN_COMMAND_ERROR:
                 raise
             raise SchedulerUnavailable(
                 f"{feature} needs feature level 8: upgrade all members, then run `paxos upgrade`"
@@ -266,7 +266,7 @@ class TaskLogClient:
         try:
             slot, data = await self._caller.execute(command)
         except CommandFailed as error:
-            if str(error) != UNKNOWN_COMMAND:
+            if str(error) != UNKNOWN_COMMAND_ERROR:
                 raise
             return await self.fail(task_id, token, reason)
         return responses.decode_fail(data, slot)

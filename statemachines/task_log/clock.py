@@ -5,9 +5,9 @@ early or late. The same holds for a start time or deadline that is given relativ
 submission. A start time or deadline that is given as a date is measured in calendar time. It takes
 effect with the first command whose calendar time is at or after that date.
 
-A task's past timestamps are stored as elapsed time too. ``TaskClock.to_calendar`` converts them to
-calendar time for clients, using a short history of calendar jumps. A jump is a change in the offset
-between the two clocks, for example after the wall clocks are corrected.
+A task's past timestamps are stored as elapsed time too. ``TaskClock.with_calendar_times`` converts
+them to calendar time for clients, using a short history of calendar jumps. A jump is a change in
+the offset between the two clocks, for example after the wall clocks are corrected.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from statemachines.task_log.format import (
     clamp_estimate,
 )
 
-JUMPS_MAX = 1000
+CLOCK_JUMPS_MAX = 1000
 """The number of calendar jumps to retain. Older times are converted with the oldest offset."""
 
 
@@ -91,13 +91,13 @@ class TaskClock:
         if since == self.now:
             del self.offset_history[-1]
         self.offset_history.append((self.now, self.offset))
-        if len(self.offset_history) > JUMPS_MAX:
+        if len(self.offset_history) > CLOCK_JUMPS_MAX:
             del self.offset_history[0]
         self.offset_history[0] = (0, self.offset_history[0][1])
 
     # --- deadlines and start times ----------------------------------------------------------------
 
-    def is_late(self, task: Task) -> bool:
+    def is_past_deadline(self, task: Task) -> bool:
         """Return whether a task's deadline has passed, regardless of its state."""
         deadline = task.spec.deadline
         if deadline < 0:
@@ -126,25 +126,25 @@ class TaskClock:
             time + self.offset_history[bisect_right(self.offset_history, (time, COUNT_MAX)) - 1][1]
         )
 
-    def resolve_date(self, timestamp: int, submitted: int) -> int:
+    def resolve_date(self, timestamp: int, submitted_at: int) -> int:
         """Convert a ``not_before`` or ``deadline`` to a date. 0 stays 0."""
         return (
             timestamp
             if timestamp >= 0
-            else clamp_estimate(self.to_calendar_time(submitted) - timestamp)
+            else clamp_estimate(self.to_calendar_time(submitted_at) - timestamp)
         )
 
     def spec(self, task: Task) -> TaskSpec:
         """Return a task's spec with its durations converted to dates."""
-        spec, submitted = task.spec, task.submitted
+        spec, submitted_at = task.spec, task.submitted
         if spec.not_before >= 0 and spec.deadline >= 0:
             return spec
         return spec._replace(
-            not_before=self.resolve_date(spec.not_before, submitted),
-            deadline=self.resolve_date(spec.deadline, submitted),
+            not_before=self.resolve_date(spec.not_before, submitted_at),
+            deadline=self.resolve_date(spec.deadline, submitted_at),
         )
 
-    def to_calendar(self, task: Task) -> Task:
+    def with_calendar_times(self, task: Task) -> Task:
         """Return a task as clients see it, with all times converted to calendar time."""
         if not self.has_calendar:
             return task

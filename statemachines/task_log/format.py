@@ -102,7 +102,7 @@ WATCH: Final = 37
 BACKLOG: Final = 38
 LIST_SCHEDULES: Final = 39
 
-UNKNOWN_COMMAND: Final = "malformed: unknown command"
+UNKNOWN_COMMAND_ERROR: Final = "malformed: unknown command"
 """The error for a command kind that is unknown, or not enabled at the current feature level."""
 
 BLOCKED: Final = 1
@@ -123,10 +123,10 @@ STATE_NAMES: Final = {
 }
 """Task states. DONE and above are finished. Only ``RETRY`` restarts a DEAD or CANCELLED task."""
 
-ANY: Final = 0
+ANY_NODE_KIND: Final = 0
 CLOUD: Final = 1
 EDGE: Final = 2
-NODE_KINDS: Final = {ANY: "any", CLOUD: "cloud", EDGE: "edge"}
+NODE_KINDS: Final = {ANY_NODE_KIND: "any", CLOUD: "cloud", EDGE: "edge"}
 """The node kinds that a task can require. A node itself is CLOUD or EDGE."""
 
 BALANCED: Final = 0

@@ -264,7 +264,7 @@ class TaskLog:
             and self._store.state_bytes >= quota.state_bytes
             and self._transitions.enforces_quota
         ):
-            raise quota.exceeded_error()
+            raise quota.quota_exceeded_error()
         eligible_nodes: dict[str, placement.Node] = {}
         for spec in new.values():
             self._check_new_task(spec, new)
@@ -279,7 +279,7 @@ class TaskLog:
             created.append((spec.id, task.created))
         return FORMAT, self._store.revision, created
 
-    def _check_new_task(self, spec: TaskSpec, new: dict[str, TaskSpec]) -> None:
+    def _check_new_task(self, spec: TaskSpec, new_specs: dict[str, TaskSpec]) -> None:
         """Reject a task that can never complete."""
         if 0 < spec.deadline <= self._clock.calendar_now:
             raise CommandFailed(f"the deadline of task {spec.id} is in the past")
@@ -292,7 +292,7 @@ class TaskLog:
             raise validation.deadline_before_start_error(spec)
         for name in spec.depends_on:
             other = self._store.find(name)
-            if other is None and name not in new:
+            if other is None and name not in new_specs:
                 raise CommandFailed(f"task {spec.id} depends on {name}, which does not exist")
             if other is not None and other.state in (DEAD, CANCELLED):
                 state = STATE_NAMES[other.state]
@@ -301,7 +301,7 @@ class TaskLog:
     def _check_feasible(self, spec: TaskSpec, eligible_nodes: dict[str, placement.Node]) -> None:
         """Reject a task that no known node could run; see ``NodeTable.has_eligible_node``."""
         if not self._nodes.has_eligible_node(spec, eligible_nodes):
-            reason = placement.impossible(self._nodes.job(spec), self._nodes.views)
+            reason = placement.impossible(self._nodes.job(spec), self._nodes.placement_views)
             if reason:
                 if self._redacts_node_names:
                     reason = "no node could run it: check its labels, demand and node kind"
@@ -318,7 +318,7 @@ class TaskLog:
     def _cancel(self, fields: Fields) -> Fields:
         expect_fields(fields, 3)
         task = self._require_task(fields[2])
-        if task.state in (DONE, DEAD) or self._transitions.is_late(task):
+        if task.state in (DONE, DEAD) or self._transitions.is_past_deadline(task):
             state = STATE_NAMES[DONE if task.state == DONE else DEAD]
             raise CommandFailed(f"task {task.spec.id} is {state}")
         if task.state != CANCELLED:
@@ -329,7 +329,7 @@ class TaskLog:
         expect_fields(fields, 3)
         task = self._require_task(fields[2])
         spec = task.spec
-        if self._clock.is_late(task) and task.state != DONE:
+        if self._clock.is_past_deadline(task) and task.state != DONE:
             raise CommandFailed(f"the deadline of task {spec.id} is in the past")
         if task.state not in (DEAD, CANCELLED):
             raise CommandFailed(
@@ -421,17 +421,17 @@ class TaskLog:
         validation.check_lease(lease, self._limits)
         self._check_registration(name, registration)
         until = self._clock.now + lease
-        held_flags = []
+        extension_results = []
         for task_id, token in claims:
             task = self._store.find(task_id)
             if task is not None:
                 task = self._transitions.apply_timers(task)
                 if task.state == CLAIMED and task.token == token and task.node == name:
                     self._transitions.extend(task, until)
-                    held_flags.append(True)
+                    extension_results.append(True)
                     continue
-            held_flags.append(False)
-        return FORMAT, self._store.revision, until, held_flags
+            extension_results.append(False)
+        return FORMAT, self._store.revision, until, extension_results
 
     def _set_progress(self, fields: Fields) -> Fields:
         expect_fields(fields, 5)
@@ -595,17 +595,17 @@ class TaskLog:
         limit = min(limit, max(1, limits.evaluations_max // max(1, len(self._nodes))))
         tasks: list[Task] = []
         scan_budget = 2 * limits.replan_tasks_max  # limits how many unplaced tasks are skipped
-        next_after: int | None = None
+        next_cursor: int | None = None
         for task in store.scan(READY, "", "", after):
             if len(tasks) == limit or scan_budget == 0:
-                next_after = after
+                next_cursor = after
                 break
             scan_budget -= 1
             after = task.created
             if task.registration:
                 tasks.append(task)
         moved_count = self._transitions.replan(tasks)
-        return FORMAT, store.revision, len(tasks), moved_count, next_after
+        return FORMAT, store.revision, len(tasks), moved_count, next_cursor
 
     def _tick(self, fields: Fields) -> Fields:
         expect_fields(fields, 2)

@@ -30,7 +30,7 @@ _JOB_CACHE_SIZE = 4096
 """The size of the cache of ``placement.Job`` objects, which cost more to build than to look up."""
 
 _NODE_KIND_NAMES: dict[int, placement.Kind] = {
-    fmt.ANY: "any",
+    fmt.ANY_NODE_KIND: "any",
     fmt.CLOUD: "cloud",
     fmt.EDGE: "edge",
 }
@@ -104,7 +104,7 @@ class NodeTable:
     """All known nodes and their seats.
 
     Attributes:
-        views: The placement view of each known node, by name. Read-only.
+        placement_views: The placement view of each known node, by name. Read-only.
         reassignment_queue: The registrations with tasks to reassign: non-empty void seats, and
             drained seats with queued tasks.
         timers: The expiry of each live registration, as (time, name).
@@ -114,7 +114,7 @@ class NodeTable:
         self._records: dict[str, NodeRecord] = {}
         self._workers: dict[int, WorkerState] = {}
         self._jobs: dict[tuple[object, ...], placement.Job] = {}  # a cache
-        self.views: dict[str, placement.Node] = {}
+        self.placement_views: dict[str, placement.Node] = {}
         self._nodes_by_label: dict[tuple[str, str], dict[str, placement.Node]] = {}
         self.reassignment_queue: KeyIndex[int] = KeyIndex()
         self.timers: KeyIndex[tuple[int, str]] = KeyIndex()
@@ -151,20 +151,20 @@ class NodeTable:
         name = record.spec.name
         previous = self._records.get(name)
         if previous is not None:
-            self._schedulable_count -= not self.views[name].closed
+            self._schedulable_count -= not self.placement_views[name].closed
         self._records[name] = record
-        has_ended = previous is not None and (
+        registration_ended = previous is not None and (
             record.registration != previous.registration or record.state == fmt.EXPIRED
         )
         if previous is not None and previous.state == fmt.LIVE:
             self.timers.remove((previous.until, name))
-            if has_ended:
+            if registration_ended:
                 self._deregister_worker(previous.registration)
         view = self._placement_view(record, previous)
-        if view is not self.views.get(name):
+        if view is not self.placement_views.get(name):
             if previous is not None:
                 self._unindex_labels(previous.spec)
-            self.views[name] = view
+            self.placement_views[name] = view
             for label in record.spec.labels:
                 self._nodes_by_label.setdefault(label, {})[name] = view
         self._schedulable_count += not view.closed
@@ -178,7 +178,7 @@ class NodeTable:
     def remove(self, name: str) -> None:
         """Remove a lapsed node."""
         self._unindex_labels(self._records[name].spec)
-        del self._records[name], self.views[name]
+        del self._records[name], self.placement_views[name]
 
     def _unindex_labels(self, spec: NodeSpec) -> None:
         for label in spec.labels:
@@ -197,7 +197,7 @@ class NodeTable:
         job = self.job(spec)
         if any(not placement.obstacle(job, node) for node in eligible_nodes.values()):
             return True
-        nodes = self.views
+        nodes = self.placement_views
         for label in spec.labels:
             nodes = min(nodes, self._nodes_by_label.get(label, {}), key=len)
         for name, node in nodes.items():
@@ -211,12 +211,12 @@ class NodeTable:
         spec = record.spec
         same_registration = previous is not None and previous.registration == record.registration
         if same_registration and record.state == fmt.LIVE:
-            view = self.views[spec.name]
+            view = self.placement_views[spec.name]
             view.price, view.speed = spec.price, spec.speed
             view.delay, view.bandwidth = spec.delay, spec.bandwidth
             view.curve = placement.Curve(*spec.energy)
         else:
-            view = _new_view(spec)
+            view = _new_placement_view(spec)
         view.reported = record.load
         view.closed = (
             EXPIRED_REASON
@@ -328,7 +328,7 @@ def queue_key(task: Task) -> tuple[int, int]:
     return -task.spec.priority, task.created
 
 
-def _new_view(spec: NodeSpec) -> placement.Node:
+def _new_placement_view(spec: NodeSpec) -> placement.Node:
     return placement.Node(
         id=spec.name,
         kind=_NODE_KIND_NAMES[spec.kind],

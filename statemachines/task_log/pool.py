@@ -12,10 +12,10 @@ from collections.abc import Iterator
 from typing import TypeVar
 
 from statemachines.common.key_index import KeyIndex
-from statemachines.task_log.format import ANY, Backlog, Task, TaskSpec
+from statemachines.task_log.format import ANY_NODE_KIND, Backlog, Task, TaskSpec
 from statemachines.task_log.nodes import WorkerState, queue_key
 
-_Name = TypeVar("_Name")
+_IndexName = TypeVar("_IndexName")
 _SortKey = tuple[int, int]
 _Selector = tuple[int, tuple[tuple[str, str], ...]]  # a node kind and labels
 _ALL_KINDS = ""
@@ -83,7 +83,7 @@ class ReadyPool:
             heads = self._queue_heads.get(
                 (required_kind, tuple((name, labels.get(name, "")) for name in names))
             )
-            if heads is None or required_kind not in (ANY, node_kind):
+            if heads is None or required_kind not in (ANY_NODE_KIND, node_kind):
                 continue
             if kinds is None or 2 * len(kinds) >= len(heads):
                 yield heads[_ALL_KINDS].scan()  # skipping the other kinds is cheaper than merging
@@ -97,14 +97,16 @@ class ReadyPool:
             yield Backlog(kind, *selector, len(ready_times), next(ready_times.scan())[0])
 
 
-def _add_to_index(indexes: dict[_Name, KeyIndex[_SortKey]], name: _Name, key: _SortKey) -> None:
+def _add_to_index(
+    indexes: dict[_IndexName, KeyIndex[_SortKey]], name: _IndexName, key: _SortKey
+) -> None:
     if name not in indexes:
         indexes[name] = KeyIndex()
     indexes[name].add(key)
 
 
 def _remove_from_index(
-    indexes: dict[_Name, KeyIndex[_SortKey]], name: _Name, key: _SortKey
+    indexes: dict[_IndexName, KeyIndex[_SortKey]], name: _IndexName, key: _SortKey
 ) -> None:
     indexes[name].remove(key)
     if not indexes[name]:

@@ -89,7 +89,11 @@ class TaskQueries:
         expect_fields(fields, 3)
         validation.check_id(fields[2])
         task = self._store.find(fields[2])
-        return FORMAT, self._store.revision, None if task is None else self._clock.to_calendar(task)
+        return (
+            FORMAT,
+            self._store.revision,
+            None if task is None else self._clock.with_calendar_times(task),
+        )
 
     def _list_tasks(self, fields: Fields) -> Fields:
         expect_fields(fields, 7)
@@ -148,7 +152,7 @@ class TaskQueries:
 
     def backlog(self) -> list[fmt.Backlog]:
         """Return the groups of ready tasks, oldest first, up to the size of one response."""
-        rows = sorted(self._store.pool.backlog(), key=lambda row: row.since)
+        rows = sorted(self._store.ready_pool.backlog(), key=lambda row: row.since)
         bytes_left, results = self._limits.answer_bytes_max, []
         for row in rows[: self._limits.answer_items_max]:
             results.append(row._replace(since=row.since + self._clock.offset))
@@ -180,17 +184,17 @@ class TaskQueries:
         revision = self._store.revision
         if task.state >= DONE:
             return FORMAT, revision, self._summarize_task(task), None, (), ()
-        job, views = self._transitions.job(task), self._nodes.views
+        job, placement_views = self._transitions.job(task), self._nodes.placement_views
         record = self._nodes.record(task.node)
         if record is not None and record.registration == task.registration:
             # Exclude the task's own load from its node.
-            view = replace(views[task.node])
+            view = replace(placement_views[task.node])
             view.release(job)
-            views = {**views, task.node: view}
+            placement_views = {**placement_views, task.node: view}
         if self._transitions.late_binding:
-            explanation = self._transitions.scheduler.explain(task, job, views)
+            explanation = self._transitions.scheduler.explain(task, job, placement_views)
         else:
-            explanation = placement.explain(job, views, self._clock.calendar_now)
+            explanation = placement.explain(job, placement_views, self._clock.calendar_now)
         candidates = [
             (
                 each.id,
@@ -211,23 +215,23 @@ class TaskQueries:
 
     def _summarize_task(self, task: Task) -> Task:
         """Return a task with its payload and result replaced by their lengths."""
-        calendar_task = self._clock.to_calendar(task)
+        calendar_task = self._clock.with_calendar_times(task)
         spec: Any = calendar_task.spec._replace(payload=len(task.spec.payload))  # type: ignore[arg-type]
         result: Any = None if task.result is None else len(task.result)
         return calendar_task._replace(spec=spec, result=result)
 
     # --- watches ----------------------------------------------------------------------------------
 
-    def match_changes(self) -> None:
+    def match_changes_to_watches(self) -> None:
         """Match new changes against pending watches."""
         self._watches.advance(self._changed_keys, self._store.revision)
 
     def before_compaction(self) -> None:
         """Retain the changes that are about to be compacted and that a watch here has not read."""
-        self.match_changes()
+        self.match_changes_to_watches()
         store, readers, keep_changes = self._store, self._reader_history, self._limits.keep_changes
-        if self._clock.now >= readers.period_end:
-            readers.end_period(self._clock.now)
+        if self._clock.now >= readers.period_end_us:
+            readers.end_pin_period(self._clock.now)
         if not readers.pins:
             return
         for revision in range(store.oldest + 1, store.revision - keep_changes + 1):
@@ -244,7 +248,7 @@ class TaskQueries:
 
     def stirred_queries(self) -> Collection[bytes] | None:
         """Return the watches that may have a new event; see ``ReportsChangedQueries``."""
-        self.match_changes()
+        self.match_changes_to_watches()
         return self._watches.take_dirty_queries(self._limits.keep_changes // 4)
 
     def _changed_keys(self, revision: int) -> list[str]:
@@ -258,7 +262,7 @@ class TaskQueries:
 
     def watch(self, query: bytes) -> Fields | None:
         """Return the response fields for a watch, or None if it must keep waiting."""
-        self.match_changes()
+        self.match_changes_to_watches()
         store = self._store
         pending = self._watches.find(query)
         if pending is not None and not pending.matched_at:

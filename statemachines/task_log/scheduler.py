@@ -50,7 +50,7 @@ class Scheduler:
         record = self._nodes.record(worker.view.id)
         assert record is not None
         skipped_count = 0
-        heads = self._store.pool.heads(record.spec.kind, worker)
+        heads = self._store.ready_pool.heads(record.spec.kind, worker)
         for _, create_revision in merge(worker.reservations.scan(), *heads):
             task = self._store.get_by_revision(create_revision)
             spec = task.spec
@@ -153,19 +153,21 @@ class Scheduler:
 
     def _estimate_cost(self, job: Job, view: placement.Node) -> Candidate:
         return placement.candidate(
-            job, view, self._nodes.views.get(job.data), self._clock.calendar_now
+            job, view, self._nodes.placement_views.get(job.data), self._clock.calendar_now
         )
 
     def explain(
-        self, task: Task, job: Job, views: Mapping[str, placement.Node]
+        self, task: Task, job: Job, placement_views: Mapping[str, placement.Node]
     ) -> placement.Explanation:
-        """Return what ``choose_node`` would decide, and why. ``views`` excludes the task's load."""
-        views = dict(views)
+        """Return what ``choose_node`` would decide, and why. The views exclude the task's load."""
+        placement_views = dict(placement_views)
         for worker in self._nodes.available_workers():
             name = worker.view.id
-            views[name] = replace(views[name], closed=self._rejection_reason(worker, task))
+            placement_views[name] = replace(
+                placement_views[name], closed=self._rejection_reason(worker, task)
+            )
         explanation, chosen = (
-            placement.explain(job, views, self._clock.calendar_now),
+            placement.explain(job, placement_views, self._clock.calendar_now),
             self.choose_node(task, job),
         )
         return replace(explanation, chosen=None if chosen is None else chosen.id)
@@ -177,15 +179,15 @@ class Scheduler:
         if worker.is_stalled:
             return "its worker is not claiming tasks"
         if (preceding_task := self._find_preceding_task(worker, task)) is not None:
-            qualifier = (
+            precedence_phrase = (
                 "an earlier"
                 if preceding_task.spec.priority == task.spec.priority
                 else "a more urgent"
             )
-            return f"it keeps its free capacity for {qualifier} task"
+            return f"it keeps its free capacity for {precedence_phrase} task"
         own_demand = task.spec.demand if task.registration == worker.registration else 0
         is_busy = worker.view.placed - own_demand + task.spec.demand > worker.view.capacity
-        if is_busy and any(map(self._has_overrun, worker.claims.scan())):
+        if is_busy and any(map(self._has_exceeded_estimate, worker.claims.scan())):
             return "it is busy with a task that has exceeded its estimate"
         return ""
 
@@ -194,7 +196,7 @@ class Scheduler:
         first = self.next_task(worker)
         return first if first and not first.until and queue_key(first) < queue_key(task) else None
 
-    def _has_overrun(self, create_revision: int) -> bool:
+    def _has_exceeded_estimate(self, create_revision: int) -> bool:
         task = self._store.get_by_revision(create_revision)
         started_at, _, delay, compute, *_ = task.why
         # A progress report resets ``changed``, and the calendar can jump back, so consult both.

@@ -50,7 +50,7 @@ class TaskStore:
         timers: Task timers in elapsed time, as (time, created).
         calendar_timers: Task timers in calendar time, as (date, created).
         unplaced_tasks: The READY tasks that are not placed on a node, by ``queue_key``.
-        pool: The READY tasks, by their requirements.
+        ready_pool: The READY tasks, by their requirements.
         unblock_queue: The finished tasks that still have BLOCKED dependents, as
             (revision, created).
         deletable_tasks: The finished tasks that no unfinished task depends on, as (revision,
@@ -68,7 +68,7 @@ class TaskStore:
         self, nodes: NodeTable, keep_changes: int, keep_finished: int, quota: Quota
     ) -> None:
         self._nodes = nodes
-        self._keep_changes = keep_changes
+        self._retained_changes_max = keep_changes
         self.keep_finished = keep_finished
         self.keep_age = 0
         self.quota = self.default_quota = quota
@@ -93,10 +93,12 @@ class TaskStore:
         self.timers: KeyIndex[tuple[int, int]] = KeyIndex()
         self.calendar_timers: KeyIndex[tuple[int, int]] = KeyIndex()
         self.unplaced_tasks: KeyIndex[tuple[int, int]] = KeyIndex()
-        self.pool = ReadyPool()
+        self.ready_pool = ReadyPool()
         self.unblock_queue: KeyIndex[tuple[int, int]] = KeyIndex()
         self.deletable_tasks: KeyIndex[tuple[int, int]] = KeyIndex()
-        self._captures: list[weakref.ref[TaskStoreCapture]] = []  # captures that may still be read
+        self._snapshot_captures: list[
+            weakref.ref[TaskStoreCapture]
+        ] = []  # captures that may still be read
 
     def __len__(self) -> int:
         return len(self._tasks)
@@ -156,11 +158,11 @@ class TaskStore:
     @property
     def needs_compaction(self) -> bool:
         """Whether more than ``keep_changes`` changes are retained."""
-        return self.revision - self.oldest > self._keep_changes
+        return self.revision - self.oldest > self._retained_changes_max
 
     def compact_changes(self) -> None:
         """Discard the oldest changes, down to ``keep_changes``."""
-        oldest = self.revision - self._keep_changes
+        oldest = self.revision - self._retained_changes_max
         for revision in range(self.oldest + 1, oldest + 1):
             del self.changes[revision]
         self.oldest = max(self.oldest, oldest)
@@ -188,7 +190,7 @@ class TaskStore:
     def replace(self, old: Task, new: Task) -> None:
         """Replace ``old``, the current version of a task, with ``new``."""
         created = old.created
-        if self._captures:
+        if self._snapshot_captures:
             self._save_for_captures(old)
         self._unindex_task(old)
         self._tasks[created] = new
@@ -216,7 +218,7 @@ class TaskStore:
     def remove(self, task: Task) -> None:
         """Remove a task that is ``deletable_tasks``."""
         created = task.created
-        if self._captures:
+        if self._snapshot_captures:
             self._save_for_captures(task)
         self._unindex_task(task)
         del self._tasks[created], self._create_revisions[task.spec.id]
@@ -240,7 +242,7 @@ class TaskStore:
         elif state == fmt.READY:
             self.unplaced_tasks.add(queue_key(task))
         if state == fmt.READY:
-            self.pool.add(task)
+            self.ready_pool.add(task)
         if state < fmt.DONE:
             self.state_bytes += task_bytes(task)
         else:
@@ -262,7 +264,7 @@ class TaskStore:
         elif state == fmt.READY:
             self.unplaced_tasks.remove(queue_key(task))
         if state == fmt.READY:
-            self.pool.remove(task)
+            self.ready_pool.remove(task)
         if state < fmt.DONE:
             self.state_bytes -= task_bytes(task)
         else:
@@ -324,11 +326,11 @@ class TaskStore:
     def capture(self) -> TaskStoreCapture:
         """Return a point-in-time view of all tasks and changes. Drop it to release its memory."""
         capture = TaskStoreCapture(self, self._submission_order.capture(), self.revision)
-        self._captures.append(weakref.ref(capture, self._captures.remove))
+        self._snapshot_captures.append(weakref.ref(capture, self._snapshot_captures.remove))
         return capture
 
     def _save_for_captures(self, task: Task) -> None:
-        for reference in tuple(self._captures):
+        for reference in tuple(self._snapshot_captures):
             capture = reference()
             if capture is not None:
                 capture.save_unread_task(task)
@@ -339,16 +341,18 @@ class TaskStoreCapture:
 
     Args:
         store: The live store, which supplies the tasks that have not changed since the capture.
-        blocks: The ``created`` revisions of all tasks, in order.
+        revision_blocks: The ``created`` revisions of all tasks, in order.
         revision: The store's revision at the time of the capture.
 
     Attributes:
         changes: The changes that were retained at that time.
     """
 
-    def __init__(self, store: TaskStore, blocks: Sequence[Sequence[int]], revision: int) -> None:
+    def __init__(
+        self, store: TaskStore, revision_blocks: Sequence[Sequence[int]], revision: int
+    ) -> None:
         self._store = store
-        self._blocks = blocks
+        self._revision_blocks = revision_blocks
         self._revision = revision
         self._last_read_revision = 0  # tasks have been read up to this creation revision
         self._saved_tasks: dict[int, Task] = {}  # the captured versions of unread tasks
@@ -362,12 +366,12 @@ class TaskStoreCapture:
     def tasks(self) -> Iterator[Task]:
         """Yield every task as it was at the time of the capture, in submission order."""
         saved_tasks = self._saved_tasks
-        for block in self._blocks:
+        for block in self._revision_blocks:
             for created in block:
                 task = saved_tasks.pop(created, None)
                 self._last_read_revision = created
                 yield self._store.get_by_revision(created) if task is None else task
-        self._blocks = ()
+        self._revision_blocks = ()
 
 
 def _get_or_create_index(indexes: dict[str, KeyIndex[int]], name: str) -> KeyIndex[int]:

@@ -51,7 +51,7 @@ from statemachines.task_log.scheduler import RESERVATION_TTL_US, Scheduler
 from statemachines.task_log.schedules import ScheduleTable
 from statemachines.task_log.store import TaskStore
 
-_SWEEP_START_KEY = (-fmt.COUNT_MAX, 0)
+_PLACEMENT_START_KEY = (-fmt.COUNT_MAX, 0)
 
 
 class NodeChoice(NamedTuple):
@@ -72,8 +72,8 @@ class TaskTransitions:
         limits: The task log's limits.
 
     Attributes:
-        sweep_cursor: The queue key at which to resume placing unplaced tasks, or None if none can
-            be placed. This is replicated state.
+        placement_cursor: The queue key at which to resume placing unplaced tasks, or None if none
+            can be placed. This is replicated state.
         enforces_quota: Whether the current command's feature level has quotas.
         late_binding: Whether ``scheduler`` assigns tasks. Below feature level 8, a task joins one
             node's queue as soon as it is ready. This is replicated state.
@@ -88,15 +88,15 @@ class TaskTransitions:
         self._nodes = nodes
         self._clock = clock
         self._limits = limits
-        self._steps = 0  # the follow-ups that the current command may still run
-        self._evaluations = 0  # the nodes that the current command may still evaluate
-        self.sweep_cursor: tuple[int, int] | None = None
+        self._steps_left = 0  # the follow-ups that the current command may still run
+        self._evaluations_left = 0  # the nodes that the current command may still evaluate
+        self.placement_cursor: tuple[int, int] | None = None
         self.enforces_quota = False
         self.late_binding = False
         self.scheduler = Scheduler(store, nodes, clock)
         self.schedules = ScheduleTable(store, clock)
         # Each runs one follow-up and returns True, or returns False if it has none to run.
-        self._follow_ups: tuple[Callable[[], bool], ...] = (
+        self._deferred_steps: tuple[Callable[[], bool], ...] = (
             self._reassign_next_task,
             self._update_one_dependent,
             self._place_next_task,
@@ -108,30 +108,30 @@ class TaskTransitions:
 
     def reset_budgets(self, steps: int) -> None:
         """Reset the budgets for a command that may run ``steps`` follow-ups."""
-        self._steps = steps
-        self._evaluations = self._limits.evaluations_max
+        self._steps_left = steps
+        self._evaluations_left = self._limits.evaluations_max
 
     def run_deferred_work(self) -> bool:
         """Run due timers and follow-ups within the budget. Return True if none remain."""
         self._expire_nodes()
         # Reserve a quarter of the steps for the other follow-ups, however many timers are due.
-        reserved_steps = self._steps // 4
-        while self._steps > reserved_steps:
+        reserved_steps = self._steps_left // 4
+        while self._steps_left > reserved_steps:
             first = self._next_task_timer()
             if first is None or first[0] > self._clock.now:
                 break
-            self._steps -= 1
+            self._steps_left -= 1
             task = self.apply_timers(self._store.get_by_revision(first[1]))
             if task.state == READY and 0 < task.until <= self._clock.now:
-                if self._evaluations <= 0:
+                if self._evaluations_left <= 0:
                     break
                 self._reevaluate_reservation(task)
-        for run_step in self._follow_ups:
-            while self._steps > 0 and run_step():
-                self._steps -= 1
+        for run_step in self._deferred_steps:
+            while self._steps_left > 0 and run_step():
+                self._steps_left -= 1
         due = self.next_due()
         is_due = due is not None and due <= self._clock.now
-        return not is_due and self._steps > 0 and self.sweep_cursor is None
+        return not is_due and self._steps_left > 0 and self.placement_cursor is None
 
     def _next_task_timer(self) -> tuple[int, int] | None:
         """Return the next task timer as (elapsed time, created), or None."""
@@ -149,16 +149,16 @@ class TaskTransitions:
             times.append(occurrence)
         return min(times, default=None)
 
-    def is_late(self, task: Task) -> bool:
+    def is_past_deadline(self, task: Task) -> bool:
         """Return whether a task is unfinished and past its deadline."""
-        return task.state < DONE and self._clock.is_late(task)
+        return task.state < DONE and self._clock.is_past_deadline(task)
 
     def expiry_reason(self, task: Task) -> str:
         """Return the reason why a claim is no longer valid, or "" if it is still valid.
 
         An expired claim is invalid even if its timer has not fired yet.
         """
-        if self.is_late(task):
+        if self.is_past_deadline(task):
             return "its deadline has passed"
         if task.until <= self._clock.now:
             return f"the lease of node {task.node} ran out"
@@ -173,7 +173,7 @@ class TaskTransitions:
 
     def apply_timers(self, task: Task) -> Task:
         """Apply any due transition to a task, and return the updated task."""
-        if self.is_late(task):
+        if self.is_past_deadline(task):
             return self.finish(task, DEAD, "its deadline has passed")
         if task.state == CLAIMED:
             reason = self.expiry_reason(task)
@@ -191,11 +191,11 @@ class TaskTransitions:
 
     def _expire_nodes(self) -> None:
         """End expired registrations, so that no task is placed on those nodes."""
-        while self._steps > 0:
+        while self._steps_left > 0:
             first = self._nodes.timers.first()
             if first is None or first[0] > self._clock.now:
                 return
-            self._steps -= 1
+            self._steps_left -= 1
             record = self._nodes.record(first[1])
             assert record is not None
             self.end_registration(record)
@@ -227,15 +227,15 @@ class TaskTransitions:
 
     def _place_next_task(self) -> bool:
         """Try to place the next unplaced task."""
-        if self.sweep_cursor is None:
+        if self.placement_cursor is None:
             return False
-        key = next(self._store.unplaced_tasks.scan(self.sweep_cursor), None)
+        key = next(self._store.unplaced_tasks.scan(self.placement_cursor), None)
         if key is None or self.late_binding or not self._nodes.schedulable_count:
-            self.sweep_cursor = None
+            self.placement_cursor = None
             return False
-        if self._evaluations <= 0:
+        if self._evaluations_left <= 0:
             return False
-        self.sweep_cursor = key[0], key[1] + 1
+        self.placement_cursor = key[0], key[1] + 1
         task = self._store.get_by_revision(key[1])
         choice = self._choose_node(task)
         if choice is not None:
@@ -291,7 +291,7 @@ class TaskTransitions:
     @property
     def has_claim_budget(self) -> bool:
         """Whether the current command's budget allows another call to ``claim``."""
-        return not self.late_binding or self._evaluations > 0
+        return not self.late_binding or self._evaluations_left > 0
 
     def claim(self, task: Task, worker: WorkerState, lease: int) -> Task:
         """Claim a node's next task, or reserve it for a node that its policy prefers.
@@ -303,7 +303,7 @@ class TaskTransitions:
             if task.until:
                 candidate = self.scheduler.estimate_immediate_cost(self.job(task), worker)
             else:
-                self._evaluations -= self._nodes.schedulable_count
+                self._evaluations_left -= self._nodes.schedulable_count
                 chosen = self.scheduler.choose_node(task, self.job(task), worker)
                 assert chosen is not None
                 if chosen.id != worker.view.id:
@@ -417,14 +417,16 @@ class TaskTransitions:
             )
         if self.late_binding:
             return self._store_task(old, self._try_reserve(base, excluded_node))
-        had_budget = self._evaluations > 0
+        had_evaluations_left = self._evaluations_left > 0
         choice = self._choose_node(base, excluded_node)
         if choice is not None:
             return self._store_task(old, _with_placement(base, choice))
         new = self._store_task(old, _as_unplaced(base))
-        if not had_budget and self._nodes.schedulable_count:
+        if not had_evaluations_left and self._nodes.schedulable_count:
             key = queue_key(new)
-            self.sweep_cursor = key if self.sweep_cursor is None else min(key, self.sweep_cursor)
+            self.placement_cursor = (
+                key if self.placement_cursor is None else min(key, self.placement_cursor)
+            )
         return new
 
     def _store_task(self, old: Task | None, new: Task) -> Task:
@@ -462,9 +464,9 @@ class TaskTransitions:
     def _try_reserve(self, task: Task, excluded_node: str = "") -> Task:
         """Return a task as READY, and reserved if the scheduler finds a node within the budget."""
         self._expire_nodes()
-        if self._evaluations <= 0:
+        if self._evaluations_left <= 0:
             return _as_unplaced(task)
-        self._evaluations -= self._nodes.schedulable_count
+        self._evaluations_left -= self._nodes.schedulable_count
         if not task.created:  # a new task is last in submission order
             task = task._replace(created=self._store.revision + 1)
         candidate = self.scheduler.choose_node(task, self.job(task), excluded_node=excluded_node)
@@ -517,7 +519,7 @@ class TaskTransitions:
         jobs = [self.job(task) for task in tasks]
         for task, job in zip(tasks, jobs, strict=True):
             nodes.worker(task.registration).view.release(job)
-        targets = place_many(jobs, nodes.views, self._clock.calendar_now)
+        targets = place_many(jobs, nodes.placement_views, self._clock.calendar_now)
         for task, job in zip(tasks, jobs, strict=True):
             nodes.worker(task.registration).view.take(job)
         moved_count = 0
@@ -530,7 +532,7 @@ class TaskTransitions:
     def retry_unplaced_tasks(self) -> None:
         """Retry the placement of all unplaced tasks, because a node has become available."""
         if self._store.unplaced_tasks and not self.late_binding:
-            self.sweep_cursor = _SWEEP_START_KEY
+            self.placement_cursor = _PLACEMENT_START_KEY
 
     def job(self, task: Task) -> placement.Job:
         """Return a task's placement requirements, with its deadline in calendar time."""
@@ -543,11 +545,13 @@ class TaskTransitions:
         """Choose a task's node. Return None if none fits or the evaluation budget is spent."""
         nodes = self._nodes
         self._expire_nodes()
-        if self._evaluations <= 0 or not nodes.schedulable_count:
+        if self._evaluations_left <= 0 or not nodes.schedulable_count:
             return None
-        self._evaluations -= len(nodes)
+        self._evaluations_left -= len(nodes)
         if not task.registration:
-            name = placement.place_one(self.job(task), nodes.views, self._clock.calendar_now)
+            name = placement.place_one(
+                self.job(task), nodes.placement_views, self._clock.calendar_now
+            )
             return None if name is None else self._make_node_choice(task, name)
         # Exclude the task's own load while choosing.
         view, job = nodes.worker(task.registration).view, self.job(task)
@@ -555,10 +559,10 @@ class TaskTransitions:
         name = None
         if excluded_node:
             other_nodes = {
-                name: view for name, view in nodes.views.items() if name != excluded_node
+                name: view for name, view in nodes.placement_views.items() if name != excluded_node
             }
             name = placement.place_one(job, other_nodes, self._clock.calendar_now)
-        name = name or placement.place_one(job, nodes.views, self._clock.calendar_now)
+        name = name or placement.place_one(job, nodes.placement_views, self._clock.calendar_now)
         choice = None if name is None else self._make_node_choice(task, name)
         view.take(job)
         return choice
@@ -566,8 +570,14 @@ class TaskTransitions:
     def _make_node_choice(self, task: Task, name: str) -> NodeChoice:
         record = self._nodes.record(name)
         assert record is not None
-        views, job, now = self._nodes.views, self.job(task), self._clock.calendar_now
-        candidate = placement.candidate(job, views[name], views.get(job.data), now)
+        placement_views, job, now = (
+            self._nodes.placement_views,
+            self.job(task),
+            self._clock.calendar_now,
+        )
+        candidate = placement.candidate(
+            job, placement_views[name], placement_views.get(job.data), now
+        )
         return NodeChoice(name, record.registration, self._estimate_fields(candidate))
 
     def _estimate_fields(self, candidate: placement.Candidate) -> Fields:

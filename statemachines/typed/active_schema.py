@@ -34,7 +34,7 @@ _NEW_CLASSES_HINT = (
     " previous=the_old_machine, migrate=function). To rename a field, keep its wire name with"
     " typed.field(name=...)"
 )
-_SAME_FIELDS_HINT = (
+_RESTORE_FIELDS_HINT = (
     "Restore it, and add a new field or command instead. To rename a field, keep its wire name with"
     " typed.field(name=...)"
 )
@@ -51,27 +51,27 @@ def find_incompatibility(active: SchemaDescription, local: SchemaDescription, ve
     A command or field that the code lacks is no reason by itself, so that a deployment can be
     rolled back. The node stops only if it meets a command that uses one.
     """
-    is_exact = local["last"] == version
+    is_last_version = local["last"] == version
     next_version = version + 1
     if reason := find_conflict(active["state"], local["state"], "state"):
         return f"{reason}. {_NEW_CLASSES_HINT.format(next_version)}"
-    if is_exact and (reason := find_difference(active["state"], local["state"], "state")):
+    if is_last_version and (reason := find_difference(active["state"], local["state"], "state")):
         return f"{reason}. {_NEW_VERSION_HINT.format(next_version)}"
     if reason := find_reordering(active["state"], local["state"], "state"):
         return f"{reason}. Restore the order"
-    if active["timers"] != local["timers"] and (is_exact or active["timers"]):
+    if active["timers"] != local["timers"] and (is_last_version or active["timers"]):
         reason = f"the state's timers were {'removed' if active['timers'] else 'added'}"
         hint = _NEW_CLASSES_HINT if active["timers"] else _NEW_VERSION_HINT
         return f"{reason}. {hint.format(next_version)}"
     was_transactional = "transactional" in active
-    if was_transactional != ("transactional" in local) and (is_exact or was_transactional):
+    if was_transactional != ("transactional" in local) and (is_last_version or was_transactional):
         reason = f"the base class typed.State was {'removed' if was_transactional else 'added'}"
         hint = _NEW_CLASSES_HINT if was_transactional else _NEW_VERSION_HINT
         return f"{reason}. {hint.format(next_version)}"
     for name, command in active["commands"].items():
         if name in local["commands"]:
             reason = _find_command_change(
-                name, command, local["commands"][name], is_exact, next_version
+                name, command, local["commands"][name], is_last_version, next_version
             )
             if reason:
                 return reason
@@ -82,19 +82,19 @@ def _find_command_change(
     name: str,
     active: SchemaDescription,
     local: SchemaDescription,
-    is_exact: bool,
+    is_last_version: bool,
     next_version: int,
 ) -> str:
     if reason := find_conflict(active["fields"], local["fields"], name, allow_removals=True):
-        return f"{reason}. {_SAME_FIELDS_HINT}"
+        return f"{reason}. {_RESTORE_FIELDS_HINT}"
     path = f"{name}'s result"
     if reason := find_conflict(active["result"], local["result"], path):
         return f"{reason}. {_NEW_CLASSES_HINT.format(next_version)}"
-    if is_exact and (reason := find_difference(active["result"], local["result"], path)):
+    if is_last_version and (reason := find_difference(active["result"], local["result"], path)):
         return f"{reason}. {_NEW_VERSION_HINT.format(next_version)}"
     if reason := find_reordering(active["result"], local["result"], path):
         return f"{reason}. Restore the order"
-    if active["needs"] != local["needs"] and (is_exact or active["needs"]):
+    if active["needs"] != local["needs"] and (is_last_version or active["needs"]):
         reason = f"{name}.needs was {'removed' if active['needs'] else 'added'}"
         hint = _NEW_CLASSES_HINT if active["needs"] else _NEW_VERSION_HINT
         return f"{reason}. {hint.format(next_version)}"

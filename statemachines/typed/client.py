@@ -32,7 +32,7 @@ R = TypeVar("R")
 
 _METHOD_NAMES: dict[type, str] = {Command: "submit", Query: "read", Watch: "watch"}
 
-FALLBACK_CALL_COUNT = 20
+FALLBACK_ENCODING_CALLS = 20
 """After a cluster has refused request format 2, this many calls skip it before the next attempt."""
 
 
@@ -138,7 +138,7 @@ class _ClientBase:
                 or reason.endswith(FORMAT_2_ERROR_SUFFIX)
             ):
                 encoding = Encoding.EXPLICIT if can_send_all_fields else Encoding.COMPACT
-                self._fallback_encodings[kind] = repeat(encoding, FALLBACK_CALL_COUNT)
+                self._fallback_encodings[kind] = repeat(encoding, FALLBACK_ENCODING_CALLS)
                 return encoding
         if last_encoding is Encoding.EXPLICIT and encode(request, last_encoding) != encode(
             request, Encoding.COMPACT
@@ -148,9 +148,9 @@ class _ClientBase:
         if is_denied:
             raise failure
         name, stored_name = type(request).__name__, wire_name(type(request))
-        wire_hint = "" if stored_name == name else f" (wire name {stored_name!r})"
+        wire_name_hint = "" if stored_name == name else f" (wire name {stored_name!r})"
         raise _unknown_request_error(
-            f"state machine {self._machine!r} does not know {name}{wire_hint}"
+            f"state machine {self._machine!r} does not know {name}{wire_name_hint}"
             f"{reason.removeprefix(NOT_KNOWN)}. Nothing was applied. Either {name} is not listed in"
             " typed.Machine(...), or not every member runs code that knows it and its fields yet",
             reason,

@@ -99,7 +99,9 @@ def intersect(a: Schema, b: Schema) -> Schema | None:
     fields are sorted. It forgets the defaults of dropped fields, so for three or more schemas,
     check each pair for changed defaults with ``find_conflict``.
     """
-    intersections = (_intersect_arms(x, y) for x in union_arms(a) for y in union_arms(b))
+    intersections = (
+        _intersect_arms(arm_a, arm_b) for arm_a in union_arms(a) for arm_b in union_arms(b)
+    )
     return make_union(each for each in intersections if each is not None)
 
 
@@ -134,8 +136,10 @@ def _intersect_fields(a: dict[str, Any], b: dict[str, Any]) -> Schema | None:
         if inner is None:
             return None
         # Equal bytes can still mean different values, for example if a nested default has changed.
-        is_shared = default and _same_default(default, other) and _accepts_value(inner, default)
-        fields[name] = [inner, min(default, other) if is_shared else None]
+        has_common_default = (
+            default and _same_default(default, other) and _accepts_value(inner, default)
+        )
+        fields[name] = [inner, min(default, other) if has_common_default else None]
     return {"fields": fields}
 
 
@@ -201,7 +205,10 @@ def _matching_arms(arm: Schema, before: list[Schema], after: list[Schema]) -> li
     if kind not in ("fields", "enum"):
         return []
     added_arms = [
-        n for n in after if schema_kind(n) == kind and not any(arms_overlap(o, n) for o in before)
+        new_arm
+        for new_arm in after
+        if schema_kind(new_arm) == kind
+        and not any(arms_overlap(old_arm, new_arm) for old_arm in before)
     ]
     if all(len([each for each in arms if each != NONE_SCHEMA]) == 1 for arms in (before, after)):
         return added_arms

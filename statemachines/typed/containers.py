@@ -195,15 +195,15 @@ class StateDict(Container, MutableMapping[Any, Any]):
 
     def keys(self) -> KeysView[Any]:
         """Like ``dict.keys``."""
-        return _Keys(self)
+        return _KeysView(self)
 
     def values(self) -> ValuesView[Any]:
         """Like ``dict.values``."""
-        return _Values(self)
+        return _ValuesView(self)
 
     def items(self) -> ItemsView[Any, Any]:
         """Like ``dict.items``."""
-        return _Items(self)
+        return _ItemsView(self)
 
     fromkeys = dict.fromkeys
 
@@ -265,7 +265,7 @@ class StateDict(Container, MutableMapping[Any, Any]):
         return self._decode_all(iter(self._items.values()))
 
 
-class _Keys(KeysView[Any]):
+class _KeysView(KeysView[Any]):
     _mapping: StateDict
 
     def __iter__(self) -> Iterator[Any]:
@@ -275,7 +275,7 @@ class _Keys(KeysView[Any]):
         return reversed(self._mapping)
 
 
-class _Values(ValuesView[Any]):
+class _ValuesView(ValuesView[Any]):
     _mapping: StateDict
 
     def __iter__(self) -> Iterator[Any]:
@@ -285,7 +285,7 @@ class _Values(ValuesView[Any]):
         return map(self._mapping.__getitem__, reversed(self._mapping))
 
 
-class _Items(ItemsView[Any, Any]):
+class _ItemsView(ItemsView[Any, Any]):
     _mapping: StateDict
 
     def __iter__(self) -> Iterator[tuple[Any, Any]]:

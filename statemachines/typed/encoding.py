@@ -134,11 +134,11 @@ def _pack_time(value: time | datetime) -> bytes:
     return data
 
 
-def _unpack_time(kind: Callable[..., Any], day: tuple[int, ...], data: bytes) -> Any:
+def _unpack_time(kind: Callable[..., Any], date_fields: tuple[int, ...], data: bytes) -> Any:
     *time_fields, fold = _TIME_STRUCT.unpack_from(data)
     rest = data[_TIME_STRUCT.size :]
     zone = timezone(_UTC_OFFSET_STRUCT.unpack(rest)[0] * _MICROSECOND) if rest else None
-    return kind(*day, *time_fields, zone, fold=fold)
+    return kind(*date_fields, *time_fields, zone, fold=fold)
 
 
 _EXTENSION_CODECS: dict[type, tuple[int, Callable[[Any], bytes], Callable[[bytes], Any]]] = {

@@ -36,7 +36,7 @@ class SchemaGate:
             usual case, in which ``check`` need not be called.
         disabled_paths: The commands and fields that the classes have and the cluster does not
             accept.
-        add_result_defaults: For each command, adds the schema's defaults to a result. The classes
+        result_default_adders: For each command, adds the schema's defaults to a result. The classes
             may have more fields, for a later version, and every replica must send the same bytes.
     """
 
@@ -45,7 +45,7 @@ class SchemaGate:
         cluster_schemas: dict[str, Schema] = {
             name: each["fields"] for name, each in commands.items()
         }
-        self.add_result_defaults = {
+        self.result_default_adders = {
             name: make_default_adder(each["result"]) for name, each in commands.items()
         }
         self._default_resolvers = {
@@ -65,7 +65,7 @@ class SchemaGate:
             for name, schema in cluster_schemas.items()
         )
 
-    def check(self, name: str, fields: Any, is_exact: bool) -> Any:
+    def check(self, name: str, fields: Any, is_format_2: bool) -> Any:
         """Check that the cluster accepts a command, and that this node's classes can decode it.
 
         The arguments are the output of ``requests.parse``.
@@ -78,9 +78,11 @@ class SchemaGate:
             CommandUnreadable: The cluster accepts it, but the classes cannot decode it.
         """
         if name not in self._cluster_validators:
-            raise unknown_request_error(is_exact)
+            raise unknown_request_error(is_format_2)
         resolved_fields = self._default_resolvers[name](fields)
-        check_fields(self._cluster_validators[name], name, resolved_fields if is_exact else fields)
+        check_fields(
+            self._cluster_validators[name], name, resolved_fields if is_format_2 else fields
+        )
         try:
             self._local_validators[name](resolved_fields, name)
         except KeyError:

@@ -33,7 +33,7 @@ class OptionalHooks:
 
     Attributes:
         has_timers: Whether the state has ``due()`` and ``pass_time(at)``.
-        has_skip_numbers: Whether the state has ``skip_numbers(least)``.
+        has_skip_numbers_hook: Whether the state has ``skip_numbers(least)``.
         custom_acl_commands: The commands that have ``needs(state)``, by wire name.
         custom_acl_reads: The queries and watches that have it.
 
@@ -46,17 +46,17 @@ class OptionalHooks:
         classes = [each for group in requests for each in group.values()]
         for each in (state, *classes):
             _reject_unsupported_methods(each)
-        report_unused = _reject_unused_hook if issubclass(state, State) else _warn_unused_hook
-        self.has_timers = _has_timers(state, report_unused)
-        self.has_skip_numbers = _is_hook(state, "skip_numbers", 1)
-        if not self.has_skip_numbers and _method_signature(state, "skip_numbers") is not None:
-            report_unused(state, "skip_numbers", "it must be skip_numbers(self, least)")
+        report_unused_hook = _reject_unused_hook if issubclass(state, State) else _warn_unused_hook
+        self.has_timers = _has_timers(state, report_unused_hook)
+        self.has_skip_numbers_hook = _is_hook(state, "skip_numbers", 1)
+        if not self.has_skip_numbers_hook and _method_signature(state, "skip_numbers") is not None:
+            report_unused_hook(state, "skip_numbers", "it must be skip_numbers(self, least)")
         custom_acl_classes = {}
         for each in classes:
             if _is_hook(each, "needs", 1):
                 custom_acl_classes[wire_name(each)] = each
             elif _method_signature(each, "needs") is not None:
-                report_unused(
+                report_unused_hook(
                     each, "needs", "to declare permissions, it must be needs(self, state)"
                 )
         self.custom_acl_commands = {
@@ -97,7 +97,7 @@ def _is_hook(cls: type, name: str, arguments: int) -> bool:
     return True
 
 
-def _has_timers(state: type, report_unused: Callable[[type, str, str], None]) -> bool:
+def _has_timers(state: type, report_unused_hook: Callable[[type, str, str], None]) -> bool:
     hint = "timers need both due(self) and pass_time(self, at)"
     due = _method_signature(state, "due")
     if due is not None and _is_hook(state, "pass_time", 1) and _is_hook(state, "due", 0):
@@ -108,11 +108,11 @@ def _has_timers(state: type, report_unused: Callable[[type, str, str], None]) ->
             )
         return True
     if _method_signature(state, "pass_time") is not None:
-        report_unused(state, "pass_time", hint)
+        report_unused_hook(state, "pass_time", hint)
     elif due is not None and not due.parameters:
         return_type = str(due.return_annotation).removeprefix("typing.")
         if due.return_annotation is due.empty or return_type in ("int | None", "Optional[int]"):
-            report_unused(state, "due", hint)
+            report_unused_hook(state, "due", hint)
     return False
 
 

@@ -10,7 +10,7 @@ from itertools import islice
 from operator import methodcaller
 from typing import Any, Generic, TypeVar
 
-from paxos.core.config import FEATURE_EXACT_REQUESTS
+from paxos.core.config import FEATURE_REQUEST_FORMAT_2
 from paxos.core.errors import CommandUnreadable, MachineIncompatible
 from paxos.core.state_machine import (
     EXACT_REQUESTS_GATE,
@@ -105,36 +105,36 @@ class Machine(Generic[S]):
 
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Apply a command and return its encoded result."""
-        name, fields, is_exact = parse(command)
-        if at.feature < FEATURE_EXACT_REQUESTS:
-            is_exact = False  # so format 2 fails, as on the members that run an earlier release
+        name, fields, is_format_2 = parse(command)
+        if at.feature < FEATURE_REQUEST_FORMAT_2:
+            is_format_2 = False  # so format 2 fails, as on the members that run an earlier release
         if at.version != self._version:  # only without a node, for example in a unit test
             at = at.at_version(self._version)
         try:
-            request = self._decode_command(name, fields, is_exact)
+            request = self._decode_command(name, fields, is_format_2)
             add_defaults = None
-            if is_exact and self._schema_gate is not None:
-                add_defaults = self._schema_gate.add_result_defaults[name]
-            elif is_exact:
+            if is_format_2 and self._schema_gate is not None:
+                add_defaults = self._schema_gate.result_default_adders[name]
+            elif is_format_2:
                 add_defaults = get_codec(type(request)).add_result_defaults
             store = self._store
             if isinstance(store, PlainStore):  # no extra frame: old logs may depend on the depth
                 return _encode_result(request, request.apply(store.state, at), add_defaults)
             return store.write(_apply, request, at, add_defaults)
         except CommandFailed as error:
-            if is_exact:
+            if is_format_2:
                 raise_tagged_error(error)
             raise
 
-    def _decode_command(self, name: str, fields: Any, is_exact: bool) -> Any:
+    def _decode_command(self, name: str, fields: Any, is_format_2: bool) -> Any:
         gate = self._schema_gate
         if gate is not None and not gate.matches_cluster:
-            fields = gate.check(name, fields, is_exact)
+            fields = gate.check(name, fields, is_format_2)
         try:
-            return decode(name, fields, is_exact, self._commands)
+            return decode(name, fields, is_format_2, self._commands)
         except CommandFailed:
             if gate is not None:
-                gate.check(name, fields, is_exact)  # its error names the field
+                gate.check(name, fields, is_format_2)  # its error names the field
             raise
 
     def query(self, query: bytes) -> bytes:
@@ -148,11 +148,13 @@ class Machine(Generic[S]):
         return self._read(query, self._watches)
 
     def _read(self, data: bytes, classes: Mapping[str, Any]) -> bytes | None:
-        name, fields, is_exact = parse(data)
+        name, fields, is_format_2 = parse(data)
         try:
-            return self._store.read(_run_query, decode(name, fields, is_exact, classes), is_exact)
+            return self._store.read(
+                _run_query, decode(name, fields, is_format_2, classes), is_format_2
+            )
         except CommandFailed as error:
-            if is_exact:
+            if is_format_2:
                 raise_tagged_error(error)
             raise
 
@@ -200,7 +202,7 @@ class Machine(Generic[S]):
 
     def due(self) -> int | None:
         """Return the replicated time of the state's next timer, or None."""
-        return self._store.read(_call_due) if self._has_timers else None
+        return self._store.read(_call_due_hook) if self._has_timers else None
 
     def pass_time(self, at: Stamp) -> None:
         """Fire the state's timers that are due."""
@@ -212,7 +214,7 @@ class Machine(Generic[S]):
 
     def skip_numbers(self, least: int) -> None:
         """Call the state's ``skip_numbers``, if it has one."""
-        if self._generation.hooks.has_skip_numbers:
+        if self._generation.hooks.has_skip_numbers_hook:
             self._store.write(methodcaller("skip_numbers", least))
 
     def command_needs(self, command: bytes) -> Iterable[RequiredPermission | Ownership]:
@@ -225,7 +227,7 @@ class Machine(Generic[S]):
             partial(self._decode_command, *parsed),
             _DEFAULT_COMMAND_PERMISSIONS,
         )
-        return _require_exact_feature(permissions) if parsed[2] else permissions()
+        return _require_format_2_feature(permissions) if parsed[2] else permissions()
 
     def query_needs(self, query: bytes) -> Iterable[RequiredPermission]:
         """Return the permissions that a query or watch requires."""
@@ -366,8 +368,8 @@ class Machine(Generic[S]):
                 None, every well-formed request other than a query is assumed to have been applied.
         """
         try:
-            name, fields, is_exact = parse(command)
-            if is_exact or type(fields) is not dict:  # format 2 fails below feature level 8
+            name, fields, is_format_2 = parse(command)
+            if is_format_2 or type(fields) is not dict:  # format 2 fails below feature level 8
                 return ""
             old_defaults = {} if previous is None else defaults_used(previous[name], fields, name)
         except (CommandFailed, KeyError, TypeError, ValueError):
@@ -394,19 +396,19 @@ def _new_store(generation: Generation) -> Store:
 
 # These run inside the transaction, so a result that cannot be encoded undoes the command.
 
-_call_due: Callable[[Any], int | None] = methodcaller("due")
+_call_due_hook: Callable[[Any], int | None] = methodcaller("due")
 
 
 def _apply(state: Any, command: Any, at: Stamp, add_defaults: Convert | None) -> bytes:
     return _encode_result(command, command.apply(state, at), add_defaults)
 
 
-def _run_query(state: Any, request: Any, is_exact: bool) -> bytes | None:
+def _run_query(state: Any, request: Any, is_format_2: bool) -> bytes | None:
     result = request.answer(state)
     if result is None and isinstance(request, Watch):
         return None
     return _encode_result(
-        request, result, get_codec(type(request)).add_result_defaults if is_exact else None
+        request, result, get_codec(type(request)).add_result_defaults if is_format_2 else None
     )
 
 
@@ -425,7 +427,7 @@ def _declared_permissions(state: Any, request: Any) -> Iterable[Any]:
     )  # a single Need is a tuple too
 
 
-def _require_exact_feature(
+def _require_format_2_feature(
     permissions: Callable[[], Iterable[Any]],
 ) -> Iterator[RequiredPermission | Ownership]:
     yield EXACT_REQUESTS_GATE

@@ -74,7 +74,7 @@ class PlainStore:
         names = [
             name
             for name in self.layout.undeclared_attributes(state)
-            if _is_data(name, getattr(state, name))
+            if _is_data_attribute(name, getattr(state, name))
             and not isinstance(getattr(cls, name, None), cached_property)
         ]
         if not names:
@@ -146,7 +146,7 @@ def _shallow_copy(value: Any) -> Any:
     return value.copy() if isinstance(value, dict | list) else value
 
 
-def _is_data(name: str, value: object) -> bool:
+def _is_data_attribute(name: str, value: object) -> bool:
     """Whether an undeclared attribute holds data, and not a cache, a lock or a logger."""
     if name.startswith("_"):
         return type(value) is int

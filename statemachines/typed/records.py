@@ -66,9 +66,9 @@ def _has_own_constructor(cls: Any) -> bool:
     if is_named_tuple(cls):
         return "_fields" not in vars(cls)  # only a subclass can override ``__new__``
     # The ``__init__`` that is generated for a frozen dataclass refers to this variable.
-    variables = getattr(getattr(cls.__init__, "__code__", None), "co_freevars", ())
-    is_generated = "__dataclass_builtins_object__" in variables
-    return hasattr(cls, "__post_init__") or not is_generated
+    free_variables = getattr(getattr(cls.__init__, "__code__", None), "co_freevars", ())
+    is_init_generated = "__dataclass_builtins_object__" in free_variables
+    return hasattr(cls, "__post_init__") or not is_init_generated
 
 
 def _build_pydantic_model(cls: Any, values: dict[str, Any], explicit_fields: set[str]) -> Any:

@@ -18,7 +18,7 @@ from paxos.errors import RequestFailed
 from statemachines.typed.encoding import ITEMS_MAX, SCALARS, Mismatch, from_bytes, to_bytes
 from statemachines.typed.state import StateError
 
-SEPARATOR = "\x1f"
+ERROR_CLASS_SEPARATOR = "\x1f"
 """Separates the message from the encoded class."""
 
 _LIBRARY_PREFIXES = ("paxos.", "statemachines.")
@@ -31,13 +31,15 @@ def raise_tagged_error(error: CommandFailed) -> None:
         return
     fields = {} if isinstance(error, RequestFailed) else {"args": error.args, **vars(error)}
     attributes = {name: value for name, value in fields.items() if _is_serializable(value)}
-    text = f"{error}{SEPARATOR}{b64encode(to_bytes((names, attributes))).decode()}"
+    text = f"{error}{ERROR_CLASS_SEPARATOR}{b64encode(to_bytes((names, attributes))).decode()}"
     raise CommandFailed(text) from error
 
 
 def decode_rejection(failure: CommandFailed) -> CommandFailed:
     """Return the client's exception for a failure. It is a ``RequestFailed`` too."""
-    reason, separator, encoded = str(getattr(failure, "reason", failure)).rpartition(SEPARATOR)
+    reason, separator, encoded = str(getattr(failure, "reason", failure)).rpartition(
+        ERROR_CLASS_SEPARATOR
+    )
     try:
         names, attributes = from_bytes(b64decode(encoded, validate=True), ITEMS_MAX)
         if not separator or type(names) is not tuple or type(attributes) is not dict:

@@ -125,7 +125,7 @@ class RequestCodec:
     def __init__(self, cls: type) -> None:
         self.name = wire_name(cls)
         self.serializer = record_serializer(cls)
-        self.unpack_exact = record_serializer(cls, Decoding.SENT).unpack
+        self.unpack_format_2 = record_serializer(cls, Decoding.SENT).unpack
         self.result = result_serializer(cls)
         self.add_defaults = make_default_adder(self.serializer.schema)
         self.resolve_defaults = make_default_resolver(self.serializer.schema)
@@ -195,26 +195,26 @@ def parse(data: bytes) -> tuple[str, Any, bool]:
     return name, fields, type(fields) is dict and DEFAULT_VALUE_MARKER in fields
 
 
-def decode(name: str, fields: Any, is_exact: bool, classes: Mapping[str, Any]) -> Any:
+def decode(name: str, fields: Any, is_format_2: bool, classes: Mapping[str, Any]) -> Any:
     """Create a request of one of the ``classes`` classes from the output of ``parse``.
 
     Raises:
         CommandFailed: No class matches. The text starts with ``NOT_KNOWN``.
     """
     if name not in classes:
-        raise unknown_request_error(is_exact)
+        raise unknown_request_error(is_format_2)
     codec = get_codec(classes[name])
     try:
         return (
-            codec.unpack_exact(codec.resolve_defaults(fields))
-            if is_exact
+            codec.unpack_format_2(codec.resolve_defaults(fields))
+            if is_format_2
             else codec.serializer.unpack(fields)
         )
     except Mismatch:
-        if not is_exact:
+        if not is_format_2:
             raise CommandFailed(NOT_KNOWN) from None
     check_fields(validator(codec.serializer.schema), name, codec.resolve_defaults(fields))
-    raise unknown_request_error(is_exact)
+    raise unknown_request_error(is_format_2)
 
 
 def decode_request(data: bytes, classes: Mapping[str, Any]) -> Any:
@@ -222,12 +222,12 @@ def decode_request(data: bytes, classes: Mapping[str, Any]) -> Any:
     return decode(*parse(data), classes)
 
 
-def unknown_request_error(is_exact: bool) -> CommandFailed:
+def unknown_request_error(is_format_2: bool) -> CommandFailed:
     """Return the error for a request without a class.
 
     In format 2 it never is the bare ``NOT_KNOWN``, which tells the client to use format 1.
     """
-    return CommandFailed(f"{NOT_KNOWN}: no class matches it" if is_exact else NOT_KNOWN)
+    return CommandFailed(f"{NOT_KNOWN}: no class matches it" if is_format_2 else NOT_KNOWN)
 
 
 def check_fields(validate: Callable[[Any, str], None], name: str, fields: Any) -> None:
@@ -291,8 +291,8 @@ def index_requests(classes: Iterable[Any]) -> RequestClasses:
     for each in classes:
         is_class = isinstance(each, type)
         groups = [
-            g
-            for g, kind in zip(index, REQUEST_BASE_CLASSES, strict=True)
+            class_group
+            for class_group, kind in zip(index, REQUEST_BASE_CLASSES, strict=True)
             if is_class and issubclass(each, kind)
         ]
         if len(groups) != 1:

@@ -252,7 +252,7 @@ def union_serializer(
     schemas = list(plain_arms)
     for serializer in scalars:
         for kind in dict.fromkeys(
-            t for arm in union_arms(serializer.schema) for t in wire_types(arm)
+            wire_type for arm in union_arms(serializer.schema) for wire_type in wire_types(arm)
         ):
             packers.setdefault(kind, []).append(serializer.pack)
             unpackers.setdefault(kind, []).append(serializer.unpack)

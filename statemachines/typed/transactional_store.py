@@ -26,7 +26,7 @@ from statemachines.typed.state import StateError, WriteGuard
 
 R = TypeVar("R")
 
-_BUILTIN_REQUIRED_PATTERN = re.compile(
+_CONTAINER_ERROR_PATTERN = re.compile(
     r"must be (list), not StateList|type (list|dict) is not JSON serializable"
 )
 """The errors of ``heapq`` and ``json``, which are written in C and accept only real containers."""
@@ -153,7 +153,7 @@ class TransactionalStore:
         The error does not tell which field it was. Each attempt replaces one more container with a
         plain copy, smallest first, so that a small heap does not cost a copy of a large table.
         """
-        match = _BUILTIN_REQUIRED_PATTERN.search(error)
+        match = _CONTAINER_ERROR_PATTERN.search(error)
         if match is None:
             return False
         kind = dict if match[2] == "dict" else list
@@ -165,8 +165,8 @@ class TransactionalStore:
         ]
         if not candidates:
             return False
-        smallest = min(candidates, key=len)
-        copies[smallest.field.attribute] = smallest.copy()
+        smallest_container = min(candidates, key=len)
+        copies[smallest_container.field.attribute] = smallest_container.copy()
         for name, items in copies.items():
             object.__setattr__(self.state, name, items.copy())
         return True

@@ -156,27 +156,27 @@ def _compile_tagged(content: Sequence[Any]) -> _Validator:
 
 
 def _compile_union(arms: Sequence[Schema]) -> _Validator:
-    checks_by_tag: dict[str, _Validator] = {}
-    checks_by_type: dict[type, list[_Validator]] = {}
+    validators_by_tag: dict[str, _Validator] = {}
+    validators_by_type: dict[type, list[_Validator]] = {}
     for arm in arms:
         if schema_kind(arm) == "tagged":
             tag, inner = schema_content(arm)
-            checks_by_tag[tag] = _compile(inner)
+            validators_by_tag[tag] = _compile(inner)
         else:
-            arm_check = _compile(arm)
+            arm_validator = _compile(arm)
             for kind in wire_types(arm):
-                checks_by_type.setdefault(kind, []).append(arm_check)
+                validators_by_type.setdefault(kind, []).append(arm_validator)
     is_optional = NONE_SCHEMA in arms
 
     def check(plain: Any, path: str, defaults: _Defaults) -> None:
         if plain is None and is_optional:
             return
         if (tag := _extract_tag(plain)) is not None:
-            if tag not in checks_by_tag:
+            if tag not in validators_by_tag:
                 raise Mismatch(f"{path} has no alternative {_short_repr(tag)}")
-            checks_by_tag[tag](plain[TAG_KEY][1], f"{path}<{tag}>", defaults)
+            validators_by_tag[tag](plain[TAG_KEY][1], f"{path}<{tag}>", defaults)
             return
-        candidates = checks_by_type.get(type(plain), ())
+        candidates = validators_by_type.get(type(plain), ())
         if len(candidates) == 1:
             candidates[0](plain, path, defaults)
             return

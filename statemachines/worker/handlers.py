@@ -43,10 +43,10 @@ def in_trio() -> bool:
 
 async def _run_in_worker_loop(function: Callable[[T], Awaitable[R]], argument: T) -> R:
     """Await a trio function, from trio or from an asyncio handler."""
-    forward = to_worker_loop.get()
-    if forward is None or in_trio():
+    run_in_loop = to_worker_loop.get()
+    if run_in_loop is None or in_trio():
         return await function(argument)
-    result: R = await forward(partial(function, argument))
+    result: R = await run_in_loop(partial(function, argument))
     return result
 
 

@@ -133,13 +133,13 @@ async def wait_result(
                 raise TaskNotDone(task)
             after = task.revision
         try:
-            await _wait_finished(log, task_id, after, on_progress)
+            await _wait_until_finished(log, task_id, after, on_progress)
         except ChangesCompacted:
             pass  # only progress updates were missed; read the task again
         after = None
 
 
-async def _wait_finished(
+async def _wait_until_finished(
     log: TaskLogClient, task_id: str, after: int, on_progress: OnProgress
 ) -> None:
     async for change in log.watch("task", task_id, after=after):

@@ -223,13 +223,13 @@ class TaskWorker:
                 nursery.start_soon(self._report_sender.run)
                 # Deliver the reports left by the previous process first, because registering
                 # invalidates that process's claims.
-                await self._wait_idle()
+                await self._wait_until_idle()
                 await self._register()
                 nursery.start_soon(self._renew_leases)
                 nursery.start_soon(self._drive_timers)
                 nursery.start_soon(self._rebalance)
                 await self._claim_until_stopped()
-                await self._wait_idle()
+                await self._wait_until_idle()
                 await self._deregister()
                 nursery.cancel_scope.cancel()
         if self._executor_error is not None:
@@ -266,16 +266,16 @@ class TaskWorker:
             self._consecutive_failures = 0
         elif event.what == "failed":
             self._consecutive_failures += 1
-            self._set_next_due(0)  # report now, to learn when the retry is due
+            self._set_next_timer(0)  # report now, to learn when the retry is due
         self._on_event(event)
 
-    def _set_next_due(self, delay_us: int | None) -> None:
+    def _set_next_timer(self, delay_us: int | None) -> None:
         """Record the microseconds until the task log's next timer, or None if there is none."""
         delay_s = math.inf if delay_us is None else delay_us / fmt.MICRO
         self._next_timer_at = trio.current_time() + delay_s
         self._timer_notifier.notify()
 
-    async def _wait_idle(self) -> None:
+    async def _wait_until_idle(self) -> None:
         while self._running_claims or self._report_sender.pending:
             await self._idle_notifier.wait()
 
@@ -297,7 +297,7 @@ class TaskWorker:
             else:
                 self._connectivity.mark_connected()
                 self._registration = response.registration
-                self._set_next_due(0)
+                self._set_next_timer(0)
                 self._on_event(WorkerEvent("registered", token=response.registration))
                 return
 
@@ -382,8 +382,8 @@ class TaskWorker:
             response = await self._log.extend(
                 self._node.name, registration, claims, self._node.lease
             )
-            for (_, token), is_held in zip(claims, response.held, strict=True):
-                if not is_held:
+            for (_, token), is_claim_held in zip(claims, response.held, strict=True):
+                if not is_claim_held:
                     self._cancel_claim(token)
         if (
             self._running_claims and not self._has_declared_kinds
@@ -398,7 +398,7 @@ class TaskWorker:
         load = max(self._get_external_load(), capacity - (capacity >> excess_failures))
         response = await self._log.report(self._node.name, registration, load)
         now, due = response.until - self._node.lease, response.next_due
-        self._set_next_due(None if due is None or self._has_declared_kinds else due - now)
+        self._set_next_timer(None if due is None or self._has_declared_kinds else due - now)
 
     async def _drive_timers(self) -> None:
         """Send a heartbeat whenever a timer in the task log is due.
@@ -505,7 +505,7 @@ class TaskWorker:
 
     async def _pause(self) -> None:
         """Deregister so that other nodes take the tasks, pause, then register again."""
-        await self._wait_idle()
+        await self._wait_until_idle()
         await self._deregister()
         pause_s = min(PAUSE_S_FIRST * 2**self._pause_count, PAUSE_S_MAX)
         self._pause_count += 1

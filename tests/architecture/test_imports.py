@@ -76,8 +76,8 @@ BOUNDARIES = (
             "paxos._compat",
             # One msgpack packer per thread. Its output does not depend on the thread.
             "paxos.codec.packer",
-            "paxos.core.config.FEATURE_DELETIONS",
-            "paxos.core.config.FEATURE_EXACT_REQUESTS",
+            "paxos.core.config.FEATURE_COMPACTED_DELETIONS",
+            "paxos.core.config.FEATURE_REQUEST_FORMAT_2",
             "paxos.core.config.FEATURE_HIDDEN_PATHS",
             "paxos.core.config.FEATURE_KV",
             "paxos.core.config.FEATURE_QUOTAS",

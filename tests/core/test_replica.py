@@ -54,7 +54,7 @@ from paxos.core.messages import (
     Watch,
 )
 from paxos.core.replica import Replica, Role
-from paxos.core.serving.reads.handler import POLL_ALL_WATCHES_MAX
+from paxos.core.serving.reads.handler import FULL_POLL_WATCHES_MAX
 from paxos.testing.stepped import InFlightMessage, SteppedCluster
 from tests.core.replica_helpers import Register, answers, machines, others, put, read, started
 
@@ -141,7 +141,7 @@ def test_prepare_is_not_resent_until_its_ballot_is_durable() -> None:
     assert any(replica.proposer.issuing for replica in cluster.replicas.values())
     assert prepared == []
     # However long the disk hangs, it is asked for one ballot.
-    assert max(len(writes) for writes in cluster.unsynced.values()) == 1
+    assert max(len(writes) for writes in cluster.unsynced_writes.values()) == 1
     for node in cluster.replicas:
         cluster.sync(node)
     cluster.run(0.1, unless_prepare)
@@ -908,7 +908,7 @@ def test_only_watches_on_changed_queries_are_polled(named: Any) -> None:
     cluster = SteppedCluster(voters=(1,), machines=lambda: {"r": Indexed(), "other": Register()})
     cluster.run(2.0)
     session = cluster.open_session(1, 7)
-    queries = [b"1", *(b"%d" % number for number in range(1, POLL_ALL_WATCHES_MAX + 1))]
+    queries = [b"1", *(b"%d" % number for number in range(1, FULL_POLL_WATCHES_MAX + 1))]
     for number, query in enumerate(queries):
         cluster.handle(1, WatchRequested(8, Watch(number, "r", query, 0)))
     cluster.handle(1, WatchRequested(9, Watch(0, "other", b"1", 0)))

@@ -159,7 +159,7 @@ def web_certificate(directory: Path) -> tuple[Path, Path]:
     signing = names.serialization.load_pem_private_key(authority.key, None)
     above = names.x509.load_pem_x509_certificate(authority.certificate)
     key = names.ec.generate_private_key(names.ec.SECP256R1())
-    builder = certificates._builder(
+    builder = certificates._certificate_builder(
         names, certificates._make_x509_name(names, "localhost"), above.subject, key.public_key(), 1
     ).add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), critical=False)
     issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(signing.public_key())

@@ -109,7 +109,7 @@ def send_as_0_3_0(edge: Edge, *, crash: bool = False) -> None:
     """Upload one write with the key of 0.3.0; with ``crash``, stop before the edge records it."""
 
     class SenderOf030(Uploader):
-        async def _check_marker(self, write: PendingWrite) -> bool:
+        async def _check_marker_history(self, write: PendingWrite) -> bool:
             return False  # no response is lost here, so only a changed key fails a transaction
 
     def tell(_judged: UploadResult) -> None:

@@ -84,7 +84,7 @@ def paged_edge(rng, keep=10_000):
 def test_every_read_at_an_edge_shows_the_writes_acknowledged_before_it(
     read, keep, entries_max, monkeypatch
 ):
-    monkeypatch.setattr(views, "ENTRIES_MAX", entries_max)
+    monkeypatch.setattr(views, "OVERLAY_ENTRIES_MAX", entries_max)
     for seed in range(10):
         rng = random.Random(seed)
         cluster, edge, catch_up = paged_edge(rng, keep)

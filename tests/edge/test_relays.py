@@ -41,14 +41,14 @@ async def test_faulty_relay_is_detected_and_bypassed(
     async with main.up() as client:
         await client.config.put("site-7/fps", 25)
         monkeypatch.setattr(
-            data_directory, "COPY_MACHINE_CLASS", f"tests.edge.faulty_relays:{liar}"
+            data_directory, "EDGE_MACHINE_CLASS", f"tests.edge.faulty_relays:{liar}"
         )
         opening = open_edge(
             [main.url], tmp_path / "relay", scope=SCOPE, listen=ANY_PORT, pass_on=passage
         )
         async with opening:
             monkeypatch.setattr(
-                data_directory, "COPY_MACHINE_CLASS", "statemachines.config_copy:ConfigCopy"
+                data_directory, "EDGE_MACHINE_CLASS", "statemachines.config_copy:ConfigCopy"
             )
             async with edge_client(main.url, tmp_path / "edge", via=passage) as edge:
                 assert await has_value(edge, "site-7/fps", 25)
@@ -70,14 +70,14 @@ async def test_restarted_edge_with_a_fabricated_revision_resynchronizes_once(
     async with main.up() as client:
         await client.config.put("site-7/fps", 25)
         monkeypatch.setattr(
-            data_directory, "COPY_MACHINE_CLASS", "tests.edge.faulty_relays:InventsWithNews"
+            data_directory, "EDGE_MACHINE_CLASS", "tests.edge.faulty_relays:InventsWithNews"
         )
         opening = open_edge(
             [main.url], tmp_path / "relay", scope=SCOPE, listen=ANY_PORT, pass_on=passage
         )
         async with opening:
             monkeypatch.setattr(
-                data_directory, "COPY_MACHINE_CLASS", "statemachines.config_copy:ConfigCopy"
+                data_directory, "EDGE_MACHINE_CLASS", "statemachines.config_copy:ConfigCopy"
             )
             async with edge_client(main.url, tmp_path / "edge", via=passage) as edge:
                 assert await has_value(edge, "site-7/fps", 25)

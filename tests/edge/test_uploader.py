@@ -112,7 +112,7 @@ def test_edge_transaction_is_uploaded_atomically() -> None:
 
 
 def test_full_outbox_rejects_writes_with_a_reason(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("statemachines.config_copy.outbox.WRITES_MAX", 1)
+    monkeypatch.setattr("statemachines.config_copy.outbox.OUTBOX_WRITES_MAX", 1)
     _, edge = cluster_and_edge()
     edge.apply(client.put_command("a/1", b""))
     with pytest.raises(CommandFailed, match="1 writes wait for the cluster already"):

@@ -27,7 +27,7 @@ from paxos.storage.base import StorageFailed
 from paxos.storage.memory import MemoryStorage
 from tests.embedding.flavors import FLAVORS, each_flavor
 from tests.runtime.conftest import NAME, Ledger, _local_cluster
-from transports.memory import WINDOW_BYTES
+from transports.memory import RECEIVE_WINDOW_BYTES
 
 
 @pytest.fixture
@@ -246,7 +246,10 @@ async def test_error_of_a_callback_stops_the_client_and_is_not_a_node_failure(fo
 
 @each_flavor
 def test_messages_larger_than_the_flow_control_window_arrive_intact(run, found):
-    file, commands = found(), [bytes([65 + each]) * (WINDOW_BYTES // 2) for each in range(12)]
+    file, commands = (
+        found(),
+        [bytes([65 + each]) * (RECEIVE_WINDOW_BYTES // 2) for each in range(12)],
+    )
 
     async def main(open_node):
         async with open_node(file, 1) as node:

@@ -51,7 +51,7 @@ async def three_embedded_nodes(
 async def test_local_read_needs_no_other_task_but_is_a_trio_checkpoint() -> None:
     async with three_embedded_nodes() as ((_, node, _), _):
         await node.client.read(NAME, b"", max_age=10)  # now the node knows its age
-        node.client._reader.close()
+        node.client._read_client.close()
         await trio.sleep(2)
         with trio.testing.assert_checkpoints():
             answer = await node.client.read(NAME, b"", max_age=10)

@@ -89,7 +89,7 @@ class Rollout:
             await self.more_writes()
             if await self._catches_up(node):
                 return ""
-            await self.processes.wait_exit(node)
+            await self.processes.wait_for_exit(node)
         output = " ".join(log.read_text(encoding="utf-8").split())
         assert output, f"node {node} exited without a message"
         return output

@@ -10,7 +10,7 @@ import pytest
 
 from paxos.fleet.key_layout import report_key
 from paxos.fleet.reports import EdgeReport
-from paxos.fleet.sites import site_fields
+from paxos.fleet.sites import site_to_json
 from paxos.fleet.sync_status import SyncStatus
 from paxos.fleet.validating_store import ValueRefused
 from statemachines.edge_config.kv.client import KvClient
@@ -49,7 +49,7 @@ def test_site_status_expects_only_path_keys_from_an_older_edge() -> None:
             await client.config.put(report_key("a", "e", is_edge=True), report)
             (site,) = await client.fleet.sites()
             assert (site.revision, site.wanted) == (wanted, wanted)
-            assert site_fields(site)["drifts"][0]["wanted"] == "(1 bytes)"
+            assert site_to_json(site)["drifts"][0]["wanted"] == "(1 bytes)"
 
     run(scenario)
 

@@ -15,7 +15,7 @@ from trio.testing import MockClock, trio_test
 
 from paxos.fleet import fleet, sites
 from paxos.fleet.fleet import Fleet
-from paxos.fleet.key_layout import is_setting, parse_report_key, report_key
+from paxos.fleet.key_layout import is_setting_key, parse_report_key, report_key
 from paxos.fleet.reports import EdgeReport, ProgramReport, values_match
 from paxos.fleet.sync_status import SyncStatus, SyncStatusIndex, compute_sync_status
 from statemachines.edge_config.client import EdgeConfigClient, Put, RequestInvalid
@@ -220,7 +220,7 @@ def test_setting_comparison_treats_equivalent_text_and_json_as_equal(
 def test_report_key_encodes_the_site_and_the_reporter(site: str, is_edge: bool) -> None:
     key = report_key(site, "x", is_edge=is_edge)
     assert parse_report_key(key) == (site, is_edge, "x")
-    assert not is_setting(key)
+    assert not is_setting_key(key)
 
 
 def test_reports_round_trip() -> None:

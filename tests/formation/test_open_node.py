@@ -19,7 +19,7 @@ from paxos import service
 from paxos.cluster.credentials import transports_of
 from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.formation import probes
-from paxos.formation.messages import Answer
+from paxos.formation.messages import ProbeResponse
 from paxos.net import handshake
 from paxos.net.peer_identity import Identity, Role
 from paxos.storage.base import DataDamaged, DirectoryInUse
@@ -282,7 +282,7 @@ async def test_tls_probe_requires_a_node_certificate(tmp_path: Path) -> None:
     )
     async with service.open_node(file, 1) as node:
         answer = await probes.probe(node.url, transports_of(file, 2), may_bootstrap=False)
-        assert isinstance(answer, Answer)
+        assert isinstance(answer, ProbeResponse)
         refusal = await probes.probe(node.url, transports_of(file), may_bootstrap=False)
         assert "is not a node" in str(refusal)
 

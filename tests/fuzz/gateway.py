@@ -31,11 +31,11 @@ def _body(splitter, decode, data: bytes) -> None:
 
 
 def grpc_body(data: bytes) -> None:
-    _body(grpc_format.Splitter(1000, "gzip"), grpc_format.decode, data)
+    _body(grpc_format.MessageSplitter(1000, "gzip"), grpc_format.decode, data)
 
 
 def json_body(data: bytes) -> None:
-    _body(json_format.Splitter(1000), json_format.decode, data)
+    _body(json_format.MessageSplitter(1000), json_format.decode, data)
 
 
 class _Replay(trio.abc.Stream):

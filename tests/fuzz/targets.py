@@ -109,12 +109,14 @@ def _frames(data: bytes) -> None:
 
 def _header(data: bytes) -> None:
     segment = layout.decode_segment_header(
-        layout.encode_header_block(b"MPXS", data[: layout.SECTOR_BYTES - layout.FIELDS_OFFSET])
+        layout.encode_header_block(
+            b"MPXS", data[: layout.SECTOR_BYTES - layout.HEADER_FIELDS_OFFSET]
+        )
     )
     layout.decode_batch_header(
-        layout.encode_header_block(b"MPXB", data[: layout.SECTOR_BYTES - layout.FIELDS_OFFSET])[
-            : layout.SECTOR_BYTES
-        ],
+        layout.encode_header_block(
+            b"MPXB", data[: layout.SECTOR_BYTES - layout.HEADER_FIELDS_OFFSET]
+        )[: layout.SECTOR_BYTES],
         segment.id if segment else bytes(16),
     )
 
@@ -143,7 +145,9 @@ def _log(data: bytes) -> None:
     for segment in changed:
         for start in range(0, len(segment), layout.BLOCK_BYTES):
             if segment[start : start + 4] in (b"MPXS", b"MPXB"):
-                fields = bytes(segment[start + layout.FIELDS_OFFSET : start + layout.SECTOR_BYTES])
+                fields = bytes(
+                    segment[start + layout.HEADER_FIELDS_OFFSET : start + layout.SECTOR_BYTES]
+                )
                 sealed = layout.encode_header_block(bytes(segment[start : start + 4]), fields)
                 segment[start : start + layout.SECTOR_BYTES] = sealed[: layout.SECTOR_BYTES]
     scan_log(
@@ -307,12 +311,12 @@ HISTORIES = {
     "a.txt": b'{:process 0, :type :invoke, :f :get, :key "0", :value nil}\n',
 }
 
-_ANSWER = formation.Answer(
+_ANSWER = formation.ProbeResponse(
     "tcp://a:1",
     7,
     ("tcp://a:1",),
     record_from_file(_cluster),
-    formation.View(1, CONFIGURATION, 1, True, (2,), 9),
+    formation.ClusterView(1, CONFIGURATION, 1, True, (2,), 9),
 )
 
 

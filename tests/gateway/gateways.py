@@ -21,7 +21,7 @@ from paxos import service
 from paxos.exception_groups import unwrap_groups
 from paxos.gateway.server import open_gateway
 from paxos.gateway.wire import messages
-from paxos.gateway.wire.rpc import Code, RpcError
+from paxos.gateway.wire.rpc import RpcError, StatusCode
 from statemachines.edge_config import EdgeConfig
 
 HANG_S = 60.0
@@ -79,7 +79,9 @@ class Stream:
             if status := self._headers.get("grpc-status"):
                 if status == "0":
                     return None
-                raise RpcError(Code(int(status)), unquote(self._headers.get("grpc-message", "")))
+                raise RpcError(
+                    StatusCode(int(status)), unquote(self._headers.get("grpc-message", ""))
+                )
             await self._read()
         body = bytes(self._data[5:end])
         del self._data[:end]

@@ -9,7 +9,7 @@ from paxos.core.acl import Grant
 from paxos.edge import reporting
 from paxos.edge.site import open_edge
 from paxos.fleet.reports import EdgeReport
-from paxos.gateway.wire.rpc import Code
+from paxos.gateway.wire.rpc import StatusCode
 from statemachines.edge_config.client import EdgeConfigClient
 from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.types import Put, Range
@@ -53,7 +53,10 @@ async def test_edge_serves_reads_and_watches_after_a_restart_without_its_cluster
             await stream.send(create_request={"key": b"/", "range_end": b"0"})
             assert "not in the scope of this edge" in (await stream.receive()).cancel_reason
         code, text = await gateway.error("Range", key=b"/service/", range_end=b"\0")
-        assert (code, "not in the scope of this edge" in text) == (Code.FAILED_PRECONDITION, True)
+        assert (code, "not in the scope of this edge" in text) == (
+            StatusCode.FAILED_PRECONDITION,
+            True,
+        )
         for method, fields in (
             ("Put", {"key": b"/service/a"}),
             ("DeleteRange", PREFIX),
@@ -61,7 +64,10 @@ async def test_edge_serves_reads_and_watches_after_a_restart_without_its_cluster
             ("Lock", {"name": b"/service/lock", "lease": lease}),
         ):
             code, text = await gateway.error(method, **fields)
-            assert (code, "an edge cannot do this" in text) == (Code.FAILED_PRECONDITION, True)
+            assert (code, "an edge cannot do this" in text) == (
+                StatusCode.FAILED_PRECONDITION,
+                True,
+            )
 
 
 async def test_edge_with_grants_on_a_slash_prefixed_path_uploads_writes_and_status(
@@ -83,6 +89,6 @@ async def test_edge_with_grants_on_a_slash_prefixed_path_uploads_writes_and_stat
             await wait_for_value(node.client, "/service/fps", 25, "/service/")
             reports = EdgeConfigClient(node.client).watch("/service/.edge/reports/", after=0)
             report = EdgeReport.decode((await anext(reports)).value)
-        assert report.any_key
+        assert report.covers_all_keys
         assert report.sync_status.revision >= 2
         assert (await KvClient(node.client).range(Range(b"/service/fps"))).count == 1

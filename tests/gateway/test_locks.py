@@ -9,7 +9,7 @@ import trio
 
 from paxos.errors import RequestRefused
 from paxos.gateway import lock_queue, locks
-from paxos.gateway.wire.rpc import Code, RpcError
+from paxos.gateway.wire.rpc import RpcError, StatusCode
 from statemachines.edge_config.kv.client import KvClient
 from statemachines.edge_config.kv.types import KeyCompacted
 from tests.gateway.gateways import Cluster, gateway_of, running
@@ -217,7 +217,7 @@ async def test_lock_without_a_lease_gets_one_and_an_unknown_lease_is_rejected():
         lease = (await gateway.call("Range", key=held.key)).kvs[0].lease
         assert (await gateway.call("LeaseTimeToLive", ID=lease)).grantedTTL == 60
         assert await gateway.error("Lock", name=b"l", lease=-5) == (
-            Code.UNKNOWN,
+            StatusCode.UNKNOWN,
             "etcdserver: requested lease not found",
         )
 
@@ -256,7 +256,7 @@ async def test_election_observers_share_one_queue_and_the_queue_limit_is_enforce
         for each in observers:
             assert [(await each.receive()).kv.value for _ in range(2)] == [b"1", b"2"]
         code, text = await gateway.error("Lock", name=b"l", lease=1)
-        assert (code, "use another gateway" in text) == (Code.RESOURCE_EXHAUSTED, True)
+        assert (code, "use another gateway" in text) == (StatusCode.RESOURCE_EXHAUSTED, True)
         assert not await version(gateway, 1)
 
 

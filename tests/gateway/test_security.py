@@ -18,7 +18,7 @@ from paxos.core.errors import ConfigurationInvalid
 from paxos.exception_groups import unwrap_groups
 from paxos.gateway import callers
 from paxos.gateway.server import open_gateway
-from paxos.gateway.wire.rpc import Call, Code, Connection, RpcError
+from paxos.gateway.wire.rpc import Call, Connection, RpcError, StatusCode
 from paxos.net.peer_identity import Role
 from paxos.security import credentials
 from paxos.security.authority import Authority, make_tls_settings
@@ -29,10 +29,10 @@ from transports.tls import stream as tls_stream
 
 pytest.importorskip("cryptography", reason="cryptography is in `secure`, not installed")
 
-DENIED = (Code.PERMISSION_DENIED, "etcdserver: permission denied")
-INVALID_TOKEN = (Code.UNAUTHENTICATED, "etcdserver: invalid auth token")
+DENIED = (StatusCode.PERMISSION_DENIED, "etcdserver: permission denied")
+INVALID_TOKEN = (StatusCode.UNAUTHENTICATED, "etcdserver: invalid auth token")
 LOGIN_FAILED = (
-    Code.INVALID_ARGUMENT,
+    StatusCode.INVALID_ARGUMENT,
     "etcdserver: authentication failed, invalid user ID or password",
 )
 TOKEN = new_token()
@@ -52,7 +52,7 @@ GRANTS = [
 @pytest.fixture(autouse=True)
 def without_delays(monkeypatch):
     monkeypatch.setattr(credentials, "RELOAD_INTERVAL_S", 0)
-    monkeypatch.setattr(tls_stream, "CHECK_INTERVAL_S", 0.02)
+    monkeypatch.setattr(tls_stream, "CERT_CHECK_INTERVAL_S", 0.02)
     monkeypatch.setattr(callers, "FAILED_LOGIN_DELAY_S", 0)
 
 
@@ -153,7 +153,7 @@ async def test_lease_is_restricted_to_its_owner_and_locks_require_key_permission
 async def test_call_without_credentials_is_refused_even_without_an_acl(secure):
     async with secure.running(grants=[]):
         refused = await secure.caller().error("Range", key=b"a")
-        assert refused == (Code.INVALID_ARGUMENT, "etcdserver: user name is empty")
+        assert refused == (StatusCode.INVALID_ARGUMENT, "etcdserver: user name is empty")
         assert await secure.caller().error("Range", BOB, key=b"a") == INVALID_TOKEN
         await secure.caller("alice").call("Put", key=b"a")
 
@@ -187,7 +187,7 @@ async def test_login_works_on_another_gateway_and_no_token_is_logged(secure):
 async def test_gateway_refuses_to_impersonate_a_node_or_an_ungranted_administrator(secure):
     async with secure.running():
         code, text = await secure.caller("1", Role.NODE).error("Range", key=b"a")
-        assert code == Code.PERMISSION_DENIED
+        assert code == StatusCode.PERMISSION_DENIED
         assert "not for a node" in text
         admin = secure.caller("admin", Role.ADMINISTRATOR)
         _, text = await admin.error("Put", key=b"a")
@@ -229,7 +229,7 @@ async def test_revoked_grant_ends_watches(secure, grant):
             await secure.access.revoke(grant)
             reason = await cancel_reason_of(stream)
             assert "permission denied" in reason or "may not impersonate alice" in reason
-        assert (await alice.error("Range", key=b"/alice/a"))[0] == Code.PERMISSION_DENIED
+        assert (await alice.error("Range", key=b"/alice/a"))[0] == StatusCode.PERMISSION_DENIED
 
 
 async def test_revoked_certificate_loses_its_connection_and_a_new_one_works(secure):
@@ -239,7 +239,7 @@ async def test_revoked_certificate_loses_its_connection_and_a_new_one_works(secu
             secure.authority.revoke(Role.CLIENT, "alice")
             with pytest.raises(trio.BrokenResourceError):
                 await stream.receive()
-        refused = (Code.UNAUTHENTICATED, "client alice: its certificate was revoked")
+        refused = (StatusCode.UNAUTHENTICATED, "client alice: its certificate was revoked")
         assert await alice.error("Range", key=b"/alice/a") == refused
         assert await alice.error("Range", BOB, key=b"/bob/a") == refused
         secure.authority.issue(Role.CLIENT, "alice")

@@ -14,7 +14,7 @@ from paxos import errors
 from paxos.client.client import Client
 from paxos.gateway import leader_probe, leases
 from paxos.gateway.errors import NO_LEADER, TIMED_OUT, to_rpc_error
-from paxos.gateway.wire.rpc import Code, RpcError
+from paxos.gateway.wire.rpc import RpcError, StatusCode
 from statemachines.edge_config.kv import types
 from statemachines.edge_config.kv.client import KvClient
 from tests.gateway.gateways import Cluster, gateway_of, running
@@ -99,7 +99,7 @@ async def test_rejected_requests_get_etcds_code_and_text():
             ("Txn", {"compare": [{"key": b"a", "target": 9}]}),
             ("Txn", {"compare": [{"key": b"a", "result": -1}]}),
         ]:
-            assert (await gateway.error(method, **fields))[0] == Code.INVALID_ARGUMENT
+            assert (await gateway.error(method, **fields))[0] == StatusCode.INVALID_ARGUMENT
 
 
 async def test_health_key_outside_edge_scope_returns_permission_denied_for_etcdctl(monkeypatch):
@@ -117,11 +117,11 @@ def test_no_leader_error_is_returned_only_if_the_request_had_no_effect():
         found = to_rpc_error(error)
         return found.code, found.message
 
-    assert status(errors.NoQuorum("down")) == (Code.UNAVAILABLE, NO_LEADER)
-    assert status(errors.OutcomeUnknown("sent")) == (Code.UNAVAILABLE, TIMED_OUT)
-    assert status(errors.ResultTooLarge("applied", 1))[0] == Code.INTERNAL
-    assert status(errors.CommandCrashed("applied", 1))[0] == Code.INTERNAL
-    assert status(types.ReadOnlyEdge("why")) == (Code.FAILED_PRECONDITION, "paxos: why")
+    assert status(errors.NoQuorum("down")) == (StatusCode.UNAVAILABLE, NO_LEADER)
+    assert status(errors.OutcomeUnknown("sent")) == (StatusCode.UNAVAILABLE, TIMED_OUT)
+    assert status(errors.ResultTooLarge("applied", 1))[0] == StatusCode.INTERNAL
+    assert status(errors.CommandCrashed("applied", 1))[0] == StatusCode.INTERNAL
+    assert status(types.ReadOnlyEdge("why")) == (StatusCode.FAILED_PRECONDITION, "paxos: why")
     assert to_rpc_error(KeyError("a bug")) is None
 
 

@@ -283,7 +283,7 @@ async def test_watches_are_multiplexed_onto_few_long_polls(readable):
         for number in range(count):
             await stream.create(b"a/%d" % number)
         await wait_all_tasks_blocked()
-        assert store.pending <= watch_feeds.NARROW_FEEDS_MAX + 2
+        assert store.pending <= watch_feeds.EXACT_RANGE_FEEDS_MAX + 2
         assert store.queries <= count + 5
         for number in range(count):
             await store.kv.put(Put(b"a/%d" % number))
@@ -308,7 +308,7 @@ async def test_watches_beyond_the_limit_of_the_connection_fall_back_to_queries()
 
 @with_virtual_time
 async def test_revoked_grant_ends_only_the_watches_that_depended_on_it(monkeypatch):
-    monkeypatch.setattr(watch_feeds, "NARROW_FEEDS_MAX", 0)
+    monkeypatch.setattr(watch_feeds, "EXACT_RANGE_FEEDS_MAX", 0)
     store = Store()
     async with service_of(store) as open_stream:
         stream = open_stream()
@@ -349,7 +349,7 @@ RANGES += [KeyRange(key, b"") for key in KEYS]
 async def test_events_arrive_once_in_order_and_progress_reports_skip_none(seed, monkeypatch):
     rng = random.Random(seed)
     monkeypatch.setattr(watch_backlog, "BACKLOG_BYTES_MAX", rng.choice([600, 5000, 10**6]))
-    monkeypatch.setattr(watch_feeds, "NARROW_FEEDS_MAX", rng.choice([0, 2, 32]))
+    monkeypatch.setattr(watch_feeds, "EXACT_RANGE_FEEDS_MAX", rng.choice([0, 2, 32]))
     monkeypatch.setattr(watch, "PROGRESS_INTERVAL_S", 0.3)
     store = Store(rng, answer_bytes_max=rng.choice([100, 10**6]))
     history, asked, responses = [], [], []
@@ -416,12 +416,14 @@ def test_range_index_and_parent_ranges_match_a_linear_scan(ranges, key):
         index.remove(keys, "watch")
     matching = [keys for keys in ranges if keys.contains(key)]
     assert sorted(index.ranges_containing(key)) == sorted(set(matching) - set(ranges[::3]))
-    assert all(parent.contains(key) for keys in matching for parent in keys.parents())
+    assert all(
+        parent.contains(key) for keys in matching for parent in keys.enclosing_prefix_ranges()
+    )
 
 
 @with_virtual_time
 async def test_watch_on_a_shared_feed_receives_large_values(monkeypatch):
-    monkeypatch.setattr(watch_feeds, "NARROW_FEEDS_MAX", 0)
+    monkeypatch.setattr(watch_feeds, "EXACT_RANGE_FEEDS_MAX", 0)
     store, values = Store(), [b"small", bytes(20_000), b"again", b"last"]
     async with service_of(store) as open_stream:
         stream = open_stream()

@@ -66,13 +66,13 @@ CENTURY_DAYS = 36_500
 
 def bootstrap(directory: Path, storage: Any, feature: int) -> cluster.ClusterFile:
     """Create a cluster whose certificates are valid from 20 years ago for more than a century."""
-    build = certificates._builder
+    build = certificates._certificate_builder
 
     def long_lived(c: Any, subject: Any, issuer: Any, key: Any, _days: float, *rest: Any) -> Any:
         return build(c, subject, issuer, key, CENTURY_DAYS, *rest)
 
     with (
-        mock.patch.object(certificates, "_builder", long_lived),
+        mock.patch.object(certificates, "_certificate_builder", long_lived),
         mock.patch.object(certificates, "_CLOCKS_DIFFER", datetime.timedelta(days=20 * 365)),
     ):
         made = cluster.found(

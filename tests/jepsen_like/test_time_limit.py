@@ -16,7 +16,7 @@ class Endless(Replica):
 
 
 def test_endless_loop_fails_with_its_seed_and_leaves_no_timer(monkeypatch):
-    monkeypatch.setattr(time_limit, "SEED_CPU_S", 0.3)
+    monkeypatch.setattr(time_limit, "CPU_LIMIT_PER_SEED_S", 0.3)
     with pytest.raises(TimeoutError, match=r"seed 7 did not end.*--seeds 7:8"):
         run_seeds(range(7, 8), f"{__name__}:Endless", "swarm")
     assert signal.getitimer(signal.ITIMER_VIRTUAL) == (0, 0)

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from paxos.logging.format_bytes import OUTPUT_CHARS_MAX, format_bytes, format_pair
+from paxos.logging.format_bytes import OUTPUT_CHARS_MAX, format_bytes, format_differing_bytes
 from statemachines.edge_config.client import put_command
 
 PUT = put_command("site-7/fps", b"25", "text/plain")
@@ -41,7 +41,7 @@ def test_any_bytes_format_as_one_short_printable_line(data: bytes) -> None:
 
 
 def test_format_pair_shows_where_long_values_differ() -> None:
-    assert format_pair(b"4", b"6") == ("'4'", "'6'")
-    one, other = format_pair(b"x" * 900 + b"a", b"x" * 900 + b"b")
+    assert format_differing_bytes(b"4", b"6") == ("'4'", "'6'")
+    one, other = format_differing_bytes(b"x" * 900 + b"a", b"x" * 900 + b"b")
     assert one == f"{b'x' * 16 + b'a'!r} from byte 884 on"
     assert other == f"{b'x' * 16 + b'b'!r} from byte 884 on"

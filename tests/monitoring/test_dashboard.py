@@ -54,7 +54,7 @@ async def test_dashboard_lists_sites_and_their_config_drift(
     free_ports: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(dashboard, "SITES_TTL_S", 0.0)
-    monkeypatch.setattr(dashboard, "SCAN_TTL_FACTOR", 0)
+    monkeypatch.setattr(dashboard, "TTL_TO_SCAN_TIME_RATIO", 0)
     async with cluster(free_ports[0]) as nodes:
         client = nodes[0].client
         await client.config.put("site-7/fps", 25)

@@ -39,7 +39,7 @@ SECRET = "hunter2"
 
 @pytest.fixture(autouse=True)
 def fresh_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("CACHE_TTL_S", "SITES_TTL_S", "SCAN_TTL_FACTOR"):
+    for name in ("CACHE_TTL_S", "SITES_TTL_S", "TTL_TO_SCAN_TIME_RATIO"):
         monkeypatch.setattr(dashboard, name, 0)
 
 

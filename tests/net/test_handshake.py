@@ -332,7 +332,9 @@ def test_member_with_different_state_machines_is_rejected(
 
 def test_state_machine_names_are_sorted_and_truncated() -> None:
     assert handshake.format_machine_names(["tasks", "config"]) == "config, tasks"
-    assert len(handshake.format_machine_names(["x" * 600, "y"])) == handshake.MACHINES_CHARS_MAX
+    assert (
+        len(handshake.format_machine_names(["x" * 600, "y"])) == handshake.MACHINE_NAMES_CHARS_MAX
+    )
 
 
 def test_welcome_from_the_expected_node_is_accepted() -> None:

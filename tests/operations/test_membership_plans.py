@@ -137,6 +137,6 @@ def test_last_voter_cannot_be_removed() -> None:
 
 def test_feature_level_can_be_raised_but_not_lowered() -> None:
     old = replace(THREE, feature=1)
-    assert plans.with_feature(old, 2).feature == 2
+    assert plans.with_feature_level(old, 2).feature == 2
     with pytest.raises(PlanRefused, match=f"already at feature level {FEATURE}"):
-        plans.with_feature(THREE, 1)
+        plans.with_feature_level(THREE, 1)

@@ -21,7 +21,7 @@ def writer_of(directory, number=1, **options):
 def write(writer, slots, trusted=None, compacted_through=0):
     for slot in slots:
         writer.add_results(slot, 0, [b"1 1", b"result %d" % slot])
-    writer.add_state(slot, {"shop": b"digest"})
+    writer.add_state_digests(slot, {"shop": b"digest"})
     writer.flush(slot, trusted or (slot, slot), compacted_through)
 
 
@@ -105,6 +105,6 @@ def test_undecided_slot_is_replayed_only_if_the_node_applied_the_same_value(tmp_
 
 def test_results_file_stores_the_last_slot_of_each_python_version(tmp_path, monkeypatch):
     for number, python in enumerate(["3.11", "3.11", "3.12"], 1):
-        monkeypatch.setattr("paxos.replay.record.PYTHON", python)
+        monkeypatch.setattr("paxos.replay.record.PYTHON_VERSION", python)
         write(writer_of(tmp_path, number), [number])
     assert read_record(tmp_path, "c").python_versions == {"3.11": 2, "3.12": 3}

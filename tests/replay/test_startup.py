@@ -288,10 +288,10 @@ def test_startup_error_after_a_python_upgrade_reports_both_versions_and_the_fix(
 ):
     made = shop.create_cluster(tmp_path)
     with monkeypatch.context() as patched:
-        patched.setattr(record, "PYTHON", "3.10")
+        patched.setattr(record, "PYTHON_VERSION", "3.10")
         shop.write(made)
     why = refusal(made, shop.edited)
-    assert f"recorded on Python 3.10, and this is Python {record.PYTHON}" in why
+    assert f"recorded on Python 3.10, and this is Python {record.PYTHON_VERSION}" in why
     assert "`paxos snapshot`" in why
 
 

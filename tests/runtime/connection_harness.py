@@ -17,8 +17,8 @@ from paxos.net.poller import Poller
 from paxos.runtime.connections import (
     ConnectionEvent,
     ConnectionManager,
+    FrameOrigin,
     Member,
-    Origin,
     PeerConnection,
 )
 from paxos.runtime.options import NodeOptions
@@ -47,7 +47,7 @@ class Node:
     ) -> None:
         self.bell = Poller()
         self.events: list[ConnectionEvent] = []
-        self.frames: list[tuple[Origin, bytes]] = []
+        self.frames: list[tuple[FrameOrigin, bytes]] = []
         self.url = url or MEMBERS[node].url
         self._world = world
         self._passed = trio.Event()

@@ -25,7 +25,7 @@ def test_node_detects_its_data_rollback_on_an_inbound_handshake() -> None:
         copy, other = Node(world, 1), Node(world, 2)
         (
             copy.links._handshake_handler._is_batch_missing,
-            other.links._handshake_handler._peer_log_end,
+            other.links._handshake_handler._get_peer_last_batch,
         ) = (
             is_missing_from_log,
             lambda _: END,
@@ -45,7 +45,7 @@ def test_node_detects_its_data_rollback_on_an_outbound_handshake() -> None:
         other, copy = Node(world, 1), Node(world, 2)
         (
             copy.links._handshake_handler._is_batch_missing,
-            other.links._handshake_handler._peer_log_end,
+            other.links._handshake_handler._get_peer_last_batch,
         ) = (
             is_missing_from_log,
             lambda _: END,

@@ -47,7 +47,7 @@ async def node_at_limit(world: Network, busy: bool = False) -> tuple[Node, list[
         await client.welcome()
         await elapse(0.01)
     if busy:
-        one.links._limits._is_waiting = lambda _: True
+        one.links._limits._is_client_waiting = lambda _: True
     await elapse(admission.IDLE_EVICTION_S)
     return one, clients
 
@@ -103,7 +103,7 @@ def test_operator_is_admitted_at_the_client_limit() -> None:
 def test_operators_have_a_separate_connection_limit() -> None:
     async def test(world: Network) -> None:
         one = await world.node(1, options=NodeOptions(clients_max=CLIENTS_MAX))
-        one.links._limits._is_waiting = lambda _: True
+        one.links._limits._is_client_waiting = lambda _: True
         for hello, places in (
             (OPERATOR, admission.OPERATOR_CONNECTIONS_MAX),
             (CLIENT, CLIENTS_MAX),
@@ -138,7 +138,7 @@ def test_rejection_logging_is_rate_limited(logged: list[Any]) -> None:
 def test_client_from_a_new_address_evicts_one_from_the_most_connected_address() -> None:
     async def test(world: Network) -> None:
         one = await world.node(1, options=NodeOptions(clients_max=CLIENTS_MAX))
-        one.links._limits._is_waiting = lambda _: True
+        one.links._limits._is_client_waiting = lambda _: True
         for number in range(CLIENTS_MAX):
             greedy = await world.stranger(name=f"greedy:{number}")
             greedy.say(CLIENT)

@@ -110,7 +110,7 @@ def test_token_client_reloads_authorities_and_revocations(
 def test_certificate_is_revoked_while_the_process_runs(certificates: Certificates) -> None:
     credentials = certificates.credentials(Role.CLIENT, "alice")
     assert str(credentials.own) == "client alice"
-    serial = credentials._tls.value.certificate["serialNumber"]
+    serial = credentials._tls_contexts.value.certificate["serialNumber"]
     certificates.revoked.write_text(f"# who left\n{serial} client alice\n")
     assert credentials.own.fault == "its certificate was revoked"
     # Deleting the list must not undo a revocation.

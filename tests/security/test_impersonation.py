@@ -10,7 +10,7 @@ from paxos.core.acl import THROUGH
 from paxos.net.handshake import HandshakeInvalid, Hello, Kind, decode, decode_hello, encode
 from paxos.net.peer_identity import Role
 from paxos.security import credentials as credentials_module
-from paxos.security.impersonation import NAMES_BYTES_MAX, caller_frame
+from paxos.security.impersonation import COMBINED_NAME_BYTES_MAX, caller_frame
 from paxos.security.token_credentials import TokenCredentials
 from paxos.security.tokens import hash_token
 from paxos.transport import TransportError
@@ -56,7 +56,7 @@ def test_gateway_impersonates_its_caller_until_its_certificate_is_revoked(certif
             (Role.GATEWAY, caller, HELLO, "only for a client")
             for caller in ("node 1", "everyone", "group:ops", "alice\thash", "a\nb", "x" * 256)
         ],
-        (Role.GATEWAY, "\U0001f511" * (NAMES_BYTES_MAX // 4), HELLO, "bytes together"),
+        (Role.GATEWAY, "\U0001f511" * (COMBINED_NAME_BYTES_MAX // 4), HELLO, "bytes together"),
         (Role.GATEWAY, "2", encode(Hello(CLUSTER, Kind.REPLICA, 2)), "not valid for node 2"),
     ],
     ids=lambda value: ascii(value)[:20],

@@ -126,7 +126,7 @@ def batch_locations(disk: ModelDisk) -> list[BatchLocation]:
     for index, name in enumerate(names):
         header, data = headers[index], contents[name]
         following = headers[index + 1] if index + 1 < len(names) else None
-        end = len(data) if following is None else following.previous_end
+        end = len(data) if following is None else following.previous_end_offset
         assert header is not None
         offset = BLOCK_BYTES
         while offset < end:

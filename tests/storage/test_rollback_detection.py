@@ -24,7 +24,7 @@ from paxos.core.messages import LogEnd
 from paxos.storage import sqlite
 from paxos.storage.base import Identity
 from paxos.storage.memory import MemoryStorage
-from paxos.storage.rollback_detection import DetectsRollback, Location, LocationHistory
+from paxos.storage.rollback_detection import BatchLocation, DetectsRollback, LocationHistory
 from paxos.storage.segment_format import BLOCK_BYTES
 from paxos.storage.segments import SegmentStorage, create, open_segments
 from paxos.testing.disk import ModelDisk
@@ -212,7 +212,9 @@ def test_peer_log_positions_survive_segment_removal() -> None:
 
 
 def test_position_before_the_known_history_is_not_a_rollback() -> None:
-    past = LocationHistory([Location(5, b"a", None), Location(9, b"b", frozenset([b"a"]))])
+    past = LocationHistory(
+        [BatchLocation(5, b"a", None), BatchLocation(9, b"b", frozenset([b"a"]))]
+    )
     assert not past.lacks(LogEnd(5, b"x"))
     assert past.lacks(LogEnd(6, b"x"))
     assert not past.lacks(LogEnd(9, b"a"))

@@ -21,7 +21,7 @@ from paxos.storage.scrub import READ_ATTEMPTS, scrub
 from paxos.storage.segment_format import BLOCK_BYTES, SECTOR_BYTES
 from paxos.storage.snapshots import SnapshotCorrupt, snapshot_file_name
 from paxos.testing.disk import ModelDisk
-from paxos.testing.snapshot_checks import compact, save, snapshot_bytes
+from paxos.testing.snapshot_checks import compact, make_snapshot_data, save
 
 IDENTITY = Identity("c0ffee", 3, 99)
 KINDS = {"segments": segments, "sqlite": sqlite}
@@ -111,7 +111,7 @@ def test_read_directory_returns_what_startup_loads_and_modifies_nothing(
         if each.name.startswith(("segment-", "snapshot-", "log.")) and each.suffix != ".tmp"
     )
     data = b"".join(read_snapshot_file(directory, stored.snapshots[0]))
-    assert data == snapshot_bytes(3, 5000)
+    assert data == make_snapshot_data(3, 5000)
     with pytest.raises(LookupError):
         list(read_snapshot_file(directory, stored.snapshots[0]._replace(through=1)))
     storage = opened(directory, kind)

@@ -37,7 +37,7 @@ SEGMENT_HEADER = SegmentHeader(
     size=65536,
     previous_number=6,
     previous_id=bytes(range(16, 32)),
-    previous_end=12288,
+    previous_end_offset=12288,
     owner=owner_digest(Identity("c0ffee", 3, 99)),
 )
 
@@ -69,7 +69,7 @@ def batch_header(
         segment_id=SEGMENT_ID,
         sequence=41,
         previous_checksum=0xDEADBEEF,
-        previous_slots=(17, 19),
+        previous_slot_range=(17, 19),
         highest=25,
         promised=Ballot(5, 2),
         issued_round=4,

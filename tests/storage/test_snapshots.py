@@ -20,7 +20,7 @@ from paxos.storage.base import DataDamaged, Identity, StorageError, StorageFaile
 from paxos.storage.scrub import scrub
 from paxos.storage.segment_format import (
     BLOCK_BYTES,
-    FIELDS_OFFSET,
+    HEADER_FIELDS_OFFSET,
     SECTOR_BYTES,
     decode_batch_header,
     decode_segment_header,
@@ -29,16 +29,16 @@ from paxos.storage.segment_format import owner_digest as digest_of
 from paxos.storage.segments import SegmentStorage, create, open_segments
 from paxos.storage.snapshot_choice import choose_snapshot
 from paxos.storage.snapshots import (
+    BLOCK_PAYLOAD_BYTES,
     FSYNC_INTERVAL_BYTES,
     IO_CHUNK_BYTES,
-    PAYLOAD_BYTES,
     SNAPSHOT_BLOCK_BYTES,
-    file_bytes,
     parse_snapshot_name,
     snapshot_file_name,
+    snapshot_file_size,
 )
 from paxos.testing.disk import Crashed, ModelDisk
-from paxos.testing.snapshot_checks import save, snapshot_bytes
+from paxos.testing.snapshot_checks import make_snapshot_data, save
 from tests.storage.reserving import reserving
 
 IDENTITY = Identity("c0ffee", 3, 99)
@@ -96,7 +96,7 @@ def test_format_1_snapshot_file_bytes_are_unchanged() -> None:
         + (5).to_bytes(8, "big")
         + digest
         + digest_of(IDENTITY)
-    ).ljust(SECTOR_BYTES - FIELDS_OFFSET, b"\0")
+    ).ljust(SECTOR_BYTES - HEADER_FIELDS_OFFSET, b"\0")
     block = zlib.crc32(bytes(range(16)) + bytes(8) + b"state").to_bytes(4, "big") + b"state"
     wanted = b"MPXN" + zlib.crc32(fields).to_bytes(4, "big") + fields
     assert disk.read(DIRECTORY / file_name) == wanted.ljust(BLOCK_BYTES, b"\0") + block
@@ -105,17 +105,21 @@ def test_format_1_snapshot_file_bytes_are_unchanged() -> None:
 def test_snapshot_file_has_the_computed_size() -> None:
     disk = disk_with_log()
     storage = opened(disk)
-    for through, size in enumerate((0, 1, PAYLOAD_BYTES, PAYLOAD_BYTES + 1, IO_CHUNK_BYTES), 1):
+    for through, size in enumerate(
+        (0, 1, BLOCK_PAYLOAD_BYTES, BLOCK_PAYLOAD_BYTES + 1, IO_CHUNK_BYTES), 1
+    ):
         name = save(storage, through, size)
-        assert disk.size(DIRECTORY / snapshot_file_name(name)) == file_bytes(size)
-    assert file_bytes(PAYLOAD_BYTES) == BLOCK_BYTES + SNAPSHOT_BLOCK_BYTES
+        assert disk.size(DIRECTORY / snapshot_file_name(name)) == snapshot_file_size(size)
+    assert snapshot_file_size(BLOCK_PAYLOAD_BYTES) == BLOCK_BYTES + SNAPSHOT_BLOCK_BYTES
 
 
 def test_unsupported_snapshot_format_is_not_reported_as_corruption() -> None:
     disk = disk_with_log()
     name = save(opened(disk), 3)
     path = DIRECTORY / snapshot_file_name(name)
-    fields = b"\x00\x02" + disk.read(path, FIELDS_OFFSET + 2, SECTOR_BYTES - FIELDS_OFFSET - 2)
+    fields = b"\x00\x02" + disk.read(
+        path, HEADER_FIELDS_OFFSET + 2, SECTOR_BYTES - HEADER_FIELDS_OFFSET - 2
+    )
     disk.overwrite(path, 4, zlib.crc32(fields).to_bytes(4, "big") + fields)
     disk.kill()
     with pytest.raises(StorageError, match=r"format 2.*run the version") as caught:
@@ -147,7 +151,7 @@ def test_snapshot_with_a_mismatched_file_name_is_rejected() -> None:
 def test_snapshot_with_swapped_blocks_is_corrupt() -> None:
     disk = disk_with_log()
     storage = opened(disk)
-    name = save(storage, 3, 3 * PAYLOAD_BYTES)
+    name = save(storage, 3, 3 * BLOCK_PAYLOAD_BYTES)
     path = DIRECTORY / snapshot_file_name(name)
     first, second = (
         disk.read(path, BLOCK_BYTES + at * SNAPSHOT_BLOCK_BYTES, SNAPSHOT_BLOCK_BYTES)
@@ -163,7 +167,11 @@ def test_scrub_detects_a_wrong_overall_digest_despite_valid_blocks() -> None:
     name = save(opened(disk), 3)
     wrong = name._replace(digest=bytes(16))
     fields = bytearray(
-        disk.read(DIRECTORY / snapshot_file_name(name), FIELDS_OFFSET, SECTOR_BYTES - FIELDS_OFFSET)
+        disk.read(
+            DIRECTORY / snapshot_file_name(name),
+            HEADER_FIELDS_OFFSET,
+            SECTOR_BYTES - HEADER_FIELDS_OFFSET,
+        )
     )
     fields[34:50] = bytes(16)
     header = zlib.crc32(fields).to_bytes(4, "big") + fields
@@ -177,12 +185,12 @@ def test_scrub_detects_a_wrong_overall_digest_despite_valid_blocks() -> None:
 def test_snapshot_is_dropped_once_a_read_hits_a_corrupt_block() -> None:
     disk = disk_with_log()
     storage = opened(disk)
-    name = save(storage, 3, 3 * PAYLOAD_BYTES)
+    name = save(storage, 3, 3 * BLOCK_PAYLOAD_BYTES)
     disk.flip(DIRECTORY / snapshot_file_name(name), BLOCK_BYTES + SNAPSHOT_BLOCK_BYTES + 50)
-    data = snapshot_bytes(3, 3 * PAYLOAD_BYTES)
-    assert storage.read_snapshot(name, 0, PAYLOAD_BYTES) == data[:PAYLOAD_BYTES]
+    data = make_snapshot_data(3, 3 * BLOCK_PAYLOAD_BYTES)
+    assert storage.read_snapshot(name, 0, BLOCK_PAYLOAD_BYTES) == data[:BLOCK_PAYLOAD_BYTES]
     with pytest.raises(DataDamaged, match="a new snapshot will replace it"):
-        storage.read_snapshot(name, PAYLOAD_BYTES - 1, 2)
+        storage.read_snapshot(name, BLOCK_PAYLOAD_BYTES - 1, 2)
     with pytest.raises(LookupError):
         storage.read_snapshot(name, 0, 1)
 
@@ -234,7 +242,7 @@ def test_short_writes_of_a_snapshot_are_completed() -> None:
     storage = opened(disk)
     disk.script_writes([10, 700, 65_536, 1])
     name = save(storage, 3, 2 * IO_CHUNK_BYTES)
-    assert storage.read_snapshot(name, 0, name.size) == snapshot_bytes(3, 2 * IO_CHUNK_BYTES)
+    assert storage.read_snapshot(name, 0, name.size) == make_snapshot_data(3, 2 * IO_CHUNK_BYTES)
 
 
 @pytest.mark.parametrize("taken", [[-errno.EIO], [100, 0]])
@@ -257,7 +265,7 @@ def test_snapshot_can_be_read_concurrently_with_new_saves(tmp_path: Path) -> Non
     create(tmp_path / "node", IDENTITY)
     storage = open_segments(tmp_path / "node", segment_bytes=16 * BLOCK_BYTES)
     storage.load()
-    save(storage, 1, 3 * PAYLOAD_BYTES)
+    save(storage, 1, 3 * BLOCK_PAYLOAD_BYTES)
     done = threading.Event()
     failures: list[str] = []
 
@@ -265,20 +273,23 @@ def test_snapshot_can_be_read_concurrently_with_new_saves(tmp_path: Path) -> Non
         while not done.is_set():
             name = storage.snapshots[-1]
             try:
-                found = storage.read_snapshot(name, 100, 2 * PAYLOAD_BYTES)
+                found = storage.read_snapshot(name, 100, 2 * BLOCK_PAYLOAD_BYTES)
             except LookupError:
                 continue  # two later ones have come meanwhile
             except StorageError as error:
                 failures.append(str(error))
                 return
-            if found != snapshot_bytes(name.through, name.size)[100 : 100 + 2 * PAYLOAD_BYTES]:
+            if (
+                found
+                != make_snapshot_data(name.through, name.size)[100 : 100 + 2 * BLOCK_PAYLOAD_BYTES]
+            ):
                 failures.append(f"{name} reads otherwise")
 
     readers = [threading.Thread(target=read) for _ in range(2)]
     for reader in readers:
         reader.start()
     for through in range(2, 12):
-        save(storage, through, 3 * PAYLOAD_BYTES)
+        save(storage, through, 3 * BLOCK_PAYLOAD_BYTES)
         storage.append(accepted(through))
         storage.sync()
     done.set()

@@ -279,7 +279,7 @@ def test_sockets_enable_keepalive_nodelay_and_user_timeout() -> None:
 
 
 def test_accepts_per_loop_iteration_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tcp, "ACCEPTS_MAX", 3)
+    monkeypatch.setattr(tcp, "ACCEPTS_PER_ITERATION_MAX", 3)
 
     async def test(there: Listening) -> None:
         with contextlib.ExitStack() as stack:

@@ -220,7 +220,7 @@ def test_incomplete_tls_handshake_times_out(
 def test_pending_handshake_limit_evicts_the_oldest(
     certificates: Certificates, monkeypatch: pytest.MonkeyPatch, log: RecordedRejections
 ) -> None:
-    monkeypatch.setattr(accept_queue, "PENDING_MAX", 3)
+    monkeypatch.setattr(accept_queue, "PENDING_HANDSHAKES_MAX", 3)
     sound = certificates.credentials()
 
     async def test() -> None:
@@ -375,7 +375,7 @@ def test_open_connection_is_closed_once_its_certificate_is_revoked(
     scheme: str, certificates: Certificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(credentials_module, "RELOAD_INTERVAL_S", 0)
-    monkeypatch.setattr(tls_stream, "CHECK_INTERVAL_S", 0.01)
+    monkeypatch.setattr(tls_stream, "CERT_CHECK_INTERVAL_S", 0.01)
     node = certificates.credentials()
     alice, bob = (certificates.credentials(Role.CLIENT, name) for name in ("alice", "bob"))
 
@@ -384,7 +384,7 @@ def test_open_connection_is_closed_once_its_certificate_is_revoked(
             pairs = [
                 (await near.dial(scheme, who, far.url), await far.next()) for who in (alice, bob)
             ]
-            certificates.revoked.write_text(alice._tls.value.certificate["serialNumber"])
+            certificates.revoked.write_text(alice._tls_contexts.value.certificate["serialNumber"])
             told = str(await far.end(pairs[0][1]))
             assert "client alice" in told or "revoked" in told
             await near.end(pairs[0][0])
@@ -402,7 +402,7 @@ def test_address_with_many_failed_handshakes_is_temporarily_blocked(
     monkeypatch: pytest.MonkeyPatch,
     log: RecordedRejections,
 ) -> None:
-    monkeypatch.setattr(accept_queue, "FAILURES_MAX", 3)
+    monkeypatch.setattr(accept_queue, "HANDSHAKE_FAILURES_MAX", 3)
     monkeypatch.setattr(accept_queue, "FAILURE_DECAY_PER_S", 0.0)
     sound = certificates.credentials()
 
@@ -434,7 +434,7 @@ def test_pending_handshakes_count_toward_the_failure_limit_after_a_failure(
     monkeypatch: pytest.MonkeyPatch,
     log: RecordedRejections,
 ) -> None:
-    monkeypatch.setattr(accept_queue, "FAILURES_MAX", 3)
+    monkeypatch.setattr(accept_queue, "HANDSHAKE_FAILURES_MAX", 3)
     monkeypatch.setattr(accept_queue, "FAILURE_DECAY_PER_S", 0.0)
     monkeypatch.setattr(accept_queue, "HANDSHAKE_TIMEOUT_S", 600.0)
     sound = certificates.credentials()
@@ -456,7 +456,7 @@ def test_pending_handshakes_count_toward_the_failure_limit_after_a_failure(
 def test_handshake_failure_count_decays_slowly_at_first(seconds, room, monkeypatch) -> None:
     monkeypatch.setattr(trio, "current_time", lambda: 0.0)
     failures = accept_queue._FailureCounter()
-    for _ in range(accept_queue.FAILURES_MAX):
+    for _ in range(accept_queue.HANDSHAKE_FAILURES_MAX):
         failures.record("crowd")
     monkeypatch.setattr(trio, "current_time", lambda: seconds)
     assert not failures.is_over_limit("crowd", room - 1)

@@ -32,13 +32,13 @@ from transports.tls.session import HANDSHAKE_TIMEOUT_S, NOT_TLS_ERROR, TLS_HANDS
 if TYPE_CHECKING:
     from paxos.security.credentials import Credentials
 
-PENDING_MAX = 256
+PENDING_HANDSHAKES_MAX = 256
 """Maximum number of pending handshakes.
 
 Above this limit, the oldest handshake of the address with the most pending handshakes is closed.
 """
 
-FAILURES_MAX = 1_000
+HANDSHAKE_FAILURES_MAX = 1_000
 """Maximum number of recent handshake failures per address.
 
 At the limit, new connections from the address are closed immediately until the count decays. The
@@ -47,7 +47,7 @@ limit is high enough that all clients of one address can fail at once without re
 
 FAILURE_DECAY_PER_S = 20.0
 DECAY_SLOWDOWN_FACTOR = 10
-"""The factor by which a failure count decays more slowly when within 10% of ``FAILURES_MAX``.
+"""The factor by which a failure count decays more slowly when within 10% of its limit.
 
 An address that stays at the limit may start one handshake each time its count drops by one. At the
 normal decay rate, those handshakes would increase the latency of other clients.
@@ -65,7 +65,7 @@ class AcceptQueue:
 
     Args:
         credentials: The TLS credentials, or None for a plaintext port.
-        rejection: The bytes sent to a TLS client on a plaintext port, or vice versa.
+        rejection_response: The bytes sent to a TLS client on a plaintext port, or vice versa.
         on_accept: Takes over an accepted connection. It is passed the stream, the TLS session (None
             for plaintext), and a function that releases the connection's queue slot.
     """
@@ -73,15 +73,15 @@ class AcceptQueue:
     def __init__(
         self,
         credentials: Credentials | None,
-        rejection: bytes,
+        rejection_response: bytes,
         on_accept: Callable[
             [trio.SocketStream, Session | None, Callable[[], None]], Awaitable[None]
         ],
     ) -> None:
         self._credentials = credentials
-        self._rejection_response = rejection
+        self._rejection_response = rejection_response
         self._on_accept = on_accept
-        self._quota = ConnectionQuota[trio.CancelScope](PENDING_MAX)
+        self._quota = ConnectionQuota[trio.CancelScope](PENDING_HANDSHAKES_MAX)
         self._handshake_lock = _RoundRobinLock()
         self._failure_counter = _FailureCounter()
         self._is_throttling = False
@@ -210,12 +210,14 @@ _VALID_FIRST_BYTES = frozenset({b"", TLS_HANDSHAKE_BYTE, b"G", b"\xc4", b"\xc5",
 """The possible first bytes of TLS, an HTTP GET request and a frame."""
 
 
-async def _reject(stream: trio.SocketStream, remote: str, reason: str, rejection: bytes) -> None:
+async def _reject(
+    stream: trio.SocketStream, remote: str, reason: str, rejection_response: bytes
+) -> None:
     """Send the refusal and drain the input, because closing at once could discard the refusal."""
     log_rejection(remote, reason)
     with contextlib.suppress(trio.BrokenResourceError):
         with trio.move_on_after(HANDSHAKE_TIMEOUT_S / 2):
-            await stream.send_all(rejection)
+            await stream.send_all(rejection_response)
             await stream.send_eof()
             while await stream.receive_some(READ_BUFFER_BYTES):
                 pass
@@ -235,12 +237,15 @@ class _FailureCounter:
         here. A handshake can take seconds to fail. If pending ones were not counted, hundreds of
         connections would get in each time the failure count dropped below the limit.
         """
-        return host in self._counts and self._decayed_count(host) + pending_count >= FAILURES_MAX
+        return (
+            host in self._counts
+            and self._decayed_count(host) + pending_count >= HANDSHAKE_FAILURES_MAX
+        )
 
     def record(self, host: str) -> None:
         """Count a failure."""
         self._counts[host] = self._decayed_count(host) + 1, trio.current_time()
-        if len(self._counts) > FAILURES_MAX:
+        if len(self._counts) > HANDSHAKE_FAILURES_MAX:
             self._counts = {
                 each: self._counts[each] for each in self._counts if self._decayed_count(each)
             }
@@ -248,7 +253,9 @@ class _FailureCounter:
     def _decayed_count(self, host: str) -> float:
         count, updated_at = self._counts.get(host, (0.0, 0.0))
         decay = FAILURE_DECAY_PER_S * (trio.current_time() - updated_at)
-        slow_decay = min(max(0.0, count - 0.9 * FAILURES_MAX), decay / DECAY_SLOWDOWN_FACTOR)
+        slow_decay = min(
+            max(0.0, count - 0.9 * HANDSHAKE_FAILURES_MAX), decay / DECAY_SLOWDOWN_FACTOR
+        )
         return max(0.0, count - slow_decay - (decay - slow_decay * DECAY_SLOWDOWN_FACTOR))
 
 

@@ -22,7 +22,7 @@ from transports.tls.session import (
 READ_BUFFER_BYTES = 64 * 1024
 """The size of one socket read."""
 
-CHECK_INTERVAL_S = 1.0
+CERT_CHECK_INTERVAL_S = 1.0
 """Interval between checks of the peers' certificates."""
 
 EXPIRY_WARNING_INTERVAL_S = 86_400.0
@@ -61,7 +61,7 @@ async def client_handshake(url: str, stream: trio.SocketStream, session: Session
         raise TransportError(f"{url}: {error}") from error
 
 
-async def watch_certificates(credentials: Credentials, url: str) -> None:
+async def monitor_listener_certs(credentials: Credentials, url: str) -> None:
     """Run ``monitor_certificates`` for as long as a node listens on ``url``."""
     from paxos.logging.setup import logger  # lazy, for faster client startup
 
@@ -89,7 +89,7 @@ async def monitor_certificates(credentials: Credentials) -> None:
         if text and trio.current_time() >= warn_at:
             warn_at = trio.current_time() + EXPIRY_WARNING_INTERVAL_S
             logger().warning("certificate ends soon", what=text)
-        await trio.sleep(CHECK_INTERVAL_S)
+        await trio.sleep(CERT_CHECK_INTERVAL_S)
 
 
 class TlsStream(trio.abc.Stream):
@@ -98,7 +98,7 @@ class TlsStream(trio.abc.Stream):
     def __init__(self, stream: trio.abc.Stream, session: Session) -> None:
         self._stream = stream
         self._session = session
-        self._has_received = False
+        self._has_received_data = False
         """Whether data was received, which shows that the peer accepted the local certificate."""
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
@@ -123,12 +123,12 @@ class TlsStream(trio.abc.Stream):
         while True:
             try:
                 data = session.tls.read(max_bytes or READ_BUFFER_BYTES)
-                self._has_received = True
+                self._has_received_data = True
                 return data
             except ssl.SSLWantReadError:
                 received = await self._stream.receive_some(READ_BUFFER_BYTES)
             except ssl.SSLError as error:
-                if self._has_received:
+                if self._has_received_data:
                     raise trio.BrokenResourceError(self._session.describe_error(error)) from error
                 raise AuthenticationFailed(self._session.describe_error(error)) from error
             if not received:

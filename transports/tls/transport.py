@@ -18,13 +18,13 @@ import trio
 from paxos.transport import FRAME_BYTES_MAX, Channel, ChannelClosed
 from transports import address
 from transports.framing import encode_frames
-from transports.tcp import BACKLOG, CONNECT_TIMEOUT_S, TcpChannel
+from transports.tcp import CONNECT_TIMEOUT_S, LISTEN_BACKLOG, TcpChannel
 from transports.tls.accept_queue import AcceptQueue
 from transports.tls.session import (
     TLS_REQUIRED_ERROR,
     Session,
 )
-from transports.tls.stream import client_handshake, watch_certificates
+from transports.tls.stream import client_handshake, monitor_listener_certs
 
 if TYPE_CHECKING:
     from paxos.net.peer_identity import Identity
@@ -184,7 +184,7 @@ class TlsTransport:
     async def _listen(
         self, url: str, poller: Poller, accept: Callable[[Channel], None]
     ) -> AsyncGenerator[str, None]:
-        listener = await address.bind(url, address.parse(url, *self.schemes), BACKLOG)
+        listener = await address.bind(url, address.parse(url, *self.schemes), LISTEN_BACKLOG)
         bound_url = address.bound_url("tls", listener)
 
         async def on_accept(
@@ -196,10 +196,10 @@ class TlsTransport:
             else:
                 accept(self._create_channel(sock, session, poller))
 
-        rejection = encode_frames([self._credentials.refusal(TLS_REQUIRED_ERROR)])
-        accept_queue = AcceptQueue(self._credentials, rejection, on_accept)
+        rejection_response = encode_frames([self._credentials.refusal(TLS_REQUIRED_ERROR)])
+        accept_queue = AcceptQueue(self._credentials, rejection_response, on_accept)
         async with accept_queue.open(listener), trio.open_nursery() as nursery:
-            nursery.start_soon(watch_certificates, self._credentials, bound_url)
+            nursery.start_soon(monitor_listener_certs, self._credentials, bound_url)
             yield bound_url
             nursery.cancel_scope.cancel()
 

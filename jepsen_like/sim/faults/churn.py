@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from functools import partial
 
-from jepsen_like.sim.admin_steps import TASKS
-from jepsen_like.sim.faults.targets import ActiveFault, Injector, Undo
+from jepsen_like.sim.admin_steps import ADMIN_TASKS
+from jepsen_like.sim.faults.targets import ActiveFault, FaultInjector, HealCallback
 
 
-def _enqueue_admin_task(kind: str, fault: ActiveFault) -> Undo | None:
-    task, effect = TASKS[kind]
+def _enqueue_admin_task(kind: str, fault: ActiveFault) -> HealCallback | None:
+    task, effect = ADMIN_TASKS[kind]
     admin = fault.context.administrator
     if admin is None:
         return None
@@ -18,4 +18,4 @@ def _enqueue_admin_task(kind: str, fault: ActiveFault) -> Undo | None:
     return None
 
 
-KINDS: dict[str, Injector] = {kind: partial(_enqueue_admin_task, kind) for kind in TASKS}
+KINDS: dict[str, FaultInjector] = {kind: partial(_enqueue_admin_task, kind) for kind in ADMIN_TASKS}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from jepsen_like.sim.faults.targets import ActiveFault, FaultContext, Injector, Undo
+from jepsen_like.sim.faults.targets import ActiveFault, FaultContext, FaultInjector, HealCallback
 
 MINUTE_US = 60 * 1_000_000
 YEAR_US = 365 * 24 * 60 * MINUTE_US
@@ -13,7 +13,7 @@ CLOCK_SKEW_CHOICES_US = (MINUTE_US, 60 * MINUTE_US, YEAR_US)
 """Choices for an offset shared by all wall clocks, as at a site without time synchronization."""
 
 
-def skew_wall_clock(fault: ActiveFault) -> Undo | None:
+def skew_wall_clock(fault: ActiveFault) -> HealCallback | None:
     """Skew one node's wall clock, or set all wall clocks ahead by the same amount.
 
     A single clock is skewed by between a millisecond and a few hours. All clocks are set ahead by a
@@ -21,19 +21,19 @@ def skew_wall_clock(fault: ActiveFault) -> Undo | None:
     cluster is healed earlier.
     """
     node = fault.rng.choice(fault.context.nodes)
-    jump = fault.rng.choice((-1, 1)) * int(10 ** fault.rng.uniform(3, 10))
+    jump_us = fault.rng.choice((-1, 1)) * int(10 ** fault.rng.uniform(3, 10))
     victims = [node]
     if fault.rng.random() < 0.5:
-        victims, jump = list(fault.context.nodes), fault.rng.choice(CLOCK_SKEW_CHOICES_US)
+        victims, jump_us = list(fault.context.nodes), fault.rng.choice(CLOCK_SKEW_CHOICES_US)
     fault.set_targets(*victims)
     world = fault.context.world
     for each in victims:
-        each.clock.set_wall_clock_error(each.clock.wall_error_us + jump, world.now)
+        each.clock.set_wall_clock_error(each.clock.wall_error_us + jump_us, world.now)
         fault.count_effect("clock jump")
 
     def restore() -> None:
         for each in victims:
-            each.clock.set_wall_clock_error(each.clock.wall_error_us - jump, world.now)
+            each.clock.set_wall_clock_error(each.clock.wall_error_us - jump_us, world.now)
 
     world.after(fault.fault_record.interval.length_s, restore)
     return None
@@ -56,7 +56,7 @@ def randomize_wall_clocks(
     world.after(pause_s, randomize_wall_clocks, context, rng, rng.random())
 
 
-def jump_monotonic_clock(fault: ActiveFault) -> Undo | None:
+def jump_monotonic_clock(fault: ActiveFault) -> HealCallback | None:
     """Make one node's monotonic clock jump forward, as after a suspend."""
     node = fault.pick_target()
     if not node.up or node.paused:
@@ -66,4 +66,4 @@ def jump_monotonic_clock(fault: ActiveFault) -> Undo | None:
     return None
 
 
-KINDS: dict[str, Injector] = {"clock jump": skew_wall_clock, "time jump": jump_monotonic_clock}
+KINDS: dict[str, FaultInjector] = {"clock jump": skew_wall_clock, "time jump": jump_monotonic_clock}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from jepsen_like.sim.faults.links import cut
-from jepsen_like.sim.faults.targets import ActiveFault, Injector, Undo
+from jepsen_like.sim.faults.targets import ActiveFault, FaultInjector, HealCallback
 from jepsen_like.sim.invariants import require
 from jepsen_like.sim.log_disk import LogDisk
 from jepsen_like.sim.node import SimNode
@@ -22,7 +22,7 @@ Votes are dropped just before bit rot that is combined with a cluster-wide power
 """
 
 
-def inject_fsync_failure(fault: ActiveFault) -> Undo | None:
+def inject_fsync_failure(fault: ActiveFault) -> HealCallback | None:
     """Make an upcoming fsync fail on one node."""
     node = fault.pick_target()
 
@@ -39,7 +39,7 @@ def inject_fsync_failure(fault: ActiveFault) -> Undo | None:
     return undo
 
 
-def inject_slow_fsync(fault: ActiveFault) -> Undo | None:
+def inject_slow_fsync(fault: ActiveFault) -> HealCallback | None:
     """Slow down one node's fsyncs."""
     node = fault.pick_target()
     slowdown = fault.rng.choice((10.0, 100.0))
@@ -54,7 +54,7 @@ def inject_slow_fsync(fault: ActiveFault) -> Undo | None:
     return undo
 
 
-def inject_disk_full(fault: ActiveFault) -> Undo | None:
+def inject_disk_full(fault: ActiveFault) -> HealCallback | None:
     """Fill one node's disk."""
     node = fault.pick_target()
     if node.on_disk_full is not None:
@@ -63,7 +63,7 @@ def inject_disk_full(fault: ActiveFault) -> Undo | None:
     return node.free_disk_space
 
 
-def corrupt_disk(fault: ActiveFault) -> Undo | None:
+def corrupt_disk(fault: ActiveFault) -> HealCallback | None:
     """Flip bits on one node's disk, within the fault budget, and restart the node."""
     if fault.rng.random() < POWER_LOSS_PROBABILITY:
         return _corrupt_during_power_cut(fault)
@@ -80,10 +80,11 @@ def corrupt_disk(fault: ActiveFault) -> Undo | None:
 
 def _flip_bits(fault: ActiveFault, node: SimNode, disk: LogDisk) -> None:
     fault.count_effect("bit rot", disk.flip_bits(fault.rng))
-    node.facts.peer_logs.clear()  # bit rot may have destroyed its records of peer log positions
+    # Bit rot may have destroyed its records of peer log positions.
+    node.facts.peer_log_positions.clear()
 
 
-def _corrupt_during_power_cut(fault: ActiveFault) -> Undo | None:
+def _corrupt_during_power_cut(fault: ActiveFault) -> HealCallback | None:
     """Briefly drop votes to the leader, then cut power to all nodes and corrupt one disk.
 
     Without the votes, the latest slots stay undecided, so the next leader must recover them. It
@@ -122,7 +123,7 @@ def _corrupt_during_power_cut(fault: ActiveFault) -> Undo | None:
     return undo
 
 
-def wipe_disk(fault: ActiveFault) -> Undo | None:
+def wipe_disk(fault: ActiveFault) -> HealCallback | None:
     """Recreate one node's data directory under the same node ID, within the fault budget."""
     node = fault.rng.choice(fault.context.nodes)
     if not fault.context.fault_budget.try_reserve_data_loss(node):
@@ -135,7 +136,7 @@ def wipe_disk(fault: ActiveFault) -> Undo | None:
     return lambda: fault.schedule_restart([node])
 
 
-def roll_back_disk(fault: ActiveFault) -> Undo | None:
+def roll_back_disk(fault: ActiveFault) -> HealCallback | None:
     """Copy a node's data directory now, and roll the node back to the copy later.
 
     The rollback happens only if a running peer has seen the node's log reach a position beyond the
@@ -169,12 +170,12 @@ def roll_back_disk(fault: ActiveFault) -> Undo | None:
         text = "{} runs on a rolled-back data directory, although a peer reported log position {}"
         require(not node.up, 2, text, voter, reported_position)
 
-    timeouts = ROLLBACK_DELAY_FACTOR * fault.rng.random()
-    context.world.after(timeouts * context.plan.timing.election_timeout_s, restore_copy)
+    delay_factor = ROLLBACK_DELAY_FACTOR * fault.rng.random()
+    context.world.after(delay_factor * context.plan.timing.election_timeout_s, restore_copy)
     return None
 
 
-def start_duplicate_process(fault: ActiveFault) -> Undo | None:
+def start_duplicate_process(fault: ActiveFault) -> HealCallback | None:
     """Check that a second process cannot open a running node's data directory."""
     node = fault.rng.choice(fault.context.nodes)
     fault.set_targets(node)
@@ -187,7 +188,7 @@ def start_duplicate_process(fault: ActiveFault) -> Undo | None:
     return None
 
 
-KINDS: dict[str, Injector] = {
+KINDS: dict[str, FaultInjector] = {
     "failed sync": inject_fsync_failure,
     "slow sync": inject_slow_fsync,
     "disk full": inject_disk_full,

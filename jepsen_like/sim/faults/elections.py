@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from jepsen_like.sim.faults.links import cut
-from jepsen_like.sim.faults.targets import ActiveFault, Injector, Undo
+from jepsen_like.sim.faults.targets import ActiveFault, FaultInjector, HealCallback
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.partitions import links_between
 from paxos.core.consensus.records import IssuedRecord, Record
@@ -19,7 +19,7 @@ PACKET_LOSS_RATE = 0.9
 """Loss rate for the messages of a node that is about to crash."""
 
 
-def pause_leader(fault: ActiveFault) -> Undo | None:
+def pause_leader(fault: ActiveFault) -> HealCallback | None:
     """Pause a leader long enough for a failover. Clients reach it again before its peers do."""
     context, rng = fault.context, fault.rng
     leaders = [node for node in context.leaders() if not node.paused]
@@ -44,7 +44,7 @@ def pause_leader(fault: ActiveFault) -> Undo | None:
     return None
 
 
-def isolate_leader(fault: ActiveFault) -> Undo | None:
+def isolate_leader(fault: ActiveFault) -> HealCallback | None:
     """Hold all messages between a leader and its peers, and tell the peers it disconnected.
 
     The peers elect a new leader while clients still read from the old one. When the messages are
@@ -58,9 +58,12 @@ def isolate_leader(fault: ActiveFault) -> Undo | None:
     fault.set_targets(node)
     others = [other for other in context.nodes if other is not node]
     ids = [other.voter.node for other in others]
-    inbound = [(other, node.voter.node) for other in ids]
-    outbound = [(node.voter.node, other) for other in ids]
-    heal_inbound, heal_outbound = cut(fault, inbound, "hold"), cut(fault, outbound, "hold")
+    inbound_links = [(other, node.voter.node) for other in ids]
+    outbound_links = [(node.voter.node, other) for other in ids]
+    heal_inbound, heal_outbound = (
+        cut(fault, inbound_links, "hold"),
+        cut(fault, outbound_links, "hold"),
+    )
     for other in others:
         if other.up:
             other.peer_disconnected(node.voter)  # a half-open connection
@@ -71,7 +74,7 @@ def isolate_leader(fault: ActiveFault) -> Undo | None:
     return None
 
 
-def crash_one_leader(fault: ActiveFault) -> Undo | None:
+def crash_one_leader(fault: ActiveFault) -> HealCallback | None:
     """Briefly drop most of a leader's messages, deliver its next messages, then crash it.
 
     The next leader finds empty slots (holes) below the slots whose proposals were delivered.
@@ -83,7 +86,7 @@ def crash_one_leader(fault: ActiveFault) -> Undo | None:
     return None
 
 
-def crash_successive_leaders(fault: ActiveFault) -> Undo | None:
+def crash_successive_leaders(fault: ActiveFault) -> HealCallback | None:
     """Apply ``crash_one_leader`` to two successive leaders.
 
     A slot that the first leader left incomplete can then get proposals at two ballots.
@@ -115,10 +118,10 @@ def _crash_leader(fault: ActiveFault, node: SimNode) -> None:
     fault.set_targets(node)
     number, start_count = node.voter.node, node.start_count
     context.network.set_loss_rate(number, PACKET_LOSS_RATE)
-    latency_min_s, mean = plan.latency_s
+    latency_min_s, jitter_mean_s = plan.latency_s
     resend_interval_s = plan.timing.resend_interval_s  # both periods end before a retransmission
     loss_period_s = resend_interval_s * rng.uniform(0.1, 0.4)
-    lossless_period_s = resend_interval_s * rng.uniform(0.1, 0.5) + latency_min_s + mean
+    lossless_period_s = resend_interval_s * rng.uniform(0.1, 0.5) + latency_min_s + jitter_mean_s
 
     def crash_node() -> None:
         if context.active and node.start_count == start_count:
@@ -129,7 +132,7 @@ def _crash_leader(fault: ActiveFault, node: SimNode) -> None:
     context.world.after(loss_period_s + lossless_period_s, crash_node)
 
 
-def crash_candidate(fault: ActiveFault) -> Undo | None:
+def crash_candidate(fault: ActiveFault) -> HealCallback | None:
     """Target the next node that persists a new ballot, and crash it at its next write.
 
     Until the crash, most of the node's messages are dropped. The node must never issue that ballot
@@ -166,7 +169,7 @@ def crash_candidate(fault: ActiveFault) -> Undo | None:
     return remove_hooks
 
 
-KINDS: dict[str, Injector] = {
+KINDS: dict[str, FaultInjector] = {
     "sleeping leader": pause_leader,
     "stale leader": isolate_leader,
     "dying leader": crash_one_leader,

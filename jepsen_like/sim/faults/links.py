@@ -2,23 +2,23 @@
 
 from __future__ import annotations
 
-from jepsen_like.sim.faults.targets import ActiveFault, Injector, Undo
+from jepsen_like.sim.faults.targets import ActiveFault, FaultInjector, HealCallback
 from jepsen_like.sim.network import Link, LinkCut
 from jepsen_like.sim.partitions import SHAPES, all_links, links
-from jepsen_like.sim.plan import CUT_MODES
+from jepsen_like.sim.plan import LINK_CUT_MODES
 
 
-def partition(fault: ActiveFault) -> Undo | None:
+def partition(fault: ActiveFault) -> HealCallback | None:
     """Partition the nodes in a random shape."""
     if len(fault.context.nodes) < 2:
         return None
-    shape, mode = fault.rng.choice(SHAPES), fault.rng.choice(CUT_MODES)
+    shape, mode = fault.rng.choice(SHAPES), fault.rng.choice(LINK_CUT_MODES)
     chosen = _partition_links(fault, shape)
     fault.fault_record.target = f"{shape}, {mode}"
     return cut(fault, chosen, mode)
 
 
-def inject_asymmetric_partition(fault: ActiveFault) -> Undo | None:
+def inject_asymmetric_partition(fault: ActiveFault) -> HealCallback | None:
     """Cut some of one node's incoming or outgoing links (an asymmetric partition)."""
     if len(fault.context.nodes) < 2:
         return None
@@ -29,7 +29,7 @@ def inject_asymmetric_partition(fault: ActiveFault) -> Undo | None:
     return cut(fault, links, fault.rng.choice(("drop", "hold")))
 
 
-def cut(fault: ActiveFault, links: list[Link], mode: str) -> Undo:
+def cut(fault: ActiveFault, links: list[Link], mode: str) -> HealCallback:
     """Cut links, and return a function that restores them."""
     network, link_cut = fault.context.network, LinkCut(mode, fault.fault_record)
     network.cut(links, link_cut)
@@ -37,17 +37,17 @@ def cut(fault: ActiveFault, links: list[Link], mode: str) -> Undo:
 
 
 def _partition_links(fault: ActiveFault, shape: str) -> list[Link]:
-    ids, minority = fault.context.ids, 1
+    ids, minority_size = fault.context.ids, 1
     fault.rng.shuffle(ids)
     if shape == "minority":
-        minority = fault.rng.randint(1, max(1, (len(ids) - 1) // 2))
+        minority_size = fault.rng.randint(1, max(1, (len(ids) - 1) // 2))
     elif shape == "leader":
         leader = fault.pick_target().voter.node
         ids = [leader, *(node for node in ids if node != leader)]
-    return links(shape, ids, minority)
+    return links(shape, ids, minority_size)
 
 
-def disconnect(fault: ActiveFault) -> Undo | None:
+def disconnect(fault: ActiveFault) -> HealCallback | None:
     """Close about half of all connections. The nodes reconnect."""
     closed_count = 0
     for a, b in all_links(fault.context.ids):
@@ -57,7 +57,7 @@ def disconnect(fault: ActiveFault) -> Undo | None:
     return None
 
 
-def partition_client(fault: ActiveFault) -> Undo | None:
+def partition_client(fault: ActiveFault) -> HealCallback | None:
     """Make one node unreachable for one client, and possibly freeze or break its connection."""
     context, rng = fault.context, fault.rng
     if not context.drivers:
@@ -84,7 +84,7 @@ def partition_client(fault: ActiveFault) -> Undo | None:
     return undo
 
 
-def throttle_links(fault: ActiveFault) -> Undo | None:
+def throttle_links(fault: ActiveFault) -> HealCallback | None:
     """Limit the bandwidth of one node's links, or of about half of all links."""
     links = _random_links(fault)
     if not links:
@@ -94,7 +94,7 @@ def throttle_links(fault: ActiveFault) -> Undo | None:
     return lambda: network.throttle(links, 0.0, None)
 
 
-def block_links(fault: ActiveFault) -> Undo | None:
+def block_links(fault: ActiveFault) -> HealCallback | None:
     """Block one node's links, or about half of all links, so that send buffers fill."""
     links = _random_links(fault)
     return cut(fault, links, "clog") if links else None
@@ -108,7 +108,7 @@ def _random_links(fault: ActiveFault) -> list[Link]:
     return [link for link in links if fault.rng.random() < 0.5]
 
 
-KINDS: dict[str, Injector] = {
+KINDS: dict[str, FaultInjector] = {
     "partition": partition,
     "one way": inject_asymmetric_partition,
     "disconnect": disconnect,

@@ -4,52 +4,52 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from jepsen_like.sim.faults.targets import ActiveFault, Injector, Undo
+from jepsen_like.sim.faults.targets import ActiveFault, FaultInjector, HealCallback
 from jepsen_like.sim.node import SimNode
 
 
-def kill(fault: ActiveFault) -> Undo | None:
+def kill(fault: ActiveFault) -> HealCallback | None:
     """Kill one node."""
     return _crash(fault, [fault.pick_target()], power_cut=False)
 
 
-def power_cut(fault: ActiveFault) -> Undo | None:
+def power_cut(fault: ActiveFault) -> HealCallback | None:
     """Cut the power to a random set of nodes: at least one, and at most half of them."""
     nodes = fault.context.nodes
     count = fault.rng.randint(1, max(1, len(nodes) // 2))
     return _crash(fault, fault.rng.sample(nodes, count), power_cut=True)
 
 
-def kill_all(fault: ActiveFault) -> Undo | None:
+def kill_all(fault: ActiveFault) -> HealCallback | None:
     """Kill all nodes, or cut the power to all."""
     return _crash(fault, fault.context.nodes, power_cut=fault.rng.random() < 0.5)
 
 
-def _crash(fault: ActiveFault, nodes: Sequence[SimNode], power_cut: bool) -> Undo | None:
+def _crash(fault: ActiveFault, nodes: Sequence[SimNode], power_cut: bool) -> HealCallback | None:
     """Crash nodes immediately, or during the next write of one of them."""
     victims = [node for node in nodes if node.up]
     fault.set_targets(*victims)
-    is_immediate = fault.rng.random() < 0.4
+    crashes_immediately = fault.rng.random() < 0.4
     if not victims:
         return None
-    if is_immediate:
+    if crashes_immediately:
         return fault.stop(victims, power_cut)
-    trigger = fault.rng.choice(victims)
+    trigger_node = fault.rng.choice(victims)
 
     def crash_nodes() -> None:
         if fault.context.active:
             fault.stop(victims, power_cut)
 
     def undo() -> None:
-        if trigger.on_write is crash_nodes:
-            trigger.on_write = None
+        if trigger_node.on_write is crash_nodes:
+            trigger_node.on_write = None
         fault.schedule_restart(victims)
 
-    trigger.on_write = crash_nodes
+    trigger_node.on_write = crash_nodes
     return undo
 
 
-def pause(fault: ActiveFault) -> Undo | None:
+def pause(fault: ActiveFault) -> HealCallback | None:
     """Pause one node's process, or suspend its whole machine."""
     node = fault.pick_target()
     if not node.up or node.paused:
@@ -68,7 +68,7 @@ def pause(fault: ActiveFault) -> Undo | None:
     return undo
 
 
-KINDS: dict[str, Injector] = {
+KINDS: dict[str, FaultInjector] = {
     "kill": kill,
     "power cut": power_cut,
     "kill all": kill_all,

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from jepsen_like.sim.faults.links import cut
-from jepsen_like.sim.faults.targets import ActiveFault, Injector, Undo
+from jepsen_like.sim.faults.targets import ActiveFault, FaultInjector, HealCallback
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.partitions import all_links
 
-CRASH_KIND = "recorded end"
-PAUSE_KIND = "recorded pause"
-PARTITION_KIND = "recorded cut"
+RECORDED_CRASH_KIND = "recorded end"
+RECORDED_PAUSE_KIND = "recorded pause"
+RECORDED_PARTITION_KIND = "recorded cut"
 
 
 def _resolve_targets(fault: ActiveFault) -> list[SimNode]:
@@ -19,7 +19,7 @@ def _resolve_targets(fault: ActiveFault) -> list[SimNode]:
     return found
 
 
-def crash(fault: ActiveFault) -> Undo | None:
+def crash(fault: ActiveFault) -> HealCallback | None:
     """Crash the target nodes, and restart them when the fault ends."""
     victims = [node for node in _resolve_targets(fault) if node.up]
     for node in victims:
@@ -33,7 +33,7 @@ def crash(fault: ActiveFault) -> Undo | None:
     return undo
 
 
-def pause(fault: ActiveFault) -> Undo | None:
+def pause(fault: ActiveFault) -> HealCallback | None:
     """Pause the target nodes."""
     victims = [
         (node, node.start_count) for node in _resolve_targets(fault) if node.up and not node.paused
@@ -50,9 +50,13 @@ def pause(fault: ActiveFault) -> Undo | None:
     return undo
 
 
-def partition(fault: ActiveFault) -> Undo | None:
+def partition(fault: ActiveFault) -> HealCallback | None:
     """Drop all messages between the two target nodes."""
     return cut(fault, all_links([node.voter.node for node in _resolve_targets(fault)]), "drop")
 
 
-KINDS: dict[str, Injector] = {CRASH_KIND: crash, PAUSE_KIND: pause, PARTITION_KIND: partition}
+KINDS: dict[str, FaultInjector] = {
+    RECORDED_CRASH_KIND: crash,
+    RECORDED_PAUSE_KIND: pause,
+    RECORDED_PARTITION_KIND: partition,
+}

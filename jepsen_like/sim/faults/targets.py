@@ -17,8 +17,8 @@ from jepsen_like.sim.rng import stream
 from jepsen_like.sim.schedule import FaultRecord
 from jepsen_like.sim.world import World
 
-Undo = Callable[[], None]
-Injector = Callable[["ActiveFault"], Undo | None]
+HealCallback = Callable[[], None]
+FaultInjector = Callable[["ActiveFault"], HealCallback | None]
 """Starts a fault. Returns a function that ends it, or None if there is nothing to undo."""
 
 
@@ -101,7 +101,7 @@ class ActiveFault:
         self.set_targets(node)
         return node
 
-    def stop(self, nodes: Sequence[SimNode], power_cut: bool) -> Undo:
+    def stop(self, nodes: Sequence[SimNode], power_cut: bool) -> HealCallback:
         """Crash nodes immediately, and return a function that restarts them."""
         world = self.context.world
         victims = [node for node in nodes if node.up]

@@ -7,7 +7,7 @@ watches are counted independently, from observed requests and responses.
 from __future__ import annotations
 
 from jepsen_like.sim.invariants.facts import ObservedNodeState
-from jepsen_like.sim.invariants.ledger import Ledger
+from jepsen_like.sim.invariants.ledger import ConsensusLedger
 from jepsen_like.sim.invariants.requests import find_evicted_session_use
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.limits import Limits
@@ -23,9 +23,9 @@ class LimitChecker:
         ledger: The chosen values.
     """
 
-    def __init__(self, limits: Limits, alpha: int, ledger: Ledger) -> None:
+    def __init__(self, limits: Limits, alpha: int, ledger: ConsensusLedger) -> None:
         self._limits = limits
-        self._ledger = ledger
+        self._consensus_ledger = ledger
         self._alpha = alpha
 
     def check_all(self, facts: ObservedNodeState, replica: Replica) -> None:
@@ -42,7 +42,9 @@ class LimitChecker:
         check_limit(facts, "bytes of pending submissions", pending, bound)
         sessions, limit = replica.executor.sessions, self._limits.sessions_max
         if sessions > limit:
-            reason = find_evicted_session_use(self._ledger.chosen, limit) or "none was evicted"
+            reason = (
+                find_evicted_session_use(self._consensus_ledger.chosen, limit) or "none was evicted"
+            )
             text = "{} holds {} sessions, and at most {} are allowed: {}"
             require(False, 16, text, facts.voter, sessions, limit, reason)
 

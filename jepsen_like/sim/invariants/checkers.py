@@ -18,7 +18,7 @@ from jepsen_like.sim.invariants.elections import ElectionChecker
 from jepsen_like.sim.invariants.facts import ObservedNodeState
 from jepsen_like.sim.invariants.histories import HistoryChecker
 from jepsen_like.sim.invariants.leadership import LeadershipChecker
-from jepsen_like.sim.invariants.ledger import Ledger
+from jepsen_like.sim.invariants.ledger import ConsensusLedger
 from jepsen_like.sim.invariants.machines import ReferenceLog
 from jepsen_like.sim.invariants.memberships import MembershipChecker
 from jepsen_like.sim.invariants.quorums import PhaseOneChecker
@@ -114,7 +114,7 @@ class InvariantMonitor:
         self.coverage = CoverageCounters()
         initial = configurations.at(1)
         self.timeline = ConfigurationTimeline(initial, configurations.alpha, self.coverage)
-        self.ledger = Ledger(self.timeline, self.coverage)
+        self.ledger = ConsensusLedger(self.timeline, self.coverage)
         self.machines = ReferenceLog(self.ledger, models)
         self.histories = HistoryChecker(self.machines, self.coverage)
         self._initial_members = frozenset(member.node for member in initial.members)
@@ -125,7 +125,7 @@ class InvariantMonitor:
         self._limit_checker = LimitChecker(limits, configurations.alpha, self.ledger)
         self._message_coverage = MessageCoverage(self.coverage)
         self._read_index_checker = ReadIndexChecker(self.timeline, self.facts)
-        self.staleness = StalenessChecker(self.ledger.clocks)
+        self.staleness = StalenessChecker(self.ledger.clock_checker)
         self._election_checker = ElectionChecker(self.timeline, timing)
         self._recovery_checker = RecoveryChecker(self.timeline, self.ledger, self.facts)
         self.snapshots = SnapshotChecker(self.timeline, self.facts, self.coverage)
@@ -191,13 +191,15 @@ class InvariantMonitor:
             FreshAnswer: self._on_read_reply,
             AdminAnswer: self._on_admin_reply,
         }
-        self._stage_handlers: dict[type, Callable[[ObservedNodeState, Any, Replica], None]] = {
+        self._staged_record_handlers: dict[
+            type, Callable[[ObservedNodeState, Any, Replica], None]
+        ] = {
             AcceptedRecord: self._on_accept_staged,
             PromisedRecord: votes.check_promise,
             IssuedRecord: self._on_ballot_staged,
             DecidedRecord: self._on_decision_staged,
         }
-        self._durable_handlers: dict[type, Callable[[ObservedNodeState, Any], None]] = {
+        self._durable_record_handlers: dict[type, Callable[[ObservedNodeState, Any], None]] = {
             AcceptedRecord: self._on_accept_durable,
             PromisedRecord: self._on_promise_durable,
             IssuedRecord: self._on_ballot_durable,
@@ -208,9 +210,11 @@ class InvariantMonitor:
 
     # --- node lifecycle ---
 
-    def add(self, voter: Voter, runs_machines: bool = True) -> ObservedNodeState:
-        """Start tracking a node. ``runs_machines`` is whether it runs state machines."""
-        facts = self.facts[voter.node] = ObservedNodeState(voter, runs_machines=runs_machines)
+    def add(self, voter: Voter, runs_state_machines: bool = True) -> ObservedNodeState:
+        """Start tracking a node. ``runs_state_machines`` is whether it runs state machines."""
+        facts = self.facts[voter.node] = ObservedNodeState(
+            voter, runs_state_machines=runs_state_machines
+        )
         return facts
 
     def on_restart(self, facts: ObservedNodeState) -> None:
@@ -221,7 +225,7 @@ class InvariantMonitor:
     def on_start(self, facts: ObservedNodeState, replica: Replica) -> None:
         """Called after a replica has recovered from disk."""
         facts.up = True
-        self.ledger.clocks.on_learn(facts.voter.node)
+        self.ledger.clock_checker.on_learn(facts.voter.node)
         facts.disk_full = facts.sync_failed = False
         facts.staged_records.clear()
         facts.reads.clear()
@@ -230,7 +234,7 @@ class InvariantMonitor:
         self._read_index_checker.on_start(facts)
         self._election_checker.on_start(facts)
         votes.check_recovered(facts, replica)
-        votes.check_peer_logs(facts, replica)
+        votes.check_peer_log_positions(facts, replica)
         self._watermark_checker.on_start(facts, replica)
 
     def on_crash(self, facts: ObservedNodeState, surviving_records: Sequence[Record]) -> None:
@@ -256,7 +260,7 @@ class InvariantMonitor:
         """
         self.on_durable(facts, surviving_records)
         name = None if recovered.snapshot is None else recovered.snapshot[0]
-        facts.restoring_through = facts.snapshot_through = 0 if name is None else name.through
+        facts.restoring_snapshot_slot = facts.snapshot_through = 0 if name is None else name.through
         facts.compacted_through = recovered.compacted_through
         if name is not None:
             facts.snapshot_through = name.through
@@ -301,7 +305,7 @@ class InvariantMonitor:
         if applied != facts.applied_through:
             self._watermark_checker.check_applied(facts, applied)
             self.staleness.on_applied(facts, applied)
-            self.ledger.clocks.on_learn(facts.voter.node)
+            self.ledger.clock_checker.on_learn(facts.voter.node)
         check = self._limit_checks.get(type(event))
         if check is not None:
             check(facts, replica)
@@ -321,8 +325,8 @@ class InvariantMonitor:
     def _on_leadership_transfer(
         self, facts: ObservedNodeState, sender: Voter, message: TakeOver, replica: Replica
     ) -> None:
-        self._election_checker.on_take_over(facts)
-        self._membership_checker.on_take_over(facts, sender, message, replica)
+        self._election_checker.on_leadership_transfer(facts)
+        self._membership_checker.on_leadership_transfer(facts, sender, message, replica)
 
     def _on_compacted(
         self, facts: ObservedNodeState, sender: Voter, message: Compacted, _: Replica
@@ -390,7 +394,7 @@ class InvariantMonitor:
             require(False, 14, "{} writes to a full disk", facts.voter)
         for record in records:
             facts.staged_records.append(record)
-            handler = self._stage_handlers.get(type(record))
+            handler = self._staged_record_handlers.get(type(record))
             if handler is not None:
                 handler(facts, record, replica)
 
@@ -475,7 +479,7 @@ class InvariantMonitor:
         """Called when records become durable, or are found to have survived a crash."""
         for record in records:
             votes.check_durable_order(facts, record)
-            self._durable_handlers[type(record)](facts, record)
+            self._durable_record_handlers[type(record)](facts, record)
 
     def _on_accept_durable(self, facts: ObservedNodeState, record: AcceptedRecord) -> None:
         ballot, slot, value = record.ballot, record.slot, record.value
@@ -487,9 +491,9 @@ class InvariantMonitor:
             self.coverage.hit("accepted value overruled")
         facts.accepted[slot] = (ballot, value)
         if slot not in facts.decided:
-            facts.undecided[slot] = None
+            facts.undecided_slots[slot] = None
         facts.mark_repaired((slot,), "accepting anew", self.coverage)
-        facts.highest_slot = max(facts.highest_slot, slot)
+        facts.highest_accepted_slot = max(facts.highest_accepted_slot, slot)
         self.ledger.on_accepted(facts.voter, record)
 
     @staticmethod
@@ -502,7 +506,7 @@ class InvariantMonitor:
         facts.issued = max(facts.issued, record.ballot)
 
     def _on_decision_durable(self, facts: ObservedNodeState, record: DecidedRecord) -> None:
-        facts.undecided.pop(record.slot, None)
+        facts.undecided_slots.pop(record.slot, None)
         facts.decided[record.slot] = record.value
         facts.mark_repaired((record.slot,), "its decided value", self.coverage)
 

@@ -36,10 +36,10 @@ class ClockChecker:
         self._last_batch_time = Moment(0, 0)  # of the last chosen batch
         # When each timestamp was created, and the latest such time in the chosen log, both in
         # microseconds on the fastest clock.
-        self._created_at_us: dict[tuple[int | None, int | None], int] = {}
+        self._stamp_created_at_us: dict[tuple[int | None, int | None], int] = {}
         self._latest_created_at_us = 0
-        self._learned_at: dict[NodeId, float] = {}  # in simulation time
-        self._rate_max = 1.0
+        self._last_batch_seen_at: dict[NodeId, float] = {}  # in simulation time
+        self._clock_rate_max = 1.0
         self._clocks: dict[NodeId, Clock] = {}
         self._timeout_s = 0.0
         self._highest_timestamp = 0  # highest timestamp so far
@@ -49,16 +49,16 @@ class ClockChecker:
         # far the replicated clock was ahead of real time at its start, and the ballots that have
         # led during it.
         self._accurate_since = 0.0
-        self._baseline_offset: int | None = None
+        self._baseline_offset_us: int | None = None
         self._leader_ballots: set[Ballot] = set()
         # The furthest that any timestamp was ahead of real time: so far, and before this period.
-        self._offset_max: int | None = None
-        self._prior_offset_max = 0
+        self._clock_offset_max_us: int | None = None
+        self._prior_offset_max_us = 0
 
     def add(self, node: NodeId, clock: Clock, timeout_s: float) -> None:
         """Register a node's clock."""
         self._clocks[node] = clock
-        self._rate_max = max(self._rate_max, clock.rate)
+        self._clock_rate_max = max(self._clock_rate_max, clock.rate)
         self._timeout_s = timeout_s
 
     def get_clock(self, node: NodeId) -> Clock:
@@ -68,12 +68,12 @@ class ClockChecker:
     def fastest_clock_s(self, now: float) -> float:
         """Read an imaginary clock that no node's monotonic clock ever outruns."""
         clocks = self._clocks.values()
-        return now * self._rate_max + sum(clock.total_jump_s for clock in clocks)
+        return now * self._clock_rate_max + sum(clock.total_jump_s for clock in clocks)
 
     def on_learn(self, node: NodeId) -> None:
         """Record that a node started or saw a batch. As leader, it counts time only from here."""
         if (clock := self._clocks.get(node)) is not None:
-            self._learned_at[node] = clock.last_read_at
+            self._last_batch_seen_at[node] = clock.last_read_at
 
     def on_chosen(self, slot: Slot, value: Value, configuration: Configuration) -> None:
         """Check that the next batch in the log adds no more time than has really passed."""
@@ -82,33 +82,44 @@ class ClockChecker:
             self._last_batch_time.after(value),
         )
         self.times[slot] = self._last_batch_time.time
-        created = self._created_at_us.get((value.stamp, value.calendar))
+        created = self._stamp_created_at_us.get((value.stamp, value.calendar))
         if created is None:
             return
-        advance, real_us = (
+        advance, real_elapsed_us = (
             self._last_batch_time.time - before,
             max(0, created - self._latest_created_at_us),
         )
         self._latest_created_at_us = max(self._latest_created_at_us, created)
         if before and configuration.feature >= FEATURE_CHAINED_TIME:
             text = "slot {}: replicated time advanced by {} us, but at most {} us have passed"
-            require(advance <= real_us + FIRST_STEP_MAX_US, 17, text, slot, advance, real_us)
+            require(
+                advance <= real_elapsed_us + FIRST_STEP_MAX_US,
+                17,
+                text,
+                slot,
+                advance,
+                real_elapsed_us,
+            )
 
     def on_proposal(
-        self, ballot: Ballot, value: Value, configuration: Configuration, is_new: bool
+        self, ballot: Ballot, value: Value, configuration: Configuration, is_new_value: bool
     ) -> None:
-        """Check a proposed value. ``is_new`` is whether its proposer has just created it."""
-        if not is_new or value.is_noop:
+        """Check a proposed value. ``is_new_value`` is whether its proposer has just created it."""
+        if not is_new_value or value.is_noop:
             self.on_learn(ballot.node)
         if value.stamp is None or value.calendar is None:
             return
         clock = self._clocks.get(ballot.node)
-        if is_new and clock is not None:
-            self._created_at_us[value.stamp, value.calendar] = int(
+        if is_new_value and clock is not None:
+            self._stamp_created_at_us[value.stamp, value.calendar] = int(
                 self.fastest_clock_s(clock.last_read_at) * 1e6
             )
             offset = value.stamp - int(clock.last_read_at * 1e6)
-            self._offset_max = offset if self._offset_max is None else max(self._offset_max, offset)
+            self._clock_offset_max_us = (
+                offset
+                if self._clock_offset_max_us is None
+                else max(self._clock_offset_max_us, offset)
+            )
             self._check_rate(ballot, value.stamp, clock.last_reading.elapsed)
             self._check_accuracy(
                 ballot, value.stamp, value.calendar, clock.last_read_at, configuration
@@ -150,7 +161,7 @@ class ClockChecker:
         adjusted_at = max(clock.adjusted_at for clock in self._clocks.values())
         accurate_since = adjusted_at + SETTLE_TIMEOUT_FACTOR * self._timeout_s
         if accurate_since != self._accurate_since:
-            self._accurate_since, self._baseline_offset = accurate_since, None
+            self._accurate_since, self._baseline_offset_us = accurate_since, None
             self._leader_ballots.clear()
         voters = configuration.voters
         accurate_voters = [
@@ -166,26 +177,30 @@ class ClockChecker:
             or len(voters) - len(accurate_voters) > skewed_clocks_max
         ):
             return
-        tolerance = int(CLOCK_SAMPLE_AGE_FACTOR * self._timeout_s * 1e6)
+        tolerance_us = int(CLOCK_SAMPLE_AGE_FACTOR * self._timeout_s * 1e6)
         error_us = calendar - EPOCH_US - int(now * 1e6)
         text = "ballot {}: the calendar is wrong by {} us although enough clocks are correct"
-        require(abs(error_us) <= CORRECTION_THRESHOLD_US + tolerance, 17, text, ballot, error_us)
+        require(abs(error_us) <= CORRECTION_THRESHOLD_US + tolerance_us, 17, text, ballot, error_us)
         offset = stamp - int(now * 1e6)
-        if self._baseline_offset is None:
-            assert self._offset_max is not None
-            self._baseline_offset, self._prior_offset_max = offset, self._offset_max
-        if ballot not in self._leader_ballots and ballot.node in self._learned_at:
+        if self._baseline_offset_us is None:
+            assert self._clock_offset_max_us is not None
+            self._baseline_offset_us, self._prior_offset_max_us = offset, self._clock_offset_max_us
+        if ballot not in self._leader_ballots and ballot.node in self._last_batch_seen_at:
             # A new leader cannot count the time before it saw the last batch.
-            self._baseline_offset = min(
-                self._baseline_offset,
-                self._last_batch_time.time - int(self._learned_at[ballot.node] * 1e6),
+            self._baseline_offset_us = min(
+                self._baseline_offset_us,
+                self._last_batch_time.time - int(self._last_batch_seen_at[ballot.node] * 1e6),
             )
         self._leader_ballots.add(ballot)
         text = "ballot {}: replicated time has drifted by {} us since {} s, across {} leaders"
-        drift = offset - self._baseline_offset
+        drift = offset - self._baseline_offset_us
         # A leader misled by wrong clocks may have created timestamps ahead of real time. Its values
         # can be decided at any later time, and the replicated clock never goes back, so the clock
         # may jump ahead by the same amount.
-        slack = tolerance * len(self._leader_ballots)
-        is_valid = self._baseline_offset - slack <= offset <= self._prior_offset_max + slack
+        drift_tolerance_us = tolerance_us * len(self._leader_ballots)
+        is_valid = (
+            self._baseline_offset_us - drift_tolerance_us
+            <= offset
+            <= self._prior_offset_max_us + drift_tolerance_us
+        )
         require(is_valid, 17, text, ballot, drift, self._accurate_since, len(self._leader_ballots))

@@ -36,8 +36,10 @@ class ReadIndexChecker:
     ) -> None:
         self._timeline = timeline
         self._node_states = facts
-        self._step = 0  # counts sent responses; a response's step is its place in that order
-        self._send_steps: dict[
+        self._response_sequence = (
+            0  # counts sent responses; a response's step is its place in that order
+        )
+        self._send_sequences: dict[
             tuple[NodeId, int], int
         ] = {}  # step of the first response per number
         self._acks: dict[NodeId, dict[Voter, int]] = {}  # send step of each response received
@@ -51,14 +53,16 @@ class ReadIndexChecker:
         """Record the arrival of a linearizable read."""
         applied = max(each.applied_through for each in self._node_states.values())
         key = (facts.voter.node, client, read.number)
-        self._read_arrivals.setdefault(key, (self._step, applied, facts.promised))
+        self._read_arrivals.setdefault(key, (self._response_sequence, applied, facts.promised))
 
     def on_heartbeat_response_sent(
         self, facts: ObservedNodeState, response: HeartbeatAnswer, _: Replica
     ) -> None:
         """Record a sent heartbeat response, unless the node already answered that heartbeat."""
-        self._step += 1
-        self._send_steps.setdefault((facts.voter.node, response.number), self._step)
+        self._response_sequence += 1
+        self._send_sequences.setdefault(
+            (facts.voter.node, response.number), self._response_sequence
+        )
 
     def on_heartbeat_response(
         self, facts: ObservedNodeState, sender: Voter, response: HeartbeatAnswer, replica: Replica
@@ -66,20 +70,24 @@ class ReadIndexChecker:
         """Record a response's arrival, unless its sender has promised a higher ballot."""
         if response.promised > replica.proposer.ballot:
             return
-        send_step = self._send_steps.get((sender.node, response.number), 0)
+        send_sequence = self._send_sequences.get((sender.node, response.number), 0)
         acks = self._acks.setdefault(facts.voter.node, {})
-        acks[sender] = max(send_step, acks.get(sender, 0))
+        acks[sender] = max(send_sequence, acks.get(sender, 0))
 
     def on_read_reply(
         self, facts: ObservedNodeState, client: ClientId, read: Read, response: ReadAnswer
     ) -> None:
         """Check the response to a linearizable read."""
         me = facts.voter
-        arrival_step, applied, promised = self._read_arrivals.pop((me.node, client, read.number))
+        arrival_sequence, applied, promised = self._read_arrivals.pop(
+            (me.node, client, read.number)
+        )
         if response.status != _STATUS_DONE:
             return
         acks = self._acks.get(me.node, {})
-        acked_voters = [voter for voter, send_step in acks.items() if send_step > arrival_step]
+        acked_voters = [
+            voter for voter, send_sequence in acks.items() if send_sequence > arrival_sequence
+        ]
         if promised <= facts.issued:  # a leader's ballot is the last one it issued
             acked_voters.append(me)
         voters = frozenset(acked_voters)

@@ -92,7 +92,7 @@ class MessageCoverage:
     ) -> None:
         """Forget a redirected client's linearizable reads, or on a witness all its requests."""
         reads = facts.reads.get(reply.client)
-        if not facts.runs_machines:
+        if not facts.runs_state_machines:
             facts.reads.pop(reply.client, None)
             facts.watches.pop(reply.client, None)
         if not reads or type(event) is Submitted:

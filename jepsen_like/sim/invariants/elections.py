@@ -139,7 +139,7 @@ class ElectionChecker:
         configurations = self._timeline.configurations_since(1)
         return not any(each.member(facts.voter.node) for each in configurations)
 
-    def on_take_over(self, facts: ObservedNodeState) -> None:
+    def on_leadership_transfer(self, facts: ObservedNodeState) -> None:
         """Record that a leadership transfer asked a node to campaign."""
         self._heartbeats[facts.voter.node].is_transfer_target = True
 

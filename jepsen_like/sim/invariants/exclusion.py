@@ -20,12 +20,14 @@ class _Lease:
     renewed_at: float
 
 
-class ExclusionChecker:
+class MutualExclusionChecker:
     """The beliefs of all clients about one lock, timed by ``ClockChecker.fastest_clock_s``."""
 
     def __init__(self) -> None:
         self._leases: dict[int, _Lease] = {}
-        self._holders: dict[int, int] = {}  # the lease of each token that was not released
+        self._lease_by_held_token: dict[
+            int, int
+        ] = {}  # the lease of each token that was not released
 
     def on_grant(self, lease: int, ttl_s: float, sent_at: float) -> None:
         """Record an acknowledged grant."""
@@ -39,7 +41,7 @@ class ExclusionChecker:
 
     def on_acquire(self, token: int, lease: int, now: float) -> None:
         """Record an acknowledged acquisition."""
-        self._holders[token] = lease
+        self._lease_by_held_token[token] = lease
         self._check_single_holder(now)
 
     def on_revoke(self, lease: int) -> None:
@@ -48,12 +50,12 @@ class ExclusionChecker:
 
     def on_release(self, token: int) -> None:
         """Record that a client is about to release the lock."""
-        self._holders.pop(token, None)
+        self._lease_by_held_token.pop(token, None)
 
     def _check_single_holder(self, now: float) -> None:
         tokens = [
             token
-            for token, number in self._holders.items()
+            for token, number in self._lease_by_held_token.items()
             if (lease := self._leases.get(number)) is not None
             and now < lease.renewed_at + TRUSTED_TTL_FRACTION * lease.ttl_s
         ]

@@ -23,7 +23,7 @@ class ObservedNodeState:
     """The observed state of one node, across restarts.
 
     Attributes:
-        runs_machines: Whether it runs state machines.
+        runs_state_machines: Whether it runs state machines.
         start_count: Number of starts.
         up: Whether it is running.
         promised: The highest ballot in any record staged since it started.
@@ -33,17 +33,17 @@ class ObservedNodeState:
         issued: The highest ballot in ``durable_ballots``.
         durable_votes: Every (ballot, slot) durably accepted.
         accepted: The latest durable acceptance of each slot.
-        undecided: The slots in ``accepted`` that no durable record marks as decided.
+        undecided_slots: The slots in ``accepted`` that no durable record marks as decided.
         decided: The value of each slot that recovery would treat as decided.
         snapshot_through: The slot of its latest durable snapshot.
-        wiped_snapshot_through: That slot at the time when the removed node was wiped.
+        snapshot_slot_at_wipe: That slot at the time when the removed node was wiped.
         compacted_through: The highest slot for which it requested compaction.
         corrupt_slots: Slots whose accepted values were lost to corruption and are not yet repaired.
-        restoring_through: The slot of the snapshot from which its state machines are being
+        restoring_snapshot_slot: The slot of the snapshot from which its state machines are being
             restored.
         configurations: The running replica's configuration history.
         last_configuration: The latest configuration in that history, as last observed.
-        highest_slot: The highest slot in ``accepted``.
+        highest_accepted_slot: The highest slot in ``accepted``.
         decided_through, applied_through: The watermarks, as last observed.
         learned_through: The decided watermark while the current effects are being checked.
         applied_count: Number of commands that its state machines reflect.
@@ -54,7 +54,7 @@ class ObservedNodeState:
         was_leader: Whether it was leader just before the last deadline or disk-full event.
         reads: Pending reads, by client connection and number.
         watches: Pending watches, by client connection and number.
-        peer_logs: The peer log positions that it has durably recorded.
+        peer_log_positions: The peer log positions that it has durably recorded.
         largest_submission_bytes: The size of the largest submission received since it started.
         now: Its last monotonic clock reading.
         is_handling_deadline: Whether it is handling a deadline, which is when a leader checks its
@@ -62,7 +62,7 @@ class ObservedNodeState:
     """
 
     voter: Voter
-    runs_machines: bool = True
+    runs_state_machines: bool = True
     start_count: int = 0
     up: bool = False
     promised: Ballot = BALLOT_ZERO
@@ -72,16 +72,16 @@ class ObservedNodeState:
     issued: Ballot = BALLOT_ZERO
     durable_votes: set[tuple[Ballot, Slot]] = field(default_factory=set)
     accepted: dict[Slot, tuple[Ballot, Value]] = field(default_factory=dict)
-    undecided: dict[Slot, None] = field(default_factory=dict)
+    undecided_slots: dict[Slot, None] = field(default_factory=dict)
     decided: dict[Slot, Value] = field(default_factory=dict)
     snapshot_through: Slot = 0
-    wiped_snapshot_through: Slot = 0
+    snapshot_slot_at_wipe: Slot = 0
     compacted_through: Slot = 0
     corrupt_slots: dict[Slot, None] = field(default_factory=dict)
-    restoring_through: Slot = 0
+    restoring_snapshot_slot: Slot = 0
     configurations: Configurations | None = None
     last_configuration: Configuration | None = None
-    highest_slot: Slot = 0
+    highest_accepted_slot: Slot = 0
     decided_through: Slot = 0
     applied_through: Slot = 0
     learned_through: Slot = 0
@@ -94,7 +94,7 @@ class ObservedNodeState:
     reads: dict[ClientId, dict[int, Read]] = field(default_factory=dict)
     watches: dict[ClientId, dict[int, None]] = field(default_factory=dict)
     largest_submission_bytes: int = 0
-    peer_logs: dict[Voter, LogEnd] = field(default_factory=dict)
+    peer_log_positions: dict[Voter, LogEnd] = field(default_factory=dict)
     now: float = 0.0
     is_handling_deadline: bool = False
 
@@ -136,18 +136,18 @@ class ObservedNodeState:
             found, before = recovered.held.get(slot), self.accepted.get(slot)
             if found is not None and before == (found.ballot, found.value):
                 continue
-            for table in (self.accepted, self.decided, self.undecided):
+            for table in (self.accepted, self.decided, self.undecided_slots):
                 table.pop(slot, None)
             self.durable_votes = {vote for vote in self.durable_votes if vote[1] != slot}
             if found is not None:  # an older acceptance survived
                 self.accepted[slot] = (found.ballot, found.value)
                 self.durable_votes.add((found.ballot, slot))
-                self.undecided[slot] = None
+                self.undecided_slots[slot] = None
 
     def on_wipe(self) -> None:
         """Forget the node's disk contents after its machine is wiped."""
         self.accepted.clear()
         self.decided.clear()
-        self.undecided.clear()
+        self.undecided_slots.clear()
         self.corrupt_slots.clear()
-        self.wiped_snapshot_through, self.snapshot_through = self.snapshot_through, 0
+        self.snapshot_slot_at_wipe, self.snapshot_through = self.snapshot_through, 0

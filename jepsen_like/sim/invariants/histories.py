@@ -26,17 +26,17 @@ class HistoryChecker:
     """
 
     def __init__(self, machines: ReferenceLog, coverage: CoverageCounters) -> None:
-        self.completed_through: Slot = 0
+        self.last_completed_slot: Slot = 0
         self._machines = machines
         self._coverage = coverage
         self._session_slots: dict[int, Slot] = {}  # highest slot that each client has observed
         self._rejected_commands: list[bytes] = []
         self._config_model = ChangeEventModel()
-        self._modeled_count = 0  # number of applied commands passed to the model
+        self._model_command_count = 0  # number of applied commands passed to the model
 
     def min_slot(self) -> Slot:
         """Return the minimum slot that an operation starting now must reflect."""
-        return self.completed_through
+        return self.last_completed_slot
 
     def session_slot(self, client: int) -> Slot:
         """Return the minimum slot that a client's session read must reflect."""
@@ -64,7 +64,7 @@ class HistoryChecker:
         require(same, 10, text, command, data, slot, applied.result, applied.at.slot)
         text = "{!r} took effect in slot {}, but slot {} was acknowledged before it was submitted"
         require(slot > min_slot, 11, text, command, slot, min_slot)
-        self.completed_through = max(self.completed_through, slot)
+        self.last_completed_slot = max(self.last_completed_slot, slot)
         self._advance_session_slot(client, slot)
 
     def record_refusal(self, command: bytes) -> None:
@@ -99,7 +99,7 @@ class HistoryChecker:
         )
         require(slot >= min_slot, 11, text, query, slot, min_slot)
         if linearizable:
-            self.completed_through = max(self.completed_through, slot)
+            self.last_completed_slot = max(self.last_completed_slot, slot)
         self._advance_session_slot(client, slot)
 
     def record_watch_resume(self) -> None:
@@ -108,7 +108,7 @@ class HistoryChecker:
 
     def check_watch(self, key: bytes, start: int, elements: Sequence[bytes]) -> None:
         """Check the result of a watch for a list's elements from index ``start``."""
-        expected = self._machines.lists.get(key, [])[start : start + len(elements)]
+        expected = self._machines.elements_by_key.get(key, [])[start : start + len(elements)]
         text = "a watch of {!r} from index {} delivered {!r}, but the log has {!r}"
         require(elements and expected == list(elements), 12, text, key, start, elements, expected)
 
@@ -123,28 +123,31 @@ class HistoryChecker:
         require(
             after < batch.revision <= revision, 12, text, pattern, after, batch.revision, revision
         )
-        delivered = [KeyChange(each.revision, each.key, each.value) for each in batch.events]
+        delivered_changes = [
+            KeyChange(each.revision, each.key, each.value) for each in batch.events
+        ]
         expected = self._config_model.events_in_range(pattern, after, batch.revision)
-        if delivered != expected:
+        if delivered_changes != expected:
             missing = (
-                "; ".join(str(each) for each in expected if each not in delivered) or "nothing"
+                "; ".join(str(each) for each in expected if each not in delivered_changes)
+                or "nothing"
             )
             text = "a watch of {!r} after revision {} through {} omitted: {}; it delivered: {}"
-            names = "; ".join(map(str, delivered)) or "nothing"
+            names = "; ".join(map(str, delivered_changes)) or "nothing"
             require(False, 12, text, pattern, after, batch.revision, missing, names)
         if batch.revision < revision:
             self._coverage.hit("watch was told in parts")
 
     def revision(self) -> int:
         """Return the configuration store's current revision."""
-        for applied in self._machines.on_executed[self._modeled_count :]:
+        for applied in self._machines.on_executed[self._model_command_count :]:
             self._config_model.on_executed(applied)
-        self._modeled_count = len(self._machines.on_executed)
+        self._model_command_count = len(self._machines.on_executed)
         return self._config_model.revision
 
     def list_length(self, key: bytes) -> int:
         """Return the current length of a list."""
-        return len(self._machines.lists.get(key, ()))
+        return len(self._machines.elements_by_key.get(key, ()))
 
     def check_rejected_commands(self) -> None:
         """Check at the end of a run that no refused command was applied."""

@@ -34,7 +34,7 @@ _LIMITS = EdgeConfigLimits(scan_max=5)
 """A watch that is a few revisions behind gets its events in several responses."""
 
 
-class NumberedStore:
+class PrefixedCommandStore:
     """A store whose commands have a numeric prefix, which is ignored but makes them unique."""
 
     def __init__(self) -> None:
@@ -59,7 +59,7 @@ def with_kv_store(
     make_machines: Callable[[], Mapping[str, StateMachine]],
 ) -> Mapping[str, StateMachine]:
     """Return new state machines, with the store of the etcd workload among them."""
-    return {**make_machines(), KV_MACHINE: NumberedStore()}
+    return {**make_machines(), KV_MACHINE: PrefixedCommandStore()}
 
 
 @contextmanager
@@ -79,10 +79,10 @@ class KvChecker:
 
     def __init__(self, invariants: InvariantMonitor) -> None:
         self.oracle = KvOracle()
-        self._slot_timestamps = invariants.ledger.clocks.times
+        self._slot_timestamps = invariants.ledger.clock_checker.times
         self._coverage = invariants.coverage
         reference = invariants.machines.models[KV_MACHINE]
-        assert isinstance(reference, NumberedStore)
+        assert isinstance(reference, PrefixedCommandStore)
         self._store = reference.store
         self._commands: dict[bytes, Command] = {}
         self._last_slot: Slot = 0  # the last slot whose timestamp the oracle has seen
@@ -104,7 +104,7 @@ class KvChecker:
         self._last_slot = at.slot
         with _as_violation():
             expired = self.oracle.advance_time(at.time, self._store)
-        if any(term.survives_outages for term in expired):
+        if any(lease_term.survives_outages for lease_term in expired):
             self._coverage.hit("lease expired")
         if any(
             t.outages_min and t.renewed_at + t.ttl < at.time

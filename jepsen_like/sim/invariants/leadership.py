@@ -7,7 +7,7 @@ elections and progress are checked in ``simulation``.
 from __future__ import annotations
 
 from jepsen_like.sim.coverage import CoverageCounters
-from jepsen_like.sim.invariants.ledger import Ledger
+from jepsen_like.sim.invariants.ledger import ConsensusLedger
 from jepsen_like.sim.invariants.quorums import PhaseOneChecker
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.consensus.ballot import Ballot
@@ -21,16 +21,19 @@ class LeadershipChecker:
 
     Args:
         ledger: The chosen values.
-        phase_one: The issued ballots.
+        phase_one_checker: The issued ballots.
         coverage: The coverage counters.
     """
 
     def __init__(
-        self, ledger: Ledger, phase_one: PhaseOneChecker, coverage: CoverageCounters
+        self,
+        ledger: ConsensusLedger,
+        phase_one_checker: PhaseOneChecker,
+        coverage: CoverageCounters,
     ) -> None:
         self.ballots: dict[Ballot, None] = {}
-        self._ledger = ledger
-        self._phase_one = phase_one
+        self._consensus_ledger = ledger
+        self._phase_one_checker = phase_one_checker
         self._coverage = coverage
         self._last_ballot: Ballot | None = None
         self._leaders_before_heal: int | None = None  # number of leaders before healing
@@ -51,9 +54,11 @@ class LeadershipChecker:
             require(count <= LEADERS_AFTER_HEAL_MAX, 13, text, ballot, count)
 
     def _record_coverage(self, last: Ballot, ballot: Ballot) -> None:
-        if self._ledger.has_slots_in_flight(last):
+        if self._consensus_ledger.has_slots_in_flight(last):
             self._coverage.hit("leader replaced with accepts in flight")
-        issuers = self._phase_one.issuers
-        same_process = issuers.get(last) == issuers.get(ballot)
-        if same_process and any(last < b < ballot and b.node != ballot.node for b in issuers):
+        ballot_issuers = self._phase_one_checker.ballot_issuers
+        same_process = ballot_issuers.get(last) == ballot_issuers.get(ballot)
+        if same_process and any(
+            last < b < ballot and b.node != ballot.node for b in ballot_issuers
+        ):
             self._coverage.hit("refused leader took its lead back")

@@ -17,7 +17,7 @@ from paxos.core.ids import NodeId, Slot, Voter
 from paxos.core.messages import Accept
 
 
-class Ledger:
+class ConsensusLedger:
     """All proposals, durable votes and chosen values.
 
     Args:
@@ -28,7 +28,7 @@ class Ledger:
     def __init__(self, timeline: ConfigurationTimeline, coverage: CoverageCounters) -> None:
         self.chosen: dict[Slot, Value] = {}
         self.chosen_through: Slot = 0
-        self.clocks = ClockChecker()
+        self.clock_checker = ClockChecker()
         self._timeline = timeline
         self._coverage = coverage
         self._chosen_ballots: dict[
@@ -37,7 +37,7 @@ class Ledger:
         self._learned_slots: set[Slot] = set()  # chosen slots that some node has learned
         self._proposals: dict[Slot, dict[Ballot, Value]] = {}
         self._votes: dict[tuple[Ballot, Slot], set[Voter]] = {}
-        self._last_hole_ballot: Ballot | None = (
+        self._last_noop_fill_ballot: Ballot | None = (
             None  # the last ballot that filled a hole with a no-op
         )
         self._max_timestamp = 0  # the highest timestamp chosen through ``chosen_through``
@@ -57,8 +57,10 @@ class Ledger:
             require(known == value, 3, text, ballot, slot, known, value)
             return
         if ballot not in self._proposals.get(slot - 1, (ballot,)):
-            self.clocks.on_recovered(ballot)  # the leader skipped a slot that was already decided
-        self.clocks.on_proposal(
+            self.clock_checker.on_recovered(
+                ballot
+            )  # the leader skipped a slot that was already decided
+        self.clock_checker.on_proposal(
             ballot, value, self._timeline.at(slot), value not in proposals.values()
         )
         if proposals or value.is_noop:
@@ -70,8 +72,8 @@ class Ledger:
     def _record_proposal_coverage(self, accept: Accept, previous: dict[Ballot, Value]) -> None:
         ballot, slot, value = accept.ballot, accept.slot, accept.value
         has_noop = any(v.is_noop for v in previous.values())
-        if value.is_noop and not has_noop and ballot != self._last_hole_ballot:
-            self._last_hole_ballot = ballot
+        if value.is_noop and not has_noop and ballot != self._last_noop_fill_ballot:
+            self._last_noop_fill_ballot = ballot
             self._coverage.hit("took over with a hole")
         if any(b.node != ballot.node and v == value for b, v in previous.items() if b < ballot):
             self._coverage.hit("another's value proposed again")
@@ -150,7 +152,7 @@ class Ledger:
             self._timeline.on_chosen(self.chosen_through, next_value)
             stamp = next_value.stamp
             if stamp is not None:
-                self.clocks.on_chosen(
+                self.clock_checker.on_chosen(
                     self.chosen_through, next_value, self._timeline.at(self.chosen_through)
                 )
                 if stamp < self._max_timestamp:

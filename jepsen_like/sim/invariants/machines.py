@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple, Protocol
 
 from jepsen_like.sim.invariants.facts import ObservedNodeState
-from jepsen_like.sim.invariants.ledger import Ledger
+from jepsen_like.sim.invariants.ledger import ConsensusLedger
 from jepsen_like.sim.invariants.requests import describe_request
 from jepsen_like.sim.invariants.violation import require
 from jepsen_like.workload.registers import REGISTERS_MACHINE, SEPARATOR, operation
@@ -67,19 +67,19 @@ class ReferenceLog:
         observers: Further checkers, by the name of their state machine.
     """
 
-    def __init__(self, ledger: Ledger, models: Mapping[str, StateMachine]) -> None:
+    def __init__(self, ledger: ConsensusLedger, models: Mapping[str, StateMachine]) -> None:
         self.on_executed: list[AppliedCommand] = []
         self.index_by_command: dict[
             bytes, int
         ] = {}  # index in ``on_executed``; commands are unique
-        self.lists: dict[bytes, list[bytes]] = {}  # appended elements, by key
+        self.elements_by_key: dict[bytes, list[bytes]] = {}  # appended elements, by key
         self.models = models
         self.normalize_error: Callable[[bytes], bytes] | None = None
         self.observers: dict[str, Observer] = {}
         self._last_timer_slot: dict[
             str, Slot
         ] = {}  # the last slot at which each machine's timers fired
-        self._ledger = ledger
+        self._consensus_ledger = ledger
         self._slots: list[Slot] = []  # the slot of each entry in ``on_executed``
         self._versions: dict[bytes, tuple[list[Slot], list[bytes]]] = {}  # by query
 
@@ -119,14 +119,14 @@ class ReferenceLog:
 
     def on_restore(self, facts: ObservedNodeState) -> None:
         """Skip the commands covered by the snapshot that a node restored."""
-        facts.applied_count = bisect_right(self._slots, facts.restoring_through)
+        facts.applied_count = bisect_right(self._slots, facts.restoring_snapshot_slot)
 
     def _append(self, facts: ObservedNodeState, entry: AppliedCommand) -> None:
         at, command = entry.at, entry.command
         text = "{} applies slot {}, where no phase-2 quorum has accepted a value"
-        require(at.slot in self._ledger.chosen, 8, text, facts.voter, at.slot)
+        require(at.slot in self._consensus_ledger.chosen, 8, text, facts.voter, at.slot)
         text = "{} applies slot {}, but only slots through {} are chosen"
-        chosen_through = self._ledger.chosen_through
+        chosen_through = self._consensus_ledger.chosen_through
         require(at.slot <= chosen_through, 5, text, facts.voter, at.slot, chosen_through)
         if self.on_executed:
             last = self.on_executed[-1]
@@ -134,7 +134,7 @@ class ReferenceLog:
             require(in_order, 5, "{} applies out of order: {} after {}", facts.voter, entry, last)
         if command in self.index_by_command:
             before = self.on_executed[self.index_by_command[command]]
-            chosen = self._ledger.chosen
+            chosen = self._consensus_ledger.chosen
             requests = [
                 describe_request(command, slot, chosen) for slot in (before.at.slot, at.slot)
             ]
@@ -166,7 +166,7 @@ class ReferenceLog:
         """Record the new version of the register, list or counter that a command changed."""
         name, key, *arguments = command.split(SEPARATOR)
         if name == b"a":
-            self.lists.setdefault(key, []).append(arguments[-1])
+            self.elements_by_key.setdefault(key, []).append(arguments[-1])
         query = operation(b"p" if name == b"c" else name, key)
         slots, values = self._versions.setdefault(query, ([0], [self._initial_value(query)]))
         slots.append(slot)

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 
 from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants.facts import ObservedNodeState
-from jepsen_like.sim.invariants.ledger import Ledger
+from jepsen_like.sim.invariants.ledger import ConsensusLedger
 from jepsen_like.sim.invariants.timeline import ConfigurationTimeline
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.config import Configuration
@@ -36,16 +36,16 @@ class MembershipChecker:
     def __init__(
         self,
         timeline: ConfigurationTimeline,
-        ledger: Ledger,
+        ledger: ConsensusLedger,
         facts: Mapping[int, ObservedNodeState],
         coverage: CoverageCounters,
     ) -> None:
         self._timeline = timeline
-        self._ledger = ledger
+        self._consensus_ledger = ledger
         self._node_states = facts
         self._coverage = coverage
         self._requests: dict[tuple[Voter, int, ClientId, int], Configuration] = {}
-        self._durable_through: dict[
+        self._durable_slot_by_voter: dict[
             Voter, Slot
         ] = {}  # highest slot each voter confirmed as durable
 
@@ -61,8 +61,8 @@ class MembershipChecker:
         text = "{} is sent by n{} before all of those slots are durably decided on it"
         is_durable = facts.is_durably_decided(message.through)
         require(is_durable, 7, text, message, facts.voter.node)
-        before = self._durable_through.get(facts.voter, 0)
-        self._durable_through[facts.voter] = max(before, message.through)
+        before = self._durable_slot_by_voter.get(facts.voter, 0)
+        self._durable_slot_by_voter[facts.voter] = max(before, message.through)
 
     def on_reply(self, facts: ObservedNodeState, client: ClientId, response: AdminAnswer) -> None:
         """Check the response to an administrative request."""
@@ -83,7 +83,7 @@ class MembershipChecker:
         require(first is not None, 10, text, facts.voter, configuration.version)
         before = (first or 1) - 1
         text = "{} acknowledges configuration version {}, but slots are chosen only through {}"
-        through = self._ledger.chosen_through
+        through = self._consensus_ledger.chosen_through
         require(through >= before, 10, text, facts.voter, configuration.version, through)
         # A quorum of a later configuration also suffices, because its voters must hold the slots of
         # all earlier configurations.
@@ -105,14 +105,14 @@ class MembershipChecker:
 
     def _was_durable(self, voter: Voter, through: Slot) -> bool:
         """Return whether a voter has, or had, all slots up to ``through`` durably decided."""
-        if self._durable_through.get(voter, 0) >= through:
+        if self._durable_slot_by_voter.get(voter, 0) >= through:
             return True
         known = self._node_states.get(voter.node)
         return known is not None and known.voter == voter and known.is_durably_decided(through)
 
     # --- leaders ---
 
-    def on_take_over(
+    def on_leadership_transfer(
         self, facts: ObservedNodeState, sender: Voter, message: TakeOver, replica: Replica
     ) -> None:
         """Count a leadership transfer."""

@@ -47,7 +47,7 @@ class _PromiseParts:
                 return True
             at = max(through for through in ends if through is not None)
 
-    def is_unknown(self, slot: Slot) -> bool:
+    def is_reported_corrupt(self, slot: Slot) -> bool:
         """Return whether the voter reported ``slot`` as unknown because of corruption."""
         return any(first <= slot <= last for first, last in self.unknown)
 
@@ -61,7 +61,7 @@ class PhaseOneChecker:
     """
 
     def __init__(self, timeline: ConfigurationTimeline, coverage: CoverageCounters) -> None:
-        self.issuers: dict[Ballot, tuple[NodeId, int]] = {}  # node and start count
+        self.ballot_issuers: dict[Ballot, tuple[NodeId, int]] = {}  # node and start count
         self._timeline = timeline
         self._coverage = coverage
         self._promises: dict[Ballot, dict[Voter, _PromiseParts]] = {}
@@ -80,7 +80,7 @@ class PhaseOneChecker:
     def on_prepare_sent(self, node: NodeId, start_count: int, prepare: Prepare) -> None:
         """Check that a sent Prepare's ballot belongs to this node and this process."""
         ballot = prepare.ballot
-        issuer = self.issuers.setdefault(ballot, (node, start_count))
+        issuer = self.ballot_issuers.setdefault(ballot, (node, start_count))
         text = "ballot {} is issued twice: by n{} (start count {}) and by n{} (start count {})"
         require(issuer == (node, start_count), 3, text, ballot, *issuer, node, start_count)
         require(ballot.node == node, 3, "n{} issues another node's ballot {}", node, ballot)
@@ -103,24 +103,24 @@ class PhaseOneChecker:
     def _record_promise_coverage(
         self, sender: Voter, start_count: int, promise: Promise, decided_through: Slot
     ) -> None:
-        ballot, hit = promise.ballot, self._coverage.hit
+        ballot, record_hit = promise.ballot, self._coverage.hit
         live = self._timeline.live_configurations(decided_through)
         if not any(sender in each.quorums.voters for each in live):
-            hit("stranger's vote was ignored")
-        if self.issuers.get(ballot, (0, start_count))[1] != start_count:
-            hit("late promise arrived")
+            record_hit("stranger's vote was ignored")
+        if self.ballot_issuers.get(ballot, (0, start_count))[1] != start_count:
+            record_hit("late promise arrived")
         if promise.through is not None:
-            hit("promise came in parts")
+            record_hit("promise came in parts")
         if promise.compacted_through > decided_through:
-            hit("promise had forgotten what its asker lacked")
+            record_hit("promise had forgotten what its asker lacked")
         if any(report.ballot is None for report in promise.reports):
-            hit("promise marked a decided value")
+            record_hit("promise marked a decided value")
         for report in promise.reports:
             first = self._reports.setdefault((ballot, report.slot), report)
             if first.ballot != report.ballot:
-                hit("two ballots for one slot")
+                record_hit("two ballots for one slot")
                 if first.value != report.value:
-                    hit("two values for one slot")
+                    record_hit("two values for one slot")
 
     def on_accept_sent(self, accept: Accept, learner: Learner) -> None:
         """Check a sent Accept. ``learner`` is the proposer's learner."""
@@ -150,7 +150,9 @@ class PhaseOneChecker:
     ) -> None:
         promises = self._promises.get(accept.ballot, {})
         complete = {v for v, parts in promises.items() if parts.covers(decided_through)}
-        promised = {voter for voter in complete if not promises[voter].is_unknown(accept.slot)}
+        promised = {
+            voter for voter in complete if not promises[voter].is_reported_corrupt(accept.slot)
+        }
         if len(promised) < len(complete):
             self._coverage.hit("promise did not count for an unknown slot")
         text = "{} is sent without a phase-1 quorum: only {} promised (configuration version {})"

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from jepsen_like.sim.invariants.facts import ObservedNodeState
-from jepsen_like.sim.invariants.ledger import Ledger
+from jepsen_like.sim.invariants.ledger import ConsensusLedger
 from jepsen_like.sim.invariants.timeline import ConfigurationTimeline
 from jepsen_like.sim.invariants.violation import require
 from paxos.core.config import Configuration
@@ -30,25 +30,29 @@ class RecoveryChecker:
     def __init__(
         self,
         timeline: ConfigurationTimeline,
-        ledger: Ledger,
+        ledger: ConsensusLedger,
         facts: Mapping[int, ObservedNodeState],
     ) -> None:
         self._timeline = timeline
-        self._ledger = ledger
+        self._consensus_ledger = ledger
         self._node_states = facts
 
     def needed_configurations(self) -> list[Configuration]:
         """Return every configuration whose voters may still be needed to recover a slot."""
         history = self._timeline.history
-        needed = [
+        needed_configs = [
             each.configuration
             for index, each in enumerate(history[:-1])
             if not any(
-                self._is_decided_by_quorum(later.configuration, history[index + 1].first - 1)
-                for later in history[index + 1 :]
+                self._is_decided_by_quorum(later_entry.configuration, history[index + 1].first - 1)
+                for later_entry in history[index + 1 :]
             )
         ]
-        return [*needed, history[-1].configuration, *self._ledger.pending_configurations()]
+        return [
+            *needed_configs,
+            history[-1].configuration,
+            *self._consensus_ledger.pending_configurations(),
+        ]
 
     def check_recoverable(self) -> None:
         """Check invariant 10: the disks of any phase 1 quorum can recover every chosen value.
@@ -59,7 +63,7 @@ class RecoveryChecker:
         1 quorum has a voter that recorded the slot as decided. Removed nodes are then no longer
         needed.
         """
-        for slot, value in self._ledger.chosen.items():
+        for slot, value in self._consensus_ledger.chosen.items():
             configurations = self._timeline.configurations_since(slot)
             if self._can_recover(configurations[0], slot, value):
                 continue
@@ -95,23 +99,23 @@ class RecoveryChecker:
 
     def _is_decided_by_quorum(self, configuration: Configuration, slot: Slot) -> bool:
         """Return whether every phase 1 quorum has a voter with ``slot`` durably decided."""
-        undecided = {
+        undecided_voters = {
             voter
             for voter in configuration.quorums.voters
             if self._is_disk_lost(voter)
             or not self._node_states[voter.node].is_durably_decided(slot)
         }
-        return not configuration.quorums.is_phase1(undecided)
+        return not configuration.quorums.is_phase1(undecided_voters)
 
     def _is_decided_by_live_quorum(self, configuration: Configuration, slot: Slot) -> bool:
         """Like ``_is_decided_by_quorum``, but only for quorums that can still form."""
-        undecided = {
+        undecided_voters = {
             voter
             for voter in configuration.quorums.voters
             if not self._is_disk_lost(voter)
             and not self._node_states[voter.node].is_durably_decided(slot)
         }
-        return not configuration.quorums.is_phase1(undecided)
+        return not configuration.quorums.is_phase1(undecided_voters)
 
     def _is_disk_lost(self, voter: Voter) -> bool:
         """Return whether a voter's disk is gone. A new incarnation may be using its node ID."""

@@ -46,7 +46,7 @@ class SchedulerChecker:
         self.tasks: dict[str, Task] = {}
         self.nodes: dict[str, Node] = {}
         self._log = log
-        self._kinds: dict[int, tuple[str, ...]] = {}  # by registration
+        self._task_kinds: dict[int, tuple[str, ...]] = {}  # by registration
         self._claim_times: dict[int, int] = {}  # by token
         self._waiting_since: dict[tuple[str, str], int] = {}
         self.schedules: dict[str, _Schedule] = {}
@@ -82,14 +82,14 @@ class SchedulerChecker:
 
     def _track_command(self, fields: Fields, applied: AppliedCommand) -> None:
         if fields[1] == fmt.DECLARE_WORKER:
-            self._kinds[responses.decode_register(applied.result).registration] = fields[4]
+            self._task_kinds[responses.decode_register(applied.result).registration] = fields[4]
         elif fields[1] == fmt.CLAIM:
             for claim in responses.decode_claim(applied.result).claims:
                 self._claim_times[claim.token] = applied.at.time
         elif fields[1] == fmt.SCHEDULE:
-            task, interval, missed, overlap = fields[2]
+            task, interval, missed_policy, overlap = fields[2]
             last = applied.at.calendar - applied.at.calendar % interval
-            self.schedules.setdefault(task[0], _Schedule(interval, missed, overlap, last))
+            self.schedules.setdefault(task[0], _Schedule(interval, missed_policy, overlap, last))
         elif fields[1] == fmt.UNSCHEDULE:
             self.schedules.pop(fields[2], None)
 
@@ -97,7 +97,7 @@ class SchedulerChecker:
         spec = task.spec
         return (
             not node.drained
-            and spec.kind in self._kinds.get(node.registration, (spec.kind,))
+            and spec.kind in self._task_kinds.get(node.registration, (spec.kind,))
             and spec.demand <= node.spec.capacity
             and all(label in node.spec.labels for label in spec.labels)
         )
@@ -123,16 +123,16 @@ class SchedulerChecker:
         """Return whether a task waits for a faster node whose tasks are within their estimates."""
         speed = self.nodes[task.node].spec.speed
         running = [t for t in self.tasks.values() if t.state == CLAIMED and t.node == task.node]
-        on_time = (
+        within_estimate = (
             at.time - self._claim_times[t.token] < t.spec.size * MICRO / speed for t in running
         )
-        return speed > idle.spec.speed and bool(running) and all(on_time)
+        return speed > idle.spec.speed and bool(running) and all(within_estimate)
 
     def _check_claim(
         self, node: Node, nodes: dict[str, Node], before: dict[str, Task], applied: AppliedCommand
     ) -> None:
         name, claims = node.spec.name, responses.decode_claim(applied.result).claims
-        claimed = [before[claim.task.id] for claim in claims]
+        claimed_tasks = [before[claim.task.id] for claim in claims]
         remaining = [
             task
             for task in before.values()
@@ -140,13 +140,16 @@ class SchedulerChecker:
             if self.tasks[task.spec.id].revision == task.revision
         ]
         require(
-            claimed or node.claimed or not remaining, 25, "{} is idle, but claimed nothing", name
+            claimed_tasks or node.claimed or not remaining,
+            25,
+            "{} is idle, but claimed nothing",
+            name,
         )
         free = _free_capacity(node)
-        for number, task in enumerate(claimed, 1):
-            fits = self._may_run(node, task) and task.spec.demand <= free
-            require(fits, 23, "{} claimed {}, which it cannot run", name, task.spec.id)
-            for other in (*remaining, *claimed[number:]):
+        for number, task in enumerate(claimed_tasks, 1):
+            can_run_task = self._may_run(node, task) and task.spec.demand <= free
+            require(can_run_task, 23, "{} claimed {}, which it cannot run", name, task.spec.id)
+            for other in (*remaining, *claimed_tasks[number:]):
                 if (-other.spec.priority, other.created) < (-task.spec.priority, task.created):
                     others = [n for n in nodes.values() if n != node and self._may_run(n, other)]
                     may_skip = other.spec.demand > free and any(
@@ -162,12 +165,12 @@ class SchedulerChecker:
             if not date or (task_id in before and before[task_id].created == task.created):
                 continue
             require(name in self.schedules, 24, "{} has no schedule", task_id)
-            interval, missed, _, last = schedule = self.schedules[name]
+            interval, missed_policy, _, last = schedule = self.schedules[name]
             parts = tuple(map(int, re.findall(r"\d+", date)))
             time = timegm(parts[:6]) * MICRO + sum(parts[6:])
-            is_new = last < time <= at.calendar and time % interval == 0
-            require(is_new, 24, "{} is early, repeated or not an occurrence", task_id)
-            if missed != "all":
+            is_new_occurrence = last < time <= at.calendar and time % interval == 0
+            require(is_new_occurrence, 24, "{} is early, repeated or not an occurrence", task_id)
+            if missed_policy != "all":
                 require(at.calendar - time < interval, 24, "{} is not the latest", task_id)
             elif schedule.overlap_policy != "skip":
                 require(time == last + interval, 24, "the task before {} is missing", task_id)

@@ -51,7 +51,9 @@ class SnapshotChecker:
         self._coverage = coverage
         self.normalize_error: Callable[[bytes], bytes] | None = None
         self._contents: dict[SnapshotName, object] = {}  # only with ``normalize_error``
-        self._names: dict[tuple[Slot, bool], SnapshotName] = {}  # first per (slot, has state)
+        self._first_snapshot_names: dict[
+            tuple[Slot, bool], SnapshotName
+        ] = {}  # first per (slot, has state)
         self._loaders: dict[SnapshotName, list[SnapshotLoader]] = {}  # readers for each snapshot
         # The slot through which each witness may compact. The permission never lapses, because the
         # full voters of any later configuration must hold those slots too (I10).
@@ -65,7 +67,7 @@ class SnapshotChecker:
     def on_save(self, facts: ObservedNodeState, head: SnapshotHead, replica: Replica) -> None:
         """Check a snapshot that a node starts to save."""
         applied = replica.executor.applied_through
-        if not facts.runs_machines:
+        if not facts.runs_state_machines:
             applied = replica.learner.decided_through
         text = "{} takes a snapshot of slot {}, but has applied only through slot {}"
         require(head.through <= applied, 5, text, facts.voter, head.through, applied)
@@ -77,7 +79,9 @@ class SnapshotChecker:
             for each in (head.governing, expected)
         )
         require(same, 8, text, facts.voter, head.through, actual_text, expected_text)
-        if not facts.runs_machines and not self._missing_quorums(head.through, applied):
+        if not facts.runs_state_machines and not self._missing_snapshot_quorums(
+            head.through, applied
+        ):
             self._compaction_limits[facts.voter.node] = head.through
 
     def on_durable(
@@ -91,7 +95,7 @@ class SnapshotChecker:
 
         ``has_state`` is False for a witness's snapshot, which contains no state machines.
         """
-        first = self._names.setdefault((name.through, has_state), name)
+        first = self._first_snapshot_names.setdefault((name.through, has_state), name)
         if load is not None:
             self._loaders.setdefault(name, []).append(load)
             self.record_contents(name, load)
@@ -131,12 +135,12 @@ class SnapshotChecker:
         text = "{} compacts through slot {}, but has decided only through slot {}"
         require(through <= decided, 5, text, me, through, decided)
         facts.compacted_through = max(facts.compacted_through, through)
-        if not facts.runs_machines:
+        if not facts.runs_state_machines:
             self._check_witness_compaction(facts, through, decided)
             return
         text = "{} compacts through slot {}, but its durable snapshot is of slot {}"
-        covered = through <= facts.snapshot_through
-        require(covered, 5, text, me, through, facts.snapshot_through)
+        is_covered_by_snapshot = through <= facts.snapshot_through
+        require(is_covered_by_snapshot, 5, text, me, through, facts.snapshot_through)
 
     def _check_witness_compaction(
         self, facts: ObservedNodeState, through: Slot, decided: Slot
@@ -144,11 +148,11 @@ class SnapshotChecker:
         """Check that full voters have snapshots of the slots that a witness compacts."""
         text = "witness {} compacts through slot {}, but only {} have a snapshot that covers it"
         if through > self._compaction_limits.get(facts.voter.node, 0):
-            for names in self._missing_quorums(through, decided):
+            for names in self._missing_snapshot_quorums(through, decided):
                 require(False, 5, text, facts.voter, through, names)
         self._coverage.hit("witness compacted")
 
-    def _missing_quorums(self, through: Slot, decided: Slot) -> list[list[str]]:
+    def _missing_snapshot_quorums(self, through: Slot, decided: Slot) -> list[list[str]]:
         """Find the active configurations in which too few full voters have a snapshot.
 
         Returns:
@@ -157,14 +161,14 @@ class SnapshotChecker:
         """
         # A lagging witness may still count a removed voter that has since been wiped. That is safe,
         # because the removal was settled only when its successors had stored all earlier slots.
-        covered = frozenset(
+        voters_with_snapshot = frozenset(
             each.voter
             for each in self._node_states.values()
-            if each.runs_machines
-            and max(each.snapshot_through, each.wiped_snapshot_through) >= through
+            if each.runs_state_machines
+            and max(each.snapshot_through, each.snapshot_slot_at_wipe) >= through
         )
         holders = [
-            (each.quorums, each.full_voters & covered)
+            (each.quorums, each.full_voters & voters_with_snapshot)
             for each in self._timeline.live_configurations(decided)
         ]
         return [
@@ -224,7 +228,7 @@ class SnapshotChecker:
     ) -> None:
         """Check a fetched snapshot before the node installs it."""
         self.on_durable(facts, event.name, True)
-        facts.restoring_through = event.name.through
+        facts.restoring_snapshot_slot = event.name.through
         if event.name.through <= replica.executor.applied_through:
             self._coverage.hit("fetched snapshot came too late")
         else:

@@ -25,29 +25,33 @@ class StalenessChecker:
     """Tracks when each slot was first applied, and checks the ages of responses.
 
     Args:
-        clocks: The nodes' clocks.
+        clock_checker: The nodes' clocks.
     """
 
-    def __init__(self, clocks: ClockChecker) -> None:
-        self._clocks = clocks
-        self._times = [0.0]  # when any node first applied each slot
-        self._slots = [0]
+    def __init__(self, clock_checker: ClockChecker) -> None:
+        self._clock_checker = clock_checker
+        self._first_apply_times = [0.0]  # when any node first applied each slot
+        self._applied_slots = [0]
         self._read_arrival_times: dict[tuple[NodeId, ClientId, int], float] = {}
 
     def on_applied(self, facts: ObservedNodeState, slot: Slot) -> None:
         """Record that a node has applied the log through ``slot``."""
-        if slot > self._slots[-1]:
-            self._times.append(self._clocks.get_clock(facts.voter.node).last_read_at)
-            self._slots.append(slot)
+        if slot > self._applied_slots[-1]:
+            self._first_apply_times.append(
+                self._clock_checker.get_clock(facts.voter.node).last_read_at
+            )
+            self._applied_slots.append(slot)
 
     def applied_slot_at(self, time: float) -> Slot:
         """Return the highest slot that any node had applied by ``time``."""
-        return self._slots[max(0, bisect_right(self._times, time - CLOCK_TOLERANCE_S) - 1)]
+        return self._applied_slots[
+            max(0, bisect_right(self._first_apply_times, time - CLOCK_TOLERANCE_S) - 1)
+        ]
 
     def on_read(self, facts: ObservedNodeState, client: ClientId, read: FreshRead) -> None:
         """Record the arrival of a read that the replica may serve locally."""
         node = facts.voter.node
-        self._read_arrival_times[node, client, read.number] = self._clocks.get_clock(
+        self._read_arrival_times[node, client, read.number] = self._clock_checker.get_clock(
             node
         ).last_read_at
 
@@ -60,7 +64,7 @@ class StalenessChecker:
         text = "{} serves {} from state that is {} us old, which exceeds the maximum age"
         require(response.age <= read.max_age, 18, text, facts.voter, read, response.age)
         min_slot = self.applied_slot_at(
-            arrived_at - self._clocks.get_clock(node).seconds(response.age)
+            arrived_at - self._clock_checker.get_clock(node).seconds(response.age)
         )
         text = "{} serves {} at slot {} with age {} us, but slot {} was applied longer ago"
         is_fresh = response.slot >= min_slot

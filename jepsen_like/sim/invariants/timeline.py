@@ -105,15 +105,15 @@ class ConfigurationTimeline:
         self._first_slots.append(self.latest_start_slot)
 
     def _record_coverage(self, configuration: Configuration, before: Configuration) -> None:
-        hit = self._coverage.hit
-        hit("configuration was changed")
+        record_hit = self._coverage.hit
+        record_hit("configuration was changed")
         voters, old_voters = configuration.quorums.voters, before.quorums.voters
         if voters and not voters & old_voters:
-            hit("all voters were changed at once")
+            record_hit("all voters were changed at once")
         if voters == old_voters and configuration.quorums != before.quorums:
-            hit("quorums were changed")
+            record_hit("quorums were changed")
         if any(member.part is Part.WITNESS for member in configuration.members):
-            hit("witness was a voter")
+            record_hit("witness was a voter")
 
     def check_node(
         self, voter: Voter, decided_through: Slot, configurations: Configurations

@@ -1,7 +1,7 @@
 """Invariant 20: a version or a new command takes effect at one slot, and loses no data.
 
-``StockModel`` predicts every result of ``jepsen_like.workload.releases`` from the chosen log alone.
-It shares no logic with the state machine or with ``paxos.core.serving.versions``.
+``VersionedWorkloadModel`` predicts every result of ``jepsen_like.workload.releases`` from the
+chosen log alone. It shares no logic with the state machine or with ``paxos.core.serving.versions``.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from typing import Any
 import msgpack
 
 from jepsen_like.sim.coverage import CoverageCounters
-from jepsen_like.sim.invariants.ledger import Ledger
+from jepsen_like.sim.invariants.ledger import ConsensusLedger
 from jepsen_like.sim.invariants.violation import require
 from jepsen_like.workload.releases import (
     AUDIT_MACHINE,
+    COUNTER_MODULUS,
     ERROR_TEXTS,
-    MODULUS,
     RELEASE_ADDS_COMMAND,
     RELEASE_BAD_MIGRATION,
     RELEASE_DROPS_COMMAND,
@@ -33,7 +33,7 @@ from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.typed import NOT_KNOWN
 
 
-class StockModel:
+class VersionedWorkloadModel:
     """The reference for the versioned workload.
 
     Args:
@@ -46,15 +46,15 @@ class StockModel:
         undecodable_slots: By release, the slots that accepted a command which it cannot decode.
     """
 
-    def __init__(self, ledger: Ledger, coverage: CoverageCounters) -> None:
+    def __init__(self, ledger: ConsensusLedger, coverage: CoverageCounters) -> None:
         self.migration_slot: Slot = 0
         self.machine_added_slot: Slot = 0
         self.undecodable_slots: dict[int, set[Slot]] = {
             RELEASE_INITIAL: set(),
             RELEASE_DROPS_COMMAND: set(),
         }
-        self._roster_epoch = 0
-        self._ledger = ledger
+        self._machine_set_epoch = 0
+        self._consensus_ledger = ledger
         self._coverage = coverage
         self._last_slot: Slot = 0
         self._activation: Activate | None = None
@@ -65,14 +65,14 @@ class StockModel:
 
     def catch_up(self) -> int:
         """Read the newly chosen slots, and return the latest version."""
-        while self._last_slot < self._ledger.chosen_through:
+        while self._last_slot < self._consensus_ledger.chosen_through:
             slot = self._last_slot = self._last_slot + 1
-            value = self._ledger.chosen[slot]
+            value = self._consensus_ledger.chosen[slot]
             if value.stamp is None:
                 continue
             for entry in unpack_batch(value.commands):
                 if isinstance(entry, Activate) and entry.machine == ROSTER_NAME:
-                    self._set_roster(entry, slot)
+                    self._update_machine_set(entry, slot)
                     continue
                 if isinstance(entry, Activate) and entry.machine == STOCK_MACHINE:
                     self._activate(entry, slot)
@@ -83,9 +83,9 @@ class StockModel:
                         self.undecodable_slots[number].add(slot)
         return 1 if self._activation is None else self._activation.version
 
-    def _set_roster(self, entry: Activate, slot: Slot) -> None:
-        if entry.epoch == self._roster_epoch:
-            self._roster_epoch += 1
+    def _update_machine_set(self, entry: Activate, slot: Slot) -> None:
+        if entry.epoch == self._machine_set_epoch:
+            self._machine_set_epoch += 1
             if AUDIT_MACHINE.encode() in entry.schema:
                 self.machine_added_slot = slot
 
@@ -161,7 +161,7 @@ class StockModel:
 
 def _next_count(count: int, name: str, fields: dict[str, Any], version: int) -> int:
     if name == "Double":
-        return 2 * count % MODULUS
+        return 2 * count % COUNTER_MODULUS
     if name == "Add":
         return count + 1 + version + int(fields.get("bonus", 0))
     if count < fields["count"]:

@@ -45,9 +45,9 @@ def check_issued_ballot(
     facts: ObservedNodeState, record: IssuedRecord, _: Replica | Agreement
 ) -> None:
     """Check that a new ballot is above all that the node has issued or durably promised."""
-    floor = max(facts.issued, facts.durable_promised)
+    highest_ballot = max(facts.issued, facts.durable_promised)
     text = "{} issues ballot {}, at or below ballot {}, which it already issued or promised"
-    require(record.ballot > floor, 2, text, facts.voter, record.ballot, floor)
+    require(record.ballot > highest_ballot, 2, text, facts.voter, record.ballot, highest_ballot)
 
 
 def check_recovered(facts: ObservedNodeState, replica: Replica | Agreement) -> None:
@@ -102,7 +102,7 @@ def on_promise_sent(facts: ObservedNodeState, promise: Promise, _: Replica | Agr
         raise_forbidden_vote(facts, promise)
     if promise.ballot > facts.durable_promised:
         raise_not_durable(facts, promise)
-    through = facts.highest_slot if promise.through is None else promise.through
+    through = facts.highest_accepted_slot if promise.through is None else promise.through
     above = max(promise.above, promise.compacted_through)
     if above >= through:
         return
@@ -143,13 +143,13 @@ def raise_forbidden_vote(facts: ObservedNodeState, message: object) -> None:
 
 def on_peer_log_durable(facts: ObservedNodeState, record: PeerLogRecord) -> None:
     """Record that a node has durably stored a peer's log position."""
-    facts.peer_logs[record.peer] = record.end
+    facts.peer_log_positions[record.peer] = record.end
 
 
-def check_peer_logs(facts: ObservedNodeState, replica: Replica) -> None:
+def check_peer_log_positions(facts: ObservedNodeState, replica: Replica) -> None:
     """Check that a node recovered the log positions of all current members."""
     members = () if facts.last_configuration is None else facts.last_configuration.everyone
     text = "{} had durably recorded that the log of {} reached {}, but did not recover that record"
-    for peer, end in facts.peer_logs.items():
+    for peer, end in facts.peer_log_positions.items():
         known = replica.peer_logs.position(peer).batch >= end.batch
         require(known or peer not in members, 2, text, facts.voter, peer, end)

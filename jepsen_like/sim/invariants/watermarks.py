@@ -14,7 +14,7 @@ from typing import Any
 
 from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants.facts import ObservedNodeState
-from jepsen_like.sim.invariants.ledger import Ledger
+from jepsen_like.sim.invariants.ledger import ConsensusLedger
 from jepsen_like.sim.invariants.machines import ReferenceLog
 from jepsen_like.sim.invariants.timeline import ConfigurationTimeline
 from jepsen_like.sim.invariants.violation import require
@@ -63,12 +63,12 @@ class WatermarkChecker:
     def __init__(
         self,
         timeline: ConfigurationTimeline,
-        ledger: Ledger,
+        ledger: ConsensusLedger,
         machines: ReferenceLog,
         coverage: CoverageCounters,
     ) -> None:
         self._timeline = timeline
-        self._ledger = ledger
+        self._consensus_ledger = ledger
         self._machines = machines
         self._coverage = coverage
 
@@ -127,7 +127,7 @@ class WatermarkChecker:
             if entry is None:
                 require(False, 5, "{} has no value in decided slot {}", facts.voter, slot)
             else:
-                self._ledger.check_decided(facts.voter.node, slot, entry.value)
+                self._consensus_ledger.check_decided(facts.voter.node, slot, entry.value)
         facts.decided_through = decided
         if facts.configurations is not None:
             self._check_configurations(facts, facts.configurations, decided)
@@ -149,13 +149,13 @@ class WatermarkChecker:
 
         The record decides only the slots that the node accepted at the record's ballot.
         """
-        for slot in list(facts.undecided):
+        for slot in list(facts.undecided_slots):
             if slot > record.through:
                 continue
             ballot, value = facts.accepted[slot]
             if ballot == record.ballot:
-                self._ledger.check_decided(facts.voter.node, slot, value)
+                self._consensus_ledger.check_decided(facts.voter.node, slot, value)
                 facts.decided[slot] = value
-                del facts.undecided[slot]
+                del facts.undecided_slots[slot]
             else:
                 self._coverage.hit("watermark passed over a slot")

@@ -169,15 +169,15 @@ def grant(target: Target, *, who: str, rights: str, path: str, machine: str | No
 
     async def change(acl: Access) -> list[Grant]:
         listing = await acl.get_acl()
-        is_first = not listing.rights.grants
-        if is_first and grants[0] != Grant(listing.me, ADMINISTER):
+        is_acl_empty = not listing.rights.grants
+        if is_acl_empty and grants[0] != Grant(listing.me, ADMINISTER):
             raise CommandError(
                 Exit.REFUSED,
                 "the ACL is empty, so every client that can connect has full access",
                 "Make yourself an administrator first: paxos access grant "
                 f"{Grant(listing.me, ADMINISTER)}",
             )
-        default_grants = [Grant(EVERYONE, right) for right in PLAIN_RIGHTS] if is_first else []
+        default_grants = [Grant(EVERYONE, right) for right in PLAIN_RIGHTS] if is_acl_empty else []
         with _translate_feature_error(grants):
             await acl.grant(*grants, *default_grants)
         return default_grants
@@ -211,13 +211,13 @@ def revoke(target: Target, *, who: str, rights: str, path: str, machine: str | N
     WHO has through a group or through everyone are not affected; `paxos access explain` shows which
     grant applies.
     """
-    requested = _parse_grants(who, rights, path, machine) if rights else []
-    scoped = _scope_grants(target, requested, path, machine)
+    requested_grants = _parse_grants(who, rights, path, machine) if rights else []
+    scoped_grants = _scope_grants(target, requested_grants, path, machine)
 
     async def change(acl: Access) -> list[Grant]:
         existing = (await acl.get_acl()).rights.grants
-        revoked = [] if requested else sorted(each for each in existing if each.who == who)
-        for unscoped_grant, scoped_grant in zip(requested, scoped, strict=True):
+        revoked = [] if requested_grants else sorted(each for each in existing if each.who == who)
+        for unscoped_grant, scoped_grant in zip(requested_grants, scoped_grants, strict=True):
             # Either one would keep the permission in effect.
             revoked += sorted(existing.keys() & {unscoped_grant, scoped_grant}) or [scoped_grant]
         if not revoked:
@@ -321,14 +321,14 @@ def explain(target: Target, *, who: str, right: str, path: str, machine: str | N
     permissions.
     """
     # Any key can be checked, including one that no grant can name, such as a//b.
-    is_key = right in PLAIN_RIGHTS
-    (requested,) = _parse_grants(who, right, "" if is_key else path, machine)
-    if is_key:
+    is_key_permission = right in PLAIN_RIGHTS
+    (requested,) = _parse_grants(who, right, "" if is_key_permission else path, machine)
+    if is_key_permission:
         requested = requested._replace(path=path.removesuffix("/"))
     elif right == IMPERSONATE:
         _check_grant(target, requested)
 
-    (scoped,) = _scope_grants(target, [requested], path, machine)
+    (scoped_grants,) = _scope_grants(target, [requested], path, machine)
 
     async def find() -> tuple[bool, Grant | None]:
         async with open_client(target) as client:
@@ -341,7 +341,9 @@ def explain(target: Target, *, who: str, right: str, path: str, machine: str | N
         if requested.right == IMPERSONATE:
             return bool(listing.rights.grants), listing.rights.impersonation(who, requested.path)
         permission = RequiredPermission(requested.right, requested.path)
-        return bool(listing.rights.grants), listing.rights.why(who, scoped.machine, permission)
+        return bool(listing.rights.grants), listing.rights.why(
+            who, scoped_grants.machine, permission
+        )
 
     has_grants, matching_grant = run(find)
     allowed = matching_grant is not None or not has_grants

@@ -20,7 +20,7 @@ from paxos.errors import RequestRefused
 from paxos.operations.diagnostics import Diagnostic
 from paxos.operations.live import STATUS_TIMEOUT_S
 
-_TASK_LOG = "statemachines.task_log:TaskLog"
+_TASK_LOG_CLASS_PATH = "statemachines.task_log:TaskLog"
 
 LISTED_GRANTS_MAX = 10
 """The most grants that one diagnostic names."""
@@ -30,7 +30,7 @@ def task_log_names(target: Target) -> list[str]:
     """Return the names of the cluster's task logs."""
     if target.file is None:
         return ["tasks"]
-    return [name for name, kind in target.file.machines.items() if kind == _TASK_LOG]
+    return [name for name, kind in target.file.machines.items() if kind == _TASK_LOG_CLASS_PATH]
 
 
 async def machine_names(client: Client) -> list[str]:

@@ -11,7 +11,7 @@ from paxos.cli.bench.load import PREBUILT_COMMAND_COUNT, Workload, run_load
 from paxos.cli.bench.measure import LoadParameters, report
 from paxos.cli.connect import run
 from paxos.cli.help_examples import CommandWithExamples
-from paxos.cli.options import Seconds, Target, client_options
+from paxos.cli.options import DurationParam, Target, client_options
 from paxos.cli.output import print_json, print_line
 from paxos.cli.screen import progress_bar
 from statemachines.edge_config.client import get_query, put_command
@@ -53,7 +53,7 @@ EXAMPLES = [
 )
 @click.option(
     "--duration",
-    type=Seconds(min=0, min_open=True),
+    type=DurationParam(min=0, min_open=True),
     default=10.0,
     show_default=True,
     metavar="DURATION",
@@ -61,7 +61,7 @@ EXAMPLES = [
 )
 @click.option(
     "--warmup",
-    type=Seconds(min=0),
+    type=DurationParam(min=0),
     default=1.0,
     show_default=True,
     metavar="DURATION",

@@ -16,7 +16,12 @@ from random import Random
 
 import trio
 
-from paxos.cli.bench.measure import LoadParameters, MeasurementWindow, OutcomeStats, server_cpu
+from paxos.cli.bench.measure import (
+    LoadParameters,
+    MeasurementWindow,
+    OutcomeStats,
+    server_cpu_deltas,
+)
 from paxos.cli.connect import fetch_statuses, open_client
 from paxos.cli.options import Target
 from paxos.client.client import Client
@@ -180,20 +185,20 @@ def _start(
 ) -> None:
     """Start the outstanding operations, spread evenly over the connections."""
     seeds = count()
-    per_client, remainder = divmod(load.outstanding, len(clients))
+    in_flight_per_client, remainder = divmod(load.outstanding, len(clients))
     for number, client in enumerate(clients):
-        outstanding = per_client + (number < remainder)
+        outstanding = in_flight_per_client + (number < remainder)
         if task_per_operation or 0 < load.read_ratio < 1:
             for _ in range(outstanding):
                 rng = Random(next(seeds))
-                nursery.start_soon(_await_operations, run, client, load, workload, rng)
+                nursery.start_soon(_run_operation_loop, run, client, load, workload, rng)
         else:
             is_read = load.read_ratio == 1
             loop = _ClosedLoop(run, client, workload, outstanding, is_read=is_read)
             nursery.start_soon(loop.run)
 
 
-async def _await_operations(
+async def _run_operation_loop(
     run: _RunState, client: Client, load: LoadParameters, workload: Workload, rng: Random
 ) -> None:
     while True:
@@ -229,7 +234,7 @@ async def _measure(
     after, leader = await _replica_cpu_times(target)
     if leader != leader_before:
         leader = None
-    return tally, MeasurementWindow(seconds, cpu, server_cpu(before, after), leader)
+    return tally, MeasurementWindow(seconds, cpu, server_cpu_deltas(before, after), leader)
 
 
 async def _run_for(seconds: float, elapsed: float, progress: Callable[[float], None]) -> None:

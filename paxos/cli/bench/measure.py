@@ -91,7 +91,7 @@ def percentile(ordered: Sequence[float], fraction: float) -> float | None:
     return ordered[max(math.ceil(len(ordered) * fraction), 1) - 1]
 
 
-def server_cpu(
+def server_cpu_deltas(
     before: Mapping[str, float | None], after: Mapping[str, float | None]
 ) -> dict[str, float] | None:
     """Return each replica's CPU seconds between two samples, or None if any are unknown.

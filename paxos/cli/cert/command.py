@@ -19,7 +19,7 @@ import click
 
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
-from paxos.cli.options import CONFIG_ENV_VAR, config_option, json_option, read_cluster
+from paxos.cli.options import CONFIG_ENV_VAR, config_option, json_option, read_cluster_file
 from paxos.cli.output import ERROR_STYLE, print_json, print_line, print_table, warn
 from paxos.cli.styled_cell import StyledCell
 from paxos.cluster import FILE_NAME, ClusterFile, dump, with_tls, write_durably
@@ -84,7 +84,7 @@ def authority_options(command: Callable[..., Any]) -> Callable[..., Any]:
             return command(ca=_CaContext(Authority(shared, WILDCARD_ID), None), **options)
         if not (config_path := config_file or os.environ.get(CONFIG_ENV_VAR)):
             raise click.UsageError(f"give --config FILE or --shared DIR, or set {CONFIG_ENV_VAR}")
-        cluster = read_cluster(Path(config_path))
+        cluster = read_cluster_file(Path(config_path))
         return command(
             ca=_CaContext(Authority(Path(config_path).parent, cluster.cluster), cluster), **options
         )
@@ -232,7 +232,7 @@ def issue(
         if certificate.expires_at == authority.expiry():
             warn(
                 f"this certificate expires with its CA, on {format_date(certificate.expires_at)}",
-                remedy="`paxos cert renew` also renews the CA.",
+                hint="`paxos cert renew` also renews the CA.",
             )
     _print_certificate(certificate, authority.path(certificate.role, name, directory), as_json)
 
@@ -247,8 +247,10 @@ def _create_cert_directory(
     directory.mkdir(parents=True, exist_ok=True)
     authority.copy_trust_files(settings, directory)
     # The outbound proxy is specific to this machine, and its URL may contain a secret.
-    serving = replace(cluster.serving, connect_proxy="")
-    write_durably(directory / FILE_NAME, dump(replace(cluster, tls=settings, serving=serving)))
+    server_settings = replace(cluster.serving, connect_proxy="")
+    write_durably(
+        directory / FILE_NAME, dump(replace(cluster, tls=settings, serving=server_settings))
+    )
 
 
 @cert.command(
@@ -291,11 +293,11 @@ def renew(*, directory: Path | None, days: int, ca: _CaContext, as_json: bool) -
                 "Issue one with `paxos cert issue`.",
             )
         if authority.expiry() < time.time() + days * 86_400:
-            authority.extend()
+            authority.renew_ca()
             warn(
                 f"renewed the CA in {authority.certificate}, until"
                 f" {format_date(authority.expiry())}",
-                remedy="Every node and client needs it: copy that file or a renewed bundle, or run "
+                hint="Every node and client needs it: copy that file or a renewed bundle, or run "
                 "`paxos cert renew --in DIR`.",
             )
         for role, name in local_subjects:

@@ -45,7 +45,7 @@ def doctor(target: Target) -> None:
 
     Problems are printed first, each with a suggested fix. Exits with status 1 if there are any.
     """
-    responses = run(partial(fetch_statuses, target, full_timeout=True))
+    responses = run(partial(fetch_statuses, target, use_full_timeout=True))
     checks = [] if target.file is None else _check_host(target.file, responses)
     checks += run(_check_cluster, target, responses)
     diagnostics = [diagnostic for check in checks for diagnostic in check.diagnostics]
@@ -128,7 +128,7 @@ async def _check_cluster(target: Target, responses: list[NodeResponse]) -> list[
 
 async def _clock_offsets(target: Target, responses: Sequence[NodeResponse]) -> dict[int, float]:
     """Return a lower bound on each node's clock offset from this machine, in seconds."""
-    live = status_client(target, full_timeout=True)
+    live = status_client(target, use_full_timeout=True)
     offsets = {}
     for response in responses:
         if response.document is None:

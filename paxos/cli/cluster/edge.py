@@ -12,10 +12,15 @@ from pathlib import Path
 import click
 import trio
 
-from paxos.cli.cluster.serve import is_exposed, log_options, stop_on_signal, translate_node_errors
+from paxos.cli.cluster.serve import (
+    is_exposed_without_tls,
+    log_options,
+    stop_on_signal,
+    translate_node_errors,
+)
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
-from paxos.cli.options import configure_endpoint_tls, configure_tls_and_proxy, read_cluster
+from paxos.cli.options import configure_endpoint_tls, configure_tls_and_proxy, read_cluster_file
 from paxos.cli.output import print_json
 from paxos.cli.service_streams import use_nonblocking_streams
 from paxos.cli.task.options import size_callback
@@ -170,7 +175,7 @@ def edge(
         if "://" in upstream:
             configure_endpoint_tls(url.strip() for url in upstream.split(","))
         else:
-            configure_tls_and_proxy(read_cluster(Path(upstream)))
+            configure_tls_and_proxy(read_cluster_file(Path(upstream)))
         edge_factory = partial(
             site.open_edge,
             upstream,
@@ -199,13 +204,13 @@ def _parse_rules(rules: tuple[str, ...]) -> dict[str, str]:
 
 def _warn_if_exposed(listen: str, relay_listen: str) -> None:
     """Warn about ports that other machines can reach, because an edge's listeners have no TLS."""
-    for url, exposure in (
+    for url, exposed_access in (
         (listen, "read and write with this edge's permissions"),
         (relay_listen, "read this edge's copy"),
     ):
-        if is_exposed(url):
+        if is_exposed_without_tls(url):
             log_setup.logger().warning(
-                f"NOT ENCRYPTED: any client that reaches this port can {exposure}",
+                f"NOT ENCRYPTED: any client that reaches this port can {exposed_access}",
                 url=url,
                 advice="listen on loopback, or restrict the port with a firewall or a VPN",
             )

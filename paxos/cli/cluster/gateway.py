@@ -12,13 +12,13 @@ from urllib.parse import urlsplit
 import click
 import trio
 
-from paxos.cli.cluster.serve import is_exposed, log_options, stop_on_signal
+from paxos.cli.cluster.serve import is_exposed_without_tls, log_options, stop_on_signal
 from paxos.cli.connect import translate_request_errors
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import (
     TIMEOUT_S,
-    Seconds,
+    DurationParam,
     Target,
     config_option,
     resolve_target,
@@ -45,14 +45,14 @@ EXAMPLES = [
 ]
 
 
-def _check_listen(_ctx: click.Context, _param: click.Parameter, value: str) -> str:
+def _parse_listen_address(_ctx: click.Context, _param: click.Parameter, value: str) -> str:
     try:
         return str(address.parse(f"http://{value}", "http"))
     except TransportError:
         raise click.BadParameter(f"{value!r} is not HOST:PORT, such as 127.0.0.1:2379") from None
 
 
-def _check_advertise(
+def _parse_advertise_urls(
     _ctx: click.Context, _param: click.Parameter, values: tuple[str, ...]
 ) -> tuple[str, ...]:
     urls = [url.strip() for value in values for url in value.split(",")]
@@ -78,14 +78,14 @@ def _check_advertise(
     "--listen",
     default="127.0.0.1:2379",
     show_default=True,
-    callback=_check_listen,
+    callback=_parse_listen_address,
     metavar="HOST:PORT",
     help="Client address, for gRPC and JSON. It uses TLS if the cluster does.",
 )
 @click.option(
     "--advertise",
     multiple=True,
-    callback=_check_advertise,
+    callback=_parse_advertise_urls,
     metavar="URL",
     help="A gateway's URL for etcd's member list. Repeat for each gateway, this one first. "
     "Default: only this gateway, at the address that the client used.",
@@ -93,7 +93,7 @@ def _check_advertise(
 @click.option(
     "--timeout",
     "timeout_s",
-    type=Seconds(min=0, min_open=True),
+    type=DurationParam(min=0, min_open=True),
     default=TIMEOUT_S,
     show_default=True,
     metavar="DURATION",
@@ -169,7 +169,7 @@ async def _run_until_stopped(target: Target, listen: str, advertise: Sequence[st
 
 
 def _warn_if_exposed(url: str) -> None:
-    if is_exposed(url.replace("http://", "tcp://")):
+    if is_exposed_without_tls(url.replace("http://", "tcp://")):
         log_setup.logger().warning(
             "NOT ENCRYPTED: any client that reaches this port can read and change every key",
             url=url,

@@ -14,7 +14,7 @@ from paxos.cli.data.backup import show_progress
 from paxos.cli.data.data_directory import DataDirectory
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
-from paxos.cli.options import Seconds, json_option
+from paxos.cli.options import DurationParam, json_option
 from paxos.cli.output import print_json, print_line
 from paxos.logging.flight_recorder import read_events
 
@@ -49,7 +49,7 @@ def _format_utc(timestamp: float) -> str:
 @click.option(
     "--last",
     "last_s",
-    type=Seconds(min=0, min_open=True),
+    type=DurationParam(min=0, min_open=True),
     metavar="DURATION",
     default=600.0,
     show_default="10m",

@@ -107,7 +107,7 @@ def init(
             hosts=hosts,
             http=http,
         )
-        bundles = split_by_host(cluster_file) if hosts else {}
+        host_directories = split_by_host(cluster_file) if hosts else {}
     except (ConfigurationInvalid, StorageError) as error:
         raise CommandError(Exit.USAGE, str(error)) from error
     except OSError as error:
@@ -115,7 +115,7 @@ def init(
     if as_json:
         nodes = [
             {"node": entry.id, "url": entry.url, "data": entry.data}
-            | ({"machine": str(bundles[entry.id])} if bundles else {})
+            | ({"machine": str(host_directories[entry.id])} if host_directories else {})
             for entry in cluster_file.nodes
         ]
         print_json(
@@ -123,10 +123,10 @@ def init(
         )
         return
     print_line(f"created cluster {cluster_file.cluster} in {cluster_file.path}")
-    for node, path in bundles.items():
+    for node, path in host_directories.items():
         start = serve_command_line("cluster.toml", node)
         print_line(f"  {path}: move it to {hosts[node - 1]}; in it: {start}")
-    for entry in cluster_file.nodes if not bundles else ():
+    for entry in cluster_file.nodes if not host_directories else ():
         print_line(f"  {serve_command_line(cluster_file.path, entry.id)}    # {entry.url}")
     if secure:
         key = cluster_file.path.parent / "tls" / "authority.key"

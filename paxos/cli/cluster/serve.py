@@ -30,7 +30,7 @@ from paxos.cli.options import (
     config_option,
     configure_tls_and_proxy,
     machines_option,
-    read_cluster,
+    read_cluster_file,
 )
 from paxos.cli.output import print_json
 from paxos.cli.service_streams import use_nonblocking_streams
@@ -188,14 +188,14 @@ def serve(
     """
     if node is None:
         run = _runner_from_peers(config_file, url, machines, peer_options)
-        corrupt_hint = data_loss_hint = ""
+        corruption_hint = data_loss_hint = ""
     else:
         if machines or any(peer_options.values()):
             option = next((name for name, value in peer_options.items() if value), "machine")
             raise click.UsageError(f"give --node or --{option.replace('_', '-')}, not both")
         run = _runner_from_file(config_file, node, url)
         replace_command = f"paxos member replace {node} --url URL NEW_DIR"
-        corrupt_hint = (
+        corruption_hint = (
             "`paxos inspect DATA_DIR` shows the remaining data. Replace the node:"
             f" {replace_command}"
         )
@@ -210,7 +210,7 @@ def serve(
         ),
     )
     log_setup.configure(log_format, log_level)
-    with translate_node_errors(corrupt_hint, data_loss_hint):
+    with translate_node_errors(corruption_hint, data_loss_hint):
         trio.run(_serve_until_stopped, run)
 
 
@@ -220,8 +220,8 @@ def _runner_from_peers(
     machines: dict[str, str],
     options: dict[str, str | None],
 ) -> NodeRunner:
-    has_data = options["data"] or os.environ.get("PAXOS_DATA")
-    if config_file is not None or (os.environ.get(CONFIG_ENV_VAR) and not has_data):
+    has_data_directory = options["data"] or os.environ.get("PAXOS_DATA")
+    if config_file is not None or (os.environ.get(CONFIG_ENV_VAR) and not has_data_directory):
         raise click.UsageError("a cluster file needs --node N; a peer list needs --data instead")
     try:
         settings = read_settings(url=url, **options)
@@ -237,7 +237,7 @@ def _runner_from_file(config_file: Path | None, node: int, url: str | None) -> N
             f"--node needs a cluster file: give --config, or set {CONFIG_ENV_VAR} to the"
             " cluster.toml"
         )
-    cluster = read_cluster(Path(config_path))
+    cluster = read_cluster_file(Path(config_path))
     configure_tls_and_proxy(cluster, node)
 
     async def run() -> tuple[int, Removal]:
@@ -275,7 +275,7 @@ def _force_exit(*_: object) -> None:
     os._exit(Exit.DONE)
 
 
-def is_exposed(url: str) -> bool:
+def is_exposed_without_tls(url: str) -> bool:
     """Whether ``url`` is a plaintext port that other machines can reach."""
     parts = urlsplit(url)
     if parts.scheme not in ENCRYPTED_AS or not parts.hostname:
@@ -288,7 +288,7 @@ def is_exposed(url: str) -> bool:
 
 def warn_if_exposed(url: str) -> None:
     """Log a warning if other machines can reach the node without authentication."""
-    if is_exposed(url):
+    if is_exposed_without_tls(url):
         log_setup.logger().warning(
             "NOT ENCRYPTED: whoever reaches this port can read and change everything, and join as"
             " a node",
@@ -311,18 +311,18 @@ def _print_ready(node: Node) -> None:
 
 
 @contextmanager
-def translate_node_errors(corrupt_hint: str, data_loss_hint: str) -> Iterator[None]:
+def translate_node_errors(corruption_hint: str, data_loss_hint: str) -> Iterator[None]:
     """Translate a fatal node error into a message, a hint and an exit status.
 
     Args:
-        corrupt_hint: The hint for corrupt data.
+        corruption_hint: The hint for corrupt data.
         data_loss_hint: The hint for a data directory with the wrong identity.
     """
     try:
         with unwrap_groups():
             yield
     except DataDamaged as error:
-        raise CommandError(Exit.CORRUPT, str(error), corrupt_hint) from error
+        raise CommandError(Exit.CORRUPT, str(error), corruption_hint) from error
     except WrongIdentity as error:
         raise CommandError(Exit.USAGE, str(error), data_loss_hint) from error
     except StorageFailed as error:

@@ -7,7 +7,7 @@ import click
 from paxos.cli.admin_common import run_admin_operation
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
-from paxos.cli.options import Target, operator_options
+from paxos.cli.options import Target, admin_options
 from paxos.cli.output import format_bytes, print_json, print_line, warn
 from paxos.client.admin.requests import AdminRefused
 from paxos.core.config import Member, Part
@@ -24,7 +24,7 @@ EXAMPLES = [
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @click.option("--node", type=click.IntRange(min=1), metavar="N", help="Snapshot only this node.")
-@operator_options
+@admin_options
 def snapshot(target: Target, node: int | None) -> None:
     """Take a snapshot now and compact the log.
 

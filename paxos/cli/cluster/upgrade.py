@@ -10,7 +10,7 @@ import click
 from paxos.cli.admin_common import run_admin_operation
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
-from paxos.cli.options import Target, operator_options
+from paxos.cli.options import Target, admin_options
 from paxos.cli.output import print_json, print_line, print_table
 from paxos.client.admin.discovery import DiscoveryResult
 from paxos.core.config import Configuration
@@ -39,7 +39,7 @@ EXAMPLES = [
     default=None,
     help="Hold new state machine versions, or let them take effect. Keeps the feature level.",
 )
-@operator_options
+@admin_options
 def upgrade(target: Target, *, show: bool, to: int | None, hold: bool | None) -> None:
     """Show node releases and raise the feature level.
 
@@ -64,11 +64,11 @@ def upgrade(target: Target, *, show: bool, to: int | None, hold: bool | None) ->
             target_level = _common_feature_level(discovery)
         if hold is not None:
             await cluster.reconfigure(
-                plans.with_version_hold(plans.with_feature(latest, target_level), hold)
+                plans.with_version_hold(plans.with_feature_level(latest, target_level), hold)
             )
             discovery = await cluster.survey()
         elif target_level != latest.feature:
-            await cluster.reconfigure(plans.with_feature(latest, target_level))
+            await cluster.reconfigure(plans.with_feature_level(latest, target_level))
             discovery = await cluster.survey()
         return discovery, latest
 
@@ -77,17 +77,19 @@ def upgrade(target: Target, *, show: bool, to: int | None, hold: bool | None) ->
     rows = [
         _member_fields(discovery, node.node) for node in discovery.governing.configuration.members
     ]
-    is_on_hold = before.holds_versions if hold is None else hold
+    is_activation_paused = before.holds_versions if hold is None else hold
     if target.json:
-        levels = {"feature": level, "feature_before": before.feature}
-        print_json({**levels, "holds_versions": is_on_hold, "members": rows})
+        feature_level_fields = {"feature": level, "feature_before": before.feature}
+        print_json(
+            {**feature_level_fields, "holds_versions": is_activation_paused, "members": rows}
+        )
         return
     print_table(("node", "release", "understands"), [_format_row(row) for row in rows])
     if level != before.feature:
         print_line(f"raised from feature level {before.feature} to {level}")
     elif hold is None:
         print_line(f"the cluster is at feature level {level}; nothing was changed")
-    if is_on_hold:
+    if is_activation_paused:
         print_line(ON_HOLD_MESSAGE)
     elif hold is not None:
         print_line("new state machine versions take effect once every member has rehearsed them")

@@ -16,7 +16,7 @@ from paxos.cli.config.common import (
     open_validating_store,
     store_options,
 )
-from paxos.cli.config.key_arguments import key_argument, key_hint
+from paxos.cli.config.key_arguments import parse_key_argument, similar_key_hint
 from paxos.cli.config.transaction_document import parse_transaction
 from paxos.cli.config.value_comparison import describe_mismatch, encoding_hints, matches_input
 from paxos.cli.connect import run
@@ -61,7 +61,7 @@ PUT_IF_ABSENT_EXAMPLE = (
     ],
     free_text_args=2,
 )
-@click.argument("key", callback=key_argument)
+@click.argument("key", callback=parse_key_argument)
 @click.argument("value", required=False)
 @click.option(
     "--file",
@@ -150,7 +150,7 @@ def put(
     examples=[("delete a key", "paxos config delete site-7/cam-3/fps")],
     free_text_args=1,
 )
-@click.argument("key", callback=key_argument)
+@click.argument("key", callback=parse_key_argument)
 @store_options
 def delete(target: Target, *, machine: str, key: str) -> None:
     """Delete KEY.
@@ -161,7 +161,7 @@ def delete(target: Target, *, machine: str, key: str) -> None:
     async def execute() -> tuple[DeleteResult, str]:
         async with open_store(target, machine) as store:
             result = await store.delete(key)
-            return result, "" if result else await key_hint(store, key)
+            return result, "" if result else await similar_key_hint(store, key)
 
     with report_write_errors(target):
         result, hint = run(execute)

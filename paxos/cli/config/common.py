@@ -12,7 +12,7 @@ import click
 
 from paxos.cli.connect import open_client
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.options import Seconds, Target, client_options
+from paxos.cli.options import DurationParam, Target, client_options
 from paxos.cli.output import value_fields, warn
 from paxos.client.freshness import MAX_AGE_S
 from paxos.errors import RequestRefused
@@ -39,11 +39,11 @@ LOCAL_READ_HINT = (
 )
 
 
-def level_option(command: Callable[..., Any]) -> Callable[..., Any]:
+def read_level_option(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add ``--level`` to a read command, and suggest ``--level local`` if the read is refused."""
 
     @wraps(command)
-    def with_level(*args: Any, level: Level, **kwargs: Any) -> Any:
+    def with_read_level(*args: Any, level: Level, **kwargs: Any) -> Any:
         try:
             return command(*args, level=level, **kwargs)
         except CommandError as error:
@@ -57,7 +57,7 @@ def level_option(command: Callable[..., Any]) -> Callable[..., Any]:
         default="linearizable",
         show_default=True,
         help="Read consistency level. A local read needs no quorum, but may be stale.",
-    )(with_level)
+    )(with_read_level)
 
 
 def max_age_option(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -71,7 +71,7 @@ def max_age_option(command: Callable[..., Any]) -> Callable[..., Any]:
 
     return click.option(
         "--max-age",
-        type=Seconds(min=0, max=MAX_AGE_S),
+        type=DurationParam(min=0, max=MAX_AGE_S),
         metavar="DURATION",
         help="Bounded staleness: read from any replica whose state is provably at most this old, "
         "such as 500ms.",

@@ -23,7 +23,7 @@ from statemachines.edge_config.listing import read_listing
 DELETE_BATCH_SIZE = 100
 """The maximum number of keys deleted in one transaction."""
 
-_is_conflict = re.compile(r"(?:.*/)?\.edge/[^/]+/conflicts/\d+-[0-9a-f]{8}").fullmatch
+_match_conflict_key = re.compile(r"(?:.*/)?\.edge/[^/]+/conflicts/\d+-[0-9a-f]{8}").fullmatch
 
 
 @click.command(
@@ -54,12 +54,12 @@ def conflicts(target: Target, *, machine: str, prefix: str, follow: bool, forget
         async with open_store(target, machine) as store:
             listing = await read_listing(store, [prefix], keys_only=True)
             for each in listing.items:
-                if _is_conflict(each.key):
+                if _match_conflict_key(each.key):
                     await _print_conflict(target, store, each.key, delete=forget)
             if not follow:
                 return
             async for event in store.watch(prefix, after=listing.revision):
-                if event.type == "put" and _is_conflict(event.key):
+                if event.type == "put" and _match_conflict_key(event.key):
                     await _print_conflict(target, store, event.key, delete=False)
                 if not stdout_ok():
                     return

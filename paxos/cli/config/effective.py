@@ -6,9 +6,9 @@ import click
 
 from paxos.cli.config.common import (
     item_fields,
-    level_option,
     max_age_option,
     open_store,
+    read_level_option,
     store_options,
 )
 from paxos.cli.connect import run
@@ -32,7 +32,7 @@ from statemachines.edge_config.keys import printable_key
         ),
     ],
 )
-@level_option
+@read_level_option
 @max_age_option
 @click.option("--device", required=True, metavar="PATH", help="The device's path.")
 @click.option("--explain", is_flag=True, help="Show the key that each setting came from.")

@@ -72,12 +72,12 @@ class _Table:
         sample_row: A row that shows whether a space follows the delimiter; the first row if empty.
 
     Attributes:
-        comments: Line numbers of the comments that iteration has skipped.
+        comment_lines: Line numbers of the comments that iteration has skipped.
     """
 
     def __init__(self, text: str, delimiter: str, sample_row: str = "") -> None:
         self.delimiter = delimiter
-        self.comments: list[int] = []
+        self.comment_lines: list[int] = []
         self._text = text
         lines = (
             line for line in io.StringIO(text) if line.strip() and not _COMMENT_PATTERN.match(line)
@@ -90,14 +90,14 @@ class _Table:
         source: list[str] = []  # the lines of the current row
 
         def lines() -> Iterator[str]:
-            is_first = True
+            is_first_line = True
             for number, line in enumerate(io.StringIO(self._text), 1):
                 # Comments occur only between rows: a line in a quoted value may start with "#".
                 is_comment = not source and _COMMENT_PATTERN.match(line)
-                if is_comment and not (is_first and self._is_header(line)):
-                    self.comments.append(number)
+                if is_comment and not (is_first_line and self._is_header(line)):
+                    self.comment_lines.append(number)
                     line = "\n"
-                is_first = is_first and not line.strip()
+                is_first_line = is_first_line and not line.strip()
                 source.append(line)
                 yield line
 
@@ -125,10 +125,10 @@ class _Table:
 
     def warnings(self) -> list[str]:
         """Return a note about the skipped comments, if there were any."""
-        count = len(self.comments)
+        count = len(self.comment_lines)
         if not count:
             return []
-        return [f"skipped {count} comment{'s' * (count > 1)}, from line {self.comments[0]} on"]
+        return [f"skipped {count} comment{'s' * (count > 1)}, from line {self.comment_lines[0]} on"]
 
 
 def _find_header(text: str, delimiter: str) -> Row | None:
@@ -147,8 +147,8 @@ def _find_header(text: str, delimiter: str) -> Row | None:
 
 def _read_with_header(table: _Table, header_line: int) -> ParsedImport:
     rows = list(table)
-    titles = [row for row in rows if row.line < header_line]
-    header, *body = rows[len(titles) :]
+    title_rows = [row for row in rows if row.line < header_line]
+    header, *body = rows[len(title_rows) :]
     if (
         header.starts_with_unquoted("# ")
         and body
@@ -157,7 +157,7 @@ def _read_with_header(table: _Table, header_line: int) -> ParsedImport:
         header, *body = body  # the first row was a comment that describes the columns
     columns = headers.find_key_value_columns(header.cells)
     assert columns is not None
-    for row in titles:
+    for row in title_rows:
         if sum(bool(cell.strip()) for cell in row.cells) > 1:
             raise InputInvalid(
                 f"is {row.excerpt} a title or a key? Line {header.line} names the columns: remove"
@@ -173,7 +173,7 @@ def _read_with_header(table: _Table, header_line: int) -> ParsedImport:
     others = [name.strip() for index, name in enumerate(header.cells) if index not in columns]
     if any(others):
         warnings.append(f"ignored columns: {', '.join(filter(None, others))}")
-    description = f"a table in CSV from line {header.line} on" if titles else "a table in CSV"
+    description = f"a table in CSV from line {header.line} on" if title_rows else "a table in CSV"
     return ParsedImport(
         description, _rows_to_entries(body, columns, len(header.cells)), "; ".join(warnings)
     )
@@ -198,8 +198,10 @@ def _check_decimal_comma(row: Row, names: Sequence[str], columns: tuple[int, int
         and _DECIMAL_COMMA_PATTERN.fullmatch(number)
         and number in row.text
     ):
-        is_split = len(row.cells) > len(names) or headers.is_text_column(names[value_index + 1])
-        if is_split and "," not in value:
+        is_number_split = len(row.cells) > len(names) or headers.is_text_column(
+            names[value_index + 1]
+        )
+        if is_number_split and "," not in value:
             raise InputInvalid(
                 f"is the value {number} with a decimal comma, or {value}? Put it in quotes",
                 row.line,
@@ -222,7 +224,7 @@ def _read_without_header(text: str, delimiters: str) -> ParsedImport:
             " below it. Columns are separated by a comma, a semicolon, a tab or '|'",
             first.line,
         )
-    if not _is_pair(first):
+    if not _is_key_value_row(first):
         raise InputInvalid(
             f"{len(first.cells)} columns, and none are named key and value; add a header that names"
             " them, or put a value that contains the delimiter in quotes",
@@ -233,8 +235,8 @@ def _read_without_header(text: str, delimiters: str) -> ParsedImport:
     entries = _rows_to_entries(rows, (0, 1), 2)
     key, value = first.cells[0].strip(), first.cells[1].strip()
     warnings = table.warnings()
-    if headers.could_be_heading(key, value):
-        if headers.looks_like_heading(key, value, [entry.key for entry in entries[1:]]):
+    if headers.could_be_header(key, value):
+        if headers.looks_like_header(key, value, [entry.key for entry in entries[1:]]):
             raise InputInvalid(
                 f"is {first.excerpt} a {'header' if value else 'title'} or a key? If it is a"
                 " key, add"
@@ -255,7 +257,7 @@ def _detect_delimiter(text: str, delimiters: str) -> str:
     for delimiter in delimiters:
         with suppress(InputInvalid):  # the quoting may be valid for another delimiter
             rows = list(_Table(text, delimiter))
-            if rows and all(map(_is_pair, rows)):
+            if rows and all(map(_is_key_value_row, rows)):
                 candidates[delimiter] = rows
     if (
         not candidates
@@ -295,7 +297,7 @@ def _ambiguous_delimiter_error(row: Row, delimiter: str, other: str) -> InputInv
     )
 
 
-def _is_pair(row: Row) -> bool:
+def _is_key_value_row(row: Row) -> bool:
     return len(row.cells) >= 2 and not any(cell.strip() for cell in row.cells[2:])
 
 

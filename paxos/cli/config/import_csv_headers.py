@@ -9,8 +9,10 @@ from collections.abc import Sequence
 
 def _normalize_name(text: str) -> str:
     """Return ``text`` without case, accents and surrounding punctuation."""
-    letters = unicodedata.normalize("NFKD", text.casefold())
-    return "".join(each for each in letters if not unicodedata.combining(each)).strip(" \t\xa0#:*.")
+    decomposed_text = unicodedata.normalize("NFKD", text.casefold())
+    return "".join(each for each in decomposed_text if not unicodedata.combining(each)).strip(
+        " \t\xa0#:*."
+    )
 
 
 def _split_words(text: str) -> set[str]:
@@ -47,8 +49,10 @@ def find_key_value_columns(cells: Sequence[str]) -> tuple[int, int] | None:
     return None if key is None or value is None else (key, value)
 
 
-def _find_column(names: Sequence[str], preferred: str, known: frozenset[str]) -> int | None:
-    candidates = {preferred} if preferred in names else known
+def _find_column(
+    names: Sequence[str], preferred_name: str, known_names: frozenset[str]
+) -> int | None:
+    candidates = {preferred_name} if preferred_name in names else known_names
     positions = [position for position, name in enumerate(names) if name in candidates]
     return positions[0] if len(positions) == 1 else None
 
@@ -58,7 +62,7 @@ def is_text_column(column: str) -> bool:
     return _normalize_name(column) in _TEXT_COLUMN_NAMES
 
 
-def could_be_heading(key: str, value: str) -> bool:
+def could_be_header(key: str, value: str) -> bool:
     """Return False if the first row is clearly data: it has a path, a number or a boolean."""
     if _normalize_name(value) in _VALUE_NAMES and _split_words(key) & _KEY_NAMES:
         return True  # as in ``Key/Path,Value``
@@ -68,7 +72,7 @@ def could_be_heading(key: str, value: str) -> bool:
     return not value or (is_label and value.casefold() not in {"true", "false", "yes", "no"})
 
 
-def looks_like_heading(key: str, value: str, other_keys: Sequence[str]) -> bool:
+def looks_like_header(key: str, value: str, other_keys: Sequence[str]) -> bool:
     """Return whether an ambiguous first row looks like a title or a header with unknown names.
 
     For example, a capitalized row above lower-case keys is a header, but ``owner,alice`` is data.

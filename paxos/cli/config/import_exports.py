@@ -26,7 +26,7 @@ from statemachines.edge_config.keys import (
 )
 from statemachines.edge_config.kv.keys import key_to_text, text_to_key
 
-_NATIVE_FIELDS = {"key", "content_type", "revision"}
+_PAXOS_EXPORT_FIELDS = {"key", "content_type", "revision"}
 _ETCD_HEADER_FIELDS = {"cluster_id", "member_id", "revision", "raft_term"}
 _LISTED_ITEMS_MAX = 5
 _TYPE_NAMES = {str: "a string", int: "a whole number", list: "a list", dict: "an object"}
@@ -76,8 +76,8 @@ def parse_export(documents: Sequence[Any]) -> ParsedImport | None:
     """
     objects = [each for each in documents if isinstance(each, dict)]
     if objects and len(objects) == len(documents):
-        if all(each.keys() >= _NATIVE_FIELDS for each in objects):
-            return _parse_native(objects)
+        if all(each.keys() >= _PAXOS_EXPORT_FIELDS for each in objects):
+            return _parse_paxos_export(objects)
         if all({"apiVersion", "kind"} <= each.keys() for each in objects):
             return _parse_kubernetes(objects)
     if len(documents) != 1:
@@ -90,7 +90,7 @@ def parse_export(documents: Sequence[Any]) -> ParsedImport | None:
     return None
 
 
-def _parse_native(rows: Sequence[dict[str, Any]]) -> ParsedImport:
+def _parse_paxos_export(rows: Sequence[dict[str, Any]]) -> ParsedImport:
     entries = []
     for row in rows:
         key, content_type = _get_field(row, "key", str), _get_field(row, "content_type", str)

@@ -153,21 +153,25 @@ def _env_warning(entries: dict[str, Put], raw_values: dict[str, str]) -> str:
     def has_variable(name: str) -> bool:
         value = entries[name].value.decode(errors="replace")
         # A password can contain $word, so that form counts only if it looks like a variable.
-        words = re.findall(r"\$(\w+)", value)
-        return "${" in value or any(word in entries or word.isupper() for word in words)
+        variable_names = re.findall(r"\$(\w+)", value)
+        return "${" in value or any(word in entries or word.isupper() for word in variable_names)
 
-    variables = [
+    keys_with_variables = [
         name for name, text in raw_values.items() if text[:1] != "'" and has_variable(name)
     ]
-    paths = [name for name, text in raw_values.items() if _match_windows_path_escape(text)]
+    keys_with_paths = [
+        name for name, text in raw_values.items() if _match_windows_path_escape(text)
+    ]
     warnings = []
-    if variables:
+    if keys_with_variables:
         warnings.append(
-            f"variables are not expanded in {format_list(variables)}; they are stored as text"
+            f"variables are not expanded in {format_list(keys_with_variables)}; they are"
+            " stored as text"
         )
-    if paths:
+    if keys_with_paths:
         warnings.append(
-            f"backslashes were read as escapes in {format_list(paths)}; put a path in single quotes"
+            f"backslashes were read as escapes in {format_list(keys_with_paths)}; put a path"
+            " in single quotes"
         )
     return "; ".join(warnings)
 

@@ -56,7 +56,7 @@ class _IniParser:
     continuation_lines: list[int] = field(default_factory=list)
     _sections: set[str] = field(default_factory=set)
     _section: str | None = None
-    _lines: list[str] = field(default_factory=list)
+    _value_lines: list[str] = field(default_factory=list)
     """The lines of the latest value, or empty after a section header."""
     _indent: int = 0
 
@@ -64,7 +64,7 @@ class _IniParser:
         line, indent = raw.strip(), len(raw) - len(raw.lstrip())
         if line.startswith((";", "#")):
             return
-        if self._lines and (not line or indent > self._indent):
+        if self._value_lines and (not line or indent > self._indent):
             self._append_continuation(line, number)
         elif header := _match_section(line):
             self._start_section(header[1].strip(), number)
@@ -74,14 +74,14 @@ class _IniParser:
 
     def _append_continuation(self, line: str, number: int) -> None:
         if _looks_like_entry(line):
-            if self._lines[0]:
+            if self._value_lines[0]:
                 raise InputInvalid(
                     "this indented line could be a new entry or part of the value above; remove"
                     " the indentation, or start a multi-line value on the line after its name",
                     number,
                 )
             self.continuation_lines.append(number)
-        self._lines.append(line)
+        self._value_lines.append(line)
 
     def _start_section(self, name: str, number: int) -> None:
         parts = _match_subsection(name)
@@ -89,7 +89,7 @@ class _IniParser:
         if section in self._sections:
             raise InputInvalid(f"duplicate name [{name}]; remove one", number)
         self._sections.add(section)
-        self._section, self._lines = section, []
+        self._section, self._value_lines = section, []
 
     def _parse_assignment(self, line: str, number: int) -> None:
         match = _match_assignment(line)
@@ -104,11 +104,11 @@ class _IniParser:
         key = f"{self._section}/{name}"
         if key in self.values:
             raise InputInvalid(f"duplicate name {name}; remove one", number)
-        self._lines = self.values[key] = [self._parse_value(match[2].strip(), number)]
+        self._value_lines = self.values[key] = [self._parse_value(match[2].strip(), number)]
 
     def _parse_value(self, text: str, number: int) -> str:
-        if quoted := _match_quoted_value(text):
-            return quoted[1][1:-1]
+        if quoted_match := _match_quoted_value(text):
+            return quoted_match[1][1:-1]
         for match in _QUOTE_OR_COMMENT_PATTERN.finditer(text):
             if not match["comment"]:
                 continue

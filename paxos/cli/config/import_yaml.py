@@ -77,7 +77,7 @@ class _Node:
     event: Any
     value: Any
     count: int = 1
-    characters: int = 0
+    character_count: int = 0
     depth: int = 0
     children: list[_Node] | None = field(default=None, repr=False)
     """The nodes read so far, while a collection is open."""
@@ -102,7 +102,9 @@ class _DocumentBuilder:
             self._add(self._check_limits(self._resolve_alias(event)))
         elif isinstance(event, yaml.ScalarEvent):
             self._add(
-                self._register_node(_Node(event, _parse_scalar(event), characters=len(event.value)))
+                self._register_node(
+                    _Node(event, _parse_scalar(event), character_count=len(event.value))
+                )
             )
         elif isinstance(event, yaml.CollectionStartEvent):
             expected_tag = "map" if isinstance(event, yaml.MappingStartEvent) else "seq"
@@ -129,7 +131,7 @@ class _DocumentBuilder:
 
     def _check_limits(self, node: _Node) -> _Node:
         self._value_count += node.count
-        self._character_count += node.characters
+        self._character_count += node.character_count
         if self._value_count > self._values_max:
             raise InputInvalid(f"its aliases expand to more than {self._values_max} values")
         if self._character_count > self._characters_max:
@@ -150,7 +152,7 @@ def _close_collection(node: _Node) -> _Node:
     children, node.children = node.children or [], None
     for child in children:
         node.count += child.count
-        node.characters += child.characters
+        node.character_count += child.character_count
         node.depth = max(node.depth, child.depth + 1)
     is_mapping = isinstance(node.event, yaml.MappingStartEvent)
     node.value = _build_mapping(children) if is_mapping else [child.value for child in children]

@@ -17,7 +17,7 @@ from statemachines.edge_config.keys import (
 )
 
 
-def key_argument(_ctx: click.Context, _param: click.Parameter, text: str) -> str:
+def parse_key_argument(_ctx: click.Context, _param: click.Parameter, text: str) -> str:
     """Decode a key as ``printable_key`` prints it; a click callback."""
     try:
         return parse_key(text)
@@ -25,14 +25,16 @@ def key_argument(_ctx: click.Context, _param: click.Parameter, text: str) -> str
         raise click.BadParameter(str(error)) from None
 
 
-def prefix_argument(ctx: click.Context, param: click.Parameter, text: str | None) -> str | None:
-    """Like ``key_argument``, for an optional prefix or range bound."""
-    return None if text is None else to_stored_key(key_argument(ctx, param, text))
+def parse_prefix_argument(
+    ctx: click.Context, param: click.Parameter, text: str | None
+) -> str | None:
+    """Like ``parse_key_argument``, for an optional prefix or range bound."""
+    return None if text is None else to_stored_key(parse_key_argument(ctx, param, text))
 
 
-async def key_hint(store: EdgeConfigClient, missing: str) -> str:
-    """Return a hint that names an existing key similar to ``missing``, or an empty string."""
-    for key in similar_keys(missing):
+async def similar_key_hint(store: EdgeConfigClient, missing_key: str) -> str:
+    """Return a hint that names an existing key similar to ``missing_key``, or an empty string."""
+    for key in similar_keys(missing_key):
         # The hint is optional: the caller may lack permission for that key, or the node may be old.
         with suppress(PaxosError, RequestInvalid):
             if await store.get(key, level="local"):
@@ -40,12 +42,12 @@ async def key_hint(store: EdgeConfigClient, missing: str) -> str:
     return ""
 
 
-async def prefix_hint(store: EdgeConfigClient, prefix: str) -> str:
+async def similar_prefix_hint(store: EdgeConfigClient, prefix: str) -> str:
     """Return a hint if no key starts with ``prefix``, but keys start with a similar one."""
     end = "/" * prefix.endswith("/")
     similar_prefixes = [key + end for key in similar_keys(prefix) if key + end != prefix]
     for other in similar_prefixes:
-        with suppress(PaxosError, RequestInvalid):  # optional, as in ``key_hint``
+        with suppress(PaxosError, RequestInvalid):  # optional, as in ``similar_key_hint``
             if await _has_keys(store, other) and not await _has_keys(store, prefix):
                 original, suggestion = (
                     shlex.quote(printable_key(each)) for each in (prefix, other)

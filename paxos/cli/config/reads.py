@@ -12,12 +12,17 @@ import click
 from paxos.cli.config.common import (
     at_revision_option,
     item_fields,
-    level_option,
     max_age_option,
     open_store,
+    read_level_option,
     store_options,
 )
-from paxos.cli.config.key_arguments import key_argument, key_hint, prefix_argument, prefix_hint
+from paxos.cli.config.key_arguments import (
+    parse_key_argument,
+    parse_prefix_argument,
+    similar_key_hint,
+    similar_prefix_hint,
+)
 from paxos.cli.connect import idle_timeout_option, run
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
@@ -59,10 +64,10 @@ from statemachines.edge_config.listing import ListingResult, read_listing
     ],
     free_text_args=1,
 )
-@level_option
+@read_level_option
 @max_age_option
 @at_revision_option
-@click.argument("key", callback=key_argument)
+@click.argument("key", callback=parse_key_argument)
 @click.option("--raw", is_flag=True, help="Print the value's bytes and nothing else.")
 @store_options
 def get(
@@ -90,19 +95,19 @@ def get(
     async def execute() -> tuple[GetResult, str]:
         async with open_store(target, machine) as store:
             result = await store.get(key, at_revision, level, max_age)
-            return result, "" if result else await key_hint(store, key)
+            return result, "" if result else await similar_key_hint(store, key)
 
     result, hint = run(execute)
     item: KeyValue | None = result.item
     if target.json:
-        print_json(_lookup_fields(key, item) | _position_fields(result))
+        print_json(_lookup_fields(key, item) | _read_metadata_fields(result))
     elif item is not None:
         print_value(item.value, exact=raw)
     if item is None:
         raise CommandError(Exit.REFUSED, f"there is no key {printable_key(key)}", hint)
 
 
-def _position_fields(result: GetResult | ListingResult) -> dict[str, int | float]:
+def _read_metadata_fields(result: GetResult | ListingResult) -> dict[str, int | float]:
     position: dict[str, int | float] = {"slot": result.slot, "store_revision": result.revision}
     return position if result.age is None else {**position, "age": round(result.age, 6)}
 
@@ -122,19 +127,19 @@ def _lookup_fields(key: str, item: KeyValue | None) -> dict[str, Any]:
         ("list a range, as JSON", "paxos config list --start site-3 --stop site-5 --json"),
     ],
 )
-@level_option
+@read_level_option
 @max_age_option
 @at_revision_option
-@click.argument("prefix", default="", callback=prefix_argument)
+@click.argument("prefix", default="", callback=parse_prefix_argument)
 @click.option(
     "--start",
     default="",
-    callback=prefix_argument,
+    callback=parse_prefix_argument,
     metavar="KEY",
     help="Start at this key (inclusive).",
 )
 @click.option(
-    "--stop", callback=prefix_argument, metavar="KEY", help="Stop at this key (exclusive)."
+    "--stop", callback=parse_prefix_argument, metavar="KEY", help="Stop at this key (exclusive)."
 )
 @click.option("--limit", type=click.IntRange(min=1), metavar="N", help="List at most N keys.")
 @click.option("-k", "--keys-only", is_flag=True, help="List the keys without their values.")
@@ -174,14 +179,14 @@ def list_(
                 level=level,
                 max_age=max_age,
             )
-            if not listing.items and (hint := await prefix_hint(store, prefix)):
+            if not listing.items and (hint := await similar_prefix_hint(store, prefix)):
                 warn(hint)
             return listing
 
     # Read everything before printing, so that a slow consumer does not prolong the read.
     listing = run(execute)
     for item in listing.items:
-        _print_item(target, item, _position_fields(listing))
+        _print_item(target, item, _read_metadata_fields(listing))
         if not stdout_ok():
             return
 
@@ -209,8 +214,8 @@ def _print_item(
     examples=[("show every retained change of a key", "paxos config history site-7/cam-3/fps")],
     free_text_args=1,
 )
-@level_option
-@click.argument("key", callback=key_argument)
+@read_level_option
+@click.argument("key", callback=parse_key_argument)
 @click.option(
     "--after",
     type=click.IntRange(min=0),
@@ -233,7 +238,7 @@ def history(target: Target, *, machine: str, key: str, level: Level, after: int)
                 page = await store.history(key, start, level=level)
                 changes += page.events
                 start = page.next_after
-            return changes, "" if changes else await key_hint(store, key)
+            return changes, "" if changes else await similar_key_hint(store, key)
 
     events, hint = run(execute)
     if target.json:
@@ -261,7 +266,7 @@ def history(target: Target, *, machine: str, key: str, level: Level, after: int)
         ("wait for the next change of one key", "paxos config watch k --exact --events 1"),
     ],
 )
-@click.argument("prefix", default="", callback=prefix_argument)
+@click.argument("prefix", default="", callback=parse_prefix_argument)
 @click.option(
     "--from-revision",
     type=click.IntRange(min=1),
@@ -310,8 +315,8 @@ def watch(
             if from_revision is not None:
                 after = from_revision - 1
             if present:
-                after = await _print_existing(target, store, prefix, exact)
-            if hint := await prefix_hint(store, prefix):
+                after = await _print_existing_keys(target, store, prefix, exact)
+            if hint := await similar_prefix_hint(store, prefix):
                 warn(hint)
             count = last = 0
             async for batch in store.watch_batches(prefix, after=after, exact=exact):
@@ -328,7 +333,9 @@ def watch(
     run(execute)
 
 
-async def _print_existing(target: Target, store: EdgeConfigClient, prefix: str, exact: bool) -> int:
+async def _print_existing_keys(
+    target: Target, store: EdgeConfigClient, prefix: str, exact: bool
+) -> int:
     """Print the last change of each existing key, and return the revision of the read."""
     listing = await read_listing(store, [prefix])
     for item in listing.items:
@@ -362,9 +369,9 @@ def _event_fields(event: Event) -> dict[str, Any]:
         ("export one site to a file", "paxos config export site-7/ --output site-7.json"),
     ],
 )
-@level_option
+@read_level_option
 @at_revision_option
-@click.argument("prefix", default="", callback=prefix_argument)
+@click.argument("prefix", default="", callback=parse_prefix_argument)
 @click.option(
     "--output",
     type=click.Path(dir_okay=False, path_type=Path),
@@ -389,7 +396,7 @@ def export(
     async def execute() -> list[KeyValue]:
         async with open_store(target, machine) as store:
             listing = await read_listing(store, [prefix], revision=at_revision, level=level)
-            if not listing.items and (hint := await prefix_hint(store, prefix)):
+            if not listing.items and (hint := await similar_prefix_hint(store, prefix)):
                 warn(hint)
             return list(listing.items)
 

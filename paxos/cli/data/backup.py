@@ -15,11 +15,11 @@ from paxos.cli.data.bootstrap_options import ClusterSpec, new_cluster_options, p
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import (
-    OPERATOR_TIMEOUT_S,
-    UnresolvedOptions,
+    ADMIN_TIMEOUT_S,
+    RawClientOptions,
     json_option,
-    read_cluster,
-    unresolved_options,
+    raw_client_options,
+    read_cluster_file,
 )
 from paxos.cli.output import format_bytes, print_json, print_line
 from paxos.cluster import ClusterFile, NodeEntry
@@ -59,8 +59,8 @@ VERIFY_EXAMPLE = "paxos backup --verify monday.backup"
 @click.option(
     "--node", type=click.IntRange(min=1), metavar="N", help="Take the backup from this node."
 )
-@unresolved_options(OPERATOR_TIMEOUT_S)
-def backup(options: UnresolvedOptions, *, file: Path, verify: bool, node: int | None) -> None:
+@raw_client_options(ADMIN_TIMEOUT_S)
+def backup(options: RawClientOptions, *, file: Path, verify: bool, node: int | None) -> None:
     """Back up the replicated state to a file.
 
     The cluster keeps serving during the backup. FILE contains the state at one slot, including
@@ -177,7 +177,7 @@ def restore(spec: ClusterSpec, *, file: Path, like: Path | None, as_json: bool) 
         verified_backup, _ = verify_backup(file)
         text = open_backup(file).head.cluster_file
         if like is not None:
-            template = read_cluster(like)
+            template = read_cluster_file(like)
         elif text is not None:
             template = cluster_file.parse(text, file)
         else:

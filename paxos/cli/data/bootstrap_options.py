@@ -34,7 +34,7 @@ class ClusterSpec:
         urls: The listen address of each node. One without a scheme gets the old cluster's.
         storage: The storage backend for the logs, or None for the old cluster's.
         http: The monitoring address, empty for none, or None for the old cluster's.
-        by_host: Whether to create one subdirectory per host.
+        has_host_directories: Whether to create one subdirectory per host.
         machines: ``module:Class`` of state machines, which override the old cluster file's.
     """
 
@@ -42,7 +42,7 @@ class ClusterSpec:
     urls: tuple[str, ...]
     storage: StorageKind | None
     http: str | None = None
-    by_host: bool = False
+    has_host_directories: bool = False
     machines: Mapping[str, str] = field(default_factory=dict)
 
     def with_machines(self, template: ClusterFile) -> ClusterFile:
@@ -72,7 +72,9 @@ class ClusterSpec:
 
         plan = self.bootstrap_plan(template)
         file = bootstrap_from_snapshot(state, plan, progress)
-        return BootstrapResult(file, plan.acl, split_by_host(file) if self.by_host else {})
+        return BootstrapResult(
+            file, plan.acl, split_by_host(file) if self.has_host_directories else {}
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +83,7 @@ class BootstrapResult:
 
     file: ClusterFile
     acl: AccessControlList
-    bundles: Mapping[NodeId, Path]
+    host_directories: Mapping[NodeId, Path]
 
 
 def new_cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -150,30 +152,37 @@ def new_cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return with_spec
 
 
-def print_new_cluster(cluster: BootstrapResult, through: int, as_json: bool) -> None:
+def print_new_cluster(cluster: BootstrapResult, last_slot: int, as_json: bool) -> None:
     """Print the new cluster, the commands that start its nodes, and the restored grants."""
     file, acl = cluster.file, cluster.acl
     if as_json:
         nodes = [
             {"node": entry.id, "url": entry.url, "data": entry.data}
-            | ({"machine": str(cluster.bundles[entry.id])} if cluster.bundles else {})
+            | (
+                {"machine": str(cluster.host_directories[entry.id])}
+                if cluster.host_directories
+                else {}
+            )
             for entry in file.nodes
         ]
-        fields = {"cluster_id": file.cluster, "config": str(file.path), "through": through}
+        fields = {"cluster_id": file.cluster, "config": str(file.path), "through": last_slot}
         grants = [str(each) for each in sorted(acl.grants)] if file.tls is not None else []
         print_json(fields | {"nodes": nodes} | ({"rights": grants} if acl.grants else {}))
         return
-    print_line(f"created cluster {file.cluster} in {file.path}; it continues after slot {through}")
+    print_line(
+        f"created cluster {file.cluster} in {file.path}; it continues after slot {last_slot}"
+    )
     for entry in file.nodes:
         start = serve_command_line(file.path, entry.id)
-        if cluster.bundles:
+        if cluster.host_directories:
             start = (
-                f"{cluster.bundles[entry.id]}: move it to {urlsplit(entry.url).hostname}; in it:"
+                f"{cluster.host_directories[entry.id]}: move it to"
+                f" {urlsplit(entry.url).hostname}; in it:"
                 f" {serve_command_line('cluster.toml', entry.id)}"
             )
         http = f", monitoring at http://{file.http(entry.id)}" if file.http(entry.id) else ""
         print_line(f"  {start}    # {entry.url}{http}")
-    if len(file.nodes) == 1 and not cluster.bundles:
+    if len(file.nodes) == 1 and not cluster.host_directories:
         print_line(
             f"  with a peer list, make {file.path.parent} the data directory of"
             f" {file.nodes[0].url}, empty those of the other nodes, and start all"

@@ -28,7 +28,7 @@ REPAIR_HINT = (
 )
 
 
-def replace_hint(node: int) -> str:
+def node_replacement_hint(node: int) -> str:
     """Return the hint for replacing a node that must not vote again."""
     return (
         "The node must never vote again, because it may have forgotten a promise. Replace it:"
@@ -90,7 +90,7 @@ def inspect(
     if report.damage is not None:
         hint = REPAIR_HINT
         if report.damage.hides_promise:
-            hint = replace_hint(report.identity.node)
+            hint = node_replacement_hint(report.identity.node)
         if report.in_use_by is not None:
             hint = (
                 f"Process {report.in_use_by} is using the directory. Stop that node and inspect it "

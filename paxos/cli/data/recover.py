@@ -20,7 +20,7 @@ from paxos.cli.data.backup import show_progress
 from paxos.cli.data.bootstrap_options import ClusterSpec, new_cluster_options, print_new_cluster
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
-from paxos.cli.options import CONFIG_ENV_VAR, config_option, json_option, read_cluster
+from paxos.cli.options import CONFIG_ENV_VAR, config_option, json_option, read_cluster_file
 from paxos.cli.output import print_json, print_line
 from paxos.cli.standard_streams import stdout_ok
 from paxos.cluster import FILE_NAME, ClusterFile
@@ -81,7 +81,7 @@ def recover(
     may be missing, then asks for the old cluster's ID as confirmation. It does not modify the old
     directories. The new cluster has a new ID, so an old node that comes back cannot join it.
     """
-    file = spec.with_machines(read_cluster(config_file or _find_cluster_file(directories)))
+    file = spec.with_machines(read_cluster_file(config_file or _find_cluster_file(directories)))
     with translate_admin_errors(), _translate_corruption_errors():
         load_machines(file.machines)  # fail before the prompt
         logs = [log for directory in directories for log in _find_logs(directory)]
@@ -120,7 +120,7 @@ def _find_logs(directory: Path) -> list[Path]:
     """Return the logs in a directory that has a cluster file, or else the directory itself."""
     if not (directory / FILE_NAME).exists():
         return [directory]
-    file = read_cluster(directory / FILE_NAME)
+    file = read_cluster_file(directory / FILE_NAME)
     logs = (file.data_directory(entry.id) for entry in file.entries)
     return [log for log in logs if log.is_dir()] or [directory]
 

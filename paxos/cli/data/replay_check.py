@@ -19,8 +19,8 @@ def check_replay(
 ) -> None:
     """Replay a data directory through the named state machines, and print the result."""
     try:
-        file_machines = {} if cluster_file is None else cluster.load(cluster_file).machines
-        report = check_data_directory(directory, load_machines({**file_machines, **machines}))
+        configured_machines = {} if cluster_file is None else cluster.load(cluster_file).machines
+        report = check_data_directory(directory, load_machines({**configured_machines, **machines}))
     except ReplayDiffers as error:
         if as_json:
             differences = {"result": error.result, "state": error.state}

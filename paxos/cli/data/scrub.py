@@ -14,10 +14,10 @@ import click
 
 from paxos.cli.data.backup import show_progress
 from paxos.cli.data.data_directory import DataDirectory
-from paxos.cli.data.inspection import replace_hint, snapshot_name_fields
+from paxos.cli.data.inspection import node_replacement_hint, snapshot_name_fields
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
-from paxos.cli.options import CONFIG_ENV_VAR, config_option, json_option, read_cluster
+from paxos.cli.options import CONFIG_ENV_VAR, config_option, json_option, read_cluster_file
 from paxos.cli.output import format_bytes, print_json, print_line
 from paxos.storage.base import SLOT_UNBOUNDED, Damage, DataDamaged, StorageError
 from paxos.storage.scrub import ScrubReport
@@ -88,7 +88,7 @@ def _resolve_directory(directory: Path | None, node: int | None, config_file: Pa
         raise click.UsageError(
             f"--node N needs a cluster.toml: give --config, or set {CONFIG_ENV_VAR}"
         )
-    return read_cluster(Path(config_path)).data_directory(node)
+    return read_cluster_file(Path(config_path)).data_directory(node)
 
 
 def _format_finding_count(report: ScrubReport) -> str:
@@ -98,7 +98,7 @@ def _format_finding_count(report: ScrubReport) -> str:
 
 def _repair_hint(report: ScrubReport) -> str:
     if report.damage is not None and report.damage.hides_promise:
-        return replace_hint(report.identity.node)
+        return node_replacement_hint(report.identity.node)
     return REPAIR_HINT
 
 

@@ -27,15 +27,15 @@ class DemoReporter:
     """Prints the demo's numbered sections and check results."""
 
     def __init__(self) -> None:
-        self._section = 0
+        self._section_number = 0
         self._console: Console | None = screen.console() if sys.stdout.isatty() else None
 
     @contextmanager
     def section(self, title: str) -> Iterator[None]:
         """Print a section title. On a terminal, show a spinner until the context exits."""
-        self._section += 1
+        self._section_number += 1
         self._report("")
-        self._report(title, f"{self._section}. ", "bold")
+        self._report(title, f"{self._section_number}. ", "bold")
         if self._console is None:
             yield
         else:

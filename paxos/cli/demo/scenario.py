@@ -55,7 +55,8 @@ class DemoState:
         nodes: IDs of all replicas.
         acked_writes: Every acknowledged write of the load.
         ack_times: The time of each acknowledgment, in monotonic seconds.
-        unknown_writes: Writes with an unknown outcome, which may or may not have been applied.
+        indeterminate_writes: Writes with an unknown outcome, which may or may not have been
+            applied.
         watch_events: The watch events in order, as (revision, key, value).
         failures: The messages of failed checks.
         killed_node: The node that was killed, or 0 before the kill.
@@ -73,7 +74,7 @@ class DemoState:
     nodes: tuple[int, ...]
     acked_writes: dict[str, bytes] = field(default_factory=dict)
     ack_times: list[float] = field(default_factory=list)
-    unknown_writes: dict[str, bytes] = field(default_factory=dict)
+    indeterminate_writes: dict[str, bytes] = field(default_factory=dict)
     watch_events: list[tuple[int, str, bytes | None]] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
     killed_node: int = 0
@@ -106,7 +107,7 @@ async def start_cluster(state: DemoState) -> None:
     )
 
 
-async def import_fleet(state: DemoState) -> None:
+async def import_fleet_config(state: DemoState) -> None:
     """Write the fleet's configuration, and read it back."""
     start = time.monotonic()
     result = await state.store.import_entries(state.fleet_config)
@@ -118,7 +119,7 @@ async def import_fleet(state: DemoState) -> None:
         f"wrote {result.entries} keys for {len(sites)} sites in {elapsed:.2f} s, in "
         f"{result.transactions} transactions"
     )
-    _check_fleet(
+    _check_imported_config(
         state,
         await _read_all(state, ""),
         "a linearizable read returns every key with the correct value",
@@ -138,7 +139,9 @@ async def kill_leader(state: DemoState) -> None:
     state.reporter.info(
         f"sent SIGKILL to node {state.killed_node} after {before} acknowledged writes"
     )
-    recovered = await _wait_until(_as_async(lambda: _has_resumed(state)), RECOVERY_TIMEOUT_S)
+    recovered = await _wait_until(
+        _as_async(lambda: _have_writes_resumed(state)), RECOVERY_TIMEOUT_S
+    )
     await trio.sleep(LOAD_AFTER_FAILOVER_S)
     report_failover_time(state, recovered)
 
@@ -147,7 +150,7 @@ async def restart_replica(state: DemoState) -> None:
     """Start the killed replica again, still under load, and let it catch up."""
     start = time.monotonic()
     ready = await state.processes.start(state.killed_node)
-    writes_before = len(state.acked_writes)
+    acked_count_before = len(state.acked_writes)
     state.reporter.info(
         f"node {state.killed_node} replayed its log through slot {ready['applied_through']}"
         " and is ready"
@@ -163,7 +166,7 @@ async def restart_replica(state: DemoState) -> None:
     state.check(
         has_caught_up,
         f"it caught up to slot {target} in {elapsed:.1f} s; acknowledged writes rose from "
-        f"{writes_before} to {len(state.acked_writes)}",
+        f"{acked_count_before} to {len(state.acked_writes)}",
         f"it did not reach slot {target} within {RECOVERY_TIMEOUT_S:.0f} s",
     )
 
@@ -176,11 +179,11 @@ async def verify(state: DemoState) -> None:
     all_values = await _read_all(state, "")
     values = {key: value for key, value in all_values.items() if key.startswith(LOAD_PREFIX)}
     _check_durability(state, values)
-    _check_fleet(state, all_values, "the imported configuration is unchanged")
+    _check_imported_config(state, all_values, "the imported configuration is unchanged")
     await _check_watch(state, values)
 
 
-def _check_fleet(state: DemoState, values: Mapping[str, bytes], text: str) -> None:
+def _check_imported_config(state: DemoState, values: Mapping[str, bytes], text: str) -> None:
     mismatches = [entry.key for entry in state.fleet_config if values.get(entry.key) != entry.value]
     failure_text = f"{len(mismatches)} imported keys are wrong or missing: {mismatches[:3]}"
     state.check(not mismatches, text, failure_text)
@@ -218,11 +221,11 @@ def _check_durability(state: DemoState, values: Mapping[str, bytes]) -> None:
         f"{len(lost)} of {len(state.acked_writes)} acknowledged writes are missing: {lost[:3]}",
     )
     unexpected_keys = sorted(
-        values.keys() - state.acked_writes.keys() - state.unknown_writes.keys()
+        values.keys() - state.acked_writes.keys() - state.indeterminate_writes.keys()
     )
     state.check(
         not unexpected_keys,
-        f"no unexpected keys ({len(state.unknown_writes)} writes had an unknown outcome)",
+        f"no unexpected keys ({len(state.indeterminate_writes)} writes had an unknown outcome)",
         f"found {len(unexpected_keys)} keys that no client wrote: {unexpected_keys[:3]}",
     )
 
@@ -243,7 +246,7 @@ async def _check_watch(state: DemoState, values: Mapping[str, bytes]) -> None:
 
 STEPS: tuple[Step, ...] = (
     ("Start three replicas and elect a leader", start_cluster),
-    ("Import a fleet's configuration and read it back", import_fleet),
+    ("Import a fleet's configuration and read it back", import_fleet_config),
     ("Kill the leader while clients are writing", kill_leader),
     ("Restart the killed replica", restart_replica),
     ("Verify the result", verify),
@@ -297,7 +300,7 @@ async def write_until_stopped(state: DemoState, writer: int) -> None:
         try:
             await state.store.put(key, value, JSON)
         except OutcomeUnknown:
-            state.unknown_writes[key] = value
+            state.indeterminate_writes[key] = value
         except RequestRefused:
             pass  # a refused write was definitely not applied
         else:
@@ -367,7 +370,7 @@ async def _fetch_watermarks(state: DemoState) -> dict[int, tuple[int, int]]:
     }
 
 
-def _has_resumed(state: DemoState) -> bool:
+def _have_writes_resumed(state: DemoState) -> bool:
     """Whether writes have resumed. Ignores responses that may have been in flight at the kill."""
     return bool(state.ack_times) and state.ack_times[-1] > state.killed_at + BUCKET_WIDTH_S
 

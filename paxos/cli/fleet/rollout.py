@@ -17,7 +17,7 @@ from paxos.cli.config.common import store_options
 from paxos.cli.connect import open_client, run
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
-from paxos.cli.options import Seconds, Target
+from paxos.cli.options import DurationParam, Target
 from paxos.cli.output import ERROR_STYLE, print_json, print_line, print_table, warn
 from paxos.cli.styled_cell import StyledCell
 from paxos.fleet.rollout_health import Health
@@ -55,13 +55,13 @@ def rollout() -> None:
 
 
 def _parse_percentages(_ctx: click.Context, _param: click.Parameter, text: str) -> list[float]:
-    decimal_comma = re.search(r"(?<![\d.])(\d+),(\d+)\s*%", text)
+    decimal_comma_match = re.search(r"(?<![\d.])(\d+),(\d+)\s*%", text)
     # In "1,10,50%", the single percent sign applies to every number.
-    if decimal_comma and (text.count("%") > 1 or text.count(",") == 1):
+    if decimal_comma_match and (text.count("%") > 1 or text.count(",") == 1):
         raise click.BadParameter(
-            f"is {decimal_comma[0]!r} one percentage or two? Write"
-            f" {decimal_comma[1]}.{decimal_comma[2]}% or "
-            f"{decimal_comma[1]}%,{decimal_comma[2]}%"
+            f"is {decimal_comma_match[0]!r} one percentage or two? Write"
+            f" {decimal_comma_match[1]}.{decimal_comma_match[2]}% or "
+            f"{decimal_comma_match[1]}%,{decimal_comma_match[2]}%"
         )
     try:
         return [float(each.strip().removesuffix("%")) for each in text.split(",") if each.strip()]
@@ -121,7 +121,7 @@ def _parse_names(_ctx: click.Context, _param: click.Parameter, text: str) -> lis
 @click.option("--by-hand", is_flag=True, help="Pause after each stage, until `resume`.")
 @click.option(
     "--soak",
-    type=Seconds(min=0),
+    type=DurationParam(min=0),
     default="10m",
     show_default=True,
     metavar="DURATION",
@@ -220,11 +220,11 @@ def status(target: Target, *, machine: str, name: str | None) -> None:
 
     current, health, skipped = _run(target, machine, execute)
     if target.json:
-        unhealthy = [{"site": site, "detail": detail} for site, detail in health.ill.items()]
+        unhealthy_sites = [{"site": site, "detail": detail} for site, detail in health.ill.items()]
         extra = {
-            "ill": unhealthy,
+            "ill": unhealthy_sites,
             "lacking": list(health.lacking),
-            "kept": [_skipped_fields(each) for each in skipped],
+            "kept": [_skipped_key_fields(each) for each in skipped],
         }
         print_json(_rollout_fields(current) | extra)
         return
@@ -235,7 +235,7 @@ def status(target: Target, *, machine: str, name: str | None) -> None:
             [f"{site} ({reason})" if reason else site for site, reason in health.ill.items()],
         )
         _print_sites("not yet applied", health.lacking)
-    _warn_skipped(skipped)
+    _warn_about_skipped_keys(skipped)
 
 
 @rollout.command(
@@ -293,8 +293,8 @@ def rollback(target: Target, *, machine: str, name: str) -> None:
     _, skipped = _run(target, machine, execute)
     if target.json:
         for each in skipped:
-            print_json(_skipped_fields(each))
-    _warn_skipped(skipped)
+            print_json(_skipped_key_fields(each))
+    _warn_about_skipped_keys(skipped)
 
 
 @rollout.command(
@@ -400,25 +400,25 @@ def _print_sites(label: str, sites: Sequence[str]) -> None:
         print_line(f"{label}: {', '.join(sites[:LISTED_ITEMS_MAX])}{omitted_note}")
 
 
-def _skipped_fields(skipped: Kept) -> dict[str, Any]:
+def _skipped_key_fields(skipped_key: Kept) -> dict[str, Any]:
     return {
-        "key": skipped.key,
-        "was": _to_json_value(skipped.was),
-        "now": _to_json_value(skipped.now),
+        "key": skipped_key.key,
+        "was": _to_json_value(skipped_key.was),
+        "now": _to_json_value(skipped_key.now),
     }
 
 
-def _warn_skipped(skipped: Sequence[Kept]) -> None:
-    for each in skipped[:LISTED_ITEMS_MAX]:
+def _warn_about_skipped_keys(skipped_keys: Sequence[Kept]) -> None:
+    for each in skipped_keys[:LISTED_ITEMS_MAX]:
         current = "absent" if each.now is None else _format_value(each.now)
         previous = "absent" if each.was is None else _format_value(each.was)
         warn(
             f"{each.key} was changed since: it stays {current}, and was {previous} before the"
             " rollout"
         )
-    if len(skipped) > LISTED_ITEMS_MAX:
+    if len(skipped_keys) > LISTED_ITEMS_MAX:
         warn(
-            f"{len(skipped) - LISTED_ITEMS_MAX} more were changed since; status --json lists"
+            f"{len(skipped_keys) - LISTED_ITEMS_MAX} more were changed since; status --json lists"
             " them all"
         )
 

@@ -24,9 +24,9 @@ from paxos.cli.options import Target
 from paxos.cli.output import ERROR_STYLE, print_json, print_line, print_table
 from paxos.cli.standard_streams import stdout_ok
 from paxos.cli.styled_cell import StyledCell
-from paxos.cli.task.options import live_options
+from paxos.cli.task.options import live_table_options
 from paxos.fleet.fleet import Fleet
-from paxos.fleet.sites import STATES_BY_SEVERITY, Site, site_fields
+from paxos.fleet.sites import STATES_BY_SEVERITY, Site, site_to_json
 from paxos.input.quantities import duration_text
 
 COLUMNS: Final = ("site", "state", "revision", "for", "last seen", "what")
@@ -51,7 +51,7 @@ EXAMPLES = [
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @click.argument("prefix", default="")
-@live_options
+@live_table_options
 @click.option(
     "--all", "everything", is_flag=True, help="List every healthy site, even on a terminal."
 )
@@ -101,7 +101,7 @@ def fleet(
         return
     if target.json:
         for site in all_sites:
-            print_json(site_fields(site))
+            print_json(site_to_json(site))
         return
     if not all_sites:
         print_line("no site has reported: run `paxos edge` there, or `paxos report`")
@@ -111,13 +111,15 @@ def fleet(
     print_line(caption)
 
 
-async def _show_live(sites: Fleet, prefix: str, refreshes: int | None, *, show_all: bool) -> None:
+async def _show_live(
+    fleet_client: Fleet, prefix: str, refreshes_max: int | None, *, show_all: bool
+) -> None:
     with live_table(COLUMNS, OPTIONAL_COLUMNS, "what") as table:
         refresh_count = 0
         while stdout_ok():
-            table.show(*_rows_and_caption(await sites.sites(prefix), show_all=show_all))
+            table.show(*_rows_and_caption(await fleet_client.sites(prefix), show_all=show_all))
             refresh_count += 1
-            if refresh_count == refreshes:
+            if refresh_count == refreshes_max:
                 return
             await trio.sleep(REFRESH_INTERVAL_S)
 
@@ -143,12 +145,12 @@ def _rows_and_caption(sites: Sequence[Site], *, show_all: bool) -> tuple[list[li
     caption = f"{len(sites)} site{'s' * (len(sites) != 1)}: {text}" if sites else "no site"
     visible_sites = list(sites)
     if not show_all:
-        healthy = [site for site in sites if site.state == "fine"]
-        visible_sites = [site for site in sites if site.state != "fine"] + healthy[
+        healthy_sites = [site for site in sites if site.state == "fine"]
+        visible_sites = [site for site in sites if site.state != "fine"] + healthy_sites[
             :HEALTHY_ROWS_MAX
         ]
-        if len(healthy) > HEALTHY_ROWS_MAX:
-            caption += f"; --all lists {len(healthy) - HEALTHY_ROWS_MAX} more that are fine"
+        if len(healthy_sites) > HEALTHY_ROWS_MAX:
+            caption += f"; --all lists {len(healthy_sites) - HEALTHY_ROWS_MAX} more that are fine"
     now = time.time()
     return [_site_row(site, now) for site in visible_sites], caption
 
@@ -173,11 +175,11 @@ def _format_age(timestamp: float | None, now: float) -> str:
 
 
 def _site_notes(site: Site) -> list[str]:
-    drifts = [
+    drift_notes = [
         f"{each.name} is {_format_value(each.runs)}, not {_format_value(each.wanted)}"
         for each in site.drifts
     ]
-    return [site.detail, *drifts] if site.detail else drifts
+    return [site.detail, *drift_notes] if site.detail else drift_notes
 
 
 def _format_value(value: Any) -> str:

@@ -26,7 +26,7 @@ from paxos.cli.member.options import (
     wait_option,
 )
 from paxos.cli.member.progress import ProgressReporter
-from paxos.cli.options import Target, operator_options, validate_endpoint
+from paxos.cli.options import Target, admin_options, validate_endpoint
 from paxos.cli.output import print_json, print_line
 from paxos.codec.configuration_json import configuration_fields
 from paxos.core.config import Configuration, Governing, Member, Part
@@ -108,7 +108,7 @@ def _format_nodes(nodes: tuple[int, ...]) -> str:
 @priority_option
 @quorum_options
 @wait_option
-@operator_options
+@admin_options
 def add(
     target: Target,
     *,
@@ -158,7 +158,7 @@ def add(
 @priority_option
 @quorum_options
 @wait_option
-@operator_options
+@admin_options
 def promote(
     target: Target,
     *,
@@ -192,7 +192,7 @@ def promote(
 )
 @nodes_argument
 @quorum_options
-@operator_options
+@admin_options
 def remove(target: Target, *, nodes: tuple[int, ...], quorums: QuorumChoice) -> None:
     """Remove members from the cluster.
 
@@ -221,11 +221,13 @@ def remove(target: Target, *, nodes: tuple[int, ...], quorums: QuorumChoice) -> 
         ),
     ],
 )
-@click.argument("olds", metavar="OLD[,OLD...]", callback=lambda _c, _p, text: parse_node_ids(text))
+@click.argument(
+    "olds", metavar="OLD[,OLD...]", callback=lambda _ctx, _param, text: parse_node_ids(text)
+)
 @directories_argument
 @urls_option
 @wait_option
-@operator_options
+@admin_options
 def replace(
     target: Target,
     *,
@@ -277,7 +279,7 @@ def replace(
 @priority_option
 @role_option("learner", default=None)
 @quorum_options
-@operator_options
+@admin_options
 def update(
     target: Target,
     *,
@@ -330,7 +332,7 @@ def update(
     ],
 )
 @quorum_options
-@operator_options
+@admin_options
 def quorums(target: Target, *, quorums: QuorumChoice) -> None:
     """Set the election (phase 1) and write (phase 2) quorums.
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from paxos.cli.exits import CommandError, Exit
-from paxos.cli.options import Seconds, Target
+from paxos.cli.options import DurationParam, Target
 
 if TYPE_CHECKING:
     from paxos.cluster import ClusterFile
@@ -62,7 +62,7 @@ def wait_option(command: Any) -> Any:
     return click.option(
         "--wait",
         "wait_s",
-        type=Seconds(min=0, min_open=True),
+        type=DurationParam(min=0, min_open=True),
         default=math.inf,
         metavar="DURATION",
         help="How long to wait for a node to start and catch up. Default: no limit.",

@@ -30,23 +30,23 @@ class ProgressReporter:
         self._as_json = as_json
         self._printed_messages: set[str] = set()
         self._progress_by_node: dict[int, float] = {}  # catch-up progress by node, from 0 to 1
-        self._bar_stack = ExitStack()
+        self._bar_exit_stack = ExitStack()
         self._update_bar: Callable[[float], None] | None = None  # updates the current bar
 
     @contextmanager
     def display(self) -> Iterator[None]:
         """Return a context that clears the progress bar on exit."""
-        with self._bar_stack:
+        with self._bar_exit_stack:
             yield
 
-    def _clear(self) -> None:
+    def _clear_progress_bar(self) -> None:
         """Clear the progress bar before a line is printed."""
-        self._bar_stack.close()
+        self._bar_exit_stack.close()
         self._update_bar = None
 
     def joined(self, node: NewNode) -> None:
         """Report that a node has joined, and print the command that starts it."""
-        self._clear()
+        self._clear_progress_bar()
         entry = node.entry
         line = serve_command_line(node.file.path, node.entry.id)
         if self._as_json:
@@ -68,7 +68,7 @@ class ProgressReporter:
         text = f"waiting for node {member.node} at {member.url}: {detail}"
         if text not in self._printed_messages:
             self._printed_messages.add(text)
-            self._clear()
+            self._clear_progress_bar()
             warn(text)
 
     def catching_up(self, member: Member, done: int, total: int) -> None:
@@ -77,11 +77,11 @@ class ProgressReporter:
         if self._as_json:
             return
         if self._update_bar is None:
-            self._update_bar = self._bar_stack.enter_context(progress_bar("catching up", 1.0))
+            self._update_bar = self._bar_exit_stack.enter_context(progress_bar("catching up", 1.0))
         self._update_bar(sum(self._progress_by_node.values()) / len(self._progress_by_node))
 
     def changed(self, configuration: Configuration, text: str) -> None:
         """Report that a configuration change is complete."""
-        self._clear()
+        self._clear_progress_bar()
         if self._as_json:
             print_json({"event": "settled", "version": configuration.version, "text": text})

@@ -18,7 +18,7 @@ from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.outcomes import report_change, report_write_errors
 from paxos.cli.output import print_json, print_line, print_value, value_text, warn
-from paxos.cli.task.common import open_task_log, wait_finished
+from paxos.cli.task.common import open_task_log, wait_until_finished
 from paxos.cli.task.document import convert_relative_times, parse_tasks
 from paxos.cli.task.fields import task_fields
 from paxos.cli.task.options import (
@@ -288,13 +288,13 @@ def _report_submitted(target: Target, result: Submitted, specs: Sequence[TaskSpe
 
 async def _wait(target: Target, machine: str, names: Sequence[str]) -> None:
     """Wait for each task in order and print its result. Exit with 1 unless all succeed."""
-    all_done = True
+    all_succeeded = True
     async with open_task_log(target, machine) as log:
         for name in names:
-            task = await wait_finished(log, name)
-            all_done = all_done and task.state == DONE
+            task = await wait_until_finished(log, name)
+            all_succeeded = all_succeeded and task.state == DONE
             _report_finished(target, task, is_only_task=len(names) == 1)
-    if not all_done:
+    if not all_succeeded:
         sys.exit(Exit.REFUSED)
 
 

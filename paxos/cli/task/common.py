@@ -36,7 +36,7 @@ def is_finished(task: Task) -> bool:
     return task.state >= DONE
 
 
-async def wait_finished(log: TaskLogClient, task_id: str) -> Task:
+async def wait_until_finished(log: TaskLogClient, task_id: str) -> Task:
     """Wait until a task is done, dead or cancelled, and return it.
 
     Raises:

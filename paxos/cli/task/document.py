@@ -44,7 +44,7 @@ def parse_tasks(text: str | bytes) -> list[TaskSpec]:
         try:
             if not isinstance(entry, dict):
                 raise RequestInvalid("not an object")
-            tasks.append(read_task(entry))
+            tasks.append(parse_task(entry))
         except (RequestInvalid, QuantityInvalid) as error:
             line_number = line or find_line_number(text, (number - 1,))
             raise RequestInvalid(f"line {line_number}: task {number}: {error}") from None
@@ -65,7 +65,7 @@ def _parse_entries(text: str | bytes) -> tuple[str, list[tuple[int | None, Any]]
     return text, list(documents)
 
 
-def read_task(entry: Mapping[str, Any]) -> TaskSpec:
+def parse_task(entry: Mapping[str, Any]) -> TaskSpec:
     """Parse one task.
 
     Raises:

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import click
 
-from paxos.cli.config.common import level_option
+from paxos.cli.config.common import read_level_option
 from paxos.cli.connect import run
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
@@ -36,7 +36,7 @@ COST_COLUMNS = (
         ("print JSON", "paxos task explain t-1 --json"),
     ],
 )
-@level_option
+@read_level_option
 @click.argument("task_id", metavar="ID")
 @task_log_options
 def explain(target: Target, *, machine: str, level: Level, task_id: str) -> None:
@@ -88,8 +88,8 @@ def _placement_text(explanation: TaskExplanation) -> str:
         and 0 in wait_by_node.values()
     ):
         return f"{text}; waiting for {task.node} is predicted to be better than using a free node"
-    qualifier = "again" if explanation.chosen == task.node else "now"
-    return f"{text}; it would go to {explanation.chosen} {qualifier}"
+    timing_word = "again" if explanation.chosen == task.node else "now"
+    return f"{text}; it would go to {explanation.chosen} {timing_word}"
 
 
 class _Placement(NamedTuple):

@@ -33,11 +33,11 @@ NODE_COLUMNS = (
 )
 
 
-def micros_to_number(micro: int) -> int | float:
+def micros_to_number(millionths: int) -> int | float:
     """Convert millionths to a JSON number. Amounts below 10**9 keep all their digits."""
-    whole, rest = divmod(micro, MICRO)
+    whole, rest = divmod(millionths, MICRO)
     # Division gives the nearest float, and JSON prints its shortest round-trip form.
-    return micro / MICRO if rest else whole
+    return millionths / MICRO if rest else whole
 
 
 def _format_timestamp(micros: int) -> str | None:
@@ -167,8 +167,8 @@ def stats_text(stats: Stats) -> str:
     counts = zip(STATE_NAMES.values(), stats.states, strict=True)
     parts = [f"{count} {state}" for state, count in counts if count] or ["no task"]
     nodes = f"{stats.live_nodes} live nodes" if stats.live_nodes != 1 else "1 live node"
-    unplaced = f", {stats.unplaced} unplaced" if stats.unplaced else ""
-    return f"{', '.join(parts)}{unplaced}; {nodes}; revision {stats.revision}"
+    unplaced_suffix = f", {stats.unplaced} unplaced" if stats.unplaced else ""
+    return f"{', '.join(parts)}{unplaced_suffix}; {nodes}; revision {stats.revision}"
 
 
 # --- changes --------------------------------------------------------------------------------------
@@ -176,16 +176,16 @@ def stats_text(stats: Stats) -> str:
 
 def change_fields(change: TaskChange | NodeChange) -> dict[str, Any]:
     """Return a change's stable ``--json`` fields. "type" is "task" or "node"."""
-    common = {"revision": change.revision, "time": timestamp_text(change.time)}
+    common_fields = {"revision": change.revision, "time": timestamp_text(change.time)}
     if isinstance(change, NodeChange):
-        return common | {
+        return common_fields | {
             "type": "node",
             "node": change.name,
             "kind": NODE_KINDS[change.kind],
             "state": NODE_STATES[change.state],
             "draining": change.drained,
         }
-    return common | {
+    return common_fields | {
         "type": "task",
         "id": change.id,
         "kind": change.kind,
@@ -201,8 +201,10 @@ def change_fields(change: TaskChange | NodeChange) -> dict[str, Any]:
 def change_text(change: TaskChange | NodeChange) -> str:
     """Format a change as one line."""
     if isinstance(change, NodeChange):
-        draining = ", draining" if change.drained else ""
-        return f"{change.revision}  node {change.name}  {NODE_STATES[change.state]}{draining}"
+        draining_suffix = ", draining" if change.drained else ""
+        return (
+            f"{change.revision}  node {change.name}  {NODE_STATES[change.state]}{draining_suffix}"
+        )
     parts = [str(change.revision), change.id, STATE_NAMES[change.state]]
     if change.node:
         parts.append(f"on {change.node}")

@@ -6,7 +6,7 @@ from itertools import count
 
 import click
 
-from paxos.cli.config.common import level_option
+from paxos.cli.config.common import read_level_option
 from paxos.cli.connect import run
 from paxos.cli.help_examples import CommandWithExamples, GroupWithExamples
 from paxos.cli.live_table import live_table
@@ -16,7 +16,12 @@ from paxos.cli.output import print_json, print_table
 from paxos.cli.standard_streams import stdout_ok
 from paxos.cli.task.common import open_task_log, wait_for_change
 from paxos.cli.task.fields import NODE_COLUMNS, node_fields, node_row, stats_text
-from paxos.cli.task.options import live_options, now_us, task_log_options, validate_live_options
+from paxos.cli.task.options import (
+    live_table_options,
+    now_us,
+    task_log_options,
+    validate_live_options,
+)
 from statemachines.common.client import Level
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.responses import Changed, NodeList
@@ -51,8 +56,8 @@ def node() -> None:
         ("print JSON", "paxos node list --json"),
     ],
 )
-@level_option
-@live_options
+@read_level_option
+@live_table_options
 @task_log_options
 def list_(target: Target, *, machine: str, level: Level, live: bool, refreshes: int | None) -> None:
     """List worker nodes, sorted by name.
@@ -80,13 +85,13 @@ def list_(target: Target, *, machine: str, level: Level, live: bool, refreshes: 
         print_table(NODE_COLUMNS, rows, optional_columns=OPTIONAL_COLUMNS)
 
 
-async def _show_live(log: TaskLogClient, level: Level, refreshes: int | None) -> None:
+async def _show_live(log: TaskLogClient, level: Level, refreshes_max: int | None) -> None:
     with live_table(NODE_COLUMNS, OPTIONAL_COLUMNS) as table:
         for refresh_count in count(1):
             stats = await log.stats(level)
             listing = await log.nodes(level)
             table.show([node_row(each, now_us()) for each in listing.nodes], stats_text(stats))
-            if refresh_count == refreshes or not stdout_ok():
+            if refresh_count == refreshes_max or not stdout_ok():
                 return
             await wait_for_change(log, stats.revision)
 

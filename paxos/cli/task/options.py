@@ -80,21 +80,21 @@ def task_log_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return machine(client_options(command))
 
 
-def live_options(command: Callable[..., Any]) -> Callable[..., Any]:
+def live_table_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add ``--live`` and ``--refreshes`` to a command that prints a table."""
     live = click.option(
         "--live", is_flag=True, help="Refresh the table on every change, until Ctrl-C."
     )
-    refreshes = click.option(
+    refreshes_option = click.option(
         "--refreshes",
         type=click.IntRange(min=1),
         metavar="N",
         help="With --live, exit after showing the table N times.",
     )
-    return live(refreshes(command))
+    return live(refreshes_option(command))
 
 
-def validate_live_options(target: Target, live: bool, refreshes: int | None) -> None:
+def validate_live_options(target: Target, live: bool, refreshes_max: int | None) -> None:
     """Validate the use of ``--live``.
 
     Raises:
@@ -103,5 +103,5 @@ def validate_live_options(target: Target, live: bool, refreshes: int | None) -> 
     """
     if live and target.json:
         raise click.UsageError("--live cannot be used with --json; use `paxos task watch --json`")
-    if refreshes is not None and not live:
+    if refreshes_max is not None and not live:
         raise click.UsageError("--refreshes requires --live")

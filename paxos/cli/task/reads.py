@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from paxos.cli.config.common import level_option
+from paxos.cli.config.common import read_level_option
 from paxos.cli.connect import run
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
@@ -33,7 +33,12 @@ from paxos.cli.task.fields import (
     task_lines,
     task_row,
 )
-from paxos.cli.task.options import live_options, now_us, task_log_options, validate_live_options
+from paxos.cli.task.options import (
+    live_table_options,
+    now_us,
+    task_log_options,
+    validate_live_options,
+)
 from statemachines.common.client import Level
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import DEAD, DONE, STATE_NAMES, Task
@@ -59,7 +64,7 @@ LIVE_TABLE_ROWS = 40
         ("print only the IDs", "paxos task list --kind detect --state dead --ids"),
     ],
 )
-@level_option
+@read_level_option
 @click.option(
     "--state", type=click.Choice(list(STATE_NAMES.values())), help="List only tasks in this state."
 )
@@ -72,7 +77,7 @@ LIVE_TABLE_ROWS = 40
     help=f"List at most N tasks. Default: all, or {LIVE_TABLE_ROWS} with --live.",
 )
 @click.option("--ids", is_flag=True, help="Print only the IDs, one per line.")
-@live_options
+@live_table_options
 @task_log_options
 def list_(
     target: Target,
@@ -142,14 +147,14 @@ async def _iter_tasks(
 
 
 async def _show_live(
-    log: TaskLogClient, filters: dict[str, Any], limit: int, refreshes: int | None
+    log: TaskLogClient, filters: dict[str, Any], limit: int, refreshes_max: int | None
 ) -> None:
     with live_table(TASK_COLUMNS, OPTIONAL_COLUMNS, wrap_column="note") as table:
         for refresh_count in count(1):
             stats = await log.stats(filters["level"])
             rows = [_styled_row(task) async for task, _ in _iter_tasks(log, filters, limit)]
             table.show(rows, stats_text(stats))
-            if refresh_count == refreshes or not stdout_ok():
+            if refresh_count == refreshes_max or not stdout_ok():
                 return
             await wait_for_change(log, stats.revision)
 
@@ -162,7 +167,7 @@ async def _show_live(
         ("print JSON", "paxos task show t-1 --json"),
     ],
 )
-@level_option
+@read_level_option
 @click.argument("task_id", metavar="ID")
 @click.option("--raw", is_flag=True, help="Print only the raw bytes of the result.")
 @task_log_options

@@ -82,7 +82,7 @@ class _Watcher:
 
     def __init__(self, target: Target, events: int | None) -> None:
         self._target = target
-        self._remaining = events
+        self._remaining_events = events
         self._finished_task: TaskChange | Task | None = None
 
     async def task(self, log: TaskLogClient, task_id: str, from_revision: int | None) -> None:
@@ -98,8 +98,8 @@ class _Watcher:
             if not self._print_change(change):
                 return
             # A retried task's history includes earlier final states, which must not end the watch.
-            is_current = change.revision >= result.task.revision
-            if is_current and isinstance(change, TaskChange) and change.state >= DONE:
+            is_current_or_newer = change.revision >= result.task.revision
+            if is_current_or_newer and isinstance(change, TaskChange) and change.state >= DONE:
                 self._finished_task = change
                 return
 
@@ -120,9 +120,9 @@ class _Watcher:
             print_json(change_fields(change))
         else:
             print_line(change_text(change))
-        if self._remaining is not None:
-            self._remaining -= 1
-        return self._remaining != 0 and stdout_ok()
+        if self._remaining_events is not None:
+            self._remaining_events -= 1
+        return self._remaining_events != 0 and stdout_ok()
 
     def end(self) -> None:
         """Exit with status 1 if the watched task finished without a result.

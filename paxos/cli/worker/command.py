@@ -28,7 +28,7 @@ from paxos.cli.exits import EXIT_INTERRUPTED, CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import Target
 from paxos.cli.output import print_json, print_line
-from paxos.cli.service_streams import DropNoticeFormatter, use_nonblocking_streams
+from paxos.cli.service_streams import DroppedLinesFormatter, use_nonblocking_streams
 from paxos.cli.task.options import (
     amount_callback,
     duration_callback,
@@ -257,7 +257,7 @@ def worker(
     signal makes it exit immediately, with status 130. While no replica is reachable, the worker
     keeps running and reports results later.
     """  # noqa: D301 - click needs a literal backspace to keep the list unwrapped
-    _check_mode(modules, command)
+    _check_modules_or_exec(modules, command)
     if node is None and (command or outbox is not None):
         raise click.UsageError("a worker with --exec or --outbox needs --node, a unique name")
     if time_limit == 0:
@@ -277,12 +277,12 @@ def worker(
         else:
             handler = program_handler(command, limits, SUSPEND_LEASE_FRACTION * spec.lease / MICRO)
             slots, handlers = SLOTS, dict.fromkeys(handles or (ANY_KIND,), handler)
-        use_nonblocking_streams(_drop_notice_formatter(target.json), _drop_notice_formatter(False))
+        use_nonblocking_streams(_make_notice_formatter(target.json), _make_notice_formatter(False))
         with _translate_worker_errors():
             trio.run(_work_until_stopped, target, machine, spec, handlers, slots, outbox)
 
 
-def _check_mode(modules: Sequence[str], command: Sequence[str]) -> None:
+def _check_modules_or_exec(modules: Sequence[str], command: Sequence[str]) -> None:
     if not modules and not command:
         raise click.UsageError("give a MODULE with @task functions, or a program with --exec")
     if modules and command:
@@ -296,7 +296,7 @@ def _check_mode(modules: Sequence[str], command: Sequence[str]) -> None:
             raise click.UsageError(f"--{name.replace('_', '-')} applies only to --exec")
 
 
-def _drop_notice_formatter(as_json: bool) -> DropNoticeFormatter:
+def _make_notice_formatter(as_json: bool) -> DroppedLinesFormatter:
     def format_notice(lines: int, reason: str) -> str:
         if as_json:
             return json.dumps({"event": "lost", "lines": lines, "detail": reason})
@@ -349,7 +349,7 @@ def _temp_dir_error(error: OSError) -> NodeUnable:
     )
 
 
-def job_environment(job: Job, inputs: Path, progress: Path) -> dict[str, str]:
+def job_environment(job: Job, inputs_dir: Path, progress_path: Path) -> dict[str, str]:
     """Return the environment variables that describe a task to its program."""
     return {
         "PAXOS_TASK_ID": job.id,
@@ -357,8 +357,8 @@ def job_environment(job: Job, inputs: Path, progress: Path) -> dict[str, str]:
         "PAXOS_TASK_ATTEMPT": str(job.attempt),
         "PAXOS_TASK_TOKEN": str(job.token),
         "PAXOS_TASK_NODE": job.node,
-        "PAXOS_TASK_INPUTS": str(inputs),
-        "PAXOS_TASK_PROGRESS": str(progress),
+        "PAXOS_TASK_INPUTS": str(inputs_dir),
+        "PAXOS_TASK_PROGRESS": str(progress_path),
     }
 
 
@@ -422,7 +422,7 @@ async def _fetch_cluster_id(client: Client, signals: AsyncIterator[int]) -> str 
 
 async def _stop_on_signal(signals: Any, task_worker: TaskWorker) -> None:
     signal_count = 0
-    async for _number in signals:
+    async for _signal_number in signals:
         signal_count += 1
         task_worker.stop()
         if signal_count == 2:

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 import trio
 
-from paxos.cli.supervised import StartFailed, SupervisedProcess, open_supervised
+from paxos.cli.supervised import StartFailed, SupervisedProcess, open_supervised_process
 
 NO_RETRY_EXIT_STATUS = os.EX_DATAERR
 """Exit status 65 (EX_DATAERR in <sysexits.h>): the payload is invalid, so a retry is useless."""
@@ -84,10 +84,10 @@ async def run_program(
         ProgramFailed: The program exited with a nonzero status or exceeded a limit.
     """
     try:
-        async with open_supervised(
+        async with open_supervised_process(
             command, environment, seconds_left=lambda: suspend_limit_s, use_pipes=True
         ) as program:
-            execution = _Execution(program, limits.output_bytes_max)
+            execution = _ProgramExecution(program, limits.output_bytes_max)
             try:
                 with trio.move_on_after(limits.seconds):
                     await execution.communicate(payload)
@@ -98,7 +98,7 @@ async def run_program(
     return execution.result(limits.seconds)
 
 
-class _Execution:
+class _ProgramExecution:
     """A running program, with its output so far and its exit status."""
 
     def __init__(self, program: SupervisedProcess, output_bytes_max: int) -> None:

@@ -82,7 +82,11 @@ class DiscoveryResult:
     @property
     def waits_for(self) -> str:
         """The leader's description of the membership change in progress, or an empty string."""
-        changes = (d.get("change") for d in self.documents.values() if d["node"] == self.leader)
+        changes = (
+            document.get("change")
+            for document in self.documents.values()
+            if document["node"] == self.leader
+        )
         return next((str(text) for text in changes if text), "")
 
 
@@ -120,10 +124,10 @@ async def node_status(
             async with connect_to_node(url, transport_for, cluster=cluster) as connection:
                 document = await _request(connection, StatusRequest(1))
                 if request is not None:
-                    is_supported = document.get("feature_known", 0) >= FEATURE_REQUEST_LOOKUP
+                    supports_lookup = document.get("feature_known", 0) >= FEATURE_REQUEST_LOOKUP
                     query = FindRequest(2, *request)
                     document["request"] = (
-                        await _request(connection, query) if is_supported else None
+                        await _request(connection, query) if supports_lookup else None
                     )
                 return document
     except NodeConnectionFailed as error:
@@ -169,11 +173,13 @@ async def query_members(fetch: StatusFetcher, endpoints: Iterable[str]) -> dict[
     uses a tunnel. Such a member is treated as unreachable.
     """
     statuses = await query_nodes(fetch, deduplicate_urls(endpoints))
-    clusters = {each.get("cluster_id") for each in statuses.values() if not isinstance(each, str)}
+    cluster_ids = {
+        each.get("cluster_id") for each in statuses.values() if not isinstance(each, str)
+    }
 
     async def query_member(url: str) -> Mapping[str, Any]:
         document = await fetch(url)
-        if (cluster := document.get("cluster_id")) not in clusters:
+        if (cluster := document.get("cluster_id")) not in cluster_ids:
             raise NoReplicaReachable(f"the node at this URL is in another cluster ({cluster})")
         return document
 

@@ -51,11 +51,11 @@ def explain_request(request: str, statuses: Mapping[str, StatusResult]) -> Expla
     """
     documents = [each for each in statuses.values() if not isinstance(each, str)]
     lookups = {each["node"]: each["request"] for each in documents if each.get("request")}
-    by_stage: dict[str, dict[int, Mapping[str, Any]]] = {}
+    lookups_by_stage: dict[str, dict[int, Mapping[str, Any]]] = {}
     for node, lookup in lookups.items():
-        by_stage.setdefault(lookup["stage"], {})[node] = lookup
+        lookups_by_stage.setdefault(lookup["stage"], {})[node] = lookup
     explanation = Explanation(request, "unknown", None, None, ())
-    if applied := by_stage.get("applied"):
+    if applied := lookups_by_stage.get("applied"):
         best = max(applied.values(), key=lambda each: each["failed"] is not None)
         return _explain_applied(explanation, best)
     leader = next((each for each in documents if each["role"] == "leader"), None)
@@ -71,14 +71,17 @@ def explain_request(request: str, statuses: Mapping[str, StatusResult]) -> Expla
                 " flight; the oldest is:"
             )
             return replace(explanation, lines=(first, *describe_pending_slot(waiting, quorum)))
-    explanation = replace(explanation, lines=tuple(_explain_unknown(by_stage, statuses)))
-    if proposed := by_stage.get("proposed"):
-        slot = max(lookup["slot"] for lookup in proposed.values())
-        first = f"proposed in slot {slot} on {_format_nodes(proposed)}, but not known to be decided"
+    explanation = replace(explanation, lines=tuple(_explain_unknown(lookups_by_stage, statuses)))
+    if proposed_lookups := lookups_by_stage.get("proposed"):
+        slot = max(lookup["slot"] for lookup in proposed_lookups.values())
+        first = (
+            f"proposed in slot {slot} on {_format_nodes(proposed_lookups)}, but not"
+            " known to be decided"
+        )
         lines = (first, *_describe_missing_nodes(documents, statuses))
         return replace(explanation, state="waiting", slot=slot, lines=lines)
-    if queued := by_stage.get("queued"):
-        first = f"no slot yet: queued on {_format_nodes(queued)} for the next slot"
+    if queued_lookups := lookups_by_stage.get("queued"):
+        first = f"no slot yet: queued on {_format_nodes(queued_lookups)} for the next slot"
         return replace(explanation, state="waiting", lines=(first,))
     return explanation
 
@@ -94,34 +97,34 @@ def _explain_applied(explanation: Explanation, lookup: Mapping[str, Any]) -> Exp
     return replace(explanation, state="done", slot=slot, lines=lines)
 
 
-def describe_pending_slot(waiting: Mapping[str, Any], quorum: int) -> Iterator[str]:
+def describe_pending_slot(pending_slot: Mapping[str, Any], quorum: int) -> Iterator[str]:
     """Yield lines that describe which votes an undecided slot is waiting for.
 
     Args:
-        waiting: The slot's voting state, from the leader's status.
+        pending_slot: The slot's voting state, from the leader's status.
         quorum: The quorum size.
     """
-    voters = ", ".join(map(str, waiting["voted"])) or "none"
-    yield f"slot {waiting['slot']}, pending for {waiting['for_s']:.1f} s"
+    voters = ", ".join(map(str, pending_slot["voted"])) or "none"
+    yield f"slot {pending_slot['slot']}, pending for {pending_slot['for_s']:.1f} s"
     yield f"needs {quorum} votes; nodes that voted: {voters}"
-    for node, idle_s in waiting["silent"].items():
+    for node, idle_s in pending_slot["silent"].items():
         idle_text = "never responded" if idle_s is None else f"not responded for {idle_s:.1f} s"
         yield f"node {node} has not voted, and has {idle_text}"
 
 
 def _explain_unknown(
-    by_stage: Mapping[str, Mapping[int, Any]], statuses: Mapping[str, StatusResult]
+    lookups_by_stage: Mapping[str, Mapping[int, Any]], statuses: Mapping[str, StatusResult]
 ) -> Iterator[str]:
     documents = [each for each in statuses.values() if not isinstance(each, str)]
-    if "ended" in by_stage:
+    if "ended" in lookups_by_stage:
         yield "the client completed or cancelled the request, and its outcome is no longer stored"
-    elif "expired" in by_stage:
+    elif "expired" in lookups_by_stage:
         yield "the session has expired: the request may have been applied, but will not be now"
-    elif by_stage:
-        has_unreachable = any(isinstance(each, str) for each in statuses.values())
+    elif lookups_by_stage:
+        has_unreachable_node = any(isinstance(each, str) for each in statuses.values())
         yield (
             "no reachable replica has the request"
-            if has_unreachable
+            if has_unreachable_node
             else "no replica has received the request"
         )
     yield from _describe_missing_nodes(documents, statuses)

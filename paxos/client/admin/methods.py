@@ -96,12 +96,12 @@ class AdminMixin(ABC):
         Raises:
             ValueError: ``request`` is not a valid request ID.
         """
-        name, blocker = self._core.oldest_request
+        name, wait_reason = self._core.oldest_request
         if request is not None:
             name = RequestName.read(request)
         elif name is None:
             return Explanation(
-                None, "waiting", None, None, (f"no request has been sent: {blocker}",)
+                None, "waiting", None, None, (f"no request has been sent: {wait_reason}",)
             )
         statuses = await query_members(self._status_fetcher(timeout, name), self.urls)
         return explain_request(str(name), statuses)

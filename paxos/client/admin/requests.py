@@ -134,7 +134,7 @@ class _LeaderSearch:
     def __init__(self, endpoints: Sequence[str]) -> None:
         self._urls = deduplicate_urls(endpoints)
         self._position = -1
-        self._visited: set[str] = set()  # redirects since the last pause, to avoid loops
+        self._visited_urls: set[str] = set()  # redirects since the last pause, to avoid loops
         self._errors: dict[str, str] = {}
         self.hint: str | None = None
         """The leader's URL according to the last redirect."""
@@ -144,9 +144,9 @@ class _LeaderSearch:
     def next_url(self) -> str:
         hint, self.hint = self.hint, None
         if hint is not None:
-            self._visited.add(hint)
+            self._visited_urls.add(hint)
             return hint
-        self._visited.clear()
+        self._visited_urls.clear()
         self._position = (self._position + 1) % len(self._urls)
         return self._urls[self._position]
 
@@ -155,7 +155,7 @@ class _LeaderSearch:
 
     def on_redirect(self, url: str, leader_url: str | None) -> None:
         self._errors[url] = "not the leader"
-        if leader_url and leader_url not in {url, *self._visited}:
+        if leader_url and leader_url not in {url, *self._visited_urls}:
             self.hint = leader_url
 
     def on_failure(self, url: str, reason: str) -> None:
@@ -218,7 +218,7 @@ async def fetch_snapshot(
         LookupError: The node does not have the snapshot, or the snapshot is corrupt.
         NoReplicaReachable: No chunk arrived for ``timeout`` seconds.
     """
-    download = _Download(name, write)
+    download = _SnapshotDownload(name, write)
     reason = f"no snapshot chunk within {timeout:g} s"
     with trio.move_on_after(timeout) as idle_scope:
         while not download.is_complete:
@@ -237,7 +237,7 @@ async def fetch_snapshot(
     download.check()
 
 
-class _Download:
+class _SnapshotDownload:
     """The progress and running checksum of a snapshot download."""
 
     def __init__(self, name: SnapshotName, write: Callable[[bytes], object]) -> None:

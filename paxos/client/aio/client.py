@@ -17,7 +17,7 @@ from contextlib import AbstractContextManager, asynccontextmanager
 from functools import partial, update_wrapper
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast
 
-from paxos.client.argument_checks import validate_item, validate_items
+from paxos.client.argument_checks import validate_payload, validate_payloads
 from paxos.client.bridge.facade import ClientFacade, invoke_callback
 from paxos.client.bridge.requests import (
     NO_TARGET,
@@ -88,7 +88,7 @@ class AsyncioClient(ClientFacade, RecipesMixin):
 
     async def submit(self, machine: str, command: bytes, *, timeout: float | None = None) -> Done:
         """Submit a command and wait for its result; see ``Client.submit``."""
-        command = validate_item(machine, command, "command")
+        command = validate_payload(machine, command, "command")
         done: Done = await self._request(command_target(machine, timeout), command)
         return done
 
@@ -102,7 +102,7 @@ class AsyncioClient(ClientFacade, RecipesMixin):
         timeout: float | None = None,
     ) -> Answer:
         """Query a state machine; see ``Client.read``."""
-        query = validate_item(machine, query, "query")
+        query = validate_payload(machine, query, "query")
         consistency = resolve_consistency(level, max_age)
         if max_age and self._has_embedded_node:
             await asyncio.sleep(0)  # a task that reads in a loop must not starve other tasks
@@ -117,7 +117,7 @@ class AsyncioClient(ClientFacade, RecipesMixin):
         """Submit several commands in order; see ``Client.submit_many``."""
         if not len(commands):
             return []
-        commands = validate_items(machine, commands, "command")
+        commands = validate_payloads(machine, commands, "command")
         factory = partial(BatchRequest, command_target(machine, timeout), commands)
         return cast("list[Outcome]", await self._request(NO_TARGET, b"", factory))
 
@@ -131,7 +131,7 @@ class AsyncioClient(ClientFacade, RecipesMixin):
         timeout: float | None = None,
     ) -> list[Outcome]:
         """Send several queries at once; see ``Client.read_many``."""
-        queries = validate_items(machine, queries, "query")
+        queries = validate_payloads(machine, queries, "query")
         return await self._read_many(
             machine, queries, level=level, max_age=max_age, timeout=timeout
         )
@@ -140,7 +140,7 @@ class AsyncioClient(ClientFacade, RecipesMixin):
         self, machine: str, query: bytes, *, timeout: float | None = None
     ) -> Answer:
         """Wait until a state machine has an event for ``query``; see ``Client.watch_once``."""
-        query = validate_item(machine, query, "query")
+        query = validate_payload(machine, query, "query")
         return await self._watch_once(machine, query, timeout=timeout)
 
     _read_many = _wrap_trio_method(Client.read_many)
@@ -160,14 +160,14 @@ class AsyncioClient(ClientFacade, RecipesMixin):
 
     async def execute(self, machine: str, command: bytes) -> tuple[Slot, bytes]:
         """Like ``submit``, but return ``(slot, result)``. State machine clients call this."""
-        command = validate_item(machine, command, "command")
+        command = validate_payload(machine, command, "command")
         done: Done = await self._request(command_target(machine, None), command)
         return done.slot, done.data
 
     async def execute_or_undo(
         self, machine: str, command: bytes, undo: Undo, *, timeout: float | None = None
     ) -> tuple[Slot, bytes]:
-        """Like ``execute``, but undo the command on cancellation; see ``UndoingClient``."""
+        """Like ``execute``, but undo the command on cancellation; see ``UndoCapableClient``."""
         return await execute_or_undo(self._run_with_client, machine, command, undo, timeout)
 
     async def _run_with_client(self, function: Callable[[Client], Awaitable[Any]]) -> Any:
@@ -186,7 +186,7 @@ class AsyncioClient(ClientFacade, RecipesMixin):
 
     def start_query(self, machine: str, query: bytes) -> Callable[[], Awaitable[Answer]]:
         """Send a linearizable query now; see ``Client.start_query``."""
-        query = validate_item(machine, query, "query")
+        query = validate_payload(machine, query, "query")
         check_machine_name(machine)  # an error in the client thread would stop the client
         result_getters: list[Callable[[], Awaitable[Answer]]] = []
         self._enqueue(
@@ -264,7 +264,7 @@ class AsyncioClient(ClientFacade, RecipesMixin):
             self._enqueue(CallbackRequest(target, item, partial(self._queue_result, on_done)))
 
     def _enqueue(self, request: Request) -> None:
-        self._thread.check_process()
+        self._thread.check_not_forked()
         if asyncio.get_running_loop() is not self._loop:
             raise RuntimeError(
                 "this client belongs to the asyncio loop in which it was opened:"

@@ -44,5 +44,5 @@ class LeaseCancelScope:
         task, self._task = self._task, None
         if task is None or not self._cancelled:
             return False
-        is_external = task.uncancel() > self._initial_cancel_count
-        return isinstance(error, asyncio.CancelledError) and not is_external
+        has_external_cancel = task.uncancel() > self._initial_cancel_count
+        return isinstance(error, asyncio.CancelledError) and not has_external_cancel

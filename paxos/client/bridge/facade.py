@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from paxos.client.argument_checks import validate_items
+from paxos.client.argument_checks import validate_payloads
 from paxos.client.bridge.requests import CommandTarget, QueryTarget
 from paxos.client.client import Callback, LevelName
 from paxos.client.freshness import resolve_consistency
@@ -66,7 +66,7 @@ class ClientFacade(ABC):
         timeout: float | None = None,
     ) -> None:
         """Submit commands without waiting. ``callback`` gets each one's index and outcome."""
-        commands = validate_items(machine, commands, "command")
+        commands = validate_payloads(machine, commands, "command")
         self._enqueue_many(CommandTarget(machine, timeout, raw_outcomes=True), commands, callback)
 
     def read_nowait(
@@ -80,7 +80,7 @@ class ClientFacade(ABC):
         timeout: float | None = None,
     ) -> None:
         """Send queries without waiting. ``callback`` is called as in ``submit_nowait``."""
-        queries = validate_items(machine, queries, "query")
+        queries = validate_payloads(machine, queries, "query")
         consistency = resolve_consistency(level, max_age)
         self._enqueue_many(
             QueryTarget(machine, timeout, consistency, raw_outcomes=True), queries, callback

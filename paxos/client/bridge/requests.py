@@ -117,11 +117,11 @@ class BatchRequest:
 
     def begin(self, client: Client) -> None:
         """Submit the commands."""
-        collect = make_outcome_collector(
+        collect_outcome = make_outcome_collector(
             len(self._commands), lambda outcomes: self.complete(outcomes, None)
         )
         try:
-            self._tokens = self._target.begin(client, self._commands, collect)
+            self._tokens = self._target.begin(client, self._commands, collect_outcome)
         except Exception as error:  # noqa: BLE001 - re-raised in the caller
             self.complete(None, error)
 

@@ -73,7 +73,7 @@ class ClientThread:
     def __init__(self, client_factory: ClientFactory, *, standalone: bool = False) -> None:
         check_platform()
         self._standalone = standalone
-        self._calls: set[CallRequest] = set()  # those that are running
+        self._running_calls: set[CallRequest] = set()  # those that are running
         self._deferred_callbacks: list[
             Callable[[], object]
         ] = []  # to run at the end of this iteration
@@ -93,16 +93,16 @@ class ClientThread:
         self._wait_queue = WaitQueue()
         self._idle_lock = IdleLock()
         self._client: Client | None = None
-        self._ident = 0  # reset when the thread ends, because thread IDs are reused
+        self._thread_id = 0  # reset when the thread ends, because thread IDs are reused
         self._wake_pending = False
-        self._is_polled = False  # the client collects queued requests in every iteration
+        self._client_polls_queue = False  # the client collects queued requests in every iteration
         self._stopping = False
         self._has_exited = False
         self._token: trio.lowlevel.TrioToken | None = None
         self._nursery: trio.Nursery | None = (
             None  # for ``CallRequest`` tasks; None when not serving
         )
-        self._stop = trio.Event()
+        self._stop_event = trio.Event()
         # A daemon thread, so that an unclosed client does not block exit; see ``_stop_all``.
         self._thread = threading.Thread(target=self._run, name="paxos client", daemon=True)
         _threads.add(self)
@@ -133,7 +133,7 @@ class ClientThread:
         Raises:
             RuntimeError: The caller is a callback in the client thread.
         """
-        if threading.get_ident() == self._ident or self._idle_lock.readers:
+        if threading.get_ident() == self._thread_id or self._idle_lock.readers:
             self.check_can_wait()
         wait_queue, queue = self._wait_queue, self._queue
         waiter = Waiter(target, item, wait_queue)
@@ -160,7 +160,7 @@ class ClientThread:
     def read_local(self, machine: str, query: bytes, max_age: float) -> Answer | None:
         """Read from the embedded node in the calling thread. Return None if the node is busy."""
         if self._idle_lock.is_idle:
-            self.check_process()  # after a fork, the lock may never be released
+            self.check_not_forked()  # after a fork, the lock may never be released
             # Recorded outside the lock, because a signal handler can run between any two lines.
             readers, thread_id = self._idle_lock.readers, threading.get_ident()
             readers.append(thread_id)
@@ -172,7 +172,7 @@ class ClientThread:
                 readers.remove(thread_id)
         return None
 
-    def check_process(self) -> None:
+    def check_not_forked(self) -> None:
         """Check that the caller is in the process that opened the client.
 
         Raises:
@@ -188,7 +188,7 @@ class ClientThread:
     def can_wait(self) -> bool:
         """Whether the caller can wait for the client thread without a deadlock."""
         thread_id = threading.get_ident()
-        return thread_id != self._ident and thread_id not in self._idle_lock.readers
+        return thread_id != self._thread_id and thread_id not in self._idle_lock.readers
 
     def check_can_wait(self) -> None:
         """Check that the caller can wait for the client thread.
@@ -196,7 +196,7 @@ class ClientThread:
         Raises:
             RuntimeError: The caller is in the client thread, or has paused it.
         """
-        if threading.get_ident() == self._ident:
+        if threading.get_ident() == self._thread_id:
             raise RuntimeError(
                 "a callback cannot wait for the client, because it runs in the client thread"
             )
@@ -221,7 +221,7 @@ class ClientThread:
         elif not self._wake_pending:
             try:
                 self._wake_pending = True
-                if self._is_polled:
+                if self._client_polls_queue:
                     self.client._request_iteration()
                 else:
                     self._call_soon(self.start_queued)
@@ -257,7 +257,7 @@ class ClientThread:
         """Start closing the client; ``stopped`` resolves when it is closed. This is idempotent."""
         if self.pid == os.getpid():
             self._stopping = True
-            self._call_soon(self._stop.set)
+            self._call_soon(self._stop_event.set)
 
     def join(self, timeout_s: float) -> None:
         """Wait up to ``timeout_s`` seconds for the thread to end."""
@@ -272,7 +272,7 @@ class ClientThread:
         Waking another thread for each response would make the two threads contend for the GIL.
         """
         assert self._token is not None
-        if self._is_polled and not self.client._is_waiting:
+        if self._client_polls_queue and not self.client._is_task_blocked:
             self._deferred_callbacks.append(function)
             return
         try:
@@ -282,12 +282,12 @@ class ClientThread:
 
     def _run(self) -> None:
         failure: BaseException | None = None
-        self._ident = threading.get_ident()
+        self._thread_id = threading.get_ident()
         try:
             trio.run(self._serve, instruments=[] if self._standalone else [self._idle_lock])
         except BaseException as error:  # noqa: BLE001 - re-raised by open or close
             failure = error
-        self._has_exited, self._ident = True, 0
+        self._has_exited, self._thread_id = True, 0
         self._reject_queued()
         _threads.discard(self)
         if not self.started.done():
@@ -309,30 +309,34 @@ class ClientThread:
                     self.attach(client)
                 self.started.set_result(client)
                 try:
-                    await self._stop.wait()
+                    await self._stop_event.wait()
                     await client.end_leases()
                 finally:
                     # No iteration follows, so results must be delivered immediately from now on.
-                    self._nursery, self._is_polled, self._wait_queue.is_open = None, False, False
+                    self._nursery, self._client_polls_queue, self._wait_queue.is_open = (
+                        None,
+                        False,
+                        False,
+                    )
                     self._wait_queue.wake_all()
                     client.close()  # completes the pending requests
                     self.end_iteration()  # the client will not call it again
-                    for call in self._calls:
+                    for call in self._running_calls:
                         call.cancel(client)
 
     @property
     def can_block(self) -> bool:
         """Whether no ``CallRequest`` is running, so that the client may block the event loop."""
-        return not self._calls
+        return not self._running_calls
 
     def attach(self, client: Client) -> None:
         """Make the client collect queued requests itself, which saves two task switches."""
         client._attach_bridge(self)
-        self._is_polled = True
+        self._client_polls_queue = True
 
     def begin_iteration(self) -> None:
         """Start an iteration. Callers whose requests complete now join the wait queue."""
-        self._wait_queue.is_open = self._is_polled
+        self._wait_queue.is_open = self._client_polls_queue
 
     def end_iteration(self) -> float:
         """End an iteration: run the deferred functions, and return the next wake-up time."""
@@ -373,7 +377,9 @@ class ClientThread:
                 if not isinstance(call, CallRequest):
                     call.begin(client)
                     continue
-                self._calls.add(call)  # now, so that the client yields and the task can start
+                self._running_calls.add(
+                    call
+                )  # now, so that the client yields and the task can start
                 self._nursery.start_soon(self._run_call, call, client)
         for request in canceled:
             request.cancel(client)
@@ -382,7 +388,7 @@ class ClientThread:
         try:
             await call.run(client)
         finally:
-            self._calls.remove(call)
+            self._running_calls.remove(call)
 
 
 _threads: set[ClientThread] = set()

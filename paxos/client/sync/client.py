@@ -9,7 +9,7 @@ from functools import partial, update_wrapper
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, cast, overload
 
-from paxos.client.argument_checks import validate_item, validate_items
+from paxos.client.argument_checks import validate_payload, validate_payloads
 from paxos.client.bridge.facade import ClientFacade, invoke_callback
 from paxos.client.bridge.requests import (
     NO_TARGET,
@@ -205,7 +205,7 @@ class Client(ClientFacade):
 
     def submit(self, machine: str, command: bytes, *, timeout: float | None = None) -> Done:
         """Submit a command and wait for its result; see ``paxos.Client.submit``."""
-        command = validate_item(machine, command, "command")
+        command = validate_payload(machine, command, "command")
         done: Done = self._client_thread().run_request(command_target(machine, timeout), command)
         return done
 
@@ -219,7 +219,7 @@ class Client(ClientFacade):
         timeout: float | None = None,
     ) -> Answer:
         """Query a state machine; see ``paxos.Client.read``."""
-        query = validate_item(machine, query, "query")
+        query = validate_payload(machine, query, "query")
         consistency = resolve_consistency(level, max_age)
         thread = self._client_thread()
         if max_age and (local_result := thread.read_local(machine, query, max_age)) is not None:
@@ -233,7 +233,7 @@ class Client(ClientFacade):
         """Submit several commands in order; see ``paxos.Client.submit_many``."""
         if not len(commands):
             return []
-        commands = validate_items(machine, commands, "command")
+        commands = validate_payloads(machine, commands, "command")
         factory = partial(BatchRequest, command_target(machine, timeout), commands)
         return cast("list[Outcome]", self._client_thread().run_request(NO_TARGET, b"", factory))
 

@@ -64,7 +64,7 @@ class AsyncAdapter:
     async def execute_or_undo(
         self, machine: str, command: bytes, undo: Undo, *, timeout: float | None = None
     ) -> tuple[Slot, bytes]:
-        """Like ``execute``, but undo the command on an interrupt; see ``UndoingClient``."""
+        """Like ``execute``, but undo the command on an interrupt; see ``UndoCapableClient``."""
 
         async def run_with_client(function: RequestFunction) -> Any:
             return self._client._client_thread().run_request(

@@ -267,10 +267,12 @@ class Client:
         # Tokens below _first_unflushed_token may be sent. The rest wait for flush().
         self._next_token = 1
         self._first_unflushed_token = 1
-        self._hold_tokens: list[
+        self._command_hold_tokens: list[
             int
         ] = []  # ascending; commands from the first token on are not sent
-        self._open_requests: dict[int, _Request | _Query] = {}  # every token that has not ended
+        self._outstanding_requests: dict[
+            int, _Request | _Query
+        ] = {}  # every token that has not ended
         self._deadlines: list[tuple[float, int, list[int]]] = []  # (time, start, [start, stop])
         self._pending_effects: list[ClientEffect] = []  # effects for the next flush() or handle()
         # Each request is either in _unsent_requests, by token, or in its session's `sent`.
@@ -289,7 +291,7 @@ class Client:
         self._submit_paused_until = -math.inf  # after Overloaded, submit nothing before this time
         # Unfinished reads and watches, by token. Each is in exactly one of these three.
         self._unsent_queries: dict[int, _Query] = {}
-        self._reads: dict[int, _Query] = {}  # sent on this connection
+        self._in_flight_reads: dict[int, _Query] = {}  # sent on this connection
         self._watches: dict[int, _Query] = {}  # sent on this connection
         self._canceled_watches: list[int] = []  # canceled watches whose CancelWatch is not yet sent
         self._query_paused_until = -math.inf  # after a refused read, send no read before this time
@@ -301,9 +303,9 @@ class Client:
         self._dial_at = -math.inf
         self._idle_since = -math.inf  # when the last message arrived, or the wait began
         self._probed_at = math.inf  # when a keepalive probe was sent since then
-        self._feature = FEATURE  # the connected replica's highest feature level
+        self._replica_feature_level = FEATURE  # the connected replica's highest feature level
         self._suspended_s = 0.0  # this machine's total suspended time, as last reported
-        self._is_leader = (
+        self._is_connected_to_leader = (
             False  # whether the replica is presumed to lead; cleared by a refused read
         )
         self._consecutive_failures = 0  # failed connections since the last response
@@ -312,7 +314,7 @@ class Client:
         self._last_failed_endpoint = (
             ""  # the last failed endpoint; redirects to it are ignored for a while
         )
-        self._last_failure = ""
+        self._last_failure_reason = ""
         self._avoid_failed_until = -math.inf
         self._delay_reason = "no replica answered"  # why requests are delayed, for error messages
         self._response_handlers: dict[
@@ -340,7 +342,7 @@ class Client:
     @property
     def free_capacity(self) -> int:
         """The number of further requests that ``requests_max`` allows."""
-        return self._options.requests_max - len(self._open_requests)
+        return self._options.requests_max - len(self._outstanding_requests)
 
     @property
     def oldest_request(self) -> tuple[RequestName | None, str]:
@@ -371,10 +373,10 @@ class Client:
         that the list does not grow as members are replaced.
         """
         members = [each for each in dict.fromkeys(endpoints) if each]
-        member_seeds = [each for each in self._seed_endpoints if each in members]
-        others = [each for each in members if each not in member_seeds]
-        non_members = [each for each in self._seed_endpoints if each not in members]
-        self._endpoints = (*member_seeds, *others, *non_members)
+        member_seed_endpoints = [each for each in self._seed_endpoints if each in members]
+        others = [each for each in members if each not in member_seed_endpoints]
+        non_member_endpoints = [each for each in self._seed_endpoints if each not in members]
+        self._endpoints = (*member_seed_endpoints, *others, *non_member_endpoints)
 
     def submit(
         self, machine: str, commands: Sequence[bytes], deadline: float, is_awaited: bool = True
@@ -400,7 +402,7 @@ class Client:
         tokens = range(start, start + len(commands))
         self._next_token = tokens.stop
         options = self._options
-        open_requests, unsent = self._open_requests, self._unsent_requests
+        outstanding_requests, unsent = self._outstanding_requests, self._unsent_requests
         if len(commands) > self.free_capacity and not self._fits_urgent_reserve(commands):
             self._pending_effects.extend(
                 [Ended(token, self._overload_refusal()) for token in tokens]
@@ -415,7 +417,9 @@ class Client:
                 text = f"a command may have {limit} bytes, not {size}"
                 self._pending_effects.append(Ended(token, Refused(text)))
             else:
-                open_requests[token] = unsent[token] = _Request(token, machine, command, size)
+                outstanding_requests[token] = unsent[token] = _Request(
+                    token, machine, command, size
+                )
                 if not is_awaited:
                     self._last_nowait_token = token
                 elif command is not original and isinstance(original, UrgentCommand):
@@ -430,10 +434,10 @@ class Client:
             isinstance(each, UrgentCommand) for each in commands
         )
 
-    def _mark_urgent(self, request: _Request, is_handover: bool) -> None:
-        if not (is_handover and self._last_nowait_token in self._open_requests):
+    def _mark_urgent(self, request: _Request, is_lock_handover: bool) -> None:
+        if not (is_lock_handover and self._last_nowait_token in self._outstanding_requests):
             request.kind = UrgentSubmit
-            self._urgent_tokens[request.token] = is_handover
+            self._urgent_tokens[request.token] = is_lock_handover
 
     def read(
         self,
@@ -510,14 +514,14 @@ class Client:
 
         Finished and unknown tokens are ignored.
         """
-        entry = self._open_requests.get(token)
+        entry = self._outstanding_requests.get(token)
         if entry is not None:
             self._remove_request(entry)
 
     def abandon(self, reason: str) -> list[ClientEffect]:
         """End every operation now: as Unknown if it may have been applied, or else as Refused."""
         out = self._take_pending_effects()
-        for entry in list(self._open_requests.values()):
+        for entry in list(self._outstanding_requests.values()):
             if isinstance(entry, _Request) and (entry.frame or entry.maybe_applied):
                 self._finish_request(
                     entry, Unknown(f"it was sent, and then {reason}", entry.name), out
@@ -528,12 +532,12 @@ class Client:
 
     def hold_commands(self) -> int:
         """Keep later commands unsent until the result is passed to ``release_commands``."""
-        self._hold_tokens.append(self._next_token)
+        self._command_hold_tokens.append(self._next_token)
         return self._next_token
 
-    def release_commands(self, hold: int) -> None:
+    def release_commands(self, hold_token: int) -> None:
         """End a hold. The next ``flush`` sends the commands that no other hold delays."""
-        self._hold_tokens.remove(hold)
+        self._command_hold_tokens.remove(hold_token)
 
     def flush(self, now: float, suspended_s: float = 0.0) -> list[ClientEffect]:
         """Send the queued operations. Consecutive commands for one machine share a Submit.
@@ -564,7 +568,7 @@ class Client:
                 for message in messages:
                     self._handle_read_response(message, now, out)
             case Connected(endpoint=endpoint, feature=feature):
-                self._feature = feature
+                self._replica_feature_level = feature
                 self._handle_connected(endpoint, now)
             case Disconnected(endpoint=endpoint, why=reason):
                 if endpoint == self._endpoint and self._state is not _ConnectionState.DISCONNECTED:
@@ -579,7 +583,7 @@ class Client:
         """Return when the next ``DeadlinePassed`` event is due, or infinity if none is."""
         due = self._deadlines[0][0] if self._deadlines else math.inf
         if self._state is _ConnectionState.DISCONNECTED:
-            return min(due, self._dial_at) if self._open_requests else due
+            return min(due, self._dial_at) if self._outstanding_requests else due
         if self._state is _ConnectionState.UP:
             # _run_due_work() has already reset any expired pause to -inf.
             for pause in (self._submit_paused_until, self._query_paused_until):
@@ -608,7 +612,7 @@ class Client:
         if session is None:
             return
         self._reset_retry_state()
-        sent, open_requests = session.sent, self._open_requests
+        sent, outstanding_requests = session.sent, self._outstanding_requests
         expired: dict[int, _Request] = {}
         for number, status, slot, data in message.results:
             request = sent.get(number)
@@ -616,7 +620,7 @@ class Client:
                 continue  # Already ended: a duplicate response, or one after the deadline.
             if status in _OUTCOMES_BY_STATUS:
                 token = request.token
-                del sent[number], open_requests[token]
+                del sent[number], outstanding_requests[token]
                 out.append(Ended(token, _OUTCOMES_BY_STATUS[status](slot, data)))
             elif request.frame or request.maybe_applied:
                 self._handle_rejected(request, status, _decode_text(data), expired, out)
@@ -659,7 +663,7 @@ class Client:
         self._delay_reason = message.reason
         hint = min(message.retry_after_ms / 1000, self._options.backoff_max_s)
         self._submit_paused_until = max(
-            self._submit_paused_until, now + max(hint, self._backoff(0))
+            self._submit_paused_until, now + max(hint, self._backoff_delay_s(0))
         )
 
     def _mark_for_resend(self, session_id: SessionId, first: RequestNumber) -> bool:
@@ -689,7 +693,7 @@ class Client:
             self._handle_refused_query(token, _decode_text(message.data), now, out)
             return
         pending = (
-            self._reads.pop(token, None)
+            self._in_flight_reads.pop(token, None)
             or self._watches.pop(token, None)
             or self._unsent_queries.pop(
                 token, None
@@ -706,7 +710,7 @@ class Client:
         self._response_timeout_s = self._options.silence_timeout_s
         if message.slot > self._seen_through:
             self._seen_through = message.slot
-        del self._open_requests[token]
+        del self._outstanding_requests[token]
         outcome = _OUTCOMES_BY_STATUS[status](message.slot, message.data)
         if isinstance(request, FreshRead) and isinstance(outcome, Done):
             reported_age_s = message.age / 1e6 if isinstance(message, FreshAnswer) else 0.0
@@ -717,29 +721,29 @@ class Client:
         self, token: int, reason: str, now: float, out: list[ClientEffect]
     ) -> None:
         """Retry a linearizable read. End any other read or watch as Refused."""
-        pending = self._reads.get(token) or self._watches.get(token)
+        pending = self._in_flight_reads.get(token) or self._watches.get(token)
         if pending is None:
             return
         request = pending.message
         if not isinstance(request, Read) or request.level is not _LINEARIZABLE:
-            del (self._reads if isinstance(request, Read) else self._watches)[token]
-            del self._open_requests[token]
+            del (self._in_flight_reads if isinstance(request, Read) else self._watches)[token]
+            del self._outstanding_requests[token]
             out.append(Ended(token, Refused(reason)))
             return
         pending.reason = reason
-        is_scheduled = self._query_paused_until != -math.inf
-        keep_connection = is_scheduled or self._should_keep_connection(pending, now)
-        self._unsent_queries[token] = self._reads.pop(token)
+        is_retry_scheduled = self._query_paused_until != -math.inf
+        keep_connection = is_retry_scheduled or self._should_keep_connection(pending, now)
+        self._unsent_queries[token] = self._in_flight_reads.pop(token)
         if not keep_connection:
-            self._reconnect(self._next_endpoint(), now + self._backoff(0))
-        elif not is_scheduled:
-            self._query_paused_until = now + self._backoff(0)
+            self._reconnect(self._next_endpoint(), now + self._backoff_delay_s(0))
+        elif not is_retry_scheduled:
+            self._query_paused_until = now + self._backoff_delay_s(0)
 
     def _should_keep_connection(self, query: _Query, now: float) -> bool:
         """Decide whether to keep the connection after a refused read, and count the refusal."""
-        if query is next(iter(self._reads.values())):
+        if query is next(iter(self._in_flight_reads.values())):
             # The leader may just be busy. Fail over only if it refuses again without progress.
-            is_leader, self._is_leader = self._is_leader, False
+            is_leader, self._is_connected_to_leader = self._is_connected_to_leader, False
             return is_leader
         # The replica admitted earlier reads, so it is probably at ``Limits.reads_max``. Failing
         # over would discard them, and the next replica would refuse in the same way.
@@ -760,31 +764,31 @@ class Client:
         self._consecutive_failures = 0
         if leader_url is None:
             self._delay_reason = "no replica led"
-        elif leader_url == self._last_failed_endpoint and self._last_failure:
-            self._delay_reason = f"the leader could not be used: {self._last_failure}"
+        elif leader_url == self._last_failed_endpoint and self._last_failure_reason:
+            self._delay_reason = f"the leader could not be used: {self._last_failure_reason}"
         else:
             self._delay_reason = f"the leader, said to be at {leader_url}, did not take it"
         if leader_url in (None, self._endpoint) or (
             leader_url == self._last_failed_endpoint and now < self._avoid_failed_until
         ):
-            target, is_immediate = self._next_endpoint(), False
+            target, dial_immediately = self._next_endpoint(), False
         else:
             assert leader_url is not None
-            target, is_immediate = leader_url, self._consecutive_redirects == 0
+            target, dial_immediately = leader_url, self._consecutive_redirects == 0
         self._consecutive_redirects += 1
-        self._reconnect(target, now if is_immediate else now + self._backoff(0))
+        self._reconnect(target, now if dial_immediately else now + self._backoff_delay_s(0))
 
     # --- connection management ---
 
     def _handle_connected(self, endpoint: str, now: float) -> None:
         if endpoint == self._endpoint and self._state is _ConnectionState.CONNECTING:
             self._state = _ConnectionState.UP
-            self._is_leader = True
+            self._is_connected_to_leader = True
             self._idle_since, self._probed_at = now, math.inf
 
     def _reset_retry_state(self) -> None:
         """Reset the retry state after a response that only a leader sends."""
-        self._is_leader = True
+        self._is_connected_to_leader = True
         self._consecutive_redirects = 0
         self._response_timeout_s = self._options.silence_timeout_s
         self._delay_reason = "too much was waiting before it"
@@ -794,7 +798,7 @@ class Client:
         idle_since = self._idle_since
         if self._state is _ConnectionState.CONNECTING:
             return idle_since + self._options.silence_timeout_s
-        if self._state is _ConnectionState.UP and self._reads:
+        if self._state is _ConnectionState.UP and self._in_flight_reads:
             return idle_since + self._response_timeout_s
         if self._state is _ConnectionState.UP and (
             self._is_opening_session or self._has_pending_results()
@@ -829,17 +833,17 @@ class Client:
         """
         options = self._options
         limit = min(2.0 * self._response_timeout_s, options.silence_timeout_max_s)
-        jittered_s = limit * (1.0 - self._rng.random() / 2)
-        self._response_timeout_s = max(jittered_s, options.silence_timeout_s)
+        jittered_timeout_s = limit * (1.0 - self._rng.random() / 2)
+        self._response_timeout_s = max(jittered_timeout_s, options.silence_timeout_s)
 
     def _fail_over(self, now: float, reason: str = "") -> None:
         """Fail over to the next endpoint: immediately the first time, then with backoff."""
         failures = self._consecutive_failures
         self._consecutive_failures += 1
         self._delay_reason = "no replica answered"
-        self._last_failed_endpoint, self._last_failure = self._endpoint, reason
+        self._last_failed_endpoint, self._last_failure_reason = self._endpoint, reason
         self._avoid_failed_until = now + self._options.silence_timeout_s
-        pause = self._backoff((failures - 1) // len(self._endpoints)) if failures else 0.0
+        pause = self._backoff_delay_s((failures - 1) // len(self._endpoints)) if failures else 0.0
         self._reconnect(self._next_endpoint(), now + pause)
 
     def _next_endpoint(self) -> str:
@@ -848,7 +852,7 @@ class Client:
         self._endpoint_index = (self._endpoint_index + 1) % len(self._endpoints)
         return self._endpoints[self._endpoint_index]
 
-    def _backoff(self, exponent: int) -> float:
+    def _backoff_delay_s(self, exponent: int) -> float:
         options = self._options
         limit = min(options.backoff_min_s * 2.0 ** min(exponent, 32), options.backoff_max_s)
         return limit * (1.0 - self._rng.random() / 2)
@@ -862,12 +866,12 @@ class Client:
                     request.frame = 0
         self._needs_resend = True
         self._is_opening_session = False
-        self._unsent_queries = self._reads | self._watches | self._unsent_queries
-        self._reads, self._watches = {}, {}
+        self._unsent_queries = self._in_flight_reads | self._watches | self._unsent_queries
+        self._in_flight_reads, self._watches = {}, {}
         self._canceled_watches.clear()
         self._submit_paused_until = self._query_paused_until = -math.inf
         self._throttled_since = math.inf
-        self._is_leader = False
+        self._is_connected_to_leader = False
         self._state = _ConnectionState.DISCONNECTED
         self._endpoint = endpoint
         self._dial_at = dial_at
@@ -897,7 +901,7 @@ class Client:
                 out.append(Transmit(Read(_KEEPALIVE_TOKEN, Level.LOCAL, "", b"", 0)))
         elif (
             self._state is _ConnectionState.DISCONNECTED
-            and self._open_requests
+            and self._outstanding_requests
             and now >= self._dial_at
         ):
             self._state = _ConnectionState.CONNECTING
@@ -907,18 +911,18 @@ class Client:
 
     def _expire_requests(self, now: float, out: list[ClientEffect]) -> None:
         """End the operations whose deadline has passed, and drop obsolete deadlines."""
-        heap, open_requests = self._deadlines, self._open_requests
+        heap, outstanding_requests = self._deadlines, self._outstanding_requests
         while heap:
             deadline, _, tokens = heap[0]
             start, stop = tokens
-            while start < stop and start not in open_requests:
+            while start < stop and start not in outstanding_requests:
                 start += 1
             tokens[0] = start
             if start < stop and deadline > now:
                 return
             heappop(heap)
             for token in range(start, stop):
-                entry = open_requests.get(token)
+                entry = outstanding_requests.get(token)
                 if entry is not None:
                     self._finish_request(entry, self._timeout_outcome(entry), out)
 
@@ -937,10 +941,10 @@ class Client:
 
     def _remove_request(self, entry: _Request | _Query) -> None:
         token = entry.token
-        del self._open_requests[token]
+        del self._outstanding_requests[token]
         if isinstance(entry, _Query):
             self._unsent_queries.pop(token, None)
-            self._reads.pop(token, None)
+            self._in_flight_reads.pop(token, None)
             if self._watches.pop(token, None) is not None:
                 self._canceled_watches.append(token)
             return
@@ -959,11 +963,13 @@ class Client:
     def _add_deadline(self, deadline: float, start: int, stop: int) -> None:
         if deadline == math.inf:
             return
-        heap, open_requests = self._deadlines, self._open_requests
-        if len(heap) > 2 * len(open_requests) + 64:
+        heap, outstanding_requests = self._deadlines, self._outstanding_requests
+        if len(heap) > 2 * len(outstanding_requests) + 64:
             # Most heap entries are for finished tokens, stuck behind an unfinished token's entry.
             heap[:] = [
-                due for due in heap if any(token in open_requests for token in range(*due[2]))
+                due
+                for due in heap
+                if any(token in outstanding_requests for token in range(*due[2]))
             ]
             heapify(heap)
         heappush(heap, (deadline, start, [start, stop]))
@@ -972,9 +978,9 @@ class Client:
         """Queue reads or watches, numbered with the next tokens. Refuse those over the limits."""
         tokens = range(self._next_token, self._next_token + len(messages))
         self._next_token = tokens.stop
-        capacity, open_requests, unsent = (
+        capacity, outstanding_requests, unsent = (
             max(self.free_capacity, 0),
-            self._open_requests,
+            self._outstanding_requests,
             self._unsent_queries,
         )
         limit = self._options.query_bytes_max
@@ -983,7 +989,7 @@ class Client:
                 text = f"a query may have {limit} bytes, not {len(message.query)}"
                 self._pending_effects.append(Ended(message.number, Refused(text)))
             else:
-                open_requests[message.number] = unsent[message.number] = _Query(message)
+                outstanding_requests[message.number] = unsent[message.number] = _Query(message)
         for token in tokens[capacity:]:
             self._pending_effects.append(Ended(token, self._overload_refusal()))
         if capacity:
@@ -1017,9 +1023,12 @@ class Client:
                 remaining[token] = pending
                 continue
             message = pending.message
-            (self._reads if isinstance(message, Read) else self._watches)[token] = pending
+            (self._in_flight_reads if isinstance(message, Read) else self._watches)[token] = pending
             pending.sent_at = now + self._suspended_s
-            if isinstance(message, FreshRead) and self._feature < FEATURE_FOLLOWER_READS:
+            if (
+                isinstance(message, FreshRead)
+                and self._replica_feature_level < FEATURE_FOLLOWER_READS
+            ):
                 message = Read(token, message.level, message.machine, message.query, 0)
             out.append(Transmit(message))
         self._unsent_queries = remaining
@@ -1031,14 +1040,16 @@ class Client:
                 requests_to_resend = [r for r in session.sent.values() if not r.frame]
                 self._transmit(session, requests_to_resend, out)
         token_limit = (
-            min(self._first_unflushed_token, self._hold_tokens[0])
-            if self._hold_tokens
+            min(self._first_unflushed_token, self._command_hold_tokens[0])
+            if self._command_hold_tokens
             else self._first_unflushed_token
         )
         if next(iter(self._unsent_requests), token_limit) >= token_limit:
             return
         if self._session is not None:
-            self._transmit(self._session, self._assign_numbers(self._session, token_limit), out)
+            self._transmit(
+                self._session, self._assign_request_numbers(self._session, token_limit), out
+            )
         elif not self._is_opening_session:
             self._is_opening_session = True
             self._nonce = self._nonce or 1 + self._rng.getrandbits(62)
@@ -1048,13 +1059,13 @@ class Client:
         """Send the urgent commands that the window, a hold or backpressure has left unsent."""
         window = self._options.window_max
         last = session.acked_through + window + window // _URGENT_RESERVE_DIVISOR
-        token_limit = min([self._first_unflushed_token, *self._hold_tokens[:1]])
+        token_limit = min([self._first_unflushed_token, *self._command_hold_tokens[:1]])
         batch: list[_Request] = []
-        for token, is_held in list(self._urgent_tokens.items()):
+        for token, is_subject_to_holds in list(self._urgent_tokens.items()):
             if token not in self._unsent_requests:
                 del self._urgent_tokens[token]
             elif (
-                token < (token_limit if is_held else self._first_unflushed_token)
+                token < (token_limit if is_subject_to_holds else self._first_unflushed_token)
                 and session.next_number <= last
             ):
                 del self._urgent_tokens[token]
@@ -1065,7 +1076,7 @@ class Client:
                 batch.append(request)
         self._transmit(session, batch, out)
 
-    def _assign_numbers(self, session: _Session, token_limit: int) -> list[_Request]:
+    def _assign_request_numbers(self, session: _Session, token_limit: int) -> list[_Request]:
         """Assign request numbers to the commands below a token, as far as the window allows."""
         unsent, sent = self._unsent_requests, session.sent
         number, offset, acked_through = session.next_number, session.offset, session.acked_through
@@ -1100,7 +1111,7 @@ class Client:
         commands: list[bytes] = []
         first = next_number = bytes_left = 0
         machine, kind = "", Submit
-        if self._feature < FEATURE_URGENT_SUBMIT:
+        if self._replica_feature_level < FEATURE_URGENT_SUBMIT:
             for request in requests:
                 request.kind = Submit
         for request in requests:

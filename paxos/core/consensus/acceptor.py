@@ -132,7 +132,7 @@ class Acceptor:
             self._highest_slot = max(self._highest_slot, slot)
         elif (entry.decided or entry.ballot == ballot) and entry.value != value:
             return None
-        elif entry.ballot == ballot and not self._is_unknown(slot):
+        elif entry.ballot == ballot and not self._is_unknown_slot(slot):
             return [Persist((), then)]
         else:
             self._entries[slot] = Held(ballot, value, entry.decided)
@@ -279,7 +279,7 @@ class Acceptor:
             return sorted(slot for slot in self._entries if slot > after)
         return [slot for slot in range(after + 1, self._highest_slot + 1) if slot in self._entries]
 
-    def _is_unknown(self, slot: Slot) -> bool:
+    def _is_unknown_slot(self, slot: Slot) -> bool:
         return any(first <= slot <= last for first, last in self._unknown_ranges)
 
     def _clear_unknown_slot(self, slot: Slot) -> None:

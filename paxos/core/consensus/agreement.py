@@ -181,8 +181,8 @@ class Agreement:
         """Start phase 1 with a ballot higher than ``above`` and than this node's promise."""
         self.learner.count_at(BALLOT_ZERO)
         above = max(above, self.acceptor.promised)
-        through, ahead = self.learner.decided_through, self.learner.ahead
-        return self.proposer.campaign(above, through, ahead, now)
+        through, out_of_order_values = self.learner.decided_through, self.learner.ahead
+        return self.proposer.campaign(above, through, out_of_order_values, now)
 
     def start_leading(self, applied: Moment, now: Instant) -> bool:
         """Start leading if a quorum has promised. Return whether this call started it."""
@@ -194,13 +194,13 @@ class Agreement:
         self.learner.count_at(self.proposer.ballot)
         return True
 
-    def propose(self, latest_stamp: int, now: Instant, out: list[Effect]) -> None:
+    def propose(self, latest_timestamp: int, now: Instant, out: list[Effect]) -> None:
         """Assign values to the next slots, and send Accept to the voters of each slot.
 
         This node votes like any other: it receives its own Accepted once the vote is durable. The
         requests to other nodes are emitted first and do not wait for that write.
         """
-        proposals = self.proposer.propose(self.learner.decided_through, latest_stamp, now)
+        proposals = self.proposer.propose(self.learner.decided_through, latest_timestamp, now)
         for accept in proposals:
             self.learner.open(accept.slot, accept.value)
             voters = self.configurations.at(accept.slot).voters
@@ -289,7 +289,7 @@ class Agreement:
         for slot, value in decided:
             if learner.is_decided(slot):
                 continue
-            is_covered = self.acceptor.mark_decided(slot, value, ballot)
+            is_covered_by_watermark = self.acceptor.mark_decided(slot, value, ballot)
             if not self.proposer.handle_decided(slot, value):
                 # A higher ballot decided another value. This node must send nothing more at its own
                 # ballot, because its watermark (commit index) would mark the losing value as
@@ -297,7 +297,7 @@ class Agreement:
                 self.stop()
                 was_preempted = True
             ready += learner.decide(slot, value)
-            if not is_covered or slot > learner.decided_through:
+            if not is_covered_by_watermark or slot > learner.decided_through:
                 # Emit one effect per record, because the records together could exceed the space
                 # reserved for one write. The runtime combines the effects into writes.
                 writes.append(Persist((DecidedRecord(slot, value),), ()))

@@ -39,7 +39,7 @@ class CatchUpTracker:
         self._learner = agreement.learner
         self._acceptor = agreement.acceptor
         self._elector = elector
-        self._source: Voter | None = None
+        self._source_peer: Voter | None = None
         self._messages_since_request = 0  # messages from that peer since the request
 
     def on_peer_progress(
@@ -51,7 +51,7 @@ class CatchUpTracker:
         leader, because the leader's watermark will decide it.
         """
         if through <= self._learner.decided_through or sender == self._me:
-            if sender == self._source:
+            if sender == self._source_peer:
                 self._messages_since_request = (
                     PEER_SWITCH_THRESHOLD  # this peer has nothing more, so allow another
                 )
@@ -61,10 +61,10 @@ class CatchUpTracker:
         if entry is not None and entry.ballot == leader and leader.node != sender.node:
             return
         threshold = PEER_SWITCH_THRESHOLD
-        if sender == self._source:
+        if sender == self._source_peer:
             self._messages_since_request += 1
             threshold += PEER_RETRY_THRESHOLD
-        elif self._source not in self._elector.reachable(now):
+        elif self._source_peer not in self._elector.reachable(now):
             self._messages_since_request = PEER_SWITCH_THRESHOLD
         if self._messages_since_request >= threshold:
             self.request_values(sender, out)
@@ -75,19 +75,19 @@ class CatchUpTracker:
         Unlike ``on_peer_progress``, this never retries a request, because Accept messages are too
         frequent.
         """
-        if self._source is None and through > self._learner.decided_through:
+        if self._source_peer is None and through > self._learner.decided_through:
             self.request_values(sender, out)
 
     def request_values(self, peer: Voter, out: list[Effect]) -> None:
         """Request the decided values above this node's decided prefix."""
-        self._source, self._messages_since_request = peer, 0
+        self._source_peer, self._messages_since_request = peer, 0
         out.append(Send(peer.node, CatchUp(self._learner.decided_through)))
 
     def on_response(self) -> None:
         """Record that values arrived, so that any peer may be asked for more."""
-        self._source = None
+        self._source_peer = None
 
     def on_disconnected(self, peer: Voter) -> None:
         """Abandon the outstanding request if it was sent to the disconnected peer."""
-        if peer == self._source:
-            self._source = None
+        if peer == self._source_peer:
+            self._source_peer = None

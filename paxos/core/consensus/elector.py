@@ -148,11 +148,11 @@ class Elector:
             None  # the last catch-up slot and its time
         )
         # Samples of decided_through, one per heartbeat interval, for measuring replication lag.
-        self._decided_samples: list[tuple[float, Slot]] = []
+        self._decided_slot_samples: list[tuple[float, Slot]] = []
         self._python_versions: dict[
             Voter, str
         ] = {}  # peers' Python versions; empty if as on this node
-        self._deferring_since = math.inf  # when it began to defer to a higher priority
+        self._campaign_deferred_since = math.inf  # when it began to defer to a higher priority
         self._preferred_successor: tuple[Voter, float] | None = (
             None  # best successor, and since when
         )
@@ -297,7 +297,7 @@ class Elector:
         return [Send(voter.node, make_heartbeat(results(voter))) for voter in recipients]
 
     def _sample_decided_slot(self, decided_through: Slot, now: Instant) -> None:
-        samples, interval = self._decided_samples, self._timing.heartbeat_interval_s
+        samples, interval = self._decided_slot_samples, self._timing.heartbeat_interval_s
         if not samples or now.monotonic >= samples[-1][0] + interval:
             samples.append((now.monotonic, decided_through))
         oldest = now.monotonic - self._timing.election_timeout_s - 2 * interval
@@ -309,7 +309,7 @@ class Elector:
         """The number of the last heartbeat sent."""
         return self._heartbeat_number
 
-    def has_sent(self, number: int) -> bool:
+    def has_sent_heartbeat(self, number: int) -> bool:
         """Whether this node has sent heartbeat ``number`` since it started."""
         return self._initial_heartbeat_number < number <= self._heartbeat_number
 
@@ -379,7 +379,7 @@ class Elector:
         self._preempted_ballot = BALLOT_ZERO
         self._leader = BALLOT_ZERO
         self.is_campaign_due = False
-        self._deferring_since = math.inf
+        self._campaign_deferred_since = math.inf
         self._preferred_successor = None
 
     def on_progress(self, now: Instant) -> None:
@@ -416,19 +416,19 @@ class Elector:
             self._preempted_ballot = BALLOT_ZERO
         self._election_deadline = now.monotonic + self._random_timeout(1.0)
         self.is_campaign_due = False
-        self._deferring_since = math.inf
+        self._campaign_deferred_since = math.inf
 
-    def on_catch_up(self, has_won: bool, now: Instant) -> None:
+    def on_catch_up(self, has_won_election: bool, now: Instant) -> None:
         """Record catch-up progress.
 
         Args:
-            has_won: Whether this node has won a ballot and waits only for catch-up. If so, the
-                campaign timeout is extended.
+            has_won_election: Whether this node has won a ballot and waits only for catch-up. If so,
+                the campaign timeout is extended.
             now: The node's clocks.
         """
         if self._catch_up_progress is not None:
             self._catch_up_progress = (self._catch_up_progress[0], now.monotonic)
-        if has_won:
+        if has_won_election:
             self._election_deadline = now.monotonic + self._random_timeout(1.0)
             self.is_campaign_due = False
 
@@ -445,12 +445,12 @@ class Elector:
         It must be a full voter of a live configuration, and must not run a Python version that is
         less common than another among the full voters.
         """
-        if self._has_minority_python(voter):
+        if self._is_python_version_outlier(voter):
             return False
         live = self._configurations.live(decided_through)
         return any(voter in configuration.full_voters for configuration in live)
 
-    def _has_minority_python(self, voter: Voter) -> bool:
+    def _is_python_version_outlier(self, voter: Voter) -> bool:
         """Whether another Python version is more common among the connected full voters."""
         if not any(self._python_versions.values()):
             return False
@@ -473,8 +473,8 @@ class Elector:
         """
         response = self._responses[voter]
         before = response.sent_at - self._timing.heartbeat_interval_s
-        slots = [slot for at, slot in self._decided_samples if at <= before]
-        reference = slots[-1] if slots else self._decided_samples[0][1]
+        slots = [slot for at, slot in self._decided_slot_samples if at <= before]
+        reference = slots[-1] if slots else self._decided_slot_samples[0][1]
         return max(0, reference - response.message.decided_through)
 
     def successors(self, ballot: Ballot, decided_through: Slot, now: Instant) -> list[Voter]:
@@ -521,13 +521,13 @@ class Elector:
             return self._next_heartbeat_at
         return min(self._next_heartbeat_at, self._election_deadline)
 
-    def check_leader(
+    def next_leader_action(
         self,
         ballot: Ballot,
         promised: Ballot,
         decided_through: Slot,
         has_work: bool,
-        has_reads: bool,
+        has_pending_reads: bool,
         now: Instant,
         *,
         disk_full: bool = False,
@@ -542,9 +542,9 @@ class Elector:
         self._election_deadline = now.monotonic + self._random_timeout(1.0)
         if not has_work:
             self._decided_at = now.monotonic
-        if not has_reads:
+        if not has_pending_reads:
             self._reads_confirmed_at = now.monotonic
-        if self._has_minority_python(self._me):
+        if self._is_python_version_outlier(self._me):
             return ElectionAction.STEP_DOWN
         live = self._configurations.live(decided_through)
         supporters = {
@@ -552,14 +552,17 @@ class Elector:
         }
         if not all(c.quorums.is_phase2(supporters | {self._me}) for c in live):
             return ElectionAction.STEP_DOWN
-        progress_at = min(self._decided_at, self._reads_confirmed_at)
-        if now.monotonic - progress_at > STALL_TIMEOUT_FACTOR * self._timing.election_timeout_s:
+        last_progress_at = min(self._decided_at, self._reads_confirmed_at)
+        if (
+            now.monotonic - last_progress_at
+            > STALL_TIMEOUT_FACTOR * self._timing.election_timeout_s
+        ):
             return ElectionAction.STEP_DOWN
         connected = self.connected(ballot, promised, now)
         can_decide = not disk_full and all(c.quorums.is_phase2(connected) for c in live)
         return ElectionAction.WAIT if can_decide else ElectionAction.READ_ONLY
 
-    def check_follower(self, decided_through: Slot, now: Instant) -> ElectionAction:
+    def next_follower_action(self, decided_through: Slot, now: Instant) -> ElectionAction:
         """Decide whether a non-leader should campaign. Called at deadlines and on responses."""
         if not self._may_campaign or now.monotonic < self._election_deadline:
             return ElectionAction.WAIT
@@ -578,7 +581,7 @@ class Elector:
             return ElectionAction.WAIT
         return (
             ElectionAction.WAIT
-            if self._should_defer(decided_through, now)
+            if self._should_defer_campaign(decided_through, now)
             else ElectionAction.CAMPAIGN
         )
 
@@ -610,7 +613,7 @@ class Elector:
             return True
         return now.monotonic - self._catch_up_progress[1] < self._timing.election_timeout_s
 
-    def _should_defer(self, decided_through: Slot, now: Instant) -> bool:
+    def _should_defer_campaign(self, decided_through: Slot, now: Instant) -> bool:
         """Whether to let a reached, caught-up voter of higher priority campaign first.
 
         This node defers for at most one election timeout.
@@ -622,10 +625,10 @@ class Elector:
             if response.sound and response.decided_through >= decided_through
         )
         if not has_better_candidate:
-            self._deferring_since = math.inf
+            self._campaign_deferred_since = math.inf
             return False
-        self._deferring_since = min(self._deferring_since, now.monotonic)
-        return now.monotonic - self._deferring_since < self._timing.election_timeout_s
+        self._campaign_deferred_since = min(self._campaign_deferred_since, now.monotonic)
+        return now.monotonic - self._campaign_deferred_since < self._timing.election_timeout_s
 
     def _has_quorums(self, voters: Set[Voter], decided_through: Slot) -> bool:
         return all(
@@ -639,7 +642,7 @@ class Elector:
         self._preempted_ballot = BALLOT_ZERO
         self._election_deadline = now.monotonic + self._random_timeout(1.0)
         self.is_campaign_due = False
-        self._deferring_since = math.inf
+        self._campaign_deferred_since = math.inf
 
     def _on_leader_lost(self, now: Instant) -> None:
         """Start failover early, because the leader disconnected or reported that it cannot lead."""

@@ -30,7 +30,7 @@ BUSY_WINDOW_S = 3 * WAIT_MAX_S
 CONSECUTIVE_MISSES_MAX = 4
 """Gathering pauses after this many waits in a row in which no expected connection submitted."""
 
-PAUSE_S = 0.5
+PAUSE_AFTER_MISSES_S = 0.5
 """The length of that pause. Afterwards, a single miss starts the next one."""
 
 
@@ -109,6 +109,6 @@ class GroupCommit:
         if not self._received_submission:
             self._consecutive_misses += 1
             if self._consecutive_misses >= CONSECUTIVE_MISSES_MAX:
-                self._paused_until = now + PAUSE_S
+                self._paused_until = now + PAUSE_AFTER_MISSES_S
         self._expected_clients.clear()
         self.deadline = math.inf

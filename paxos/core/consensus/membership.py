@@ -85,14 +85,14 @@ def find_change_blockers(
 
 
 def change_error(
-    requested: Configuration, latest: Configuration, features: Mapping[Voter, int]
+    requested: Configuration, latest: Configuration, feature_levels: Mapping[Voter, int]
 ) -> str:
     """Return why ``requested`` cannot follow ``latest`` and how to fix it, or an empty string.
 
     Args:
         requested: The requested configuration.
         latest: The latest decided configuration.
-        features: The highest feature level of each node that has connected.
+        feature_levels: The highest feature level of each node that has connected.
     """
     if requested.version != latest.version + 1:
         return (
@@ -101,14 +101,14 @@ def change_error(
             f" {latest.version}: read the members again and make the change from them"
         )
     return (
-        _feature_error(requested, latest, features)
-        or _id_error(requested, latest)
+        _feature_error(requested, latest, feature_levels)
+        or _node_id_error(requested, latest)
         or _role_error(requested, latest)
     )
 
 
 def _feature_error(
-    requested: Configuration, latest: Configuration, features: Mapping[Voter, int]
+    requested: Configuration, latest: Configuration, feature_levels: Mapping[Voter, int]
 ) -> str:
     if not latest.feature <= requested.feature <= FEATURE:
         return (
@@ -123,10 +123,12 @@ def _feature_error(
         )
     if requested.feature == latest.feature:
         outdated_nodes = [
-            v for v in requested.everyone if features.get(v, FEATURE) < requested.feature
+            v for v in requested.everyone if feature_levels.get(v, FEATURE) < requested.feature
         ]
     else:
-        outdated_nodes = [v for v in requested.everyone if features.get(v, 0) < requested.feature]
+        outdated_nodes = [
+            v for v in requested.everyone if feature_levels.get(v, 0) < requested.feature
+        ]
     if outdated_nodes:
         return (
             f"not known to understand feature version {requested.feature}:"
@@ -137,7 +139,7 @@ def _feature_error(
     return ""
 
 
-def _id_error(requested: Configuration, latest: Configuration) -> str:
+def _node_id_error(requested: Configuration, latest: Configuration) -> str:
     for member in requested.members:
         previous = latest.member(member.node)
         if previous is None and member.node < latest.next_node:
@@ -212,7 +214,7 @@ class MembershipChangeTracker:
         waiter: Waiter,
         requested: Configuration,
         latest: Configuration,
-        features: Mapping[Voter, int],
+        feature_levels: Mapping[Voter, int],
         now: Instant,
     ) -> AdminAnswer | None:
         """Handle a request for a change.
@@ -232,7 +234,7 @@ class MembershipChangeTracker:
                 " done, read the members again and make the change from them"
             )
         elif requested not in (latest, self._requested_config):
-            text = change_error(requested, latest, features)
+            text = change_error(requested, latest, feature_levels)
         waiters = self._waiters.get(requested.version, [])
         if len(waiters) >= WAITERS_MAX:
             text = "too many wait for this change: ask again once it is done"
@@ -253,9 +255,9 @@ class MembershipChangeTracker:
             f" {'; '.join(reasons)}. Start"
             " what is down, check addresses and network, let new nodes catch up; then ask again"
         )
-        return self.refuse(text, slot)
+        return self.reject_change(text, slot)
 
-    def refuse(self, text: str, slot: Slot) -> list[AdminReply]:
+    def reject_change(self, text: str, slot: Slot) -> list[AdminReply]:
         """Refuse the requested change, if there is one."""
         requested, self._requested_config = self._requested_config, None
         return (

@@ -135,7 +135,7 @@ class ProposalQueue:
         if now >= self._group_commit.deadline:
             self._group_commit.expire(now)
 
-    def is_due(self, now: float) -> bool:
+    def is_batch_due(self, now: float) -> bool:
         """Whether the next batch may be built now."""
         if self._unmeasured_batch is not None:
             self._resize_shared_slot(self._unmeasured_batch, now)

@@ -80,15 +80,15 @@ class BallotState:
             because of corruption.
         compacted_through: The highest slot that any voter has compacted. Slots up to it must be
             learned by catch-up, and are never proposed.
-        missing_promises: Whether promises are missing for a live configuration, the pending
+        is_missing_promises: Whether promises are missing for a live configuration, the pending
             configuration, or the next slot.
         pending_configuration: A configuration to propose once its voters have promised.
         reports: The winning report for each slot that is not yet proposed. See ``supersedes``.
         highest_reported: The highest slot in any report.
         next_slot: The next slot to propose.
         in_flight: The undecided proposals, in slot order.
-        unwritten_slot: The slot of the last new batch until it is durable in the local acceptor,
-            then 0.
+        slot_awaiting_fsync: The slot of the last new batch until it is durable in the local
+            acceptor, then 0.
         announced_through: The last watermark (commit index) sent.
         announce_deadline: When to send the watermark in a heartbeat, unless an Accept carries it
             first.
@@ -109,13 +109,13 @@ class BallotState:
     promised: set[Voter] = field(default_factory=set)
     unknown: dict[Voter, tuple[tuple[Slot, Slot], ...]] = field(default_factory=dict)
     compacted_through: Slot = 0
-    missing_promises: bool = False
+    is_missing_promises: bool = False
     pending_configuration: Configuration | None = None
     reports: dict[Slot, Report] = field(default_factory=dict)
     highest_reported: Slot = 0
     next_slot: Slot = 0
     in_flight: dict[Slot, InFlight] = field(default_factory=dict)
-    unwritten_slot: Slot = 0
+    slot_awaiting_fsync: Slot = 0
     announced_through: Slot = 0
     announce_deadline: float = math.inf
     change: Change | None = None
@@ -155,11 +155,11 @@ class Proposer:
         self._timing = timing
         self._set_phase(Phase.IDLE)
         self.ballot = BALLOT_ZERO
-        self._attempt = self._new_attempt()
+        self._ballot_state = self._new_ballot_state()
         self._is_persisting_ballot = False  # whether the last issued ballot is not yet durable
         self._clock = ReplicatedClock()
 
-    def _new_attempt(self) -> BallotState:
+    def _new_ballot_state(self) -> BallotState:
         return BallotState(ProposalQueue(self._limits.batch_bytes_max))
 
     @property
@@ -185,44 +185,44 @@ class Proposer:
     @property
     def promised(self) -> Set[Voter]:
         """The voters whose promise for the current ballot is complete."""
-        return self._attempt.promised
+        return self._ballot_state.promised
 
     @property
     def pending_bytes(self) -> int:
         """Bytes of submissions that have no slot yet."""
-        return self._attempt.pending.waiting_bytes
+        return self._ballot_state.pending.waiting_bytes
 
     @property
     def pending(self) -> Iterable[bytes]:
         """Submissions that have no slot yet."""
-        return self._attempt.pending
+        return self._ballot_state.pending
 
     @property
     def is_gathering(self) -> bool:
         """Whether the queued submissions are waiting for those of other busy connections."""
-        return self._attempt.pending.deadline < math.inf
+        return self._ballot_state.pending.deadline < math.inf
 
     @property
     def in_flight(self) -> Mapping[Slot, InFlight]:
         """The undecided proposals, by slot."""
-        return self._attempt.in_flight
+        return self._ballot_state.in_flight
 
     @property
     def has_work(self) -> bool:
         """Whether this node leads and has commands or slots that are not yet decided."""
-        attempt = self._attempt
+        ballot_state = self._ballot_state
         return self.leading and bool(
-            attempt.in_flight
-            or attempt.pending.waiting_bytes > 0
-            or attempt.next_slot <= max(attempt.highest_reported, self._last_padding_slot)
+            ballot_state.in_flight
+            or ballot_state.pending.waiting_bytes > 0
+            or ballot_state.next_slot <= max(ballot_state.highest_reported, self._last_padding_slot)
         )
 
     @property
     def is_changing(self) -> bool:
         """Whether a membership change is in flight, or was reported and must be proposed again."""
         values = (
-            *(proposal.value for proposal in self._attempt.in_flight.values()),
-            *(report.value for report in self._attempt.reports.values()),
+            *(proposal.value for proposal in self._ballot_state.in_flight.values()),
+            *(report.value for report in self._ballot_state.reports.values()),
         )
         return any(value.change is not None for value in values)
 
@@ -238,7 +238,7 @@ class Proposer:
         - Every slot that those voters reported or compacted is known decided here.
         """
         is_caught_up = decided_through >= max(
-            self._attempt.highest_reported, self._attempt.compacted_through
+            self._ballot_state.highest_reported, self._ballot_state.compacted_through
         )
         return (
             is_caught_up
@@ -266,8 +266,8 @@ class Proposer:
         self._issued_ballot = max(self._issued_ballot, above).next_for(self._me.node)
         self.ballot = self._issued_ballot
         self._set_phase(Phase.PREPARING)
-        self._attempt.started_at = now
-        self._is_persisting_ballot = self._attempt.missing_promises = True
+        self._ballot_state.started_at = now
+        self._is_persisting_ballot = self._ballot_state.is_missing_promises = True
         for slot, value in ahead.items():
             self._merge_report(Report(slot, None, value))
         sends = self._build_prepares(decided_through, now)
@@ -290,17 +290,17 @@ class Proposer:
             The reports of decided values if this part completes the promise, otherwise an empty
                 list.
         """
-        attempt = self._attempt
+        ballot_state = self._ballot_state
         if self.phase is Phase.IDLE or promise.ballot != self.ballot:
             return []
-        if sender in attempt.promised:
+        if sender in ballot_state.promised:
             return []
         parts = self._collect_promise_parts(sender, promise, decided_through)
         if parts is None:
             return []
-        attempt.promised.add(sender)
+        ballot_state.promised.add(sender)
         waited_us = (
-            now.elapsed - attempt.started_at.elapsed
+            now.elapsed - ballot_state.started_at.elapsed
         )  # the promise may be for any resent Prepare
         if waited_us <= self._timing.election_timeout_s * 1e6:
             # An older clock reading may have been queued during a process pause or a suspend.
@@ -308,22 +308,22 @@ class Proposer:
         self.record_compacted(max(part.compacted_through for part in parts))
         unknown = tuple(dict.fromkeys(each for part in parts for each in part.unknown))
         if unknown:
-            attempt.unknown[sender] = unknown
+            ballot_state.unknown[sender] = unknown
         reports = [report for part in parts for report in part.reports]
         for report in reports:
             self._merge_report(report)
-        attempt.missing_promises = self._needs_promises(decided_through)
+        ballot_state.is_missing_promises = self._needs_promises(decided_through)
         return [report for report in reports if report.ballot is None]
 
     def record_compacted(self, through: Slot) -> None:
         """Record that an acceptor compacted the slots up to ``through``, so they are decided."""
-        self._attempt.compacted_through = max(self._attempt.compacted_through, through)
+        self._ballot_state.compacted_through = max(self._ballot_state.compacted_through, through)
 
     def is_catching_up(self, decided_through: Slot) -> bool:
         """Whether the ballot is won, but this node must learn compacted slots before it leads."""
         return (
             self.phase is Phase.PREPARING
-            and decided_through < self._attempt.compacted_through
+            and decided_through < self._ballot_state.compacted_through
             and self._has_promises(decided_through)
         )
 
@@ -335,18 +335,18 @@ class Proposer:
         Returns:
             Whether a phase-1 quorum of ``configuration`` has already promised.
         """
-        attempt = self._attempt
-        attempt.pending_configuration = configuration
+        ballot_state = self._ballot_state
+        ballot_state.pending_configuration = configuration
         if configuration is None:
             return False
-        attempt.missing_promises = self._needs_promises(decided_through)
-        return configuration.quorums.is_phase1(attempt.promised)
+        ballot_state.is_missing_promises = self._needs_promises(decided_through)
+        return configuration.quorums.is_phase1(ballot_state.promised)
 
     def request_promises(self, decided_through: Slot, now: Instant) -> list[Effect]:
         """Send Prepare to each voter of a live or pending configuration that has not promised."""
         if self.phase is Phase.IDLE or self._is_persisting_ballot:
             return []
-        self._attempt.missing_promises = self._needs_promises(decided_through)
+        self._ballot_state.is_missing_promises = self._needs_promises(decided_through)
         return self._resend_prepare(decided_through, now)
 
     def start_leading(self, decided_through: Slot) -> bool:
@@ -355,28 +355,32 @@ class Proposer:
         Returns:
             Whether this call made the node the leader.
         """
-        attempt = self._attempt
+        ballot_state = self._ballot_state
         if self.phase is not Phase.PREPARING:
             return False
-        if decided_through < attempt.compacted_through or not self._has_promises(decided_through):
+        if decided_through < ballot_state.compacted_through or not self._has_promises(
+            decided_through
+        ):
             return False
         self._set_phase(Phase.LEADING)
-        attempt.missing_promises = False
-        attempt.next_slot = decided_through + 1
-        attempt.reports = {s: r for s, r in attempt.reports.items() if s > decided_through}
-        attempt.announced_through = 0
+        ballot_state.is_missing_promises = False
+        ballot_state.next_slot = decided_through + 1
+        ballot_state.reports = {
+            s: r for s, r in ballot_state.reports.items() if s > decided_through
+        }
+        ballot_state.announced_through = 0
         return True
 
     def enter_read_only(self) -> None:
         """Stop making new proposals at the current ballot, but continue to confirm reads."""
         self._set_phase(Phase.READING)
-        self._attempt.change = None
-        self._attempt.pending.clear()
+        self._ballot_state.change = None
+        self._ballot_state.pending.clear()
 
     def stop(self) -> None:
         """Abandon the current ballot. Nothing is ever sent at that ballot again."""
         self._set_phase(Phase.IDLE)
-        self._attempt = self._new_attempt()
+        self._ballot_state = self._new_ballot_state()
 
     # --- phase 2 ---
 
@@ -386,12 +390,12 @@ class Proposer:
         Returns:
             False if the queue is full. The client must retry later.
         """
-        attempt = self._attempt
-        total = attempt.pending.waiting_bytes + len(submission)
-        if attempt.pending.waiting_bytes and total > self._limits.pending_bytes_max:
+        ballot_state = self._ballot_state
+        total = ballot_state.pending.waiting_bytes + len(submission)
+        if ballot_state.pending.waiting_bytes and total > self._limits.pending_bytes_max:
             return False  # an empty queue admits any size, so large submissions cannot starve
-        attempt.pending.add(
-            attempt.pending.urgent_queue_id(client) if is_urgent else client, submission
+        ballot_state.pending.add(
+            ballot_state.pending.urgent_queue_id(client) if is_urgent else client, submission
         )
         return True
 
@@ -401,7 +405,7 @@ class Proposer:
         The client retries at another node. Proposing both attempts would add load to a cluster that
         may already be too slow for its clients.
         """
-        self._attempt.pending.forget(client)
+        self._ballot_state.pending.forget(client)
 
     def submit_change(self, change: Change | None, changer: str = "") -> None:
         """Reserve the next free slot for a membership change.
@@ -412,8 +416,8 @@ class Proposer:
                 slots are decided, because the requester's permission is checked against that state.
                 Nothing new is proposed until then.
         """
-        self._attempt.change = change
-        self._attempt.requester = "" if change is None else changer
+        self._ballot_state.change = change
+        self._ballot_state.requester = "" if change is None else changer
 
     def request_timer_batch(self, due: int, latest_stamp: int, now: Instant) -> None:
         """Request a batch if replicated time has reached ``due`` and nothing is in flight.
@@ -421,30 +425,32 @@ class Proposer:
         Any batch advances the time in the log and so fires the timers. If no commands are queued,
         an empty batch is proposed.
         """
-        attempt = self._attempt
-        attempt.is_timer_due = not attempt.in_flight and self._clock.time(latest_stamp, now) >= due
+        ballot_state = self._ballot_state
+        ballot_state.is_timer_due = (
+            not ballot_state.in_flight and self._clock.time(latest_stamp, now) >= due
+        )
 
     @property
     def is_activating(self) -> bool:
         """Whether there is a preamble or a pause. Each applied slot may then change it."""
-        return bool(self._attempt.preamble) or self._attempt.pause is not None
+        return bool(self._ballot_state.preamble) or self._ballot_state.pause is not None
 
     @property
     def highest_reported(self) -> Slot:
         """The last slot whose value may come from another ballot."""
-        return self._attempt.highest_reported
+        return self._ballot_state.highest_reported
 
     def set_pause(self, pause: tuple[Slot, bytes] | None) -> bool:
         """Pause or resume new batches (``BallotState.pause``). Return whether that is a change."""
-        before, self._attempt.pause = self._attempt.pause, pause
+        before, self._ballot_state.pause = self._ballot_state.pause, pause
         return pause != before
 
     def set_preamble(self, entries: bytes, is_urgent: bool) -> None:
         """Start each new batch with ``entries``. If urgent, do not wait for a command."""
-        attempt = self._attempt
-        attempt.preamble = entries
-        if entries and is_urgent and not attempt.in_flight:
-            attempt.is_timer_due = True
+        ballot_state = self._ballot_state
+        ballot_state.preamble = entries
+        if entries and is_urgent and not ballot_state.in_flight:
+            ballot_state.is_timer_due = True
 
     def propose(self, decided_through: Slot, latest_stamp: int, now: Instant) -> list[Accept]:
         """Assign values to slots, as far as the alpha window and the promises allow.
@@ -458,60 +464,62 @@ class Proposer:
            previous one is durable, from the submissions that arrived in the meantime.
         5. No-ops, until the log reaches the first slot of the latest configuration.
         """
-        attempt = self._attempt
+        ballot_state = self._ballot_state
         accepts: list[Accept] = []
         if self.phase is not Phase.LEADING:
             return accepts
-        attempt.pending.tick(now.monotonic)
-        if attempt.next_slot <= decided_through:
+        ballot_state.pending.tick(now.monotonic)
+        if ballot_state.next_slot <= decided_through:
             self._skip_decided(decided_through, now)
         window_end = decided_through + self._configurations.alpha
-        while attempt.next_slot <= window_end:
-            slot = attempt.next_slot
-            report = attempt.reports.get(slot)
+        while ballot_state.next_slot <= window_end:
+            slot = ballot_state.next_slot
+            report = ballot_state.reports.get(slot)
             if report is not None and report.ballot is None:
-                del attempt.reports[slot]
-                self._clock.on_recovered(report.value, latest_stamp, now)
-                attempt.next_slot += 1  # already decided
+                del ballot_state.reports[slot]
+                self._clock.on_recovered_value(report.value, latest_stamp, now)
+                ballot_state.next_slot += 1  # already decided
                 continue
-            is_reported = report is not None or slot < attempt.highest_reported
+            is_reported = report is not None or slot < ballot_state.highest_reported
             if not is_reported and not self._has_new_value(slot, now):
                 break
-            if not is_reported and attempt.requester and slot != decided_through + 1:
+            if not is_reported and ballot_state.requester and slot != decided_through + 1:
                 break
             configuration = self._configurations.at(slot)
             voters = self._promised_voters(slot)
-            if slot <= attempt.compacted_through or not configuration.quorums.is_phase1(voters):
-                attempt.missing_promises = True
+            if slot <= ballot_state.compacted_through or not configuration.quorums.is_phase1(
+                voters
+            ):
+                ballot_state.is_missing_promises = True
                 break
             batch = None
             if report is not None:
-                value = attempt.reports.pop(slot).value
-                self._clock.on_recovered(value, latest_stamp, now)
+                value = ballot_state.reports.pop(slot).value
+                self._clock.on_recovered_value(value, latest_stamp, now)
             elif is_reported:
                 value = NOOP
             else:
                 value, batch = self._new_value(slot, decided_through, latest_stamp, now)
-            attempt.next_slot += 1
-            attempt.in_flight[slot] = InFlight(value, now.monotonic, batch)
+            ballot_state.next_slot += 1
+            ballot_state.in_flight[slot] = InFlight(value, now.monotonic, batch)
             accepts.append(Accept(self.ballot, slot, value, decided_through))
-            attempt.announced_through = decided_through
-            attempt.announce_deadline = math.inf
+            ballot_state.announced_through = decided_through
+            ballot_state.announce_deadline = math.inf
         return accepts
 
     def _skip_decided(self, decided_through: Slot, now: Instant) -> None:
         """Skip the slots that were decided at other ballots, which may not be applied yet."""
-        attempt = self._attempt
-        for slot in sorted(slot for slot in attempt.reports if slot <= decided_through):
-            report = attempt.reports.pop(slot)
-            if slot >= attempt.next_slot and report.ballot is None:
-                self._clock.on_recovered(report.value, 0, now)
-        attempt.next_slot = decided_through + 1
+        ballot_state = self._ballot_state
+        for slot in sorted(slot for slot in ballot_state.reports if slot <= decided_through):
+            report = ballot_state.reports.pop(slot)
+            if slot >= ballot_state.next_slot and report.ballot is None:
+                self._clock.on_recovered_value(report.value, 0, now)
+        ballot_state.next_slot = decided_through + 1
 
     def mark_durable(self, ballot: Ballot, slot: Slot) -> None:
         """Record that ``slot`` is durable in the local acceptor, so the next batch can form."""
-        if ballot == self.ballot and slot >= self._attempt.unwritten_slot:
-            self._attempt.unwritten_slot = 0
+        if ballot == self.ballot and slot >= self._ballot_state.slot_awaiting_fsync:
+            self._ballot_state.slot_awaiting_fsync = 0
 
     def handle_decided(self, slot: Slot, value: Value) -> bool:
         """Record a decision from any source.
@@ -522,10 +530,10 @@ class Proposer:
         """
         if self.phase is Phase.IDLE:
             return True
-        proposal = self._attempt.in_flight.pop(slot, None)
+        proposal = self._ballot_state.in_flight.pop(slot, None)
         if proposal is not None:
             if proposal.batch is not None:
-                self._attempt.pending.on_decided(proposal.batch)
+                self._ballot_state.pending.on_decided(proposal.batch)
             return proposal.value is value or proposal.value == value
         self._merge_report(Report(slot, None, value))
         return True
@@ -538,21 +546,24 @@ class Proposer:
                 value was decided there, so the caller must stop this ballot as if it were a
                 different one.
         """
-        covered_slots = [slot for slot in self._attempt.in_flight if slot <= through]
+        covered_slots = [slot for slot in self._ballot_state.in_flight if slot <= through]
         for slot in covered_slots:
-            del self._attempt.in_flight[slot]
+            del self._ballot_state.in_flight[slot]
         return not covered_slots
 
     def schedule_watermark(self, decided_through: Slot, now: Instant) -> None:
         """Schedule a heartbeat with the new watermark, in case no Accept carries it first."""
-        attempt = self._attempt
-        if attempt.announced_through < decided_through and attempt.announce_deadline == math.inf:
-            attempt.announce_deadline = now.monotonic + self._timing.notice_interval_s
+        ballot_state = self._ballot_state
+        if (
+            ballot_state.announced_through < decided_through
+            and ballot_state.announce_deadline == math.inf
+        ):
+            ballot_state.announce_deadline = now.monotonic + self._timing.notice_interval_s
 
     def mark_watermark_sent(self, decided_through: Slot) -> None:
         """Record that heartbeats with this watermark were sent."""
-        self._attempt.announced_through = decided_through
-        self._attempt.announce_deadline = math.inf
+        self._ballot_state.announced_through = decided_through
+        self._ballot_state.announce_deadline = math.inf
 
     def read_clock(self, sender: Voter, answer: HeartbeatAnswer, now: Instant) -> None:
         """Record the wall clock from a heartbeat response, whether or not this node leads."""
@@ -571,19 +582,19 @@ class Proposer:
 
     def next_deadline(self) -> float:
         """Return when ``resend``, a batch or a watermark heartbeat is due, in monotonic seconds."""
-        attempt = self._attempt
+        ballot_state = self._ballot_state
         interval = self._timing.resend_interval_s
-        due = min(attempt.announce_deadline, attempt.pending.deadline)
-        if attempt.missing_promises and not self._is_persisting_ballot:
-            due = min(due, attempt.prepare_sent_at.monotonic + interval)
-        if attempt.in_flight:
-            oldest = min(map(_get_sent_at, attempt.in_flight.values()))
+        due = min(ballot_state.announce_deadline, ballot_state.pending.deadline)
+        if ballot_state.is_missing_promises and not self._is_persisting_ballot:
+            due = min(due, ballot_state.prepare_sent_at.monotonic + interval)
+        if ballot_state.in_flight:
+            oldest = min(map(_get_sent_at, ballot_state.in_flight.values()))
             due = min(due, oldest + interval)
         return due
 
     def is_watermark_due(self, now: Instant) -> bool:
         """Whether a heartbeat with the latest watermark is due."""
-        return now.monotonic >= self._attempt.announce_deadline
+        return now.monotonic >= self._ballot_state.announce_deadline
 
     def resend(
         self, votes: Mapping[Slot, Set[Voter]], decided_through: Slot, now: Instant
@@ -597,15 +608,15 @@ class Proposer:
             decided_through: The watermark to include.
             now: The node's clocks.
         """
-        attempt = self._attempt
+        ballot_state = self._ballot_state
         # Use the same arithmetic as ``next_deadline``. With different rounding, a deadline could
         # fire forever without anything being due.
         interval = self._timing.resend_interval_s
         sends: list[Effect] = []
-        due = now.monotonic >= attempt.prepare_sent_at.monotonic + interval
-        if attempt.missing_promises and not self._is_persisting_ballot and due:
+        due = now.monotonic >= ballot_state.prepare_sent_at.monotonic + interval
+        if ballot_state.is_missing_promises and not self._is_persisting_ballot and due:
             sends.extend(self._resend_prepare(decided_through, now))
-        for slot, proposal in attempt.in_flight.items():
+        for slot, proposal in ballot_state.in_flight.items():
             if now.monotonic >= proposal.sent_at + interval:
                 proposal.sent_at = now.monotonic
                 accept = Accept(self.ballot, slot, proposal.value, decided_through)
@@ -617,13 +628,13 @@ class Proposer:
         self, peer: Voter, votes: Mapping[Slot, Set[Voter]], decided_through: Slot
     ) -> list[Effect]:
         """Retransmit all unanswered requests to a voter that has reconnected."""
-        attempt = self._attempt
+        ballot_state = self._ballot_state
         sends: list[Effect] = []
-        missing = peer in self._voters(decided_through) and peer not in attempt.promised
-        if attempt.missing_promises and missing and not self._is_persisting_ballot:
+        missing = peer in self._voters(decided_through) and peer not in ballot_state.promised
+        if ballot_state.is_missing_promises and missing and not self._is_persisting_ballot:
             prepare = Send(peer.node, Prepare(self.ballot, decided_through))
             sends.append(Persist((), (prepare,)))
-        for slot, proposal in attempt.in_flight.items():
+        for slot, proposal in ballot_state.in_flight.items():
             if peer in self._configurations.at(slot).quorums.voters and peer not in votes[slot]:
                 accept = Accept(self.ballot, slot, proposal.value, decided_through)
                 sends.append(Send(peer.node, accept))
@@ -637,28 +648,28 @@ class Proposer:
     def _voters(self, decided_through: Slot) -> list[Voter]:
         """Return the voters of the live configurations and of the pending configuration."""
         configurations = self._configurations.live(decided_through)
-        if self._attempt.pending_configuration is not None:
-            configurations = (*configurations, self._attempt.pending_configuration)
+        if self._ballot_state.pending_configuration is not None:
+            configurations = (*configurations, self._ballot_state.pending_configuration)
         return sorted({voter for configuration in configurations for voter in configuration.voters})
 
     def _has_promises(self, decided_through: Slot) -> bool:
         """Whether phase 1 is complete for every live configuration."""
         live = self._configurations.live(decided_through)
         return all(
-            configuration.quorums.is_phase1(self._attempt.promised) for configuration in live
+            configuration.quorums.is_phase1(self._ballot_state.promised) for configuration in live
         )
 
     def _needs_promises(self, decided_through: Slot) -> bool:
         """Whether promises are missing for a live configuration or the pending one."""
-        pending_configuration = self._attempt.pending_configuration
-        pending_lacks_quorum = (
+        pending_configuration = self._ballot_state.pending_configuration
+        new_config_lacks_quorum = (
             pending_configuration is not None
-            and not pending_configuration.quorums.is_phase1(self._attempt.promised)
+            and not pending_configuration.quorums.is_phase1(self._ballot_state.promised)
         )
         is_complete = self._has_promises(decided_through) and self._has_intact_quorums(
             decided_through
         )
-        return pending_lacks_quorum or not is_complete
+        return new_config_lacks_quorum or not is_complete
 
     def _has_intact_quorums(self, decided_through: Slot) -> bool:
         """Whether every slot in the alpha window has a phase-1 quorum despite log corruption.
@@ -666,7 +677,7 @@ class Proposer:
         A voter does not count for a slot whose entry in its log is corrupt. The result is trivially
         true if no voter has reported corruption.
         """
-        if not self._attempt.unknown:
+        if not self._ballot_state.unknown:
             return True
         end = decided_through + self._configurations.alpha
         return all(
@@ -676,26 +687,28 @@ class Proposer:
 
     def _promised_voters(self, slot: Slot) -> Set[Voter]:
         """Return the voters that have promised and whose entry for ``slot`` is not corrupt."""
-        attempt = self._attempt
-        if not attempt.unknown:
-            return attempt.promised
+        ballot_state = self._ballot_state
+        if not ballot_state.unknown:
+            return ballot_state.promised
         return {
             voter
-            for voter in attempt.promised
-            if not any(first <= slot <= last for first, last in attempt.unknown.get(voter, ()))
+            for voter in ballot_state.promised
+            if not any(first <= slot <= last for first, last in ballot_state.unknown.get(voter, ()))
         }
 
     def _build_prepares(self, decided_through: Slot, now: Instant) -> tuple[Send, ...]:
-        self._attempt.prepare_sent_at = now
+        self._ballot_state.prepare_sent_at = now
         prepare = Prepare(self.ballot, decided_through)
         voters = self._voters(decided_through)
         return tuple(
-            Send(voter.node, prepare) for voter in voters if voter not in self._attempt.promised
+            Send(voter.node, prepare)
+            for voter in voters
+            if voter not in self._ballot_state.promised
         )
 
     def _resend_prepare(self, decided_through: Slot, now: Instant) -> list[Effect]:
-        if self._attempt.promised.issuperset(self._voters(decided_through)):
-            self._attempt.prepare_sent_at = now
+        if self._ballot_state.promised.issuperset(self._voters(decided_through)):
+            self._ballot_state.prepare_sent_at = now
             return []
         return [Persist((), self._build_prepares(decided_through, now))]
 
@@ -707,71 +720,75 @@ class Proposer:
         Returns:
             The sender's parts once they cover every slot above ``decided_through``, otherwise None.
         """
-        parts = self._attempt.parts.setdefault(sender, {})
+        parts = self._ballot_state.parts.setdefault(sender, {})
         parts[promise.above] = promise
         used_parts: list[Promise] = []
-        covered: Slot | None = decided_through
-        while covered is not None:
-            part = next((each for each in parts.values() if covers_next_slot(each, covered)), None)
+        covered_through: Slot | None = decided_through
+        while covered_through is not None:
+            part = next(
+                (each for each in parts.values() if covers_next_slot(each, covered_through)), None
+            )
             if part is None:
                 return None
             used_parts.append(part)
-            covered = part.through
-        del self._attempt.parts[sender]
+            covered_through = part.through
+        del self._ballot_state.parts[sender]
         return used_parts
 
     def _merge_report(self, report: Report) -> None:
         """Keep the winning report for a slot: a decided value, else the highest ballot."""
-        attempt = self._attempt
+        ballot_state = self._ballot_state
         slot = report.slot
-        attempt.highest_reported = max(attempt.highest_reported, slot)
-        if slot < attempt.next_slot:
+        ballot_state.highest_reported = max(ballot_state.highest_reported, slot)
+        if slot < ballot_state.next_slot:
             return  # already proposed, and a ballot must never propose two values for a slot
-        current = attempt.reports.get(slot)
+        current = ballot_state.reports.get(slot)
         if current is None or supersedes(report.ballot, current.ballot):
-            attempt.reports[slot] = report
+            ballot_state.reports[slot] = report
 
     def _has_new_value(self, slot: Slot, now: Instant) -> bool:
         """Whether there is a new value to propose for ``slot``."""
-        attempt = self._attempt
-        if attempt.change is not None:
+        ballot_state = self._ballot_state
+        if ballot_state.change is not None:
             return True
-        if attempt.pause is not None:
+        if ballot_state.pause is not None:
             return bool(self._activation_entries(slot)) or slot < self._configurations.latest_first
-        if attempt.pending.waiting_bytes:
-            return not attempt.unwritten_slot and attempt.pending.is_due(now.monotonic)
-        return attempt.is_timer_due or slot < self._configurations.latest_first
+        if ballot_state.pending.waiting_bytes:
+            return not ballot_state.slot_awaiting_fsync and ballot_state.pending.is_batch_due(
+                now.monotonic
+            )
+        return ballot_state.is_timer_due or slot < self._configurations.latest_first
 
     def _activation_entries(self, slot: Slot) -> bytes:
-        pause = self._attempt.pause
+        pause = self._ballot_state.pause
         return pause[1] if pause is not None and pause[0] == slot else b""
 
     def _new_value(
         self, slot: Slot, decided_through: Slot, latest_stamp: int, now: Instant
     ) -> tuple[Value, Batch | None]:
         """Build the value for a slot for which phase 1 reported nothing."""
-        attempt, configuration = self._attempt, self._configurations.at(slot)
-        if attempt.change is not None:
-            change, attempt.change = attempt.change, None
-            requester, attempt.requester = attempt.requester.encode(), ""
+        ballot_state, configuration = self._ballot_state, self._configurations.at(slot)
+        if ballot_state.change is not None:
+            change, ballot_state.change = ballot_state.change, None
+            requester, ballot_state.requester = ballot_state.requester.encode(), ""
             return Value(None, requester, change), None
-        if attempt.pause is None:
+        if ballot_state.pause is None:
             commands, needs_batch = (
-                attempt.preamble,
-                attempt.pending.waiting_bytes or attempt.is_timer_due,
+                ballot_state.preamble,
+                ballot_state.pending.waiting_bytes or ballot_state.is_timer_due,
             )
         else:
             commands = self._activation_entries(slot)
             needs_batch = bool(commands)
         if not needs_batch:
             return NOOP, None
-        attempt.is_timer_due = False
+        ballot_state.is_timer_due = False
         if self._me in configuration.quorums.voters:
-            attempt.unwritten_slot = slot
+            ballot_state.slot_awaiting_fsync = slot
             self._clock.record_reading(self._me, now.wall, now)
         batch = None
-        if attempt.pending.waiting_bytes and attempt.pause is None:
-            batch = attempt.pending.take(now.monotonic)
+        if ballot_state.pending.waiting_bytes and ballot_state.pause is None:
+            batch = ballot_state.pending.take(now.monotonic)
             commands += b"".join(batch.submissions)
         voters = configuration.quorums.voters
         if configuration.feature < FEATURE_CALENDAR:
@@ -779,7 +796,7 @@ class Proposer:
         base_timestamp = None
         if slot > decided_through + 1 and configuration.feature >= FEATURE_CHAINED_TIME:
             base_timestamp = max(self._clock.last.time, latest_stamp)
-        time, calendar = self._clock.moment(voters, latest_stamp, now)
+        time, calendar = self._clock.next_timestamp(voters, latest_stamp, now)
         return Value(time, commands, None, calendar, base_timestamp), batch
 
     # Names from earlier releases.

@@ -119,8 +119,8 @@ class QuorumSets:
 QuorumSystem = Quorums | QuorumSets
 
 
-def _sorted_quorums(sets: frozenset[frozenset[Voter]]) -> list[tuple[Voter, ...]]:
-    return sorted(tuple(sorted(quorum)) for quorum in sets)
+def _sorted_quorums(quorum_sets: frozenset[frozenset[Voter]]) -> list[tuple[Voter, ...]]:
+    return sorted(tuple(sorted(quorum)) for quorum in quorum_sets)
 
 
 def _format_voters(voters: Collection[Voter]) -> str:

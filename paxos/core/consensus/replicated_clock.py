@@ -37,7 +37,7 @@ CORRECTION_THRESHOLD_US = 100_000
 FIRST_STEP_MAX_US = 1_000
 """The most that a leader adds to its first timestamp, in microseconds; see ``start_leading``."""
 
-CHECKPOINT_INTERVAL_US, TIMER_CHECKPOINT_US = 60_000_000, 5_000_000
+CHECKPOINT_INTERVAL_US, TIMER_CHECKPOINT_INTERVAL_US = 60_000_000, 5_000_000
 """The longest time without a batch: in general, and while a timer is pending.
 
 A node that restarts forgets the time since the last batch, so these limit how much is lost.
@@ -79,37 +79,41 @@ class ReplicatedClock:
     """
 
     def __init__(self) -> None:
-        self._offsets: dict[Voter, int] = {}  # wall clock minus local elapsed time, in microseconds
+        self._wall_clock_offsets: dict[
+            Voter, int
+        ] = {}  # wall clock minus local elapsed time, in microseconds
         self._applied_timestamp = Moment(0, 0)  # the latest timestamp that this node has applied
         self._applied_at = 0  # the local elapsed time when it was applied
         self.last = Moment(0, 0)
         self._last_batch_at = 0  # the local elapsed time when this node saw or created that batch
         self._min_step_us = 0
 
-    def record_reading(self, voter: Voter, wall: int, now: Instant) -> None:
+    def record_reading(self, voter: Voter, wall_clock_us: int, now: Instant) -> None:
         """Record a current reading of a voter's wall clock, in microseconds."""
-        self._offsets[voter] = min(wall, WALL_CLOCK_MAX_US) - now.elapsed
+        self._wall_clock_offsets[voter] = min(wall_clock_us, WALL_CLOCK_MAX_US) - now.elapsed
 
-    def on_applied(self, moment: Moment, now: Instant) -> None:
+    def on_applied(self, timestamp: Moment, now: Instant) -> None:
         """Record the latest timestamp that this node has applied."""
-        if moment != self._applied_timestamp:
-            self._applied_timestamp, self._applied_at = moment, now.elapsed
+        if timestamp != self._applied_timestamp:
+            self._applied_timestamp, self._applied_at = timestamp, now.elapsed
 
     def start_leading(self, voters: Set[Voter], ballot: Ballot) -> None:
         """Start leading: continue replicated time from the latest applied timestamp."""
-        self._offsets = {v: offset for v, offset in self._offsets.items() if v in voters}
+        self._wall_clock_offsets = {
+            v: offset for v, offset in self._wall_clock_offsets.items() if v in voters
+        }
         self.last, self._last_batch_at = self._applied_timestamp, self._applied_at
         # ``Value.follows`` identifies a batch by its time. Two leaders that both propose as soon as
         # they have recovered the same batch must therefore not choose the same timestamp.
         self._min_step_us = 1 + (31 * ballot.round + ballot.node) % FIRST_STEP_MAX_US
 
-    def on_recovered(self, value: Value, latest: int, now: Instant) -> None:
+    def on_recovered_value(self, value: Value, latest: int, now: Instant) -> None:
         """Continue from an earlier leader's value, which takes the next slot."""
         if value.stamp:
             self._catch_up(latest, now)
             self.last, self._last_batch_at = self.last.after(value), now.elapsed
 
-    def moment(self, voters: Set[Voter], latest: int, now: Instant) -> Moment:
+    def next_timestamp(self, voters: Set[Voter], latest: int, now: Instant) -> Moment:
         """Return the timestamp for a batch that this leader proposes now, and continue from it.
 
         Args:
@@ -122,11 +126,14 @@ class ReplicatedClock:
         if not self.last.time:
             time = max(0, (self._median_offset(voters, 1) or 0) + now.elapsed)
         calendar = time + self.last.offset
-        wall = self._median_offset(voters, len(voters) // 2 + 1)
-        if wall is not None and abs(wall + now.elapsed - calendar) > CORRECTION_THRESHOLD_US:
-            calendar = max(0, wall + now.elapsed)
+        wall_offset = self._median_offset(voters, len(voters) // 2 + 1)
+        if (
+            wall_offset is not None
+            and abs(wall_offset + now.elapsed - calendar) > CORRECTION_THRESHOLD_US
+        ):
+            calendar = max(0, wall_offset + now.elapsed)
         elif (
-            wall is None
+            wall_offset is None
             and self._min_step_us
             and (minority_offset := self._median_offset(voters, 1)) is not None
         ):
@@ -151,12 +158,13 @@ class ReplicatedClock:
         """Return a plain wall-clock timestamp, for feature levels below ``FEATURE_CALENDAR``.
 
         Args:
-            voters: See ``moment``. Without readings from a majority, the result is ``latest``.
-            latest: See ``moment``.
+            voters: See ``next_timestamp``. Without readings from a majority, the result is
+                ``latest``.
+            latest: See ``next_timestamp``.
             now: This node's clocks.
         """
-        wall = self._median_offset(voters, len(voters) // 2 + 1)
-        stamp = latest if wall is None else max(0, wall + now.elapsed)
+        wall_offset = self._median_offset(voters, len(voters) // 2 + 1)
+        stamp = latest if wall_offset is None else max(0, wall_offset + now.elapsed)
         # An upgrade may enable calendar time while this node leads.
         self._catch_up(max(latest, stamp), now)
         self._last_batch_at = now.elapsed
@@ -167,5 +175,7 @@ class ReplicatedClock:
 
         Return None if fewer than ``min_count`` offsets are known.
         """
-        offsets = sorted([offset for voter, offset in self._offsets.items() if voter in voters])
+        offsets = sorted(
+            [offset for voter, offset in self._wall_clock_offsets.items() if voter in voters]
+        )
         return None if len(offsets) < min_count else offsets[(len(offsets) - 1) // 2]

@@ -47,17 +47,19 @@ class ThriftyRouter:
         self._proposer = agreement.proposer
         self._votes = agreement.learner.votes  # of the slots in flight
         self._configurations = agreement.configurations
-        self._delay_s = timing.notice_interval_s
+        self._accept_delay_max_s = timing.notice_interval_s
         self.deadline = math.inf
         self.has_work = False
         self._ballot = self._proposer.ballot  # the ballot of all the state below
         self._deferred_accepts: dict[NodeId, list[Send]] = {}
         self._send_deadline = math.inf  # when the oldest deferred Accept must be sent
         self._last_accept: Accept | None = None  # the Accept that was routed last
-        self._immediate_nodes: Set[NodeId] | None = (
+        self._immediate_recipients: Set[NodeId] | None = (
             None  # the nodes that get it at once; None for all
         )
-        self._quorum: Set[Voter] = frozenset()  # empty unless the last timed slot was fast
+        self._preferred_quorum: Set[Voter] = (
+            frozenset()
+        )  # empty unless the last timed slot was fast
         # One slot in flight is timed: its number, when it is overdue, and the learner's set of its
         # votes. Once the slot is decided, that set is its quorum.
         self._sampled_slot: tuple[Slot, float, Set[Voter]] | None = None
@@ -68,11 +70,11 @@ class ThriftyRouter:
         if type(message) is Accept:
             self.has_work = True
             if message is not self._last_accept:
-                self._last_accept, self._immediate_nodes = (
+                self._last_accept, self._immediate_recipients = (
                     message,
                     self._choose_recipients(message, now),
                 )
-            if self._immediate_nodes is not None and send.to not in self._immediate_nodes:
+            if self._immediate_recipients is not None and send.to not in self._immediate_recipients:
                 self._defer(send, now)
                 return ()
         if send.to not in self._deferred_accepts:
@@ -82,7 +84,7 @@ class ThriftyRouter:
     def expire(self, now: float) -> Sequence[Send]:
         """Return the deferred Accepts that are due. Call it in each iteration with work."""
         if self._sampled_slot is not None:
-            self._update_quorum(self._sampled_slot, now)
+            self._update_preferred_quorum(self._sampled_slot, now)
         if self._deferred_accepts:
             self._set_deadline()
         else:
@@ -98,31 +100,37 @@ class ThriftyRouter:
     def _choose_recipients(self, accept: Accept, now: float) -> Set[NodeId] | None:
         """Return the nodes that suffice for ``accept``, or None to send it to all voters."""
         if accept.ballot != self._ballot:
-            self._ballot, self._quorum, self._sampled_slot = accept.ballot, frozenset(), None
+            self._ballot, self._preferred_quorum, self._sampled_slot = (
+                accept.ballot,
+                frozenset(),
+                None,
+            )
             self._deferred_accepts.clear()
             self.deadline = self._send_deadline = math.inf
         if self._sampled_slot is not None:
-            self._update_quorum(self._sampled_slot, now)
+            self._update_preferred_quorum(self._sampled_slot, now)
         if self._sampled_slot is None and accept.slot in self._votes:
             self._sampled_slot = accept.slot, now + HEDGE_DELAY_S, self._votes[accept.slot]
         longest_backlog = max(map(len, self._deferred_accepts.values()), default=0)
         if longest_backlog >= DEFERRED_ACCEPTS_MAX or now + HEDGE_DELAY_S >= self._send_deadline:
             return None  # send the batch, and let all voters race for this slot
-        if not self._configurations.at(accept.slot).quorums.is_phase2(self._quorum):
+        if not self._configurations.at(accept.slot).quorums.is_phase2(self._preferred_quorum):
             return None
-        return {voter.node for voter in self._quorum}
+        return {voter.node for voter in self._preferred_quorum}
 
-    def _update_quorum(self, sampled_slot: tuple[Slot, float, Set[Voter]], now: float) -> None:
+    def _update_preferred_quorum(
+        self, sampled_slot: tuple[Slot, float, Set[Voter]], now: float
+    ) -> None:
         """Update the quorum if the timed slot is decided or overdue."""
         slot, overdue_at, votes = sampled_slot
         if slot not in self._votes:
-            self._sampled_slot, self._quorum = None, votes
+            self._sampled_slot, self._preferred_quorum = None, votes
         if now >= overdue_at:
-            self._quorum = frozenset()
+            self._preferred_quorum = frozenset()
 
     def _defer(self, send: Send, now: float) -> None:
         if not self._deferred_accepts:
-            self._send_deadline = now + self._delay_s
+            self._send_deadline = now + self._accept_delay_max_s
         self._deferred_accepts.setdefault(send.to, []).append(send)
         self._set_deadline()
 

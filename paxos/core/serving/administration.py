@@ -86,7 +86,7 @@ class AdminHandler:
             None  # the TakeOver target and first send time
         )
         self._feature_levels: dict[Voter, int] = {me: FEATURE}  # each node's highest feature level
-        self.seen_configuration = agreement.configurations.latest
+        self.last_seen_configuration = agreement.configurations.latest
         """The latest configuration that ``on_reconfigured`` has seen."""
 
     # --- state ---
@@ -116,7 +116,7 @@ class AdminHandler:
         requested = self._membership.requested
         if requested is None:
             return ""
-        reasons = "; ".join(self._find_blockers(requested, now)) or "on its way"
+        reasons = "; ".join(self._find_change_blockers(requested, now)) or "on its way"
         return f"to configuration {requested.version}: {reasons}"
 
     def is_removed(self) -> bool:
@@ -157,8 +157,8 @@ class AdminHandler:
 
     def on_reconfigured(self, now: Instant) -> list[Effect]:
         """Request promises from a newly decided configuration's voters before it takes effect."""
-        latest, previous = self._configurations.latest, self.seen_configuration
-        self.seen_configuration = latest
+        latest, previous = self._configurations.latest, self.last_seen_configuration
+        self.last_seen_configuration = latest
         if latest.version == previous.version:
             return []
         # Process every change in order. Otherwise a client whose change lost to a competing one
@@ -202,7 +202,7 @@ class AdminHandler:
         if requested is None or self._proposer.is_changing or acl.administers(self._requester):
             return []
         text = str(refusal(self._requester, Grant(self._requester, ADMINISTER)))
-        refusals = self._membership.refuse(text, self._decided_through)
+        refusals = self._membership.reject_change(text, self._decided_through)
         self._proposer.submit_change(None)
         self._proposer.set_pending_configuration(None, self._decided_through)
         return build_replies(refusals)
@@ -215,14 +215,14 @@ class AdminHandler:
         if self._proposer.is_changing:
             self._proposer.submit_change(None)
             return []  # this change is in flight, or another one that must finish first
-        reasons = self._find_blockers(requested, now)
+        reasons = self._find_change_blockers(requested, now)
         self._proposer.submit_change(None if reasons else Change(requested), self._requester)
         refusals = self._membership.expire(reasons, self._decided_through, now)
         if self._membership.requested is None:
             self._proposer.set_pending_configuration(None, self._decided_through)
         return build_replies(refusals)
 
-    def _find_blockers(self, requested: Configuration, now: Instant) -> list[str]:
+    def _find_change_blockers(self, requested: Configuration, now: Instant) -> list[str]:
         """Return the reasons why this leader cannot propose ``requested`` yet."""
         latest = self._configurations.latest
         if not self.settled and self._can_settle(latest, now):
@@ -342,8 +342,8 @@ class AdminHandler:
 
         No membership change may be in progress, and the feature level must support TakeOver.
         """
-        is_stable = self.settled and self._membership.requested is None
-        return is_stable and self._configurations.latest.feature >= FEATURE_MEMBERSHIP
+        is_membership_stable = self.settled and self._membership.requested is None
+        return is_membership_stable and self._configurations.latest.feature >= FEATURE_MEMBERSHIP
 
     def _choose_successor(self, now: Instant) -> Voter | None:
         """Choose the node that should lead next.
@@ -371,10 +371,10 @@ class AdminHandler:
         """
         transfer = self._transfer
         if transfer is None or transfer.target.node != ballot.node:
-            is_target = (
+            is_transfer_target = (
                 self._pending_takeover is not None and self._pending_takeover[0].node == ballot.node
             )
-            return is_target or self._is_leaving(), []
+            return is_transfer_target or self._is_leaving(), []
         self._transfer = None
         text = f"n{ballot.node} takes over with ballot {ballot}"
         return True, build_transfer_replies(transfer, Status.DONE, self._decided_through, text)

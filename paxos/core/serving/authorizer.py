@@ -137,9 +137,9 @@ class Authorizer:
                 if not self._satisfies_ownership(name, machine, requirement):
                     raise not_owner(name, requirement)
             elif self.acl.why(name, machine, requirement) is None:
-                is_stored_path = hide_paths and isinstance(requirement, StoredPathPermission)
+                may_hide_path = hide_paths and isinstance(requirement, StoredPathPermission)
                 if (
-                    is_stored_path
+                    may_hide_path
                     and self.acl.why(name, machine, RequiredPermission("read", requirement.path))
                     is None
                 ):

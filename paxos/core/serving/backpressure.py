@@ -35,21 +35,21 @@ class Backpressure:
 
     Attributes:
         window_bytes: The limit on a client's unsent responses. Unlimited until a runtime sets it.
-        unsent: Bytes of unsent responses, for the clients that have large ones.
+        unsent_bytes_by_client: Bytes of unsent responses, for the clients that have large ones.
         congested_clients: The clients that are over the window.
-        deferred: The requests that wait for their client to read.
+        deferred_requests: The requests that wait for their client to read.
     """
 
     def __init__(self) -> None:
         self.window_bytes = sys.maxsize
-        self.unsent: dict[ClientId, int] = {}
+        self.unsent_bytes_by_client: dict[ClientId, int] = {}
         self.congested_clients: set[ClientId] = set()
-        self.deferred: dict[ClientId, deque[Read | Watch]] = {}
+        self.deferred_requests: dict[ClientId, deque[Read | Watch]] = {}
 
     def count(self, client: ClientId, size: int) -> None:
         """Count a response of ``size`` bytes."""
-        self.unsent[client] = self.unsent.get(client, 0) + size
-        if self.unsent[client] > self.window_bytes:
+        self.unsent_bytes_by_client[client] = self.unsent_bytes_by_client.get(client, 0) + size
+        if self.unsent_bytes_by_client[client] > self.window_bytes:
             self.congested_clients.add(client)
 
     def defer(self, client: ClientId, request: Read | Watch) -> None:
@@ -57,22 +57,22 @@ class Backpressure:
         if isinstance(request, TimedRead):
             fields = (request.number, request.level, request.machine, request.query)
             request = FreshRead(*fields, request.at_least, request.max_age)
-        self.deferred.setdefault(client, deque()).append(request)
+        self.deferred_requests.setdefault(client, deque()).append(request)
 
     def cancel(self, client: ClientId, number: int) -> None:
         """Drop a deferred watch that its client has canceled."""
-        if client in self.deferred:
-            self.deferred[client] = deque(
-                each for each in self.deferred[client] if each.number != number
+        if client in self.deferred_requests:
+            self.deferred_requests[client] = deque(
+                each for each in self.deferred_requests[client] if each.number != number
             )
 
     def resume(self, client: ClientId, unsent_bytes: int) -> list[Read | Watch]:
         """Record what a client has left to read; return the requests to submit again."""
-        self.unsent[client] = unsent_bytes
+        self.unsent_bytes_by_client[client] = unsent_bytes
         if unsent_bytes > self.window_bytes:
             return []
         self.congested_clients.discard(client)
-        waiting = self.deferred.pop(client, deque())
+        waiting = self.deferred_requests.pop(client, deque())
         if len(waiting) > RESUME_BATCH_MAX:
             # A lock handover takes a watch and a session read, so those do not wait for a backlog
             # of other reads. They leave half of the places to it.
@@ -86,13 +86,13 @@ class Backpressure:
             )
         resumed_requests = [waiting.popleft() for _ in range(min(len(waiting), RESUME_BATCH_MAX))]
         if waiting:
-            self.deferred[client] = waiting
+            self.deferred_requests[client] = waiting
         elif not unsent_bytes:
-            del self.unsent[client]
+            del self.unsent_bytes_by_client[client]
         return resumed_requests
 
     def forget(self, client: ClientId) -> None:
         """Drop everything about a client."""
-        self.unsent.pop(client, None)
+        self.unsent_bytes_by_client.pop(client, None)
         self.congested_clients.discard(client)
-        self.deferred.pop(client, None)
+        self.deferred_requests.pop(client, None)

@@ -24,7 +24,7 @@ class ResultRouteTable:
     """
 
     def __init__(self, limit: int) -> None:
-        self._limit = limit
+        self._routes_per_client_max = limit
         self._owner: dict[Hashable, ClientId] = {}
         self._keys_by_client: dict[
             ClientId, dict[Hashable, None]
@@ -38,7 +38,7 @@ class ResultRouteTable:
         if previous is not None:
             del self._keys_by_client[previous][key]
         keys = self._keys_by_client.setdefault(client, {})
-        if len(keys) >= self._limit:
+        if len(keys) >= self._routes_per_client_max:
             oldest = next(iter(keys))
             del keys[oldest], self._owner[oldest]
         keys[key] = None
@@ -80,7 +80,7 @@ class ClientRouting:
         self.pending_sessions = ResultRouteTable(limits.routes_max)  # by nonce
         self._read_counts: dict[ClientId, int] = {}  # the number that wait for a slot or a barrier
         self.waiting: list[tuple[Slot, int, ClientId, Read]] = []  # a heap, by required slot
-        self._arrival_count = 0
+        self._read_sequence_number = 0
         self.watches_by_client: dict[ClientId, dict[int, Watch]] = {}
         self.watch_counts: Counter[str] = Counter()
         self.max_watch_slot = Slot(0)
@@ -92,7 +92,7 @@ class ClientRouting:
         identity = self.identities.get(client)
         return "" if identity is None else identity.name
 
-    def is_waiting(self, client: ClientId) -> bool:
+    def has_pending_queries(self, client: ClientId) -> bool:
         """Whether the client has a pending read or watch."""
         return client in self._read_counts or client in self.watches_by_client
 
@@ -119,8 +119,8 @@ class ClientRouting:
     def await_slot(self, slot: Slot, client: ClientId, read: Read) -> None:
         """Queue an admitted read until ``slot`` is applied."""
         if client in self._read_counts:
-            self._arrival_count += 1
-            heapq.heappush(self.waiting, (slot, self._arrival_count, client, read))
+            self._read_sequence_number += 1
+            heapq.heappush(self.waiting, (slot, self._read_sequence_number, client, read))
 
     def take_ready_reads(self, applied_through: Slot) -> list[tuple[ClientId, Read]]:
         """Remove, release and return the reads whose required slot is applied."""

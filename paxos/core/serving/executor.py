@@ -26,14 +26,14 @@ from typing import cast
 from paxos.core.acl import ACCESS, AuditEntry, NotAllowed, no_rights, plain
 from paxos.core.config import (
     FEATURE_BASELINE,
+    FEATURE_MACHINE_ROSTER,
     FEATURE_OWNERS,
-    FEATURE_ROSTER,
     FEATURE_VERSIONS,
     Governing,
 )
 from paxos.core.consensus.replicated_clock import (
     CHECKPOINT_INTERVAL_US,
-    TIMER_CHECKPOINT_US,
+    TIMER_CHECKPOINT_INTERVAL_US,
     Moment,
 )
 from paxos.core.consensus.value import Value
@@ -56,7 +56,7 @@ from paxos.core.serving.versions import (
     ACTIVATION_BATCH_PREFIX,
     VERSIONS_SECTION,
     VersionRegistry,
-    incompatible_error,
+    make_incompatibility_error,
 )
 from paxos.core.snapshot import SESSIONS_SECTION, Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import (
@@ -158,7 +158,7 @@ class Executor:
         self._query_trackers = {
             n: m for n, m in self._machines.items() if isinstance(m, ReportsChangedQueries)
         }
-        self._unpack = unpack
+        self._unpack_batch = unpack
         self._sessions_max = sessions_max
         self._session_requests_max = session_requests_max
         self._sessions = SessionTable(sessions_max)
@@ -168,14 +168,14 @@ class Executor:
         self._applied_through: Slot = 0
         self.moment = Moment(0, 0)
         """Replicated time and the corresponding calendar time."""
-        self._has_calendar = False  # whether a two-part timestamp was applied
+        self._has_calendar_time = False  # whether a two-part timestamp was applied
         self.log_bytes = 0
         """Size of all values applied so far, ``SLOT_OVERHEAD_BYTES`` for each slot included."""
         self._results_digest = b""  # covers all results so far
         self._recent_results = RecentResults()
-        # For each slot above ``_window_base_slot``, the first bytes of the results digest as of
-        # that slot.
-        self._window_base_slot: Slot = 0
+        # For each slot above ``_digest_window_base_slot``, the first bytes of the results digest as
+        # of that slot.
+        self._digest_window_base_slot: Slot = 0
         self._digest_window = bytearray()
         self._cached_digest = (
             -1,
@@ -212,18 +212,18 @@ class Executor:
     @property
     def due(self) -> int | None:
         """The replicated time at which a state machine's timer needs a batch, or None."""
-        return self._timers.next_batch_at() if self._has_calendar else None
+        return self._timers.next_batch_at() if self._has_calendar_time else None
 
     @property
     def next_batch_at(self) -> int | None:
         """The replicated time at which a timer or a checkpoint of the clock needs a batch."""
         if (due := self.due) is not None:
-            return min(due, self.time + TIMER_CHECKPOINT_US)
-        return self.time + CHECKPOINT_INTERVAL_US if self._has_calendar else None
+            return min(due, self.time + TIMER_CHECKPOINT_INTERVAL_US)
+        return self.time + CHECKPOINT_INTERVAL_US if self._has_calendar_time else None
 
     def timer_errors(self) -> dict[str, str]:
         """Return the cause for each state machine whose timer is failing."""
-        return self._timers.errors() if self._has_calendar else {}
+        return self._timers.errors() if self._has_calendar_time else {}
 
     @property
     def sessions(self) -> int:
@@ -245,14 +245,14 @@ class Executor:
         They are kept for the last ``RESULTS_WINDOW_SLOTS`` slots, but not for slots before a
         restored snapshot.
         """
-        offset = (slot - self._window_base_slot - 1) * _DIGEST_PREFIX_BYTES
+        offset = (slot - self._digest_window_base_slot - 1) * _DIGEST_PREFIX_BYTES
         if not 0 <= offset < len(self._digest_window):
             return None
         return bytes(self._digest_window[offset : offset + _DIGEST_PREFIX_BYTES])
 
     def submissions_in(self, value: Value) -> Submissions:
         """Decode the submissions in a value."""
-        return self._unpack(value.commands)
+        return self._unpack_batch(value.commands)
 
     def recent_results_at(self, slot: Slot) -> list[bytes]:
         """Return a slot's ``result_digest_inputs``, if they are still kept."""
@@ -278,13 +278,13 @@ class Executor:
             try:
                 if value.commands.startswith(ACTIVATION_BATCH_PREFIX):
                     self.versions.apply_rehearsed_activation(
-                        self._unpack(value.commands), self._make_stamp(0)
+                        self._unpack_batch(value.commands), self._make_stamp(0)
                     )
                 before, self.moment = self.moment, self.moment.after(value)
-                self._has_calendar |= value.calendar is not None
+                self._has_calendar_time |= value.calendar is not None
                 if not self._results_digest:
-                    self.versions.start(self._unpack(value.commands), self._make_stamp(0))
-                if self._timers.machines and self._has_calendar:
+                    self.versions.start(self._unpack_batch(value.commands), self._make_stamp(0))
+                if self._timers.machines and self._has_calendar_time:
                     time, calendar = self.moment
                     calendar_jumped = calendar - before.calendar != time - before.time
                     self._timers.fire(time, self._make_stamp, calendar_jumped)
@@ -315,7 +315,7 @@ class Executor:
             _DIGEST_PREFIX_BYTES, b"\0"
         )
         if len(self._digest_window) >= 2 * RESULTS_WINDOW_SLOTS * _DIGEST_PREFIX_BYTES:
-            self._window_base_slot += RESULTS_WINDOW_SLOTS
+            self._digest_window_base_slot += RESULTS_WINDOW_SLOTS
             del self._digest_window[: RESULTS_WINDOW_SLOTS * _DIGEST_PREFIX_BYTES]
 
     def _report_error(self, machine: str, error: BaseException) -> None:
@@ -325,7 +325,7 @@ class Executor:
         """Return the stamp for a position in the slot that is being applied."""
         time, calendar = self.moment
         at = _new_stamp((self._applied_through, position, time))
-        if self._has_calendar:
+        if self._has_calendar_time:
             at.calendar = calendar
         if self.acl.feature >= FEATURE_OWNERS:
             at.feature = self.acl.feature
@@ -336,7 +336,7 @@ class Executor:
     def _apply_batch(self, slot: Slot, value: Value) -> Applied:
         applied = Applied()
         position, name = 0, ""
-        for submission in self._unpack(value.commands):
+        for submission in self._unpack_batch(value.commands):
             if isinstance(submission, Submit):
                 position = self._apply_submit(submission, position, applied, name)
             elif isinstance(submission, OpenSession):
@@ -346,7 +346,7 @@ class Executor:
                 continue
             elif isinstance(submission, VersionEntry):
                 self.versions.apply(
-                    submission, self._make_stamp(position), self._unpack(value.commands)
+                    submission, self._make_stamp(position), self._unpack_batch(value.commands)
                 )
             else:
                 failed = Result(submission.first, Status.REFUSED, slot, b"malformed submission")
@@ -452,7 +452,7 @@ class Executor:
             self.log_bytes,
             self._results_digest,
             timeline,
-            calendar if self._has_calendar else None,
+            calendar if self._has_calendar_time else None,
         )
 
     def release_snapshot(self) -> None:
@@ -484,7 +484,7 @@ class Executor:
             (each.configuration.feature for each in head.governing), default=FEATURE_BASELINE
         )
         # Such a snapshot has the initial states of whichever state machines its node had.
-        precedes_roster = feature >= FEATURE_ROSTER and not head.results_digest
+        precedes_roster = feature >= FEATURE_MACHINE_ROSTER and not head.results_digest
         missing = dict.fromkeys((SESSIONS_SECTION, ACCESS, *self.versions.machines))
         parts = digest.hash_parts(chain((first,), parts))
         for section, section_parts in groupby(parts, key=attrgetter("section")):
@@ -515,7 +515,7 @@ class Executor:
         if omits_error_texts(head.governing):
             deque(self._sessions.chunks(digest.sessions.update), maxlen=0)
             self.snapshot_digests.add(head.through, digest.digest())
-        self._set_position(head, feature)
+        self._set_applied_position(head, feature)
         return True
 
     def empty_copy(self) -> Executor | None:
@@ -523,7 +523,9 @@ class Executor:
         machines = hooks.make_empty_copies(self.versions.machines)
         if not machines:
             return None
-        return Executor(machines, self._unpack, self._sessions_max, self._session_requests_max)
+        return Executor(
+            machines, self._unpack_batch, self._sessions_max, self._session_requests_max
+        )
 
     def install(self, restored: Executor) -> None:
         """Like ``restore``, but take over the snapshot that an ``empty_copy`` has restored."""
@@ -541,15 +543,15 @@ class Executor:
         self._restore_section(ACCESS, acl)
         self.versions.restore(other.versions.capture())
         self.versions.sync_roster(other.applied_through, has_started=self.has_started)
-        self._set_position(other._snapshot_header(()), other.acl.feature)
+        self._set_applied_position(other._snapshot_header(()), other.acl.feature)
 
-    def _set_position(self, head: SnapshotHead, feature: int) -> None:
+    def _set_applied_position(self, head: SnapshotHead, feature: int) -> None:
         self._applied_through = head.through
         self.acl.feature = feature
-        self._has_calendar = head.calendar is not None
+        self._has_calendar_time = head.calendar is not None
         self.moment = Moment(head.time, head.time if head.calendar is None else head.calendar)
         self.log_bytes, self._results_digest = head.log_bytes, head.results_digest
-        self._window_base_slot, self._digest_window = head.through - 1, bytearray()
+        self._digest_window_base_slot, self._digest_window = head.through - 1, bytearray()
         self._recent_results = RecentResults()
         self._record_results_digest()
 
@@ -602,7 +604,7 @@ class Executor:
         total, bytes_left = blake2b(digest_size=16), bytes_max
         time, calendar = self.moment
         header = f"{self._applied_through} {time}"
-        total.update((f"{header} {calendar}" if self._has_calendar else header).encode())
+        total.update((f"{header} {calendar}" if self._has_calendar_time else header).encode())
         include_errors = self.acl.feature < FEATURE_VERSIONS
         for chunk in self._sessions.chunks(None if include_errors else total.update):
             bytes_left -= len(chunk)
@@ -650,21 +652,21 @@ class Executor:
             return position
         session.acknowledge(submit.acked_through)
         acked_through, results = session.acked_through, session.results
-        max_request = acked_through + self._session_requests_max
+        max_request_number = acked_through + self._session_requests_max
         if authorizer is None and len(submit.commands) > 1:
-            new_results = self._apply_batched(submit, session, max_request, position)
+            new_results = self._apply_batched(submit, session, max_request_number, position)
             if new_results:
                 out.extend(new_results)
                 return position + len(new_results)
         apply, (time, calendar) = self._get_apply_function(submit.machine, name), self.moment
-        has_calendar, feature = self._has_calendar, self.acl.feature
+        has_calendar_time, feature = self._has_calendar_time, self.acl.feature
         version = self.versions.version_of(submit.machine) if self.versions.active else 1
         for request, command in enumerate(submit.commands, submit.first):
             if request <= acked_through:
                 continue
             result = results.get(request)
             if result is None:
-                if request > max_request:
+                if request > max_request_number:
                     out.append(Result(request, Status.REFUSED, slot, b"too many requests open"))
                     continue
                 # An exception becomes the command's result, identically on every replica.
@@ -672,7 +674,7 @@ class Executor:
                     if authorizer is not None:
                         authorizer.check_command(name, submit.machine, command)
                     at = _new_stamp((slot, position, time))
-                    if has_calendar:
+                    if has_calendar_time:
                         at.calendar = calendar
                     if feature >= FEATURE_OWNERS:
                         at.feature = feature
@@ -688,7 +690,7 @@ class Executor:
                     )
                     status = _DONE
                 except BaseException as error:  # noqa: BLE001 - the exception becomes the result
-                    status, data = _FAILED, self._command_failure(submit.machine, error)
+                    status, data = _FAILED, self._command_failure_result(submit.machine, error)
                 result = results[request] = _new_result((request, status, slot, data))
                 position += 1
             out.append(result)
@@ -697,7 +699,7 @@ class Executor:
         return position
 
     def _apply_batched(
-        self, submit: Submit, session: Session, max_request: int, position: int
+        self, submit: Submit, session: Session, max_request_number: int, position: int
     ) -> list[Result]:
         """Apply a submission with one ``apply_all`` call, and return the results.
 
@@ -709,7 +711,7 @@ class Executor:
         if (
             machine is None
             or submit.first <= session.acked_through
-            or requests[-1] > max_request
+            or requests[-1] > max_request_number
             or not session.results.keys().isdisjoint(requests)
         ):
             return []
@@ -718,7 +720,7 @@ class Executor:
             raw_result = machine.apply_all(commands, self._make_stamp(position, submit.machine))
             items = hooks.validate_results(raw_result, len(commands), self.acl.feature)
         except BaseException as error:  # noqa: BLE001 - the exception becomes every result
-            reason = self._command_failure(submit.machine, error)
+            reason = self._command_failure_result(submit.machine, error)
             items = None
         else:
             reason = b"apply_all did not return one result for each command"
@@ -751,9 +753,9 @@ class Executor:
             return Status.REFUSED, self._failure_result(ACCESS, no_rights(name))
         return Status.EXPIRED, b"session expired"
 
-    def _command_failure(self, machine: str, error: BaseException) -> bytes:
+    def _command_failure_result(self, machine: str, error: BaseException) -> bytes:
         if isinstance(error, CommandUnreadable):
-            raise incompatible_error(machine, self._applied_through, str(error)) from None
+            raise make_incompatibility_error(machine, self._applied_through, str(error)) from None
         return self._failure_result(machine, error)
 
     def _failure_result(self, machine: str, error: BaseException) -> bytes:

@@ -68,9 +68,9 @@ def as_exception(error: BaseException) -> Exception:
     raise_if_fatal(error)
     if isinstance(error, Exception) and safe_error_message(error) is not None:
         return error
-    substitute = HookFailed(summarize_error(error))
-    substitute.__cause__ = error
-    return substitute.with_traceback(error.__traceback__)
+    wrapped_error = HookFailed(summarize_error(error))
+    wrapped_error.__cause__ = error
+    return wrapped_error.with_traceback(error.__traceback__)
 
 
 # --- results ---
@@ -100,7 +100,7 @@ def validate_results(value: Any, count: int, feature: int) -> list[bytes | BaseE
     try:
         # The two passes reject an iterator, as in every release.
         is_all_bytes = set(map(type, value)) == {bytes}
-        items = list(value) if is_all_bytes else list(map(_validate_item, value))
+        items = list(value) if is_all_bytes else list(map(_validate_batch_result, value))
     except (TypeError, ValueError):
         return None
     if is_all_bytes and not is_strict:
@@ -108,7 +108,7 @@ def validate_results(value: Any, count: int, feature: int) -> list[bytes | BaseE
     return items if len(items) == count else None
 
 
-def _validate_item(value: object) -> bytes | BaseException:
+def _validate_batch_result(value: object) -> bytes | BaseException:
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(memoryview(value))
     if isinstance(value, Exception):
@@ -255,8 +255,8 @@ def make_empty_copies(machines: Mapping[str, Any]) -> dict[str, StateMachine] | 
     time.
     """
     copies = {n: m._blank() if "_blank" in vars(type(m)) else None for n, m in machines.items()}
-    available = {name: each for name, each in copies.items() if each is not None}
-    return available if len(available) == len(machines) else None
+    empty_copies = {name: each for name, each in copies.items() if each is not None}
+    return empty_copies if len(empty_copies) == len(machines) else None
 
 
 def transfer_state(machine: Any, restored: StateMachine) -> None:

@@ -29,7 +29,7 @@ adjust this constant to match.
 # Earlier releases measured the depth inside a C function, which only Python 3.11 counts as a call.
 _REMAINING_FRAMES = RECURSION_BUDGET + (sys.version_info < (3, 12))
 
-_SCAN_FIELD_COUNT = 32
+_THREAD_STATE_INTS_TO_SCAN = 32
 """How many C ints of ``PyThreadState`` are read. The struct is larger in every version."""
 
 _int_from_address = ctypes.c_int.from_address
@@ -44,7 +44,7 @@ def set_recursion_budget() -> tuple[ctypes.c_int, int]:
     Raises:
         ConfigurationInvalid: The interpreter has no such counter.
     """
-    thread_state, offset = locate_counter()
+    thread_state, offset = locate_recursion_counter()
     counter = _int_from_address(thread_state() + offset)
     delta = counter.value - _REMAINING_FRAMES
     counter.value = _REMAINING_FRAMES
@@ -52,7 +52,7 @@ def set_recursion_budget() -> tuple[ctypes.c_int, int]:
 
 
 @cache
-def locate_counter() -> tuple[Callable[[], int], int]:
+def locate_recursion_counter() -> tuple[Callable[[], int], int]:
     """Return ``PyThreadState_Get``, and the offset of the counter in the struct that it returns.
 
     The counter is the only field that falls by one with each Python call and precedes the limit.
@@ -62,7 +62,7 @@ def locate_counter() -> tuple[Callable[[], int], int]:
     """
     # A private prototype, because the attributes of ``ctypes.pythonapi`` are shared with the host.
     thread_state = ctypes.PYFUNCTYPE(ctypes.c_size_t)(("PyThreadState_Get", ctypes.pythonapi))
-    fields = (ctypes.c_int * _SCAN_FIELD_COUNT).from_address(thread_state())
+    fields = (ctypes.c_int * _THREAD_STATE_INTS_TO_SCAN).from_address(thread_state())
 
     def read(depth: int) -> list[int]:
         return read(depth - 1) if depth else fields[:]
@@ -70,7 +70,7 @@ def locate_counter() -> tuple[Callable[[], int], int]:
     base_fields, depth1_fields, depth5_fields = read(0), read(1), read(5)
     matches = [
         index
-        for index in range(_SCAN_FIELD_COUNT - 1)
+        for index in range(_THREAD_STATE_INTS_TO_SCAN - 1)
         if base_fields[index] == depth1_fields[index] + 1 == depth5_fields[index] + 5
         and base_fields[index + 1] == sys.getrecursionlimit()
     ]

@@ -108,11 +108,11 @@ class RehearsalCoordinator:
         for rehearsal in self._local_rehearsals.values():
             if rehearsal.digest == PENDING_DIGEST:
                 self._hash_next_chunks(rehearsal, now)
-        is_busy = any(
+        is_hashing = any(
             rehearsal.digest == PENDING_DIGEST for rehearsal in self._local_rehearsals.values()
         )
-        self.deadline = now.monotonic + STEP_INTERVAL_S if is_busy else math.inf
-        return not is_busy
+        self.deadline = now.monotonic + STEP_INTERVAL_S if is_hashing else math.inf
+        return not is_hashing
 
     def _hash_next_chunks(self, rehearsal: _Rehearsal, now: Instant) -> None:
         entry = rehearsal.entry
@@ -149,7 +149,7 @@ class RehearsalCoordinator:
             return Rehearsed(name, 0, 0, through, PENDING_DIGEST)
         return Rehearsed(name, rehearsal.entry.version, rehearsal.slot, through, rehearsal.digest)
 
-    def passed_version(self, name: str) -> int:
+    def rehearsed_version(self, name: str) -> int:
         """Return the version whose latest rehearsal succeeded on this node, or 0."""
         rehearsal = self._local_rehearsals.get(name)
         return (
@@ -210,7 +210,12 @@ class RehearsalCoordinator:
         return bool(rehearsal.entry.agreed) and rehearsal.slot == self._executor.applied_through
 
     def next_step(
-        self, name: str, version: int, peers: Sequence[Voter], since: Slot, is_on_hold: bool
+        self,
+        name: str,
+        version: int,
+        peers: Sequence[Voter],
+        since: Slot,
+        are_upgrades_on_hold: bool,
     ) -> Rehearse | bytes | None:
         """Return the next rehearsal, or the digest for the activation, or None to wait.
 
@@ -221,7 +226,7 @@ class RehearsalCoordinator:
             version: The version that every member supports.
             peers: The other members that keep the state.
             since: Rehearsals before this slot are repeated, whatever their outcome.
-            is_on_hold: Whether to stop after the full rehearsal.
+            are_upgrades_on_hold: Whether to stop after the full rehearsal.
         """
         reports = list(self._all_reports(name, peers).values())
         if len(reports) <= len(peers):
@@ -237,7 +242,7 @@ class RehearsalCoordinator:
         if sum(report.slot == slot for report in valid_reports) < len(reports):
             return Rehearse(name, version, b"")  # a member has restarted, or installed a snapshot
         if (
-            is_on_hold
+            are_upgrades_on_hold
             or _has_conflict(reports)
             or any(report.digest == PENDING_DIGEST for report in reports)
         ):
@@ -255,7 +260,7 @@ class RehearsalCoordinator:
         rehearsal = self._local_rehearsals.get(name)
         if rehearsal is None or rehearsal.entry.version != version or rehearsal.slot < since:
             self.begin(Rehearse(name, version, b""))
-        return self.passed_version(name) == version
+        return self.rehearsed_version(name) == version
 
 
 def _full_digest(rehearsal: _Rehearsal) -> bytes:

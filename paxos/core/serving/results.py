@@ -61,8 +61,10 @@ def result_digest_inputs(slot: Slot, applied: Applied, include_errors: bool) -> 
     if applied.results_by_sender is not None:
         for (session, name), results in applied.results_by_sender.items():
             pieces.append(b"%d %d %s" % (session, len(results), name.encode()))
-            should_mask = not include_errors and any(map(_get_status, results))
-            pieces += _mask_error_messages(results) if should_mask else map(_get_data, results)
+            should_mask_errors = not include_errors and any(map(_get_status, results))
+            pieces += (
+                _mask_error_messages(results) if should_mask_errors else map(_get_data, results)
+            )
     return pieces
 
 

@@ -60,9 +60,9 @@ class Session:
 
     def copy(self) -> Session:
         """Return an independent copy, without the owner."""
-        duplicate = Session(self.acked_through)
-        duplicate.results = dict(self.results)
-        return duplicate
+        session_copy = Session(self.acked_through)
+        session_copy.results = dict(self.results)
+        return session_copy
 
 
 class SessionTable:
@@ -99,9 +99,11 @@ class SessionTable:
                 active clients can evict each other forever while idle sessions stay.
         """
         if len(self._sessions) >= self._sessions_max:
-            victim = self._owner_to_evict(lru_tiebreak) if owner else None
+            evicted_owner = self._owner_to_evict(lru_tiebreak) if owner else None
             sessions = self._sessions.items()
-            del self._sessions[next(i for i, s in sessions if victim is None or s.owner == victim)]
+            del self._sessions[
+                next(i for i, s in sessions if evicted_owner is None or s.owner == evicted_owner)
+            ]
         self._last_id += 1
         self._sessions[self._last_id] = Session(0, owner)
         return self._last_id
@@ -177,7 +179,7 @@ class SessionTable:
         Raises:
             InvariantBroken: The chunks are not a valid session table.
         """
-        reader = _Reader(chunks)
+        reader = _ChunkReader(chunks)
         self._last_id, count = _TABLE_HEADER_STRUCT.unpack(reader.take(_TABLE_HEADER_STRUCT.size))
         self._sessions = {}
         self._active_snapshot = None
@@ -266,7 +268,7 @@ def encode_table(
         yield bytes(chunk)
 
 
-class _Reader:
+class _ChunkReader:
     """Reads bytes from a sequence of chunks, across chunk boundaries."""
 
     def __init__(self, chunks: Iterable[bytes]) -> None:

@@ -51,7 +51,7 @@ class TimerScheduler:
         self.machines = {n: m for n, m in machines.items() if isinstance(m, Timed)}
         self._on_error = on_error
         self._failures: dict[str, _TimerFailure] = {}
-        self._due_errors: dict[str, str] = {}  # why the last call of ``due`` failed
+        self._due_hook_errors: dict[str, str] = {}  # why the last call of ``due`` failed
 
     def fire(
         self, time: int, stamp: Callable[[int, str], Stamp], calendar_jumped: bool = False
@@ -62,8 +62,10 @@ class TimerScheduler:
             try:
                 if (due := machine.due()) is not None:
                     due = validate_due_time(due)
-                is_outdated = calendar_jumped and getattr(machine, "has_calendar_timers", False)
-                if due is None or (due > time and not is_outdated):
+                is_due_time_stale = calendar_jumped and getattr(
+                    machine, "has_calendar_timers", False
+                )
+                if due is None or (due > time and not is_due_time_stale):
                     if self._failures:
                         self._failures.pop(name, None)
                     continue
@@ -91,11 +93,11 @@ class TimerScheduler:
             due = validate_due_time(self.machines[name].due())
         except BaseException as error:  # noqa: BLE001 - logged, and shown in the status
             raise_if_fatal(error)
-            if name not in self._due_errors:
+            if name not in self._due_hook_errors:
                 self._on_error(name, error)
-            self._due_errors[name] = f"due() failed with {type(error).__name__}"
+            self._due_hook_errors[name] = f"due() failed with {type(error).__name__}"
             return None
-        self._due_errors.pop(name, None)
+        self._due_hook_errors.pop(name, None)
         return due
 
     def next_batch_at(self) -> int | None:
@@ -117,4 +119,6 @@ class TimerScheduler:
     def errors(self) -> dict[str, str]:
         """Return why each failing timer fails. The texts contain no stored data."""
         self.next_batch_at()  # a command may have broken or repaired a timer since it last fired
-        return {name: failure.reason for name, failure in self._failures.items()} | self._due_errors
+        return {
+            name: failure.reason for name, failure in self._failures.items()
+        } | self._due_hook_errors

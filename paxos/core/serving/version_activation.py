@@ -25,7 +25,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from paxos.core.config import FEATURE_REHEARSALS, FEATURE_ROSTER, FEATURE_VERSIONS, Part
+from paxos.core.config import FEATURE_MACHINE_ROSTER, FEATURE_REHEARSALS, FEATURE_VERSIONS, Part
 from paxos.core.consensus.agreement import Agreement
 from paxos.core.consensus.elector import Elector
 from paxos.core.effects import Effect, Send
@@ -122,13 +122,13 @@ class VersionActivator:
         self.rehearsals = RehearsalCoordinator(me, executor, timeout_s)
 
     @property
-    def _feature(self) -> int:
+    def _feature_level(self) -> int:
         next_slot = self._agreement.learner.decided_through + 1
         return self._agreement.configurations.at(next_slot).feature
 
     @property
     def _has_versions_feature(self) -> bool:
-        return self._feature >= FEATURE_VERSIONS
+        return self._feature_level >= FEATURE_VERSIONS
 
     def maintain_roster(self) -> None:
         """Report this node's state machines, and write the roster while it leads.
@@ -141,7 +141,9 @@ class VersionActivator:
     def refresh(self) -> None:
         """Update ``is_needed``, which spares a cluster of plain state machines all other calls."""
         has_work = (
-            self._needs_roster or self._pending_machines() or self._agreement.proposer.is_activating
+            self._needs_roster
+            or self._unstarted_machines()
+            or self._agreement.proposer.is_activating
         )
         self.is_needed = bool(self._supported_versions or has_work)
 
@@ -150,9 +152,9 @@ class VersionActivator:
         return ROSTER_NAME not in self._versions.active and bool(self._roster_names())
 
     def _roster_names(self) -> list[str]:
-        return self._machine_names if self._feature >= FEATURE_ROSTER else []
+        return self._machine_names if self._feature_level >= FEATURE_MACHINE_ROSTER else []
 
-    def _pending_machines(self) -> list[str]:
+    def _unstarted_machines(self) -> list[str]:
         return [name for name in self._machine_names if name not in self._versions.running]
 
     def _running_machines(self) -> list[Support]:
@@ -176,14 +178,14 @@ class VersionActivator:
         if not (self.rehearsals.advance(now) or is_heartbeat):
             return False
         leader = self._elector.leader(now).node
-        if leader not in (0, self._me.node) and self._feature >= FEATURE_REHEARSALS:
+        if leader not in (0, self._me.node) and self._feature_level >= FEATURE_REHEARSALS:
             out.extend(Send(leader, report) for report in self.rehearsals.reports())
         return True
 
     def status(self) -> dict[str, MachineStatus]:
         """Return the versions of each typed, versioned or pending state machine."""
         statuses = {}
-        for name in self._pending_machines():
+        for name in self._unstarted_machines():
             _, oldest, newest, _ = self._versions.supported.get(name, _default_support(name))
             statuses[name] = MachineStatus(0, oldest, newest, 0, (), "")
         for name, oldest, newest, _ in self._running_machines():
@@ -198,7 +200,7 @@ class VersionActivator:
                 0 if active is None else active.slot,
                 () if typed_machine is None else typed_machine.disabled(),
                 self.rehearsals.error(name, self._peers()),
-                self.rehearsals.passed_version(name),
+                self.rehearsals.rehearsed_version(name),
             )
         return statuses
 
@@ -229,11 +231,11 @@ class VersionActivator:
         return is_missing_locally or self._has_different_code(peer)
 
     def _has_different_code(self, peer: Voter) -> bool:
-        report, local_code = (
+        report, local_support = (
             self._reports.get(peer),
             (self._versions.supported, self._roster_names()),
         )
-        return report is not None and (report.machines, report.names) != local_code
+        return report is not None and (report.machines, report.names) != local_support
 
     def on_supports(self, peer: Voter, m: Supports, now: Instant, out: list[Effect]) -> None:
         """Record a peer's report, and answer if it asks for this node's."""
@@ -266,10 +268,10 @@ class VersionActivator:
             self._recheck_at = now.monotonic + RECHECK_INTERVAL_S
         reachable = self._elector.reachable(now)
         for voter in self._peers():
-            is_due = voter not in self._reports or (
+            is_report_due = voter not in self._reports or (
                 is_recheck_due and self._has_different_code(voter)
             )
-            if voter in reachable and is_due:
+            if voter in reachable and is_report_due:
                 out.append(Send(voter.node, self._build_report(wants_reply=True)))
 
     def _peers(self) -> list[Voter]:
@@ -278,11 +280,11 @@ class VersionActivator:
 
     # --- activation entries ---
 
-    def plan(self, is_settled: bool, now: Instant) -> None:
+    def plan(self, is_membership_stable: bool, now: Instant) -> None:
         """Tell the leader's proposer which entries to write, and whether commands must wait.
 
         Args:
-            is_settled: Whether no membership change is in progress.
+            is_membership_stable: Whether no membership change is in progress.
             now: The node's clocks.
         """
         if not self._has_versions_feature:
@@ -295,7 +297,7 @@ class VersionActivator:
         if applied < proposer.highest_reported:
             entries = b""  # the slots of an earlier leader may change what is in force
         elif self._executor.has_started:
-            entries = self._plan_entries(peers, reports, is_settled, now)
+            entries = self._plan_entries(peers, reports, is_membership_stable, now)
         else:
             first = self._first_batch_entries(reports)
         # A new cluster waits for its first request, because more members may report until then.
@@ -317,39 +319,52 @@ class VersionActivator:
 
     def _initial_entry(self, name: str, reports: list[_SupportReport]) -> Activate | None:
         """Return the entry that starts a state machine, or None if a member could not run it."""
-        supports = _collect_supports(
+        member_support = _collect_member_support(
             self._versions.supported.get(name, _default_support(name)), reports
         )
-        oldest, version = max(s.oldest for s in supports), min(s.newest for s in supports)
+        oldest, version = (
+            max(s.oldest for s in member_support),
+            min(s.newest for s in member_support),
+        )
         if version < oldest:
             return None
-        if self._executor.has_started and not supports[0].schema:
+        if self._executor.has_started and not member_support[0].schema:
             # A hand-written machine reaches later versions by migrations, which must be rehearsed.
-            if any(each.schema or each.oldest != oldest for each in supports):
+            if any(each.schema or each.oldest != oldest for each in member_support):
                 return None
             version = oldest
-        schema = self._common_schema(version, supports, b"", may_widen=True)
+        schema = self._common_schema(version, member_support, b"", may_widen=True)
         return None if schema is None else Activate(name, 0, version, schema)
 
     def _roster_change(self, reports: list[_SupportReport], is_complete: bool) -> list[Activate]:
         """Return the entries that record the roster of an upgraded cluster, or add to it."""
         added = []
         if is_complete and not self._agreement.configurations.latest.holds_versions:
-            common = (
-                n for n in self._pending_machines() if all(n in report.names for report in reports)
+            machines_on_all_members = (
+                n
+                for n in self._unstarted_machines()
+                if all(n in report.names for report in reports)
             )
-            added = [entry for name in common if (entry := self._initial_entry(name, reports))]
+            added = [
+                entry
+                for name in machines_on_all_members
+                if (entry := self._initial_entry(name, reports))
+            ]
         if not added and not self._needs_roster:
             return []
         names = [*self._versions.running, *(entry.machine for entry in added)]
         return [roster.make_entry(self._versions.next_epoch(ROSTER_NAME), names), *added]
 
     def _plan_entries(
-        self, peers: list[Voter], reports: list[_SupportReport], is_settled: bool, now: Instant
+        self,
+        peers: list[Voter],
+        reports: list[_SupportReport],
+        is_membership_stable: bool,
+        now: Instant,
     ) -> bytes | None:
         """Return the entries for the next slot. Empty pauses the commands, and None does not."""
         verified_reports = [report for report in reports if report.is_verified]
-        is_complete = is_settled and len(verified_reports) == len(peers)
+        is_complete = is_membership_stable and len(verified_reports) == len(peers)
         running = self._running_machines()
         changes = [
             self._schema_change(support, verified_reports, is_complete) for support in running
@@ -364,7 +379,7 @@ class VersionActivator:
         ]
         for support in (pausing_machines or running) if is_complete else ():
             if entry := self._next_version_entry(
-                _collect_supports(support, verified_reports), peers
+                _collect_member_support(support, verified_reports), peers
             ):
                 return encode_batch_item(entry)
         # A member that has just returned without a command would stop at its next use, so it gets
@@ -372,10 +387,10 @@ class VersionActivator:
         recent_reports = [
             r for r in reports if r.is_verified or now.monotonic < r.received_at + self._timeout_s
         ]
-        may_narrow = len(recent_reports) > len(verified_reports) and any(
+        may_narrow_schema = len(recent_reports) > len(verified_reports) and any(
             self._schema_change(support, recent_reports, is_complete=False) for support in running
         )
-        return b"" if pausing_machines or may_narrow else None
+        return b"" if pausing_machines or may_narrow_schema else None
 
     def _schema_change(
         self, support: Support, reports: list[_SupportReport], is_complete: bool
@@ -387,7 +402,7 @@ class VersionActivator:
             return None  # the missing members may know fewer commands
         before = b"" if active is None else active.entry.schema
         schema = self._common_schema(
-            version, _collect_supports(support, reports), before, may_widen=is_complete
+            version, _collect_member_support(support, reports), before, may_widen=is_complete
         )
         if schema is None and before:  # a member is about to stop, but this node must not
             schema = self._common_schema(version, (support,), before, may_widen=False)
@@ -396,44 +411,44 @@ class VersionActivator:
         return Activate(name, self._versions.next_epoch(name), version, schema)
 
     def _next_version_entry(
-        self, supports: tuple[Support, ...], peers: list[Voter]
+        self, member_support: tuple[Support, ...], peers: list[Voter]
     ) -> VersionEntry | None:
         """Return the next entry on the way to a version that every member supports, if any."""
-        name, version = supports[0].machine, min(each.newest for each in supports)
+        name, version = member_support[0].machine, min(each.newest for each in member_support)
         if version <= self._versions.version_of(name):
             return None
-        schema = self._common_schema(version, supports, b"", may_widen=True)
+        schema = self._common_schema(version, member_support, b"", may_widen=True)
         if schema is None:
             return None
         entry = Activate(name, self._versions.next_epoch(name), version, schema)
         configurations = self._agreement.configurations
-        is_on_hold = configurations.latest.holds_versions
+        are_upgrades_on_hold = configurations.latest.holds_versions
         # A release repeats the rehearsal, because the data may have been corrected, or be days old.
-        since = 0 if is_on_hold else configurations.latest_first - configurations.alpha
-        if self._feature < FEATURE_REHEARSALS:
+        since = 0 if are_upgrades_on_hold else configurations.latest_first - configurations.alpha
+        if self._feature_level < FEATURE_REHEARSALS:
             return entry if self.rehearsals.passes_locally(name, version, since) else None
-        step = self.rehearsals.next_step(name, version, peers, since, is_on_hold)
+        step = self.rehearsals.next_step(name, version, peers, since, are_upgrades_on_hold)
         return step if step is None or isinstance(step, Rehearse) else entry._replace(digest=step)
 
     def _common_schema(
-        self, version: int, supports: tuple[Support, ...], active: bytes, may_widen: bool
+        self, version: int, member_support: tuple[Support, ...], active: bytes, may_widen: bool
     ) -> bytes | None:
         """Return the common schema. It is cached, because this runs with every heartbeat."""
-        typed_machine = self._versions.typed_machine(supports[0].machine)
+        typed_machine = self._versions.typed_machine(member_support[0].machine)
         if typed_machine is None:
             return b""
-        inputs = (version, supports, active, may_widen)
-        if inputs not in self._schema_cache:
+        cache_key = (version, member_support, active, may_widen)
+        if cache_key not in self._schema_cache:
             if len(self._schema_cache) >= SCHEMA_CACHE_SIZE * len(self._supported_versions):
                 self._schema_cache.clear()
-            schemas = [each.schema for each in supports]
-            self._schema_cache[inputs] = typed_machine.common_schema(
+            schemas = [each.schema for each in member_support]
+            self._schema_cache[cache_key] = typed_machine.common_schema(
                 version, schemas, active, may_widen
             )
-        return self._schema_cache[inputs]
+        return self._schema_cache[cache_key]
 
 
-def _collect_supports(support: Support, reports: list[_SupportReport]) -> tuple[Support, ...]:
+def _collect_member_support(support: Support, reports: list[_SupportReport]) -> tuple[Support, ...]:
     """Return what this node and the reporting members support of one state machine."""
     return (
         support,

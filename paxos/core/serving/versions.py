@@ -186,14 +186,14 @@ class VersionRegistry:
                     f"the cluster runs it, and this node has only: {', '.join(self.machines)}. A"
                     " state machine cannot be renamed or removed: deploy code that has it"
                 )
-                raise incompatible_error(name, slot, reason)
+                raise make_incompatibility_error(name, slot, reason)
         for name in self.running if has_started else ():
             if name not in names:
                 reason = (
                     "it is new, and this node's log begins before the upgrade to feature level 8."
                     " Start the node once without it, and run `paxos snapshot`"
                 )
-                raise incompatible_error(name, slot, reason)
+                raise make_incompatibility_error(name, slot, reason)
         self.running = {name: self.machines[name] for name in names}
         self.on_roster_changed()
 
@@ -243,14 +243,14 @@ class VersionRegistry:
         except Exception as error:
             raise_if_fatal(error)
             reason = f"the result of the migration to version {entry.version} cannot be stored"
-            raise incompatible_error(
+            raise make_incompatibility_error(
                 entry.machine, slot, f"{reason}: {error!r}. {_SAME_CODE_HINT}"
             ) from error
         if result.digest() != entry.digest:
             reason = (
                 f"the migration to version {entry.version} gives a different result in this code"
             )
-            raise incompatible_error(entry.machine, slot, f"{reason}. {_SAME_CODE_HINT}")
+            raise make_incompatibility_error(entry.machine, slot, f"{reason}. {_SAME_CODE_HINT}")
 
     def adopt(self, name: str, slot: Slot) -> None:
         """Check that the code can run what is in force, and switch the state machine to it.
@@ -265,9 +265,9 @@ class VersionRegistry:
             try:
                 self._typed_machines[name].adopt(self.version_of(name), schema)
             except MachineIncompatible as error:
-                raise incompatible_error(name, slot, str(error)) from None
+                raise make_incompatibility_error(name, slot, str(error)) from None
         elif schema:
-            raise incompatible_error(
+            raise make_incompatibility_error(
                 name, slot, "it is a typed state machine, and this code is not"
             )
 
@@ -275,14 +275,14 @@ class VersionRegistry:
         version = self.version_of(name)
         oldest, newest = supported_versions(self.machines[name])
         if version > newest:
-            raise incompatible_error(
+            raise make_incompatibility_error(
                 name,
                 slot,
                 f"version {version} is in force, and this code supports only up to version"
                 f" {newest}. A version cannot be rolled back: deploy the newer code",
             )
         if version < oldest:
-            raise incompatible_error(
+            raise make_incompatibility_error(
                 name,
                 slot,
                 f"that slot needs version {version}, and this code supports only version {oldest}"
@@ -290,9 +290,9 @@ class VersionRegistry:
                 " force, and run `paxos snapshot` on every node",
             )
 
-    def _migrate(self, name: str, before: int, at: Stamp) -> None:
+    def _migrate(self, name: str, old_version: int, at: Stamp) -> None:
         try:
-            migrate(self.machines[name], before, self.version_of(name), at)
+            migrate(self.machines[name], old_version, self.version_of(name), at)
         except BaseException as failure:  # noqa: BLE001 - raised as the cause
             error = as_exception(failure)
             # Continuing at the old version is not safe: corrected code would replay this slot
@@ -302,7 +302,7 @@ class VersionRegistry:
                 " the migration"
                 " and start the node again"
             )
-            raise incompatible_error(name, at.slot, reason) from error
+            raise make_incompatibility_error(name, at.slot, reason) from error
 
     # --- snapshots ---
 
@@ -319,7 +319,7 @@ class VersionRegistry:
         self.changed_at = max(changes, default=0)
 
 
-def incompatible_error(machine: str, slot: Slot, reason: str) -> MachineIncompatible:
+def make_incompatibility_error(machine: str, slot: Slot, reason: str) -> MachineIncompatible:
     """Return the error that stops a node whose code cannot run a state machine."""
     return MachineIncompatible(
         f"this code cannot run state machine {machine!r} at slot {slot}: {reason}. No data was lost"

@@ -22,12 +22,12 @@ from paxos.gateway.wire.methods import (
 )
 from paxos.gateway.wire.rpc import (
     Call,
-    Code,
     Handlers,
     Message,
     PageHandler,
     PageHandlers,
     RpcError,
+    StatusCode,
     StreamHandler,
     UnaryHandler,
 )
@@ -98,7 +98,7 @@ async def _serve_page(exchange: Exchange, page: PageHandler) -> None:
                 body = json_format.dump(content)
         except Exception as exception:  # noqa: BLE001 - logged; only this request fails
             error = _to_rpc_error(exchange, exception)
-            status, body = json_format.http_status(error), json_format.unary_error(error)
+            status, body = json_format.http_status(error), json_format.encode_unary_error(error)
         _respond(exchange, status, headers, body)
 
 
@@ -117,7 +117,7 @@ def _to_rpc_error(exchange: Exchange, exception: Exception) -> RpcError:
     trace = "".join(traceback.format_exception(exception)).rstrip()
     remote = exchange.context.connection.remote
     logger().error("call failed", method=exchange.path, remote=remote, exception=trace)
-    return RpcError(Code.INTERNAL, "internal error in the gateway; see its log")
+    return RpcError(StatusCode.INTERNAL, "internal error in the gateway; see its log")
 
 
 class _Call(ABC):
@@ -127,7 +127,7 @@ class _Call(ABC):
         self,
         exchange: Exchange,
         method: Method | None,
-        splitter: grpc_format.Splitter | json_format.Splitter,
+        splitter: grpc_format.MessageSplitter | json_format.MessageSplitter,
         metadata: Mapping[str, str],
     ) -> None:
         self._exchange = exchange
@@ -149,14 +149,16 @@ class _Call(ABC):
                 return
             if exchange.is_streaming and exchange.context.stop.is_set():
                 raise _shutdown_error()
-            raise RpcError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
+            raise RpcError(StatusCode.DEADLINE_EXCEEDED, "context deadline exceeded")
         except* Exception as exception:  # noqa: BLE001 - logged; only this call fails
             self._fail(_to_rpc_error(exchange, exception))
 
     async def _handle(self, handlers: Handlers) -> None:
         exchange, method = self._exchange, self._method
         if method is None or method.path not in handlers:
-            raise RpcError(Code.UNIMPLEMENTED, f"the gateway does not implement {exchange.path}")
+            raise RpcError(
+                StatusCode.UNIMPLEMENTED, f"the gateway does not implement {exchange.path}"
+            )
         call = _make_call(exchange, self._metadata)
         if not method.streams_responses:
             request = await self._read_single_request(method)
@@ -195,7 +197,9 @@ class _Call(ABC):
             self._exchange.retain(len(self._splitter.buffer) + len(data))
             await self._exchange.context.message_pacer.wait(len(data))
         if await self._read(deadline) is not None:
-            raise RpcError(Code.INVALID_ARGUMENT, "this method takes one request, but got several")
+            raise RpcError(
+                StatusCode.INVALID_ARGUMENT, "this method takes one request, but got several"
+            )
         if self._exchange.scope.cancel_called:
             await trio.lowlevel.checkpoint()  # the client left before the handler started
         return self._empty_request(method) if data is None else self._decode(method, data)
@@ -210,7 +214,7 @@ class _Call(ABC):
             chunk = await exchange.read(deadline)
             if not chunk:
                 if splitter.buffer:
-                    raise RpcError(Code.INVALID_ARGUMENT, "unexpected EOF within a request")
+                    raise RpcError(StatusCode.INVALID_ARGUMENT, "unexpected EOF within a request")
                 break
             splitter.buffer += chunk
         return data
@@ -237,20 +241,20 @@ class _Call(ABC):
 
 
 def _shutdown_error() -> RpcError:
-    return RpcError(Code.UNAVAILABLE, "etcdserver: server stopped")
+    return RpcError(StatusCode.UNAVAILABLE, "etcdserver: server stopped")
 
 
 class _GrpcCall(_Call):
     def __init__(self, exchange: Exchange, method: Method | None) -> None:
         encoding = exchange.headers.get("grpc-encoding", "")
-        splitter = grpc_format.Splitter(exchange.context.limits.request_bytes_max, encoding)
+        splitter = grpc_format.MessageSplitter(exchange.context.limits.request_bytes_max, encoding)
         super().__init__(exchange, method, splitter, exchange.headers)
 
     def _decode(self, method: Method, data: bytes) -> Message:
         return grpc_format.decode(method.request, data)
 
     def _empty_request(self, method: Method) -> Message:
-        raise RpcError(Code.INVALID_ARGUMENT, "this method takes one request, but got none")
+        raise RpcError(StatusCode.INVALID_ARGUMENT, "this method takes one request, but got none")
 
     def _reply(self, response: Message) -> None:
         data = grpc_format.encode(response)
@@ -278,7 +282,7 @@ class _GrpcCall(_Call):
 
 class _JsonCall(_Call):
     def __init__(self, exchange: Exchange, method: Method | None) -> None:
-        splitter = json_format.Splitter(2 * exchange.context.limits.request_bytes_max)
+        splitter = json_format.MessageSplitter(2 * exchange.context.limits.request_bytes_max)
         metadata = {
             name.removeprefix("grpc-metadata-"): value for name, value in exchange.headers.items()
         }
@@ -288,14 +292,14 @@ class _JsonCall(_Call):
         request = json_format.decode(method.request, data)
         size_max = self._exchange.context.limits.request_bytes_max
         if len(data) > size_max and request.ByteSize() > size_max:
-            raise grpc_format.too_large_error(request.ByteSize(), size_max)
+            raise grpc_format.message_too_large_error(request.ByteSize(), size_max)
         return request
 
     def _empty_request(self, method: Method) -> Message:
         return method.request()
 
     def _reply(self, response: Message) -> None:
-        body = json_format.dump(json_format.to_object(response))
+        body = json_format.dump(json_format.message_to_dict(response))
         self._exchange.reserve(len(body))
         _respond(self._exchange, 200, _JSON_HEADERS, body)
 
@@ -303,7 +307,7 @@ class _JsonCall(_Call):
         self._start(200)
         await self._exchange.context.message_pacer.wait(response.ByteSize())
         # Some clients parse each HTTP chunk on its own, so a message is never split or joined.
-        line = json_format.dump({"result": json_format.to_object(response)}) + b"\n"
+        line = json_format.dump({"result": json_format.message_to_dict(response)}) + b"\n"
         await self._exchange.send(line)
 
     def _finish_stream(self) -> None:
@@ -313,10 +317,10 @@ class _JsonCall(_Call):
     def _fail(self, error: RpcError) -> None:
         status = json_format.http_status(error)
         if not self._exchange.is_streaming:
-            _respond(self._exchange, status, _JSON_HEADERS, json_format.unary_error(error))
+            _respond(self._exchange, status, _JSON_HEADERS, json_format.encode_unary_error(error))
             return
         self._start(status)
-        self._exchange.write(json_format.stream_error(error))
+        self._exchange.write(json_format.encode_stream_error(error))
         self._exchange.finish()
 
     def _start(self, status: int) -> None:

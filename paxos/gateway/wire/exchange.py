@@ -16,11 +16,11 @@ from paxos.gateway.wire.limits import (
     Limits,
     MemoryAccount,
 )
-from paxos.gateway.wire.rpc import Code, Connection, RpcError
+from paxos.gateway.wire.rpc import Connection, RpcError, StatusCode
 
 Headers: TypeAlias = tuple[tuple[bytes, bytes], ...]
 
-READ_BYTES = 64 * 1024
+SOCKET_READ_BYTES = 64 * 1024
 """The size of one socket read. It bounds the work for one connection in a turn of the loop."""
 
 
@@ -39,7 +39,7 @@ class Pacer:
         if size >= BULK_THRESHOLD_BYTES:
             with trio.CancelScope(shield=True):  # the caller holds data that must not be lost
                 async with self._lock:
-                    for _ in range(size // READ_BYTES):
+                    for _ in range(size // SOCKET_READ_BYTES):
                         await trio.lowlevel.checkpoint()
 
 
@@ -70,7 +70,7 @@ class ConnectionContext:
 
     async def receive(self) -> bytes:
         """Return the next bytes from the client, or b"" if it has closed the connection."""
-        data = bytes(await self.stream.receive_some(READ_BYTES))
+        data = bytes(await self.stream.receive_some(SOCKET_READ_BYTES))
         await self.read_pacer.wait(len(data))
         return data
 
@@ -115,14 +115,14 @@ class Exchange(ABC):
         self._retained_bytes = 0
         self._unsent_bytes = 0
         self._changed = ParkingLot()
-        self._is_refused = not self._update_charge()
+        self._is_refused = not self._try_update_memory_usage()
 
     def feed(self, data: bytes) -> None:
         """Add bytes to the request body."""
         if self._is_refused or not data:
             return
         self._body_buffer += data
-        if not self._update_charge():
+        if not self._try_update_memory_usage():
             self._refuse()
         self._notify()
 
@@ -157,7 +157,7 @@ class Exchange(ABC):
             if timeout.cancelled_caught:
                 seconds = self.context.limits.request_timeout_s
                 text = f"the request did not arrive completely within {seconds:g} s"
-                raise RpcError(Code.DEADLINE_EXCEEDED, text)
+                raise RpcError(StatusCode.DEADLINE_EXCEEDED, text)
         if self._is_refused:
             raise overload_error()
         data = bytes(self._body_buffer)
@@ -170,7 +170,7 @@ class Exchange(ABC):
     def retain(self, size: int) -> None:
         """Declare how many bytes of the request the reader still holds, or raise `RpcError`."""
         self._retained_bytes = size
-        if not self._update_charge():
+        if not self._try_update_memory_usage():
             raise overload_error()
 
     async def send(self, data: bytes) -> None:
@@ -185,7 +185,7 @@ class Exchange(ABC):
         await self.flush()
         if self._unsent_bytes:
             self._unsent_bytes = 0
-            self._update_charge()
+            self._try_update_memory_usage()
         await trio.lowlevel.cancel_shielded_checkpoint()
 
     def reserve(self, size: int) -> None:
@@ -193,13 +193,13 @@ class Exchange(ABC):
         if size <= CALL_OVERHEAD_BYTES:
             return
         self._unsent_bytes += size
-        if not self._update_charge():
+        if not self._try_update_memory_usage():
             self._unsent_bytes -= size
             # Not "too many requests": that would tell the client that nothing was written.
             text = (
                 "response dropped: the gateway has too much unsent data; send fewer calls at once"
             )
-            raise RpcError(Code.UNAVAILABLE, text)
+            raise RpcError(StatusCode.UNAVAILABLE, text)
 
     @abstractmethod
     def start(self, status: int, headers: Headers) -> None:
@@ -221,7 +221,7 @@ class Exchange(ABC):
     def _on_read(self) -> None:
         """Let the client send more."""
 
-    def _update_charge(self) -> bool:
+    def _try_update_memory_usage(self) -> bool:
         """Bring the account up to date, and return whether the budget allowed that."""
         size = (
             self._overhead_bytes
@@ -245,4 +245,4 @@ class Exchange(ABC):
 
 def overload_error() -> RpcError:
     """Return the error for a request that was refused without any effect."""
-    return RpcError(Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
+    return RpcError(StatusCode.RESOURCE_EXHAUSTED, "etcdserver: too many requests")

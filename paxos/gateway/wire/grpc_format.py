@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from google.protobuf.message import DecodeError
 
-from paxos.gateway.wire.rpc import Code, Message, RpcError
+from paxos.gateway.wire.rpc import Message, RpcError, StatusCode
 
 _LENGTH_PREFIX = struct.Struct(">BI")
 _TIMEOUT_PATTERN = re.compile(r"([0-9]{1,8})([HMSmun])")
@@ -23,7 +23,7 @@ STATUS_CHARACTERS_MAX = 600
 """Clients drop trailers above 8 KiB, and an escaped character takes up to 12 bytes."""
 
 
-class Splitter:
+class MessageSplitter:
     """Splits the body of a gRPC request into the encodings of its messages.
 
     Args:
@@ -50,7 +50,7 @@ class Splitter:
             return None
         compressed, size = _LENGTH_PREFIX.unpack_from(buffer)
         if size > self._size_max:
-            raise too_large_error(size, self._size_max)
+            raise message_too_large_error(size, self._size_max)
         end = _LENGTH_PREFIX.size + size
         if len(buffer) < end:
             return None
@@ -58,29 +58,34 @@ class Splitter:
         del buffer[:end]
         return self._decompress(compressed, data) if compressed else data
 
-    def _decompress(self, flag: int, data: bytes) -> bytes:
-        if flag != 1 or self._encoding in ("", "identity"):
-            raise RpcError(Code.INTERNAL, f"grpc: compression flag {flag} without grpc-encoding")
+    def _decompress(self, compression_flag: int, data: bytes) -> bytes:
+        if compression_flag != 1 or self._encoding in ("", "identity"):
+            raise RpcError(
+                StatusCode.INTERNAL,
+                f"grpc: compression flag {compression_flag} without grpc-encoding",
+            )
         if self._encoding not in ("gzip", "deflate"):
             text = f"grpc: unsupported grpc-encoding {self._encoding!r}: use gzip or deflate"
-            raise RpcError(Code.UNIMPLEMENTED, text)
+            raise RpcError(StatusCode.UNIMPLEMENTED, text)
         inflater = zlib.decompressobj(_AUTO_DETECT_WBITS)
         try:
             decompressed = inflater.decompress(data, self._size_max + 1)
         except zlib.error as error:
-            raise RpcError(Code.INTERNAL, f"grpc: cannot decompress the message: {error}") from None
+            raise RpcError(
+                StatusCode.INTERNAL, f"grpc: cannot decompress the message: {error}"
+            ) from None
         if len(decompressed) > self._size_max:
             text = f"grpc: received message after decompression larger than max {self._size_max}"
-            raise RpcError(Code.RESOURCE_EXHAUSTED, text)
+            raise RpcError(StatusCode.RESOURCE_EXHAUSTED, text)
         if not inflater.eof or inflater.unused_data:
-            raise RpcError(Code.INTERNAL, "grpc: the compressed message has the wrong length")
+            raise RpcError(StatusCode.INTERNAL, "grpc: the compressed message has the wrong length")
         return decompressed
 
 
-def too_large_error(size: int, size_max: int) -> RpcError:
+def message_too_large_error(size: int, size_max: int) -> RpcError:
     """Return the error for an oversized request, with the text that etcd's clients know."""
     text = f"grpc: received message larger than max ({size} vs. {size_max})"
-    return RpcError(Code.RESOURCE_EXHAUSTED, text)
+    return RpcError(StatusCode.RESOURCE_EXHAUSTED, text)
 
 
 def decode(kind: Any, data: bytes) -> Message:
@@ -89,7 +94,7 @@ def decode(kind: Any, data: bytes) -> Message:
         return kind.FromString(data)
     except (DecodeError, UnicodeDecodeError):
         text = f"grpc: the request is not a valid {kind.DESCRIPTOR.name}, or is nested too deeply"
-        raise RpcError(Code.INTERNAL, text) from None
+        raise RpcError(StatusCode.INTERNAL, text) from None
 
 
 def encode(message: Message) -> bytes:
@@ -105,7 +110,7 @@ def parse_timeout(header: str | None) -> float:
     match = _TIMEOUT_PATTERN.fullmatch(header)
     if match is None:
         text = f"malformed grpc-timeout {header!r}: expected up to 8 digits and a unit, such as 5S"
-        raise RpcError(Code.INVALID_ARGUMENT, text)
+        raise RpcError(StatusCode.INVALID_ARGUMENT, text)
     return int(match[1]) * _SECONDS_PER_UNIT[match[2]]
 
 

@@ -7,8 +7,8 @@ from http import HTTPStatus
 import h11
 import trio
 
-from paxos.gateway.wire.exchange import READ_BYTES, ConnectionContext, Exchange, Headers
-from paxos.gateway.wire.limits import WINDOW_BYTES
+from paxos.gateway.wire.exchange import SOCKET_READ_BYTES, ConnectionContext, Exchange, Headers
+from paxos.gateway.wire.limits import FLOW_CONTROL_WINDOW_BYTES
 from paxos.gateway.wire.outbox import Outbox
 
 
@@ -57,7 +57,7 @@ class Http1Connection:
             self._outbox.put(http.send(h11.InformationalResponse(status_code=100, headers=[])))
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._receive_and_monitor, exchange, nursery.cancel_scope)
+                nursery.start_soon(self._receive_until_disconnect, exchange, nursery.cancel_scope)
                 await context.handle_request(exchange)
                 nursery.cancel_scope.cancel()
         finally:
@@ -105,7 +105,7 @@ class Http1Connection:
             await exchange.wait_for_reader()
         exchange.end()
 
-    async def _receive_and_monitor(self, exchange: _Exchange, call: trio.CancelScope) -> None:
+    async def _receive_until_disconnect(self, exchange: _Exchange, call: trio.CancelScope) -> None:
         """Receive the request body, and then cancel the call if the client disconnects."""
         try:
             await self._receive_body(exchange)
@@ -114,7 +114,7 @@ class Http1Connection:
         else:
             while data := await self._context.receive():
                 self._http.receive_data(data)  # pipelined requests
-                if len(self._http.trailing_data[0]) > READ_BYTES:
+                if len(self._http.trailing_data[0]) > SOCKET_READ_BYTES:
                     return
         call.cancel()
 
@@ -141,7 +141,7 @@ class _Exchange(Exchange):
 
     async def wait_for_reader(self) -> None:
         """Wait while the handler is too far behind."""
-        while len(self._body_buffer) > WINDOW_BYTES:
+        while len(self._body_buffer) > FLOW_CONTROL_WINDOW_BYTES:
             await self._changed.park()
 
     def _on_read(self) -> None:
@@ -162,4 +162,4 @@ class _Exchange(Exchange):
         self._outbox.put(self._http.send(h11.EndOfMessage()))
 
     async def flush(self) -> None:
-        await self._outbox.drain(WINDOW_BYTES)
+        await self._outbox.drain(FLOW_CONTROL_WINDOW_BYTES)

@@ -12,7 +12,7 @@ from h2.exceptions import ProtocolError, StreamClosedError
 
 from paxos.gateway.wire.exchange import ConnectionContext, Exchange, Headers
 from paxos.gateway.wire.http2_session import INITIAL_WINDOW_BYTES, Session
-from paxos.gateway.wire.limits import BULK_THRESHOLD_BYTES, MIB, WINDOW_BYTES
+from paxos.gateway.wire.limits import BULK_THRESHOLD_BYTES, FLOW_CONTROL_WINDOW_BYTES, MIB
 from paxos.gateway.wire.outbox import Outbox
 from transports.rejection_log import log_rejection
 
@@ -27,7 +27,7 @@ UPLOAD_WINDOW_BYTES = MIB
 """The window that the large requests of a connection share. A lease renewal on that connection
 waits behind all the data that the client is allowed to send."""
 
-SETTINGS_FRAME_COST = 100
+RESETS_PER_SETTINGS_FRAME = 100
 """How many resets a SETTINGS frame counts as, since it can cost time for every open stream."""
 
 
@@ -37,7 +37,9 @@ class Http2Connection:
     def __init__(self, context: ConnectionContext) -> None:
         self.context = context
         self.session = Session(context.limits)
-        self.uploads: set[_Stream] = set()  # unfinished requests that needed a larger window
+        self.uploading_streams: set[_Stream] = (
+            set()
+        )  # unfinished requests that needed a larger window
         self._outbox = Outbox(context.stream)
         self._streams: dict[int, _Stream] = {}
         self._ready_streams: dict[
@@ -82,18 +84,20 @@ class Http2Connection:
                 reason = f"HTTP/2 protocol error: {type(error).__name__}"
                 log_rejection(self.context.connection.remote, reason)
                 return
-            resets = sum(self._handle(event, nursery) for event in received)
+            reset_count = sum(self._handle(event, nursery) for event in received)
             self.send_pending_data()
-            if resets:
-                await self._throttle(resets)
+            if reset_count:
+                await self._throttle_resets(reset_count)
             await self._outbox.drain(BACKLOG_BYTES_MAX)
             data = await self.context.receive()
 
-    async def _throttle(self, resets: int) -> None:
+    async def _throttle_resets(self, reset_count: int) -> None:
         """Limit the rate of resets. A reset frees a stream at once, but not the work it caused."""
         limits, now = self.context.limits, trio.current_time()
         burst_s = limits.streams_max / limits.resets_per_s
-        self._resets_refilled_at = max(self._resets_refilled_at, now) + resets / limits.resets_per_s
+        self._resets_refilled_at = (
+            max(self._resets_refilled_at, now) + reset_count / limits.resets_per_s
+        )
         await trio.sleep_until(self._resets_refilled_at - burst_s)
 
     def _handle(self, event: events.Event, nursery: trio.Nursery) -> int:
@@ -104,13 +108,13 @@ class Http2Connection:
             self._ready_streams.update(
                 (each, None) for each in self._streams.values() if each.send_queue
             )
-            return SETTINGS_FRAME_COST if self._streams else 0
+            return RESETS_PER_SETTINGS_FRAME if self._streams else 0
         elif (stream := self._streams.get(getattr(event, "stream_id", 0))) is None:
             pass  # h2 has handled it, or its call has ended
         elif isinstance(event, events.DataReceived):
             stream.receive(event.data, event.flow_controlled_length)
         elif isinstance(event, events.StreamEnded):
-            self.uploads.discard(stream)
+            self.uploading_streams.discard(stream)
             stream.end()
         elif isinstance(event, events.WindowUpdated) and stream.send_queue:
             self._ready_streams[stream] = None
@@ -133,10 +137,10 @@ class Http2Connection:
             if stream.is_open:
                 await self.context.handle_request(stream)
                 if not stream.request_complete:
-                    await stream.stop_request()
+                    await stream.close_incomplete_request()
         finally:
             stream.close()
-            self.uploads.discard(stream)
+            self.uploading_streams.discard(stream)
             del self._streams[stream.id]
             if self._is_draining and not self._streams:
                 self._read_scope.cancel()
@@ -154,7 +158,7 @@ class Http2Connection:
     def send_pending_data(self) -> None:
         """Move response data to the outbox, a frame of each stream in turn, while there is room."""
         ready_streams, session = self._ready_streams, self.session
-        capacity = WINDOW_BYTES - self._outbox.size
+        capacity = FLOW_CONTROL_WINDOW_BYTES - self._outbox.size
         while ready_streams and capacity > 0 and session.outbound_flow_control_window > 0:
             stream = next(iter(ready_streams))
             del ready_streams[stream]
@@ -200,12 +204,15 @@ class _Stream(Exchange):
         self._notify()
 
     def _on_read(self) -> None:
-        uploads = self._owner.uploads
-        if not self.is_open or (self._window > INITIAL_WINDOW_BYTES // 2 and self not in uploads):
+        uploading_streams = self._owner.uploading_streams
+        if not self.is_open or (
+            self._window > INITIAL_WINDOW_BYTES // 2 and self not in uploading_streams
+        ):
             return
-        uploads.add(self)
+        uploading_streams.add(self)
         target_window = max(
-            BULK_THRESHOLD_BYTES, min(WINDOW_BYTES, UPLOAD_WINDOW_BYTES // len(uploads))
+            BULK_THRESHOLD_BYTES,
+            min(FLOW_CONTROL_WINDOW_BYTES, UPLOAD_WINDOW_BYTES // len(uploading_streams)),
         )
         if self._window <= target_window // 2:
             self._session.increment_flow_control_window(target_window - self._window, self.id)
@@ -242,7 +249,7 @@ class _Stream(Exchange):
         """Send one DATA frame and return its size, which is 0 if the stream's window is closed."""
         session, data = self._session, self.send_queue[0]
         window = session.local_flow_control_window(self.id)
-        size = min(len(data), window, session.max_outbound_frame_size, WINDOW_BYTES)
+        size = min(len(data), window, session.max_outbound_frame_size, FLOW_CONTROL_WINDOW_BYTES)
         if size <= 0:
             return 0
         session.send_data(self.id, bytes(data[:size]))
@@ -263,7 +270,7 @@ class _Stream(Exchange):
         else:
             self._session.end_stream(self.id)
 
-    async def stop_request(self) -> None:
+    async def close_incomplete_request(self) -> None:
         """Close the stream after its response, although the request is incomplete."""
         if not self._trailers and self._charged_bytes and not self._is_abandoned:
             # curl drops a complete response if a reset follows, so plain HTTP clients may finish.

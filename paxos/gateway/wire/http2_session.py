@@ -55,7 +55,7 @@ class Session(H2Connection):
         self._partial_frame = b""
         self._preface_bytes_left = len(PREFACE)
         self._header_block_bytes = 0
-        self._recount_threshold = 0
+        self._stream_recount_threshold = 0
         self.local_settings = Settings(
             client=False,
             initial_values={
@@ -76,10 +76,10 @@ class Session(H2Connection):
         h2 reads this for each new stream, and visits every stream to count. That would make each
         call slower with every open watch.
         """
-        if len(self.streams) < self._recount_threshold:
+        if len(self.streams) < self._stream_recount_threshold:
             return len(self.streams)
         count = super().open_inbound_streams  # this also drops the closed streams
-        self._recount_threshold = min(2 * count + 16, self._limits.streams_max)
+        self._stream_recount_threshold = min(2 * count + 16, self._limits.streams_max)
         return count
 
     def receive(self, data: bytes) -> list[Event]:

@@ -16,26 +16,26 @@ from typing import Any
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message as Protobuf
 
-from paxos.gateway.wire.grpc_format import too_large_error
-from paxos.gateway.wire.rpc import Code, Message, RpcError
+from paxos.gateway.wire.grpc_format import message_too_large_error
+from paxos.gateway.wire.rpc import Message, RpcError, StatusCode
 
 DEPTH_MAX = 100
 """How deeply messages may be nested. protobuf's binary parser has the same limit."""
 
 _HTTP_STATUS = {
-    Code.CANCELLED: HTTPStatus.REQUEST_TIMEOUT,
-    Code.INVALID_ARGUMENT: HTTPStatus.BAD_REQUEST,
-    Code.DEADLINE_EXCEEDED: HTTPStatus.GATEWAY_TIMEOUT,
-    Code.NOT_FOUND: HTTPStatus.NOT_FOUND,
-    Code.ALREADY_EXISTS: HTTPStatus.CONFLICT,
-    Code.PERMISSION_DENIED: HTTPStatus.FORBIDDEN,
-    Code.RESOURCE_EXHAUSTED: HTTPStatus.TOO_MANY_REQUESTS,
-    Code.FAILED_PRECONDITION: HTTPStatus.PRECONDITION_FAILED,
-    Code.ABORTED: HTTPStatus.CONFLICT,
-    Code.OUT_OF_RANGE: HTTPStatus.BAD_REQUEST,
-    Code.UNIMPLEMENTED: HTTPStatus.NOT_IMPLEMENTED,
-    Code.UNAVAILABLE: HTTPStatus.SERVICE_UNAVAILABLE,
-    Code.UNAUTHENTICATED: HTTPStatus.UNAUTHORIZED,
+    StatusCode.CANCELLED: HTTPStatus.REQUEST_TIMEOUT,
+    StatusCode.INVALID_ARGUMENT: HTTPStatus.BAD_REQUEST,
+    StatusCode.DEADLINE_EXCEEDED: HTTPStatus.GATEWAY_TIMEOUT,
+    StatusCode.NOT_FOUND: HTTPStatus.NOT_FOUND,
+    StatusCode.ALREADY_EXISTS: HTTPStatus.CONFLICT,
+    StatusCode.PERMISSION_DENIED: HTTPStatus.FORBIDDEN,
+    StatusCode.RESOURCE_EXHAUSTED: HTTPStatus.TOO_MANY_REQUESTS,
+    StatusCode.FAILED_PRECONDITION: HTTPStatus.PRECONDITION_FAILED,
+    StatusCode.ABORTED: HTTPStatus.CONFLICT,
+    StatusCode.OUT_OF_RANGE: HTTPStatus.BAD_REQUEST,
+    StatusCode.UNIMPLEMENTED: HTTPStatus.NOT_IMPLEMENTED,
+    StatusCode.UNAVAILABLE: HTTPStatus.SERVICE_UNAVAILABLE,
+    StatusCode.UNAUTHENTICATED: HTTPStatus.UNAUTHORIZED,
 }
 _INTEGER_PATTERN = re.compile(r"-?[0-9]{1,20}")
 _URLSAFE_BASE64_TABLE = bytes.maketrans(b"-_", b"+/")
@@ -46,7 +46,7 @@ _DECODER = json.JSONDecoder()
 _ENCODER = json.JSONEncoder(separators=(",", ":"), check_circular=False)
 
 
-class Splitter:
+class MessageSplitter:
     """Splits the body of a JSON request into its top-level objects, in linear time.
 
     Args:
@@ -78,7 +78,7 @@ class Splitter:
                 raise _invalid_argument("the request must be a JSON object")
         is_complete = self._scan()
         if self._scan_offset > self._size_max:
-            raise too_large_error(self._scan_offset, self._size_max)
+            raise message_too_large_error(self._scan_offset, self._size_max)
         if not is_complete:
             return None
         data = bytes(buffer[: self._scan_offset])
@@ -198,7 +198,7 @@ def _parse_scalar(field: Any, value: object) -> object:
     raise ValueError("expected an integer")
 
 
-def to_object(message: Message) -> dict[str, Any]:
+def message_to_dict(message: Message) -> dict[str, Any]:
     """Return a message as a JSON object, without the fields that have their default value."""
     members = {}
     for field, value in message.ListFields():
@@ -212,7 +212,7 @@ def to_object(message: Message) -> dict[str, Any]:
 def _to_json_value(field: Any, value: Any) -> object:
     kind = field.type
     if kind == FieldDescriptor.TYPE_MESSAGE:
-        return to_object(value)
+        return message_to_dict(value)
     if kind == FieldDescriptor.TYPE_BYTES:
         return binascii.b2a_base64(value, newline=False).decode()
     if kind == FieldDescriptor.TYPE_ENUM:
@@ -230,12 +230,12 @@ def http_status(error: RpcError) -> HTTPStatus:
     return _HTTP_STATUS.get(error.code, HTTPStatus.INTERNAL_SERVER_ERROR)
 
 
-def unary_error(error: RpcError) -> bytes:
+def encode_unary_error(error: RpcError) -> bytes:
     """Return the body of a failed unary call."""
     return dump({"error": error.message, "code": error.code, "message": error.message})
 
 
-def stream_error(error: RpcError) -> bytes:
+def encode_stream_error(error: RpcError) -> bytes:
     """Return the last line of a failed stream."""
     status = http_status(error)
     details = {
@@ -248,4 +248,4 @@ def stream_error(error: RpcError) -> bytes:
 
 
 def _invalid_argument(text: str) -> RpcError:
-    return RpcError(Code.INVALID_ARGUMENT, text)
+    return RpcError(StatusCode.INVALID_ARGUMENT, text)

@@ -14,7 +14,7 @@ CALL_OVERHEAD_BYTES = 8 * KIB
 BULK_THRESHOLD_BYTES = 16 * KIB
 """Socket reads and writes to the store count as bulk traffic from this size on."""
 
-WINDOW_BYTES = 256 * KIB
+FLOW_CONTROL_WINDOW_BYTES = 256 * KIB
 """How far a client may send ahead of a handler, and a connection's handlers ahead of the socket."""
 
 

@@ -8,7 +8,7 @@ from enum import IntEnum
 from typing import Any, TypeAlias
 
 
-class Code(IntEnum):
+class StatusCode(IntEnum):
     """A gRPC status code."""
 
     OK = 0
@@ -33,7 +33,7 @@ class Code(IntEnum):
 class RpcError(Exception):
     """The status with which a call fails. etcd's clients match both the code and the text."""
 
-    def __init__(self, code: Code, message: str) -> None:
+    def __init__(self, code: StatusCode, message: str) -> None:
         super().__init__(code, message)
         self.code = code
         self.message = message
@@ -81,11 +81,11 @@ class Call:
 # An instance of a class in `messages`. These classes are built at import, so they have no stubs.
 Message: TypeAlias = Any
 # Sends one response. It blocks while the client does not read. Tasks may share it.
-Send: TypeAlias = Callable[[Message], Awaitable[None]]
+SendResponse: TypeAlias = Callable[[Message], Awaitable[None]]
 UnaryHandler: TypeAlias = Callable[[Call, Message], Awaitable[Message]]
 # Watch, LeaseKeepAlive and Observe. The requests end when the client has finished sending, and the
 # call ends when the handler returns.
-StreamHandler: TypeAlias = Callable[[Call, AsyncIterator[Message], Send], Awaitable[None]]
+StreamHandler: TypeAlias = Callable[[Call, AsyncIterator[Message], SendResponse], Awaitable[None]]
 # By gRPC path, such as "/etcdserverpb.KV/Put".
 Handlers: TypeAlias = Mapping[str, UnaryHandler | StreamHandler]
 # Answers a GET request with an HTTP status and a JSON object or plain text.

@@ -11,7 +11,7 @@ from typing import TypeAlias
 import trio
 
 from paxos.gateway.wire import dispatch
-from paxos.gateway.wire.exchange import READ_BYTES, ConnectionContext, Pacer
+from paxos.gateway.wire.exchange import SOCKET_READ_BYTES, ConnectionContext, Pacer
 from paxos.gateway.wire.http1 import Http1Connection
 from paxos.gateway.wire.http2 import Http2Connection
 from paxos.gateway.wire.http2_session import PREFACE
@@ -79,12 +79,12 @@ class _Server:
         self._accept_tls = accept_tls
         self._stop = stop
         self._quota = ConnectionQuota[trio.CancelScope](_connection_limit(limits))
-        self._budget = MemoryBudget(limits.buffered_bytes_max)
+        self._memory_budget = MemoryBudget(limits.buffered_bytes_max)
         self._pacers = Pacer(), Pacer()
-        self._handshakes: set[trio.CancelScope] = set()
+        self._handshake_scopes: set[trio.CancelScope] = set()
 
     def cancel_handshakes(self) -> None:
-        for scope in self._handshakes:
+        for scope in self._handshake_scopes:
             scope.cancel()
 
     async def accept(self, listener: socket.socket, nursery: trio.Nursery) -> None:
@@ -101,7 +101,7 @@ class _Server:
         if evicted is not None:
             log_rejection(remote, "too many connections: evicted one of the busiest address")
             evicted.cancel()
-        self._handshakes.add(scope)
+        self._handshake_scopes.add(scope)
         nursery.start_soon(self._serve, sock, remote, scope)
 
     async def _serve(self, sock: socket.socket, remote: str, scope: trio.CancelScope) -> None:
@@ -110,7 +110,7 @@ class _Server:
             scope.cancel()
 
         address.configure_socket(sock)
-        account = MemoryAccount(self._budget, evict)
+        account = MemoryAccount(self._memory_budget, evict)
         try:
             with isolate_errors(remote), scope, trio.socket.from_stdlib_socket(sock) as trio_socket:
                 stream = trio.SocketStream(trio_socket)
@@ -121,7 +121,7 @@ class _Server:
                     pass  # the TLS layer closes the socket when it revokes a certificate
         finally:
             account.close()
-            self._handshakes.discard(scope)
+            self._handshake_scopes.discard(scope)
             self._quota.release(scope)
 
     async def _serve_http(
@@ -138,7 +138,7 @@ class _Server:
         if not first or scope.cancel_called:
             return
         host = parse_host(remote)
-        self._handshakes.remove(scope)
+        self._handshake_scopes.remove(scope)
         self._quota.release(scope)
         self._quota.acquire(scope, host)
         connection = Connection(
@@ -170,7 +170,7 @@ async def _read_preface(stream: trio.abc.Stream) -> bytes:
     """Read enough to tell HTTP/2 from HTTP/1.1. Return b"" if the client disconnects first."""
     first = b""
     while len(first) < len(PREFACE) and PREFACE.startswith(first):
-        data = await stream.receive_some(READ_BYTES)
+        data = await stream.receive_some(SOCKET_READ_BYTES)
         if not data:
             return b""
         first += data
@@ -180,5 +180,5 @@ async def _read_preface(stream: trio.abc.Stream) -> bytes:
 async def _drain_before_close(stream: trio.SocketStream) -> None:
     with trio.move_on_after(LINGER_S):
         await stream.send_eof()
-        while await stream.receive_some(READ_BYTES):
+        while await stream.receive_some(SOCKET_READ_BYTES):
             pass

@@ -33,10 +33,10 @@ CHUNK_MIN_BYTES = 4 * 1024
 CHUNK_TARGET_DURATION_S = 0.05
 """Target time to request, read, transfer and store a chunk: half a heartbeat interval."""
 
-REQUESTS_MAX = 4
+QUEUED_REQUESTS_MAX = 4
 """Maximum number of queued requests per fetcher. Excess requests are dropped and retried."""
 
-BURST_S = 0.05
+RATE_LIMIT_BURST_S = 0.05
 """Burst allowance of the rate limit, in seconds at the full rate."""
 
 OUTBOX_POLL_INTERVAL_S = 0.005
@@ -63,7 +63,7 @@ class _Download:
     sent_at: float = 0.0
     expected: _Request | None = None
     """The request that is expected once the fetcher has received the previous chunk."""
-    prefetched: tuple[_Request, bytes] | None = None
+    prefetched_chunk: tuple[_Request, bytes] | None = None
     """Read-ahead data for that request."""
     pending_requests: deque[_Request] = field(default_factory=deque)
 
@@ -117,7 +117,10 @@ class SnapshotServer:
             elif elapsed_s > 2 * CHUNK_TARGET_DURATION_S:
                 download.size = max(download.size // 2, min(CHUNK_MIN_BYTES, self._chunk_bytes_max))
             download.expected = None
-        if request in download.pending_requests or len(download.pending_requests) >= REQUESTS_MAX:
+        if (
+            request in download.pending_requests
+            or len(download.pending_requests) >= QUEUED_REQUESTS_MAX
+        ):
             return
         if not download.pending_requests:
             self._queue.append(fetcher)
@@ -136,7 +139,9 @@ class SnapshotServer:
             if not self._queue:
                 self._wakeup = trio.Event()
                 await self._wakeup.wait()
-            await trio.sleep(max(0.0, self._next_send_at - BURST_S - trio.current_time()))
+            await trio.sleep(
+                max(0.0, self._next_send_at - RATE_LIMIT_BURST_S - trio.current_time())
+            )
             fetcher = self._next_fetcher()
             if fetcher is None:
                 await trio.sleep(OUTBOX_POLL_INTERVAL_S)
@@ -157,11 +162,11 @@ class SnapshotServer:
         return None
 
     async def _serve(self, fetcher: Fetcher, download: _Download, request: _Request) -> None:
-        prefetched, download.prefetched = download.prefetched, None
+        prefetched_chunk, download.prefetched_chunk = download.prefetched_chunk, None
         data = (
             await self._read(download, request)
-            if prefetched is None or prefetched[0] != request
-            else prefetched[1]
+            if prefetched_chunk is None or prefetched_chunk[0] != request
+            else prefetched_chunk[1]
         )
         if self._downloads.get(fetcher) is not download:
             return  # it disconnected during the read
@@ -176,7 +181,7 @@ class SnapshotServer:
         if data and not self._queue and download.expected.offset < request.name.size:
             # No other fetcher is waiting, so read ahead while this chunk is in flight.
             expected = download.expected
-            download.prefetched = expected, await self._read(download, expected)
+            download.prefetched_chunk = expected, await self._read(download, expected)
 
     async def _read(self, download: _Download, request: _Request) -> bytes:
         """Return a chunk, or empty bytes if the snapshot is missing or corrupt."""

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 WRITE_CHUNK_BYTES = 1024 * 1024
 """Bytes passed to the writer thread at a time, enough to amortize the thread switch."""
 
-BACKLOG_MAX = 8
+PENDING_CHUNKS_MAX = 8
 """Downloaded chunks that may wait for the disk. At this limit, no more chunks are accepted."""
 
 HEADER_BYTES_MAX = 1024 * 1024
@@ -96,7 +96,7 @@ class SnapshotSaver:
         self, storage: Storage, options: NodeOptions, node: NodeId, emit: EmitEvent
     ) -> None:
         self._storage = storage
-        self._slice_s = options.snapshot_slice_s
+        self._time_slice_s = options.snapshot_slice_s
         self._pause_s = options.snapshot_pause_s
         self._emit = emit
         self._log = logger(node=node)
@@ -167,7 +167,7 @@ class SnapshotSaver:
         buffer = bytearray()
         while len(buffer) < WRITE_CHUNK_BYTES:
             # Use real time, not trio's clock, to limit how long the CPU is held.
-            deadline = time.perf_counter() + self._slice_s
+            deadline = time.perf_counter() + self._time_slice_s
             try:
                 for each in pieces:
                     buffer += each
@@ -238,7 +238,7 @@ class SnapshotFetcher:
         node: This node's ID, for logging.
         emit: Notified of the outcome.
         on_drained: Called whenever the backlog shrinks.
-        new_executor: See ``Executor.empty_copy``.
+        executor_factory: See ``Executor.empty_copy``.
     """
 
     def __init__(
@@ -248,11 +248,11 @@ class SnapshotFetcher:
         node: NodeId,
         emit: EmitEvent,
         on_drained: Callable[[], None],
-        new_executor: Callable[[], Executor | None] = lambda: None,
+        executor_factory: Callable[[], Executor | None] = lambda: None,
     ) -> None:
-        self._new_executor = new_executor
+        self._executor_factory = executor_factory
         self._storage = storage
-        self._retry_s = options.disk_retry_s
+        self._retry_interval_s = options.disk_retry_s
         self._emit = emit
         self._on_drained = on_drained
         self._log = logger(node=node)
@@ -265,7 +265,7 @@ class SnapshotFetcher:
     @property
     def is_backlog_full(self) -> bool:
         """Whether the backlog is full, so that no more chunks should be accepted."""
-        return len(self._pending_chunks) >= BACKLOG_MAX
+        return len(self._pending_chunks) >= PENDING_CHUNKS_MAX
 
     @property
     def progress(self) -> Progress | None:
@@ -345,7 +345,7 @@ class SnapshotFetcher:
                 trio.from_thread.check_cancelled()
                 yield part
 
-        executor = self._new_executor()
+        executor = self._executor_factory()
         if executor is None:
             return None
         try:
@@ -361,7 +361,7 @@ class SnapshotFetcher:
         self._log.error("no room for a fetched snapshot", through=name.through, why=reason)
         self._abort_download()
         # The replica restarts the download immediately, so delay the event to limit retries.
-        await trio.sleep(self._retry_s)
+        await trio.sleep(self._retry_interval_s)
         self._emit(SnapshotSpoilt(name))
 
     def _abort_download(self) -> None:

@@ -48,7 +48,7 @@ class SnapshotTasks:
         connections: The connections on which chunks are sent.
         emit: Queues an event for the replica.
         wake: Wakes the node's main task.
-        new_executor: See ``Executor.empty_copy``.
+        executor_factory: See ``Executor.empty_copy``.
     """
 
     def __init__(
@@ -61,12 +61,12 @@ class SnapshotTasks:
         emit: EmitEvent,
         wake: Callable[[], None],
         *,
-        new_executor: Callable[[], Executor | None],
+        executor_factory: Callable[[], Executor | None],
     ) -> None:
         self._connections = connections
         self.deferred_chunks: deque[tuple[Voter, SnapshotChunk]] = deque()
         self._saver = SnapshotSaver(storage, options, node, emit)
-        self._fetcher = SnapshotFetcher(storage, options, node, emit, wake, new_executor)
+        self._fetcher = SnapshotFetcher(storage, options, node, emit, wake, executor_factory)
         self._server = SnapshotServer(
             storage,
             options,

@@ -34,21 +34,21 @@ from statemachines.edge_config.kv.types import (
     TxnResult,
 )
 
-_OVERHEAD_BYTES_MAX = 256 * 1024  # what keys and framing may add to the values of a request
+_REQUEST_OVERHEAD_BYTES_MAX = 256 * 1024  # what keys and framing may add to the values of a request
 
 _ERROR_TYPES_BY_PREFIX: tuple[tuple[str, type[KvError]], ...] = (
     ("future revision: ", types.FutureRevision),
-    (requests.LEASE_EXISTS, types.LeaseExists),
+    (requests.LEASE_EXISTS_ERROR, types.LeaseExists),
     ("lease too long", types.LeaseTooLong),
     (fmt.EMPTY_KEY_ERROR, types.KeyMissing),
-    (requests.KEY_NOT_FOUND, types.KeyNotFound),
-    (requests.DUPLICATE_KEY, types.DuplicateKey),
+    (requests.KEY_NOT_FOUND_ERROR, types.KeyNotFound),
+    (requests.DUPLICATE_KEY_ERROR, types.DuplicateKey),
     ("too many operations", types.TooManyOperations),
     ("key too long", types.RequestTooLarge),
-    (requests.REQUEST_TOO_LARGE, types.RequestTooLarge),
-    (requests.RESULT_TOO_LARGE, types.ResponseTooLarge),
-    (requests.VALUE_PROVIDED, types.ValueProvided),
-    (requests.LEASE_PROVIDED, types.LeaseProvided),
+    (requests.REQUEST_TOO_LARGE_ERROR, types.RequestTooLarge),
+    (requests.RESULT_TOO_LARGE_ERROR, types.ResponseTooLarge),
+    (requests.VALUE_PROVIDED_ERROR, types.ValueProvided),
+    (requests.LEASE_PROVIDED_ERROR, types.LeaseProvided),
     (QUOTA_EXCEEDED_PREFIX, types.QuotaExceeded),
     ("too many leases", types.QuotaExceeded),
     ("too many keys on one lease", types.QuotaExceeded),
@@ -63,7 +63,7 @@ _ERROR_TYPES_BY_PREFIX: tuple[tuple[str, type[KvError]], ...] = (
 def encode(kind: int, *fields: object) -> bytes:
     """Encode a request; see ``kv.requests`` for the fields of each kind."""
     data = request(FORMAT_ANY_KEY, kind, *fields)
-    if len(data) > DEFAULT_LIMITS.request_bytes_max + _OVERHEAD_BYTES_MAX:
+    if len(data) > DEFAULT_LIMITS.request_bytes_max + _REQUEST_OVERHEAD_BYTES_MAX:
         raise decode_failure(requests.request_too_large_error(DEFAULT_LIMITS))
     return data
 

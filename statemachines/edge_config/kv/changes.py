@@ -46,13 +46,15 @@ def read_changes(
     for revision in range(first, store.revision + 1):
         if steps >= limits.scan_max:
             return ChangesPage(store.revision, revision - 1, events, 0)
-        entries, previous_count = store.log[revision], len(events)
+        entries, earlier_event_count = store.log[revision], len(events)
         steps += len(entries) or 1
         matches = [c for c in entries if start <= c[0][KEY] and (stop is None or c[0][KEY] < stop)]
         for sent_count, change in enumerate(matches[skip:], skip):
             if size >= limits.answer_bytes_max:
-                if previous_count:
-                    return ChangesPage(store.revision, revision - 1, events[:previous_count], 0)
+                if earlier_event_count:
+                    return ChangesPage(
+                        store.revision, revision - 1, events[:earlier_event_count], 0
+                    )
                 return ChangesPage(store.revision, revision - 1, events, sent_count)
             event = _to_event_rows(reader, change)
             if omit_large_values and any(

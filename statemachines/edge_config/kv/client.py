@@ -32,7 +32,7 @@ from statemachines.edge_config.kv.types import (
     UpgradeNeeded,
 )
 
-RESTARTS_MAX: Final = 5
+READ_RESTARTS_MAX: Final = 5
 """How often a read of the current state starts again if its revision is compacted between pages."""
 
 
@@ -58,7 +58,7 @@ class KvClient:
     async def range(self, read: Range, serializable: bool = False) -> RangeResult:
         """Read keys at one revision. A serializable read needs no quorum, and may be stale."""
         range_op = calls.to_range_op(read)
-        for _ in range(RESTARTS_MAX if read.revision <= 0 else 0):
+        for _ in range(READ_RESTARTS_MAX if read.revision <= 0 else 0):
             try:
                 return await self._read_pages(range_op, serializable)
             except KeyCompacted:
@@ -208,19 +208,19 @@ class KvClient:
                 limit -= len(rows)
             elif limit > 0:
                 rows = ranges.merge_rows(range_op, rows)
-            with_rows = not read.count_only and (limit > 0 or read.limit <= 0)
+            include_rows = not read.count_only and (limit > 0 or read.limit <= 0)
             read_revision = read.revision if read.revision > 0 else revision
             query = calls.encode(
                 requests.PAGE,
                 range_op._replace(key=start, limit=limit, revision=read_revision),
-                with_rows,
+                include_rows,
             )
             # A past revision is the same on every node, so later pages need no read barrier.
-            _, (_, page_rows, page_count, page_match_count, start) = await self._read(
+            _, (_, page_rows, page_key_count, page_match_count, start) = await self._read(
                 5, query, serializable=True
             )
             rows += page_rows
-            count, match_count = count + page_count, match_count + page_match_count
+            count, match_count = count + page_key_count, match_count + page_match_count
         kvs = tuple(map(calls.to_key_value, ranges.merge_rows(read, rows)))
         return RangeResult(
             max(revision, 1), kvs, not read.count_only and len(kvs) < match_count, count

@@ -12,7 +12,7 @@ from paxos.core.state_machine import CommandFailed, Stamp
 from statemachines.common.fields import Fields, fail_malformed
 from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.kv.ranges import utf8_size
-from statemachines.edge_config.kv.requests import LEASE_EXISTS, parse_arguments
+from statemachines.edge_config.kv.requests import LEASE_EXISTS_ERROR, parse_arguments
 from statemachines.edge_config.kv.transactions import result_too_large_error
 from statemachines.edge_config.leases import LeaseTable
 
@@ -30,7 +30,7 @@ def grant(fields: Fields, leases: LeaseTable, at: Stamp, limits: EdgeConfigLimit
     seconds = max(seconds, TTL_SECONDS_MIN)
     leases.check_grant(seconds * _US_PER_SECOND, limits)
     if requested_id in leases:
-        raise CommandFailed(f"{LEASE_EXISTS}: ID {requested_id} is in use")
+        raise CommandFailed(f"{LEASE_EXISTS_ERROR}: ID {requested_id} is in use")
     return leases.grant_outage_proof(
         seconds * _US_PER_SECOND, at.time, at.caller, requested_id
     ), seconds

@@ -21,7 +21,10 @@ from statemachines.edge_config.kv.requests import (
     parse_arguments,
     to_span,
 )
-from statemachines.edge_config.lease_permissions import attachment_permission, holder_permissions
+from statemachines.edge_config.lease_permissions import (
+    attachment_permission,
+    lease_holder_permissions,
+)
 from statemachines.edge_config.leases import LeaseTable
 
 
@@ -47,7 +50,7 @@ def command_permissions(
             yield from _time_to_live_permissions(leases, *parse_arguments(fields, int, bool))
         elif kind != requests.GRANT:
             permission = "lease" if kind == requests.KEEP_ALIVE else "write"
-            yield from holder_permissions(leases, parse_arguments(fields, int)[0], permission)
+            yield from lease_holder_permissions(leases, parse_arguments(fields, int)[0], permission)
 
 
 def query_permissions(fields: Fields, limits: EdgeConfigLimits) -> Iterator[RequiredPermission]:

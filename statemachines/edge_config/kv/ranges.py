@@ -29,7 +29,7 @@ from statemachines.edge_config.paging import ITEM_OVERHEAD_BYTES
 Row = tuple[str, bytes, int, int, int, int]
 """A version in a response: key, value, created, revision, version and lease."""
 
-BYTES_PER_STEP = 4096
+COMPARED_BYTES_PER_STEP = 4096
 """Comparing this many bytes of values counts as one step."""
 
 _STEPS_PER_REWIND = 2  # finding the previous version of a key
@@ -171,12 +171,12 @@ def sort_cost(read: RangeOp, versions: Sequence[Version]) -> int:
     compared_versions = versions if read.sort_target == SortTarget.VALUE else ()
     return (
         len(versions)
-        + sum(len(each[VALUE] or b"") for each in compared_versions) * 10 // BYTES_PER_STEP
+        + sum(len(each[VALUE] or b"") for each in compared_versions) * 10 // COMPARED_BYTES_PER_STEP
     )
 
 
 def read_page(
-    reader: RangeReader, read: RangeOp, with_rows: bool, limits: EdgeConfigLimits
+    reader: RangeReader, read: RangeOp, include_rows: bool, limits: EdgeConfigLimits
 ) -> Fields:
     """Scan the beginning of a range, and return the fields of a PAGE response.
 
@@ -184,17 +184,17 @@ def read_page(
     The client merges the pages.
     """
     reader.check_revision(read.revision)
-    if with_rows and read.limit > 0 and not is_in_key_order(read):
+    if include_rows and read.limit > 0 and not is_in_key_order(read):
         # The limit usually discards most rows, so first try to scan without counting their size.
-        rows, *rest = _scan_page(reader, read, with_rows, limits.scan_max, None)
+        rows, *rest = _scan_page(reader, read, include_rows, limits.scan_max, None)
         if sum(map(row_size, rows)) <= limits.answer_bytes_max:
             return reader.store.revision, rows, *rest
-    fields = _scan_page(reader, read, with_rows, limits.scan_max, limits.answer_bytes_max)
+    fields = _scan_page(reader, read, include_rows, limits.scan_max, limits.answer_bytes_max)
     return reader.store.revision, *fields
 
 
 def _scan_page(
-    reader: RangeReader, read: RangeOp, with_rows: bool, steps_max: int, bytes_max: int | None
+    reader: RangeReader, read: RangeOp, include_rows: bool, steps_max: int, bytes_max: int | None
 ) -> tuple[list[Row], int, int, str | None]:
     results: list[Version] = []
     results_max = read.limit if read.limit > 0 and is_in_key_order(read) else fmt.COUNT_MAX
@@ -202,17 +202,22 @@ def _scan_page(
     span = to_span(read.key, read.end)
     for versions, next_key in reader.scan(span, read.revision, min(_KEYS_PER_CHUNK, steps_max)):
         matching_versions = filter_versions(read, versions)
-        selected = matching_versions[: results_max - len(results)] if with_rows else []
-        for index, version in enumerate(() if bytes_max is None else selected):
+        selected_versions = matching_versions[: results_max - len(results)] if include_rows else []
+        for index, version in enumerate(() if bytes_max is None else selected_versions):
             key = version[KEY]
             if bytes_max is not None and size >= bytes_max:
                 count += bisect_left(versions, key, key=itemgetter(KEY))
-                return reader.rows(read, results + selected[:index]), count, matches + index, key
+                return (
+                    reader.rows(read, results + selected_versions[:index]),
+                    count,
+                    matches + index,
+                    key,
+                )
             size += ITEM_OVERHEAD_BYTES + utf8_size(key)
             size += 0 if read.keys_only else len(version[VALUE] or b"")
-        results += selected
+        results += selected_versions
         count, matches = count + len(versions), matches + len(matching_versions)
-        reader.steps += sort_cost(read, selected)
+        reader.steps += sort_cost(read, selected_versions)
         if reader.steps >= steps_max:
             return reader.rows(read, results), count, matches, next_key
     return reader.rows(read, results), count, matches, None

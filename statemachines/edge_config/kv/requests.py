@@ -65,13 +65,13 @@ NESTED_OPERATIONS_MAX: Final = 5000
 """The number of conditions and operations in a transaction, including all nested ones."""
 
 # The beginnings of the error texts by which the client chooses an exception class.
-DUPLICATE_KEY: Final = "the transaction changes a key twice"
-KEY_NOT_FOUND: Final = "key not found"
-LEASE_EXISTS: Final = "lease exists"
-LEASE_PROVIDED: Final = "a put cannot both set and keep the lease"
-VALUE_PROVIDED: Final = "a put cannot both set and keep the value"
-REQUEST_TOO_LARGE: Final = "request too large"
-RESULT_TOO_LARGE: Final = "the request covers too much"
+DUPLICATE_KEY_ERROR: Final = "the transaction changes a key twice"
+KEY_NOT_FOUND_ERROR: Final = "key not found"
+LEASE_EXISTS_ERROR: Final = "lease exists"
+LEASE_PROVIDED_ERROR: Final = "a put cannot both set and keep the lease"
+VALUE_PROVIDED_ERROR: Final = "a put cannot both set and keep the value"
+REQUEST_TOO_LARGE_ERROR: Final = "request too large"
+RESULT_TOO_LARGE_ERROR: Final = "the request covers too much"
 
 Span = tuple[str, str | None]
 """The keys from a start up to an exclusive stop. A stop of None is unbounded."""
@@ -148,7 +148,7 @@ def to_span(key: str, end: str) -> Span:
     return key, None if end == "\0" else end or key + "\0"
 
 
-def contains(span: Span, key: str) -> bool:
+def span_contains(span: Span, key: str) -> bool:
     """Return whether a key is in a span."""
     return span[0] <= key and (span[1] is None or key < span[1])
 
@@ -169,7 +169,7 @@ def parse_operation(fields: Fields, limits: EdgeConfigLimits) -> Op:
     return operation
 
 
-def parse_read(fields: Fields, limits: EdgeConfigLimits) -> Op:
+def parse_read_query(fields: Fields, limits: EdgeConfigLimits) -> Op:
     """Validate a READ query, and return its operation."""
     operation = parse_operation(parse_arguments(fields, tuple)[0], limits)
     if has_writes(operation):
@@ -177,16 +177,16 @@ def parse_read(fields: Fields, limits: EdgeConfigLimits) -> Op:
     return operation
 
 
-def parse_page(fields: Fields, limits: EdgeConfigLimits) -> tuple[RangeOp, bool]:
+def parse_page_query(fields: Fields, limits: EdgeConfigLimits) -> tuple[RangeOp, bool]:
     """Validate a PAGE query, and return its range and whether it asks for rows."""
-    request, with_rows = parse_arguments(fields, tuple, bool)
+    request, include_rows = parse_arguments(fields, tuple, bool)
     operation = parse_operation(request, limits)
     if not isinstance(operation, RangeOp):
         fail_malformed("unknown operation")
-    return operation, with_rows
+    return operation, include_rows
 
 
-def parse_changes(fields: Fields, limits: EdgeConfigLimits) -> tuple[Span, int, int]:
+def parse_changes_query(fields: Fields, limits: EdgeConfigLimits) -> tuple[Span, int, int]:
     """Validate a CHANGES query, and return its span, ``after`` and ``skip``."""
     key, end, after, skip = parse_arguments(fields, str, str, int, int)
     _check_span(key, end, limits)
@@ -199,9 +199,13 @@ def query_spans(fields: Fields, limits: EdgeConfigLimits) -> Iterator[Span]:
     """Validate one of the ``QUERY_KINDS``, and yield every span that it could read."""
     limits = fmt.any_key_limits(limits)
     if fields[1] in WATCH_KINDS:
-        yield parse_changes(fields, limits)[0]
+        yield parse_changes_query(fields, limits)[0]
     elif fields[1] != STATUS:
-        request = parse_read(fields, limits) if fields[1] == READ else parse_page(fields, limits)[0]
+        request = (
+            parse_read_query(fields, limits)
+            if fields[1] == READ
+            else parse_page_query(fields, limits)[0]
+        )
         yield from (
             to_span(p.key, p.end) for p in flatten_operation(request) if not isinstance(p, PutOp)
         )
@@ -294,9 +298,9 @@ class _OperationParser:
     def _check_put(self, put: PutOp) -> PutOp:
         _check_span(put.key, "", self._limits)
         if put.ignore_value and put.value:
-            raise CommandFailed(VALUE_PROVIDED)
+            raise CommandFailed(VALUE_PROVIDED_ERROR)
         if put.ignore_lease and put.lease:
-            raise CommandFailed(LEASE_PROVIDED)
+            raise CommandFailed(LEASE_PROVIDED_ERROR)
         self._charge_value_bytes(put.value)
         return put
 
@@ -308,7 +312,9 @@ class _OperationParser:
 
 def request_too_large_error(limits: EdgeConfigLimits) -> CommandFailed:
     """Return the error for a request above ``request_bytes_max``."""
-    return CommandFailed(f"{REQUEST_TOO_LARGE}: the limit is {limits.request_bytes_max} bytes")
+    return CommandFailed(
+        f"{REQUEST_TOO_LARGE_ERROR}: the limit is {limits.request_bytes_max} bytes"
+    )
 
 
 def _write_set(operation: Op) -> tuple[set[str], list[Span]]:
@@ -318,9 +324,9 @@ def _write_set(operation: Op) -> tuple[set[str], list[Span]]:
         CommandFailed: A branch puts a key twice, or puts a key that it deletes.
     """
     if isinstance(operation, TxnOp):
-        puts, deletions = _branch_write_set(operation.success)
-        other_puts, other_deletions = _branch_write_set(operation.failure)
-        return puts | other_puts, deletions + other_deletions
+        success_puts, success_deletions = _branch_write_set(operation.success)
+        failure_puts, failure_deletions = _branch_write_set(operation.failure)
+        return success_puts | failure_puts, success_deletions + failure_deletions
     if isinstance(operation, DeleteOp):
         return set(), [to_span(operation.key, operation.end)]
     return {operation.key} if isinstance(operation, PutOp) else set(), []
@@ -338,14 +344,16 @@ def _branch_write_set(branch: Sequence[Op]) -> tuple[set[str], list[Span]]:
         new_puts, new_deletions = _write_set(operation)
         if new_deletions and len(sorted_keys) < len(puts):
             sorted_keys = sorted(puts)
-        if not puts.isdisjoint(new_puts) or any(_has_key(sorted_keys, s) for s in new_deletions):
-            raise CommandFailed(DUPLICATE_KEY)
+        if not puts.isdisjoint(new_puts) or any(
+            _has_key_in_span(sorted_keys, s) for s in new_deletions
+        ):
+            raise CommandFailed(DUPLICATE_KEY_ERROR)
         puts |= new_puts
         deletions += new_deletions
     return puts, deletions
 
 
-def _has_key(sorted_keys: Sequence[str], span: Span) -> bool:
+def _has_key_in_span(sorted_keys: Sequence[str], span: Span) -> bool:
     start, stop = span
     index = bisect_left(sorted_keys, start)
     return index < len(sorted_keys) and (stop is None or sorted_keys[index] < stop)

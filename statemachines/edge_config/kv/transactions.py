@@ -20,8 +20,8 @@ from statemachines.edge_config.format import EdgeConfigLimits
 from statemachines.edge_config.kv import ranges, requests
 from statemachines.edge_config.kv.ranges import RangeReader, Row
 from statemachines.edge_config.kv.requests import (
-    KEY_NOT_FOUND,
-    RESULT_TOO_LARGE,
+    KEY_NOT_FOUND_ERROR,
+    RESULT_TOO_LARGE_ERROR,
     Condition,
     DeleteOp,
     Op,
@@ -52,7 +52,7 @@ _COMPARE_FIELDS = (
 )  # by ``CompareTarget``, which ends with the lease
 _OPERATORS = (operator.eq, operator.gt, operator.lt, operator.ne)  # by ``CompareResult``
 _STEPS_PER_ROW = 2  # building and encoding a row
-_SHIFTS_PER_STEP = 4096  # list items that an insertion shifts
+_LIST_SHIFTS_PER_STEP = 4096  # list items that an insertion shifts
 _get_key = operator.itemgetter(KEY)
 _ABSENT_ROW: Row = ("", b"", 0, 0, 0, 0)
 
@@ -61,10 +61,10 @@ class _Branch(NamedTuple):
     """The branch of a transaction that its conditions have selected."""
 
     succeeded: bool
-    steps: Sequence[_Step]
+    steps: Sequence[_PlanNode]
 
 
-_Step = RangeOp | PutOp | DeleteOp | _Branch
+_PlanNode = RangeOp | PutOp | DeleteOp | _Branch
 
 
 class TransactionPlan:
@@ -87,15 +87,15 @@ class TransactionPlan:
         self._result_bytes = 0
         if isinstance(operation, PutOp):
             self._check_lease(operation.lease)  # etcd reports this first, except in a transaction
-        root_step = self._select_branches(operation)
-        leaf_steps = list(_leaf_steps(root_step))
-        for step in leaf_steps:
-            if isinstance(step, PutOp):
-                self._check_put(step)
-        for step in leaf_steps:
-            if isinstance(step, RangeOp):
-                reader.check_revision(step.revision)
-        self.result = self._plan_step(root_step)
+        root_node = self._select_branches(operation)
+        leaf_operations = list(_leaf_operations(root_node))
+        for node in leaf_operations:
+            if isinstance(node, PutOp):
+                self._check_put(node)
+        for node in leaf_operations:
+            if isinstance(node, RangeOp):
+                reader.check_revision(node.revision)
+        self.result = self._plan_node(root_node)
         self._check_lease_key_limit()
 
     def growth_bytes(self) -> int:
@@ -127,7 +127,7 @@ class TransactionPlan:
 
     # --- conditions and validation ----------------------------------------------------------------
 
-    def _select_branches(self, operation: Op) -> _Step:
+    def _select_branches(self, operation: Op) -> _PlanNode:
         if not isinstance(operation, TxnOp):
             return operation
         succeeded = all(map(self._evaluate_condition, operation.compare))
@@ -140,16 +140,18 @@ class TransactionPlan:
         if not versions:
             return target != CompareTarget.VALUE and compare(0, operand)
         if target == CompareTarget.VALUE:
-            self._charge_steps(len(versions) * (len(operand) // ranges.BYTES_PER_STEP))
-        is_lease = target == CompareTarget.LEASE
-        field = self._reader.lease if is_lease else operator.itemgetter(_COMPARE_FIELDS[target])
+            self._charge_steps(len(versions) * (len(operand) // ranges.COMPARED_BYTES_PER_STEP))
+        compares_lease = target == CompareTarget.LEASE
+        field = (
+            self._reader.lease if compares_lease else operator.itemgetter(_COMPARE_FIELDS[target])
+        )
         return all(map(compare, map(field, versions), repeat(operand)))
 
     def _check_put(self, put: PutOp) -> None:
         if (put.ignore_value or put.ignore_lease) and self._reader.store.live_version(
             put.key
         ) is None:
-            raise CommandFailed(f"{KEY_NOT_FOUND}: a put cannot keep its value or lease")
+            raise CommandFailed(f"{KEY_NOT_FOUND_ERROR}: a put cannot keep its value or lease")
         self._check_lease(put.lease)
 
     def _check_lease(self, lease: int) -> None:
@@ -165,7 +167,7 @@ class TransactionPlan:
             kept_keys = [key for key in leases.keys(lease) if key not in self._pending_puts]
             self._charge_steps(leases.count(lease) * (1 + len(self._deleted_spans)))
             for span in self._deleted_spans:
-                kept_keys = [key for key in kept_keys if not requests.contains(span, key)]
+                kept_keys = [key for key in kept_keys if not requests.span_contains(span, key)]
             if len(kept_keys) + count > limit:
                 raise CommandFailed(f"too many keys on one lease: the limit is {limit}")
 
@@ -174,7 +176,8 @@ class TransactionPlan:
         if self._reader.steps > self._limits.steps_max:
             limit = self._limits.steps_max
             raise CommandFailed(
-                f"{RESULT_TOO_LARGE}: one request can scan {limit} keys or delete {limit // 2};"
+                f"{RESULT_TOO_LARGE_ERROR}: one request can scan {limit} keys or delete"
+                f" {limit // 2};"
                 " use smaller ranges"
             )
 
@@ -203,20 +206,20 @@ class TransactionPlan:
         for deleted_span in self._deleted_spans:
             del versions[_span_slice(versions, deleted_span)]
         for key, version in self._pending_puts.items():
-            if requests.contains(span, key):
+            if requests.span_contains(span, key):
                 versions[_span_slice(versions, to_span(key, ""))] = (version,)
-                self._charge_steps(1 + len(versions) // _SHIFTS_PER_STEP)
+                self._charge_steps(1 + len(versions) // _LIST_SHIFTS_PER_STEP)
         return versions
 
-    def _plan_step(self, step: _Step) -> Fields:
-        if isinstance(step, PutOp):
-            return self._plan_put(step)
-        if isinstance(step, RangeOp):
-            return self._plan_range(step)
-        if isinstance(step, DeleteOp):
-            return self._plan_delete(step)
-        results = [self._plan_step(each) for each in step.steps]
-        return requests.TXN, self._revision, step.succeeded, results
+    def _plan_node(self, node: _PlanNode) -> Fields:
+        if isinstance(node, PutOp):
+            return self._plan_put(node)
+        if isinstance(node, RangeOp):
+            return self._plan_range(node)
+        if isinstance(node, DeleteOp):
+            return self._plan_delete(node)
+        results = [self._plan_node(each) for each in node.steps]
+        return requests.TXN, self._revision, node.succeeded, results
 
     def _plan_range(self, read: RangeOp) -> Fields:
         versions = self._read_versions(to_span(read.key, read.end), read.revision)
@@ -255,7 +258,7 @@ class TransactionPlan:
         if versions:
             self._changes.append(versions)
             self._deleted_spans.append(span)
-            for key in [key for key in self._pending_puts if requests.contains(span, key)]:
+            for key in [key for key in self._pending_puts if requests.span_contains(span, key)]:
                 del self._pending_puts[key]
             self._charge_steps(len(self._pending_puts) // 8)
         return requests.DELETE, self._revision, len(versions), previous
@@ -264,7 +267,8 @@ class TransactionPlan:
 def result_too_large_error(limits: EdgeConfigLimits) -> CommandFailed:
     """Return the error for a result above ``result_bytes_max``."""
     return CommandFailed(
-        f"{RESULT_TOO_LARGE}: its result would exceed {limits.result_bytes_max} bytes; ask for"
+        f"{RESULT_TOO_LARGE_ERROR}: its result would exceed {limits.result_bytes_max} bytes;"
+        " ask for"
         " fewer keys or no previous values"
     )
 
@@ -276,12 +280,12 @@ def _span_slice(versions: Sequence[Version], span: Span) -> slice:
     return slice(bisect_left(versions, start, key=_get_key), end)
 
 
-def _leaf_steps(step: _Step) -> Iterator[RangeOp | PutOp | DeleteOp]:
-    if isinstance(step, _Branch):
-        for each in step.steps:
-            yield from _leaf_steps(each)
+def _leaf_operations(node: _PlanNode) -> Iterator[RangeOp | PutOp | DeleteOp]:
+    if isinstance(node, _Branch):
+        for each in node.steps:
+            yield from _leaf_operations(each)
     else:
-        yield step
+        yield node
 
 
 def _detect_content_type(value: bytes) -> str:

@@ -14,7 +14,7 @@ from paxos.cli.bench.measure import (
     OutcomeStats,
     percentile,
     report,
-    server_cpu,
+    server_cpu_deltas,
 )
 
 LOAD = LoadParameters(
@@ -107,4 +107,4 @@ def test_percentile_of_an_empty_list_is_none() -> None:
 def test_server_cpu_is_a_per_node_delta_or_none_if_incomplete(
     before: dict[str, float | None], after: dict[str, float | None], used: dict[str, float] | None
 ) -> None:
-    assert server_cpu(before, after) == used
+    assert server_cpu_deltas(before, after) == used

@@ -92,5 +92,5 @@ def test_restore_makes_a_directory_for_each_host(restore):
 def test_joining_node_has_a_monitoring_address(tmp_path, old, url, replaced, http):
     file = init(tmp_path, old)
     latest = file.configurations().latest
-    new = make_directory(file, latest, tmp_path / "new", url, replaces=replaced)
+    new = make_directory(file, latest, tmp_path / "new", url, replaced_node=replaced)
     assert cluster.load(new.file.path).http(new.entry.id) == http

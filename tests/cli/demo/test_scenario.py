@@ -147,8 +147,8 @@ async def add_unknown_outcome_writes(stage: DemoState) -> None:
     """Add writes with unknown outcome, which may legally be present or absent."""
     key = f"{scenario.LOAD_PREFIX}perhaps"
     written = await stage.store.put(key, b"x")
-    stage.unknown_writes[key] = b"x"
-    stage.unknown_writes[f"{scenario.LOAD_PREFIX}perhaps-not"] = b"x"
+    stage.indeterminate_writes[key] = b"x"
+    stage.indeterminate_writes[f"{scenario.LOAD_PREFIX}perhaps-not"] = b"x"
     stage.watch_events.append((written.revision, key, b"x"))
 
 
@@ -207,7 +207,7 @@ def test_import_step_fails_if_keys_cannot_be_read_back(capsys: pytest.CaptureFix
         return 0, EdgeConfig().query(query)
 
     here.query = forget_everything  # type: ignore[method-assign]
-    trio.run(scenario.import_fleet, stage)
+    trio.run(scenario.import_fleet_config, stage)
     assert stage.failures
     assert "FAILED" in capsys.readouterr().out
 
@@ -246,7 +246,7 @@ def test_writer_records_unknown_outcomes_but_not_rejected_writes(
             stage.is_writing = False
 
     trio.run(one_write, clock=trio.testing.MockClock(autojump_threshold=0))
-    assert len(stage.unknown_writes) == noted
+    assert len(stage.indeterminate_writes) == noted
     assert stage.acked_writes == {}
     assert stage.active_writers == 0
 

@@ -444,7 +444,10 @@ class ClientMachine(RuleBasedStateMachine):
     def a_token_is_open_or_over(self) -> None:
         if hasattr(self, "client"):
             known = {*self.commands, *self.asked}
-            assert set(self.client._open_requests) <= known - set(self.outcomes) - self.cancelled
+            assert (
+                set(self.client._outstanding_requests)
+                <= known - set(self.outcomes) - self.cancelled
+            )
 
     def teardown(self) -> None:
         if hasattr(self, "client"):
@@ -498,7 +501,7 @@ class ClientMachine(RuleBasedStateMachine):
             if token in self.commands and isinstance(outcome, Refused):
                 applied = self.table.applied.get(self.commands[token])
                 assert applied is None, f"t{token} {outcome}, and was applied at last"
-        assert not self.client._open_requests
+        assert not self.client._outstanding_requests
         assert not self.client._unsent_requests
         assert all(not session.sent for session in self.client._sessions.values())
         assert len(self.client._sessions) <= 1

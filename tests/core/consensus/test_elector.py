@@ -290,14 +290,16 @@ def test_new_connection_triggers_an_immediate_heartbeat() -> None:
 
 def test_node_campaigns_after_the_timeout_if_the_pre_vote_succeeds() -> None:
     elector = make_elector()
-    assert elector.check_follower(0, make_campaign_due(elector, 5.0)) is ElectionAction.CAMPAIGN
+    assert (
+        elector.next_follower_action(0, make_campaign_due(elector, 5.0)) is ElectionAction.CAMPAIGN
+    )
 
 
 def test_node_does_not_campaign_before_the_timeout() -> None:
     elector = make_elector()
     elector.on_campaign(at(5.0))
     assert (
-        elector.check_follower(0, make_campaign_due(elector, 5.0 + TIMEOUT * 0.9))
+        elector.next_follower_action(0, make_campaign_due(elector, 5.0 + TIMEOUT * 0.9))
         is ElectionAction.WAIT
     )
     assert not elector.is_campaign_due
@@ -306,7 +308,7 @@ def test_node_does_not_campaign_before_the_timeout() -> None:
 def test_campaign_without_a_quorum_waits_and_does_not_spin() -> None:
     elector = make_elector()
     send_heartbeat(elector, 5.0)
-    assert elector.check_follower(0, at(5.01)) is ElectionAction.WAIT
+    assert elector.next_follower_action(0, at(5.01)) is ElectionAction.WAIT
     assert elector.is_campaign_due
     assert elector.next_deadline() > 5.01
 
@@ -317,19 +319,19 @@ def test_pre_vote_fails_while_peers_have_a_leader() -> None:
     number = send_heartbeat(elector, 5.0)
     elector.handle_heartbeat_response(SECOND, answer(number, leader=B2), at(0.0))
     elector.handle_heartbeat_response(THIRD, answer(number, leader=B2), at(0.0))
-    assert elector.check_follower(0, at(5.01)) is ElectionAction.WAIT
+    assert elector.next_follower_action(0, at(5.01)) is ElectionAction.WAIT
 
 
 def test_pre_vote_succeeds_if_peers_still_follow_this_node() -> None:
     elector = make_elector()
     number = send_heartbeat(elector, 5.0)
     elector.handle_heartbeat_response(SECOND, answer(number, leader=B1), at(0.0))
-    assert elector.check_follower(0, at(5.01)) is ElectionAction.CAMPAIGN
+    assert elector.next_follower_action(0, at(5.01)) is ElectionAction.CAMPAIGN
 
 
 def test_ineligible_node_never_campaigns() -> None:
     elector = make_elector(may_campaign=False)
-    assert elector.check_follower(0, make_campaign_due(elector, 5.0)) is ElectionAction.WAIT
+    assert elector.next_follower_action(0, make_campaign_due(elector, 5.0)) is ElectionAction.WAIT
     assert elector.next_deadline() == pytest.approx(4.99 + DEFAULT_TIMING.heartbeat_interval_s)
 
 
@@ -337,23 +339,23 @@ def test_lagging_node_delays_its_campaign_until_catch_up_stalls() -> None:
     elector = make_elector()
     number = send_heartbeat(elector, 5.0)
     elector.handle_heartbeat_response(SECOND, answer(number, decided=9), at(0.0))
-    elector.check_follower(0, at(5.0))
-    assert elector.check_follower(4, at(5.1)) is ElectionAction.WAIT  # progress
-    assert elector.check_follower(4, at(5.2)) is ElectionAction.WAIT  # not yet hopeless
+    elector.next_follower_action(0, at(5.0))
+    assert elector.next_follower_action(4, at(5.1)) is ElectionAction.WAIT  # progress
+    assert elector.next_follower_action(4, at(5.2)) is ElectionAction.WAIT  # not yet hopeless
     number = send_heartbeat(elector, 5.1 + TIMEOUT)
     elector.handle_heartbeat_response(SECOND, answer(number, decided=9), at(0.0))
-    assert elector.check_follower(4, at(5.1 + TIMEOUT)) is ElectionAction.CAMPAIGN
+    assert elector.next_follower_action(4, at(5.1 + TIMEOUT)) is ElectionAction.CAMPAIGN
 
 
 def test_catch_up_timeout_starts_when_the_lag_is_detected() -> None:
     elector = make_elector()
     number = send_heartbeat(elector, 5.0)
     elector.handle_heartbeat_response(SECOND, answer(number, decided=5), at(0.0))
-    elector.check_follower(5, at(5.0))
+    elector.next_follower_action(5, at(5.0))
     elector.on_campaign(at(5.0))
     number = send_heartbeat(elector, 60.0)
     elector.handle_heartbeat_response(SECOND, answer(number, decided=6), at(0.0))
-    assert elector.check_follower(5, at(60.0)) is ElectionAction.WAIT
+    assert elector.next_follower_action(5, at(60.0)) is ElectionAction.WAIT
 
 
 def test_voter_with_a_full_disk_does_not_count_toward_a_quorum() -> None:
@@ -362,7 +364,7 @@ def test_voter_with_a_full_disk_does_not_count_toward_a_quorum() -> None:
     unsound = HeartbeatAnswer(number, BALLOT_ZERO, BALLOT_ZERO, False, 0, 0)
     elector.handle_heartbeat_response(SECOND, unsound, at(0.0))
     assert elector.connected(B1, B1, at(5.0)) == {ME}
-    assert elector.check_follower(0, at(5.0)) is ElectionAction.WAIT
+    assert elector.next_follower_action(0, at(5.0)) is ElectionAction.WAIT
 
 
 def test_leader_steps_down_if_barriers_complete_but_writes_stall() -> None:
@@ -371,7 +373,7 @@ def test_leader_steps_down_if_barriers_complete_but_writes_stall() -> None:
     now = TIMEOUT * 4
     elector.handle_heartbeat_response(SECOND, answer(send_heartbeat(elector, now)), at(0.0))
     elector.on_reads_confirmed(at(now))
-    assert elector.check_leader(B1, B1, 0, True, True, at(now)) is ElectionAction.STEP_DOWN
+    assert elector.next_leader_action(B1, B1, 0, True, True, at(now)) is ElectionAction.STEP_DOWN
 
 
 def test_leader_steps_down_if_writes_complete_but_barriers_stall() -> None:
@@ -380,15 +382,15 @@ def test_leader_steps_down_if_writes_complete_but_barriers_stall() -> None:
     now = TIMEOUT * 4
     elector.handle_heartbeat_response(SECOND, answer(send_heartbeat(elector, now)), at(0.0))
     elector.on_progress(at(now))
-    assert elector.check_leader(B1, B1, 0, True, True, at(now)) is ElectionAction.STEP_DOWN
+    assert elector.next_leader_action(B1, B1, 0, True, True, at(now)) is ElectionAction.STEP_DOWN
 
 
 def test_node_that_has_caught_up_campaigns() -> None:
     elector = make_elector()
     number = send_heartbeat(elector, 5.0)
     elector.handle_heartbeat_response(SECOND, answer(number, decided=9), at(0.0))
-    elector.check_follower(3, at(5.0))
-    assert elector.check_follower(9, at(5.01)) is ElectionAction.CAMPAIGN
+    elector.next_follower_action(3, at(5.0))
+    assert elector.next_follower_action(9, at(5.01)) is ElectionAction.CAMPAIGN
 
 
 def test_preempted_leader_campaigns_again_unless_a_newer_leader_exists() -> None:
@@ -398,7 +400,7 @@ def test_preempted_leader_campaigns_again_unless_a_newer_leader_exists() -> None
         number = send_heartbeat(elector, 5.4)
         elector.handle_heartbeat_response(SECOND, answer(number, leader=named), at(0.0))
         elector.handle_heartbeat_response(THIRD, answer(number, leader=named), at(0.0))
-        assert elector.check_follower(0, at(5.0 + TIMEOUT)) is expected
+        assert elector.next_follower_action(0, at(5.0 + TIMEOUT)) is expected
 
 
 def test_preempted_leader_defers_to_the_leader_named_in_the_rejection() -> None:
@@ -406,7 +408,7 @@ def test_preempted_leader_defers_to_the_leader_named_in_the_rejection() -> None:
     elector.on_preempted(B1, Ballot(3, 3), at(5.0))
     number = send_heartbeat(elector, 5.4)
     elector.handle_heartbeat_response(SECOND, answer(number, leader=Ballot(3, 3)), at(0.0))
-    assert elector.check_follower(0, at(5.0 + TIMEOUT)) is ElectionAction.WAIT
+    assert elector.next_follower_action(0, at(5.0 + TIMEOUT)) is ElectionAction.WAIT
 
 
 def test_preempted_leader_follows_a_newly_discovered_leader() -> None:
@@ -415,7 +417,7 @@ def test_preempted_leader_follows_a_newly_discovered_leader() -> None:
     elector.on_preempted(B1, BALLOT_ZERO, at(5.0))
     elector.handle_heartbeat(SECOND, Heartbeat(2, B2, True, 0), at(5.2))
     now = make_campaign_due(elector, 5.0 + TIMEOUT)
-    assert elector.check_follower(0, now) is ElectionAction.WAIT
+    assert elector.next_follower_action(0, now) is ElectionAction.WAIT
     assert elector.next_deadline() > now.monotonic
 
 
@@ -424,7 +426,7 @@ def test_preempted_node_waits_for_the_known_leader_to_time_out() -> None:
     elector.handle_heartbeat(SECOND, Heartbeat(1, B2, True, 0), at(5.0))
     elector.on_preempted(B1, B2, at(5.0))
     now = make_campaign_due(elector, 5.0 + TIMEOUT * 0.99)
-    assert elector.check_follower(0, now) is ElectionAction.WAIT
+    assert elector.next_follower_action(0, now) is ElectionAction.WAIT
     assert elector.next_deadline() > now.monotonic
 
 
@@ -439,7 +441,7 @@ def test_preempted_leader_campaigns_at_most_once_per_timeout() -> None:
     ):
         number = send_heartbeat(elector, now - 0.01)
         elector.handle_heartbeat_response(SECOND, answer(number, leader=B2), at(0.0))
-        assert elector.check_follower(0, at(now)) is expected
+        assert elector.next_follower_action(0, at(now)) is expected
 
 
 def test_leader_without_a_connected_quorum_steps_down() -> None:
@@ -448,8 +450,10 @@ def test_leader_without_a_connected_quorum_steps_down() -> None:
     elector.on_elected(at(0.0))
     number = send_heartbeat(elector, 0.0)
     elector.handle_heartbeat_response(SECOND, answer(number), at(0.0))
-    assert elector.check_leader(B1, B1, 0, False, False, at(0.1)) is ElectionAction.WAIT
-    assert elector.check_leader(B1, B1, 0, False, False, at(TIMEOUT)) is ElectionAction.STEP_DOWN
+    assert elector.next_leader_action(B1, B1, 0, False, False, at(0.1)) is ElectionAction.WAIT
+    assert (
+        elector.next_leader_action(B1, B1, 0, False, False, at(TIMEOUT)) is ElectionAction.STEP_DOWN
+    )
 
 
 def test_stalled_leader_steps_down_but_idle_leader_does_not() -> None:
@@ -458,19 +462,20 @@ def test_stalled_leader_steps_down_but_idle_leader_does_not() -> None:
         elector.on_elected(at(0.0))
         now = TIMEOUT * 4
         elector.handle_heartbeat_response(SECOND, answer(send_heartbeat(elector, now)), at(0.0))
-        assert elector.check_leader(B1, B1, 0, has_work, False, at(now)) is expected
+        assert elector.next_leader_action(B1, B1, 0, has_work, False, at(now)) is expected
         elector.on_progress(at(now))
-        assert elector.check_leader(B1, B1, 0, True, False, at(now)) is ElectionAction.WAIT
+        assert elector.next_leader_action(B1, B1, 0, True, False, at(now)) is ElectionAction.WAIT
 
 
 def test_leader_that_stepped_down_delays_its_next_campaign() -> None:
     elector = make_elector()
     elector.on_step_down(at(5.0))
     assert (
-        elector.check_follower(0, make_campaign_due(elector, 5.0 + TIMEOUT)) is ElectionAction.WAIT
+        elector.next_follower_action(0, make_campaign_due(elector, 5.0 + TIMEOUT))
+        is ElectionAction.WAIT
     )
     assert (
-        elector.check_follower(0, make_campaign_due(elector, 5.0 + 4 * TIMEOUT))
+        elector.next_follower_action(0, make_campaign_due(elector, 5.0 + 4 * TIMEOUT))
         is ElectionAction.CAMPAIGN
     )
 
@@ -478,7 +483,7 @@ def test_leader_that_stepped_down_delays_its_next_campaign() -> None:
 def test_sole_voter_that_stepped_down_campaigns_again_immediately() -> None:
     elector = make_elector_for(Configuration(1, Quorums.majority([ME])))
     elector.on_step_down(at(5.0))
-    assert elector.check_follower(0, at(5.0)) is ElectionAction.CAMPAIGN
+    assert elector.next_follower_action(0, at(5.0)) is ElectionAction.CAMPAIGN
 
 
 @pytest.mark.parametrize(

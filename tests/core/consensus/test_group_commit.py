@@ -10,7 +10,7 @@ from paxos.codec import encode_submission, read_submission
 from paxos.core.consensus.group_commit import (
     BUSY_WINDOW_S,
     CONSECUTIVE_MISSES_MAX,
-    PAUSE_S,
+    PAUSE_AFTER_MISSES_S,
     WAIT_MAX_S,
 )
 from paxos.core.consensus.proposal_queue import FAIR_SHARE_BYTES, ProposalQueue
@@ -37,7 +37,7 @@ class Leader:
         """Queue one submission per connection, and return whether a batch is due."""
         for client in clients:
             self.queue.add(client, bytes(size))
-        return self.queue.is_due(self.now)
+        return self.queue.is_batch_due(self.now)
 
     def decide(self):
         """Build a batch and decide it. Return its connections."""
@@ -55,7 +55,7 @@ class Leader:
         self.now = self.queue.deadline
         self.sleep(0)
         assert self.queue.deadline == math.inf
-        assert self.queue.is_due(self.now)
+        assert self.queue.is_batch_due(self.now)
 
 
 @pytest.mark.parametrize("pause_s", [0, SLOT_S, 1.0])
@@ -130,7 +130,7 @@ def test_closed_connection_is_not_waited_for():
     leader.make_busy(1, 2)
     assert not leader.submit(1)
     leader.queue.forget(2)
-    assert leader.queue.is_due(leader.now)
+    assert leader.queue.is_batch_due(leader.now)
 
 
 def test_large_batch_does_not_wait():
@@ -157,7 +157,7 @@ def test_group_commit_is_suspended_after_repeated_useless_waits():
     assert leader.submit(1)
     leader.decide()
 
-    leader.sleep(PAUSE_S)
+    leader.sleep(PAUSE_AFTER_MISSES_S)
     leader.make_busy(1, 2)
     assert not leader.submit(1)
 

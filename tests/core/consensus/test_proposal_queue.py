@@ -78,12 +78,12 @@ def test_large_and_small_submissions_are_interleaved() -> None:
     submissions = queue((BIG, b"L" * LARGE), (BIG, b"M" * LARGE), (SMALL, b"s"))
     first = submissions.take(0.0)
     assert names(first.submissions) == "L"
-    assert submissions.is_due(0.0)  # for the small one, while the large slot is on its way
+    assert submissions.is_batch_due(0.0)  # for the small one, while the large slot is on its way
     assert names(submissions.take(0.0).submissions) == "s"
-    assert not submissions.is_due(0.0)
+    assert not submissions.is_batch_due(0.0)
     submissions.on_decided(first)
     submissions.add(SMALL, b"t")
-    assert submissions.is_due(0.01)
+    assert submissions.is_batch_due(0.01)
     assert names(submissions.take(0.01).submissions) == "M"
 
 
@@ -91,8 +91,8 @@ def test_heavy_writer_gets_full_batches_once_light_writers_are_idle() -> None:
     chunk = b"x" * (FAIR_SHARE_BYTES // 2)
     submissions = queue(*[(BIG, chunk)] * 100, (SMALL, b"s"))
     assert len(submissions.take(0.0).submissions) == 3
-    assert not submissions.is_due(0.0)
-    assert submissions.is_due(WRITER_CLASS_TTL_S)
+    assert not submissions.is_batch_due(0.0)
+    assert submissions.is_batch_due(WRITER_CLASS_TTL_S)
     assert len(submissions.take(WRITER_CLASS_TTL_S).submissions) == 98
 
 
@@ -103,14 +103,14 @@ def test_connection_is_not_throttled_by_its_own_earlier_small_write() -> None:
         submissions.add(BIG, b"x" * FAIR_SHARE_BYTES)
     assert len(submissions.take(0.001).submissions) == 10
     submissions.add(BIG, b"y")
-    assert submissions.is_due(0.002)
+    assert submissions.is_batch_due(0.002)
 
 
 def test_former_heavy_writer_later_counts_as_light() -> None:
     submissions = queue((BIG, b"x" * FAIR_SHARE_BYTES), (BIG, b"y"))
     submissions.on_decided(submissions.take(0.0))
     submissions.add(BIG, b"z")
-    assert submissions.is_due(WRITER_CLASS_TTL_S / 2)
+    assert submissions.is_batch_due(WRITER_CLASS_TTL_S / 2)
     submissions.on_decided(submissions.take(WRITER_CLASS_TTL_S / 2))
     submissions.add(BIG, b"z")
     submissions.add(OTHER, b"x" * 2 * FAIR_SHARE_BYTES)
@@ -123,7 +123,7 @@ def test_heavy_writer_share_does_not_grow_while_unused() -> None:
         submissions.on_decided(submissions.take(now))
         submissions.add(BIG, b"y")
         submissions.add(SMALL, b"s")
-        assert submissions.is_due(now + 0.01)
+        assert submissions.is_batch_due(now + 0.01)
         assert submissions._shared_slot_bytes == 2 * FAIR_SHARE_BYTES
 
 

@@ -329,7 +329,7 @@ def test_decision_that_differs_from_the_proposal_is_detected() -> None:
 def test_proposer_without_a_promise_quorum_sends_prepare_instead_of_accept() -> None:
     """Invariant 8: no Accept is ever sent without a quorum of promises."""
     proposer = leading(make_proposer())
-    proposer._attempt.promised.clear()
+    proposer._ballot_state.promised.clear()
     proposer.submit(7, b"x")
     assert propose(proposer) == []
     assert proposer.has_work
@@ -595,7 +595,7 @@ def test_reports_of_slots_that_were_decided_elsewhere_are_dropped() -> None:
     for slot in (2, 3):
         proposer.handle_decided(slot, V)
     assert propose(proposer, decided=3) == []
-    assert proposer._attempt.reports == {}
+    assert proposer._ballot_state.reports == {}
 
 
 def test_timestamp_after_skipped_slots_continues_from_the_last_decided_one() -> None:

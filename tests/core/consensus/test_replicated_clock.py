@@ -89,15 +89,15 @@ def read_clocks(clock: ReplicatedClock, walls: list[int], now: Instant) -> None:
 
 def test_elapsed_and_calendar_time_start_at_wall_clock_time() -> None:
     clock = start_leading(ReplicatedClock(), [NOON] * 3, at(9.0))
-    assert clock.moment(voters(3), 0, at(10.0)) == Moment(NOON + S, NOON + S)
+    assert clock.next_timestamp(voters(3), 0, at(10.0)) == Moment(NOON + S, NOON + S)
 
 
 @pytest.mark.parametrize("ahead", [-YEAR, -HOUR, HOUR, YEAR])
 def test_clock_correction_changes_calendar_time_but_not_durations(ahead: int) -> None:
     clock = start_leading(ReplicatedClock(), [NOON + ahead] * 3, at(0.0))
-    before = clock.moment(voters(3), 0, at(1.0))
+    before = clock.next_timestamp(voters(3), 0, at(1.0))
     read_clocks(clock, [NOON + 2 * S] * 3, at(2.0))
-    after = clock.moment(voters(3), before.time, at(3.0))
+    after = clock.next_timestamp(voters(3), before.time, at(3.0))
     assert after.time - before.time == 2 * S
     assert after.calendar == NOON + 3 * S
 
@@ -105,30 +105,35 @@ def test_clock_correction_changes_calendar_time_but_not_durations(ahead: int) ->
 def test_one_wrong_clock_has_no_effect() -> None:
     clock = start_leading(ReplicatedClock(), [NOON] * 3, at(0.0))
     read_clocks(clock, [NOON, NOON + YEAR, NOON], at(0.0))
-    assert clock.moment(voters(3), 0, at(1.0)) == Moment(NOON + S, NOON + S)
+    assert clock.next_timestamp(voters(3), 0, at(1.0)) == Moment(NOON + S, NOON + S)
 
 
 def test_calendar_time_ignores_small_corrections() -> None:
     clock = start_leading(ReplicatedClock(), [NOON] * 3, at(0.0))
-    clock.moment(voters(3), 0, at(0.0))
+    clock.next_timestamp(voters(3), 0, at(0.0))
     read_clocks(clock, [NOON - CORRECTION_THRESHOLD_US] * 3, at(0.0))
-    assert clock.moment(voters(3), 0, at(1.0)) == Moment(NOON + S, NOON + S)
+    assert clock.next_timestamp(voters(3), 0, at(1.0)) == Moment(NOON + S, NOON + S)
     read_clocks(clock, [NOON - CORRECTION_THRESHOLD_US - 1] * 3, at(0.0))
-    assert clock.moment(voters(3), 0, at(1.0)).calendar == NOON + S - CORRECTION_THRESHOLD_US - 1
+    assert (
+        clock.next_timestamp(voters(3), 0, at(1.0)).calendar
+        == NOON + S - CORRECTION_THRESHOLD_US - 1
+    )
 
 
 def test_new_leader_keeps_time_monotonic_after_wall_clocks_step_backward() -> None:
     clock = ReplicatedClock()
     clock.on_applied(Moment(NOON + YEAR, NOON + YEAR), at(5.0))
     start_leading(clock, [NOON] * 3, at(65.0))
-    assert clock.moment(voters(3), NOON + YEAR, at(66.0)) == Moment(NOON + YEAR + 61 * S, NOON + S)
+    assert clock.next_timestamp(voters(3), NOON + YEAR, at(66.0)) == Moment(
+        NOON + YEAR + 61 * S, NOON + S
+    )
 
 
 def test_cluster_downtime_advances_only_calendar_time() -> None:
     clock = ReplicatedClock()
     clock.on_applied(Moment(NOON + YEAR, NOON), at(0.0))  # read from its log
     start_leading(clock, [NOON + HOUR] * 3, at(1.0))
-    assert clock.moment(voters(3), 0, at(1.0)) == Moment(NOON + YEAR + S, NOON + HOUR)
+    assert clock.next_timestamp(voters(3), 0, at(1.0)) == Moment(NOON + YEAR + S, NOON + HOUR)
 
 
 def test_later_clock_readings_do_not_shift_the_elapsed_time_of_a_new_leader() -> None:
@@ -136,39 +141,45 @@ def test_later_clock_readings_do_not_shift_the_elapsed_time_of_a_new_leader() ->
     clock.on_applied(Moment(NOON, NOON), at(0.0))
     clock.record_reading(VOTERS[0], NOON + 10 * S, at(10.0))  # a phase-1 quorum may be small
     clock.start_leading(voters(3), Ballot(1, 1))
-    first = clock.moment(voters(3), NOON, at(10.0))
+    first = clock.next_timestamp(voters(3), NOON, at(10.0))
     assert first == Moment(NOON + 10 * S, NOON + 10 * S)
     read_clocks(clock, [NOON + HOUR] * 3, at(10.0))
-    assert clock.moment(voters(3), NOON, at(11.0)) == Moment(first.time + S, NOON + HOUR + S)
+    assert clock.next_timestamp(voters(3), NOON, at(11.0)) == Moment(
+        first.time + S, NOON + HOUR + S
+    )
 
 
 def test_leader_without_clock_readings_uses_its_monotonic_clock() -> None:
     clock = ReplicatedClock()
     clock.on_applied(Moment(NOON, NOON + HOUR), at(0.0))
     clock.start_leading(voters(3), Ballot(1, 1))
-    assert clock.moment(voters(3), NOON, at(11.0)) == Moment(NOON + 11 * S, NOON + HOUR + 11 * S)
+    assert clock.next_timestamp(voters(3), NOON, at(11.0)) == Moment(
+        NOON + 11 * S, NOON + HOUR + 11 * S
+    )
 
 
 def test_time_includes_a_system_suspend() -> None:
     clock = start_leading(ReplicatedClock(), [NOON], Instant(1.0, NOON))
-    clock.moment(voters(1), 0, Instant(1.0, NOON))
+    clock.next_timestamp(voters(1), 0, Instant(1.0, NOON))
     awake = Instant(2.0, NOON + HOUR, HOUR - S)
     clock.record_reading(VOTERS[0], awake.wall, awake)
-    assert clock.moment(voters(1), NOON, awake) == Moment(NOON + HOUR, NOON + HOUR)
+    assert clock.next_timestamp(voters(1), NOON, awake) == Moment(NOON + HOUR, NOON + HOUR)
 
 
 def test_time_continues_from_the_last_timestamp_of_the_previous_leader() -> None:
     clock = start_leading(ReplicatedClock(), [NOON] * 3, at(0.0))
-    clock.moment(voters(3), 0, at(0.5))
-    assert clock.moment(voters(3), NOON + YEAR, at(1.0)).time == NOON + YEAR
-    assert clock.moment(voters(3), NOON + YEAR, at(2.0)) == Moment(NOON + YEAR + S, NOON + 2 * S)
+    clock.next_timestamp(voters(3), 0, at(0.5))
+    assert clock.next_timestamp(voters(3), NOON + YEAR, at(1.0)).time == NOON + YEAR
+    assert clock.next_timestamp(voters(3), NOON + YEAR, at(2.0)) == Moment(
+        NOON + YEAR + S, NOON + 2 * S
+    )
 
 
 def test_enabling_calendar_time_continues_from_the_latest_timestamp() -> None:
     clock = start_leading(ReplicatedClock(), [NOON] * 3, at(0.0))
     stuck = NOON + YEAR  # without calendar time, stamps stall until the clocks catch up
     assert clock.stamp(voters(3), stuck, at(3600.0)) == NOON + HOUR
-    after = clock.moment(voters(3), stuck, at(3601.0))
+    after = clock.next_timestamp(voters(3), stuck, at(3601.0))
     assert after == Moment(stuck + S, NOON + HOUR + S)
 
 
@@ -177,8 +188,8 @@ def test_leaders_that_recover_the_same_batch_choose_different_timestamps() -> No
     for ballot in (Ballot(2, 1), Ballot(2, 2), Ballot(3, 1)):
         clock = ReplicatedClock()
         clock.start_leading(voters(3), ballot)
-        clock.on_recovered(Value(NOON, b"", None, NOON), 0, at(5.0))
-        times.add(clock.moment(voters(3), 0, at(5.0)).time)
+        clock.on_recovered_value(Value(NOON, b"", None, NOON), 0, at(5.0))
+        times.add(clock.next_timestamp(voters(3), 0, at(5.0)).time)
     assert len(times) == 4
 
 
@@ -191,4 +202,4 @@ def test_calendar_time_includes_downtime_even_without_a_majority_of_clocks() -> 
     clock.on_applied(Moment(NOON, NOON), at(0.0))
     clock.record_reading(VOTERS[0], NOON + HOUR, at(0.0))
     clock.start_leading(voters(2), Ballot(2, 1))
-    assert clock.moment(voters(2), NOON, at(1.0)) == (NOON + S, NOON + HOUR + S)
+    assert clock.next_timestamp(voters(2), NOON, at(1.0)) == (NOON + S, NOON + HOUR + S)

@@ -6,7 +6,10 @@ import pytest
 
 from paxos.core.config import FEATURE_CHAINED_TIME, Configuration
 from paxos.core.consensus.quorum import Quorums
-from paxos.core.consensus.replicated_clock import CHECKPOINT_INTERVAL_US, TIMER_CHECKPOINT_US
+from paxos.core.consensus.replicated_clock import (
+    CHECKPOINT_INTERVAL_US,
+    TIMER_CHECKPOINT_INTERVAL_US,
+)
 from paxos.core.ids import Instant, Voter
 from paxos.core.messages import Accept, OpenSession
 from paxos.core.state_machine import Stamp
@@ -70,7 +73,7 @@ def store_with_a_timer() -> EdgeConfig:
 
 @pytest.mark.parametrize(
     ("machine", "interval"),
-    [(EdgeConfig, CHECKPOINT_INTERVAL_US), (store_with_a_timer, TIMER_CHECKPOINT_US)],
+    [(EdgeConfig, CHECKPOINT_INTERVAL_US), (store_with_a_timer, TIMER_CHECKPOINT_INTERVAL_US)],
 )
 def test_idle_time_up_to_the_last_checkpoint_survives_a_restart(
     machine: type[EdgeConfig], interval: int

@@ -39,7 +39,7 @@ def test_reads_over_the_window_are_deferred_until_the_send_buffer_drains() -> No
     assert (answered(cluster, CLIENT), answered(cluster, OTHER)) == ([1, 2], [1])
     assert backpressure.resume(CLIENT, SIZE + 1) == []
     assert backpressure.resume(CLIENT, 0) == [read(3), read(4)]
-    assert CLIENT not in backpressure.unsent
+    assert CLIENT not in backpressure.unsent_bytes_by_client
     cluster.handle(leader, ReadsRequested(reads[2:]))
     assert answered(cluster, CLIENT) == [1, 2, 3, 4]
 
@@ -60,15 +60,19 @@ def test_watches_over_the_window_are_deferred_and_can_be_canceled() -> None:
     assert answered(cluster, CLIENT) == [1, 2]
     assert not cluster.replicas[leader].is_waiting(CLIENT)
     assert backpressure.resume(CLIENT, 1) == watches[3:]
-    assert not backpressure.deferred  # the runtime polls while anything is deferred
+    assert not backpressure.deferred_requests  # the runtime polls while anything is deferred
 
 
 def test_disconnect_drops_the_clients_deferred_requests() -> None:
     cluster, leader, backpressure = with_large_value()
     cluster.handle(leader, ReadsRequested([(CLIENT, read(number)) for number in (1, 2, 3)]))
-    assert backpressure.deferred
+    assert backpressure.deferred_requests
     cluster.handle(leader, ClientGone(CLIENT))
-    assert not (backpressure.deferred or backpressure.unsent or backpressure.congested_clients)
+    assert not (
+        backpressure.deferred_requests
+        or backpressure.unsent_bytes_by_client
+        or backpressure.congested_clients
+    )
 
 
 def test_deferred_requests_are_resumed_unchanged_and_in_order() -> None:

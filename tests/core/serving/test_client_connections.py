@@ -74,14 +74,14 @@ def test_read_of_a_disconnected_client_is_dropped() -> None:
 
 def test_client_counts_as_waiting_while_it_has_a_read_or_watch() -> None:
     clients = ClientRouting(LIMITS)
-    assert not clients.is_waiting(1)
+    assert not clients.has_pending_queries(1)
     clients.admit_read(1)
-    assert clients.is_waiting(1)
+    assert clients.has_pending_queries(1)
     clients.add_watch(1, watch(1))
     clients.release_read(1)
-    assert clients.is_waiting(1)
+    assert clients.has_pending_queries(1)
     clients.drop_watch(1, 1)
-    assert not clients.is_waiting(1)
+    assert not clients.has_pending_queries(1)
 
 
 def test_disconnect_keeps_the_reads_and_watches_of_other_clients() -> None:

@@ -50,14 +50,14 @@ def test_command_stack_budget_is_independent_of_the_host_recursion_limit(limit: 
 
 def test_recursion_counter_is_located_at_any_stack_depth() -> None:
     def offset(depth: int) -> int:
-        return offset(depth - 1) if depth else recursion.locate_counter.__wrapped__()[1]
+        return offset(depth - 1) if depth else recursion.locate_recursion_counter.__wrapped__()[1]
 
-    assert offset(0) == offset(50) == recursion.locate_counter()[1]
+    assert offset(0) == offset(50) == recursion.locate_recursion_counter()[1]
 
 
 def test_interpreter_without_a_recursion_counter_is_rejected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(recursion, "_SCAN_FIELD_COUNT", 2)
+    monkeypatch.setattr(recursion, "_THREAD_STATE_INTS_TO_SCAN", 2)
     with pytest.raises(ConfigurationInvalid, match="recursion counter"):
-        recursion.locate_counter.__wrapped__()
+        recursion.locate_recursion_counter.__wrapped__()

@@ -198,7 +198,7 @@ def test_rehearsals_of_two_state_machines_run_concurrently():
     for name in "ab":
         rehearsals.begin(Rehearse(name, 2, b""))
         assert rehearsals.advance(Instant(1.0, 0, 0))
-    assert (rehearsals.passed_version("a"), rehearsals.passed_version("b")) == (2, 2)
+    assert (rehearsals.rehearsed_version("a"), rehearsals.rehearsed_version("b")) == (2, 2)
 
 
 def test_startup_replay_skips_migration_rehearsals():

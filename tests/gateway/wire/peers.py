@@ -17,7 +17,7 @@ from structlog.testing import capture_logs
 
 from paxos.exception_groups import unwrap_groups
 from paxos.gateway.wire import messages
-from paxos.gateway.wire.rpc import Code, RpcError
+from paxos.gateway.wire.rpc import RpcError, StatusCode
 from paxos.gateway.wire.server import Limits, serve
 from transports import address
 
@@ -73,7 +73,7 @@ class FakeHandlers:
             raise KeyError("a bug")
         elif key == b"fail":
             async with trio.open_nursery():
-                raise RpcError(Code.NOT_FOUND, "100% gone\n€")
+                raise RpcError(StatusCode.NOT_FOUND, "100% gone\n€")
 
     async def put(self, call, request):
         self.calls.append(call)

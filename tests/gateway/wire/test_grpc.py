@@ -10,8 +10,8 @@ from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 
 from paxos.gateway.wire import http2_session, messages
-from paxos.gateway.wire.limits import WINDOW_BYTES
-from paxos.gateway.wire.rpc import Code
+from paxos.gateway.wire.limits import FLOW_CONTROL_WINDOW_BYTES
+from paxos.gateway.wire.rpc import StatusCode
 from tests.gateway.wire.peers import (
     EVENT_BYTES,
     KEEP_ALIVE,
@@ -25,7 +25,7 @@ from tests.gateway.wire.peers import (
     watch,
 )
 
-OK = (Code.OK, "")
+OK = (StatusCode.OK, "")
 GZIP = {"grpc-encoding": "gzip"}
 GOAWAY = b"\0\0\x08\x07\0" + bytes(12)
 
@@ -57,7 +57,7 @@ async def test_request_that_arrives_byte_by_byte_is_answered():
 
 
 async def test_messages_larger_than_the_flow_control_window_round_trip(monkeypatch):
-    monkeypatch.setattr(http2_session, "CONNECTION_WINDOW_BYTES", WINDOW_BYTES)
+    monkeypatch.setattr(http2_session, "CONNECTION_WINDOW_BYTES", FLOW_CONTROL_WINDOW_BYTES)
     value = bytes(range(256)) * 4 * 1536
     async with port() as served:
         client = await served.http2()
@@ -78,23 +78,35 @@ async def test_compressed_request_is_decompressed(name, compress):
 @pytest.mark.parametrize(
     ("path", "body", "headers", "code", "text"),
     [
-        (PUT, put(b"fail"), {}, Code.NOT_FOUND, "100% gone\n€"),
-        ("/etcdserverpb.KV/Range", put(), {}, Code.UNIMPLEMENTED, "KV/Range"),
-        ("/etcdserverpb.Auth/UserAdd", put(), {}, Code.UNIMPLEMENTED, "UserAdd"),
-        (PUT, b"", {}, Code.INVALID_ARGUMENT, "got none"),
-        (PUT, put() * 2, {}, Code.INVALID_ARGUMENT, "got several"),
-        (PUT, put()[:-1], {}, Code.INVALID_ARGUMENT, "unexpected EOF"),
-        (PUT, b"\0\0\0\0\1\xff", {}, Code.INTERNAL, "not a valid PutRequest"),
-        (WATCH, b"\0\0\0\0\1\xff", {}, Code.INTERNAL, "not a valid WatchRequest"),
-        (PUT, put(b"a", bytes(999_994)), {}, Code.RESOURCE_EXHAUSTED, "max (1000001 vs. 1000)"),
-        (PUT, put(), {"grpc-timeout": "soon"}, Code.INVALID_ARGUMENT, "grpc-timeout"),
-        (PUT, put(b"wait"), {"grpc-timeout": "1m"}, Code.DEADLINE_EXCEEDED, "deadline"),
-        (WATCH, watch(), {"grpc-timeout": "1m"}, Code.DEADLINE_EXCEEDED, "deadline"),
-        (PUT, compressed(b"x"), {}, Code.INTERNAL, "without grpc-encoding"),
-        (PUT, compressed(b"x"), {"grpc-encoding": "snappy"}, Code.UNIMPLEMENTED, "snappy"),
-        (PUT, compressed(b"junk"), GZIP, Code.INTERNAL, "cannot decompress"),
-        (PUT, compressed(gzip.compress(b"")[:-1]), GZIP, Code.INTERNAL, "wrong length"),
-        (PUT, compressed(gzip.compress(bytes(99_999))), GZIP, Code.RESOURCE_EXHAUSTED, "larger"),
+        (PUT, put(b"fail"), {}, StatusCode.NOT_FOUND, "100% gone\n€"),
+        ("/etcdserverpb.KV/Range", put(), {}, StatusCode.UNIMPLEMENTED, "KV/Range"),
+        ("/etcdserverpb.Auth/UserAdd", put(), {}, StatusCode.UNIMPLEMENTED, "UserAdd"),
+        (PUT, b"", {}, StatusCode.INVALID_ARGUMENT, "got none"),
+        (PUT, put() * 2, {}, StatusCode.INVALID_ARGUMENT, "got several"),
+        (PUT, put()[:-1], {}, StatusCode.INVALID_ARGUMENT, "unexpected EOF"),
+        (PUT, b"\0\0\0\0\1\xff", {}, StatusCode.INTERNAL, "not a valid PutRequest"),
+        (WATCH, b"\0\0\0\0\1\xff", {}, StatusCode.INTERNAL, "not a valid WatchRequest"),
+        (
+            PUT,
+            put(b"a", bytes(999_994)),
+            {},
+            StatusCode.RESOURCE_EXHAUSTED,
+            "max (1000001 vs. 1000)",
+        ),
+        (PUT, put(), {"grpc-timeout": "soon"}, StatusCode.INVALID_ARGUMENT, "grpc-timeout"),
+        (PUT, put(b"wait"), {"grpc-timeout": "1m"}, StatusCode.DEADLINE_EXCEEDED, "deadline"),
+        (WATCH, watch(), {"grpc-timeout": "1m"}, StatusCode.DEADLINE_EXCEEDED, "deadline"),
+        (PUT, compressed(b"x"), {}, StatusCode.INTERNAL, "without grpc-encoding"),
+        (PUT, compressed(b"x"), {"grpc-encoding": "snappy"}, StatusCode.UNIMPLEMENTED, "snappy"),
+        (PUT, compressed(b"junk"), GZIP, StatusCode.INTERNAL, "cannot decompress"),
+        (PUT, compressed(gzip.compress(b"")[:-1]), GZIP, StatusCode.INTERNAL, "wrong length"),
+        (
+            PUT,
+            compressed(gzip.compress(bytes(99_999))),
+            GZIP,
+            StatusCode.RESOURCE_EXHAUSTED,
+            "larger",
+        ),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
@@ -113,7 +125,7 @@ async def test_bug_in_a_handler_is_logged_and_fails_only_its_call(path, body):
     async with port() as served:
         client = await served.http2()
         other = client.open(PUT, put(b"wait"))
-        assert (await client.call(path, body, {"token": "s3cret"})).status[0] == Code.INTERNAL
+        assert (await client.call(path, body, {"token": "s3cret"})).status[0] == StatusCode.INTERNAL
         line = served.logs.pop()
         assert "KeyError: 'a bug'" in line["exception"] and "s3cret" not in str(line)
         served.toys.release.set()
@@ -139,7 +151,7 @@ async def test_stream_that_the_server_ends_is_reset_so_that_the_client_stops_sen
         client = await served.http2()
         answer = await client.answer(client.open(WATCH, watch(b"fail"), end=False))
         await client.ping()
-        assert (answer.status[0], answer.reset) == (Code.NOT_FOUND, ErrorCodes.NO_ERROR)
+        assert (answer.status[0], answer.reset) == (StatusCode.NOT_FOUND, ErrorCodes.NO_ERROR)
 
 
 async def test_server_streaming_handler_receives_an_empty_request():
@@ -243,4 +255,4 @@ async def test_large_requests_of_a_connection_share_one_upload_window():
             stream = client.open(PUT, end=False)
             await client.upload(stream, start, end=False)
         await client.until(lambda: client.http.local_flow_control_window(stream))
-        assert client.http.local_flow_control_window(stream) < WINDOW_BYTES // 2
+        assert client.http.local_flow_control_window(stream) < FLOW_CONTROL_WINDOW_BYTES // 2

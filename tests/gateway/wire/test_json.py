@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos.gateway.wire import json_format, messages
-from paxos.gateway.wire.rpc import Code, RpcError
+from paxos.gateway.wire.rpc import RpcError, StatusCode
 from tests.gateway.wire.peers import PUT, port, put, request, until
 
 A = b'{"key":"YQ=="}'
@@ -195,7 +195,7 @@ def test_json_decoder_accepts_all_client_encoding_variants():
 def test_decode_rejects_malformed_or_ambiguous_json(text, reason):
     with pytest.raises(RpcError, match=reason) as raised:
         json_format.decode(messages.TxnRequest, text.encode())
-    assert raised.value.code == Code.INVALID_ARGUMENT
+    assert raised.value.code == StatusCode.INVALID_ARGUMENT
 
 
 @pytest.mark.parametrize(
@@ -214,7 +214,7 @@ def test_decode_rejects_malformed_or_ambiguous_json(text, reason):
     ids=lambda message: message.DESCRIPTOR.name,
 )
 def test_json_encoding_matches_the_protobuf_library(message):
-    encoded = json_format.to_object(message)
+    encoded = json_format.message_to_dict(message)
     assert encoded == MessageToDict(message, preserving_proto_field_name=True)
     assert json_format.decode(type(message), json_format.dump(encoded)) == message
 
@@ -230,7 +230,7 @@ OBJECTS = st.recursive(
 @given(st.lists(OBJECTS, max_size=3), st.integers(1, 9))
 def test_json_splitter_handles_arbitrary_chunk_boundaries(objects, step):
     body = " ".join(json.dumps(each, ensure_ascii=False) for each in objects).encode()
-    splitter, found = json_format.Splitter(10_000), []
+    splitter, found = json_format.MessageSplitter(10_000), []
     for start in range(0, len(body), step):
         splitter.buffer += body[start : start + step]
         found += map(json.loads, iter(splitter.take, None))

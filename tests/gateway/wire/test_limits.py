@@ -12,11 +12,11 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from paxos.gateway.wire.http2_session import Session
 from paxos.gateway.wire.limits import CALL_OVERHEAD_BYTES, Limits
-from paxos.gateway.wire.rpc import Code
+from paxos.gateway.wire.rpc import StatusCode
 from tests.gateway.wire.peers import PUT, WATCH, Http2, port, put, request, until, watch
 
-OK = (Code.OK, "")
-TOO_MANY = (Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
+OK = (StatusCode.OK, "")
+TOO_MANY = (StatusCode.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
 
 
 @pytest.fixture
@@ -156,7 +156,7 @@ async def test_memory_budget_is_released_after_each_stream_message():
 async def test_memory_budget_counts_responses():
     async with port(buffered_bytes_max=150_000) as served:
         answer = await (await served.http2()).call(PUT, put(b"a", bytes(100_000)))
-        assert answer.status[0] == Code.UNAVAILABLE and "response dropped" in answer.status[1]
+        assert answer.status[0] == StatusCode.UNAVAILABLE and "response dropped" in answer.status[1]
 
 
 async def test_exhausted_memory_budget_evicts_the_largest_consumer():
@@ -191,7 +191,7 @@ async def test_incomplete_request_times_out_but_an_idle_stream_or_connection_doe
         await wait_all_tasks_blocked(cushion=0.05)
         autojump_clock.jump(5)
         for stream in streams:
-            assert (await client.answer(stream)).status[0] == Code.DEADLINE_EXCEEDED
+            assert (await client.answer(stream)).status[0] == StatusCode.DEADLINE_EXCEEDED
         assert (await no_head.answer()).headers[":status"] == "408"
         assert (await no_body.answer()).headers[":status"] == "504"
         await wait_all_tasks_blocked(cushion=0.05)
@@ -213,7 +213,7 @@ async def test_shutdown_ends_streams_and_lets_unary_calls_finish():
         await watcher.socket.send_all(request("/v3/watch", b'{"create_request":{}}'))
         await until(lambda: served.toys.waiting == 4)
         served.stop.set()
-        assert (await client.answer(stream)).status[0] == Code.UNAVAILABLE
+        assert (await client.answer(stream)).status[0] == StatusCode.UNAVAILABLE
         assert client.goaway == (stream, ErrorCodes.NO_ERROR)
         assert b'"grpc_code":14' in (await watcher.answer()).chunks[-1]
         assert (await client.call(PUT, b"")).reset == ErrorCodes.REFUSED_STREAM

@@ -33,7 +33,7 @@ def test_report_of_a_nonlinearizable_history_marks_the_violation(tmp_path: Path)
     write_history(history, STALE)
     status, result = run("--model", "cas-register", str(history))
     page = tmp_path / "history.jsonl.html"
-    assert (status, result.output.splitlines()[-1]) == (ExitCode.NO, f"wrote {page}")
+    assert (status, result.output.splitlines()[-1]) == (ExitCode.VIOLATION, f"wrote {page}")
     html = page.read_text(encoding="utf-8")
     assert 'data-verdict="no"' in html
     assert "✖ </span>read → null" in html
@@ -53,7 +53,7 @@ def test_report_of_a_run_reads_model_faults_and_verdict_from_result_json(tmp_pat
     (tmp_path / "result.json").write_text(json.dumps(document), encoding="utf-8")
     status, _ = run(str(tmp_path))
     html = (tmp_path / "report.html").read_text(encoding="utf-8")
-    assert status == ExitCode.UNKNOWN
+    assert status == ExitCode.INCONCLUSIVE
     assert "<h1>the run proved too little: only 3 kills</h1>" in html
     assert "<dt>seed</dt><dd>99</dd>" in html
     assert '<th scope="row">pause</th><td class="right">0</td>' in html

@@ -17,7 +17,7 @@ from jepsen_like.checkers.linearizability import check
 from jepsen_like.checkers.tasks import check_tasks
 from jepsen_like.cli.run import run_command
 from jepsen_like.history import NEMESIS, read_history
-from jepsen_like.live.coverage import CHURN_KINDS, CORRUPTIONS_MIN
+from jepsen_like.live.coverage import CORRUPTIONS_MIN, MEMBERSHIP_CHANGE_KINDS
 from jepsen_like.workload.catalog import WORKLOADS
 from tests.architecture.sources import ROOT
 from tests.jepsen_like.checkers.unfinished_tasks import unfinished
@@ -210,7 +210,7 @@ def test_run_under_churn_and_kills_passes_and_reports_membership_changes(tmp_pat
     assert told["faults_in_flight"]["churn"] > 0
     changes = told["fault_counts"]["churn"]
     assert (
-        sum(changes[name] for name in set(changes) & set(CHURN_KINDS[:4]))
+        sum(changes[name] for name in set(changes) & set(MEMBERSHIP_CHANGE_KINDS[:4]))
         == told["faults"]["churn"]
     )
     assert ", ".join(f"{count} {name}" for name, count in changes.items()) in ended.stdout

@@ -55,13 +55,16 @@ async def paths_only(*_):
 BUGS = {
     "keys that are not paths are not replicated": (
         "exact copy",
-        [(follower, "_common_format", paths_only), (program, "FORMAT_WITH_LEASES", 1)],
+        [(follower, "_negotiate_query_format", paths_only), (program, "FORMAT_WITH_LEASES", 1)],
     ),
     "equal writes share an idempotency key": (
         "exactly-once upload",
         [(uploader.PendingWrite, "idempotency_key", property(lambda head: head.digest))],
     ),
-    "an oversized upload is retried": ("progress", [(failures, "_TOO_LONG", lambda _: None)]),
+    "an oversized upload is retried": (
+        "progress",
+        [(failures, "_match_oversize_error", lambda _: None)],
+    ),
     "later pages lack pending writes": (
         "read-your-writes",
         [(OverlayCache, "at_revision", lambda *_: {})],
@@ -70,7 +73,7 @@ BUGS = {
         "progress",
         [
             (resync._ResyncSource, "watch", never_watch),
-            (resync.Resynchronizer, "_fetched", property(lambda _: {}, lambda *_: None)),
+            (resync.Resynchronizer, "_fetched_items", property(lambda _: {}, lambda *_: None)),
             # As at release 0.6.0, or beyond the limits of the history for readers.
             (machine, "changes_from", lambda store, _, first, *__: (store, first)),
         ],
@@ -100,5 +103,5 @@ BUGS = {
 def test_edge_simulator_detects_an_injected_bug(bug, monkeypatch):
     violated, patches = BUGS[bug]
     for target, name, value in patches:
-        monkeypatch.setattr(target, name, value, raising=name != "_fetched")
+        monkeypatch.setattr(target, name, value, raising=name != "_fetched_items")
     assert any(simulate(seed).name == violated for seed in range(200))

@@ -28,7 +28,7 @@ def moves_in(space):
 def single_steps_in(space):
     def successors(state):
         *nodes, facts = state
-        campaigns = sum(space._cached_summary(node)[1] for node in nodes)
+        campaigns = sum(space._cached_node_summary(node)[1] for node in nodes)
         for place, node in enumerate(nodes):
             for event in space.events(node, space.inbox(state, place)):
                 if (
@@ -47,7 +47,7 @@ def test_symmetry_reduction_keeps_one_state_per_equivalence_class(voters):
     bounds = Bounds(voters=voters, proposers=1, ballots=1)
     space = StateSpace(bounds)
     states = reachable(space, moves_in(space))
-    orbits = {space.canonical(state) for state in states}
+    orbits = {space.canonicalize(state) for state in states}
     assert orbits <= states
     assert len(states) / math.factorial(voters - 1) <= len(orbits) < len(states)
     assert visit_states(StateSpace(bounds), lambda: None).states == len(orbits)
@@ -70,7 +70,7 @@ def test_symmetry_permutations_preserve_proposers_and_both_configurations():
     ids=str,
 )
 def test_reduced_search_covers_the_same_node_states_as_the_full_search(bounds):
-    reduced, full = StateSpace(bounds), StateSpace(bounds, discard_stale=False)
+    reduced, full = StateSpace(bounds), StateSpace(bounds, discard_stale_promises=False)
     few, many = reachable(reduced, moves_in(reduced)), reachable(full, single_steps_in(full))
 
     def ledgers(space, states):
@@ -90,7 +90,7 @@ def test_reduced_search_covers_the_same_node_states_as_the_full_search(bounds):
 
 def test_search_disables_promise_pruning_if_it_would_be_unsound(monkeypatch):
     bounds = Bounds(voters=2, proposers=1, ballots=1)
-    expected = visit_states(StateSpace(bounds, discard_stale=False), lambda: None)
+    expected = visit_states(StateSpace(bounds, discard_stale_promises=False), lambda: None)
     monkeypatch.setattr(Node, "is_relevant", lambda _, fact: not isinstance(fact.content, Promise))
     assert visit_states(StateSpace(bounds), lambda: None).states < expected.states
     assert search(bounds, math.inf, math.inf) == expected

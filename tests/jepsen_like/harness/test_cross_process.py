@@ -11,7 +11,7 @@ from jepsen_like.harness.cross_process import (
     FactoryLocation,
     SubprocessLoadError,
     check_across_processes,
-    find_cause,
+    find_divergence_cause,
     locate_factory,
 )
 from jepsen_like.harness.properties import PropertyViolation
@@ -41,7 +41,7 @@ def test_environment_dependence_is_detected_with_its_cause(
     with pytest.raises(PropertyViolation) as broken:
         check_across_processes(address, commands, [b"total"])
     assert broken.value.property_name == properties.SAME_ACROSS_PROCESSES
-    assert find_cause(address, commands, [b"total"]).startswith(differs)
+    assert find_divergence_cause(address, commands, [b"total"]).startswith(differs)
 
 
 def test_local_class_is_rejected_with_a_hint_to_define_it_at_module_level() -> None:

@@ -7,7 +7,7 @@ import pytest
 from jepsen_like.harness import properties
 from jepsen_like.harness.instrumented_machine import (
     InstrumentedMachine,
-    Position,
+    LogPosition,
     prepend_command_id,
 )
 from jepsen_like.harness.machine_calls import Factory
@@ -20,7 +20,7 @@ from tests.jepsen_like.harness import planted
 
 def apply_all(machine: Factory, commands: int) -> InstrumentedMachine:
     oracle = Oracle(MachineUnderTest(machine))
-    hosted = InstrumentedMachine("n1", oracle, oracle.new, lambda: Position(0, False))
+    hosted = InstrumentedMachine("n1", oracle, oracle.new, lambda: LogPosition(0, False))
     for number in range(commands):
         hosted.apply(prepend_command_id(number, b"add"), Stamp(number + 1, 0, 0))
     return hosted

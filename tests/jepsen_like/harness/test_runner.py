@@ -12,7 +12,7 @@ from jepsen_like.harness.faults import partition_links
 from jepsen_like.harness.history_check import check_history, ignores_stamps
 from jepsen_like.harness.instrumented_machine import (
     InstrumentedMachine,
-    Position,
+    LogPosition,
     prepend_command_id,
     split_command_id,
 )
@@ -61,7 +61,7 @@ def two_adds() -> Oracle:
 
 def hosted(machine: Factory) -> InstrumentedMachine:
     oracle = Oracle(MachineUnderTest(machine))
-    return InstrumentedMachine("n1", oracle, oracle.new, lambda: Position(0, False))
+    return InstrumentedMachine("n1", oracle, oracle.new, lambda: LogPosition(0, False))
 
 
 def test_reference_model_serves_queries_at_past_log_positions() -> None:

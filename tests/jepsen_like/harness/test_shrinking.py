@@ -43,7 +43,7 @@ def test_shrinking_ignores_a_different_bug_that_violates_the_same_property() -> 
     first = restored_after(Scenario(1, 1, (Ask(1, b"add"),) * 8))
     assert first.promise == properties.SNAPSHOT_SUCCEEDS
     search = _Search([stage, stage], lambda _: (), None)
-    search.best, search.stage, search.found_at = first, stage, time.monotonic()
+    search.best, search.stage, search.failure_found_at = first, stage, time.monotonic()
     search.shrink({Ask: st.just(b"add")})
     assert search.best is not None
     assert len(search.best.scenario.steps) == 3

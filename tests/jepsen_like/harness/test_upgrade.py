@@ -102,7 +102,7 @@ SAME_STATE = properties.SAME_STATE
 )
 def test_unsafe_upgrade_is_reported(old, new, scenario, promise, text) -> None:
     run = upgrade(old, new, scenario)
-    assert properties.are_related(run.promise, promise)
+    assert properties.are_related_properties(run.promise, promise)
     assert text in run.text
     assert bool(run.traceback) == (promise == properties.MIGRATION_SUCCEEDS)
 

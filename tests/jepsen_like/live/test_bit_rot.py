@@ -11,12 +11,12 @@ import pytest
 from jepsen_like.live.disk_corruption import (
     ByteRange,
     Corruption,
-    TargetKind,
+    CorruptionTarget,
     corrupt,
     find_batches,
-    latest_snapshot,
+    iter_record_ranges,
+    latest_snapshot_slot,
     pick_range,
-    record_ranges,
 )
 from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.records import AcceptedRecord, PromisedRecord, WatermarkRecord
@@ -54,7 +54,7 @@ def directory(tmp_path: Path) -> Iterator[Path]:
 
 
 def _target(
-    directory: Path, aim: TargetKind, seed: int, decided_through: int = SLOTS - 1
+    directory: Path, aim: CorruptionTarget, seed: int, decided_through: int = SLOTS - 1
 ) -> ByteRange:
     place = pick_range(directory, aim, decided_through, random.Random(seed))
     assert place is not None
@@ -67,7 +67,7 @@ def _slots_at(directory: Path, place: ByteRange) -> list[int]:
         slot
         for slot in range(1, SLOTS + 1)
         for batch in find_batches(directory)
-        for each in record_ranges(batch, slot - 1, slot)
+        for each in iter_record_ranges(batch, slot - 1, slot)
         if each.file == place.file
         and each.offset <= place.offset
         and place.offset + place.length <= each.offset + each.length
@@ -109,7 +109,7 @@ def test_corrupt_log_tail_is_reported_as_a_possibly_lost_promise(directory: Path
 
 
 def test_scrub_detects_a_corrupted_snapshot(directory: Path) -> None:
-    assert latest_snapshot(directory) == SNAPSHOT_AT
+    assert latest_snapshot_slot(directory) == SNAPSHOT_AT
     place = _target(directory, "snapshot", 1)
     # Past the header's fields, where the file has data.
     corrupt(place._replace(offset=4096 + 100), random.Random(1))
@@ -157,7 +157,7 @@ def test_new_data_directory_has_no_snapshot_or_record_target(tmp_path: Path) -> 
     rng = random.Random(1)
     assert pick_range(tmp_path / "node", "snapshot", 5, rng) is None
     assert pick_range(tmp_path / "node", "decided", 5, rng) is None
-    assert latest_snapshot(tmp_path / "node") == 0
+    assert latest_snapshot_slot(tmp_path / "node") == 0
 
 
 def test_injected_corruption_is_cleared_by_overwrite_or_deletion(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ import pytest
 
 from jepsen_like.live import namespaces
 from jepsen_like.live.cluster import LiveCluster
-from jepsen_like.live.reaper import start_time
+from jepsen_like.live.reaper import process_start_time
 from tests.jepsen_like.live.clusters import process_exists, run
 
 pytestmark = pytest.mark.processes
@@ -124,10 +124,10 @@ def test_sweep_removes_only_the_namespaces_of_dead_runs() -> None:
 
 
 def test_process_start_time_is_stable_and_empty_after_exit() -> None:
-    assert start_time(os.getpid()) == start_time(os.getpid()) != ""
+    assert process_start_time(os.getpid()) == process_start_time(os.getpid()) != ""
     with subprocess.Popen(["true"]) as ended:
         ended.wait()
-    assert start_time(ended.pid) == ""
+    assert process_start_time(ended.pid) == ""
 
 
 def _namespaces_and_links() -> str:

@@ -8,9 +8,9 @@ import pytest
 
 from jepsen_like.history import NEMESIS, Entry, EntryType
 from jepsen_like.live.coverage import (
-    CHURN_KINDS,
     DEFAULT_REQUIREMENTS,
-    SECONDARY_REQUIREMENTS,
+    MEMBERSHIP_CHANGE_KINDS,
+    SECONDARY_LOAD_REQUIREMENTS,
     Coverage,
     OperationCounts,
     count_in_intervals,
@@ -43,9 +43,11 @@ def test_run_that_meets_every_threshold_has_no_shortfalls() -> None:
 
 def test_secondary_load_has_lower_but_nonzero_thresholds() -> None:
     few = replace(ENOUGH, total=replace(ENOUGH.total, completed=30, observed_writes=6))
-    assert coverage_gaps(few, SECONDARY_REQUIREMENTS) == []
+    assert coverage_gaps(few, SECONDARY_LOAD_REQUIREMENTS) == []
     assert len(coverage_gaps(few)) == 2
-    assert len(coverage_gaps(replace(few, total=OperationCounts()), SECONDARY_REQUIREMENTS)) == 2
+    assert (
+        len(coverage_gaps(replace(few, total=OperationCounts()), SECONDARY_LOAD_REQUIREMENTS)) == 2
+    )
 
 
 def test_run_without_faults_requires_no_fault_coverage() -> None:
@@ -97,7 +99,7 @@ def test_each_missed_threshold_is_reported(evidence: Coverage, text: str) -> Non
     assert any(text in each for each in missing), missing
 
 
-CHURNED = dict.fromkeys(CHURN_KINDS, 1)
+CHURNED = dict.fromkeys(MEMBERSHIP_CHANGE_KINDS, 1)
 CORRUPTION_COUNTS = {
     "damages": 20,
     "inside decided records": 10,
@@ -128,7 +130,7 @@ def test_run_with_enough_churn_and_corruption_has_no_shortfalls() -> None:
     assert coverage_gaps(short) == ["only 0 of 3 corruptions were inside decided records"]
 
 
-@pytest.mark.parametrize("name", CHURN_KINDS)
+@pytest.mark.parametrize("name", MEMBERSHIP_CHANGE_KINDS)
 def test_long_run_reports_a_missing_type_of_membership_change(name: str) -> None:
     told = {sort: count for sort, count in CHURNED.items() if sort != name}
     lacking = replace(CHURN_AND_CORRUPTION, details={"churn": told, "damage": CORRUPTION_COUNTS})

@@ -259,7 +259,7 @@ def test_invalid_response_is_flagged_and_recorded_as_an_unknown_outcome() -> Non
         (config, "write", 3, b"no"),
     ):
         ending = outcome_of(workload, f, value, answer)
-        assert (ending.type, ending.is_invalid) == ("info", True), answer
+        assert (ending.type, ending.is_invalid_response) == ("info", True), answer
 
 
 def test_final_read_of_an_empty_state_machine_observes_no_write() -> None:

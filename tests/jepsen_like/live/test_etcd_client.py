@@ -109,7 +109,7 @@ def test_write_that_no_gateway_accepts_fails():
 
 def test_response_without_a_header_is_reported_as_invalid():
     ending = ScriptedServer([response(200, {})]).run(lambda asker: asker.execute(WRITE))
-    assert (ending.type, ending.is_invalid) == ("info", True)
+    assert (ending.type, ending.is_invalid_response) == ("info", True)
 
 
 def test_watch_reuses_its_stream_and_resumes_after_a_disconnect():

@@ -18,7 +18,7 @@ from jepsen_like.live.fault_catalog import (
 )
 from jepsen_like.live.link_faults import Partition
 from jepsen_like.live.nemesis import pop_next_fault
-from jepsen_like.live.partitions import NODES_MIN, ONE_WAY_SHAPES
+from jepsen_like.live.partitions import NODES_MIN_BY_SHAPE, ONE_WAY_SHAPES
 from jepsen_like.live.process_faults import Kill
 
 
@@ -30,7 +30,7 @@ def test_generated_faults_match_their_kind_and_the_cluster_size(kind: str) -> No
                 fault = draw(random.Random(seed), nodes)
                 assert fault.kind == kind
                 if isinstance(fault, Partition):
-                    assert nodes >= NODES_MIN.get(fault.shape, 2)
+                    assert nodes >= NODES_MIN_BY_SHAPE.get(fault.shape, 2)
                     assert fault.mode == "hold" or fault.shape not in ONE_WAY_SHAPES
 
 

@@ -63,8 +63,8 @@ def test_finished_fault_is_counted_logged_and_added_to_the_timeline() -> None:
         )
         await nemesis.inject(FakeFault(2, targets_leader=True), 1.5)
         assert nemesis.effects == {"kill": 2, "pause": 0}
-        assert nemesis.in_flight_effects == {"kill": 2, "pause": 0}
-        assert nemesis.leader_effects == {"kill": 1, "pause": 0}
+        assert nemesis.effects_under_load == {"kill": 2, "pause": 0}
+        assert nemesis.effects_on_leader == {"kill": 1, "pause": 0}
         assert nemesis.bands == [Band("kill", "n1", 0.0, 1.5, 2)]
         assert notes == [
             ("kill", {"target": "n1", "in_flight": 3}),
@@ -79,7 +79,12 @@ def test_fault_without_effect_is_on_the_timeline_but_not_counted() -> None:
         nemesis = Nemesis(_fake_cluster(), ["kill"], 1, in_flight=lambda: 3)
         await nemesis.inject(FakeFault(0, targets_leader=True), 1.0)
         assert await nemesis.inject(FakeFault(1, finds_target=False), 1.0) is None
-        assert nemesis.effects == nemesis.in_flight_effects == nemesis.leader_effects == {"kill": 0}
+        assert (
+            nemesis.effects
+            == nemesis.effects_under_load
+            == nemesis.effects_on_leader
+            == {"kill": 0}
+        )
         assert [band.effects for band in nemesis.bands] == [0]
 
     _on_virtual_time(act)
@@ -90,8 +95,8 @@ def test_fault_on_an_idle_cluster_is_not_counted_as_under_load() -> None:
         nemesis = Nemesis(_fake_cluster(), ["kill"], 1, in_flight=lambda: 0)
         await nemesis.inject(FakeFault(1), 1.0)
         assert nemesis.effects == {"kill": 1}
-        assert nemesis.in_flight_effects == {"kill": 0}
-        assert nemesis.leader_effects == {"kill": 0}
+        assert nemesis.effects_under_load == {"kill": 0}
+        assert nemesis.effects_on_leader == {"kill": 0}
 
     _on_virtual_time(act)
 
@@ -193,13 +198,13 @@ def test_random_faults_under_load_take_effect_and_heal(tmp_path: Path) -> None:
             nemesis = Nemesis(cluster, kinds, 1, in_flight=lambda: load.in_flight)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(nemesis.run)
-                while not (all(nemesis.effects.values()) and nemesis.leader_effects["kill"]):
+                while not (all(nemesis.effects.values()) and nemesis.effects_on_leader["kill"]):
                     await load.wait_progress()
                 nursery.cancel_scope.cancel()
             await nemesis.heal_all(LEADER_TIMEOUT_S)
             assert cluster.processes.running == cluster.nodes
             assert cluster.unexpected_exits == {}
-            assert all(nemesis.in_flight_effects[kind] for kind in kinds)
+            assert all(nemesis.effects_under_load[kind] for kind in kinds)
             assert sum(band.effects for band in nemesis.bands) == nemesis.effects.total()
             await load.wait_progress(10)
         await cluster.wait_for_convergence(LEADER_TIMEOUT_S)

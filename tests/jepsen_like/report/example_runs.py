@@ -164,21 +164,21 @@ def failing_run(operations: int = 1_000, keys: int = 20, seconds: float = 60.0) 
     reads = [
         each
         for each in pair_entries(history).operations
-        if each.f == "read" and each.outcome == "ok" and each.completed_at is not None
+        if each.f == "read" and each.outcome == "ok" and each.completion_index is not None
     ]
     stale = reads[len(reads) * 2 // 3]
-    assert stale.completed_at is not None
-    entry = history[stale.completed_at]
-    history[stale.completed_at] = entry._replace(value=7)
+    assert stale.completion_index is not None
+    entry = history[stale.completion_index]
+    history[stale.completion_index] = entry._replace(value=7)
     writes = [each for each in pair_entries(history).operations if each.key == stale.key]
     old = next(each for each in writes if each.f == "write" and each.outcome == "ok")
-    for position in (old.invoked_at, old.completed_at):
+    for position in (old.invocation_index, old.completion_index):
         assert position is not None
         history[position] = history[position]._replace(value=7)
     explained = [
-        each.invoked_at
+        each.invocation_index
         for each in writes
-        if each.outcome == "ok" and each.invoked_at < stale.invoked_at
+        if each.outcome == "ok" and each.invocation_index < stale.invocation_index
     ]
     return replace(
         facts,
@@ -186,7 +186,7 @@ def failing_run(operations: int = 1_000, keys: int = 20, seconds: float = 60.0) 
         sentence=f"Not linearizable: key {stale.key} was read as 7 by process {stale.process},"
         " long after 7 had been overwritten.",
         history=history,
-        impossible={stale.key: stale.completed_at},
+        impossible={stale.key: stale.completion_index},
         explained={stale.key: explained},
     )
 

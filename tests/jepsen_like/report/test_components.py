@@ -26,12 +26,12 @@ def test_operation_without_a_response_counts_as_indeterminate() -> None:
     history.append(Entry(1, "ok", "read", "a", 7, 3))
     assert counts(history) == {"operations": 2, "ok": 1, "fail": 0, "info": 1}
     unanswered, answered = pair_entries(history).operations
-    assert (unanswered.outcome, unanswered.stop, unanswered.known_end_position) == (
+    assert (unanswered.outcome, unanswered.stop, unanswered.known_completion_index) == (
         "info",
         None,
         None,
     )
-    assert (answered.result, answered.latency, answered.known_end_position) == (7, 1, 2)
+    assert (answered.result, answered.latency, answered.known_completion_index) == (7, 1, 2)
 
 
 def test_unmatched_entries_are_counted_and_skipped() -> None:
@@ -131,11 +131,11 @@ def test_packed_operations_round_trip() -> None:
             assert data["texts"][columns[3][number]] == operation.f
             assert page_data.OUTCOMES[columns[4][number]] == operation.outcome
             begun = columns[7][number]
-            if operation.known_end_position is None:
+            if operation.known_completion_index is None:
                 assert begun == -1
                 continue
             within = [
-                each.invoked_at < operation.known_end_position
+                each.invocation_index < operation.known_completion_index
                 for each in key.operations[number + 1 :]
             ]
             assert sum(within) == begun
@@ -168,8 +168,8 @@ def test_timeline_bars_overlap_only_for_concurrent_operations() -> None:
         for other in window.bars:
             first, second = one.operation, other.operation
             apart = (
-                first.known_end_position is not None
-                and first.known_end_position < second.invoked_at
+                first.known_completion_index is not None
+                and first.known_completion_index < second.invocation_index
             )
             assert apart == (one.x + one.width < other.x + 0.001)
             compared += not apart and one is not other

@@ -52,7 +52,7 @@ class ScriptedCluster:
         self.facts = {voter.node: self.checks.add(voter) for voter in VOTERS}
         self.clocks = {voter.node: Clock(1.0, 0.0) for voter in VOTERS}
         for node, clock in self.clocks.items():
-            self.checks.ledger.clocks.add(node, clock, 1.0)
+            self.checks.ledger.clock_checker.add(node, clock, 1.0)
         self.replica = Replica(
             VOTERS[0],
             configurations,

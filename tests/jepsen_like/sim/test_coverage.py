@@ -98,7 +98,7 @@ def test_unknown_coverage_point_is_rejected() -> None:
     marks = CoverageCounters()
     with pytest.raises(KeyError):
         marks.hit("no such mark")
-    waiting = next(mark.name for mark in COVERAGE_POINTS if mark.requires)
+    waiting = next(mark.name for mark in COVERAGE_POINTS if mark.required_feature)
     with pytest.raises(KeyError):
         marks.hit(waiting)
 

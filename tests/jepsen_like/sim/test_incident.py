@@ -11,7 +11,11 @@ from typing import Any
 import pytest
 
 from jepsen_like.sim import incident, replay
-from jepsen_like.sim.faults.recorded import CRASH_KIND, PARTITION_KIND, PAUSE_KIND
+from jepsen_like.sim.faults.recorded import (
+    RECORDED_CRASH_KIND,
+    RECORDED_PARTITION_KIND,
+    RECORDED_PAUSE_KIND,
+)
 from jepsen_like.sim.incident import (
     Fault,
     InsufficientEvents,
@@ -75,20 +79,26 @@ RESTARTED_NODE = [
 @pytest.mark.parametrize(
     ("files", "faults", "leaders"),
     [
-        (PAUSED_LEADER, [Fault(PAUSE_KIND, (6,), 10.0, 14.0)], (6, 1)),
+        (PAUSED_LEADER, [Fault(RECORDED_PAUSE_KIND, (6,), 10.0, 14.0)], (6, 1)),
         (
             PARTITIONED_LEADER,
-            [Fault(PARTITION_KIND, (1, 6), 10.0, 13.0), Fault(PARTITION_KIND, (2, 6), 10.1, 13.0)],
+            [
+                Fault(RECORDED_PARTITION_KIND, (1, 6), 10.0, 13.0),
+                Fault(RECORDED_PARTITION_KIND, (2, 6), 10.1, 13.0),
+            ],
             (6, 1),
         ),
         (
             NEW_LEADER_SEEN_FIRST,
-            [Fault(PARTITION_KIND, (1, 6), 10, 13), Fault(PARTITION_KIND, (2, 6), 10.1, 13)],
+            [
+                Fault(RECORDED_PARTITION_KIND, (1, 6), 10, 13),
+                Fault(RECORDED_PARTITION_KIND, (2, 6), 10.1, 13),
+            ],
             (6, 1),
         ),
         (LEADERSHIP_TRANSFER, [], (6, 1)),
-        (LOST_CONNECTION, [Fault(PARTITION_KIND, (1, 2), 19.5, 25.0)], (6,)),
-        (RESTARTED_NODE, [Fault(CRASH_KIND, (2,), 20.0, 28.0)], (6,)),
+        (LOST_CONNECTION, [Fault(RECORDED_PARTITION_KIND, (1, 2), 19.5, 25.0)], (6,)),
+        (RESTARTED_NODE, [Fault(RECORDED_CRASH_KIND, (2,), 20.0, 28.0)], (6,)),
     ],
 )
 def test_faults_and_leaders_are_inferred_from_events(

@@ -29,7 +29,7 @@ def test_only_the_default_profile_has_the_etcd_workload():
 
 @pytest.mark.slow
 def test_etcd_workload_covers_upgrades_outages_and_compactions():
-    wanted = [mark.name for mark in COVERAGE_POINTS if "etcd_workload" in mark.example]
+    wanted = [mark.name for mark in COVERAGE_POINTS if "etcd_workload" in mark.example_test]
     seen = Counter()
     for seed, plan in islice(kv_plans(), 40):
         outcome = simulate(seed, plan=plan)

@@ -20,7 +20,7 @@ def rollouts(seeds):
 
 @pytest.mark.slow
 def test_rollouts_reach_every_version_change_coverage_point(request):
-    wanted = {mark.name for mark in COVERAGE_POINTS if mark.example == request.node.name}
+    wanted = {mark.name for mark in COVERAGE_POINTS if mark.example_test == request.node.name}
     reached = {name for each in rollouts(SEEDS) for name, count in each.coverage.items() if count}
     assert len(wanted) == 11
     assert wanted <= reached

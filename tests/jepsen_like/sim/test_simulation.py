@@ -31,6 +31,7 @@ from jepsen_like.sim.sweep import DEFAULT_REPLICA_FACTORY, LONG_SWEEP_SEEDS, Sum
 from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import make_machines
 from paxos.core.config import FEATURE
+from paxos.core.consensus.ballot import BALLOT_ZERO
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.limits import Limits
 from paxos.core.replica import Replica, Role
@@ -245,7 +246,7 @@ def test_witness_whose_disk_is_wiped_stays_a_witness() -> None:
     cluster = Cluster(world, Replica, partial(make_machines, False, False))
     node = cluster.join(7, witness=True)
     node.wipe(8)
-    assert (node.voter.incarnation, node.facts.runs_machines) == (8, False)
+    assert (node.voter.incarnation, node.facts.runs_state_machines) == (8, False)
     assert node._roles == {Role.ACCEPTOR}
 
 
@@ -331,16 +332,12 @@ def test_plans_cover_every_fault_and_cluster_size() -> None:
 
 
 def test_replica_that_fails_to_restart_is_reported_as_a_violation() -> None:
-    started = set()
-
-    def start_only_once(voter, *arguments, **options):
-        if voter in started:
+    def start_only_when_empty(voter, configurations, recovered, *arguments, **options):
+        if recovered.promised > BALLOT_ZERO:
             raise ConfigurationInvalid("the snapshot is incomplete")
-        started.add(voter)
-        return Replica(voter, *arguments, **options)
+        return Replica(voter, configurations, recovered, *arguments, **options)
 
-    outcomes = (simulate(seed, start_only_once) for seed in range(FEW_SEEDS))
-    while (outcome := next(outcomes)).number is None:
-        started.clear()
+    outcomes = (simulate(seed, start_only_when_empty) for seed in range(FEW_SEEDS))
+    outcome = next(each for each in outcomes if each.number is not None)
     assert outcome.number == 0
     assert outcome.text.endswith("('the snapshot is incomplete') at restart")

@@ -68,7 +68,7 @@ READ = ("read", None)
 
 
 def test_failed_compare_and_set_leaves_the_register_unchanged() -> None:
-    no = machines.CAS_MISMATCH
+    no = machines.CAS_MISMATCH_ERROR
     steps = (READ, ("cas", [1, 2]), ("cas", [None, 3]), READ, ("write", 4), ("cas", [3, 5]), READ)
     assert run_operations(machines.Register(), *steps) == [None, no, None, 3, None, no, 4]
 

@@ -12,7 +12,7 @@ from jepsen_like.history import Entry
 from jepsen_like.workload.base import InvalidResponse, View
 from jepsen_like.workload.catalog import find
 from jepsen_like.workload.task_operations import NODES
-from jepsen_like.workload.tasks import TASK_WORKLOAD, TaskLogView, drain_generator
+from jepsen_like.workload.tasks import TASK_WORKLOAD, TaskLogView, make_drain_generator
 from paxos.core.state_machine import Stamp
 from statemachines.task_log.machine import TaskLog
 from tests.jepsen_like.checkers.history_builder import HistoryBuilder
@@ -149,8 +149,8 @@ def test_final_phase_completes_claimed_tasks_and_then_lists_all_tasks() -> None:
 def test_final_phase_cancels_remaining_tasks_after_too_many_rounds() -> None:
     known = POPULATED_VIEW._replace(claims={}, ops_since_list=5, drain_rounds=3)
     view = View(None, 1, (0,), known, {})
-    assert drain_generator(3)(Random(1), view).f == "cancel"
-    assert drain_generator(4)(Random(1), view).f != "cancel"
+    assert make_drain_generator(3)(Random(1), view).f == "cancel"
+    assert make_drain_generator(4)(Random(1), view).f != "cancel"
 
 
 def test_listing_counts_as_a_final_read_only_when_every_task_has_finished() -> None:

@@ -171,11 +171,11 @@ async def test_disconnected_fetchers_pending_requests_are_dropped() -> None:
 async def test_chunk_requests_over_the_limit_are_dropped() -> None:
     storage, name, _ = storage_with_snapshot()
     async with running_server(storage) as world:
-        for offset in range(2 * server.REQUESTS_MAX):
+        for offset in range(2 * server.QUEUED_REQUESTS_MAX):
             world.server.enqueue(PEER, name, offset)
         world.server.enqueue(PEER, name, 0)
-        offsets = [(await world.chunk(PEER)).offset for _ in range(server.REQUESTS_MAX)]
-        assert offsets == list(range(server.REQUESTS_MAX))
+        offsets = [(await world.chunk(PEER)).offset for _ in range(server.QUEUED_REQUESTS_MAX)]
+        assert offsets == list(range(server.QUEUED_REQUESTS_MAX))
         with trio.move_on_after(1) as waited:
             await world.chunk(PEER)
         assert waited.cancelled_caught

@@ -298,10 +298,10 @@ async def test_fetcher_applies_backpressure_until_its_backlog_is_written() -> No
     room = trio.Event()
     async with fetching(storage, room.set) as (fetcher, heard):
         congested = [fetcher.is_backlog_full]
-        for piece in pieces(name, data)[: snapshots.BACKLOG_MAX]:
+        for piece in pieces(name, data)[: snapshots.PENDING_CHUNKS_MAX]:
             fetcher.store(piece)
             congested.append(fetcher.is_backlog_full)
         await room.wait()
         congested.append(fetcher.is_backlog_full)
-        assert congested == [False] * snapshots.BACKLOG_MAX + [True, False]
+        assert congested == [False] * snapshots.PENDING_CHUNKS_MAX + [True, False]
         assert heard.pending == 0

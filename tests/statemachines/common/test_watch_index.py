@@ -55,8 +55,8 @@ def test_full_index_evicts_the_least_recently_used_watch() -> None:
     index.wait(b"4", "c", False, 0)
     index.wait(b"5", "d", False, 0)
     # Evicted watches leave no entries.
-    assert set(index._prefixes) == {"c", "d"}
-    assert (index._keys, index._prefix_length_counts, index._sorted_prefix_lengths) == (
+    assert set(index._patterns_by_prefix) == {"c", "d"}
+    assert (index._patterns_by_key, index._prefix_length_counts, index._sorted_prefix_lengths) == (
         {},
         {1: 2},
         (1,),

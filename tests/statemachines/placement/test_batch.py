@@ -82,7 +82,7 @@ def test_batch_placement_of_one_task_is_as_good_as_single_placement(
     cells_max: int, job: Job, nodes: dict[str, Node], now: int, weights: Weights
 ) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(placement_batch, "_ASSIGN_CELLS_MAX", cells_max)
+        patch.setattr(placement_batch, "_TASK_NODE_PAIRS_MAX", cells_max)
         [chosen] = place_many([job], nodes, now, weights)
     alone = place_one(job, nodes, now, weights)
     if chosen == alone:
@@ -196,7 +196,7 @@ def test_place_many_reserves_capacity_for_a_task_that_is_late_on_every_node() ->
 def test_place_many_picks_a_costlier_node_to_meet_a_deadline(
     policy: Policy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(placement_batch, "_ASSIGN_CELLS_MAX", -1)
+    monkeypatch.setattr(placement_batch, "_TASK_NODE_PAIRS_MAX", -1)
     nodes = {
         "near": Node("near", "edge"),
         "fast": Node("fast", "cloud", speed=2 * UNIT, price=9 * UNIT, curve=Curve(UNIT, 0, 0)),
@@ -215,7 +215,7 @@ def test_place_many_picks_a_costlier_node_to_meet_a_deadline(
 def test_place_many_breaks_cost_ties_by_finish_time_or_name(
     policy: Policy, chosen: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(placement_batch, "_ASSIGN_CELLS_MAX", -1)
+    monkeypatch.setattr(placement_batch, "_TASK_NODE_PAIRS_MAX", -1)
     fast_price = 2 * UNIT if policy == "cost" else 3 * UNIT
     nodes = {
         "a": Node("a", "cloud", speed=UNIT, price=UNIT),

@@ -231,6 +231,6 @@ def indexes(value: Any, seen: frozenset[int] = frozenset()) -> Any:
     if isinstance(value, tuple) or id(value) in seen or not fields:
         return value
     seen |= {id(value)}
-    skipped = ("_jobs", "_captures", "_queries", "_commands", "_pack", "_follow_ups", "_limits",
-               "_steps", "_evaluations")  # fmt: skip
+    skipped = ("_jobs", "_snapshot_captures", "_queries", "_commands", "_pack", "_deferred_steps",
+               "_limits", "_steps_left", "_evaluations_left")  # fmt: skip
     return {name: indexes(getattr(value, name), seen) for name in fields if name not in skipped}

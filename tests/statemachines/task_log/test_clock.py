@@ -208,7 +208,7 @@ def test_work_per_command_is_bounded_after_a_large_clock_jump() -> None:
 
 
 def test_most_recent_clock_jumps_survive_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("statemachines.task_log.clock.JUMPS_MAX", 3)
+    monkeypatch.setattr("statemachines.task_log.clock.CLOCK_JUMPS_MAX", 3)
     log = Driver(lead=0)
     dates = []
     for number in range(6):

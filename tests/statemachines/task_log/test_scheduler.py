@@ -14,7 +14,12 @@ from jepsen_like.sim.scheduler_client import generate_command
 from jepsen_like.workload.registers import SCHEDULER_LIMITS, numbered
 from paxos.core.state_machine import CommandFailed, pass_time
 from statemachines.task_log import requests, responses
-from statemachines.task_log.format import MICRO, UNKNOWN_COMMAND, TaskLogLimits, no_handler_reason
+from statemachines.task_log.format import (
+    MICRO,
+    UNKNOWN_COMMAND_ERROR,
+    TaskLogLimits,
+    no_handler_reason,
+)
 from tests.statemachines.task_log.driver import START, Driver, indexes, node_spec
 from tests.statemachines.task_log.random_commands import RandomCommands
 
@@ -148,7 +153,7 @@ def test_upgrade_to_feature_level_8_unbinds_queued_tasks_atomically() -> None:
     log.node("a")
     log.task("t")
     idle = "b", log.node("b")
-    with pytest.raises(CommandFailed, match=UNKNOWN_COMMAND):
+    with pytest.raises(CommandFailed, match=UNKNOWN_COMMAND_ERROR):
         worker(log, "c")
     assert (log.claimed(*idle), log.log.due()) == ([], None)
     log.feature, before = 8, list(log.log.snapshot())

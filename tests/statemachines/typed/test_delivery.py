@@ -16,9 +16,9 @@ from paxos.core.config import FEATURE
 from paxos.core.serving.authorizer import Authorizer
 from paxos.core.serving.sessions import SessionTable
 from paxos.errors import RequestFailed, RequestForbidden
-from statemachines.typed.client import FALLBACK_CALL_COUNT
+from statemachines.typed.client import FALLBACK_ENCODING_CALLS
 from statemachines.typed.defaults import make_default_adder, make_default_resolver
-from statemachines.typed.rejections import SEPARATOR
+from statemachines.typed.rejections import ERROR_CLASS_SEPARATOR
 from statemachines.typed.requests import Encoding, encode
 
 
@@ -177,14 +177,14 @@ def test_client_uses_format_2_only_once_the_cluster_reaches_feature_level_8():
     made = echo(typed.Command, int)
     connection = DirectConnection(typed.Machine(Empty, made), 7)
     client = typed.BlockingClient(connection, "m")
-    for number in range(FALLBACK_CALL_COUNT + 1):
+    for number in range(FALLBACK_ENCODING_CALLS + 1):
         assert client.submit(made(number)) == number
-    assert connection.commands == FALLBACK_CALL_COUNT + 2
+    assert connection.commands == FALLBACK_ENCODING_CALLS + 2
     connection.at.feature = FEATURE
     client.submit(made(0))
     with pytest.raises(typed.RequestNotKnown, match="no class matches"):
         client_of().submit(made(0))
-    assert connection.commands == FALLBACK_CALL_COUNT + 3
+    assert connection.commands == FALLBACK_ENCODING_CALLS + 3
 
 
 def test_command_omits_default_values_below_feature_level_6():
@@ -425,7 +425,9 @@ def test_rejection_is_an_instance_of_every_exception_class_with_its_name():
     assert isinstance(caught.value, copies[0])
 
 
-@pytest.mark.parametrize("text", ["", "no", f"a{SEPARATOR}b", f"a{SEPARATOR}", "kpCA"])
+@pytest.mark.parametrize(
+    "text", ["", "no", f"a{ERROR_CLASS_SEPARATOR}b", f"a{ERROR_CLASS_SEPARATOR}", "kpCA"]
+)
 def test_plain_rejection_keeps_its_text(text):
     request = raising(typed.Command, lambda: CommandFailed(text))
     with pytest.raises(paxos.CommandFailed) as caught:

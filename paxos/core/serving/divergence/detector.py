@@ -53,7 +53,7 @@ class DivergenceDetector:
         self._last_matching_slots: dict[Voter, Slot] = {}
         self._first_mismatches: dict[Voter, StateDigest] = {}
         self._comparison_count = 0
-        self._send_midpoint: dict[
+        self._is_midpoint_turn: dict[
             Voter | None, bool
         ] = {}  # alternates per recipient; None means all
         self._last_sent_digest = NO_DIGEST  # the last digest sent while no results differed
@@ -61,7 +61,7 @@ class DivergenceDetector:
             Voter, None
         ] = {}  # peers whose data directory was rolled back
         if latest is not None:
-            self.on_saved(latest)
+            self.on_snapshot_saved(latest)
 
     @property
     def diverged_peers(self) -> dict[Voter, Slot]:
@@ -78,7 +78,7 @@ class DivergenceDetector:
         slot = self._first_mismatches[voter].slot if voter in self._first_mismatches else 0
         return slot if slot == self._last_matching_slots.get(voter, 0) + 1 else 0
 
-    def on_saved(self, name: SnapshotName) -> None:
+    def on_snapshot_saved(self, name: SnapshotName) -> None:
         """Record this node's new durable snapshot, and compare it with the peers' snapshots."""
         if name.digest == DIGEST_NOT_COMPUTED:
             return
@@ -135,7 +135,7 @@ class DivergenceDetector:
         self._snapshot_mismatches.discard(voter)
         self._last_matching_slots.pop(voter, None)
         self._first_mismatches.pop(voter, None)
-        self._send_midpoint.pop(voter, None)
+        self._is_midpoint_turn.pop(voter, None)
 
     def digest_to_send(
         self, voter: Voter | None, applied_through: Slot, get_digest: DigestLookup
@@ -154,13 +154,15 @@ class DivergenceDetector:
                     NO_DIGEST if digest is None else StateDigest(applied_through, digest)
                 )
             return self._last_sent_digest
-        send_midpoint = self._send_midpoint[voter] = not self._send_midpoint.get(voter, False)
+        is_midpoint_turn = self._is_midpoint_turn[voter] = not self._is_midpoint_turn.get(
+            voter, False
+        )
         peer = voter if voter in self._first_mismatches else next(iter(self._first_mismatches))
         matching_slot, diverged_slot = (
             self._last_matching_slots.get(peer, 0),
             self._first_mismatches[peer].slot,
         )
-        slot = (matching_slot + diverged_slot) // 2 if send_midpoint else diverged_slot
+        slot = (matching_slot + diverged_slot) // 2 if is_midpoint_turn else diverged_slot
         while slot < diverged_slot and get_digest(slot) is None:
             slot = (slot + diverged_slot + 1) // 2  # that slot's digest is no longer kept
         digest = get_digest(slot)
@@ -184,7 +186,7 @@ class DivergenceDetector:
             majority = find_opposing_majority(
                 self._mismatched_digests(slot), self._matching_voters(slot), configurations
             )
-            if majority and self._suspect_range(majority) == (slot, slot):
+            if majority and self._divergence_slot_range(majority) == (slot, slot):
                 return self._describe_divergence(majority, slot)
         for slot, local_digest in sorted(self._local_digests.items()):
             peer_digests = {
@@ -217,7 +219,7 @@ class DivergenceDetector:
             if matching_slot >= slot
         }
 
-    def _suspect_range(self, voters: Iterable[Voter]) -> tuple[Slot, Slot] | None:
+    def _divergence_slot_range(self, voters: Iterable[Voter]) -> tuple[Slot, Slot] | None:
         """Return the range that contains the first slot whose results differ from ``voters``."""
         majority = list(voters)
         slots = [
@@ -229,7 +231,7 @@ class DivergenceDetector:
         return (matching_slot + 1, min(slots)) if slots else None
 
     def _is_bisecting(self, majority: Iterable[Voter]) -> bool:
-        bounds = self._suspect_range(majority)
+        bounds = self._divergence_slot_range(majority)
         return bounds is not None and bounds[0] < bounds[1]
 
     def _describe_rollback(self) -> str:
@@ -255,7 +257,7 @@ class DivergenceDetector:
         text = (
             f"the state of this node at slot {slot} differs from that of nodes {nodes}, which agree"
         )
-        bounds = self._suspect_range(majority)
+        bounds = self._divergence_slot_range(majority)
         if bounds is None:
             return f"{text}, although all retained command results match"
         if bounds[0] < bounds[1]:

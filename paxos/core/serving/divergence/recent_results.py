@@ -41,9 +41,9 @@ class RecentResults:
             return  # a result of 4 GiB or more is too large to keep anyway
         self._buffer += joined
         if len(self._buffer) > BUFFER_BYTES_MAX // 2:
-            fits = len(self._buffer) <= BUFFER_BYTES_MAX
+            fits_in_buffer = len(self._buffer) <= BUFFER_BYTES_MAX
             self._previous_generation = (
-                (self._buffer, self._lengths) if fits else (bytearray(), array("I"))
+                (self._buffer, self._lengths) if fits_in_buffer else (bytearray(), array("I"))
             )
             self._buffer, self._lengths = bytearray(), array("I")
 

@@ -24,7 +24,7 @@ from paxos.core.messages import Read
 PendingRead = tuple[ClientId, Read]
 
 
-class RemoteRequest(NamedTuple):
+class RemoteBarrierRequest(NamedTuple):
     """A barrier request from a replica that serves its reads itself."""
 
     node: NodeId
@@ -36,63 +36,67 @@ class ReadBarrier:
 
     def __init__(self) -> None:
         self._queued_reads: list[PendingRead] = []  # arrived after the current round began
-        self._round: int | None = None  # the number of the heartbeat that began the round
+        self._round_heartbeat_number: int | None = (
+            None  # the number of the heartbeat that began the round
+        )
         self._round_reads: list[PendingRead] = []  # served by the current round
         # Barrier requests from replicas, for the next round and the current round. One per node is
         # enough, because the response to a later request also serves the earlier ones.
-        self._requests: dict[NodeId, RemoteRequest] = {}
-        self._round_requests: dict[NodeId, RemoteRequest] = {}
+        self._queued_requests: dict[NodeId, RemoteBarrierRequest] = {}
+        self._round_requests: dict[NodeId, RemoteBarrierRequest] = {}
         self._required_slot: Slot = 0  # the slot that the current round's reads must reflect
         self._confirmed_voters: set[Voter] = set()
 
     def __len__(self) -> int:
         reads = len(self._queued_reads) + len(self._round_reads)
-        return reads + len(self._requests) + len(self._round_requests)
+        return reads + len(self._queued_requests) + len(self._round_requests)
 
     @property
     def is_round_active(self) -> bool:
         """Whether a round is in progress."""
-        return self._round is not None
+        return self._round_heartbeat_number is not None
 
     @property
     def needs_round(self) -> bool:
         """Whether reads are waiting and no round is in progress."""
-        return self._round is None and bool(self._queued_reads or self._requests)
+        return self._round_heartbeat_number is None and bool(
+            self._queued_reads or self._queued_requests
+        )
 
     def add(self, reader: PendingRead) -> None:
         """Queue a read for the next round."""
         self._queued_reads.append(reader)
 
-    def add_remote_request(self, request: RemoteRequest) -> None:
+    def add_remote_request(self, request: RemoteBarrierRequest) -> None:
         """Queue a replica's barrier request for the next round."""
-        self._requests[request.node] = request
+        self._queued_requests[request.node] = request
 
     def begin(self, number: int, required_slot: Slot) -> None:
         """Begin a round. ``number`` must identify a heartbeat that has not been sent yet."""
-        self._round, self._required_slot = number, required_slot
+        self._round_heartbeat_number, self._required_slot = number, required_slot
         self._round_reads, self._queued_reads = self._queued_reads, []
-        self._round_requests, self._requests = self._requests, {}
+        self._round_requests, self._queued_requests = self._queued_requests, {}
         self._confirmed_voters = set()
 
     def confirm(
         self, voter: Voter, number: int, live: tuple[Configuration, ...]
-    ) -> tuple[Slot, list[PendingRead | RemoteRequest]]:
+    ) -> tuple[Slot, list[PendingRead | RemoteBarrierRequest]]:
         """Count a voter that responded to heartbeat ``number`` and has promised no higher ballot.
 
         Returns:
             The slot that must be applied first, and the reads and barrier requests that are now
                 confirmed. The list is empty until there is a quorum.
         """
-        if self._round is None or number < self._round:
+        if self._round_heartbeat_number is None or number < self._round_heartbeat_number:
             return 0, []
         self._confirmed_voters.add(voter)
         if not all(c.quorums.is_phase2(self._confirmed_voters) for c in live):
             return 0, []
-        confirmed_reads: list[PendingRead | RemoteRequest] = [
+        confirmed_reads: list[PendingRead | RemoteBarrierRequest] = [
             *self._round_reads,
             *self._round_requests.values(),
         ]
-        self._round_reads, self._round_requests, self._round = [], {}, None
+        self._round_reads, self._round_requests, self._round_heartbeat_number = [], {}, None
         return self._required_slot, confirmed_reads
 
     def forget(self, client: ClientId) -> None:
@@ -106,6 +110,6 @@ class ReadBarrier:
         Barrier requests are dropped. Their senders retry with the next leader.
         """
         pending_reads = self._round_reads + self._queued_reads
-        self._requests, self._round_requests = {}, {}
-        self._queued_reads, self._round_reads, self._round = [], [], None
+        self._queued_requests, self._round_requests = {}, {}
+        self._queued_reads, self._round_reads, self._round_heartbeat_number = [], [], None
         return pending_reads

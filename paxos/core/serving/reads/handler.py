@@ -42,11 +42,11 @@ from paxos.core.messages import (
 from paxos.core.serving.backpressure import SMALL_RESPONSE_BYTES_MAX, Backpressure
 from paxos.core.serving.client_connections import ClientRouting
 from paxos.core.serving.executor import Executor
-from paxos.core.serving.reads.barrier import ReadBarrier, RemoteRequest
+from paxos.core.serving.reads.barrier import ReadBarrier, RemoteBarrierRequest
 from paxos.core.serving.reads.staleness import StalenessTracker, TimedRead, with_arrival_time
 from paxos.core.serving.snapshots.coordinator import SnapshotCoordinator
 
-POLL_ALL_WATCHES_MAX = 32
+FULL_POLL_WATCHES_MAX = 32
 """Up to this many pending watches are all polled when one of them may have an event.
 
 That is cheap, and gives idle watches their progress notifications as early as possible.
@@ -111,10 +111,10 @@ class ReadHandler:
         """Serve, queue, redirect or refuse each read, according to its consistency level."""
         clients_to_redirect: list[ClientId] = []
         for client, read in event.reads:
-            is_fresh = type(read) is FreshRead and (
+            uses_staleness_bound = type(read) is FreshRead and (
                 self._has_follower_reads or self._proposer.can_confirm_reads
             )
-            linearizable = read.level is Level.LINEARIZABLE and not is_fresh
+            linearizable = read.level is Level.LINEARIZABLE and not uses_staleness_bound
             if linearizable and not self._proposer.can_confirm_reads:
                 clients_to_redirect.append(client)
             elif not self._is_executor:
@@ -139,11 +139,11 @@ class ReadHandler:
     ) -> None:
         """Serve a read from the local state once that state is known to be fresh enough."""
         applied = self._executor.applied_through
-        timed_read = with_arrival_time(read, now)
-        if self.staleness.is_fresh_enough(timed_read, applied) and read.at_least <= applied:
-            self._serve_read(client, timed_read, out)
+        timestamped_read = with_arrival_time(read, now)
+        if self.staleness.is_fresh_enough(timestamped_read, applied) and read.at_least <= applied:
+            self._serve_read(client, timestamped_read, out)
         elif self._clients.admit_read(client):
-            self.staleness.wait(client, timed_read)
+            self.staleness.wait(client, timestamped_read)
         else:
             self._refuse(client, read.number, b"too many reads of this client wait", out)
 
@@ -184,7 +184,7 @@ class ReadHandler:
             return
         self._elector.on_reads_confirmed(now)
         for each in confirmed_reads:
-            if isinstance(each, RemoteRequest):
+            if isinstance(each, RemoteBarrierRequest):
                 response = BarrierAnswer(each.number, self._proposer.ballot, required_slot)
                 out.append(Send(each.node, response))
             else:
@@ -209,7 +209,7 @@ class ReadHandler:
         ):
             out.append(Send(sender.node, BarrierAnswer(m.number, self._proposer.ballot, through)))
         else:
-            self.barrier.add_remote_request(RemoteRequest(sender.node, m.number))
+            self.barrier.add_remote_request(RemoteBarrierRequest(sender.node, m.number))
 
     def abandon(self) -> list[ClientId]:
         """Reset the barrier after losing leadership, and return the clients to redirect."""
@@ -228,15 +228,15 @@ class ReadHandler:
         leader = (
             self._me.node if self._proposer.can_confirm_reads else self._elector.leader(now).node
         )
-        may_request = leader == self._me.node or self._has_follower_reads
-        if leader and may_request and not self.staleness.is_overdue(now):
+        may_request_barrier = leader == self._me.node or self._has_follower_reads
+        if leader and may_request_barrier and not self.staleness.has_overdue_read(now):
             out.extend(self.staleness.request_barrier(leader, self._acceptor.promised, now))
             return
         problem = self.staleness.describe_failure(leader, now, self._executor.applied_through)
         reason = f"n{self._me.node} {problem}".encode()
         for client, read in self.staleness.abandon():
             self._clients.release_read(client)
-            if may_request:
+            if may_request_barrier:
                 self._refuse(client, read.number, reason, out)
             else:
                 self._redirect([client], now, out)
@@ -273,7 +273,7 @@ class ReadHandler:
         (acl, through), clients = self._last_poll, self._clients
         self._last_poll = (self._executor.acl.version, self._executor.applied_through)
         acl_changed = acl != self._executor.acl.version
-        has_many_watches = clients.watch_counts.total() > POLL_ALL_WATCHES_MAX
+        has_many_watches = clients.watch_counts.total() > FULL_POLL_WATCHES_MAX
         changed = self._executor.changed_watches(by_query=has_many_watches)
         needs_full_poll = acl_changed or clients.max_watch_slot > through
         if not needs_full_poll and not any(
@@ -286,11 +286,17 @@ class ReadHandler:
             else clients.watches()
         )
         for client, watch in pending:
-            is_new = acl_changed or watch.at_least > through
-            if is_new or watch.machine not in changed or watch.query in changed[watch.machine]:
-                self._poll_watch(client, watch, is_new, out)
+            is_new_watch = acl_changed or watch.at_least > through
+            if (
+                is_new_watch
+                or watch.machine not in changed
+                or watch.query in changed[watch.machine]
+            ):
+                self._poll_watch(client, watch, is_new_watch, out)
 
-    def _poll_watch(self, client: ClientId, watch: Watch, is_new: bool, out: list[Effect]) -> None:
+    def _poll_watch(
+        self, client: ClientId, watch: Watch, is_new_watch: bool, out: list[Effect]
+    ) -> None:
         slot = self._executor.applied_through
         if slot < watch.at_least:
             return
@@ -299,7 +305,7 @@ class ReadHandler:
             self.backpressure.defer(client, watch)
             return
         name = self._clients.name(client) if self._executor.acl.grants else ""
-        response = self._executor.watch(watch.machine, watch.query, name, is_new=is_new)
+        response = self._executor.watch(watch.machine, watch.query, name, is_new=is_new_watch)
         if response is not None:
             self._clients.drop_watch(client, watch.number)
             if len(response[1]) > SMALL_RESPONSE_BYTES_MAX:

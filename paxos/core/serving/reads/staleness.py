@@ -67,7 +67,7 @@ class StalenessTracker:
         self._requested_at = -math.inf  # its send time, in monotonic seconds
         self._request_times: dict[int, int] = {}  # the note of each unanswered request, by number
         # (slot, note) pairs in ascending order. A note takes effect once its slot is applied.
-        self._responses: deque[tuple[Slot, int]] = deque()
+        self._barrier_responses: deque[tuple[Slot, int]] = deque()
         self._fresh_as_of = NEVER_SYNCED_US  # the latest note that the state reflects
         # Each waiting read, with the number of the first request sent after it arrived.
         self._pending_reads: list[tuple[int, ClientId, TimedRead]] = []
@@ -78,7 +78,7 @@ class StalenessTracker:
         """Whether a barrier is needed. A request for it may already be in flight."""
         return self._needs_refresh or bool(self._pending_reads)
 
-    def is_overdue(self, now: Instant) -> bool:
+    def has_overdue_read(self, now: Instant) -> bool:
         """Whether a read has waited for a barrier for more than an election timeout."""
         return (
             bool(self._pending_reads)
@@ -90,8 +90,8 @@ class StalenessTracker:
 
         ``at`` is in microseconds on this node's clock.
         """
-        while self._responses and self._responses[0][0] <= applied_through:
-            self._fresh_as_of = max(self._fresh_as_of, self._responses.popleft()[1])
+        while self._barrier_responses and self._barrier_responses[0][0] <= applied_through:
+            self._fresh_as_of = max(self._fresh_as_of, self._barrier_responses.popleft()[1])
         return max(0, at - self._fresh_as_of)
 
     def describe_failure(self, leader: NodeId, now: Instant, applied_through: Slot) -> str:
@@ -126,8 +126,8 @@ class StalenessTracker:
             promised: This node's promised ballot as of ``now``.
             now: This node's clocks.
         """
-        is_recent = now.monotonic - self._requested_at < self._resend_interval_s
-        if self._request_times and is_recent and leader == self._leader:
+        was_requested_recently = now.monotonic - self._requested_at < self._resend_interval_s
+        if self._request_times and was_requested_recently and leader == self._leader:
             return []
         if len(self._request_times) == BARRIER_REQUESTS_MAX:
             del self._request_times[next(iter(self._request_times))]
@@ -150,11 +150,11 @@ class StalenessTracker:
             pending: at for pending, at in self._request_times.items() if pending > number
         }
         self._needs_refresh = False
-        while self._responses and self._responses[-1][0] >= through:
-            self._responses.pop()  # superseded by this response
-        if len(self._responses) == BARRIER_RESPONSES_MAX:
-            self._responses.pop()
-        self._responses.append((through, requested_at))
+        while self._barrier_responses and self._barrier_responses[-1][0] >= through:
+            self._barrier_responses.pop()  # superseded by this response
+        if len(self._barrier_responses) == BARRIER_RESPONSES_MAX:
+            self._barrier_responses.pop()
+        self._barrier_responses.append((through, requested_at))
         ready_reads = [
             (client, read) for first, client, read in self._pending_reads if first <= number
         ]

@@ -47,7 +47,7 @@ class CompactionScheduler:
         self._snapshot_names: list[SnapshotName] = [] if latest is None else [latest]
         self.covered_slot: Slot = 0 if latest is None else latest.through
         """The highest slot that is covered by durable snapshots, on this node or on its peers."""
-        self._saving_slot: Slot = 0
+        self._in_flight_snapshot_slot: Slot = 0
         self._next_snapshot_slot: Slot = 0
         self._next_snapshot_log_bytes = 0
         self._skipped_count = 0  # the snapshots that came due since the last one began
@@ -60,9 +60,9 @@ class CompactionScheduler:
         return self._snapshot_names[-1] if self._snapshot_names else None
 
     @property
-    def saving_slot(self) -> Slot:
+    def in_flight_snapshot_slot(self) -> Slot:
         """The slot of the snapshot that is being written, 0 for none."""
-        return self._saving_slot
+        return self._in_flight_snapshot_slot
 
     def has_snapshot(self, name: SnapshotName) -> bool:
         """Whether this snapshot is durable here and can be served."""
@@ -93,15 +93,17 @@ class CompactionScheduler:
 
     def _can_start_snapshot(self) -> bool:
         latest = self._snapshot_names[-1].through if self._snapshot_names else 0
-        return not self._saving_slot and all(slot >= latest for slot, _ in self._pins.values())
+        return not self._in_flight_snapshot_slot and all(
+            slot >= latest for slot, _ in self._pins.values()
+        )
 
     def on_save_started(self, through: Slot) -> None:
         """Record that a snapshot at ``through`` is being written."""
-        self._saving_slot, self._skipped_count = through, 0
+        self._in_flight_snapshot_slot, self._skipped_count = through, 0
 
     def on_save_ended(self) -> None:
         """Record that the write has finished or failed."""
-        self._saving_slot = 0
+        self._in_flight_snapshot_slot = 0
 
     def on_saved(self, name: SnapshotName, slot: Slot, log_bytes: int) -> None:
         """Record a durable snapshot. ``slot`` and ``log_bytes`` are the current applied position.

@@ -97,13 +97,13 @@ class SnapshotCoordinator:
         self._pending_requests: list[tuple[ClientId, TakeSnapshot, Slot]] = []
         self._needs_snapshot = False  # whether an unscheduled snapshot is needed
         self._peer_snapshot_slots: dict[Voter, Slot] = {}  # the slot of each peer's latest snapshot
-        self._header_slot: Slot = 0  # on a witness, the slot of the latest durable head
+        self._durable_head_slot: Slot = 0  # on a witness, the slot of the latest durable head
         name, log_bytes = None, 0
         if recovered.snapshot is not None:
             stored_name, snapshot = recovered.snapshot
             if not self._is_executor or executor.restore(snapshot):
                 agreement.install(stored_name.through, snapshot.head.governing)
-                self._header_slot = stored_name.through
+                self._durable_head_slot = stored_name.through
                 if self._is_executor:
                     name, log_bytes = stored_name, snapshot.head.log_bytes
         self._compaction = CompactionScheduler(limits, name, log_bytes)
@@ -111,7 +111,7 @@ class SnapshotCoordinator:
             self._compaction.mark_covered(recovered.compacted_through)
         self._fetcher = SnapshotFetcher(CHUNK_TIMEOUT_FACTOR * timing.election_timeout_s)
         self._divergence = DivergenceDetector(
-            local_voter, None if name is None else self._comparable_name(name)
+            local_voter, None if name is None else self._with_comparable_digest(name)
         )
         self._result_comparator = ResultComparator(
             executor.recent_results_at, self._get_submissions
@@ -156,9 +156,9 @@ class SnapshotCoordinator:
         latest = self._compaction.latest
         if latest is None:
             return NO_DIGEST
-        return StateDigest(latest.through, self._comparable_name(latest).digest)
+        return StateDigest(latest.through, self._with_comparable_digest(latest).digest)
 
-    def _comparable_name(self, name: SnapshotName) -> SnapshotName:
+    def _with_comparable_digest(self, name: SnapshotName) -> SnapshotName:
         """Return a snapshot's name with the digest that replicas compare."""
         digest = self._executor.snapshot_digests.get(name.through)
         if digest is not None:
@@ -190,7 +190,7 @@ class SnapshotCoordinator:
         """Emit ``SaveSnapshot`` for a captured or requested snapshot, if any."""
         if (
             self._needs_snapshot
-            and not self._compaction.saving_slot
+            and not self._compaction.in_flight_snapshot_slot
             and self._captured_snapshot is None
         ):
             through = self._executor.applied_through
@@ -244,7 +244,7 @@ class SnapshotCoordinator:
                 bool(self._pending_requests) or version_changed or self._compaction.is_overdue
             )
         else:
-            self._header_slot = max(self._header_slot, name.through)
+            self._durable_head_slot = max(self._durable_head_slot, name.through)
             self._compaction.mark_covered(name.through)
             self._compact_witness(now, out)
         self._compact(now, out)
@@ -279,10 +279,10 @@ class SnapshotCoordinator:
         decided_through = self._learner.decided_through
         live = self._configurations.live(decided_through)
         through = min(quorum_snapshot_slot(self._peer_snapshot_slots, live), decided_through)
-        if through <= self._header_slot:
+        if through <= self._durable_head_slot:
             self._compaction.mark_covered(through)
             self._compact(now, out)
-        elif not self._compaction.saving_slot:
+        elif not self._compaction.in_flight_snapshot_slot:
             timeline = self._configurations.recorded(through)
             self._captured_snapshot = Snapshot(SnapshotHead(through, 0, 0, b"", timeline), tuple)
 
@@ -377,7 +377,7 @@ class SnapshotCoordinator:
         if through > self._learner.decided_through:
             decisions = self._agreement.install(through, snapshot.head.governing)
         if not self._is_executor:
-            self._header_slot = max(self._header_slot, through)
+            self._durable_head_slot = max(self._durable_head_slot, through)
             return decisions
         if decisions is not None:
             if event.restored is not None:
@@ -393,7 +393,7 @@ class SnapshotCoordinator:
     def _record_saved_snapshot(self, name: SnapshotName) -> None:
         executor = self._executor
         self._compaction.on_saved(name, executor.applied_through, executor.log_bytes)
-        self._divergence.on_saved(self._comparable_name(name))
+        self._divergence.on_snapshot_saved(self._with_comparable_digest(name))
 
     # --- heartbeats and divergence ---
 

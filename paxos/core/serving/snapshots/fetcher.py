@@ -28,7 +28,7 @@ After that, a download that was mostly stalled is replaced if another peer offer
 The allowance then doubles, so that a download eventually finishes even if every peer is slow.
 """
 
-STALL_RATIO = 4
+STALL_TO_TRANSFER_RATIO = 4
 """A download is mostly stalled if its stall time is at least this multiple of its transfer time."""
 
 FAILURE_PAUSE_S = 5.0
@@ -47,14 +47,14 @@ class SnapshotFetcher:
         self.name: SnapshotName | None = None
         """The snapshot that is being downloaded or verified, or None."""
         self._offset = 0  # the number of bytes received
-        self._source: Voter | None = None  # the peer that was asked for the next chunk
+        self._source_peer: Voter | None = None  # the peer that was asked for the next chunk
         self._requested_at = -math.inf
         self._is_stalled = False  # whether a request has timed out since the last chunk
         # The seconds spent stalled and spent transferring. Both are reset once chunks have arrived
-        # steadily for ``timeout_s``. ``_steady_since`` is when the first chunk after the last stall
-        # arrived, if any has.
+        # steadily for ``timeout_s``. ``_stall_ended_at`` is when the first chunk after the last
+        # stall arrived, if any has.
         self._stall_s = self._transfer_s = 0.0
-        self._steady_since: float | None = None
+        self._stall_ended_at: float | None = None
         self._stall_timeout_factor = STALL_TIMEOUT_FACTOR
         self._peers_without_snapshot: list[
             Voter
@@ -70,7 +70,7 @@ class SnapshotFetcher:
     @property
     def source(self) -> Voter | None:
         """The peer that currently serves the download."""
-        return self._source
+        return self._source_peer
 
     @property
     def progress(self) -> int:
@@ -84,7 +84,7 @@ class SnapshotFetcher:
 
     def next_deadline(self) -> float:
         """Return when ``retry`` is due, in monotonic seconds."""
-        if self.name is None or self.is_complete or self._source is None:
+        if self.name is None or self.is_complete or self._source_peer is None:
             return math.inf
         return self._requested_at + self._timeout_s
 
@@ -104,7 +104,7 @@ class SnapshotFetcher:
             return []
         if sender in self._peers_without_snapshot:
             self._peers_without_snapshot.remove(sender)
-        return self._request_chunk(sender, now) if self._source is None else []
+        return self._request_chunk(sender, now) if self._source_peer is None else []
 
     def handle_chunk(
         self, sender: Voter, chunk: SnapshotChunk, others: Iterable[Voter], now: Instant
@@ -121,7 +121,7 @@ class SnapshotFetcher:
         if name is None or chunk.name != name or self.is_complete:
             return []
         if not chunk.data:
-            if sender != self._source or chunk.offset != self._offset:
+            if sender != self._source_peer or chunk.offset != self._offset:
                 return []
             self._peers_without_snapshot.append(sender)
             return self._switch_source(others, now)
@@ -137,7 +137,7 @@ class SnapshotFetcher:
         self, peer: Voter, others: Iterable[Voter], now: Instant
     ) -> list[Effect]:
         """Switch to another peer if the helper has disconnected."""
-        if peer != self._source or self.is_complete:
+        if peer != self._source_peer or self.is_complete:
             return []
         self._record_stall(now)
         return self._switch_source((other for other in others if other != peer), now)
@@ -148,11 +148,15 @@ class SnapshotFetcher:
             return []
         self._is_stalled = True
         self._record_stall(now)
-        return self._switch_source([other for other in others if other != self._source], now)
+        return self._switch_source([other for other in others if other != self._source_peer], now)
 
     def handle_peer_alive(self, peer: Voter, now: Instant) -> list[Effect]:
         """Request the next chunk from a live peer if the download has no helper."""
-        if self.name is None or self._source is not None or peer in self._peers_without_snapshot:
+        if (
+            self.name is None
+            or self._source_peer is not None
+            or peer in self._peers_without_snapshot
+        ):
             return []
         return self._request_chunk(peer, now)
 
@@ -178,9 +182,9 @@ class SnapshotFetcher:
         self.name, self._stall_timeout_factor = name, timeout_factor
 
     def _clear(self) -> None:
-        self.name, self._offset, self._source, self._is_stalled = None, 0, None, False
+        self.name, self._offset, self._source_peer, self._is_stalled = None, 0, None, False
         self._stall_s = self._transfer_s = 0.0
-        self._steady_since = None
+        self._stall_ended_at = None
         self._peers_without_snapshot.clear()
 
     def _should_switch_snapshot(self, sender: Voter, name: SnapshotName) -> bool:
@@ -188,33 +192,33 @@ class SnapshotFetcher:
         assert self.name is not None
         if self.is_complete:
             return False
-        if self._source is None or self._is_stalled:
+        if self._source_peer is None or self._is_stalled:
             return True
         is_newer = name.through > self.name.through
-        return is_newer and sender != self._source and self._is_mostly_stalled()
+        return is_newer and sender != self._source_peer and self._is_mostly_stalled()
 
     def _is_mostly_stalled(self) -> bool:
         """Whether the download is mostly stalled and has used up its stall allowance."""
         is_over_limit = self._stall_s >= self._stall_timeout_factor * self._timeout_s
-        return is_over_limit and self._stall_s >= STALL_RATIO * self._transfer_s
+        return is_over_limit and self._stall_s >= STALL_TO_TRANSFER_RATIO * self._transfer_s
 
     def _record_stall(self, now: Instant) -> None:
         """Count the time since the last request as stall time."""
         self._stall_s += now.monotonic - self._requested_at
-        self._steady_since = None
+        self._stall_ended_at = None
 
     def _record_transfer(self, now: Instant) -> None:
         """Count transfer time. Reset both totals after ``timeout_s`` without a stall."""
         self._is_stalled = False
         self._transfer_s += now.monotonic - self._requested_at
-        if self._steady_since is None:
-            self._steady_since = now.monotonic
-        elif now.monotonic >= self._steady_since + self._timeout_s:
+        if self._stall_ended_at is None:
+            self._stall_ended_at = now.monotonic
+        elif now.monotonic >= self._stall_ended_at + self._timeout_s:
             self._stall_s = self._transfer_s = 0.0
 
     def _request_chunk(self, source: Voter, now: Instant) -> list[Effect]:
         assert self.name is not None
-        self._source = source
+        self._source_peer = source
         self._requested_at = now.monotonic
         return [Send(source.node, SnapshotRequest(self.name, self._offset))]
 
@@ -226,5 +230,5 @@ class SnapshotFetcher:
         for other in others:
             if other not in self._peers_without_snapshot:
                 return self._request_chunk(other, now)
-        self._source = None
+        self._source_peer = None
         return []

@@ -63,7 +63,7 @@ def test_early_peer_digest_is_compared_once_the_local_snapshot_is_saved() -> Non
     target = DivergenceDetector(A, None)
     for voter in (B, C):
         assert not receive_digest(target, voter, 10, b"bad!")
-    target.on_saved(name(10))
+    target.on_snapshot_saved(name(10))
     assert receive_digest(target, B, 0, b"")
     assert target.stop_reason(THREE)
 
@@ -117,7 +117,7 @@ def test_digests_of_a_removed_node_are_not_compared() -> None:
 def test_retained_snapshot_digests_are_limited() -> None:
     target = DivergenceDetector(A, None)
     for slot in range(1, 100):
-        target.on_saved(name(slot))
+        target.on_snapshot_saved(name(slot))
         receive_digest(target, B, slot, b"good")
     assert len(target._local_digests) == SNAPSHOT_DIGESTS_MAX
     assert len(target._peer_digests[B]) == SNAPSHOT_DIGESTS_MAX

@@ -22,7 +22,7 @@ from paxos.core.messages import (
     Status,
 )
 from paxos.core.replica import Role
-from paxos.core.serving.reads.barrier import ReadBarrier, RemoteRequest
+from paxos.core.serving.reads.barrier import ReadBarrier, RemoteBarrierRequest
 from paxos.core.serving.reads.staleness import (
     BARRIER_REQUESTS_MAX,
     BARRIER_RESPONSES_MAX,
@@ -380,13 +380,20 @@ def test_follower_read_messages_have_a_short_string_form(message: object, text: 
 def test_barrier_responds_only_to_the_latest_request_of_each_replica() -> None:
     """The response to the latest request also serves the reads that waited for earlier ones."""
     voter, barrier = Voter(1, 101), ReadBarrier()
-    for question in (RemoteRequest(2, 7), RemoteRequest(3, 7), RemoteRequest(2, 8)):
+    for question in (
+        RemoteBarrierRequest(2, 7),
+        RemoteBarrierRequest(3, 7),
+        RemoteBarrierRequest(2, 8),
+    ):
         barrier.add_remote_request(question)
     assert (len(barrier), barrier.needs_round) == (2, True)
     barrier.begin(1, 5)
-    barrier.add_remote_request(RemoteRequest(3, 8))
+    barrier.add_remote_request(RemoteBarrierRequest(3, 8))
     alone = (Configuration(1, Quorums.majority([voter])),)
-    assert barrier.confirm(voter, 1, alone) == (5, [RemoteRequest(2, 8), RemoteRequest(3, 7)])
+    assert barrier.confirm(voter, 1, alone) == (
+        5,
+        [RemoteBarrierRequest(2, 8), RemoteBarrierRequest(3, 7)],
+    )
     assert barrier.abandon() == []
     assert len(barrier) == 0
 

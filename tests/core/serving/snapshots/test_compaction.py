@@ -75,11 +75,11 @@ def test_fetched_snapshot_does_not_cancel_a_save_in_progress() -> None:
     compaction = CompactionScheduler(LIMITS, None, 0)
     compaction.on_save_started(10)
     compaction.on_saved(name(20), 20, 20)
-    assert compaction.saving_slot == 10
+    assert compaction.in_flight_snapshot_slot == 10
     compaction.on_saved(name(10), 20, 20)  # same slot, but the write continues
-    assert (compaction.saving_slot, compaction.latest) == (10, name(20))
+    assert (compaction.in_flight_snapshot_slot, compaction.latest) == (10, name(20))
     compaction.on_save_ended()
-    assert compaction.saving_slot == 0
+    assert compaction.in_flight_snapshot_slot == 0
 
 
 @given(st.integers(0, 72_000), st.integers(1, 200))
@@ -127,7 +127,11 @@ def test_witness_tracks_snapshot_coverage_without_a_snapshot_of_its_own() -> Non
     compaction.on_save_ended()
     compaction.mark_covered(10)
     compaction.mark_covered(5)
-    assert (compaction.latest, compaction.covered_slot, compaction.saving_slot) == (None, 10, 0)
+    assert (compaction.latest, compaction.covered_slot, compaction.in_flight_snapshot_slot) == (
+        None,
+        10,
+        0,
+    )
 
 
 def configuration(phase2: int, witnesses: tuple[int, ...] = ()) -> Configuration:

@@ -145,7 +145,7 @@ def test_checker_accepts_intersecting_quorums(phase1: int, phase2: int) -> None:
 def hold_submissions(stage: ScriptedCluster) -> None:
     submitted = Submitted([Submission(1, 1, 1, wrap_submission(b"1234"))])
     stage.checks.before_event(stage.facts[1], submitted, stage.replica)
-    stage.replica.proposer._attempt.pending.waiting_bytes = 11
+    stage.replica.proposer._ballot_state.pending.waiting_bytes = 11
     stage.checks.after_event(stage.facts[1], submitted, stage.replica)
 
 
@@ -157,7 +157,7 @@ def hold_sessions(stage: ScriptedCluster) -> None:
 
 
 def hold_slots(stage: ScriptedCluster) -> None:
-    stage.replica.proposer._attempt.in_flight.update(
+    stage.replica.proposer._ballot_state.in_flight.update(
         {slot: InFlight(ONE, 0.0) for slot in range(1, 6)}
     )
     stage.wins(LOW)
@@ -181,7 +181,7 @@ def test_redirect_clears_pending_session_reads_only_on_a_witness(
     stage: ScriptedCluster, is_witness: bool
 ) -> None:
     facts = stage.facts[1]
-    facts.runs_machines = not is_witness
+    facts.runs_state_machines = not is_witness
     reads = ReadsRequested([(1, Read(n, Level.SESSION, "m", b"", 9)) for n in (1, 2)])
     stage.checks.before_event(facts, reads, stage.replica)
     stage.checks.on_reply(facts, reads, Reply(1, Redirect(0)))

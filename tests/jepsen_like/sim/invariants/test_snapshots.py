@@ -80,7 +80,7 @@ def test_checker_detects_snapshot_that_omits_an_active_configuration(
     stage: ScriptedCluster,
 ) -> None:
     choose_change(stage, 1, JOINED)
-    stage.facts[1].runs_machines = False
+    stage.facts[1].runs_state_machines = False
     stage.replica.learner.install(2)
     both = (Governing(1, INITIAL_CONFIGURATION), Governing(5, JOINED))
     stage.checks.snapshots.on_save(stage.facts[1], head(2, *both), stage.replica)
@@ -109,7 +109,7 @@ def test_checker_detects_witness_compaction_without_a_quorum_of_snapshots(
     stage: ScriptedCluster,
 ) -> None:
     stage.replica.learner.install(3)
-    stage.facts[3].runs_machines = False
+    stage.facts[3].runs_state_machines = False
     stage.checks.snapshots.on_durable(stage.facts[1], NAME, True)
     with violates(5):
         stage.checks.snapshots.on_compact(stage.facts[3], 3, stage.replica)
@@ -122,7 +122,7 @@ def test_witness_compaction_is_checked_against_snapshot_coverage_at_save_time(
 ) -> None:
     """A later configuration may require more, but that is satisfied before its change completes."""
     stage.replica.learner.install(3)
-    stage.facts[3].runs_machines = False
+    stage.facts[3].runs_state_machines = False
     for facts in (stage.facts[1], stage.facts[2]):
         stage.checks.snapshots.on_durable(facts, NAME, True)
     stage.checks.snapshots.on_save(stage.facts[3], head(3), stage.replica)
@@ -135,7 +135,7 @@ def test_catch_up_by_snapshot_is_counted_for_coverage(stage: ScriptedCluster) ->
     event = SnapshotFetched(NAME, Snapshot(head(3), tuple))
     stage.checks.before_event(stage.facts[1], event, stage.replica)
     assert stage.checks.coverage.counts["caught up by a snapshot"] == 1
-    assert stage.facts[1].restoring_through == 3
+    assert stage.facts[1].restoring_snapshot_slot == 3
 
 
 def test_checker_detects_promise_omitting_compacted_slot(stage: ScriptedCluster) -> None:

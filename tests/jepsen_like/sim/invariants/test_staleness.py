@@ -63,7 +63,7 @@ def test_checker_detects_stale_linearizable_follower_read(stage: ScriptedCluster
 
 def test_staleness_check_allows_for_a_slow_clock(stage: ScriptedCluster) -> None:
     stage.clocks[1] = Clock(0.5, 0.0)
-    stage.checks.ledger.clocks.add(1, stage.clocks[1], 1.0)
+    stage.checks.ledger.clock_checker.add(1, stage.clocks[1], 1.0)
     slot_five_was_run_at(stage, 10.0)
     answered(stage, at=13.0, max_age=4 * S, age=2 * S, slot=4)
 
