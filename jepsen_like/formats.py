@@ -15,14 +15,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from jepsen_like.history import (
-    Entry,
-    HistoryError,
-    HistoryFile,
-    Lines,
-    collect,
-    json_entries,
-)
+from jepsen_like.history import Entry, HistoryError, HistoryFile, Lines, collect, json_entries
 from jepsen_like.jepsen_files import (
     parse_edn_history,
     parse_jepsen_log,

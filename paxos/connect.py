@@ -210,9 +210,7 @@ def open_in_asyncio(
     client_factory: ClientFactory, *, standalone: bool = False
 ) -> AbstractAsyncContextManager[trio_client.Client]:
     """Run a trio client in its own thread, behind the asyncio facade."""
-    from paxos.client.aio import (
-        client as asyncio_client,
-    )
+    from paxos.client.aio import client as asyncio_client
 
     return asyncio_client.open_asyncio_client(client_factory, standalone=standalone)
 

@@ -15,13 +15,7 @@ from urllib.parse import urlsplit
 
 import trio
 
-from paxos.transport import (
-    FRAME_BYTES_MAX,
-    Channel,
-    ChannelClosed,
-    FrameInvalid,
-    TransportError,
-)
+from paxos.transport import FRAME_BYTES_MAX, Channel, ChannelClosed, FrameInvalid, TransportError
 
 if TYPE_CHECKING:
     from paxos.net.poller import Poller

@@ -39,9 +39,8 @@ ResumableSearch = Generator[None, None, SearchResult]
 """A search in progress, which yields after each quantum of work."""
 
 
-def search_depth_first(
-    search_space: SearchSpace, memory_account: MemoryAccount
-) -> ResumableSearch:  # one loop, kept flat for speed
+# One loop, kept flat for speed.
+def search_depth_first(search_space: SearchSpace, memory_account: MemoryAccount) -> ResumableSearch:
     """Search for a linearization of one key's operations."""
     table, classes = search_space.table, search_space.operations.classes
     steps, step = table.steps, table.step

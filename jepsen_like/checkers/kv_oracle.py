@@ -99,12 +99,10 @@ class KvOracle:
         self.lease_terms: dict[int, LeaseTerm] = {}
         self.now = 0
         self._issued_lease_ids: set[int] = set()  # every lease ID so far
-        self._reused_lease_ids: set[int] = (
-            set()
-        )  # live IDs that a native client may hold from the past
-        self._legacy_leased_keys: list[
-            kv.KeyValue
-        ] = []  # leased keys from before ``_has_etcd_command``
+        # Live IDs that a native client may hold from the past.
+        self._reused_lease_ids: set[int] = set()
+        # Leased keys from before ``_has_etcd_command``.
+        self._legacy_leased_keys: list[kv.KeyValue] = []
         self._has_etcd_command = False  # whether one of etcd's commands has succeeded
 
     # --- time ---

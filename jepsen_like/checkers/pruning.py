@@ -61,12 +61,10 @@ class Lookahead:
             (at, count, cls) for at, cls in unknown if kinds[cls] is Kind.OVERWRITE
         ]
         future_overwrites.sort(reverse=True)
-        self._open_overwrites: dict[
-            int, set[int]
-        ] = {}  # by read: overwrite classes open at its response
-        self._concurrent_reads: dict[
-            int, list[int]
-        ] = {}  # by read: other reads open at its response
+        # By read: overwrite classes open at its response.
+        self._open_overwrites: dict[int, set[int]] = {}
+        # By read: other reads open at its response.
+        self._concurrent_reads: dict[int, list[int]] = {}
         reads = [n for n in range(count) if table.is_constraining_read(classes[n])]
         reads.sort(key=invoked.__getitem__, reverse=True)
         open_overwrites: list[tuple[int, int]] = []
@@ -81,9 +79,8 @@ class Lookahead:
             if table.is_constraining_read(classes[number]):
                 self._open_overwrites[number] = {class_ for _, class_ in open_overwrites}
                 self._concurrent_reads[number] = open_reads
-        self._overwrite_cache: dict[
-            int, tuple[int, int]
-        ] = {}  # by read: (last useful overwrite, scanned to)
+        # By read: (last useful overwrite, scanned to).
+        self._overwrite_cache: dict[int, tuple[int, int]] = {}
 
     def prune(self, response: int, state: int, is_pending: Callable[[int], bool]) -> int:
         """Return the next state: ``state``, ``UNOBSERVED_STATE``, or ``NO_STATE`` if pruned.

@@ -120,9 +120,8 @@ class SearchSpace:
         known = len(operations.completed)
         self._invocation_order = sorted(range(known), key=operations.invoked.__getitem__)
         self._opened_count = 0  # number of operations in _order opened so far
-        self._bit_by_open_op: dict[
-            int, int
-        ] = {}  # linearized bit of each open operation with a known outcome
+        # Linearized bit of each open operation with a known outcome.
+        self._bit_by_open_op: dict[int, int] = {}
         self._opened_indeterminate_count = 0  # number of unknown-outcome operations opened so far
         self._indeterminate_op_bits: dict[int, list[int]] = {}  # linearized bits by class
         self._indeterminate_mutators: dict[int, Mutator] = {}

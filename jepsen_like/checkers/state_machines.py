@@ -68,9 +68,8 @@ class StateMachineModel:
         self._stamp = stamp
         self._machine = factory()
         self.initial: tuple[bytes, ...] = tuple(self._machine.snapshot())
-        self._current_state: tuple[bytes, ...] | None = (
-            self.initial
-        )  # its current state, or None if unknown
+        # Its current state, or None if unknown.
+        self._current_state: tuple[bytes, ...] | None = self.initial
 
     def action(self, f: str, argument: Any, result: Any, known: bool) -> Action | None:
         """Return the action for an operation; see ``Model.action``."""

@@ -64,11 +64,7 @@ TASKS_MODEL = "tasks"
     "files", nargs=-1, required=True, type=click.Path(path_type=Path), metavar="FILE..."
 )
 def check_command(
-    model: str,
-    format_name: str | None,
-    seconds: float,
-    megabytes: int,
-    files: Sequence[Path],
+    model: str, format_name: str | None, seconds: float, megabytes: int, files: Sequence[Path]
 ) -> int:
     """Check recorded histories for linearizability.
 

@@ -56,9 +56,8 @@ class SiteWorkload:
         self._device_prefix = f"{edge.site}/cam"
         self._site_writes: list[dict[str, bytes | None]] = []  # the acknowledged changes, in order
         self._expected_values: dict[str, bytes] = {}  # their result
-        self._shared_key_by_value: dict[
-            bytes, str
-        ] = {}  # the key of each acknowledged shared value
+        # The key of each acknowledged shared value.
+        self._shared_key_by_value: dict[bytes, str] = {}
         self._revision = 0
         edge.check = self._check_revision
         edge.check_staleness = self._check_staleness
@@ -69,9 +68,8 @@ class SiteWorkload:
     async def run(self) -> None:
         """Write and read until ``is_writing`` is cleared."""
         while self.is_writing:
-            if (
-                self._edge_status().position.cluster_id
-            ):  # an edge accepts no clients before its first copy
+            # An edge accepts no clients before its first copy.
+            if self._edge_status().position.cluster_id:
                 if "disk full" not in self.edge.faults:
                     self._rng.choice(
                         [self._write_site_keys, self._write_site_keys, self._write_shared_key]

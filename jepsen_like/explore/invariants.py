@@ -27,9 +27,8 @@ from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot, Voter
 from paxos.core.messages import Accept, Accepted, Decided, PeerMessage, Prepare, Promise
 
-_COVERAGE_COUNTERS = (
-    CoverageCounters()
-)  # the checkers count coverage points, which the search does not read
+# The checkers count coverage points, which the search does not read.
+_COVERAGE_COUNTERS = CoverageCounters()
 
 PROGRESS_PLACEHOLDER: Any = "?"
 """Replaces the sender's progress in responses, which only catch-up scheduling reads.

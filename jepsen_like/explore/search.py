@@ -119,9 +119,8 @@ def _format_trace(state_space: StateSpace, link: _PathNode) -> tuple[str, ...]:
         steps[:0] = [(link.node_index, event) for event in link.move.events]
         link = link.parent
     *nodes, facts = link.state
-    executed_steps: list[
-        tuple[int, Bitset, Bitset, bool]
-    ] = []  # node index, event, new facts, whether silent
+    # Node index, event, new facts, whether silent.
+    executed_steps: list[tuple[int, Bitset, Bitset, bool]] = []
     for node_index, event in steps:
         step = state_space.step(nodes[node_index], event)
         executed_steps.append((node_index, event, step.facts & ~facts, False))

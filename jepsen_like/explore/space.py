@@ -281,9 +281,8 @@ class StateSpace:
         no move of its own, because those steps can be postponed.
         """
         moves: list[Move] = []
-        known |= self._cached_silent_facts(
-            start, inbox
-        )  # including promises that were discarded as stale
+        # Including promises that were discarded as stale.
+        known |= self._cached_silent_facts(start, inbox)
         seen = {(start, 0)}
         partial_moves, complete_moves = [Move((), start, 0)], list[Move]()
         while partial_moves:

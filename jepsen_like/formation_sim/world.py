@@ -52,9 +52,8 @@ class World:
         self.removed: tuple[str, Disk] | None = None
         self.after_write: Callable[[Host], None] = lambda _: None
         self._cluster_created_at: dict[str, int] = {}  # when each cluster's record was written
-        self._disk_by_incarnation: dict[
-            int, Disk
-        ] = {}  # by the incarnation that has proposed from it
+        # By the incarnation that has proposed from it.
+        self._disk_by_incarnation: dict[int, Disk] = {}
         self._has_rejoined = False  # whether another disk has joined at the removed URL
         self._open_logs: dict[tuple[str, Voter], Log] = {}
 

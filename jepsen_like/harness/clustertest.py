@@ -310,9 +310,8 @@ class ClusterTest:
         if self._upgrade_from is not None:
             location = replace(location, old_version=supported_versions(self._upgrade_from())[1])
         try:
-            other_processes.check_across_processes(
-                location, ()
-            )  # verify that subprocesses can load it
+            # Verify that subprocesses can load it.
+            other_processes.check_across_processes(location, ())
         except properties.PropertyViolation:
             pass  # it loads; the stages will find and report the difference
         return location

@@ -58,9 +58,8 @@ class FaultInjector:
         self.bands: list[Band] = []
         self._cluster = cluster
         self._partitions: list[tuple[list[Link], network.LinkCut]] = []
-        self._fault_start_times: dict[
-            tuple[str, int], float
-        ] = {}  # start time by (fault type, node)
+        # Start time by (fault type, node).
+        self._fault_start_times: dict[tuple[str, int], float] = {}
 
     def leader(self) -> SimNode | None:
         """Return the leader. If several nodes claim to lead, the highest ballot wins."""

@@ -13,13 +13,7 @@ from jepsen_like.harness.log_entries import Adoption, Migration
 from jepsen_like.harness.oracle import Oracle
 from jepsen_like.harness.reference import ReferenceMachine
 from paxos.core.serving.hooks import rehearse
-from paxos.core.state_machine import (
-    HasSchema,
-    Stamp,
-    StateMachine,
-    Versioned,
-    supported_versions,
-)
+from paxos.core.state_machine import HasSchema, Stamp, StateMachine, Versioned, supported_versions
 
 
 class InstrumentedVersionedMachine(InstrumentedMachine):

@@ -136,9 +136,8 @@ class _Runner:
         self._current_report_line = Line(0, self._world.now, "cluster", "starts")
         self._run.lines.append(self._current_report_line)
         self._last_leader = ""
-        self._reported_entry_keys: set[object] = (
-            set()
-        )  # the log entries that were considered for the report
+        # The log entries that were considered for the report.
+        self._reported_entry_keys: set[object] = set()
         self._is_final_phase = False
 
     # --- the cluster ---

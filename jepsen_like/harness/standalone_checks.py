@@ -129,9 +129,8 @@ def _record_suite_failure(
     """Record a suite failure in ``run``, renumbering commands to match the report's steps."""
     applied = list(commands)
     index_match = _COMMAND_INDEX_PATTERN.search(text)
-    if index_match is not None and int(index_match[1]) >= len(
-        applied
-    ):  # one of the suite's malformed commands
+    # One of the suite's malformed commands.
+    if index_match is not None and int(index_match[1]) >= len(applied):
         applied.append(MALFORMED[int(index_match[1]) - len(applied)])
         run.text = _COMMAND_INDEX_PATTERN.sub(f"command {len(applied)}", text)
     else:
@@ -146,10 +145,7 @@ def _record_suite_failure(
 
 
 def _record_steps(
-    run: Run,
-    commands: Sequence[bytes],
-    results: Sequence[bytes | None],
-    queries: Sequence[bytes],
+    run: Run, commands: Sequence[bytes], results: Sequence[bytes | None], queries: Sequence[bytes]
 ) -> None:
     """Set the steps of a run without a cluster: the commands in order, then the queries."""
     run.lines.clear()

@@ -183,10 +183,7 @@ UNKEYED_CHECKERS: Mapping[str, Mapping[str, Checker]] = {
         "locks": _ignore_budget(check_fencing),
     },
     "ages": {"ages": _ignore_budget(check_staleness)},
-    "edges": {
-        "ages": _ignore_budget(check_staleness),
-        "outboxes": _ignore_budget(check_outboxes),
-    },
+    "edges": {"ages": _ignore_budget(check_staleness), "outboxes": _ignore_budget(check_outboxes)},
     "tasks": {"tasks": _ignore_budget(check_queue), "task": check_each_task},
 }
 """The checkers for histories without keys, by model and checker name."""
@@ -212,13 +209,7 @@ def _check_linearizability(
 ) -> CheckerReport:
     found = check(entries, model, budget)
     return CheckerReport(
-        name,
-        model,
-        found.verdict,
-        found.reason,
-        found.seconds,
-        found.entry,
-        found.key,
+        name, model, found.verdict, found.reason, found.seconds, found.entry, found.key
     )
 
 

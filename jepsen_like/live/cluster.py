@@ -118,9 +118,8 @@ class LiveCluster:
         self.gateways: GatewayPool | None = None
         self._entries: dict[NodeId, NodeEntry] = {entry.id: entry for entry in file.nodes}
         self._files = files  # each node's cluster file
-        self._added_node_directories: dict[
-            NodeId, Path
-        ] = {}  # directories created for nodes that joined
+        # Directories created for nodes that joined.
+        self._added_node_directories: dict[NodeId, Path] = {}
         self._exit_reports: dict[NodeId, str] = {}
 
     # --- nodes ------------------------------------------------------------------------------------

@@ -89,9 +89,8 @@ class _DirectedLink:
     def _retransmit_delay_s(self, size: int) -> float:
         """Return the simulated retransmission delay for ``size`` bytes."""
         loss, wait_s, total_s = self.conditions.loss, RETRANSMIT_TIMEOUT_MIN_S, 0.0
-        loss_probability = 1 - (1 - loss) ** (
-            1 + size // PACKET_BYTES
-        )  # at least one packet is lost
+        # At least one packet is lost.
+        loss_probability = 1 - (1 - loss) ** (1 + size // PACKET_BYTES)
         while wait_s <= RETRANSMIT_TIMEOUT_MAX_S and self._rng.random() < loss_probability:
             total_s += wait_s
             wait_s *= 2

@@ -189,9 +189,7 @@ class Run:
                 self.anomalies.append(f"the cluster did not recover: {failure}")
 
     async def _cancel_on_signal(
-        self,
-        scope: trio.CancelScope,
-        task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+        self, scope: trio.CancelScope, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
             task_status.started()

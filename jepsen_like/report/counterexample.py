@@ -308,10 +308,7 @@ def _overlapping_faults(
 
 
 def _layout_fault_bars(
-    bands: Sequence[Band],
-    faults: Sequence[str],
-    axis: Sequence[tuple[float, float]],
-    right: float,
+    bands: Sequence[Band], faults: Sequence[str], axis: Sequence[tuple[float, float]], right: float
 ) -> list[FaultBar]:
     """Position the faults by interpolating between the events of the timeline."""
     last = axis[-1][0]

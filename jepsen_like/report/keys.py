@@ -65,11 +65,7 @@ def _compute_key_stats(
         )
         found = next(matches, None)
     return KeyStats(
-        name,
-        operations,
-        count_outcomes(operations),
-        latencies[-1] if latencies else None,
-        found,
+        name, operations, count_outcomes(operations), latencies[-1] if latencies else None, found
     )
 
 

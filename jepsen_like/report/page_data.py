@@ -63,9 +63,8 @@ def pack(keys: Sequence[KeyStats], has_timestamps: bool = True) -> str:
     rows: list[str] = []
     used = 0
     for key in keys[:KEYS_MAX]:
-        capacity = (
-            JSON_CHARS_MAX - used - texts.char_count
-        ) // 44  # approximate size of an operation
+        # Approximate size of an operation.
+        capacity = (JSON_CHARS_MAX - used - texts.char_count) // 44
         row = json.dumps(
             _encode_row(key, texts, max(0, capacity)), separators=(",", ":"), ensure_ascii=False
         )

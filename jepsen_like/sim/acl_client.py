@@ -150,9 +150,8 @@ class AclClient(WorkloadClient):
         self.completed += isinstance(outcome, Done | Failed)
         self._on_done(required, turn, outcome)
         is_definite = isinstance(outcome, Done | Failed) or outcome.reason.startswith(DENIED_PREFIX)
-        if (
-            not turn and not is_definite
-        ):  # a denial means that the second client created grants first
+        # A denial means that the second client created grants first.
+        if not turn and not is_definite:
             self._world.after(self._think_time_s, self._bootstrap_acl)
 
     def _on_put_done(

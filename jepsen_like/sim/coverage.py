@@ -44,28 +44,22 @@ COVERAGE_POINTS = (
         "a new leader must adopt the value with the highest ballot among the promises",
     ),
     CoveragePoint(
-        "two values for one slot",
-        "adopting the value of the lower ballot would be observable",
+        "two values for one slot", "adopting the value of the lower ballot would be observable"
     ),
     CoveragePoint(
         "promise marked a decided value",
         "a reported decided value takes precedence over every ballot",
     ),
-    CoveragePoint(
-        "promise came in parts",
-        "a partial promise must not count as a complete one",
-    ),
+    CoveragePoint("promise came in parts", "a partial promise must not count as a complete one"),
     CoveragePoint(
         "chosen value proposed again",
         "a quorum accepted the value, but its leader failed before announcing the decision",
     ),
     CoveragePoint(
-        "another's value proposed again",
-        "an earlier leader's value may already be chosen",
+        "another's value proposed again", "an earlier leader's value may already be chosen"
     ),
     CoveragePoint(
-        "late promise arrived",
-        "a promise for a ballot issued before a restart must be ignored",
+        "late promise arrived", "a promise for a ballot issued before a restart must be ignored"
     ),
     CoveragePoint(
         "campaigns duelled",
@@ -111,12 +105,10 @@ COVERAGE_POINTS = (
     ),
     # Disks and restarts.
     CoveragePoint(
-        "recovered above a hole",
-        "a node restarts with slots that it cannot know to be decided",
+        "recovered above a hole", "a node restarts with slots that it cannot know to be decided"
     ),
     CoveragePoint(
-        "died between write and reply",
-        "records became durable but were never acknowledged",
+        "died between write and reply", "records became durable but were never acknowledged"
     ),
     CoveragePoint("torn tail was cut", "recovery must discard a torn write"),
     CoveragePoint("everyone was down", "only the state on disk survives"),
@@ -221,8 +213,7 @@ COVERAGE_POINTS = (
         "configuration was changed", "a different set of voters applies from some slot onward"
     ),
     CoveragePoint(
-        "configuration changed under load",
-        "adjacent slots use different quorum systems",
+        "configuration changed under load", "adjacent slots use different quorum systems"
     ),
     CoveragePoint(
         "two changes stood in one window",

@@ -59,9 +59,8 @@ def explain_violation(trace: Sequence[str]) -> list[Step]:
     messages = _message_steps(parsed.arrows, slots, ballots)
     if _COMMAND_PATTERN.search(end[0].text):
         messages = sorted([*messages, *_retry_steps(parsed.arrows)], key=lambda step: step.time_s)
-    capacity = (
-        STEPS_MAX - 2 - min(len(context), CONTEXT_STEPS_MAX)
-    )  # reserve the last step and the violation
+    # Reserve the last step and the violation.
+    capacity = STEPS_MAX - 2 - min(len(context), CONTEXT_STEPS_MAX)
     steps = sorted(
         [*context[-CONTEXT_STEPS_MAX:], *messages[-capacity:]], key=lambda step: step.time_s
     )

@@ -34,9 +34,8 @@ class FaultBudget:
         self._nodes = nodes
         self._needed_configurations = needed_configurations
         self._allow_quorum_loss = allow_quorum_loss
-        self._start_count_at_data_loss: dict[
-            int, int
-        ] = {}  # each node's start count when it lost data
+        # Each node's start count when it lost data.
+        self._start_count_at_data_loss: dict[int, int] = {}
 
     @property
     def intact_nodes(self) -> list[SimNode]:

@@ -346,9 +346,8 @@ def _generate_base_plan(seed: int) -> Plan:
     feature = FEATURE_BASELINE if rng.random() < FEATURE_LEVEL_1_PROBABILITY else FEATURE
     churn = _random_churn(rng, feature)
     clients, outstanding, burst = rng.randint(2, 5), rng.choice((1, 2, 4)), rng.choice((1, 3, 8))
-    ops_per_s = (
-        rng.choice((25.0, 50.0, 100.0)) / timing.election_timeout_s
-    )  # target operations per second
+    # Target operations per second.
+    ops_per_s = rng.choice((25.0, 50.0, 100.0)) / timing.election_timeout_s
     min_latency = rng.choice((0.0005, 0.004, 0.015))
     sync = rng.choice((0.0005, 0.002, 0.01))
 
@@ -473,9 +472,8 @@ def _random_faults(rng: random.Random, real_log: bool) -> tuple[str, ...]:
     if sample < 0.02:
         return ()
     if sample < 0.3:
-        corruption_faults = (
-            CORRUPTION_FAULTS * 48 if real_log else ()
-        )  # weighted up: few seeds use the production log
+        # Weighted up: few seeds use the production log.
+        corruption_faults = CORRUPTION_FAULTS * 48 if real_log else ()
         main_kind = rng.choice((*candidates, *FAVORED_SINGLE_FAULTS * 2, *corruption_faults))
         background = tuple(name for name in BACKGROUND_FAULTS if rng.random() < 0.3)
         if (main_kind,) == CORRUPTION_FAULTS:

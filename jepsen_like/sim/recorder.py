@@ -98,13 +98,7 @@ class Recorder:
             self._idle_processes.append(invocation.process)
 
     def _record(
-        self,
-        process: int,
-        kind: EntryType,
-        f: str,
-        key: str,
-        value: Any,
-        error: str | None = None,
+        self, process: int, kind: EntryType, f: str, key: str, value: Any, error: str | None = None
     ) -> None:
         time = int(self._world.now * 1e9)
         self.entries.append(Entry(process, kind, f, key, value, time, error))

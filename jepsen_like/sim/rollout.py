@@ -62,9 +62,8 @@ class Rollout:
         self._rng = stream(self._world.seed, "rollout")
         invariants = self._invariants = cluster.invariants
         self.model = VersionedWorkloadModel(invariants.ledger, invariants.coverage)
-        invariants.machines.models = {
-            STOCK_MACHINE: cast("StateMachine", self.model)
-        }  # it only applies
+        # It only applies.
+        invariants.machines.models = {STOCK_MACHINE: cast("StateMachine", self.model)}
         invariants.machines.normalize_error = invariants.snapshots.normalize_error = (
             normalize_error_text
         )
@@ -86,9 +85,8 @@ class Rollout:
         self._target = self._rng.choice(initial)
         self.is_retiring_command = False
         self._origin_tracker = ProposalOriginTracker(invariants.ledger)
-        self._snapshot_slot_at_join: dict[
-            SimNode, Slot
-        ] = {}  # by every peer's snapshot, when the node joined
+        # By every peer's snapshot, when the node joined.
+        self._snapshot_slot_at_join: dict[SimNode, Slot] = {}
         self._release: dict[SimNode, int] = {}
         # The nodes that may lack what the cluster has activated: they joined, or were rolled back.
         self._possibly_outdated_nodes: set[SimNode] = set()

@@ -272,10 +272,7 @@ def raw_client_options(default_timeout_s: float) -> Callable[[F], F]:
 
 
 def resolve_target(
-    config_file: Path | None,
-    endpoints: tuple[str, ...] | None,
-    timeout_s: float,
-    as_json: bool,
+    config_file: Path | None, endpoints: tuple[str, ...] | None, timeout_s: float, as_json: bool
 ) -> Target:
     """Find the replicas from a cluster file, from URLs, or from the environment.
 

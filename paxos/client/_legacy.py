@@ -2,19 +2,8 @@
 
 from paxos.client.admin.discovery import node_status
 from paxos.client.admin.methods import ADMIN_TIMEOUT_S
-from paxos.client.client import (
-    DEFAULT_OPTIONS,
-    Answer,
-    Client,
-    LevelName,
-    running,
-)
-from paxos.errors import (
-    NoReplicaReachable,
-    OutcomeUnknown,
-    RequestFailed,
-    RequestRefused,
-)
+from paxos.client.client import DEFAULT_OPTIONS, Answer, Client, LevelName, running
+from paxos.errors import NoReplicaReachable, OutcomeUnknown, RequestFailed, RequestRefused
 
 __all__ = [
     "ADMIN_TIMEOUT_S",

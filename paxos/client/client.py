@@ -214,9 +214,8 @@ class Client(RecipesMixin, AdminMixin):
         self._thread_bridge: ThreadBridge | None = None
         self._flush_requested = False
         self._is_task_blocked = False  # the client task is blocked, so new work must wake it
-        self._wake: Callable[[], None] = (
-            poller.wake
-        )  # requests an iteration; see ``EmbeddedNodeChannel``
+        # Requests an iteration; see ``EmbeddedNodeChannel``.
+        self._wake: Callable[[], None] = poller.wake
         self._wake_at = math.inf
         self._bridge_deadline = math.inf
         self._callback_error: Exception | None = None  # for the client task to raise

@@ -253,12 +253,7 @@ class Leases:
         return read_elapsed_s()
 
     def keep(
-        self,
-        machine: str,
-        lease: int,
-        seconds: float,
-        sent: float,
-        renewed: Renewed | None = None,
+        self, machine: str, lease: int, seconds: float, sent: float, renewed: Renewed | None = None
     ) -> KeptLease:
         """Start renewing a lease; see ``LeaseKeeper.keep``."""
         store = EdgeConfigClient(self._client, machine)

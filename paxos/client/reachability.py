@@ -92,10 +92,8 @@ class ReachabilityTracker:
 
     def quorum_error(self, members: int) -> str:
         """Say which replicas respond and which do not, if a majority is missing, or return ""."""
-        errors, rejecting_urls = (
-            dict(self._errors),
-            list(self._rejecting_urls),
-        )  # other threads call this too
+        # Other threads call this too.
+        errors, rejecting_urls = (dict(self._errors), list(self._rejecting_urls))
         if not rejecting_urls or 2 * len(errors) < max(members, 1):
             return ""
         return (

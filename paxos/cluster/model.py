@@ -8,13 +8,7 @@ from pathlib import Path
 from typing import Literal
 
 import transports
-from paxos.core.config import (
-    FEATURE,
-    Configuration,
-    Configurations,
-    Member,
-    Part,
-)
+from paxos.core.config import FEATURE, Configuration, Configurations, Member, Part
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId, Voter

@@ -28,11 +28,7 @@ from paxos.cluster.model import (
     StorageKind,
 )
 from paxos.codec import SNAPSHOT_CHUNK_BYTES_MAX
-from paxos.core.config import (
-    FEATURE,
-    FEATURE_BASELINE,
-    FEATURE_MEMBERSHIP,
-)
+from paxos.core.config import FEATURE, FEATURE_BASELINE, FEATURE_MEMBERSHIP
 from paxos.core.config import NODES_MAX as MEMBERS_MAX
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.limits import Limits, Timing

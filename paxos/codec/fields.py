@@ -17,13 +17,7 @@ from paxos.core.consensus.ballot import Ballot
 from paxos.core.consensus.value import NOOP, Value
 from paxos.core.errors import ConfigurationInvalid, PaxosError
 from paxos.core.ids import Voter
-from paxos.core.messages import (
-    Level,
-    LogEnd,
-    Result,
-    SnapshotName,
-    Status,
-)
+from paxos.core.messages import Level, LogEnd, Result, SnapshotName, Status
 
 INTEGER_MAX = 2**63 - 1
 """The largest integer on the wire. The smallest is 0."""

@@ -27,14 +27,7 @@ from paxos.codec.packer import packer
 from paxos.core.acl import ACCESS
 from paxos.core.events import Submission
 from paxos.core.ids import ClientId, RequestNumber, SessionId
-from paxos.core.messages import (
-    Malformed,
-    OpenSession,
-    Proved,
-    Submit,
-    UrgentSubmit,
-    VersionEntry,
-)
+from paxos.core.messages import Malformed, OpenSession, Proved, Submit, UrgentSubmit, VersionEntry
 from paxos.core.serving import versions
 
 SUBMIT = 0x01

@@ -247,9 +247,8 @@ class Replica:
         )
         self.administration = AdminHandler(me, is_acceptor, self.agreement, self.elector, timeout_s)
         self.peer_logs = PeerLogTracker(recovered.peer_logs)
-        self._peer_logs_rewrite_slot: Slot = (
-            recovered.compacted_through
-        )  # when peer_logs was last rewritten
+        # When peer_logs was last rewritten.
+        self._peer_logs_rewrite_slot: Slot = recovered.compacted_through
         self._catch_up_tracker = CatchUpTracker(me, self.agreement, self.elector)
         self._clients = ClientRouting(limits)
         self.reads = ReadHandler(
@@ -643,9 +642,8 @@ class Replica:
         decisions = self.snapshots.on_fetched(event, now, out)
         self._handle_decisions(decisions, now, out)
         if decisions is not None and source is not None:
-            self._catch_up_tracker.request_values(
-                source, out
-            )  # the others may have compacted the next slots
+            # The others may have compacted the next slots.
+            self._catch_up_tracker.request_values(source, out)
 
     # --- deciding ---
 

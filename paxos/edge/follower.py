@@ -46,11 +46,7 @@ from statemachines.config_copy.requests import (
     key_info_query,
     status_query,
 )
-from statemachines.edge_config.client import (
-    RevisionCompacted,
-    RevisionInFuture,
-    decode_failure,
-)
+from statemachines.edge_config.client import RevisionCompacted, RevisionInFuture, decode_failure
 from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT
 from statemachines.edge_config.request_formats import format_for_prefix
 
@@ -362,9 +358,8 @@ class Follower:
 
         while True:
             requested_at, is_poll_due = elapsed_us(), trio.current_time() >= poll_at
-            is_unthrottled = (
-                poll_at > -math.inf
-            )  # the rate limit applies only until the copy has caught up
+            # The rate limit applies only until the copy has caught up.
+            is_unthrottled = poll_at > -math.inf
             query = changes_since_query(position.scope, self._seen_revision, self._query_format)
             try:
                 if is_poll_due:

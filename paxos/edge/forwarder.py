@@ -106,11 +106,8 @@ class UpstreamForwarder:
 
     def __init__(self, node: Node, local_machine: str) -> None:
         self._node = node
-        self._local_machines = (
-            local_machine,
-            ACCESS,
-            "",
-        )  # ACL requests and liveness checks are also local
+        # ACL requests and liveness checks are also local.
+        self._local_machines = (local_machine, ACCESS, "")
         self._sessions: dict[SessionId, _Session] = {}  # least recently used first
         self._max_evicted_session_id: SessionId | None = None  # None until ``run`` sets it
         self._pending_reads: dict[tuple[ClientId, int], trio.CancelScope] = {}

@@ -84,9 +84,8 @@ class Reporter:
         self._last_report: EdgeReport | None = None  # the last report that the cluster has stored
         self._reported_at = _now()
         self._next_heartbeat_at = -math.inf  # when the next report is due even without a change
-        self._status = (
-            SyncStatus()
-        )  # the last observed status; ``_status_changed_at`` is when it began
+        # The last observed status; ``_status_changed_at`` is when it began.
+        self._status = SyncStatus()
         self._status_changed_at = _now()
         self._covers_all_keys = True  # whether ``_status`` covers the keys that are not paths
         self._previous_status: tuple[SyncStatus, float] | None = (

@@ -269,9 +269,8 @@ class Uploader:
         if not matches or matches[-1] is not events[-1]:
             return False
         last = matches[-1]
-        if (
-            last.value == write.digest + OUTCOME_CONFLICTED
-        ):  # the name of a saved conflict has the write's number
+        # The name of a saved conflict has the write's number.
+        if last.value == write.digest + OUTCOME_CONFLICTED:
             return (await self._upstream_store.get(self._conflict_key(write))).item is not None
         # Each upload changes the mark once, so the mark's version is the number of the last upload.
         # The version is lower if earlier writes were skipped, but a single new match is unambiguous

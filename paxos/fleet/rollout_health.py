@@ -61,9 +61,8 @@ class HealthMonitor:
         self._machine = machine
         self._store = EdgeConfigClient(client, machine)
         self._updated_site_count = 0
-        self._change_revisions: dict[
-            str, int
-        ] = {}  # site -> revision at which the change was written
+        # Site -> revision at which the change was written.
+        self._change_revisions: dict[str, int] = {}
         self._healthy_since: float | None = None
 
     def healthy_since(self, now: float, *, is_healthy: bool) -> float | None:

@@ -37,9 +37,8 @@ def check_references(schema: Any, specification: Any, check_target: Callable[[An
         ValueError: A check failed. The message gives the fix.
     """
     validated_ids = {id(each) for each in subschemas(schema, specification)}
-    applicator_graph: dict[
-        int, list[int]
-    ] = {}  # the schemas that each one applies to the same value
+    # The schemas that each one applies to the same value.
+    applicator_graph: dict[int, list[int]] = {}
     pending = [(schema, REGISTRY.resolver_with_root(specification.create_resource(schema)))]
     while pending:
         each, resolver = pending.pop()

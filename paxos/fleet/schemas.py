@@ -146,9 +146,8 @@ class Schemas:
     async def _find_violations(
         self, prefix: str, validator: Validator
     ) -> tuple[SchemaViolation, ...]:
-        literal_prefix = prefix.partition(WILDCARD)[
-            0
-        ]  # the literal prefix shared by all matching keys
+        # The literal prefix shared by all matching keys.
+        literal_prefix = prefix.partition(WILDCARD)[0]
         listing = await read_listing(self._store, [literal_prefix])
         return tuple(find_violations(listing.items, prefix, validator))
 

@@ -50,9 +50,8 @@ class LeaderProbe:
         try:
             await self._client.read_barrier(timeout=timeout_s)
         except RequestRefused as error:
-            if (
-                self._is_available and self._success_count == success_count
-            ):  # no other probe succeeded
+            # No other probe succeeded.
+            if self._is_available and self._success_count == success_count:
                 self._log.warning("the cluster is unavailable", why=error.reason)
                 self._is_available = False
                 for stream in self._stream_cancel_scopes:

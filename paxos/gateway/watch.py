@@ -201,9 +201,8 @@ class _WatchStream:
             idle = [watch for watch in self._watches.values() if watch.consume_progress_due()]
             if idle:
                 synced_watches = await _advance_watches(idle, await self.current_revision())
-                for watch in (
-                    synced_watches if self.barrier is None else ()
-                ):  # else one is on its way
+                # Else one is on its way.
+                for watch in synced_watches if self.barrier is None else ():
                     self.backlog.add_progress(watch.position, watch.id)
 
 

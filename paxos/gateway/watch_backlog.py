@@ -82,9 +82,8 @@ class Backlog:
             for response in responses:
                 await send(response)
             self._queued_bytes -= size
-            if (
-                self._queued_bytes < BACKLOG_BYTES_MAX // 2
-            ):  # so that a query is worth its round trip
+            # So that a query is worth its round trip.
+            if self._queued_bytes < BACKLOG_BYTES_MAX // 2:
                 self._capacity_waiters.unpark_all()
 
     def _add(self, responses: Iterable[messages.WatchResponse], size: int) -> None:

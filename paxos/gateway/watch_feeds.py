@@ -128,9 +128,8 @@ class Feed:
                 except ConnectionDenied:
                     raise
                 except RequestRefused:
-                    await trio.sleep(
-                        RETRY_DELAY_S
-                    )  # too many pending watches, so use a query instead
+                    # Too many pending watches, so use a query instead.
+                    await trio.sleep(RETRY_DELAY_S)
         return await fetch_changes(
             self._kv, self.keys, self.through, omit_large_values=self.omits_large_values
         )

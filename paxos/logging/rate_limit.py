@@ -29,9 +29,8 @@ class LogRateLimiter:
 
     def __init__(self, log: NodeLog) -> None:
         self._log = log
-        self._suppressed_counts: dict[
-            tuple[str, str], tuple[float, int]
-        ] = {}  # interval start, and count
+        # Interval start, and count.
+        self._suppressed_counts: dict[tuple[str, str], tuple[float, int]] = {}
 
     def warn(self, event: str, why: str, now: float, **fields: object) -> None:
         """Log a warning, or only count it if the same one was logged recently.

@@ -206,13 +206,7 @@ def encode(handshake: Handshake) -> bytes:
             members = [[node, url] for node, url in sorted(handshake.members.items())]
             return _encode_frame(
                 _WELCOME,
-                [
-                    handshake.cluster,
-                    handshake.node,
-                    handshake.incarnation,
-                    handshake.boot,
-                    members,
-                ],
+                [handshake.cluster, handshake.node, handshake.incarnation, handshake.boot, members],
                 handshake,
             )
         case Rejected():

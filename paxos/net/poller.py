@@ -234,9 +234,8 @@ class Poller:
 
     def _drain_wakeups(self) -> None:
         try:
-            self._wakeup_reader.recv(
-                4096
-            )  # any remaining bytes make the next wait return immediately
+            # Any remaining bytes make the next wait return immediately.
+            self._wakeup_reader.recv(4096)
         except BlockingIOError:
             pass
 

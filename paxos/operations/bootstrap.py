@@ -119,9 +119,8 @@ def bootstrap_from_snapshot(
         draft_cluster = replace(
             draft_cluster, serving=replace(draft_cluster.serving, http=plan.http)
         )
-    cluster_file.parse(
-        cluster_file.dump(draft_cluster), draft_cluster.path
-    )  # validates the addresses
+    # Validates the addresses.
+    cluster_file.parse(cluster_file.dump(draft_cluster), draft_cluster.path)
     text = cluster_file.dump(replace(draft_cluster, nodes=_assign_http_addresses(nodes, plan)))
     cluster = cluster_file.parse(text, draft_cluster.path)
     directory.mkdir(parents=True, exist_ok=True)

@@ -349,9 +349,7 @@ class Changes:
         return await self.promote(parts, quorums)
 
     async def promote(
-        self,
-        parts: Mapping[NodeId, tuple[Part, int | None]],
-        quorums: QuorumChoice = KEEP_QUORUMS,
+        self, parts: Mapping[NodeId, tuple[Part, int | None]], quorums: QuorumChoice = KEEP_QUORUMS
     ) -> Configuration:
         """Wait for nodes to catch up, then make them voters.
 

@@ -271,10 +271,7 @@ def build_snapshot(file: ClusterFile, recovered: RecoveredState) -> Snapshot:
         if history.record.run is not None:
             check_at_startup(history, history.record.run, machines)
     executor = Executor(
-        machines,
-        codec.unpack_batch,
-        limits.sessions_max,
-        limits.session_requests_max,
+        machines, codec.unpack_batch, limits.sessions_max, limits.session_requests_max
     )
     configurations = file.configurations()
     if snapshot is not None:

@@ -202,9 +202,8 @@ class ConnectionLimits:
         largest, count = counts.most_common(1)[0]
         if count <= counts[group] + 1:
             return None
-        return next(
-            connection for connection in candidates if connection.group == largest
-        )  # its oldest
+        # Its oldest.
+        return next(connection for connection in candidates if connection.group == largest)
 
     def _longest_idle_client(self, is_operator: bool) -> Connection | None:
         now = trio.current_time()

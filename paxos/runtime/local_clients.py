@@ -36,9 +36,8 @@ class LocalClientManager:
     def __init__(self, poller: Poller, accept: Callable[[Channel], None]) -> None:
         self._poller = poller
         self._accept = accept
-        self._scheduled_clients: dict[
-            _ClientChannel, None
-        ] = {}  # the clients to run; other threads add to it
+        # The clients to run; other threads add to it.
+        self._scheduled_clients: dict[_ClientChannel, None] = {}
         self._ready_channels: list[Channel] | None = (
             None  # the input of the iteration that is about to run
         )

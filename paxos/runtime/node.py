@@ -29,13 +29,7 @@ from paxos.core.client.events import Done
 from paxos.core.config import FEATURE_MACHINE_ROSTER, Configurations, Governing, Part
 from paxos.core.consensus.records import PeerLogRecord
 from paxos.core.consensus.thrifty import ThriftyRouter
-from paxos.core.effects import (
-    Compact,
-    SaveSnapshot,
-    Send,
-    ServeSnapshot,
-    StoreChunk,
-)
+from paxos.core.effects import Compact, SaveSnapshot, Send, ServeSnapshot, StoreChunk
 from paxos.core.errors import ConfigurationInvalid, StatesDiffer
 from paxos.core.events import (
     AdminRequested,
@@ -291,13 +285,11 @@ class Node(StepOrder):
         self._machines_with_quota = {n: m for n, m in machines.items() if isinstance(m, HasQuota)}
         self._connections = self._make_connections(machines)
         self._local_clients = LocalClientManager(poller, self._connections.accept)
-        self._wait_deadline = (
-            self._now.monotonic
-        )  # the deadline that the current iteration waited for
+        # The deadline that the current iteration waited for.
+        self._wait_deadline = self._now.monotonic
         self._iteration_started_at = self._wait_deadline  # when the last iteration started
-        self._stall_threshold_s = (
-            setup.timing.election_timeout_s / 2
-        )  # a longer stall risks an election
+        # A longer stall risks an election.
+        self._stall_threshold_s = setup.timing.election_timeout_s / 2
         self._membership = MembershipTracker(self._me, setup.configurations, setup.members)
         self._corruption_reports = recovery.diagnostics
         self._is_state_consistent = (
@@ -316,10 +308,8 @@ class Node(StepOrder):
         self._acl_name = ""  # the last result of ``_local_acl_name``
         self._command_error_logger = CommandErrorLogger(self._log)
         self._replica.executor.on_error = self._command_error_logger.log_exception
-        self._last_progress = (
-            0,
-            0.0,
-        )  # the applied slot at the last status, and when it was first seen
+        # The applied slot at the last status, and when it was first seen.
+        self._last_progress = (0, 0.0)
         # Outgoing frames of the current iteration, by recipient.
         self._peer_outbox: dict[NodeId, list[bytes]] = {}
         self._client_outbox: dict[ClientId, list[bytes]] = {}
@@ -330,9 +320,8 @@ class Node(StepOrder):
         self._peers: set[NodeId] = set()  # connected peers, as reported to the replica
         self._clients: set[ClientId] = set()  # connected clients
         self._new_clients: set[ClientId] = set()  # clients that have sent no request yet
-        self._received_frames: Sequence[
-            ReceivedFrames
-        ] = ()  # frames received for the current iteration
+        # Frames received for the current iteration.
+        self._received_frames: Sequence[ReceivedFrames] = ()
         self._leader: NodeId = 0  # as last logged
         self._last_leader: NodeId = 0  # the last one that was known
         self._logged_versions: dict[str, int] = {}  # as last logged
@@ -341,9 +330,8 @@ class Node(StepOrder):
         self._forwarder: Forwarder | None = None
         self.edge_status: Callable[[], Mapping[str, Any] | None] = lambda: None
         """Returns the ``edge`` field of the status. An edge replaces it."""
-        self._queued_events: deque[Event] = (
-            deque()
-        )  # events from background tasks, for the next iteration
+        # Events from background tasks, for the next iteration.
+        self._queued_events: deque[Event] = deque()
         self._disk_full_reported = False
         self._disk_space = DiskSpaceManager(
             self._storage,

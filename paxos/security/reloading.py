@@ -36,9 +36,8 @@ class ReloadableValue(Generic[T]):
 
     def refresh(self) -> bool:
         """Reload if the files changed or the last load failed. Return True if it reloaded."""
-        versions = (
-            self._read_fingerprints()
-        )  # before the load, so that a change during it is seen next time
+        # Before the load, so that a change during it is seen next time.
+        versions = self._read_fingerprints()
         if versions == self._fingerprints and not self._error:
             return False
         try:

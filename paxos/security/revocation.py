@@ -36,9 +36,8 @@ _OPENSSL_COMMAND = "`openssl x509 -noout -issuer -serial -in FILE`"
 _match_serial_line = re.compile(
     r"(?:serial=|0x)?([0-9a-f]+(?::[0-9a-f]{2})*)(?:\s.*)?", re.I
 ).fullmatch
-_HEX_PAIRS_PATTERN = re.compile(
-    r"[0-9a-f]{2}(?: [0-9a-f]{2}){3,}(?=\s|$)", re.I
-)  # the format on Windows
+# The format on Windows.
+_HEX_PAIRS_PATTERN = re.compile(r"[0-9a-f]{2}(?: [0-9a-f]{2}){3,}(?=\s|$)", re.I)
 _DECIMAL_SERIAL_PATTERN = re.compile(
     r"(?:serial number:\s*)?([0-9]{1,60})\s+\(0x([0-9a-f]+)\)", re.I
 )

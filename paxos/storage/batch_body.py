@@ -49,9 +49,8 @@ def read_records(body: bytes | memoryview) -> tuple[list[Record], bytes]:
                     f"expected a record as bytes, found {type(framed_record).__name__}"
                 )
             records.append(decode_record(framed_record))
-            consumed_bytes = (
-                unpacker.tell()
-            )  # after the loop, this would include part of a partial record
+            # After the loop, this would include part of a partial record.
+            consumed_bytes = unpacker.tell()
     except (ValueError, UnpackException) as error:
         raise ProtocolError(f"the batch is not a sequence of records: {error}") from error
     return records, bytes(body[consumed_bytes:])

@@ -422,12 +422,10 @@ class _BatchChainValidator:
         self._next_sequence = 1 if scan.oldest_segment == 1 else None
         self._is_start_missing = False  # whether the oldest retained segment is missing
         self._checksum = 0  # of the last valid header
-        self._invalid_batches: list[
-            InvalidBatch
-        ] = []  # problems since the last valid header, including its body
-        self._segments_missing_max_slot: list[
-            SegmentScan
-        ] = []  # their highest slot comes from the next header
+        # Problems since the last valid header, including its body.
+        self._invalid_batches: list[InvalidBatch] = []
+        # Their highest slot comes from the next header.
+        self._segments_missing_max_slot: list[SegmentScan] = []
         self._min_compacted_slot = (
             SLOT_UNBOUNDED  # compaction point when the oldest segment was set
         )

@@ -289,11 +289,7 @@ class SegmentStorage(SnapshotFilesMixin):
         scan, snapshot_errors = self._read()
         records = scan.contents.records
         snapshot, compacted_through = choose_snapshot(
-            records,
-            self.snapshots,
-            snapshot_errors,
-            scan.compacted_through,
-            scan.deleted_through,
+            records, self.snapshots, snapshot_errors, scan.compacted_through, scan.deleted_through
         )
         result = build_load_result(
             records,

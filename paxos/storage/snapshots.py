@@ -250,11 +250,7 @@ class SnapshotFiles:
     """
 
     def __init__(
-        self,
-        disk: Disk,
-        directory: Path,
-        owner: bytes,
-        fail: Callable[[str, OSError], NoReturn],
+        self, disk: Disk, directory: Path, owner: bytes, fail: Callable[[str, OSError], NoReturn]
     ) -> None:
         self._disk = disk
         self.random_bytes = disk.random_bytes

@@ -214,17 +214,15 @@ class SqliteStorage(SnapshotFilesMixin):
         self._write_error: StorageError | None = StorageError("load the log before appending to it")
         self._connection: sqlite3.Connection | None = None
         self._staged_records: list[bytes] = []
-        self._latest_batch_by_peer: dict[
-            Voter, int
-        ] = {}  # batch of each peer's latest PeerLogRecord
+        # Batch of each peer's latest PeerLogRecord.
+        self._latest_batch_by_peer: dict[Voter, int] = {}
         self._sequence = 0  # of the last durable batch
         self._checksum = 0
         self._available_bytes = 0
         self._high_water = HighWaterMarks()  # includes the staged records
         self._batch_rows: deque[_BatchRow] = deque()  # the stored batches, oldest first
-        self._last_deleted_row = _BatchRow(
-            0, 0, BALLOT_ZERO, BALLOT_ZERO, 0
-        )  # the last deleted batch
+        # The last deleted batch.
+        self._last_deleted_row = _BatchRow(0, 0, BALLOT_ZERO, BALLOT_ZERO, 0)
         self._compaction_target: Slot = 0  # the requested compaction point
         self._durable_compaction_slot: Slot = 0
         self._format = FORMAT  # FORMAT_CLOSED also represents FORMAT_RUNNING here

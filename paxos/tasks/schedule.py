@@ -24,9 +24,8 @@ from statemachines.task_log.recurrence import (
 from statemachines.task_log.requests import RequestInvalid
 
 _EPOCH = datetime(1970, 1, 1)
-_ZONE_SCAN_START_MINUTE = (
-    50 * 365 * MINUTES_PER_DAY
-)  # a constant, so that compiling again gives the same table
+# A constant, so that compiling again gives the same table.
+_ZONE_SCAN_START_MINUTE = 50 * 365 * MINUTES_PER_DAY
 _ZONE_SCAN_STEP_MINUTES = 3 * MINUTES_PER_DAY  # no zone changes its offset twice within this time
 
 

@@ -90,9 +90,8 @@ class EmbeddedWorker:
         )
         self._loop: asyncio.AbstractEventLoop | None = None
         self._started: Future[None] = _uncancellable_future()
-        self._should_drain: Future[bool] = (
-            _uncancellable_future()
-        )  # set on exit: whether to finish the running tasks
+        # Set on exit: whether to finish the running tasks.
+        self._should_drain: Future[bool] = _uncancellable_future()
 
     async def _run(self, client: MachineClient) -> None:
         handlers = {

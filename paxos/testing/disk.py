@@ -200,9 +200,8 @@ class ModelDisk:
         self.process = 4242
         self.random_bytes: Callable[[int], bytes] = os.urandom
         self._state = _DiskState(capacity)
-        self._unsynced_dir_changes: list[
-            _DirEntryChange
-        ] = []  # unsynced changes to directory entries
+        # Unsynced changes to directory entries.
+        self._unsynced_dir_changes: list[_DirEntryChange] = []
         self._change_count = 0
 
     @property

@@ -350,9 +350,8 @@ def check_crash_during_snapshot_loses_no_data(factory: Callable[[], StorageFixtu
     """
     history = _BatchGenerator(Random(42))
     operations: list[StorageOperation] = []
-    expected_states: list[
-        tuple[int, Slot, Slot]
-    ] = []  # after each act: record count, snapshot, compaction
+    # After each act: record count, snapshot, compaction.
+    expected_states: list[tuple[int, Slot, Slot]] = []
     snapshot_slot = compaction_slot = 0
     for _ in range(2):
         batch = history.batches(1)

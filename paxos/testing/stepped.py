@@ -136,9 +136,8 @@ class SteppedCluster:
         self.snapshots: dict[NodeId, tuple[SnapshotName, bytes]] = {}
         self.compacted_through: dict[NodeId, Slot] = {}
         self.partial_snapshots: dict[NodeId, bytes] = {}
-        self.corrupt_slots: dict[
-            NodeId, tuple[tuple[Slot, Slot], ...]
-        ] = {}  # slots lost to corruption
+        # Slots lost to corruption.
+        self.corrupt_slots: dict[NodeId, tuple[tuple[Slot, Slot], ...]] = {}
         self._pending_events: list[tuple[NodeId, Event]] = []  # pending snapshot completion events
         self.messages: list[InFlightMessage] = []
         self.replies: list[tuple[NodeId, ClientId, ClientAnswer]] = []
@@ -293,12 +292,7 @@ class SteppedCluster:
             self.handle(node, DeadlinePassed())
         self._set_clock(end)
 
-    def run(
-        self,
-        seconds: float,
-        predicate: MessageFilter = match_all,
-        step: float = 0.01,
-    ) -> None:
+    def run(self, seconds: float, predicate: MessageFilter = match_all, step: float = 0.01) -> None:
         """Advance time in steps, delivering ``predicate`` messages and dropping the rest."""
         end = self.now.monotonic + seconds
         while self.now.monotonic < end:

@@ -38,12 +38,10 @@ class KeyIndex(Generic[Key]):
             list(keys[start : start + half_block_size])
             for start in range(0, len(keys), half_block_size)
         ]
-        self._last_keys: list[Key] = [
-            block[-1] for block in self._blocks
-        ]  # the last key of each block
-        self._is_block_shared = [False] * len(
-            self._blocks
-        )  # per block: whether a capture may still read it
+        # The last key of each block.
+        self._last_keys: list[Key] = [block[-1] for block in self._blocks]
+        # Per block: whether a capture may still read it.
+        self._is_block_shared = [False] * len(self._blocks)
         self._count = len(keys)
 
     def __len__(self) -> int:

@@ -72,12 +72,10 @@ class ReaderHistory(Generic[Changes]):
         self.log: dict[int, Changes] = {}
         self.size = 0
         self.period_end_us = 0
-        self._prefix_length_counts: Counter[int] = (
-            Counter()
-        )  # the number of pinned prefixes, by length
-        self._sizes_and_refcounts: dict[
-            int, tuple[int, int]
-        ] = {}  # each revision's bytes and number of pins
+        # The number of pinned prefixes, by length.
+        self._prefix_length_counts: Counter[int] = Counter()
+        # Each revision's bytes and number of pins.
+        self._sizes_and_refcounts: dict[int, tuple[int, int]] = {}
 
     def pin(self, pattern: KeyPattern, after: int) -> None:
         """Retain the changes after a revision that has not been compacted yet."""

@@ -77,9 +77,8 @@ class WatchIndex:
         self._patterns_by_key: dict[str, WatchedPattern] = {}  # unmatched patterns, by key
         self._patterns_by_prefix: dict[str, WatchedPattern] = {}  # unmatched patterns, by prefix
         self._prefix_length_counts: dict[int, int] = {}  # the number of those prefixes, by length
-        self._sorted_prefix_lengths: tuple[
-            int, ...
-        ] = ()  # the keys of _prefix_length_counts, sorted
+        # The keys of _prefix_length_counts, sorted.
+        self._sorted_prefix_lengths: tuple[int, ...] = ()
         self.through = 0
         self.dirty = True  # a new index has not seen the pending watches yet
         self._dirty_queries: dict[bytes, None] | None = None  # None stands for all

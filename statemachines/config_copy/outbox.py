@@ -75,9 +75,8 @@ class Outbox:
         self._writes: dict[int, OutboxWrite] = {}
         # Indexes over ``_writes``, so that the cost per upload does not grow with the backlog.
         self._uploaded_writes: dict[int, OutboxWrite] = {}
-        self._dependent_writes: dict[
-            int, list[OutboxWrite]
-        ] = {}  # dependent writes, by their base's number
+        # Dependent writes, by their base's number.
+        self._dependent_writes: dict[int, list[OutboxWrite]] = {}
         self._write_numbers_by_key: dict[str, list[int]] = {}
         self._total_bytes = 0
 

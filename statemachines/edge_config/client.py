@@ -20,11 +20,7 @@ from statemachines.common.client import Level, MachineClient
 
 # Re-exported, so that callers can import these errors from this module.
 from statemachines.common.requests import AnswerInvalid as AnswerInvalid
-from statemachines.common.requests import (
-    MachineCaller,
-    request,
-    response_staleness_s,
-)
+from statemachines.common.requests import MachineCaller, request, response_staleness_s
 from statemachines.common.requests import RequestInvalid as RequestInvalid
 from statemachines.edge_config.format import (
     BYTES,
@@ -408,11 +404,7 @@ class EdgeConfigClient:
         return KeyValues(self, prefix, revision, level, max_age)
 
     async def history(
-        self,
-        key: str,
-        after: int = 0,
-        limit: int | None = None,
-        level: Level = "linearizable",
+        self, key: str, after: int = 0, limit: int | None = None, level: Level = "linearizable"
     ) -> HistoryPage:
         """Read a key's retained changes after a revision, oldest first."""
         slot, data = await self._caller.query(history_query(key, after, limit, self._limits), level)

@@ -29,9 +29,8 @@ ESCAPE_PREFIX: Final = "bytes://"
 """The start of a percent-encoded key. A path has no double slash, so it cannot start with this."""
 
 _UNPRINTABLE_PATTERN = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
-_SURROGATE_ESCAPE_PATTERN = re.compile(
-    r"[\udc80-\udcff]"
-)  # Python's surrogate escapes for non-UTF-8 bytes
+# Python's surrogate escapes for non-UTF-8 bytes.
+_SURROGATE_ESCAPE_PATTERN = re.compile(r"[\udc80-\udcff]")
 _BAD_ESCAPE_PATTERN = re.compile(r"%(?![0-9A-Fa-f]{2})")
 _DISPLAY_LENGTH_MAX = 60
 

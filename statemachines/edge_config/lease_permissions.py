@@ -14,9 +14,8 @@ def lease_holder_permissions(
     """Yield what renewing or revoking a lease needs: ownership, and ``permission`` on its keys."""
     if owner := leases.owner(lease):
         yield Ownership(owner, f"lease {lease}")
-    permission_class = (
-        RequiredPermission if owner else StoredPathPermission
-    )  # an owner has sent those keys itself
+    # An owner has sent those keys itself.
+    permission_class = RequiredPermission if owner else StoredPathPermission
     yield from (permission_class(permission, key) for key in leases.owner_keys(lease))
 
 

@@ -9,12 +9,7 @@ import math
 from dataclasses import dataclass
 
 from paxos.core.state_machine import CommandFailed
-from statemachines.common.requests import (
-    RequestInvalid,
-    expect_list,
-    request,
-    unpack_response,
-)
+from statemachines.common.requests import RequestInvalid, expect_list, request, unpack_response
 from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import DEFAULT_LIMITS, FORMAT, EdgeConfigLimits
 from statemachines.edge_config.request_formats import unfiltered_query

@@ -72,13 +72,11 @@ class LeaseTable:
         self.lease_by_key: dict[str, int] = {}
         self._leases: dict[int, Lease] = {}
         self._keys_by_lease: dict[int, set[str]] = {}
-        self._non_owner_keys: set[str] = (
-            set()
-        )  # keys last written by a user who does not own their lease
+        # Keys last written by a user who does not own their lease.
+        self._non_owner_keys: set[str] = set()
         self.expiry_heap: list[tuple[int, int]] = []
-        self._outage_counts: dict[
-            int, int
-        ] = {}  # per outage-proof lease: outages since its renewal
+        # Per outage-proof lease: outages since its renewal.
+        self._outage_counts: dict[int, int] = {}
         self._reused_ids: set[int] = set()  # chosen IDs that the counter had passed
         self._next_tick_us = 0
 

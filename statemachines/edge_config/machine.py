@@ -164,9 +164,8 @@ class EdgeConfig:
         self._tracks_deletions = at.feature >= FEATURE_COMPACTED_DELETIONS
         if at.time >= store.readers.period_end_us:
             store.readers.end_pin_period(at.time)
-        trimmed_revision = (
-            store.revision
-        )  # as in ``apply``, only a write that succeeds trims history
+        # As in ``apply``, only a write that succeeds trims history.
+        trimmed_revision = store.revision
         for position, command in enumerate(commands, at.position):
             try:
                 if command.startswith(_ENCODED_PUT_PREFIX):

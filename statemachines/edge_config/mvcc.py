@@ -178,10 +178,8 @@ class MvccStore:
         self._change_index: dict[int, dict[str, Change]] = {}  # see ``_LINEAR_SEARCH_CHANGES_MAX``
         self._staged_changes: list[Change] = []  # written at revision + 1, not yet committed
         self._staged_bytes = 0  # what those changes add to ``history_bytes``
-        self._large_revision = (
-            0,
-            0,
-        )  # the newest large revision and its bytes; see ``LARGE_REVISION_GRACE_US``
+        # The newest large revision and its bytes; see ``LARGE_REVISION_GRACE_US``.
+        self._large_revision = (0, 0)
         self._tombstone_count = 0  # keys whose newest version is a deletion
         self._tombstones: deque[Version] = deque()  # the tombstones in the log, oldest first
         self._captures: list[weakref.ref[StoreCapture]] = []  # captures that may still be read
@@ -382,19 +380,16 @@ class MvccStore:
         oldest, size = self.oldest, self.history_bytes - exempt_bytes
         while size > history_bytes_max and oldest < self.revision - 1:
             oldest += 1
-            if oldest not in (
-                quota_exempt_revision,
-                self.revision - 1,
-            ):  # after the last step, size is unused
+            # After the last step, size is unused.
+            if oldest not in (quota_exempt_revision, self.revision - 1):
                 size -= sum(version_bytes(previous) for _, previous in self.log[oldest])
         return oldest
 
     def quota_exempt_revision(self) -> tuple[int, int]:
         """Return the revision that is exempt from the history quota and its bytes, or zeros."""
         revision = self._large_revision[0]
-        if (
-            self.compact_revision is None or revision <= self.oldest
-        ):  # older releases exempt nothing
+        # Older releases exempt nothing.
+        if self.compact_revision is None or revision <= self.oldest:
             return 0, 0
         started_at, now = (self.log[each][0][0][TIMESTAMP] for each in (revision, self.revision))
         return self._large_revision if abs(now - started_at) < LARGE_REVISION_GRACE_US else (0, 0)

@@ -14,10 +14,7 @@ from paxos.input.text import InputInvalid
 # Re-exported, so that callers can import these errors from this module.
 from statemachines.common.requests import AnswerInvalid as AnswerInvalid
 from statemachines.common.requests import RequestInvalid as RequestInvalid
-from statemachines.common.requests import (
-    check,
-    request,
-)
+from statemachines.common.requests import check, request
 from statemachines.edge_config import format as fmt
 from statemachines.edge_config.format import (
     BYTES,
@@ -262,10 +259,7 @@ def range_query(
 
 
 def history_query(
-    key: str,
-    after: int = 0,
-    limit: int | None = None,
-    limits: EdgeConfigLimits = DEFAULT_LIMITS,
+    key: str, after: int = 0, limit: int | None = None, limits: EdgeConfigLimits = DEFAULT_LIMITS
 ) -> bytes:
     """Build the query for a key's retained changes after a revision, oldest first."""
     format_id, key = resolve_key(key, limits)

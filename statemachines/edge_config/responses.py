@@ -9,19 +9,11 @@ from paxos.core.state_machine import CommandFailed
 # Re-exported, so that callers can import these errors from this module.
 from statemachines.common.requests import AnswerInvalid as AnswerInvalid
 from statemachines.common.requests import RequestInvalid as RequestInvalid
-from statemachines.common.requests import (
-    expect_list,
-    expect_row,
-    unpack_response,
-)
+from statemachines.common.requests import expect_list, expect_row, unpack_response
 from statemachines.edge_config import format as fmt
-from statemachines.edge_config.format import (
-    FORMAT,
-)
+from statemachines.edge_config.format import FORMAT
 from statemachines.edge_config.lease_requests import LeaseEnded as LeaseEnded
-from statemachines.edge_config.lease_requests import (
-    decode_lease_failure,
-)
+from statemachines.edge_config.lease_requests import decode_lease_failure
 from statemachines.edge_config.types import (
     CompareAndSetResult,
     DeleteResult,

@@ -12,9 +12,7 @@ from paxos.core.state_machine import CommandFailed
 from statemachines.common.requests import AnswerInvalid as AnswerInvalid
 from statemachines.common.requests import RequestInvalid as RequestInvalid
 from statemachines.edge_config import format as fmt
-from statemachines.edge_config.format import (
-    BYTES,
-)
+from statemachines.edge_config.format import BYTES
 from statemachines.edge_config.lease_requests import LeaseEnded as LeaseEnded
 
 

@@ -326,10 +326,7 @@ class _PlacementPlan:
             data_node_delay, bandwidth_max = (
                 (0, _INFEASIBLE_COST)
                 if data_node is None
-                else (
-                    data_node.delay,
-                    data_node.bandwidth,
-                )
+                else (data_node.delay, data_node.bandwidth)
             )
             byte_costs = [
                 -(-weight * _COST_SCALE // min(node.bandwidth, bandwidth_max))

@@ -161,9 +161,8 @@ class LeasedResource(ABC):
                 raise
             return False
         except BaseException as error:
-            await self._wait_for_cleanup(
-                handle.drop(), error
-            )  # leave the wait queue before raising
+            # Leave the wait queue before raising.
+            await self._wait_for_cleanup(handle.drop(), error)
             raise
 
     async def _wait_for_cleanup(self, cleanup: Cleanup, error: BaseException | None) -> None:

@@ -57,12 +57,7 @@ class LeaseKeeper(Protocol):
         """Return a monotonic time in seconds that includes system suspend."""
 
     def keep(
-        self,
-        machine: str,
-        lease: int,
-        seconds: float,
-        sent: float,
-        renewed: Renewed | None = None,
+        self, machine: str, lease: int, seconds: float, sent: float, renewed: Renewed | None = None
     ) -> KeptLease:
         """Start renewing a lease.
 

@@ -59,9 +59,8 @@ def next_occurrence(recurrence: Recurrence, after: int) -> int:
         start, offset = spans[index]
         local_minute = max(first, start) + offset
         if recurrence.fixed and index:
-            transition_time = (
-                start + spans[index - 1][1]
-            )  # the local time just before the clocks changed
+            # The local time just before the clocks changed.
+            transition_time = start + spans[index - 1][1]
             local_minute = transition_time if first <= start else max(local_minute, transition_time)
         occurrence = max(start, _next_local_minute(recurrence, local_minute) - offset)
         if occurrence < spans[index + 1][0]:

@@ -237,11 +237,7 @@ def drain_command(node: str, drained: bool = True) -> bytes:
 
 
 def claim_command(
-    node: str,
-    registration: int,
-    count: int,
-    lease: int,
-    limits: TaskLogLimits = DEFAULT_LIMITS,
+    node: str, registration: int, count: int, lease: int, limits: TaskLogLimits = DEFAULT_LIMITS
 ) -> bytes:
     """Build the command that claims up to ``count`` tasks for ``lease`` microseconds."""
     _check_registration(node, registration)

@@ -96,9 +96,8 @@ class TaskStore:
         self.ready_pool = ReadyPool()
         self.unblock_queue: KeyIndex[tuple[int, int]] = KeyIndex()
         self.deletable_tasks: KeyIndex[tuple[int, int]] = KeyIndex()
-        self._snapshot_captures: list[
-            weakref.ref[TaskStoreCapture]
-        ] = []  # captures that may still be read
+        # Captures that may still be read.
+        self._snapshot_captures: list[weakref.ref[TaskStoreCapture]] = []
 
     def __len__(self) -> int:
         return len(self._tasks)

@@ -422,9 +422,8 @@ def _encode_result(request: Any, result: object, add_defaults: Convert | None) -
 
 def _declared_permissions(state: Any, request: Any) -> Iterable[Any]:
     permissions: Iterable[Any] = request.needs(state)
-    return (
-        (permissions,) if hasattr(permissions, "_fields") else permissions
-    )  # a single Need is a tuple too
+    # A single Need is a tuple too.
+    return (permissions,) if hasattr(permissions, "_fields") else permissions
 
 
 def _require_format_2_feature(

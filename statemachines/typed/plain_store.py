@@ -79,9 +79,8 @@ class PlainStore:
         ]
         if not names:
             return
-        restored_state = _build_state(
-            self.layout, self._field_values()
-        )  # ``__post_init__`` may derive them
+        # ``__post_init__`` may derive them.
+        restored_state = _build_state(self.layout, self._field_values())
         for name in names:
             if not hasattr(restored_state, name) or getattr(restored_state, name) != getattr(
                 state, name

@@ -68,9 +68,8 @@ def scalar_serializer(kind: type) -> Serializer:
 
 def literal_serializer(values: Sequence[Any]) -> Serializer:
     """Return the serializer for a ``Literal`` of strings, bytes, integers and booleans."""
-    allowed_values = [
-        (type(value), value) for value in values
-    ]  # True == 1, but they are different values
+    # True == 1, but they are different values.
+    allowed_values = [(type(value), value) for value in values]
 
     def check(value: Any) -> Any:
         if (type(value), value) in allowed_values:

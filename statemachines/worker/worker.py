@@ -169,9 +169,8 @@ class TaskWorker:
         )
         self._next_timer_at = math.inf  # when the task log's next timer is due, on trio's clock
         self._is_stopped = False
-        self._idle_scope = (
-            trio.CancelScope()
-        )  # stop() cancels this scope; it wraps waits, not commands
+        # stop() cancels this scope; it wraps waits, not commands.
+        self._idle_scope = trio.CancelScope()
         self._work_wait_scope = trio.CancelScope()  # cancelled if the registration is lost
         self._free_slot_notifier = Notifier()
         self._idle_notifier = Notifier()
@@ -385,9 +384,8 @@ class TaskWorker:
             for (_, token), is_claim_held in zip(claims, response.held, strict=True):
                 if not is_claim_held:
                     self._cancel_claim(token)
-        if (
-            self._running_claims and not self._has_declared_kinds
-        ):  # the cluster may have been upgraded
+        # The cluster may have been upgraded.
+        if self._running_claims and not self._has_declared_kinds:
             await self._register_with_kinds(registration)
 
     async def _send_heartbeat(self, registration: int) -> None:

@@ -119,7 +119,7 @@ def test_piped_values_are_not_escaped(cluster):
 
 def test_hint_wraps_between_words_but_not_inside_a_command():
     advice = "word " * 12 + "`paxos member replace 3`."
-    program = f"from paxos.cli.output import warn; warn('trouble', remedy={advice!r})"
+    program = f"from paxos.cli.output import warn; warn('trouble', hint={advice!r})"
     with on_terminal(sys.executable, "-c", program) as terminal:
         terminal.read_until("3`.")
         assert terminal.lines[:3] == [

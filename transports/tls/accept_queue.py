@@ -139,9 +139,8 @@ class AcceptQueue:
             try:
                 await self._on_accept(stream, await self._negotiate(stream, remote), release)
             except AuthenticationFailed:
-                self._failure_counter.record(
-                    parse_host(remote)
-                )  # already logged and reported to the client
+                # Already logged and reported to the client.
+                self._failure_counter.record(parse_host(remote))
             finally:
                 release()
         if scope.cancelled_caught:

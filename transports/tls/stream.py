@@ -14,10 +14,7 @@ import trio
 
 from paxos.security.credentials import Credentials, expiry_warning, listener_credentials
 from paxos.transport import AuthenticationFailed, TransportError
-from transports.tls.session import (
-    HANDSHAKE_TIMEOUT_S,
-    Session,
-)
+from transports.tls.session import HANDSHAKE_TIMEOUT_S, Session
 
 READ_BUFFER_BYTES = 64 * 1024
 """The size of one socket read."""

@@ -20,10 +20,7 @@ from transports import address
 from transports.framing import encode_frames
 from transports.tcp import CONNECT_TIMEOUT_S, LISTEN_BACKLOG, TcpChannel
 from transports.tls.accept_queue import AcceptQueue
-from transports.tls.session import (
-    TLS_REQUIRED_ERROR,
-    Session,
-)
+from transports.tls.session import TLS_REQUIRED_ERROR, Session
 from transports.tls.stream import client_handshake, monitor_listener_certs
 
 if TYPE_CHECKING:

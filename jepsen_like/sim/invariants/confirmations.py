@@ -39,9 +39,8 @@ class ReadIndexChecker:
         self._response_sequence = (
             0  # counts sent responses; a response's step is its place in that order
         )
-        self._send_sequences: dict[
-            tuple[NodeId, int], int
-        ] = {}  # step of the first response per number
+        # Step of the first response per number.
+        self._send_sequences: dict[tuple[NodeId, int], int] = {}
         self._acks: dict[NodeId, dict[Voter, int]] = {}  # send step of each response received
         self._read_arrivals: dict[tuple[NodeId, ClientId, int], tuple[int, Slot, Ballot]] = {}
 

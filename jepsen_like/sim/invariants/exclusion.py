@@ -25,9 +25,8 @@ class MutualExclusionChecker:
 
     def __init__(self) -> None:
         self._leases: dict[int, _Lease] = {}
-        self._lease_by_held_token: dict[
-            int, int
-        ] = {}  # the lease of each token that was not released
+        # The lease of each token that was not released.
+        self._lease_by_held_token: dict[int, int] = {}
 
     def on_grant(self, lease: int, ttl_s: float, sent_at: float) -> None:
         """Record an acknowledged grant."""

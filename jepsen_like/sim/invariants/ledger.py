@@ -31,9 +31,8 @@ class ConsensusLedger:
         self.clock_checker = ClockChecker()
         self._timeline = timeline
         self._coverage = coverage
-        self._chosen_ballots: dict[
-            Slot, Ballot
-        ] = {}  # the ballot at which each slot was first chosen
+        # The ballot at which each slot was first chosen.
+        self._chosen_ballots: dict[Slot, Ballot] = {}
         self._learned_slots: set[Slot] = set()  # chosen slots that some node has learned
         self._proposals: dict[Slot, dict[Ballot, Value]] = {}
         self._votes: dict[tuple[Ballot, Slot], set[Voter]] = {}
@@ -57,9 +56,8 @@ class ConsensusLedger:
             require(known == value, 3, text, ballot, slot, known, value)
             return
         if ballot not in self._proposals.get(slot - 1, (ballot,)):
-            self.clock_checker.on_recovered(
-                ballot
-            )  # the leader skipped a slot that was already decided
+            # The leader skipped a slot that was already decided.
+            self.clock_checker.on_recovered(ballot)
         self.clock_checker.on_proposal(
             ballot, value, self._timeline.at(slot), value not in proposals.values()
         )

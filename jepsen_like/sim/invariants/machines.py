@@ -69,16 +69,14 @@ class ReferenceLog:
 
     def __init__(self, ledger: ConsensusLedger, models: Mapping[str, StateMachine]) -> None:
         self.on_executed: list[AppliedCommand] = []
-        self.index_by_command: dict[
-            bytes, int
-        ] = {}  # index in ``on_executed``; commands are unique
+        # Index in ``on_executed``; commands are unique.
+        self.index_by_command: dict[bytes, int] = {}
         self.elements_by_key: dict[bytes, list[bytes]] = {}  # appended elements, by key
         self.models = models
         self.normalize_error: Callable[[bytes], bytes] | None = None
         self.observers: dict[str, Observer] = {}
-        self._last_timer_slot: dict[
-            str, Slot
-        ] = {}  # the last slot at which each machine's timers fired
+        # The last slot at which each machine's timers fired.
+        self._last_timer_slot: dict[str, Slot] = {}
         self._consensus_ledger = ledger
         self._slots: list[Slot] = []  # the slot of each entry in ``on_executed``
         self._versions: dict[bytes, tuple[list[Slot], list[bytes]]] = {}  # by query

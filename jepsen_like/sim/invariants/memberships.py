@@ -45,9 +45,8 @@ class MembershipChecker:
         self._node_states = facts
         self._coverage = coverage
         self._requests: dict[tuple[Voter, int, ClientId, int], Configuration] = {}
-        self._durable_slot_by_voter: dict[
-            Voter, Slot
-        ] = {}  # highest slot each voter confirmed as durable
+        # Highest slot each voter confirmed as durable.
+        self._durable_slot_by_voter: dict[Voter, Slot] = {}
 
     def on_request(self, facts: ObservedNodeState, event: AdminRequested, _: Replica) -> None:
         """Record an administrative request that a node received."""

@@ -66,15 +66,12 @@ class PhaseOneChecker:
         self._coverage = coverage
         self._promises: dict[Ballot, dict[Voter, _PromiseParts]] = {}
         self._reports: dict[tuple[Ballot, Slot], Report] = {}  # first report per slot
-        self._verified_quorums: set[tuple[Ballot, int]] = (
-            set()
-        )  # verified (ballot, configuration version)
-        self._ballots_with_corruption: set[Ballot] = (
-            set()
-        )  # ballots with a promise that had unknown slots
-        self._lagging_ballots: set[Ballot] = (
-            set()
-        )  # a promiser had compacted slots the proposer lacked
+        # Verified (ballot, configuration version).
+        self._verified_quorums: set[tuple[Ballot, int]] = set()
+        # Ballots with a promise that had unknown slots.
+        self._ballots_with_corruption: set[Ballot] = set()
+        # A promiser had compacted slots the proposer lacked.
+        self._lagging_ballots: set[Ballot] = set()
         self._proposed_through: dict[Ballot, Slot] = {}
 
     def on_prepare_sent(self, node: NodeId, start_count: int, prepare: Prepare) -> None:

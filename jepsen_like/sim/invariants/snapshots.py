@@ -51,9 +51,8 @@ class SnapshotChecker:
         self._coverage = coverage
         self.normalize_error: Callable[[bytes], bytes] | None = None
         self._contents: dict[SnapshotName, object] = {}  # only with ``normalize_error``
-        self._first_snapshot_names: dict[
-            tuple[Slot, bool], SnapshotName
-        ] = {}  # first per (slot, has state)
+        # First per (slot, has state).
+        self._first_snapshot_names: dict[tuple[Slot, bool], SnapshotName] = {}
         self._loaders: dict[SnapshotName, list[SnapshotLoader]] = {}  # readers for each snapshot
         # The slot through which each witness may compact. The permission never lapses, because the
         # full voters of any later configuration must hold those slots too (I10).

@@ -43,10 +43,7 @@ T = TypeVar("T")
 
 EXAMPLES = [
     ("first, make yourself an administrator", "paxos access grant admin administer"),
-    (
-        "let alice read and write one site's keys",
-        "paxos access grant alice read,write site-7",
-    ),
+    ("let alice read and write one site's keys", "paxos access grant alice read,write site-7"),
     ("deny everything that is not explicitly granted", "paxos access revoke everyone"),
     ("check a permission", "paxos access explain alice write site-7/cam-3/fps"),
 ]
@@ -132,10 +129,7 @@ def _check_grant(target: Target, grant: Grant) -> None:
         ),
         ("allow submitting tasks of one kind", "paxos access grant alice submit resize"),
         ("allow a worker to claim tasks", "paxos access grant press-7 claim"),
-        (
-            "grant to a group",
-            "paxos access grant group:cameras write cameras",
-        ),
+        ("grant to a group", "paxos access grant group:cameras write cameras"),
         ("add a member to that group", "paxos access grant cam-3 member cameras"),
         ("grant to every client with a certificate", "paxos access grant everyone read public"),
         ("allow keys that start with a slash", "paxos access grant pg read,write,lease /service"),

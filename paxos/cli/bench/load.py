@@ -93,9 +93,8 @@ class _ClosedLoop:
         self._workload = workload
         self._outstanding = outstanding
         self._is_read = is_read
-        self._failed_batch_sizes: list[
-            int
-        ] = []  # sizes of failed calls, restarted after RETRY_DELAY_S
+        # Sizes of failed calls, restarted after RETRY_DELAY_S.
+        self._failed_batch_sizes: list[int] = []
 
     async def run(self) -> None:
         """Keep operations in flight until cancelled, and periodically restart failed calls."""

@@ -61,10 +61,7 @@ EXAMPLES = [
         "paxos serve --data a --url tcp://127.0.0.1:7001"
         " --peers tcp://127.0.0.1:7001,tcp://127.0.0.1:7002,tcp://127.0.0.1:7003",
     ),
-    (
-        "run node 1 of a cluster file",
-        "paxos serve --config c/cluster.toml --node 1",
-    ),
+    ("run node 1 of a cluster file", "paxos serve --config c/cluster.toml --node 1"),
     (
         "log JSON, for example under a service manager",
         "paxos serve --config c/cluster.toml --node 1 --log-format json",

@@ -10,12 +10,7 @@ from typing import Any, BinaryIO
 
 import click
 
-from paxos.cli.config.common import (
-    item_fields,
-    open_store,
-    open_validating_store,
-    store_options,
-)
+from paxos.cli.config.common import item_fields, open_store, open_validating_store, store_options
 from paxos.cli.config.key_arguments import parse_key_argument, similar_key_hint
 from paxos.cli.config.transaction_document import parse_transaction
 from paxos.cli.config.value_comparison import describe_mismatch, encoding_hints, matches_input
@@ -175,10 +170,7 @@ def delete(target: Target, *, machine: str, key: str) -> None:
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        (
-            "claim a key if it is absent; otherwise read its value",
-            PUT_IF_ABSENT_EXAMPLE,
-        ),
+        ("claim a key if it is absent; otherwise read its value", PUT_IF_ABSENT_EXAMPLE),
         ("run a transaction from a file", "paxos config txn roll-out.json"),
     ],
 )

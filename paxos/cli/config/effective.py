@@ -38,13 +38,7 @@ from statemachines.edge_config.keys import printable_key
 @click.option("--explain", is_flag=True, help="Show the key that each setting came from.")
 @store_options
 def effective(
-    target: Target,
-    *,
-    machine: str,
-    level: Level,
-    max_age: float | None,
-    device: str,
-    explain: bool,
+    target: Target, *, machine: str, level: Level, max_age: float | None, device: str, explain: bool
 ) -> None:
     """Show a device's settings, including inherited ones.
 

@@ -259,9 +259,8 @@ def _detect_delimiter(text: str, delimiters: str) -> str:
             rows = list(_Table(text, delimiter))
             if rows and all(map(_is_key_value_row, rows)):
                 candidates[delimiter] = rows
-    if (
-        not candidates
-    ):  # any delimiter will fail; the first one in the text gives the clearest error
+    # Any delimiter will fail; the first one in the text gives the clearest error.
+    if not candidates:
         lines = (line for line in io.StringIO(text) if not _COMMENT_PATTERN.match(line))
         used = (each for line in lines for each in line if each in delimiters)
         return next(used, delimiters[0])

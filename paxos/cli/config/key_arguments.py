@@ -9,12 +9,7 @@ import click
 
 from paxos.core.errors import PaxosError
 from statemachines.edge_config.client import EdgeConfigClient, RequestInvalid
-from statemachines.edge_config.keys import (
-    parse_key,
-    printable_key,
-    similar_keys,
-    to_stored_key,
-)
+from statemachines.edge_config.keys import parse_key, printable_key, similar_keys, to_stored_key
 
 
 def parse_key_argument(_ctx: click.Context, _param: click.Parameter, text: str) -> str:

@@ -39,7 +39,7 @@ EXAMPLES = [
     (
         "recover from node 1 after nodes 2 and 3 are permanently lost",
         "paxos recover ./recovered --from ./cluster/node-1 --replicas 3 --base-port 7004",
-    ),
+    )
 ]
 
 

@@ -263,10 +263,7 @@ def replace(
 @click.command(
     cls=CommandWithExamples,
     examples=[
-        (
-            "prefer node 1 as the leader",
-            "paxos member update 1 --priority 10",
-        ),
+        ("prefer node 1 as the leader", "paxos member update 1 --priority 10"),
         (
             "update the address after moving a node to another machine",
             "paxos member update 3 --url tcp://127.0.0.1:7003",

@@ -14,10 +14,7 @@ EXAMPLES = [
         "add a voter, on this machine or another",
         "paxos member add --url tcp://127.0.0.1:7004 ./node-4",
     ),
-    (
-        "replace a failed node",
-        "paxos member replace 3 --url tcp://127.0.0.1:7005 ./node-5",
-    ),
+    ("replace a failed node", "paxos member replace 3 --url tcp://127.0.0.1:7005 ./node-5"),
     ("remove a node", "paxos member remove 4"),
 ]
 

@@ -341,10 +341,7 @@ def cancel(target: Target, *, machine: str, task_ids: tuple[str, ...]) -> None:
     cls=CommandWithExamples,
     examples=[
         ("retry a task after fixing the cause of its failure", "paxos task retry t-1"),
-        (
-            "retry all dead tasks",
-            "paxos task list --state dead --ids | paxos task retry -",
-        ),
+        ("retry all dead tasks", "paxos task list --state dead --ids | paxos task retry -"),
     ],
 )
 @click.argument("task_ids", metavar="ID...", nargs=-1, required=True)

@@ -37,12 +37,7 @@ from paxos.cli.task.options import (
     task_log_options,
 )
 from paxos.cli.worker.modules import module_handlers
-from paxos.cli.worker.program import (
-    ProgramFailed,
-    ProgramLimits,
-    ProgramMissing,
-    run_program,
-)
+from paxos.cli.worker.program import ProgramFailed, ProgramLimits, ProgramMissing, run_program
 from paxos.cli.worker.progress import progress_pipe
 from paxos.client.client import Client
 from paxos.errors import RequestRefused

@@ -29,14 +29,8 @@ from paxos.client.admin.requests import AdminDone
 from paxos.core.client import protocol as pure
 from paxos.core.config import Configuration, Governing
 from paxos.core.ids import NodeId, RequestName, Slot
-from paxos.core.messages import (
-    Reconfigure,
-    SnapshotName,
-    TransferLeader,
-)
-from paxos.errors import (
-    NoReplicaReachable,
-)
+from paxos.core.messages import Reconfigure, SnapshotName, TransferLeader
+from paxos.errors import NoReplicaReachable
 from paxos.net.urls import format_url_errors, normalize_url
 from paxos.transport import Transport
 

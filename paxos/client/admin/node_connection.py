@@ -35,10 +35,7 @@ class NodeConnectionFailed(PaxosError):
 
 @asynccontextmanager
 async def connect_to_node(
-    url: str,
-    transport_for: Callable[[str], Transport],
-    *,
-    cluster: str = "",
+    url: str, transport_for: Callable[[str], Transport], *, cluster: str = ""
 ) -> AsyncIterator[NodeConnection]:
     """Connect to the node at ``url`` for the duration of the context.
 

@@ -74,9 +74,8 @@ class ClientThread:
         check_platform()
         self._standalone = standalone
         self._running_calls: set[CallRequest] = set()  # those that are running
-        self._deferred_callbacks: list[
-            Callable[[], object]
-        ] = []  # to run at the end of this iteration
+        # To run at the end of this iteration.
+        self._deferred_callbacks: list[Callable[[], object]] = []
         self.pid = os.getpid()
         """The ID of the process that has the thread. A forked child inherits only this object."""
         self.started: Future[Client] = Future()
@@ -377,9 +376,8 @@ class ClientThread:
                 if not isinstance(call, CallRequest):
                     call.begin(client)
                     continue
-                self._running_calls.add(
-                    call
-                )  # now, so that the client yields and the task can start
+                # Now, so that the client yields and the task can start.
+                self._running_calls.add(call)
                 self._nursery.start_soon(self._run_call, call, client)
         for request in canceled:
             request.cancel(client)

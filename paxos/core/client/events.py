@@ -8,11 +8,7 @@ from typing import TYPE_CHECKING
 
 from paxos.core.config import FEATURE
 from paxos.core.ids import RequestName, Slot
-from paxos.core.messages import (
-    ClientAnswer,
-    ClientMessage,
-    ReadAnswer,
-)
+from paxos.core.messages import ClientAnswer, ClientMessage, ReadAnswer
 
 if TYPE_CHECKING:
     pass

@@ -257,9 +257,8 @@ class Client:
     ) -> None:
         if not endpoints:
             raise ValueError("a client needs at least one endpoint")
-        self._seed_endpoints = tuple(
-            dict.fromkeys(endpoints)
-        )  # a duplicate would break the rotation
+        # A duplicate would break the rotation.
+        self._seed_endpoints = tuple(dict.fromkeys(endpoints))
         self._endpoints = self._seed_endpoints  # the configured endpoints plus discovered ones
         self._rng = rng
         self._options = options
@@ -267,19 +266,16 @@ class Client:
         # Tokens below _first_unflushed_token may be sent. The rest wait for flush().
         self._next_token = 1
         self._first_unflushed_token = 1
-        self._command_hold_tokens: list[
-            int
-        ] = []  # ascending; commands from the first token on are not sent
-        self._outstanding_requests: dict[
-            int, _Request | _Query
-        ] = {}  # every token that has not ended
+        # Ascending; commands from the first token on are not sent.
+        self._command_hold_tokens: list[int] = []
+        # Every token that has not ended.
+        self._outstanding_requests: dict[int, _Request | _Query] = {}
         self._deadlines: list[tuple[float, int, list[int]]] = []  # (time, start, [start, stop])
         self._pending_effects: list[ClientEffect] = []  # effects for the next flush() or handle()
         # Each request is either in _unsent_requests, by token, or in its session's `sent`.
         self._unsent_requests: dict[int, _Request] = {}
-        self._urgent_tokens: dict[
-            int, bool
-        ] = {}  # unsent urgent tokens, and whether holds apply to them
+        # Unsent urgent tokens, and whether holds apply to them.
+        self._urgent_tokens: dict[int, bool] = {}
         self._last_nowait_token = 0  # the last command whose caller did not wait for it
         self._session: _Session | None = None  # the session for new requests
         self._sessions: dict[SessionId, _Session] = {}  # also expired ones with open requests
@@ -410,9 +406,8 @@ class Client:
             return tokens
         limit, token = options.command_bytes_max, start
         for original in commands:
-            command = (
-                original if type(original) is bytes else bytes(original)
-            )  # the caller may reuse it
+            # The caller may reuse it.
+            command = original if type(original) is bytes else bytes(original)
             if (size := len(command)) > limit:
                 text = f"a command may have {limit} bytes, not {size}"
                 self._pending_effects.append(Ended(token, Refused(text)))
@@ -695,9 +690,8 @@ class Client:
         pending = (
             self._in_flight_reads.pop(token, None)
             or self._watches.pop(token, None)
-            or self._unsent_queries.pop(
-                token, None
-            )  # it was requeued, but this response is still valid
+            # It was requeued, but this response is still valid.
+            or self._unsent_queries.pop(token, None)
         )
         if pending is None:
             return

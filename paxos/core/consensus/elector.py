@@ -122,14 +122,12 @@ class Elector:
         # The number of the last heartbeat. It starts at a random value, so that a response to a
         # heartbeat from before a restart is not mistaken for a current one.
         self._heartbeat_number = self._initial_heartbeat_number = rng.getrandbits(48)
-        self._heartbeat_send_times: dict[
-            int, Instant
-        ] = {}  # the send time of each recent heartbeat
+        # The send time of each recent heartbeat.
+        self._heartbeat_send_times: dict[int, Instant] = {}
         self._next_heartbeat_at = now.monotonic
         self._responses: dict[Voter, PeerResponse] = {}
-        self._responded_at: dict[
-            Voter, float
-        ] = {}  # each voter's last response time; never expires
+        # Each voter's last response time; never expires.
+        self._responded_at: dict[Voter, float] = {}
         self._response_counts: dict[int, int] = {}  # the response count of each recent broadcast
         self._highest_promised = BALLOT_ZERO
         self._leader = BALLOT_ZERO  # the ballot of the last known connected leader
@@ -149,9 +147,8 @@ class Elector:
         )
         # Samples of decided_through, one per heartbeat interval, for measuring replication lag.
         self._decided_slot_samples: list[tuple[float, Slot]] = []
-        self._python_versions: dict[
-            Voter, str
-        ] = {}  # peers' Python versions; empty if as on this node
+        # Peers' Python versions; empty if as on this node.
+        self._python_versions: dict[Voter, str] = {}
         self._campaign_deferred_since = math.inf  # when it began to defer to a higher priority
         self._preferred_successor: tuple[Voter, float] | None = (
             None  # best successor, and since when

@@ -191,9 +191,8 @@ class MembershipChangeTracker:
         self._deadline = 0.0  # the deadline for proposing it
         self._waiters: dict[int, list[Waiter]] = {}  # waiting clients, by configuration version
         self._settled_version = 1  # the latest settled version; 1 is settled at bootstrap
-        self._confirmed_voters: set[Voter] = (
-            set()
-        )  # nodes that have confirmed the latest configuration
+        # Nodes that have confirmed the latest configuration.
+        self._confirmed_voters: set[Voter] = set()
         self._settle_sent_version = 1  # the version for which Settle was last sent
 
     @property

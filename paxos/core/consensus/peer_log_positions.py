@@ -39,9 +39,8 @@ class PeerLogTracker:
     def __init__(self, positions: Mapping[Voter, LogEnd]) -> None:
         self._positions = dict(positions)
         self._dirty_peers: dict[Voter, None] = {}
-        self._newly_connected_peers: set[Voter] = (
-            set()
-        )  # peers that have not advanced since they connected
+        # Peers that have not advanced since they connected.
+        self._newly_connected_peers: set[Voter] = set()
         self.has_pending_records = False
         self.is_urgent = False
 

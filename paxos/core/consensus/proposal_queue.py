@@ -72,9 +72,8 @@ class ProposalQueue:
         self.waiting_bytes = 0
         self._client_queues: dict[ClientId, deque[bytes]] = {}  # in round-robin order
         self._outstanding_bytes: dict[ClientId, int] = {}  # bytes queued or in undecided slots
-        self._heavy_writers: dict[
-            ClientId, float
-        ] = {}  # heavy writers, and when that status expires
+        # Heavy writers, and when that status expires.
+        self._heavy_writers: dict[ClientId, float] = {}
         self._light_writer_expiry = -math.inf  # a light writer counts as active until this time
         self._last_light_writer: ClientId = 0  # the most recent light writer
         self._heavy_batch: Batch | None = None  # the last heavy batch, until it is decided
@@ -183,9 +182,8 @@ class ProposalQueue:
         if self._outstanding_bytes.get(client, 0) > FAIR_SHARE_BYTES:
             self._heavy_writers[client] = now + WRITER_CLASS_TTL_S
             if client == self._last_light_writer:
-                self._light_writer_expiry = (
-                    -math.inf
-                )  # it only seemed light because it was starting up
+                # It only seemed light because it was starting up.
+                self._light_writer_expiry = -math.inf
             return True
         until = self._heavy_writers.get(client)
         if until is None:

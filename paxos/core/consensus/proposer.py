@@ -299,9 +299,8 @@ class Proposer:
         if parts is None:
             return []
         ballot_state.promised.add(sender)
-        waited_us = (
-            now.elapsed - ballot_state.started_at.elapsed
-        )  # the promise may be for any resent Prepare
+        # The promise may be for any resent Prepare.
+        waited_us = now.elapsed - ballot_state.started_at.elapsed
         if waited_us <= self._timing.election_timeout_s * 1e6:
             # An older clock reading may have been queued during a process pause or a suspend.
             self._clock.record_reading(sender, promise.clock, now)

@@ -79,9 +79,8 @@ class ReplicatedClock:
     """
 
     def __init__(self) -> None:
-        self._wall_clock_offsets: dict[
-            Voter, int
-        ] = {}  # wall clock minus local elapsed time, in microseconds
+        # Wall clock minus local elapsed time, in microseconds.
+        self._wall_clock_offsets: dict[Voter, int] = {}
         self._applied_timestamp = Moment(0, 0)  # the latest timestamp that this node has applied
         self._applied_at = 0  # the local elapsed time when it was applied
         self.last = Moment(0, 0)

@@ -57,9 +57,8 @@ class ThriftyRouter:
         self._immediate_recipients: Set[NodeId] | None = (
             None  # the nodes that get it at once; None for all
         )
-        self._preferred_quorum: Set[Voter] = (
-            frozenset()
-        )  # empty unless the last timed slot was fast
+        # Empty unless the last timed slot was fast.
+        self._preferred_quorum: Set[Voter] = frozenset()
         # One slot in flight is timed: its number, when it is overdue, and the learner's set of its
         # votes. Once the slot is decided, that set is its quorum.
         self._sampled_slot: tuple[Slot, float, Set[Voter]] | None = None

@@ -26,9 +26,8 @@ class ResultRouteTable:
     def __init__(self, limit: int) -> None:
         self._routes_per_client_max = limit
         self._owner: dict[Hashable, ClientId] = {}
-        self._keys_by_client: dict[
-            ClientId, dict[Hashable, None]
-        ] = {}  # each client's keys, oldest first
+        # Each client's keys, oldest first.
+        self._keys_by_client: dict[ClientId, dict[Hashable, None]] = {}
 
     def add(self, client: ClientId, key: Hashable) -> None:
         """Route the results for ``key`` to ``client`` from now on."""
@@ -74,9 +73,8 @@ class ClientRouting:
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         self.identities: dict[ClientId, ClientProved] = {}
-        self.sessions = ResultRouteTable(
-            limits.routes_max
-        )  # by session ID, or by (ID, name) with ACLs
+        # By session ID, or by (ID, name) with ACLs.
+        self.sessions = ResultRouteTable(limits.routes_max)
         self.pending_sessions = ResultRouteTable(limits.routes_max)  # by nonce
         self._read_counts: dict[ClientId, int] = {}  # the number that wait for a slot or a barrier
         self.waiting: list[tuple[Slot, int, ClientId, Read]] = []  # a heap, by required slot

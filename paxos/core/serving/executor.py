@@ -177,11 +177,8 @@ class Executor:
         # of that slot.
         self._digest_window_base_slot: Slot = 0
         self._digest_window = bytearray()
-        self._cached_digest = (
-            -1,
-            0,
-            b"",
-        )  # the last attempt at a state digest: slot, size limit, result
+        # The last attempt at a state digest: slot, size limit, result.
+        self._cached_digest = (-1, 0, b"")
         self._sync_roster()
 
     def _sync_roster(self) -> None:

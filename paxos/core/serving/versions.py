@@ -46,9 +46,8 @@ ACTIVATION_BATCH_PREFIX = b"\x92"
 
 _SAME_CODE_HINT = "That version is already in force: deploy the code that the cluster migrated with"
 
-_ENTRY_HEADER_STRUCT = struct.Struct(
-    ">QQH"
-)  # epoch, version, length of the name; the name and schema follow
+# Epoch, version, length of the name; the name and schema follow.
+_ENTRY_HEADER_STRUCT = struct.Struct(">QQH")
 _SLOT_STRUCT = struct.Struct(">Q")
 
 _VERSION_STRUCT = struct.Struct(">Q")

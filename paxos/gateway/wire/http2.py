@@ -37,14 +37,12 @@ class Http2Connection:
     def __init__(self, context: ConnectionContext) -> None:
         self.context = context
         self.session = Session(context.limits)
-        self.uploading_streams: set[_Stream] = (
-            set()
-        )  # unfinished requests that needed a larger window
+        # Unfinished requests that needed a larger window.
+        self.uploading_streams: set[_Stream] = set()
         self._outbox = Outbox(context.stream)
         self._streams: dict[int, _Stream] = {}
-        self._ready_streams: dict[
-            _Stream, None
-        ] = {}  # streams with unsent data, in round-robin order
+        # Streams with unsent data, in round-robin order.
+        self._ready_streams: dict[_Stream, None] = {}
         self._read_scope = trio.CancelScope()
         self._is_draining = False
         self._resets_refilled_at = -float("inf")
@@ -236,9 +234,8 @@ class _Stream(Exchange):
             self._owner.flush_frames()
 
     async def flush(self) -> None:
-        if (
-            self.send_queue and not self._charged_bytes
-        ):  # the budget has no room for this call to wait
+        # The budget has no room for this call to wait.
+        if self.send_queue and not self._charged_bytes:
             self._session.reset_stream(self.id, ErrorCodes.ENHANCE_YOUR_CALM)
             self._owner.abandon(self)
             self._owner.flush_frames()

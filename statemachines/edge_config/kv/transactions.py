@@ -44,12 +44,8 @@ from statemachines.edge_config.mvcc import (
     version_bytes,
 )
 
-_COMPARE_FIELDS = (
-    VERSION,
-    CREATE_REVISION,
-    REVISION,
-    VALUE,
-)  # by ``CompareTarget``, which ends with the lease
+# By ``CompareTarget``, which ends with the lease.
+_COMPARE_FIELDS = (VERSION, CREATE_REVISION, REVISION, VALUE)
 _OPERATORS = (operator.eq, operator.gt, operator.lt, operator.ne)  # by ``CompareResult``
 _STEPS_PER_ROW = 2  # building and encoding a row
 _LIST_SHIFTS_PER_STEP = 4096  # list items that an insertion shifts

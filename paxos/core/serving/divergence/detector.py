@@ -44,22 +44,19 @@ class DivergenceDetector:
         self._local_voters = set[Voter]() if me is None else {me}
         self._local_digests: dict[Slot, bytes] = {}
         self._peer_digests: dict[Voter, dict[Slot, bytes]] = {}
-        self._snapshot_mismatches: set[Voter] = (
-            set()
-        )  # peers with a different snapshot at the same slot
+        # Peers with a different snapshot at the same slot.
+        self._snapshot_mismatches: set[Voter] = set()
         # ``_last_matching_slots`` holds each peer's last slot known to match. ``_first_mismatches``
         # holds its first slot known to differ, and its digest at that slot. ``_comparison_count``
         # counts the comparisons made while results differ.
         self._last_matching_slots: dict[Voter, Slot] = {}
         self._first_mismatches: dict[Voter, StateDigest] = {}
         self._comparison_count = 0
-        self._is_midpoint_turn: dict[
-            Voter | None, bool
-        ] = {}  # alternates per recipient; None means all
+        # Alternates per recipient; None means all.
+        self._is_midpoint_turn: dict[Voter | None, bool] = {}
         self._last_sent_digest = NO_DIGEST  # the last digest sent while no results differed
-        self._rolled_back_peers: dict[
-            Voter, None
-        ] = {}  # peers whose data directory was rolled back
+        # Peers whose data directory was rolled back.
+        self._rolled_back_peers: dict[Voter, None] = {}
         if latest is not None:
             self.on_snapshot_saved(latest)
 

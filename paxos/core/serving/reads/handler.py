@@ -15,17 +15,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from paxos.core.acl import ACCESS
-from paxos.core.config import (
-    FEATURE_FOLLOWER_READS,
-)
+from paxos.core.config import FEATURE_FOLLOWER_READS
 from paxos.core.consensus.agreement import Agreement
 from paxos.core.consensus.elector import Elector
 from paxos.core.effects import Effect, Reply, Send
-from paxos.core.events import (
-    ReadsRequested,
-    WatchCancelled,
-    WatchRequested,
-)
+from paxos.core.events import ReadsRequested, WatchCancelled, WatchRequested
 from paxos.core.ids import ClientId, Instant, Voter
 from paxos.core.limits import Timing
 from paxos.core.messages import (

@@ -301,9 +301,8 @@ class SnapshotCoordinator:
         latest, versions = self._compaction.latest, self._executor.versions
         if latest is None or latest.through <= after:
             return False
-        is_new_peer = not after and bool(
-            versions.supported
-        )  # it may not have reported its code yet
+        # It may not have reported its code yet.
+        is_new_peer = not after and bool(versions.supported)
         return may_be_incompatible or is_new_peer or versions.changed_at > after
 
     def offer(self, peer: Voter, after: Slot, out: list[Effect]) -> None:
@@ -398,11 +397,7 @@ class SnapshotCoordinator:
     # --- heartbeats and divergence ---
 
     def on_heartbeat(
-        self,
-        peer: Voter,
-        m: Heartbeat | HeartbeatAnswer,
-        now: Instant,
-        out: list[Effect],
+        self, peer: Voter, m: Heartbeat | HeartbeatAnswer, now: Instant, out: list[Effect]
     ) -> bool:
         """Handle the digests in a heartbeat or heartbeat response.
 

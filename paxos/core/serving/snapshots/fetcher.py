@@ -56,9 +56,8 @@ class SnapshotFetcher:
         self._stall_s = self._transfer_s = 0.0
         self._stall_ended_at: float | None = None
         self._stall_timeout_factor = STALL_TIMEOUT_FACTOR
-        self._peers_without_snapshot: list[
-            Voter
-        ] = []  # peers that reported not having the snapshot
+        # Peers that reported not having the snapshot.
+        self._peers_without_snapshot: list[Voter] = []
         self._paused_until = -math.inf
         self._fetched_bytes = 0  # total bytes of all downloads
 
