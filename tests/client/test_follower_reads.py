@@ -48,7 +48,7 @@ def test_isolated_follower_serves_reads_only_within_max_age(
         follower = next(node for node in replicas.nodes if node != leader)
         url = replicas.url(follower)
         for run in FLAVORS.values():
-            run(scenario, lambda module: module.open_client(replicas.config, read_node=follower))
+            run(scenario, lambda module: module.open_client(replicas.config, near=follower))
         told = replicas("config", "get", "fps", "--max-age", "1m", "--endpoints", url, "--json")
         assert 0 < json_lines(told)[0]["age"] < 60
         listed = replicas("config", "list", "--max-age", "1m", "--endpoints", url, "--json")
@@ -57,6 +57,6 @@ def test_isolated_follower_serves_reads_only_within_max_age(
             if node != follower:
                 replicas.kill(node)
         for run in FLAVORS.values():
-            run(cut_off, lambda module: module.open_client([url], read_node=url, timeout=3))
+            run(cut_off, lambda module: module.open_client([url], near=url, timeout=3))
     finally:
         replicas.close()

@@ -120,7 +120,7 @@ def test_cluster_works_after_members_are_added_removed_and_replaced_under_load(
 def test_membership_change_without_a_quorum_fails_the_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jepsen_like.live.member_faults.MEMBERSHIP_CHANGE_TIMEOUT_S", 1.0)
+    monkeypatch.setattr("jepsen_like.live.member_faults.CHANGE_TIMEOUT_S", 1.0)
 
     async def act(cluster: LiveCluster) -> None:
         stage = FaultContext(cluster, random.Random(1))
