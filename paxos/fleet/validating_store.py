@@ -1,7 +1,8 @@
 """A configuration store client that validates values against schemas before proposing a write.
 
 A validated write is sent as a transaction with the condition that no schema has changed since
-validation. If the condition fails, the client reloads the schemas and validates again.
+validation. If the condition fails, the client reloads the schemas and validates again. It also
+reloads them before it rejects a value, because a schema may have been relaxed.
 
 Validation is client-side only; replicas store whatever they receive. A schema is therefore enforced
 only for callers that use this client and have permission to read the schema.
@@ -188,8 +189,8 @@ class ValidatingStore(EdgeConfigClient):
                 if schema_prefixes:
                     raise RequestInvalid(
                         f"{schema_prefixes[0]} has a schema, and a transaction whose else"
-                        " branch writes"
-                        " cannot be validated; move those writes to a separate transaction"
+                        " branch writes cannot be validated; move those writes to a separate"
+                        " transaction"
                     )
                 return await super().transaction(conditions, then, otherwise)
             result = await super().transaction(
@@ -236,7 +237,7 @@ class ValidatingStore(EdgeConfigClient):
         """Load the schemas unless they are cached, validate the values, and return the cache."""
         if self._cache is None:
             try:
-                self._cache = await self._load_schemas()
+                self._cache = await self._load_schemas(self._read_level)
             except NoReplicaReachable:
                 raise
             except RequestRefused:
@@ -244,21 +245,36 @@ class ValidatingStore(EdgeConfigClient):
                     raise
                 # A removed node rejects local reads, but redirects other reads to the leader.
                 self._read_level = "linearizable"
-                self._cache = await self._load_schemas()
+                self._cache = await self._load_schemas(self._read_level)
         cache = self._cache
+        if not cache.prefixes:
+            return cache
+        while violations := await self._find_violations(cache, puts):
+            try:
+                # An edge validates against its own copy, so that it also works offline.
+                is_edge = await self.is_edge(self._read_level)
+                latest = await self._load_schemas("local" if is_edge else "linearizable")
+            except RequestRefused as error:
+                raise ValueRefused(violations) from error
+            if latest.revision == cache.revision:
+                raise ValueRefused(violations)
+            cache = self._cache = latest
+        return cache
+
+    async def _find_violations(
+        self, cache: _SchemaCache, puts: Sequence[Put]
+    ) -> list[SchemaViolation]:
         violations: list[SchemaViolation] = []
         for prefix in cache.matching_prefixes(puts):
             validator = cache.validators.get(prefix)
             if validator is None:
                 validator = cache.validators[prefix] = await self._load_validator(prefix)
             violations += find_violations(puts, prefix, validator)
-        if violations:
-            raise ValueRefused(violations[:VIOLATIONS_MAX])
-        return cache
+        return violations[:VIOLATIONS_MAX]
 
-    async def _load_schemas(self) -> _SchemaCache:
+    async def _load_schemas(self, level: Level) -> _SchemaCache:
         try:
-            item = (await self.get(SCHEMAS_KEY, level=self._read_level)).item
+            item = (await self.get(SCHEMAS_KEY, level=level)).item
         except CommandFailed:
             # The schemas are outside this edge's scope, or the ACL denies reading them.
             return _SchemaCache((), (), 0)
@@ -266,9 +282,7 @@ class ValidatingStore(EdgeConfigClient):
             # There are no schemas. At an edge, add no condition: it would exempt every write from
             # the conflict resolution rules.
             guards = (
-                ()
-                if await self.is_edge(self._read_level)
-                else (Condition(SCHEMAS_KEY, "revision", "==", 0),)
+                () if await self.is_edge(level) else (Condition(SCHEMAS_KEY, "revision", "==", 0),)
             )
             return _SchemaCache((), guards, 0)
         guards = (Condition(SCHEMAS_KEY, "revision", "==", item.mod_revision),)

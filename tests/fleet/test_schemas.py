@@ -255,3 +255,18 @@ def test_schemas_work_with_every_client_api(run: Any) -> None:
         assert await client.schemas.remove("*/fps")
 
     run(scenario)
+
+
+@trio_test
+async def test_client_accepts_a_value_once_its_schema_is_relaxed_or_removed() -> None:
+    link = FakeConnection(FakeStore())
+    schemas, config = Schemas(link), ValidatingConfig(link)
+    await schemas.set("fps", FPS)
+    await config.put("fps", 25)
+    await schemas.set("fps", FPS | {"maximum": 120})
+    await config.put("fps", 100)
+    with pytest.raises(ValueRefused, match="maximum of 120"):
+        await config.put("fps", 200)
+    await schemas.remove("fps")
+    await config.put("fps", 200)
+    assert (await config.get("fps")).value == 200
