@@ -191,7 +191,18 @@ def bits(draw: st.DrawFn) -> tuple[int, str, int, int]:
 def test_any_bit_flip_is_reported_with_exactly_the_affected_slots(
     where: tuple[int, str, int, int],
 ) -> None:
-    seed, name, offset, bit = where
+    check_bit_flip(*where)
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_bit_flip_in_each_batch_header_and_body_is_reported(seed: int) -> None:
+    # Batches are a small part of the files, so random offsets can miss them all.
+    for location in batch_locations(used_disk(seed, 900)):
+        for offset in (location.start, location.stop - 1):
+            check_bit_flip(seed, location.name, offset, 0)
+
+
+def check_bit_flip(seed: int, name: str, offset: int, bit: int) -> None:
     before = used_disk(seed, 900)
     whole = load_intact(before)
     disk = before.copy()
