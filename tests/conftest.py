@@ -131,3 +131,11 @@ def short_path():
     """A directory for Unix sockets: ``tmp_path`` may be longer than their names can be."""
     with tempfile.TemporaryDirectory() as directory:
         yield Path(directory)
+
+
+@pytest.fixture
+def gc_disabled() -> Iterator[None]:
+    """For tests that exhaust the stack, where a collection would make unrelated finalizers fail."""
+    gc.disable()
+    yield
+    gc.enable()

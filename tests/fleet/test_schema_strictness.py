@@ -81,6 +81,7 @@ def test_patterns_work_without_the_regex_package(monkeypatch):
 
 
 @pytest.mark.parametrize("depth", range(490, 498))
+@pytest.mark.usefixtures("gc_disabled")
 def test_deep_value_under_a_recursive_schema_gives_a_violation(depth):
     schema = {"items": {"$ref": "#"}, "type": "array"}
 
@@ -116,6 +117,7 @@ def nested(depth):
         (nested(400), "nested too deeply"),
     ],
 )
+@pytest.mark.usefixtures("gc_disabled")
 @trio_test
 async def test_unusable_schema_is_refused_when_it_is_set(schema, said):
     schemas = Schemas(FakeConnection(FakeStore()))

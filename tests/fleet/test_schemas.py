@@ -62,6 +62,7 @@ def test_violation_message_omits_a_long_value() -> None:
     assert fault.text == "this does not fit 'type': \"integer\""
 
 
+@pytest.mark.usefixtures("gc_disabled")
 def test_too_deeply_nested_value_is_rejected_without_a_crash() -> None:
     depth = 2 * sys.getrecursionlimit()
     schema = {"$defs": {"list": {"items": {"$ref": "#/$defs/list"}}}, "$ref": "#/$defs/list"}

@@ -23,6 +23,7 @@ def test_valid_toml_is_parsed() -> None:
         ("a = " + "[" * 100_000, "too deep"),
     ],
 )
+@pytest.mark.usefixtures("gc_disabled")
 def test_invalid_toml_is_rejected_with_the_line_number_and_text(text: str, reason: str) -> None:
     with pytest.raises(InputInvalid) as refused:
         parse_toml(text)

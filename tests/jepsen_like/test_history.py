@@ -123,6 +123,7 @@ def test_single_client_keeps_file_order_when_timestamps_decrease(
         ([INVOKE, OK.replace('"read"', '"write"')], 2, "is for"),
     ],
 )
+@pytest.mark.usefixtures("gc_disabled")
 def test_invalid_history_is_rejected_with_the_line_number(
     tmp_path: Path, lines: list[str], number: int, text: str
 ) -> None:

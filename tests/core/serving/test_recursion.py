@@ -30,6 +30,7 @@ def _restored_limit() -> Iterator[None]:
 @pytest.mark.uncounted  # overflowing the stack disables the tracer
 @pytest.mark.usefixtures("_restored_limit")
 @pytest.mark.parametrize("limit", [300, 1000, 10_000])
+@pytest.mark.usefixtures("gc_disabled")
 def test_command_stack_budget_is_independent_of_the_host_recursion_limit(limit: int) -> None:
     def apply(*_: object) -> bytes:
         assert sys.getrecursionlimit() == limit

@@ -202,6 +202,7 @@ def _untraced() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("_untraced")
+@pytest.mark.usefixtures("gc_disabled")
 def test_recursion_depth_limit_matches_older_releases() -> None:
     """A release that gave it another frame would make replicas differ while both run."""
     commands = [b"%d" % deep for deep in range(890, 905)]
@@ -212,6 +213,7 @@ def test_recursion_depth_limit_matches_older_releases() -> None:
 
 
 @pytest.mark.parametrize("above", [0, 40, 200])
+@pytest.mark.usefixtures("gc_disabled")
 def test_recursion_depth_limit_is_independent_of_the_caller_stack(above: int) -> None:
     """Stack depths differ on leaders, on followers and in replay, but the result must not."""
 

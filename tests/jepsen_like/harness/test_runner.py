@@ -192,6 +192,7 @@ class DeepRecursion(planted.Counter):
 
 
 @pytest.mark.parametrize("depth", range(885, 905, 2))
+@pytest.mark.usefixtures("gc_disabled")
 def test_command_near_the_recursion_limit_has_the_same_result_everywhere(depth: int) -> None:
     """Callers have different stack depths, but each gives a command the same stack budget."""
     run = run_scenario(
