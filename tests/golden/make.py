@@ -1,4 +1,4 @@
-"""Records the data of a release: clusters, edge directories and command results.
+"""Records the data of a release: clusters, peer-list and edge directories, and command results.
 
 Run it once per release, in an unpacked wheel of that release. Never replace recorded files::
 
@@ -7,7 +7,8 @@ Run it once per release, in an unpacked wheel of that release. Never replace rec
 The version must be listed in ``release.RELEASES``. Build the wheel from ``git archive COMMIT`` with
 ``pip wheel --no-deps`` and SOURCE_DATE_EPOCH set to the commit's date. The examples are
 ``git archive COMMIT examples``. The clusters of 0.2.0 hold keys only; the version of this script
-in commit 20b0b91 wrote them. The version in commit 7825415 wrote those of 0.3.0 to 0.5.0.
+in commit 20b0b91 wrote them. The version in commit 7825415 wrote those of 0.3.0 to 0.5.0, and
+the one in a449219 those of 0.6.0.
 
 Each cluster has three nodes and uses mutual TLS. The third node starts late and catches up. Every
 kind of state is written twice, before and after a snapshot. Before the snapshot, one typed
@@ -51,7 +52,7 @@ from paxos.testing.processes import (
 )
 from statemachines.edge_config.kv import types as etcd
 from statemachines.edge_config.kv.client import KvClient
-from tests.golden import bank, inventory, make_edges, make_results, release
+from tests.golden import bank, inventory, make_edges, make_peer_list, make_results, release
 
 MACHINES = {
     "config": "statemachines.edge_config:EdgeConfig",
@@ -73,7 +74,7 @@ def bootstrap(directory: Path, storage: Any, feature: int) -> cluster.ClusterFil
 
     with (
         mock.patch.object(certificates, "_certificate_builder", long_lived),
-        mock.patch.object(certificates, "_CLOCKS_DIFFER", datetime.timedelta(days=20 * 365)),
+        mock.patch.object(certificates, "_CLOCK_SKEW_TOLERANCE", datetime.timedelta(days=20 * 365)),
     ):
         made = cluster.found(
             directory,
@@ -228,6 +229,8 @@ def main(version: str) -> None:
             record_clusters(feature, scratch)
         trio.run(make_edges.write, scratch / "edges")
         pack(scratch / "edges", release.GOLDEN / f"edges-{version}.tar.gz")
+        trio.run(make_peer_list.write, scratch / "peer-list")
+        pack(scratch / "peer-list", release.GOLDEN / f"peer-list-{version}.tar.gz")
     make_results.write(release.GOLDEN / f"results-{version}.jsonl", recorded.features[-1])
 
 

@@ -59,7 +59,8 @@ V0_3 = Release("0.3.0", "20b0b91", (3, 4))
 V0_4 = Release("0.4.0", "4c45648", (5,))
 V0_5 = Release("0.5.0", "fbea87e", (6,))
 V0_6 = Release("0.6.0", "7825415", (7,))
-RELEASES = (V0_2, V0_3, V0_4, V0_5, V0_6)
+V0_7 = Release("0.7.0", "a449219", (8,))
+RELEASES = (V0_2, V0_3, V0_4, V0_5, V0_6, V0_7)
 SINCE_0_3 = RELEASES[1:]
 """The releases whose recordings include edges, command results and a typed state machine."""
 

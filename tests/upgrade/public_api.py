@@ -84,8 +84,8 @@ SINCE_0_4 = {
 }
 """The modules that ``docs/api.md`` of 0.4.0 declares public."""
 
-SINCE_0_5 = "paxos.testing.replay"
-"""The module that 0.5.0 added to that list."""
+ADDED_LATER = ("paxos.testing.replay", "paxos.tasks")
+"""The modules that 0.5.0 and 0.7.0 added to that list."""
 
 OPENED = ("paxos:Client", "paxos:Node", "paxos.blocking:Client", "paxos.blocking:Config")
 """Programs get these from a function or a client, so their constructors are private."""
@@ -138,8 +138,8 @@ def exported(module):
 
 
 def import_paths():
-    if find_spec(SINCE_0_5):
-        yield from (f"{SINCE_0_5}:{name}" for name in exported(import_module(SINCE_0_5)))
+    for module in filter(find_spec, ADDED_LATER):
+        yield from (f"{module}:{name}" for name in exported(import_module(module)))
     for top, below in SINCE_0_4.items() if find_spec("paxos._compat") else ():
         for module in (f"{top}.{each}" for each in below.split()):
             yield from (f"{module}:{name}" for name in exported(import_module(module)))

@@ -33,7 +33,7 @@ def without_texts(name, source):
 
 
 def programs():
-    """Yield the examples that run to an end. Web applications have their own test below.
+    """Yield the examples that run to an end. Services have their own tests below.
 
     From 0.4.0 on, one that differs from an earlier release's only in its texts runs nightly.
     """
@@ -41,7 +41,7 @@ def programs():
     for recorded in release.RELEASES:
         with tarfile.open(recorded.examples) as archive:
             for name in archive.getnames():
-                if re.fullmatch(r"examples/(?!web_)\w+\.(py|sh)", name):
+                if re.fullmatch(r"examples/(?!web_|counter_service)\w+\.(py|sh)", name):
                     code = without_texts(name, archive.extractfile(name).read().decode())
                     is_repeated = code in seen and recorded not in (release.V0_2, release.V0_3)
                     marks = [pytest.mark.nightly] if is_repeated else []
@@ -69,6 +69,23 @@ def test_released_example_runs_unchanged(recorded, example, tmp_path):
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_released_service_example_counts_on_after_a_crash(tmp_path):
+    release.extract(release.V0_7.examples, tmp_path)
+    url = f"tcp://127.0.0.1:{free_base_port(1)}"
+    environment = os.environ | {"PAXOS_DATA": "data", "PAXOS_URL": url, "PAXOS_PEERS": url}
+    command = [sys.executable, "-W", "error", "examples/counter_service.py"]
+    totals = []
+    for _ in range(2):
+        with subprocess.Popen(
+            command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE, text=True
+        ) as service:
+            try:
+                totals.append(int(service.stdout.readline().removeprefix("total: ")))
+            finally:
+                service.kill()
+    assert 1 == totals[0] < totals[1]
 
 
 @pytest.fixture
