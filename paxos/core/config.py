@@ -89,7 +89,7 @@ FEATURE_URGENT_SUBMIT = 8
 """The feature level of the first release whose nodes accept ``UrgentSubmit``."""
 FEATURE_COMPACTED_DELETIONS = 8
 """The feature level at which the configuration store records the keys of compacted deletions."""
-FEATURE = 8
+FEATURE = 9
 """The highest feature level that this release supports."""
 
 NODES_MAX = 99
