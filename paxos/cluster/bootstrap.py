@@ -24,6 +24,7 @@ from paxos.cluster.reader import parse
 from paxos.cluster.writer import dump, write_durably
 from paxos.core.ids import NodeId
 from paxos.runtime.options import NodeOptions
+from paxos.storage.disk import is_empty_or_absent
 
 
 def bootstrap_cluster(
@@ -64,7 +65,7 @@ def bootstrap_cluster(
     from paxos.security import authority  # lazy, for faster client startup
 
     directory = Path(directory)
-    if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
+    if not is_empty_or_absent(directory):
         raise ClusterFileInvalid(
             f"{directory}: is not an empty directory; choose one that is empty or does not exist"
         )

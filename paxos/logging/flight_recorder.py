@@ -12,6 +12,8 @@ import time
 from pathlib import Path
 from typing import Any
 
+from paxos.directory_pin import DirectoryPin
+
 EVENTS_FILE_NAME = "events.jsonl"
 ROTATED_FILE_NAME = "events.before.jsonl"
 
@@ -37,6 +39,7 @@ class FlightRecorder:
         self._path = directory / EVENTS_FILE_NAME
         self._rotated_path = directory / ROTATED_FILE_NAME
         self._bytes_max = bytes_max
+        self._pin = DirectoryPin(directory)
         self._lost_events = 0
         self._context_lines: dict[str, str] = {}
 
@@ -45,6 +48,7 @@ class FlightRecorder:
         lost = {"lost": self._lost_events} if self._lost_events else {}
         line = json.dumps({"at": time.time(), "event": event, **fields, **lost}, default=str)
         try:
+            self._pin.check()
             # Open the file each time: events are rare, and this recreates a deleted file.
             with self._path.open("ab") as file:
                 if not file.tell():

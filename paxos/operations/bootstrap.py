@@ -41,7 +41,7 @@ from paxos.core.snapshot import SESSIONS_SECTION, Snapshot, SnapshotPart
 from paxos.core.state_machine import Numbered, StateMachine, supported_versions
 from paxos.operations.membership_plans import DirectoryTaken
 from paxos.security.authority import INITIAL_ADMIN_NAME, INITIAL_SETTINGS, TLS_DIRECTORY, Authority
-from paxos.storage.disk import create_private_file
+from paxos.storage.disk import create_private_file, is_empty_or_absent
 
 SESSION_IDS_SKIPPED = 2**32
 """The number of session IDs that the new cluster skips.
@@ -96,7 +96,7 @@ def bootstrap_from_snapshot(
         OSError: The directory or a file could not be written.
     """
     directory = plan.directory
-    if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
+    if not is_empty_or_absent(directory):
         raise DirectoryTaken(
             f"{directory} is not an empty directory", "Choose one that is empty or does not exist."
         )

@@ -19,6 +19,7 @@ from paxos.core.ids import NodeId
 from paxos.net.peer_identity import Role
 from paxos.operations.membership_plans import DirectoryTaken
 from paxos.security.authority import Authority, joining_node_settings, remove_trust_files
+from paxos.storage.disk import is_empty_or_absent
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +66,7 @@ def make_directory(
         StorageError: The data directory could not be created.
         OSError: The directory or the file could not be written.
     """
-    if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
+    if not is_empty_or_absent(directory):
         raise DirectoryTaken(
             f"{directory} is not an empty directory", "Choose one that is empty or does not exist."
         )

@@ -37,6 +37,7 @@ from msgpack import Packer, UnpackException, unpackb
 from paxos.core.consensus.value import Value
 from paxos.core.ids import Slot
 from paxos.core.state_machine import StateMachine
+from paxos.directory_pin import DirectoryPin
 
 RESULTS_FILE_NAME = "results.log"
 ROTATED_FILE_NAME = "results.before.log"
@@ -287,6 +288,7 @@ class RecordWriter:
         self, directory: Path, run: NodeRun, record: ResultsRecord, bytes_max: int = FILE_BYTES_MAX
     ) -> None:
         self.path = directory / RESULTS_FILE_NAME
+        self._pin = DirectoryPin(directory)
         self._pack = Packer().pack
         self._bytes_max = bytes_max
         self._size = record.valid_bytes
@@ -323,6 +325,7 @@ class RecordWriter:
             OSError: The buffered frames are lost. A later call may succeed.
         """
         frames, self.buffer = self.buffer, bytearray()
+        self._pin.check()
         is_rotated_file_obsolete = compacted_through > self._rotation_slot and (
             compacted_through >= self._last_rotated_slot
         )

@@ -24,7 +24,7 @@ from paxos.storage.segments import SEGMENT_BYTES, SegmentStorage
 
 def open_deferred_start_storage(directory: Path, expected: Identity) -> DeferredStartStorage:
     """Open a log and lock its directory; see ``open_segments``."""
-    disk = RealDisk()
+    disk = RealDisk(directory)
     lock, identity = lock_directory(disk, directory, expected)
     return DeferredStartStorage(disk, directory, identity, lock)
 

@@ -12,7 +12,7 @@ import zlib
 from pathlib import Path
 
 from paxos.storage.base import DataDamaged, Identity, StorageError, WrongIdentity
-from paxos.storage.disk import LOCK_NAME, Disk, Lock, ReadableDisk
+from paxos.storage.disk import LOCK_NAME, LOST_AND_FOUND, Disk, Lock, ReadableDisk
 
 IDENTITY_FILE_NAME = "identity"
 IDENTITY_FORMAT = 1
@@ -137,7 +137,7 @@ def create_directory(disk: Disk, directory: Path) -> Lock:
         disk.make_directory(directory)
     except OSError as error:
         raise StorageError(f"{directory}: cannot be created: {error.strerror or error}") from error
-    existing = [name for name in disk.names(directory) if name != LOCK_NAME]
+    existing = [name for name in disk.names(directory) if name not in (LOCK_NAME, LOST_AND_FOUND)]
     if existing:
         raise StorageError(
             f"{directory}: is not empty (it contains {', '.join(existing[:3])}); a data"

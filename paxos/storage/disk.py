@@ -17,8 +17,11 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Any, BinaryIO, Protocol
 
+from paxos.directory_pin import DirectoryPin
 from paxos.storage.base import StorageError
 from paxos.storage.lock import LOCK_NAME, Lock, acquire_lock, read_holder_pid
+
+LOST_AND_FOUND = "lost+found"
 
 __all__ = [
     "LOCK_NAME",
@@ -135,10 +138,14 @@ class RealDisk:
     On Linux, a durable write is one system call: ``pwritev`` with ``RWF_DSYNC``. Where that flag is
     unavailable, the write is followed by the platform's full fsync. ``sync_method`` reports which
     is in use.
+
+    Args:
+        directory: If given, no file is changed by path once this path leads to another directory.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, directory: Path | None = None) -> None:
         check_platform(sys.platform)
+        self._pin = None if directory is None else DirectoryPin(directory)
         self.flags: int | None = getattr(os, "RWF_DSYNC", None)
 
     @property
@@ -147,6 +154,10 @@ class RealDisk:
         return (
             "pwritev(RWF_DSYNC)" if self.flags is not None else f"pwritev + {_sync_syscall_name()}"
         )
+
+    def _check_in_place(self) -> None:
+        if self._pin is not None:
+            self._pin.check()
 
     def random_bytes(self, size: int) -> bytes:
         """See ``Disk``."""
@@ -191,19 +202,23 @@ class RealDisk:
 
     def create(self, path: Path) -> File:
         """Create a file that only its owner can read."""
+        self._check_in_place()
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         return _RealFile(self, descriptor)
 
     def rename(self, old: Path, new: Path) -> None:
         """Rename, replacing ``new`` if it exists."""
+        self._check_in_place()
         os.rename(old, new)
 
     def remove(self, path: Path) -> None:
         """Unlink the file."""
+        self._check_in_place()
         os.unlink(path)
 
     def truncate(self, path: Path, size: int) -> None:
         """Shorten the file, or extend it with a hole."""
+        self._check_in_place()
         os.truncate(path, size)
 
     def sync_directory(self, directory: Path) -> None:
@@ -283,6 +298,13 @@ def full_fsync(descriptor: int) -> None:
         fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
     else:
         os.fsync(descriptor)
+
+
+def is_empty_or_absent(directory: Path) -> bool:
+    """Whether a directory can take new data. A new volume's ``lost+found`` does not count."""
+    return not directory.exists() or (
+        directory.is_dir() and all(each.name == LOST_AND_FOUND for each in directory.iterdir())
+    )
 
 
 def fsync_directory(directory: Path) -> None:

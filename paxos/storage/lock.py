@@ -18,6 +18,7 @@ import struct
 from pathlib import Path
 from typing import Protocol
 
+from paxos.directory_pin import DirectoryPin
 from paxos.storage.base import DirectoryInUse, StorageError
 
 LOCK_NAME = "lock"
@@ -149,12 +150,13 @@ def _lock_file(descriptor: int, kind: int) -> None:
 
 
 class _DirectoryLock:
-    __slots__ = ("_directory", "_file", "_path")
+    __slots__ = ("_directory", "_file", "_path", "_pin")
 
     def __init__(self, directory: int, file: int, path: Path) -> None:
         self._directory = directory
         self._file = file
         self._path = path
+        self._pin = DirectoryPin(path.parent)
 
     def release(self) -> None:
         """Release both locks, then close their descriptors.
@@ -164,7 +166,8 @@ class _DirectoryLock:
         """
         import fcntl
 
-        self._path.unlink(missing_ok=True)
+        if self._pin.is_in_place:
+            self._path.unlink(missing_ok=True)
         _lock_file(self._file, fcntl.F_UNLCK)
         fcntl.flock(self._directory, fcntl.LOCK_UN)
         os.close(self._file)

@@ -153,7 +153,7 @@ def open_segments(
         raise ValueError(
             f"segment_bytes must be a multiple of {BLOCK_BYTES} and at least {SEGMENT_BYTES_MIN}"
         )
-    disk = RealDisk() if disk is None else disk
+    disk = RealDisk(directory) if disk is None else disk
     lock, identity = lock_directory(disk, directory, expected)
     return SegmentStorage(disk, directory, identity, lock, segment_bytes)
 

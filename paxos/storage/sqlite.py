@@ -228,7 +228,7 @@ class SqliteStorage(SnapshotFilesMixin):
         self._format = FORMAT  # FORMAT_CLOSED also represents FORMAT_RUNNING here
         self._required_format = FORMAT  # the format that the staged records need
         self._is_marked_running = False  # whether user_version is FORMAT_RUNNING
-        self._disk = RealDisk() if disk is None else disk
+        self._disk = RealDisk(directory) if disk is None else disk
         self._snapshots = SnapshotFiles(
             self._disk,
             directory if snapshots is None else snapshots,
