@@ -119,6 +119,8 @@ async def dial(url: str, target: Address, timeout_s: float) -> trio.SocketStream
 async def bind(url: str, address: Address, backlog: int) -> socket.socket:
     """Return a non-blocking socket that listens on ``address``.
 
+    ``[::]`` means every IPv4 and IPv6 address, so that one setting works on any network.
+
     Raises:
         TransportError: The address is in use, or is not local.
     """
@@ -131,13 +133,15 @@ async def bind(url: str, address: Address, backlog: int) -> socket.socket:
     except ValueError as error:
         raise TransportError(f"{url}: {address.host!r} is not a valid host name") from error
     family, kind, protocol, _, sockaddr = addresses[0]
+    if address.host == "::" and not socket.has_dualstack_ipv6():
+        family, sockaddr = socket.AF_INET, ("0.0.0.0", address.port)  # noqa: S104 - as requested
     sock = socket.socket(family, kind, protocol)
     try:
         sock.setblocking(False)
         # Let a restarted node bind while the connections of its previous process time out.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, address.host != "::")
         sock.bind(sockaddr)
         sock.listen(backlog)
     except OSError as error:
@@ -160,7 +164,8 @@ def remote_address(sock: socket.socket | trio.socket.SocketType) -> str:
         host, port = sock.getpeername()[:2]
     except OSError:
         return "(gone)"
-    return str(Address(host, port))
+    # A dual-stack socket reports an IPv4 client as ::ffff:10.0.0.1.
+    return str(Address(host.removeprefix("::ffff:") if "." in host else host, port))
 
 
 def configure_socket(sock: socket.socket | trio.socket.SocketType) -> None:

@@ -12,7 +12,7 @@ RUN python -m venv /opt/paxos && /opt/paxos/bin/pip install --no-cache-dir "/sou
 FROM python:3.13-slim
 COPY --from=build /opt/paxos /opt/paxos
 ENV PATH=/opt/paxos/bin:$PATH
-ENV PAXOS_DATA=/data PAXOS_LISTEN=tcp://0.0.0.0:7001 PAXOS_HTTP=0.0.0.0:9101
+ENV PAXOS_DATA=/data PAXOS_LISTEN=tcp://[::]:7001 PAXOS_HTTP=[::]:9101
 RUN useradd --system --uid 10001 paxos && install --directory --owner paxos /data
 USER 10001
 CMD ["paxos", "serve", "--log-format", "json"]

@@ -29,6 +29,8 @@ spec:
   serviceName: paxos
   replicas: 3
   podManagementPolicy: Parallel # the cluster forms only once every pod is running
+  # With Parallel, a rolling update stops a healthy pod even while another is down.
+  updateStrategy: {type: OnDelete}
   selector:
     matchLabels: {app: paxos}
   template:
@@ -60,8 +62,8 @@ spec:
                 fieldRef: {fieldPath: metadata.name}
             - {name: PAXOS_DATA, value: /data}
             - {name: PAXOS_URL, value: "tcp://$(POD).paxos:7001"}
-            - {name: PAXOS_LISTEN, value: "tcp://0.0.0.0:7001"}
-            - {name: PAXOS_HTTP, value: "0.0.0.0:9101"}
+            - {name: PAXOS_LISTEN, value: "tcp://[::]:7001"}
+            - {name: PAXOS_HTTP, value: "[::]:9101"}
             - name: PAXOS_PEERS
               value: tcp://paxos-0.paxos:7001,tcp://paxos-1.paxos:7001,tcp://paxos-2.paxos:7001
             # After the first start, set the ID from `paxos status --json`:

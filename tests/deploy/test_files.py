@@ -87,6 +87,7 @@ def test_kubernetes_manifest_has_disruption_budget_and_valid_probes() -> None:
     }
     assert by_kind["Service"]["spec"]["selector"] == labels == replicas["selector"]["matchLabels"]
     assert replicas["serviceName"] == by_kind["Service"]["metadata"]["name"]
+    assert replicas["updateStrategy"] == {"type": "OnDelete"}
     (container,) = pod["spec"]["containers"]
     ports = {port["name"]: port["containerPort"] for port in container["ports"]}
     assert ports == {"paxos": 7001, "http": 9101}

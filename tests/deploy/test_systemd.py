@@ -88,7 +88,7 @@ def test_replica_under_systemd_gets_ready_survives_a_kill_and_stops_cleanly(tmp_
     if not (home / "said").exists():
         pytest.skip(f"systemd does not boot here: {booted.stdout[-300:]} {booted.stderr[-300:]}")
     assert (home / "said").read_text().splitlines() == [
-        "listens on tcp://0.0.0.0:7001",
+        "listens on tcp://[::]:7001",
         "put fps (revision 1)",
         "25",
         "1",
