@@ -33,6 +33,9 @@ from paxos.replay.startup import check_at_startup
 from paxos.storage.base import Damage, Identity
 from paxos.storage.read_only import open_snapshot, read_directory
 
+OLD_LOG_SUFFIX = ".old"
+"""The suffix of a log that its node has set aside, because it was corrupt, stale or replaced."""
+
 
 @dataclass(frozen=True, slots=True)
 class RecoverySource:
@@ -60,9 +63,19 @@ class RecoverySource:
         return Voter(self.identity.node, self.identity.incarnation)
 
     @property
+    def is_old(self) -> bool:
+        """Whether its node has set it aside. Its values count, but its vote does not."""
+        return self.directory.name.endswith(OLD_LOG_SUFFIX)
+
+    @property
+    def may_vote(self) -> bool:
+        """Whether a node could start from the directory."""
+        return not self.is_old and (self.damage is None or not self.damage.hides_promise)
+
+    @property
     def is_complete(self) -> bool:
         """Whether the directory still has every value that the node accepted."""
-        return self.damage is None or not (self.damage.unknown or self.damage.hides_promise)
+        return self.may_vote and (self.damage is None or not self.damage.unknown)
 
 
 def read_sources(file: ClusterFile, directories: Sequence[Path]) -> list[RecoverySource]:
@@ -94,7 +107,7 @@ def read_sources(file: ClusterFile, directories: Sequence[Path]) -> list[Recover
                 directory, identity, entries, loaded.snapshot, loaded.damage, compacted_through
             )
         )
-    nodes = [source.identity.node for source in sources]
+    nodes = [source.identity.node for source in sources if not source.is_old]
     for node in nodes:
         if nodes.count(node) > 1:
             raise PlanRefused(f"two directories belong to node {node}", "List each node only once.")
@@ -153,11 +166,7 @@ class RecoveredState:
         """
         if self._is_state_missing:
             return False
-        eligible_voters = {
-            source.voter
-            for source in self.sources
-            if source.damage is None or not source.damage.hides_promise
-        }
+        eligible_voters = {source.voter for source in self.sources if source.may_vote}
         return all(
             each.quorums.is_phase1(eligible_voters) and each.quorums.is_phase2(eligible_voters)
             for each in self.active_configurations

@@ -21,18 +21,21 @@ from paxos.cli.data.bootstrap_options import ClusterSpec, new_cluster_options, p
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import CONFIG_ENV_VAR, config_option, json_option, read_cluster_file
-from paxos.cli.output import print_json, print_line
+from paxos.cli.output import print_json, print_line, warn
 from paxos.cli.standard_streams import stdout_ok
 from paxos.cluster import FILE_NAME, ClusterFile
 from paxos.cluster.machines import load_machines
 from paxos.codec.snapshot import SnapshotInvalid
 from paxos.operations.disaster_recovery import (
+    OLD_LOG_SUFFIX,
     RecoveredState,
     build_snapshot,
     merge_sources,
     read_sources,
 )
-from paxos.storage.base import DataDamaged
+from paxos.storage.base import DataDamaged, StorageError
+from paxos.storage.directory import IDENTITY_FILE_NAME
+from paxos.storage.read_only import read_directory
 from paxos.storage.snapshots import SnapshotCorrupt
 
 EXAMPLES = [
@@ -80,6 +83,8 @@ def recover(
     Acknowledged writes may be lost. The command first prints what the directories contain and what
     may be missing, then asks for the old cluster's ID as confirmation. It does not modify the old
     directories. The new cluster has a new ID, so an old node that comes back cannot join it.
+
+    To make a separate cluster, such as for staging, give a copy of one node's directory.
     """
     file = spec.with_machines(read_cluster_file(config_file or _find_cluster_file(directories)))
     with translate_admin_errors(), _translate_corruption_errors():
@@ -91,7 +96,9 @@ def recover(
         raise CommandError(
             Exit.REFUSED,
             "refused: a quorum of the cluster survives, so it can continue without data loss",
-            "Start these nodes, then replace the lost ones with `paxos member replace`.",
+            "Start these nodes; one that waits, such as at a new URL, says what to do. Then start"
+            " the lost ones with their peer list, or run `paxos member replace`. To make a separate"
+            " cluster from copies, give only one --from.",
         )
     _confirm(file, confirmed)
     with (
@@ -121,8 +128,17 @@ def _find_logs(directory: Path) -> list[Path]:
     if not (directory / FILE_NAME).exists():
         return [directory]
     file = read_cluster_file(directory / FILE_NAME)
-    logs = (file.data_directory(entry.id) for entry in file.entries)
-    return [log for log in logs if log.is_dir()] or [directory]
+    current = [file.data_directory(entry.id) for entry in file.entries]
+    logs = [log for log in current if (log / IDENTITY_FILE_NAME).exists()]
+    # A log that was set aside may hold the only copy of a write.
+    for log in sorted(directory.glob(f"node-*{OLD_LOG_SUFFIX}")):
+        try:
+            read_directory(log, keep=False)
+        except StorageError as error:
+            warn(f"skipping {log}, which cannot be read: {error}")
+        else:
+            logs.append(log)
+    return logs or [directory]
 
 
 def _confirm(file: ClusterFile, confirmation: str | None) -> None:
