@@ -1,7 +1,7 @@
 """A node that starts from a directory, a URL and a peer list, with no earlier command.
 
-A candidate first waits until it has a place in a cluster. From then on it is an ordinary node with
-a cluster file, plus a task that watches over that place. The rules are in ``paxos.formation``.
+A node first waits until it has a log that belongs at its URL. From then on it is an ordinary node
+with a cluster file, plus a task that watches over its place. The rules are in ``paxos.formation``.
 """
 
 from __future__ import annotations
@@ -10,8 +10,10 @@ import secrets
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
+from functools import partial
+from pathlib import Path
 from random import Random, SystemRandom
-from typing import NamedTuple, NoReturn
+from typing import Any, NamedTuple
 
 import trio
 
@@ -20,27 +22,36 @@ from paxos import service
 from paxos.cluster import FILE_NAME, ClusterFile
 from paxos.cluster.machines import DEFAULT_MACHINES, MachineInvalid, check_machine, load_machines
 from paxos.connect import TransportFor, transports_for
+from paxos.core.config import Configuration
+from paxos.core.ids import Voter
 from paxos.core.state_machine import StateMachine
+from paxos.directory_pin import DirectoryPin
 from paxos.exception_groups import unwrap_groups
 from paxos.formation import probes
-from paxos.formation.directory import NodeDirectory
+from paxos.formation.directory import DirectoryChanged, NodeDirectory
 from paxos.formation.driver import FormationDriver
-from paxos.formation.files import open_locked_directory
-from paxos.formation.rules import Bind, Done, Install, Replaced, address
+from paxos.formation.files import list_tree, open_locked_directory
+from paxos.formation.member_rules import MemberRules
+from paxos.formation.messages import FormatInvalid, decode_probe, encode_response
+from paxos.formation.placement import address
 from paxos.formation.settings import NodeSettings
+from paxos.formation.steps import Bind, Copied, Done, Install, Replaced, Wait
 from paxos.logging.setup import logger
+from paxos.monitoring.systemd import sd_notify
 from paxos.runtime.node import Node
 from paxos.runtime.removal import Removal
-from paxos.storage.base import DataDamaged, StorageError
+from paxos.storage.base import DataDamaged, StorageError, StorageFailed
 from paxos.storage.rollback_detection import WentBack
 from transports.tls_only import to_tls_url
 
-CHECK_INTERVAL_S = 1.0
-"""How often a running node checks its own view for a reason to probe its peers."""
+COPY_PAUSE_S = 1.0
+"""A directory that has changed is read again once it has stayed the same for this long."""
+
+_REJOIN_HINT = "Restart it, and it joins as a new member"
 
 
 class RestartNeeded(StorageError):
-    """The running node has given up its log. At its next start, it joins as a new member."""
+    """The running node has given up its log. Its next start finds out what to do instead."""
 
 
 class RunningNode(NamedTuple):
@@ -59,8 +70,11 @@ async def open_node(
     transport_for: TransportFor = transports.transport_for,
     rng: Random | None = None,
     wall_clock_us: Callable[[], int] | None = None,
+    on_wait: Callable[[str], None] = lambda _: None,
 ) -> AsyncIterator[RunningNode]:
-    """Run a node for the duration of the context. A new node is yielded once it votes.
+    """Run a node for the duration of the context. A new node is yielded once it has caught up.
+
+    Until then, ``on_wait`` is called with the reason at least twice a second. It may raise.
 
     Raises:
         RestartNeeded: The node must be opened again, with new state machines.
@@ -70,6 +84,50 @@ async def open_node(
         raise MachineInvalid("no state machine was given: pass one, or omit machines")
     for name, machine in (machines or {}).items():
         check_machine(name, machine)
+    open_log = partial(
+        service.open_node,
+        transport_for=transport_for,
+        rng=rng or Random(secrets.randbits(128)),
+        wall_clock_us=wall_clock_us,
+        url=settings.listen,
+    )
+    async with AsyncExitStack() as stack:
+        while True:
+            context = _open_directory(settings, machines, transport_for, open_log, on_wait)
+            try:
+                running = await stack.enter_async_context(context)
+                break
+            except DirectoryChanged as error:
+                logger().warning("reading the directory again", why=str(error))
+                await _wait_until_unchanged(settings.data)
+        yield running
+
+
+async def _wait_until_unchanged(directory: Path) -> None:
+    """Wait for the end of a copy into the directory: half a log is a log without its last votes."""
+    before = None
+    while (sizes := await trio.to_thread.run_sync(list_tree, directory)) != before:
+        before = sizes
+        await trio.sleep(COPY_PAUSE_S)
+    if not await trio.Path(directory).is_dir():
+        raise _directory_lost(directory)
+
+
+def _directory_lost(directory: Path) -> StorageFailed:
+    return StorageFailed(
+        f"{directory} was moved, deleted or mounted over while the node was running. Put the right"
+        " directory in place, and restart the node"
+    )
+
+
+@asynccontextmanager
+async def _open_directory(
+    settings: NodeSettings,
+    machines: Mapping[str, StateMachine] | None,
+    transport_for: TransportFor,
+    open_log: Callable[..., Any],
+    on_wait: Callable[[str], None],
+) -> AsyncIterator[RunningNode]:
     defaults = ClusterFile(settings.data / FILE_NAME, "", (), DEFAULT_MACHINES, tls=settings.tls)
     with open_locked_directory(settings.data) as files, unwrap_groups():
         # Never the caller's generator: with a fixed seed, a wiped node would repeat its
@@ -83,36 +141,46 @@ async def open_node(
             classes = {name: recorded.get(name, "") for name in machines}
         if directory.node is None:
             directory.file = replace(directory.file, machines=classes)
-        rng = rng or Random(secrets.randbits(128))
-        member = _MemberSupervisor(settings, directory, transport_for)
+        member = _MemberSupervisor(settings, directory, classes, transport_for, on_wait)
         node = None
         try:
             async with AsyncExitStack() as stack:
-                node = await member.start(stack, machines, rng, wall_clock_us)
+                node = await member.start(stack, partial(open_log, machines=machines))
                 async with trio.open_nursery() as nursery:
-                    await nursery.start(
-                        node.lifecycle.guard, member.maintain_membership, node, classes
-                    )
+                    await nursery.start(node.lifecycle.guard, member.maintain_membership)
                     yield RunningNode(node, member.file, member.removed)
                     nursery.cancel_scope.cancel()
         except WentBack as error:
             # The caller's block may raise the error of another node.
             if not member.has_started or (node is not None and node.failure is not error):
                 raise
-            member.abandon_log(error)
+            directory.abandon_log(error)
+            raise RestartNeeded(f"{error}. {_REJOIN_HINT}") from error
 
 
 class _MemberSupervisor:
     """Takes a node from its directory to a place in the cluster, and keeps it there."""
 
     def __init__(
-        self, settings: NodeSettings, directory: NodeDirectory, transport_for: TransportFor
+        self,
+        settings: NodeSettings,
+        directory: NodeDirectory,
+        classes: Mapping[str, str],
+        transport_for: TransportFor,
+        on_wait: Callable[[str], None],
     ) -> None:
         self._settings = settings
         self._directory = directory
+        self._classes = classes
         self._base_transport_factory = transport_for
-        self._driver: FormationDriver
+        self._on_wait = on_wait
         self._log = logger()
+        # These three are set once the log is open.
+        self._node: Node
+        self._rules: MemberRules
+        self._driver: FormationDriver
+        self._is_serving = False
+        self._conflict = ("", False)
         self.has_started = False
         """Whether the state machines may have left their initial state."""
         self.removed = trio.Event()
@@ -128,33 +196,25 @@ class _MemberSupervisor:
         """Return the transports, with the node's certificate. A candidate has the node ID 0."""
         return transports_for(self.file, self._base_transport_factory, self._directory.node or 0)
 
-    async def start(
-        self,
-        stack: AsyncExitStack,
-        machines: Mapping[str, StateMachine],
-        rng: Random,
-        wall_clock_us: Callable[[], int] | None,
-    ) -> Node:
+    # --- before the log is open -------------------------------------------------------------------
+
+    async def start(self, stack: AsyncExitStack, open_log: Callable[..., Any]) -> Node:
         """Open the node's log, after getting a new one if it is absent or corrupt."""
         directory = self._directory
+        if directory.file.requires_tls and self._settings.tls is None:
+            self._log.info("TLS is on", why=f"{directory.file.path} has a [tls] table")
         while True:
-            if directory.node is None:
+            if not directory.may_open:
                 await self._wait_for_log()
-            assert directory.node is not None
-            self._driver = FormationDriver(self._transport_factory())
-            node_context = service.open_node(
+            node_context = open_log(
                 self.file,
                 directory.node,
-                machines=machines,
-                transport_for=self._base_transport_factory,
-                rng=rng,
-                wall_clock_us=wall_clock_us,
-                url=self._settings.listen,
+                prepare=self._supervise,
                 on_loaded=lambda: setattr(self, "has_started", True),
-                why_waiting=lambda: self._driver.reason if directory.is_joining else "",
+                why_waiting=self._not_ready_reason,
             )
             try:
-                return await stack.enter_async_context(node_context)
+                node: Node = await stack.enter_async_context(node_context)
             except DataDamaged as error:
                 # Only corruption leads here. A release that cannot read or replay a sound log must
                 # not replace every node in turn.
@@ -162,10 +222,18 @@ class _MemberSupervisor:
                     raise
                 directory.abandon_log(error)
                 self._log.error("the log is corrupt, so this node replaces itself", why=str(error))
+            else:
+                directory.record_tls(self._settings.tls)
+                return node
 
     async def _wait_for_log(self) -> None:
         directory, file, transport_for = self._directory, self.file, self._transport_factory()
-        driver, formation = FormationDriver(transport_for), directory.formation()
+        driver, rules = FormationDriver(transport_for), directory.rules(trio.current_time())
+
+        def on_wait(step: Wait) -> None:
+            directory.check_unchanged()
+            self._on_wait(step.reason)
+
         async with AsyncExitStack() as stack:
             stack.enter_context(unwrap_groups())
             if file.serving.http:
@@ -176,83 +244,141 @@ class _MemberSupervisor:
                 )
                 await stack.enter_async_context(startup_endpoints)
             nursery = await stack.enter_async_context(trio.open_nursery())
-            driver.reason = "looking for its peers"
             await nursery.start(
                 probes.listen,
                 to_tls_url(self._settings.listen) if file.tls else self._settings.listen,
                 transport_for,
-                lambda may_bootstrap: formation.answer(may_bootstrap=may_bootstrap),
+                lambda probe: rules.answer(probe, trio.current_time()),
                 lambda: driver.reason,
             )
-            self._log.info("no log yet", peers=list(self._settings.placement.peers))
-            while True:
+            directory.check_unchanged()
+            directory.record_tls(self._settings.tls)
+            if directory.node is None:
+                self._log.info("no log yet", peers=list(self._settings.placement.peers))
+            while not directory.may_open:
                 record = directory.me.record
-                step = await driver.next_step(formation, record.cluster if record else "")
-                if not isinstance(step, Bind):
-                    break
-                # Not in a thread: no probe may be answered while the record is half written.
-                directory.bind_to_cluster(step.record)
-                formation = directory.formation()
-                self._log.info("bound to a cluster", cluster=step.record.cluster)
-            assert isinstance(step, Install)
-            await trio.to_thread.run_sync(directory.install, step)
+                step = await driver.next_step(rules, record.cluster if record else "", on_wait)
+                if isinstance(step, Install):
+                    await trio.to_thread.run_sync(directory.execute, step)
+                    continue
+                # Not in a thread: no probe may be answered while a record is half written.
+                directory.execute(step)
+                rules = directory.rules(trio.current_time())
+                if isinstance(step, Bind):
+                    self._log.info("bound to a cluster", cluster=step.record.cluster)
             nursery.cancel_scope.cancel()
 
-    async def maintain_membership(
-        self,
-        node: Node,
-        classes: Mapping[str, str],
-        *,
-        task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
-    ) -> None:
-        """Get the node's vote, report that it has started, and then react if it loses its URL."""
-        directory = self._directory
-        if directory.is_joining:
-            await self._resolve_membership(node)
-            directory.finish_joining()
-        self._warn_if_url_changed(node)
-        self._record_machines(node, classes)
-        task_status.started()
-        while not self.removed.is_set():
-            await trio.sleep(CHECK_INTERVAL_S)
-            self._record_machines(node, classes)
-            view = probes.build_view(node)
-            member = view.configuration.member(node.id)
-            if not (view.leader and member and member.url):
-                await self._resolve_membership(node)
+    def _supervise(self, node: Node) -> None:
+        self._node, self._rules = node, self._directory.member_rules(trio.current_time())
+        self._driver = FormationDriver(self._transport_factory())
+        node.set_supervisor(self)
 
-    def _record_machines(self, node: Node, classes: Mapping[str, str]) -> None:
+    # --- the node's questions; see ``paxos.runtime.supervisor`` -----------------------------------
+
+    def answer_probe(self, body: bytes) -> bytes | None:
+        try:
+            probe = decode_probe(body)
+        except FormatInvalid:
+            return None  # the node refuses and logs the frame
+        view = probes.build_view(self._node)
+        return encode_response(self._rules.answer(probe, trio.current_time(), view))
+
+    def locate(self, latest: Configuration | None, voter: Voter, stored_url: str) -> str:
+        return self._rules.locate(latest, voter, stored_url)
+
+    def status(self) -> Mapping[str, Any]:
+        return {
+            "waiting": self._driver.reason,
+            "conflict": self._conflict[0],
+            "is_pinned": bool(self._settings.placement.cluster),
+        }
+
+    def _not_ready_reason(self) -> str:
+        conflict, is_outnumbered = self._conflict
+        return conflict if is_outnumbered else "" if self._is_serving else self._driver.reason
+
+    # --- while the log is open --------------------------------------------------------------------
+
+    async def maintain_membership(
+        self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> None:
+        """Report the start once the node has caught up, and carry out the rules for good."""
+        directory, node = self._directory, self._node
+        pin = DirectoryPin(directory.file.data_directory(node.id))
+
+        def report_start() -> None:
+            if not self._is_serving:
+                self._is_serving = True
+                self._record_machines()
+                task_status.started()
+
+        def on_wait(step: Wait) -> None:
+            if not pin.is_in_place:
+                raise _directory_lost(directory.file.data_directory(node.id))
+            node.relocate_members()
+            self._check_conflict()
+            if step.may_serve:
+                report_start()
+            elif not self._is_serving:
+                self._on_wait(step.reason)
+            if self._is_serving:
+                self._record_machines()
+            if not step.reason:
+                directory.record_urls(probes.build_view(node).configuration.members)
+
+        while not self.removed.is_set():
+            if not directory.is_joining:
+                self._warn_if_url_differs()
+                report_start()
+            step = await self._driver.next_step(
+                self._rules, directory.file.cluster, on_wait, partial(probes.build_view, node)
+            )
+            if isinstance(step, Done):
+                directory.finish()
+                self._rules.finish()
+            elif isinstance(step, Replaced):
+                directory.mark_as_replaced()
+                raise RestartNeeded(
+                    f"node {node.id} was replaced while it was away. {_REJOIN_HINT}"
+                )
+            elif isinstance(step, Copied):
+                directory.mark_as_copy(step.url)
+                raise RestartNeeded(
+                    f"node {node.id} is also running at {step.url}, so this directory is a copy"
+                )
+            else:
+                self.removed.set()
+        report_start()
+
+    def _check_conflict(self) -> None:
+        before, self._conflict = self._conflict, self._rules.conflict(trio.current_time())
+        if self._conflict[0] not in ("", before[0]):
+            self._log.error("a peer is in another cluster", why=self._conflict[0])
+
+    def _record_machines(self) -> None:
         """Record a new state machine only once it is added, so that it can be rolled back."""
-        recorded = self._directory.file.machines
+        recorded, classes = self._directory.file.machines, self._classes
         if recorded != classes:
-            pending = {n for n, m in node.metrics().replica.machines.items() if m.version == 0}
+            machines = self._node.metrics().replica.machines
+            pending = {name for name, each in machines.items() if each.version == 0}
             active = {
                 n: location for n, location in classes.items() if n in recorded or n not in pending
             }
             self._directory.record_machines(active)
 
-    def _warn_if_url_changed(self, node: Node) -> None:
-        url = self._settings.placement.url
-        member = probes.build_view(node).configuration.member(node.id)
-        if member is not None and member.url and address(member.url) != address(url):
+    def _warn_if_url_differs(self) -> None:
+        node, url = self._node, self._settings.placement.url
+        view = probes.build_view(node)
+        member = view.configuration.member(node.id)
+        if member and address(self.locate(view.configuration, member.voter, member.url)) not in (
+            "",
+            address(url),
+        ):
             self._log.warning(
                 "the cluster may know this node under another URL",
                 known=member.url,
-                advice=f"if it has moved, run `paxos member update {node.id} --url {url}`",
+                advice=f"if that is wrong, run `paxos member update {node.id} --url {url}`",
             )
-
-    async def _resolve_membership(self, node: Node) -> None:
-        formation, cluster = self._directory.formation(), self._directory.file.cluster
-        step = await self._driver.next_step(formation, cluster, lambda: probes.build_view(node))
-        if isinstance(step, Replaced):
-            self.abandon_log(StorageError(f"node {node.id} was replaced while its disk was away"))
-        if not isinstance(step, Done):
-            self.removed.set()
-
-    def abandon_log(self, cause: StorageError) -> NoReturn:
-        """Make the next start join anew. The state machines of this one cannot be used again."""
-        self._directory.abandon_log(cause)
-        raise RestartNeeded(f"{cause}. Restart it, and it joins as a new member") from cause
 
 
 async def serve(settings: NodeSettings, ready: Callable[[Node], None]) -> tuple[int, Removal]:
@@ -261,12 +387,16 @@ async def serve(settings: NodeSettings, ready: Callable[[Node], None]) -> tuple[
     Returns:
         The node's ID and its removal, once a leader has confirmed that it is safe to stop.
     """
-    while True:
-        service.tune_gc()
-        try:
-            async with open_node(settings) as handle:
-                with service.dedicate_process(handle.node, ready):
+    try:
+        while True:
+            service.tune_gc()
+            try:
+                async with open_node(settings) as handle:
+                    service.dedicate_process(handle.node, ready)
                     await handle.removed.wait()
                     return handle.node.id, await handle.node.released()
-        except RestartNeeded as error:
-            logger().warning("this node replaces itself", why=str(error.__cause__))
+            except RestartNeeded as error:
+                logger().warning("this node replaces itself", why=str(error.__cause__ or error))
+    finally:
+        # Only now: systemd kills a service that keeps running after this message.
+        sd_notify("STOPPING=1")

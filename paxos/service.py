@@ -9,8 +9,8 @@ from __future__ import annotations
 import gc
 import os
 import secrets
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -247,8 +247,11 @@ async def serve(
     """
     tune_gc()
     async with open_node(cluster, node, url=url) as replica:
-        with dedicate_process(replica, ready):
+        dedicate_process(replica, ready)
+        try:
             return await replica.released()
+        finally:
+            sd_notify("STOPPING=1")
 
 
 def tune_gc() -> None:
@@ -257,21 +260,16 @@ def tune_gc() -> None:
     gc.set_threshold(*GC_THRESHOLDS)
 
 
-@contextmanager
 def dedicate_process(
     replica: node_runtime.Node, ready: Callable[[node_runtime.Node], None]
-) -> Iterator[None]:
-    """Tune this process for one node, and report the node's start and stop to systemd."""
+) -> None:
+    """Tune this process for one node, and report the node's start to systemd."""
     # Objects created during startup are long-lived, so exclude them from garbage collection.
     # Running a collection now would pause this node while the other nodes wait for it.
     gc.freeze()
     replica.set_dedicated_process()
     ready(replica)
     sd_notify("READY=1", f"STATUS=listens on {replica.url}")
-    try:
-        yield
-    finally:
-        sd_notify("STOPPING=1")
 
 
 # --- in-memory clusters -------------------------------------------------------------------------

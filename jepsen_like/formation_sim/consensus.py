@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from random import Random
 
-from jepsen_like.formation_sim.disk import Log
+from jepsen_like.formation_sim.disk import Log, Violation
 from paxos.core.config import Configuration
 from paxos.core.consensus.membership import change_error
 from paxos.core.ids import Voter
@@ -17,14 +17,6 @@ from paxos.formation.messages import ClusterView
 
 LogsByVoter = Mapping[Voter, Log]
 """The open logs of a cluster's nodes that can reach each other."""
-
-
-class Violation(Exception):
-    """A property does not hold."""
-
-    def __init__(self, name: str, text: str) -> None:
-        super().__init__(text)
-        self.name = name
 
 
 class Cluster:
@@ -52,10 +44,14 @@ class Cluster:
 
     def view(self, me: Voter, log: Log, running: LogsByVoter) -> ClusterView:
         """Return what a node knows. One that is cut off, or not a member, knows no leader."""
-        configuration = self.history[log.length]
+        configuration = log.configuration = self.history[log.length]
         has_leader = self.leader in running and me in running and me in self.latest.everyone
         leader = self.leader.node if self.leader and has_leader else 0
-        peers = [each.node for each in running if each != me and each in configuration.everyone]
+        peers = [
+            each.node
+            for each in (running if me in running else ())
+            if each != me and each in configuration.everyone
+        ]
         return ClusterView(me.node, configuration, leader, True, tuple(peers), log.length)
 
     def advance(self, running: LogsByVoter, rng: Random) -> bool:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from pathlib import Path
 
 from paxos.cluster import FILE_NAME, ClusterFile, parse
+from paxos.core.config import Configuration
 from paxos.core.ids import NodeId
 from paxos.storage.base import Identity
 
@@ -19,82 +20,147 @@ class Crash(Exception):
     """The node's process died."""
 
 
-@dataclass(slots=True)
+class Violation(Exception):
+    """A property does not hold."""
+
+    def __init__(self, name: str, text: str) -> None:
+        super().__init__(text)
+        self.name = name
+
+
+@dataclass(slots=True, eq=False)
 class Log:
     """A node's log.
 
     Attributes:
         identity: Its owner, or None if its creation was interrupted.
         length: The length of the prefix of the cluster's history that it has.
+        configuration: A configuration that it has, once it was opened.
         is_corrupt: Whether opening it fails.
+        is_copy: Whether an operator copied it.
+        texts: The files next to it.
     """
 
     identity: Identity | None = None
     length: int = 0
+    configuration: Configuration | None = None
     is_corrupt: bool = False
+    is_copy: bool = False
+    texts: dict[str, str] = field(default_factory=dict)
 
 
+@dataclass(slots=True, eq=False)
 class Disk:
-    """Implements ``paxos.formation.files.NodeFileSystem``.
-
-    Args:
-        mounted_at: The step at which it was put in place.
-        on_crash_point: Called at each crash point with its name. It may raise ``Crash``.
+    """The contents of a directory.
 
     Attributes:
+        mounted_at: The step at which it was put in place.
         cluster_ids: The ID of every cluster that it was ever bound to.
+        is_copy: Whether an operator copied it from the directory of a bound node.
+        has_used_tls: Whether a process has listened with TLS on it.
     """
 
-    def __init__(self, mounted_at: int, on_crash_point: Callable[[str], None]) -> None:
-        self.mounted_at = mounted_at
+    mounted_at: int
+    texts: dict[str, str] = field(default_factory=dict)
+    logs: dict[str, Log] = field(default_factory=dict)
+    cluster_ids: set[str] = field(default_factory=set)
+    is_copy: bool = False
+    has_used_tls: bool = False
+
+    def copy(self, now: int) -> Disk:
+        """Return a copy, as ``cp -r`` makes it."""
+        logs = {
+            name: replace(log, texts=dict(log.texts), is_copy=True)
+            for name, log in self.logs.items()
+        }
+        return Disk(now, dict(self.texts), logs, set(self.cluster_ids), bool(self.cluster_ids))
+
+
+class Mount:
+    """Implements ``paxos.formation.files.NodeFileSystem`` for whichever disk is at a path.
+
+    Args:
+        get_disk: Returns the disk that is mounted now.
+        on_crash_point: Called at each crash point with its name. It may raise ``Crash``.
+    """
+
+    def __init__(self, get_disk: Callable[[], Disk], on_crash_point: Callable[[str], None]) -> None:
+        self._get_disk = get_disk
+        self._locked_disk = get_disk()
         self._on_crash_point = on_crash_point
-        self.texts: dict[str, str] = {}
-        self.logs: dict[str, Log] = {}
-        self.cluster_ids: set[str] = set()
+
+    def is_in_place(self) -> bool:
+        """See ``NodeFileSystem``."""
+        return self._get_disk() is self._locked_disk
 
     def names(self) -> list[str]:
         """See ``NodeFileSystem``."""
-        return sorted([*self.texts, *self.logs])
+        disk = self._get_disk()
+        return sorted([*disk.texts, *disk.logs])
 
     def exists(self, name: str) -> bool:
         """See ``NodeFileSystem``."""
+        disk = self._get_disk()
         directory, _, child = name.partition("/")
-        if child:
-            return directory in self.logs and self.logs[directory].identity is not None
-        return name in self.texts or name in self.logs
+        if not child:
+            return name in disk.texts or name in disk.logs
+        log = disk.logs.get(directory, Log())
+        return log.identity is not None if child == "identity" else child in log.texts
 
     def read(self, name: str) -> str:
         """See ``NodeFileSystem``."""
-        return self.texts[name]
+        texts, key = self._find(name)
+        return texts[key]
 
     def load(self) -> ClusterFile:
         """See ``NodeFileSystem``."""
-        return _parse(self.texts[FILE_NAME])
+        return _parse(self.read(FILE_NAME))
 
     def write(self, name: str, text: str) -> None:
         """See ``NodeFileSystem``."""
-        with self._durable_write(f"writing {name}"):
-            self.texts[name] = text
+        texts, key = self._find(name)
+        with self._durable_write(f"writing {key}"):
+            texts[key] = text
 
     def rename(self, old: str, new: str) -> None:
         """See ``NodeFileSystem``."""
-        with self._durable_write(f"renaming {old if old in self.texts else 'a log'}"):
-            if old in self.texts:
-                self.texts[new] = self.texts.pop(old)
+        disk = self._get_disk()
+        with self._durable_write(f"renaming {old if old in disk.texts else 'a log'}"):
+            if old in disk.texts:
+                disk.texts[new] = disk.texts.pop(old)
             else:
-                self.logs[new] = self.logs.pop(old)
+                self._delete_log(new)
+                disk.logs[new] = disk.logs.pop(old)
 
     def remove(self, name: str) -> None:
         """See ``NodeFileSystem``."""
-        with self._durable_write(f"removing {name if name in self.texts else 'a log'}"):
-            del (self.texts if name in self.texts else self.logs)[name]
+        texts, key = self._find(name)
+        with self._durable_write(f"removing {key if key in texts else 'a log'}"):
+            if texts.pop(key, None) is None:
+                self._delete_log(name)
 
-    def create_log(self, file: ClusterFile, node: NodeId) -> None:
+    def create_log(self, file: ClusterFile, node: NodeId, name: str) -> None:
         """See ``NodeFileSystem``."""
         with self._durable_write("creating a log"):
-            log = self.logs[file.node(node).data] = Log()
+            self._delete_log(name)
+            log = self._get_disk().logs[name] = Log()
             self._on_crash_point("while creating a log")
             log.identity = file.identity(node)
+
+    def read_configuration(self, file: ClusterFile, node: NodeId) -> Configuration:
+        """See ``NodeFileSystem``."""
+        log = self._get_disk().logs[file.node(node).data]
+        return log.configuration or file.configurations().latest
+
+    def _find(self, name: str) -> tuple[dict[str, str], str]:
+        disk = self._get_disk()
+        directory, _, child = name.partition("/")
+        return (disk.logs[directory].texts, child) if child else (disk.texts, name)
+
+    def _delete_log(self, name: str) -> None:
+        log = self._get_disk().logs.pop(name, None)
+        if log is not None and log.length:
+            raise Violation("no deleted log", f"{name} had {log.length} decisions")
 
     @contextmanager
     def _durable_write(self, operation: str) -> Iterator[None]:

@@ -2,35 +2,55 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, replace
 from random import Random
 
-from jepsen_like.formation_sim.disk import CLUSTER_FILE_PATH, Disk, Log
+from jepsen_like.formation_sim.disk import CLUSTER_FILE_PATH, Disk, Log, Mount, Violation
 from paxos.cluster import ClusterFile
 from paxos.cluster.machines import DEFAULT_MACHINES
+from paxos.core.config import Configuration
 from paxos.core.ids import Voter
 from paxos.formation.directory import NodeDirectory
-from paxos.formation.rules import Bind, Done, Install, Placement, Removed, Replaced, Step
+from paxos.formation.member_rules import MemberRules
+from paxos.formation.placement import Placement
+from paxos.formation.steps import Copied, Done, Replaced, Step
+from paxos.formation.survey import Survey
+from paxos.security.settings import TlsSettings
 from paxos.storage.base import DataDamaged, StorageError
 
 _DEFAULT_CLUSTER_FILE = ClusterFile(CLUSTER_FILE_PATH, "", (), DEFAULT_MACHINES)
+_TLS = TlsSettings("ca.pem", "node.pem")
 
 
 class Process:
     """A running process. A crash, or any error that it would exit with, discards it.
 
     Attributes:
-        log: Its open log, or None while it is a candidate.
-        formation: Its rules, replaced after each durable step.
+        log: Its open log, or None while it waits for one.
+        rules: Its rules, replaced after each durable step until the log is open.
         has_exited: Whether it has found that it was removed.
+        started_at: When it was started, in seconds.
+        called_at: When a member of another cluster last called it, in seconds.
+        answered_at: The step at which each URL gave the last answer that has arrived.
     """
 
-    def __init__(self, disk: Disk, placement: Placement, rng: Random) -> None:
-        self._disk = disk
-        self.directory = NodeDirectory(disk, placement, _DEFAULT_CLUSTER_FILE, rng)
+    def __init__(
+        self, host: Host, on_crash_point: Callable[[str], None], rng: Random, now: float
+    ) -> None:
+        self._host = host
+        self._files = Mount(lambda: host.disk, on_crash_point)
+        self._tls = _TLS if host.has_tls_options else None
+        defaults = replace(_DEFAULT_CLUSTER_FILE, tls=self._tls)
+        self.directory = NodeDirectory(self._files, host.placement, defaults, rng)
         self.log: Log | None = None
+        self.rules: Survey
         self.has_exited = False
-        self._open()
+        self.started_at = now
+        self.called_at = float("-inf")
+        self.answered_at: dict[str, int] = {}
+        self._dialed: tuple[Configuration, dict[Voter, str]] | None = None
+        self._open(now)
 
     @property
     def cluster(self) -> str:
@@ -43,46 +63,73 @@ class Process:
         """Its node ID, which is 0 for a candidate, and its incarnation."""
         return Voter(self.directory.node or 0, self.directory.me.incarnation)
 
-    def execute(self, step: Step) -> None:
+    def dialed_urls(self, latest: Configuration) -> dict[Voter, str]:
+        """Return where it dials each node. As in a real node, the higher node ID dials."""
+        if self._dialed is None or self._dialed[0] is not latest:
+            assert isinstance(self.rules, MemberRules)
+            file = self.directory.file
+            stored = {file.voter(e.id): e.url for e in file.entries if e.id >= latest.next_node}
+            stored |= {each.voter: each.url for each in latest.members}
+            lower = (each for each in stored if each.node < self.voter.node)
+            self._dialed = latest, {v: self.rules.locate(latest, v, stored[v]) for v in lower}
+        return self._dialed[1]
+
+    def begin_round(self) -> None:
+        """Make the checks that a node makes in each round of probes."""
+        self._dialed = None
+        if self.log is None:
+            self.directory.check_unchanged()
+        elif not self._files.is_in_place():
+            raise StorageError("the directory was mounted over")
+
+    def execute(self, step: Step, now: float) -> None:
         """Carry out a step that needs no network."""
         directory = self.directory
-        match step:
-            case Bind(record):
-                directory.bind_to_cluster(record)
-            case Install():
-                directory.install(step)
-            case Replaced():
-                directory.abandon_log(StorageError("replaced"))
-            case Done() | Removed():
-                if directory.is_joining:
-                    directory.finish_joining()
-                self.has_exited = isinstance(step, Removed)
-            case _:
-                return
-        self._open()
+        if not isinstance(self.rules, MemberRules):
+            directory.execute(step)
+        elif isinstance(step, Replaced):
+            directory.mark_as_replaced()
+            raise StorageError("it was replaced")
+        elif isinstance(step, Copied):
+            directory.mark_as_copy(step.url)
+        elif isinstance(step, Done):
+            directory.finish()
+            self.rules.finish()
+            return
+        else:
+            self.has_exited = True
+            return
+        self._open(now)
 
-    def _open(self) -> None:
-        directory = self.directory
+    def _open(self, now: float) -> None:
+        directory, disk = self.directory, self._host.disk
         self.log = None
-        if directory.node is not None:
-            log = self._disk.logs[directory.file.node(directory.node).data]
+        if directory.may_open and directory.node is not None:
+            log = disk.logs[directory.file.node(directory.node).data]
             if log.is_corrupt:
                 directory.abandon_log(DataDamaged("corrupt"))
             else:
                 self.log = log
-        self.formation = directory.formation()
+        self.rules = directory.member_rules(now) if self.log else directory.rules(now)
         if self.cluster:
-            self._disk.cluster_ids.add(self.cluster)
+            disk.cluster_ids.add(self.cluster)
+        directory.record_tls(self._tls)
+        if disk.has_used_tls and not (self._tls or directory.file.tls):
+            raise Violation("no plaintext after TLS", f"{self._host} listens without TLS")
+        disk.has_used_tls |= self._tls is not None
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class Host:
     """A URL, and what is behind it.
 
     Attributes:
         placement: Its command line.
         disk: The mounted disk.
+        has_tls_options: Whether its command line has a certificate.
+        is_stray: Whether it is a mistake, and not part of the deployment.
         process: The running process, if any.
+        message: What it last printed: why it waits, or why it refuses to start.
         unmounted_disk: A disk that may come back.
         is_partitioned: Whether it is partitioned from all others.
         speed: Its share of the steps. A slow host's messages are late.
@@ -90,10 +137,18 @@ class Host:
 
     placement: Placement
     disk: Disk
+    has_tls_options: bool = False
+    is_stray: bool = False
     process: Process | None = None
+    message: str = ""
     unmounted_disk: Disk | None = None
     is_partitioned: bool = False
     speed: float = 1.0
 
     def __str__(self) -> str:
         return self.placement.url
+
+    def restart(self, placement: Placement | None = None, disk: Disk | None = None) -> None:
+        """Kill the process. The next one gets another command line or disk, if one is given."""
+        self.process, self.message = None, ""
+        self.placement, self.disk = placement or self.placement, disk or self.disk

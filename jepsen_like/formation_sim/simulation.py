@@ -7,20 +7,27 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from jepsen_like.formation_sim.consensus import Cluster, Violation
+from jepsen_like.formation_sim.consensus import Cluster
+from jepsen_like.formation_sim.disk import Disk, Violation
 from jepsen_like.formation_sim.host import Host
+from jepsen_like.formation_sim.operator import MISTAKES, Operator
 from jepsen_like.formation_sim.world import World
 from jepsen_like.outcome import Outcome
+from paxos.core.ids import Voter
 from paxos.operations import membership_plans as plans
 
 CLUSTER_SIZES = (1, 2, 3, 3, 3, 5)
 STEPS_PER_HOST = 120
 HEALING_ROUNDS_MAX = 100
 CRASH_ROUND_COUNT = 15
+STEP_S = 0.05
+ROUND_S = 2.0
+ADVICE_INTERVAL_ROUNDS = 6
+"""The operator reads the messages this rarely, so that the nodes first get their own chance."""
 
 _DURABLE_WRITE_NAMES = (
     *("writing candidate", "creating a log", "writing cluster.toml", "renaming candidate"),
-    *("removing joining", "removing a log", "renaming a log"),
+    *("removing joining", "removing a log", "renaming a log", "writing home"),
 )
 
 REQUIRED_EVENTS: Final = (
@@ -28,7 +35,9 @@ REQUIRED_EVENTS: Final = (
     *(f"crash {when} {what}" for what in _DURABLE_WRITE_NAMES for when in ("before", "after")),
     *("crash while creating a log", "outdated answer", "write acknowledged", "healed"),
     *("wipe", "unmount", "remount", "corruption", "lost log", "growth", "removal"),
-    *("take over the", "promote this node", "restore its URL", "replaced", "removed"),
+    *("take over the", "promote to voter:", "restore its URL", "replaced", "removed"),
+    *(*MISTAKES, "open", "copied", "record its new", "unlisted growth"),
+    *("advice: member update", "advice: empty the directory", "advice: delete"),
     "a new cluster after every disk was lost",
 )
 """The events that a range of seeds must reach."""
@@ -50,7 +59,8 @@ def summary(hits: Counter[str]) -> str:
     crashes = sum(hits[event] for event in REQUIRED_EVENTS if event.startswith("crash"))
     return (
         f"{hits['write acknowledged']} writes, {crashes} crashes at durable writes,"
-        f" {hits['wipe'] + hits['unmount']} wipes, {hits['take over the']} replacements"
+        f" {hits['wipe'] + hits['unmount']} wipes, {hits['take over the']} replacements,"
+        f" {sum(hits[each] for each in MISTAKES)} operator mistakes"
     )
 
 
@@ -66,8 +76,10 @@ class _SimulationRun:
         self._may_reconfigure = rng.random() < 0.4
         # Unrestricted faults usually destroy the quorum before anything is replaced.
         fault_pattern = rng.choice(
-            ("any", "any", "first record", "straggler", *["one at a time"] * 4)
+            ("any", "any", "first record", "straggler", *["one at a time"] * 4, *["mistakes"] * 6)
         )
+        self._operator = Operator(world)
+        self._makes_mistakes = fault_pattern == "mistakes"
         self._has_single_victim = fault_pattern == "one at a time"  # after the cluster has formed
         self._victim: Host | None = None
         self._has_straggler = fault_pattern == "straggler"
@@ -76,6 +88,8 @@ class _SimulationRun:
             self._faults_max, self._fault_after_write_rate = 8, 0.0
         elif fault_pattern == "first record":
             self._faults_max, self._fault_after_write_rate = 1, 0.7
+        elif self._makes_mistakes:
+            self._faults_max, self._fault_after_write_rate = rng.choice((0, 0, 1)), 0.0
         world.crash_rate = rng.choice((0.0, 0.05, 0.2))
         world.after_write = self._after_write
         world.add_hosts(self._size)
@@ -84,12 +98,28 @@ class _SimulationRun:
     # --- faults -----------------------------------------------------------------------------------
 
     def inject_faults(self) -> None:
-        world, rng = self.world, self._rng
-        for _ in range(CRASH_ROUND_COUNT * self._has_single_victim):
+        rng = self._rng
+        for _ in range(CRASH_ROUND_COUNT * (self._has_single_victim or self._makes_mistakes)):
             self._run_fair_round()
-        for _ in range(STEPS_PER_HOST * self._size):
-            world.now += 1
-            hosts, sample = list(world.hosts.values()), rng.random()
+        if not self._makes_mistakes:
+            self._run_random_steps(STEPS_PER_HOST * self._size)
+            return
+        for _ in range(rng.choice((1, 2, 3))):
+            self._operator.make_mistake(rng.choice(MISTAKES))
+            for _ in range(rng.choice((1, 2, 4))):
+                self._run_random_steps(rng.randrange(STEPS_PER_HOST // 2))
+                for _ in range(rng.choice((0, 1, 2, 5))):
+                    self._run_fair_round()
+            self._operator.correct_mistakes()
+            if rng.random() < 0.6:
+                self._run_until_healthy()
+
+    def _run_random_steps(self, count: int) -> None:
+        world, rng = self.world, self._rng
+        for _ in range(count):
+            world.tick(STEP_S)
+            self._operator.end_strays()
+            hosts, sample = world.hosts, rng.random()
             if sample < 0.6 and world.probes:
                 probe = rng.choice(world.probes)
                 if rng.random() < probe.sender.speed:
@@ -107,7 +137,7 @@ class _SimulationRun:
 
     def _write(self, name: str) -> None:
         """Let a client write. Sometimes, only a host that is cut off keeps its disk afterwards."""
-        world, hosts = self.world, self.world.hosts.values()
+        world, hosts = self.world, self.world.hosts
         world.write(name)
         is_partitioned = any(each.is_partitioned for each in hosts) and world.clusters[name].writes
         if is_partitioned and not self._has_single_victim and self._rng.random() < 0.2:
@@ -117,7 +147,7 @@ class _SimulationRun:
                 each.is_partitioned = False
 
     def _after_write(self, host: Host) -> None:
-        unbound_hosts = [each for each in self.world.hosts.values() if not each.disk.cluster_ids]
+        unbound_hosts = [each for each in self.world.hosts if not each.disk.cluster_ids]
         if self._has_straggler and unbound_hosts:
             # It has told the first peer that it is empty, and has yet to store the record.
             self._rng.choice(unbound_hosts).is_partitioned, self._has_straggler = True, False
@@ -135,11 +165,13 @@ class _SimulationRun:
         if kind == "crash":
             host.process = None
         elif kind == "network":
-            for each in world.hosts.values():
+            for each in world.hosts:
                 each.is_partitioned = each is host and rng.random() < 0.4
         elif kind == "speed":
-            for each in world.hosts.values():
+            for each in world.hosts:
                 each.speed = rng.choice((0.02, 1.0, 1.0))
+        elif host.is_stray:
+            return
         elif kind == "disk":
             self._inject_disk_fault(rng.choice((host, self._victim or host)))
         elif kind == "operator" and self._may_reconfigure and len(world.clusters) == 1:
@@ -169,26 +201,27 @@ class _SimulationRun:
             host.disk.mounted_at = world.now
         else:
             host.unmounted_disk = host.disk if kind == "unmount" else None
-            host.disk = world.new_disk()
+            host.disk = Disk(world.now)
         host.process = None
         self._fault_count += 1
-        world.new_node_ids_max += 1
+        world.invariants.new_node_ids_max += 1
         world.record(kind, host)
 
     def _change_membership(self, host: Host, name: str, cluster: Cluster) -> None:
         """Grow or shrink a healthy cluster, once."""
         world = self.world
-        if not self._is_healthy(name):
+        if not self._is_healthy(name) or world.hosts != world.deployment:
             return
         if self._size in (1, 3) and self._rng.random() < 0.5:
-            world.add_hosts(self._size + 2)
-            world.new_node_ids_max += 2
-            world.record("growth")
-        elif self._size > 1 and host.process:
+            are_listed = self._rng.random() < 0.7
+            world.add_hosts(self._size + 2, are_listed=are_listed)
+            world.invariants.new_node_ids_max += 2
+            world.record("growth" if are_listed else "unlisted growth")
+        elif self._size > 1 and host.process and not self._makes_mistakes:
             target = plans.without_members(cluster.latest, [host.process.voter.node])
             if not cluster.reconfigure(target, world.running(name), self._rng):
                 return
-            world.removed = (host.placement.url, host.disk)
+            world.invariants.removed = (host.placement.url, host.disk)
             world.record("removal", host)
         self._may_reconfigure = False
 
@@ -197,28 +230,39 @@ class _SimulationRun:
     def heal(self) -> None:
         world = self.world
         world.after_write = lambda _: None
-        for host in world.hosts.values():
+        if self._run_until_healthy():
+            world.record("healed")
+
+    def _run_until_healthy(self) -> bool:
+        """Return whether the cluster has healed. If it has not, its data must be lost."""
+        world, crash_rate = self.world, self.world.crash_rate
+        for host in world.hosts:
             host.is_partitioned = False
-        for rounds in range(HEALING_ROUNDS_MAX):
-            if rounds == CRASH_ROUND_COUNT:
-                world.crash_rate = 0.0
+        # One lost disk needs no operator.
+        is_tolerable = self._fault_count <= (self._size >= 3) and world.invariants.removed is None
+        is_tolerable &= not self._makes_mistakes and all(h.placement.is_listed for h in world.hosts)
+        for rounds in range(1, HEALING_ROUNDS_MAX):
+            world.crash_rate = crash_rate * (rounds < CRASH_ROUND_COUNT)
             self._run_fair_round()
             # Earlier, the requests of a node that has since been wiped may still be in flight.
-            if rounds > 2 and any(map(self._is_healthy, world.clusters)):
-                world.record("healed")
-                return
-            if rounds > CRASH_ROUND_COUNT + 5 and not self._is_recovery_required():
-                return
-        states = {
-            url: host.process and host.process.formation.decide()
-            for url, host in world.hosts.items()
-        }
-        raise Violation("healing", f"after {self._fault_count} disk faults: {states}")
+            if rounds > 3 and any(map(self._is_healthy, world.clusters)):
+                return True
+            if rounds % ADVICE_INTERVAL_ROUNDS == 0 and not is_tolerable:
+                kept = next(filter(self._has_quorum_on_disk, world.clusters), "")
+                if kept:
+                    for host in world.hosts:
+                        self._operator.follow_advice(host, kept)
+                    self._operator.remove_lost_members(kept)
+                elif rounds > CRASH_ROUND_COUNT:
+                    return False
+        messages = {str(host): host.message for host in world.hosts}
+        raise Violation("healing", f"after {self._fault_count} disk faults: {messages}")
 
     def _run_fair_round(self) -> None:
         world = self.world
-        world.now += 1
-        for host in world.hosts.values():
+        world.tick(ROUND_S)
+        self._operator.end_strays()
+        for host in world.hosts:
             world.run(host)
         for probe in world.probes * 2:
             if any(each is probe for each in world.probes):
@@ -228,26 +272,32 @@ class _SimulationRun:
         for name in world.clusters:
             world.write(name)
 
-    def _is_recovery_required(self) -> bool:
-        """Whether progress is promised: a quorum survives, or the faults were tolerable."""
-        world = self.world
-        processes = [host.process for host in world.hosts.values()]
-        if self._fault_count <= (self._size >= 3) and world.removed is None:
-            return True
-        if None in processes or len({each.cluster for each in processes if each} - {""}) > 1:
-            return False  # these are left to the operator
-        return any(each.has_quorum(world.running(name)) for name, each in world.clusters.items())
+    def _has_quorum_on_disk(self, name: str) -> bool:
+        """Whether progress is promised, because the logs of a quorum are intact."""
+        identities = [
+            log.identity
+            for host in self.world.hosts
+            for log_name, log in host.disk.logs.items()
+            if not (log.is_corrupt or log.is_copy or "." in log_name)
+        ]
+        voters = [Voter(each.node, each.incarnation) for each in identities if each]
+        return self.world.clusters[name].has_quorum(voters)
 
     def _is_healthy(self, name: str) -> bool:
-        """Whether the members are exactly the hosts, apart from a removed one, and all vote."""
-        world = self.world
-        members = {(m.voter, m.url) for m in world.clusters[name].latest.members}
-        if not all(each.part for each in world.clusters[name].latest.members):
+        """Whether the members are exactly the hosts, apart from a removed one, and all vote.
+
+        One of an even number may stay a learner.
+        """
+        world, latest = self.world, self.world.clusters[name].latest
+        members = {(m.voter, m.url): m.part for m in latest.members}
+        if len(members) - len(latest.voters) > len(latest.voters) % 2:
             return False
-        for url, host in world.hosts.items():
-            process = host.process
-            if process and (process.voter, url) in members and not process.directory.is_joining:
-                members.remove((process.voter, url))
-            elif world.removed is None or world.removed[0] != url:
+        running, removed = world.running(name), world.invariants.removed
+        for host in world.deployment:
+            process, url = host.process, host.placement.url
+            if process and process.voter in running and (process.voter, url) in members:
+                if members.pop((process.voter, url)) and process.directory.is_joining:
+                    return False
+            elif removed is None or removed[0] != url:
                 return False
         return not members

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -74,7 +74,11 @@ class Target:
     @property
     def source(self) -> ClusterFile | tuple[str, ...]:
         """The argument for ``paxos.service``: the cluster file if there is one, else the URLs."""
-        return self.endpoints if self.file is None else self.file
+        if self.file is None or self.endpoints == tuple(self.file.urls.values()):
+            return self.file or self.endpoints
+        entry = self.file.nodes[0]
+        nodes = tuple(replace(entry, id=n, url=url) for n, url in enumerate(self.endpoints, 1))
+        return replace(self.file, nodes=nodes, joined=())
 
 
 def split_endpoints(
@@ -296,23 +300,29 @@ def resolve_target(
 def _target_from_environment(timeout_s: float, as_json: bool) -> Target:
     """Find the replicas from the variables that ``paxos serve`` reads."""
     from paxos.cluster import FILE_NAME
+    from paxos.formation.placement import address
 
-    data = os.environ.get("PAXOS_DATA")
-    if data and os.path.exists(Path(data, FILE_NAME)):
-        file = read_cluster_file(Path(data, FILE_NAME))
-        return target_from_cluster(_apply_tls_env_vars(file) or file, timeout_s, as_json)
     url_list = f"{os.environ.get('PAXOS_PEERS', '')},{os.environ.get('PAXOS_URL', '')}"
     urls = tuple(dict.fromkeys(url_list.replace(",", " ").split()))
-    if not urls:
-        raise click.UsageError(
-            "no cluster specified: give --config FILE or --endpoints URL,..., or set "
-            f"{CONFIG_ENV_VAR} to the cluster.toml, or PAXOS_PEERS to the URLs"
-        )
     for url in urls:
         try:
             _check_url(url)
         except click.BadParameter as error:
             raise click.UsageError(f"PAXOS_PEERS or PAXOS_URL: {error.message}") from error
+    data = os.environ.get("PAXOS_DATA")
+    if data and os.path.exists(Path(data, FILE_NAME)):
+        file = read_cluster_file(Path(data, FILE_NAME))
+        file = _apply_tls_env_vars(file) or file
+        target = target_from_cluster(file, timeout_s, as_json)
+        if set(map(address, urls)) <= set(map(address, target.endpoints)):
+            return target
+        # The file of a directory that was moved or copied has the URLs of another deployment.
+        return replace(target, endpoints=tuple(map(file.member_url, urls)), urls={})
+    if not urls:
+        raise click.UsageError(
+            "no cluster specified: give --config FILE or --endpoints URL,..., or set "
+            f"{CONFIG_ENV_VAR} to the cluster.toml, or PAXOS_PEERS to the URLs"
+        )
     configure_endpoint_tls(urls)
     return Target(urls, timeout_s, as_json, os.environ.get("PAXOS_CLUSTER") or None, {}, None)
 

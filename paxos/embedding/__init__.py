@@ -11,8 +11,8 @@ import logging
 import os
 import sys
 import traceback
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -23,7 +23,7 @@ import transports
 from paxos import cluster as cluster_file
 from paxos import peer_node, service
 from paxos.client.entry_points import async_entry_point
-from paxos.cluster import ClusterFile
+from paxos.cluster import ClusterFile, NodeEntry
 from paxos.connect import in_trio
 from paxos.core.config import Part
 from paxos.core.errors import ConfigurationInvalid
@@ -31,6 +31,7 @@ from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
 from paxos.embedding import interface
 from paxos.embedding.direct import with_direct_transport
+from paxos.embedding.signals import watch_stop_signals
 from paxos.formation.settings import NodeSettings, read_settings
 from paxos.logging.setup import logger
 from paxos.runtime.node import Node
@@ -63,7 +64,7 @@ async def open_node(
 
     Pass ``data``, ``url`` and ``peers``, the same on every start. The node forms a cluster with its
     peers, restarts, joins, or replaces its former self after a lost or corrupt disk. A new node
-    waits until it votes, and logs what it waits for. ``data``, ``url``, ``peers``, ``listen``,
+    waits until it has caught up, and logs why it waits. ``data``, ``url``, ``peers``, ``listen``,
     ``http`` and ``cluster`` default to environment variables, such as ``PAXOS_DATA``.
     Alternatively, pass a cluster file and a node ID.
 
@@ -100,6 +101,7 @@ async def open_node(
         ConfigurationInvalid: An argument, the cluster file or a state machine is invalid.
         StorageError: The log belongs to another node, is in use, is corrupt, or failed at run time.
         TransportError: The node cannot listen on its URL.
+        RequestRefused: The process received SIGINT or SIGTERM while the node waited for its peers.
         InvariantBroken: The node detected a violation of its own invariants and stopped.
         TimeoutError: The node did not stop within ``STOP_TIMEOUT_S`` (asyncio only).
     """
@@ -111,18 +113,28 @@ async def open_node(
         if isinstance(source, NodeSettings):
             raise ConfigurationInvalid("storage needs a cluster file and a node ID; omit it")
         options["storage"] = storage
-    node_factory = partial(
-        _open_with_client, source, transport_for, rng, exit_on_failure, **options
-    )
-    if in_trio():
-        async with node_factory() as replica:
-            yield replica
-    else:
-        from paxos.embedding import node_thread  # lazy: trio programs do not need asyncio
+    async with AsyncExitStack() as stack:
+        with _abort_on_signal(source) as abort_options:
+            node_factory = partial(
+                _open_with_client,
+                source,
+                transport_for,
+                rng,
+                exit_on_failure,
+                **options,
+                **abort_options,
+            )
+            replica: interface.Node
+            if in_trio():
+                replica = await stack.enter_async_context(node_factory())
+            else:
+                from paxos.embedding import node_thread  # lazy: trio programs do not need asyncio
 
-        _check_usable_from_thread(source)
-        async with node_thread.open_asyncio_node(node_factory) as facade:
-            yield facade
+                _check_usable_from_thread(source)
+                replica = await stack.enter_async_context(
+                    node_thread.open_asyncio_node(node_factory)
+                )
+        yield replica
 
 
 def open_blocking(
@@ -140,7 +152,18 @@ def open_blocking(
     source = _resolve_node_source(cluster, node, url, **peer_options)
     _check_usable_from_thread(source)
     node_factory = partial(_open_with_client, source, transports.transport_for, None)
-    return BlockingNode(partial(node_factory, exit_on_failure, machines=machines))
+    with _abort_on_signal(source) as options:
+        return BlockingNode(partial(node_factory, exit_on_failure, machines=machines, **options))
+
+
+@contextmanager
+def _abort_on_signal(source: _ClusterFileNode | NodeSettings) -> Iterator[dict[str, Any]]:
+    """Yield the options that end a wait for peers once the process is asked to stop."""
+    if isinstance(source, NodeSettings):
+        with watch_stop_signals() as check:
+            yield {"on_wait": check}
+    else:
+        yield {}
 
 
 class _ClusterFileNode(NamedTuple):
@@ -205,7 +228,11 @@ async def _open_with_client(
     async with _open_from_source(source, transport_for, rng=rng, **options) as (replica, cluster):
         transport_for = service.transports_for(cluster, transport_for, replica.id)
         own_entry = replace(cluster.node(replica.id), url=replica.url)
-        others = (entry for entry in cluster.entries if entry.id != replica.id)
+        others = [entry for entry in cluster.entries if entry.id != replica.id]
+        if isinstance(source, NodeSettings):
+            # The file of a directory that has moved has the URLs of another deployment.
+            peers = [url for url in source.placement.peers if not source.placement.is_at(url)]
+            others = [NodeEntry(replica.id + n, url, "", 0) for n, url in enumerate(peers, 1)]
         target = replace(cluster, nodes=(own_entry, *others), joined=())
         read_replica_url = None if replica.part is Part.WITNESS else replica.url
         if not has_custom_transport:

@@ -1,5 +1,6 @@
-"""Cluster formation from a peer list: bootstrap, joining, and replacement after a lost disk.
+"""Cluster formation from a peer list: bootstrap, joining, replacement and moves.
 
-``rules`` decides, ``directory`` makes the decisions durable, and ``driver`` connects both to the
-network. ``paxos.peer_node`` assembles a node from them.
+``rules``, ``displaced_rules`` and ``member_rules`` decide, for a node without a log, with a log
+from elsewhere, and with an open log. ``directory`` makes the decisions durable, and ``driver``
+connects both to the network. ``paxos.peer_node`` assembles a node from them.
 """

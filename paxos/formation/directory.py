@@ -1,47 +1,77 @@
 """The directory of a node that starts from a peer list, and the order of its durable writes.
 
-| entry             | meaning                                                              |
-|-------------------|----------------------------------------------------------------------|
-| ``candidate``     | the node has no log to open; holds its incarnation and its record    |
-| ``cluster.toml``  | as ``paxos member add`` writes it                                    |
-| ``node-N``        | the log                                                              |
-| ``joining``       | the node has a log, and has yet to get its vote                      |
-| ``node-N.old``    | the log of a predecessor, kept for ``paxos recover``                 |
+| entry               | meaning                                                            |
+|---------------------|--------------------------------------------------------------------|
+| ``candidate``       | the node has no log to open; holds its incarnation and its record  |
+| ``cluster.toml``    | as ``paxos member add`` writes it                                  |
+| ``node-N``          | the log                                                            |
+| ``node-N/home``     | the only URL at which the log may be opened                        |
+| ``node-N/moved-to`` | a new URL, from ``paxos member update``                            |
+| ``joining``         | the node has a log, and has yet to get its vote                    |
+| ``node-N.old``      | a log that must never vote again, kept for ``paxos recover``       |
 
-Invariant: a log is created only while ``candidate`` exists, and opened only after it is gone.
-Otherwise, deleting ``node-N`` would yield a voter that has forgotten its votes.
+Invariants:
+
+- A log is created only while ``candidate`` exists, and opened only after it is gone. Otherwise,
+  deleting ``node-N`` would yield a voter that has forgotten its votes.
+- The only log that is ever deleted is an unfinished one, whose name has the candidate's own
+  incarnation. A node that finds other contents than it has read starts over.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from random import Random
+from typing import TypeVar
 
-from paxos.cluster import FILE_NAME, ClusterFile, dump
+from paxos.cluster import FILE_NAME, ClusterFile, NodeEntry, dump
+from paxos.core.config import Member
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
+from paxos.formation.displaced_rules import DisplacedRules
 from paxos.formation.files import NodeFileSystem
+from paxos.formation.member_rules import MemberRules
 from paxos.formation.messages import (
-    BootstrapRecord,
     Candidate,
     FormatInvalid,
+    Home,
     decode_candidate,
+    decode_home,
     encode_candidate,
+    encode_home,
 )
-from paxos.formation.records import file_from_record, inherited_settings, record_from_file
-from paxos.formation.rules import Formation, Install, Placement, address
+from paxos.formation.placement import Placement
+from paxos.formation.records import (
+    file_from_record,
+    inherited_settings,
+    record_from_file,
+    with_current_urls,
+)
+from paxos.formation.rules import CandidateRules
+from paxos.formation.steps import Bind, Copied, Install, Open, Step
+from paxos.formation.survey import Survey
+from paxos.operations.disaster_recovery import OLD_LOG_SUFFIX
+from paxos.security.settings import TlsSettings
 from paxos.storage.base import DataDamaged, StorageError, WrongIdentity
-from paxos.storage.directory import IDENTITY_FILE_NAME
+from paxos.storage.directory import IDENTITY_FILE_NAME, TEMPORARY_SUFFIX
+
+T = TypeVar("T")
 
 CANDIDATE_FILE = "candidate"
 JOINING_FILE = "joining"
-OLD_LOG_SUFFIX = ".old"
+HOME_FILE = "home"
+MOVED_TO_FILE = "moved-to"
 
 OLD_LOGS_MAX = 2
 """A node with this many old logs stops instead of replacing itself: its disk is probably faulty."""
 
 _LOG_NAME_PATTERN = re.compile(r"node-\d+")
+
+
+class DirectoryChanged(StorageError):
+    """The directory is not what the node has read: a volume was mounted, or files were copied."""
 
 
 class NodeDirectory:
@@ -56,8 +86,9 @@ class NodeDirectory:
 
     Attributes:
         file: The directory's cluster file, or ``defaults``.
-        node: The ID of the log to open, or None while the node is a candidate.
+        node: The ID of the node's log, or None while the node is a candidate.
         me: The node's incarnation and record.
+        may_open: Whether there is a log, and it belongs at the node's URL.
 
     Raises:
         ConfigurationInvalid: The directory belongs to another cluster or to several nodes.
@@ -71,112 +102,170 @@ class NodeDirectory:
         self._placement = placement
         self._rng = rng
         self._path = defaults.path.parent
+        self._boot = rng.getrandbits(62) + 1
+        self._home = Home(placement.url)
         self.file = files.load() if files.exists(FILE_NAME) else defaults
         self.node: NodeId | None = None
+        self.may_open = False
         self._check_cluster(self.file.cluster)
+        logs = self._find_logs()
         if files.exists(CANDIDATE_FILE):
-            self.me = self._read_candidate()
-            self._check_candidate()
+            self._resume_candidate(logs, uses_tls=(defaults.tls or self.file.tls) is not None)
         elif not self.file.nodes:
             self._reject_orphaned_logs()
-            self._write_candidate(Candidate(self._new_incarnation()))
-        elif (node := self._find_log()) is not None:
-            self._assume_identity(node)
+            self._write_new_candidate(Candidate(0))
+        elif logs:
+            self._assume_identity(logs[-1].id)
         else:
-            self.abandon_log(
+            self._check_replaceable(
                 WrongIdentity(
-                    f"{self._path} has a {FILE_NAME}, but its log is gone. Restore a backup, or"
-                    " empty the directory to start a new, empty cluster"
+                    f"{self._path} has a {FILE_NAME}, but its log is gone. Put the log back, start"
+                    " with the URLs of the other nodes as peers, restore a backup, or empty the"
+                    " directory to start a new, empty cluster"
                 )
             )
+            self._become_successor()
+        if self._home.is_replaced:
+            self.abandon_log(StorageError(f"node {self.node} was replaced while it was away"))
+        self._contents = self._read_contents()
 
     @property
     def is_joining(self) -> bool:
         """Whether the node has a log, and has yet to get its vote."""
         return self.node is not None and self._files.exists(JOINING_FILE)
 
-    def formation(self) -> Formation:
-        """Return the rules for the current state, without any answers."""
-        settings = inherited_settings(self.file)
-        return Formation(self._placement, self.me, settings, self._rng, is_joining=self.is_joining)
+    def rules(self, now: float) -> Survey:
+        """Return the rules of a node that may not open a log yet, without any answers."""
+        arguments = (self._placement, self.me, self._boot, now)
+        if self.node is None:
+            return CandidateRules(*arguments, settings=inherited_settings(self.file), rng=self._rng)
+        is_confirmed = self._placement.is_at(self._read_moved_to())
+        return DisplacedRules(
+            *arguments, node=self.node, home=self._home, is_confirmed=is_confirmed, path=self._path
+        )
 
-    def bind_to_cluster(self, record: BootstrapRecord) -> None:
-        """Bind the candidate to a cluster for good."""
-        file_from_record(record, self.file)  # an invalid record must not be stored
-        self._write_candidate(self.me._replace(record=record))
+    def member_rules(self, now: float) -> MemberRules:
+        """Return the rules of a node whose log is open."""
+        older_logs = self._find_logs()[:-1]
+        own_path = str(self._path / self._log_name)
+        return MemberRules(
+            self._placement,
+            self.me,
+            self._boot,
+            now,
+            is_joining=self.is_joining,
+            is_moving=self._home.is_moving,
+            returned_log=(older_logs[-1].incarnation, own_path) if older_logs else None,
+        )
 
-    def install(self, step: Install) -> None:
+    def check_unchanged(self) -> None:
+        """Raise ``DirectoryChanged`` unless the directory is as this node has left it."""
+        if not self._files.is_in_place() or self._read_contents() != self._contents:
+            raise DirectoryChanged(f"{self._path} has changed since this node read it")
+
+    # --- steps ------------------------------------------------------------------------------------
+
+    def execute(self, step: Step) -> None:
+        """Carry out a step of ``rules``."""
+        self.check_unchanged()
+        match step:
+            case Bind(record, is_successor):
+                file_from_record(record, self.file)  # an invalid record must not be stored
+                self._write_candidate(self.me._replace(record=record, is_successor=is_successor))
+            case Install():
+                self._install(step)
+            case Open(is_moving):
+                self._write_home(Home(self._placement.url, is_moving))
+                if self._placement.is_at(self._read_moved_to()):
+                    self._files.remove(f"{self._log_name}/{MOVED_TO_FILE}")
+                self.may_open = True
+            case Copied(url):
+                self.mark_as_copy(url)
+        self._contents = self._read_contents()
+
+    def _install(self, step: Install) -> None:
         """Turn the candidate into a node with a log. After a crash, this starts over."""
         assert self.me.record is not None
-        files, node = self._files, step.member.node
-        file = file_from_record(self.me.record, self.file, step.members)
-        own_log_path = file.node(node).data
-        for name in files.names():
-            if name == own_log_path:
-                files.remove(name)  # from an interrupted attempt, so it was never opened
-            elif _LOG_NAME_PATTERN.fullmatch(name):
-                files.rename(name, f"{name}{OLD_LOG_SUFFIX}")
-        files.create_log(file, node)
+        files, node, url = self._files, step.member.node, self._placement.url
+        # A predecessor keeps its entry, because its log may still come back.
+        known = {self.file.voter(each.id): each.url for each in self.file.entries}
+        members = [m._replace(url=m.url or known.get(m.voter, "")) for m in step.members]
+        file = with_current_urls(file_from_record(self.me.record, self.file, members), step.members)
+        name = file.node(node).data
+        unfinished = f"{name}.{self.me.incarnation:x}{TEMPORARY_SUFFIX}"
+        if files.exists(unfinished):
+            files.remove(unfinished)
+        files.create_log(file, node, unfinished)
+        files.write(f"{unfinished}/{HOME_FILE}", encode_home(Home(url)))
+        if files.exists(name):
+            self._set_aside(name)
         files.write(FILE_NAME, dump(file))
+        files.rename(unfinished, name)
         files.rename(CANDIDATE_FILE, JOINING_FILE)
         self.file = file
         self._assume_identity(node)
+        self.may_open = True
 
-    def finish_joining(self) -> None:
-        """Record that the node has got its vote."""
-        self._files.remove(JOINING_FILE)
+    def finish(self) -> None:
+        """Record that the cluster has the node's new URL, or else that the node has its vote."""
+        if self._home.is_moving:
+            self._write_home(self._home._replace(is_moving=False))
+        elif self.is_joining:
+            self._files.remove(JOINING_FILE)
+
+    def mark_as_copy(self, original_url: str) -> None:
+        """Keep the log from ever being opened again."""
+        self._write_home(self._home._replace(original=original_url))
+        self.may_open = False
+
+    def mark_as_replaced(self) -> None:
+        """Make the next start abandon the log, which cannot be renamed while it is open."""
+        self._write_home(self._home._replace(is_replaced=True))
 
     def abandon_log(self, cause: StorageError) -> None:
-        """Become a candidate with a new incarnation, in the same cluster. The log is kept.
+        """Set a closed log aside, and become a candidate with a new incarnation, in its cluster.
 
         Raises:
             StorageError: ``cause``, if the node has no peers, or has done this too often.
         """
-        if len(self._placement.peers) == 1:
-            raise cause
-        old = [name for name in self._files.names() if name.endswith(OLD_LOG_SUFFIX)]
-        if len(old) >= OLD_LOGS_MAX:
-            raise DataDamaged(
-                f"{self._path}: this node has already replaced itself {len(old)} times, so check"
-                f" its disk. To let it do so again, delete {' and '.join(old)}. The cause: {cause}"
-            ) from cause
-        own_address = address(self._placement.url)
-        was_member = any(address(entry.url) == own_address for entry in self.file.entries)
-        self._write_candidate(
-            Candidate(self._new_incarnation(), record_from_file(self.file), was_member)
-        )
-        self.node = None
+        self._check_replaceable(cause)
+        self._set_aside(self._log_name)
+        self._become_successor()
+        self._contents = self._read_contents()
+
+    def record_tls(self, tls: TlsSettings | None) -> None:
+        """Record that the node listens with TLS, so that a start without the options does too."""
+        if tls is None:
+            return
+        if self.node is None and not self.me.uses_tls:
+            self._write_candidate(self.me._replace(uses_tls=True))
+        if self.file.nodes and not self.file.requires_tls:
+            self._update_file(replace(self.file, tls=tls))
 
     def record_machines(self, machines: dict[str, str]) -> None:
         """Update ``[machines]``, from which ``paxos recover`` learns what the log needs."""
-        if machines != self.file.machines:
-            self.file = replace(self.file, machines=machines)
-            self._files.write(FILE_NAME, dump(self.file))
+        self._update_file(replace(self.file, machines=machines))
 
-    def _assume_identity(self, node: NodeId) -> None:
-        self.node = node
-        self.me = Candidate(self.file.node(node).incarnation, record_from_file(self.file))
+    def record_urls(self, members: Iterable[Member]) -> None:
+        """Update the URLs in the cluster file, from which commands find the cluster."""
+        self._update_file(with_current_urls(self.file, members))
 
-    def _write_candidate(self, candidate: Candidate) -> None:
-        self._files.write(CANDIDATE_FILE, encode_candidate(candidate))
-        self.me = candidate
+    def _update_file(self, file: ClusterFile) -> None:
+        if file != self.file:
+            self._files.write(FILE_NAME, dump(file))
+            self.file = file
 
-    def _new_incarnation(self) -> int:
-        return self._rng.getrandbits(62) + 1
+    # --- candidates -------------------------------------------------------------------------------
 
-    def _read_candidate(self) -> Candidate:
+    def _resume_candidate(self, logs: list[NodeEntry], *, uses_tls: bool) -> None:
         try:
-            return decode_candidate(self._files.read(CANDIDATE_FILE))
+            self.me = me = decode_candidate(self._files.read(CANDIDATE_FILE))
         except FormatInvalid as error:
             raise DataDamaged(
-                f"{self._path / CANDIDATE_FILE} is corrupt ({error}). This node has not voted"
-                " since it"
-                " wrote the file: delete it, and restart the node"
+                f"{self._path / CANDIDATE_FILE} is corrupt ({error}). This node has not voted since"
+                " it wrote the file: delete it, and restart the node"
             ) from error
-
-    def _check_candidate(self) -> None:
-        """Refuse a directory into which another node's files were copied, such as a restore."""
-        cluster = self.me.record.cluster if self.me.record else ""
+        cluster = me.record.cluster if me.record else ""
         self._check_cluster(cluster)
         if self.file.nodes and self.file.cluster != cluster:
             raise ConfigurationInvalid(
@@ -185,6 +274,117 @@ class NodeDirectory:
             )
         if not cluster:
             self._reject_orphaned_logs()
+        if me.uses_tls and not uses_tls:
+            raise ConfigurationInvalid(
+                f"the node in {self._path} was started with TLS, and never falls back to plaintext:"
+                f" pass its certificate again (PAXOS_TLS_CERT), or delete '{CANDIDATE_FILE}'"
+            )
+        if logs and logs[-1].incarnation == me.incarnation:
+            self._files.rename(CANDIDATE_FILE, JOINING_FILE)  # the last write of ``_install``
+            self._assume_identity(logs[-1].id)
+        elif logs:
+            # The log is back. A candidate has never voted, so nothing is lost with it.
+            self._files.remove(CANDIDATE_FILE)
+            self._assume_identity(logs[-1].id)
+        elif me.url and not self._placement.is_at(me.url):
+            # This may be a copy, and two logs must never have one incarnation.
+            self._write_new_candidate(me._replace(was_member=bool(cluster)))
+
+    def _become_successor(self) -> None:
+        record = record_from_file(self.file)
+        self._write_new_candidate(Candidate(0, record, was_member=True, is_successor=True))
+        self.node, self.may_open, self._home = None, False, Home(self._placement.url)
+
+    def _write_new_candidate(self, template: Candidate) -> None:
+        incarnation = self._rng.getrandbits(62) + 1
+        self._write_candidate(template._replace(incarnation=incarnation, url=self._placement.url))
+
+    def _write_candidate(self, candidate: Candidate) -> None:
+        self._files.write(CANDIDATE_FILE, encode_candidate(candidate))
+        self.me = candidate
+
+    # --- logs -------------------------------------------------------------------------------------
+
+    @property
+    def _log_name(self) -> str:
+        assert self.node is not None
+        return self.file.node(self.node).data
+
+    def _find_logs(self) -> list[NodeEntry]:
+        """Return the entries whose logs are here. All but the last are returned predecessors."""
+        logs = [
+            e for e in self.file.entries if self._files.exists(f"{e.data}/{IDENTITY_FILE_NAME}")
+        ]
+        if sum(each in self.file.nodes for each in logs) > 1:
+            raise ConfigurationInvalid(
+                f"{self._path} has the logs of several nodes ({', '.join(e.data for e in logs)})."
+                f" Give each node a directory of its own, with its log and a copy of {FILE_NAME}"
+            )
+        return logs
+
+    def _assume_identity(self, node: NodeId) -> None:
+        self.node, entry, placement = node, self.file.node(node), self._placement
+        joining = self._read_if_valid(JOINING_FILE, decode_candidate)
+        is_successor = joining is not None and joining.is_successor
+        self.me = Candidate(entry.incarnation, record_from_file(self.file), False, is_successor)
+        stored = self._read_if_valid(f"{entry.data}/{HOME_FILE}", decode_home)
+        self._home, home = stored or Home(""), stored or Home(entry.url)
+        if not (home.original or home.is_replaced or placement.is_at(home.url)):
+            latest = self._files.read_configuration(self.file, node)
+            member = latest.member(node)
+            if stored is None and member is not None and member.url:
+                home = Home(member.url)  # an earlier release moved it
+            if latest.nodes == (node,) and len(placement.peers) == 1:
+                home = Home(placement.url, is_moving=True)  # it has no cluster to disturb
+        self._write_home(home)
+        self.may_open = (
+            placement.is_at(home.url) and not home.original and not placement.is_forwarded
+        )
+
+    def _write_home(self, home: Home) -> None:
+        if home != self._home:
+            self._files.write(f"{self._log_name}/{HOME_FILE}", encode_home(home))
+            self._home = home
+
+    def _read_moved_to(self) -> str:
+        name = f"{self._log_name}/{MOVED_TO_FILE}" if self.node else ""
+        return self._files.read(name).strip() if name and self._files.exists(name) else ""
+
+    def _set_aside(self, name: str) -> None:
+        suffix = OLD_LOG_SUFFIX
+        while self._files.exists(name + suffix):
+            suffix += OLD_LOG_SUFFIX
+        self._files.rename(name, name + suffix)
+
+    # --- checks -----------------------------------------------------------------------------------
+
+    def _read_contents(self) -> tuple[object, ...]:
+        """Return what the decisions of a waiting node depend on."""
+        files = self._files
+        logs = (name for name in files.names() if _LOG_NAME_PATTERN.fullmatch(name))
+        return (
+            [name for name in logs if files.exists(f"{name}/{IDENTITY_FILE_NAME}")],
+            files.exists(FILE_NAME),
+            files.exists(CANDIDATE_FILE),
+            self._read_moved_to(),
+        )
+
+    def _read_if_valid(self, name: str, decode: Callable[[str], T]) -> T | None:
+        """Return None for a file that is absent or corrupt. The caller has a cautious default."""
+        try:
+            return decode(self._files.read(name)) if self._files.exists(name) else None
+        except FormatInvalid:
+            return None
+
+    def _check_replaceable(self, cause: StorageError) -> None:
+        if len(self._placement.peers) == 1:
+            raise cause
+        old = [name for name in self._files.names() if name.endswith(OLD_LOG_SUFFIX)]
+        if len(old) >= OLD_LOGS_MAX:
+            raise DataDamaged(
+                f"{self._path}: this node has already replaced itself {len(old)} times, so check"
+                f" its disk. To let it do so again, delete {' and '.join(old)}. The cause: {cause}"
+            ) from cause
 
     def _check_cluster(self, cluster: str) -> None:
         expected = self._placement.cluster
@@ -206,15 +406,3 @@ class NodeDirectory:
                 f"{self._path} has the log {logs[0]}, but no {FILE_NAME}: put that file back, or"
                 f" move {logs[0]} elsewhere to start as an empty node"
             )
-
-    def _find_log(self) -> NodeId | None:
-        entries = [
-            e for e in self.file.entries if self._files.exists(f"{e.data}/{IDENTITY_FILE_NAME}")
-        ]
-        if len(entries) > 1:
-            raise ConfigurationInvalid(
-                f"{self._path} has the logs of several nodes"
-                f" ({', '.join(e.data for e in entries)})."
-                f" Give each node a directory of its own, with its log and a copy of {FILE_NAME}"
-            )
-        return entries[0].id if entries else None

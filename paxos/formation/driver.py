@@ -13,12 +13,13 @@ from paxos.errors import NoReplicaReachable, OutcomeUnknown
 from paxos.exception_groups import unwrap_groups
 from paxos.formation import probes
 from paxos.formation.messages import ClusterView
-from paxos.formation.rules import Formation, Propose, Step, Wait
+from paxos.formation.steps import Propose, Step, Wait
+from paxos.formation.survey import Survey
 from paxos.logging.setup import logger
 
 PROBE_INTERVAL_MIN_S = 0.05
 PROBE_INTERVAL_MAX_S = 0.5
-"""The interval between rounds of probes doubles up to this while the node waits."""
+"""The interval between rounds of probes doubles up to this. Then an idle node checks its view."""
 
 MEMBERSHIP_CHANGE_TIMEOUT_S = 10.0
 """The timeout of a membership change, after which the node probes again and plans anew."""
@@ -31,7 +32,7 @@ WAIT_LOGGING_INTERVAL_S = 30.0
 
 
 class FormationDriver:
-    """Runs the steps of ``Formation`` that need the network.
+    """Runs the steps of the rules that need the network.
 
     Attributes:
         reason: Why the node is waiting, or empty if it is not.
@@ -41,32 +42,31 @@ class FormationDriver:
         self._transport_for = transport_for
         self._log = logger()
         self._last_logged = ("", 0.0)  # the last reason in the log, and when it was written
-        self.reason = ""
+        self.reason = "looking for its peers"
 
     async def next_step(
         self,
-        formation: Formation,
+        rules: Survey,
         cluster: str,
+        on_wait: Callable[[Wait], None],
         own_view: Callable[[], ClusterView | None] = lambda: None,
     ) -> Step:
         """Probe, wait and make membership changes, until another kind of step is due.
 
         Args:
-            formation: The rules.
+            rules: The rules.
             cluster: The ID of the node's cluster, if it has one.
+            on_wait: Called after each round of probes that leads to no step.
             own_view: Returns the node's view, once it runs.
         """
-        self.reason = self.reason or "looking for its peers"
         self._last_logged = ("", trio.current_time())
         in_flight: set[str] = set()
         probes_done = trio.Event()
 
-        async def probe_peer(url: str) -> None:
-            epoch = formation.epoch
-            response = await probes.probe(
-                url, self._transport_for, may_bootstrap=formation.may_bootstrap
-            )
-            formation.record_response(url, epoch, response)
+        async def probe_peer(url: str, view: ClusterView | None) -> None:
+            epoch = rules.epoch
+            response = await probes.probe(url, self._transport_for, rules.probe_for(url, view))
+            rules.record_response(url, epoch, response)
             in_flight.remove(url)
             if not in_flight:
                 probes_done.set()
@@ -76,20 +76,22 @@ class FormationDriver:
             async with trio.open_nursery() as nursery:
                 while True:
                     probes_done, deadline = trio.Event(), trio.current_time() + pause_s
-                    for url in formation.urls_to_probe(own_view()):
+                    view = own_view()
+                    for url in rules.urls_to_probe(trio.current_time(), view):
                         if url not in in_flight:
                             in_flight.add(url)
-                            nursery.start_soon(probe_peer, url)
+                            nursery.start_soon(probe_peer, url, view)
                     with trio.move_on_at(deadline):
                         await probes_done.wait()
-                    step = formation.decide(own_view())
+                    step = rules.decide(trio.current_time(), own_view())
                     if isinstance(step, Propose):
                         step = await self._propose(step, cluster) or step
-                        formation.forget_leader()
+                        rules.forget_leader()
                     if isinstance(step, Propose):
                         pause_s = PROBE_INTERVAL_MIN_S
                     elif isinstance(step, Wait):
                         self._log_wait(step.reason)
+                        on_wait(step)
                         await trio.sleep_until(deadline)
                         pause_s = min(2 * pause_s, PROBE_INTERVAL_MAX_S)
                     else:
@@ -115,7 +117,9 @@ class FormationDriver:
         self.reason = reason
         last_reason, since = self._last_logged
         now = trio.current_time()
-        if now - since >= (
+        if not reason:
+            self._last_logged = ("", now)
+        elif now - since >= (
             WAIT_LOGGING_INTERVAL_S if reason == last_reason else WAIT_LOGGING_DELAY_S
         ):
             self._last_logged = (reason, now)

@@ -5,13 +5,16 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Protocol
 
 from paxos.cluster import FILE_NAME, ClusterFile, create_data_directory, load
+from paxos.core.config import Configuration
 from paxos.core.ids import NodeId
-from paxos.storage.base import StorageError
+from paxos.directory_pin import DirectoryPin
+from paxos.storage.base import DataDamaged, StorageError
 from paxos.storage.directory import TEMPORARY_SUFFIX
 from paxos.storage.disk import (
     RealDisk,
@@ -24,6 +27,9 @@ from paxos.storage.disk import (
 
 class NodeFileSystem(Protocol):
     """The contents of a node's directory, by relative name. The simulator has its own."""
+
+    def is_in_place(self) -> bool:
+        """Whether the path still leads to the directory that was locked."""
 
     def names(self) -> list[str]:
         """Return the directory's entries, sorted."""
@@ -46,8 +52,11 @@ class NodeFileSystem(Protocol):
     def remove(self, name: str) -> None:
         """Delete a file, or a directory and its contents."""
 
-    def create_log(self, file: ClusterFile, node: NodeId) -> None:
-        """Create the data directory of ``node``. A crash may leave it incomplete."""
+    def create_log(self, file: ClusterFile, node: NodeId, name: str) -> None:
+        """Create the data directory of ``node`` under ``name``. A crash may leave it incomplete."""
+
+    def read_configuration(self, file: ClusterFile, node: NodeId) -> Configuration:
+        """Return the latest configuration in the log of ``node``, without changing the log."""
 
 
 @contextmanager
@@ -73,6 +82,11 @@ def open_locked_directory(directory: Path) -> Iterator[NodeFileSystem]:
 class _RealFileSystem:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
+        self._pin = DirectoryPin(directory)
+
+    def is_in_place(self) -> bool:
+        with _wrap_storage_errors(self._directory):
+            return self._pin.is_in_place
 
     def names(self) -> list[str]:
         with _wrap_storage_errors(self._directory):
@@ -83,7 +97,7 @@ class _RealFileSystem:
         with _wrap_storage_errors(self._directory / name):
             try:
                 (self._directory / name).stat()
-            except FileNotFoundError:
+            except (FileNotFoundError, NotADirectoryError):
                 return False
         return True
 
@@ -97,6 +111,7 @@ class _RealFileSystem:
     def write(self, name: str, text: str) -> None:
         temp_path = self._directory / f"{name}{TEMPORARY_SUFFIX}"
         with _wrap_storage_errors(temp_path):
+            self._pin.check()
             temp_path.unlink(missing_ok=True)
             with create_private_file(temp_path) as file:
                 file.write(text.encode())
@@ -105,19 +120,43 @@ class _RealFileSystem:
 
     def rename(self, old: str, new: str) -> None:
         with _wrap_storage_errors(self._directory / old):
+            self._pin.check()
             rename_durably(self._directory / old, self._directory / new)
 
     def remove(self, name: str) -> None:
         path = self._directory / name
         with _wrap_storage_errors(path):
+            self._pin.check()
             if path.is_dir():
                 shutil.rmtree(path)
             else:
                 path.unlink()
-            fsync_directory(self._directory)
+            fsync_directory(path.parent)
 
-    def create_log(self, file: ClusterFile, node: NodeId) -> None:
-        create_data_directory(file, node)
+    def create_log(self, file: ClusterFile, node: NodeId, name: str) -> None:
+        entry = replace(file.node(node), data=name)
+        create_data_directory(replace(file, nodes=(entry,), joined=()), node)
+
+    def read_configuration(self, file: ClusterFile, node: NodeId) -> Configuration:
+        # Lazy: only a log that is found at a new URL is read here.
+        from paxos.operations.disaster_recovery import merge_sources, read_sources
+        from paxos.operations.membership_plans import PlanRefused
+
+        try:
+            sources = read_sources(file, [file.data_directory(node)])
+            return merge_sources(file, sources).active_configurations[-1]
+        except (PlanRefused, DataDamaged):  # it is empty, or opening it reports the problem
+            return file.configurations().latest
+
+
+def list_tree(directory: Path) -> list[tuple[str, int]]:
+    """Return the path and size of each file below a directory, to see whether a copy has ended."""
+    sizes = []
+    for parent, _, names in os.walk(directory):
+        for path in (os.path.join(parent, name) for name in names):
+            with suppress(FileNotFoundError):  # it was just renamed
+                sizes.append((path, os.lstat(path).st_size))
+    return sorted(sizes)
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""The JSON formats of formation: the answer to a probe, and the ``candidate`` file.
+"""The JSON formats of formation: a probe, its answer, and the files ``candidate`` and ``home``.
 
 A record comes from the network and ends up in ``cluster.toml``. It therefore never has class names,
 paths, ``[tls]`` or ``[serving]``. Unknown fields are ignored, so later releases can add some.
@@ -11,6 +11,7 @@ import zlib
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
+from enum import StrEnum
 from typing import Any, NamedTuple, TypeVar
 
 from paxos.codec.configuration_json import configuration_fields, configuration_from_fields
@@ -22,9 +23,12 @@ T = TypeVar("T")
 
 SettingValue = int | float | str
 
+PROBE_BYTES_MAX = 1024
+"""The size limit of a probe. A node repeats the URLs of recent probes in its answers."""
+
 
 class FormatInvalid(PaxosError):
-    """An answer or a ``candidate`` file is malformed."""
+    """An answer or a file is malformed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,12 +52,63 @@ class Candidate(NamedTuple):
     Attributes:
         incarnation: The incarnation that its log will have.
         record: The cluster that it is bound to for good, or None while it is undecided.
-        was_member: Whether it succeeds a member that ran in the same directory.
+        was_member: Whether its directory was a member's. It may then only replace a member.
+        is_successor: Whether it replaces a voter, rather than adding to the cluster.
+        url: The URL at which it drew its incarnation. Release 0.7.0 stored none.
+        uses_tls: Whether it has listened with TLS.
     """
 
     incarnation: int
     record: BootstrapRecord | None = None
     was_member: bool = False
+    is_successor: bool = False
+    url: str = ""
+    uses_tls: bool = False
+
+
+class Home(NamedTuple):
+    """Where a log belongs.
+
+    Attributes:
+        url: The only URL at which it may be opened.
+        is_moving: Whether the cluster has yet to record that URL.
+        original: The URL at which its node was found running, if this log is a copy.
+        is_replaced: Whether a successor has its place, so that the next start sets it aside.
+    """
+
+    url: str
+    is_moving: bool = False
+    original: str = ""
+    is_replaced: bool = False
+
+
+class Phase(StrEnum):
+    """How far a node is from its place in the cluster."""
+
+    MEMBER = "member"
+    JOINING = "joining"
+    ELIGIBLE = "eligible"
+    """It is a learner that has served long enough to become a voter."""
+    MOVING = "moving"
+    """It runs at a new URL, so the URLs in its log may be those of another deployment."""
+    DISPLACED = "displaced"
+    """It does not open its log, which belongs at another URL."""
+
+
+class Probe(NamedTuple):
+    """What the sender of a probe says about itself.
+
+    Attributes:
+        may_bootstrap: Whether it may form a new cluster.
+        url: Its URL.
+        cluster: Its cluster, if it runs and that cluster has a member at the probed URL.
+        is_new: Whether it wants to become an additional voter.
+    """
+
+    may_bootstrap: bool = False
+    url: str = ""
+    cluster: str = ""
+    is_new: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,9 +139,13 @@ class ProbeResponse:
     Attributes:
         url: The URL that the node advertises.
         incarnation: The incarnation of its log, or of the log that it will create.
-        peers: Its peer list, while it has no log.
+        peers: Its peer list, if it has one.
         record: Its cluster, or None while it is undecided.
         view: Set once it runs.
+        boot: A random number that identifies the process, or 0.
+        phase: How far it is from its place in the cluster.
+        newcomers: The URLs of the new nodes that are probing it.
+        called_by: Another cluster whose members expect a member at its URL.
     """
 
     url: str
@@ -94,6 +153,34 @@ class ProbeResponse:
     peers: tuple[str, ...] = ()
     record: BootstrapRecord | None = None
     view: ClusterView | None = None
+    boot: int = 0
+    phase: Phase = Phase.MEMBER
+    newcomers: tuple[str, ...] = ()
+    called_by: str = ""
+
+
+def encode_probe(probe: Probe) -> bytes:
+    """Return the body of a probe. Release 0.7.0 sends and reads only its first byte."""
+    fields = {"url": probe.url, "cluster": probe.cluster, "is_new": probe.is_new}
+    return bytes([probe.may_bootstrap]) + json.dumps(fields, separators=(",", ":")).encode()
+
+
+def decode_probe(body: bytes) -> Probe:
+    """Decode a probe.
+
+    Raises:
+        FormatInvalid: The body is malformed.
+    """
+    with _wrap_format_errors():
+        if len(body) > PROBE_BYTES_MAX:
+            raise ValueError(f"a probe of {len(body)} bytes")
+        fields = json.loads(body[1:] or "{}")
+        return Probe(
+            body.startswith(b"\x01"),
+            _validate_field(fields.get("url", ""), str),
+            _validate_field(fields.get("cluster", ""), str),
+            _validate_field(fields.get("is_new", False), bool),
+        )
 
 
 def encode_response(response: ProbeResponse) -> bytes:
@@ -113,6 +200,10 @@ def encode_response(response: ProbeResponse) -> bytes:
             "connected": view.connected,
             "applied_through": view.applied_through,
         },
+        "boot": response.boot,
+        "phase": response.phase,
+        "newcomers": response.newcomers,
+        "called_by": response.called_by,
     }
     return json.dumps(fields, separators=(",", ":")).encode()
 
@@ -134,14 +225,17 @@ def decode_response(body: bytes) -> ProbeResponse:
             tuple(_validate_field(url, str) for url in _validate_field(fields["peers"], list)),
             None if record is None else _decode_record(record),
             None if view is None else _decode_view(view),
+            _validate_field(fields.get("boot", 0), int),
+            Phase(fields.get("phase", Phase.MEMBER)),
+            tuple(_validate_field(url, str) for url in fields.get("newcomers", ())),
+            _validate_field(fields.get("called_by", ""), str),
         )
 
 
 def encode_candidate(candidate: Candidate) -> str:
-    """Return the text of a ``candidate`` file: one line of JSON, and one with its checksum."""
-    fields = candidate._asdict() | {"record": candidate.record and _record_fields(candidate.record)}
-    text = json.dumps(fields)
-    return f"{text}\n{_checksum(text)}\n"
+    """Return the text of a ``candidate`` file."""
+    record = candidate.record and _record_fields(candidate.record)
+    return _encode_file(candidate._asdict() | {"record": record})
 
 
 def decode_candidate(data: str) -> Candidate:
@@ -151,15 +245,51 @@ def decode_candidate(data: str) -> Candidate:
         FormatInvalid: The file is corrupt.
     """
     with _wrap_format_errors():
-        text, _, checksum = data.partition("\n")
-        if checksum.strip() != _checksum(text):
-            raise ValueError("the checksum does not match")
-        fields = json.loads(text)
+        fields = _decode_file(data)
+        record = fields["record"]
         return Candidate(
             _validate_field(fields["incarnation"], int),
-            None if fields["record"] is None else _decode_record(fields["record"]),
+            None if record is None else _decode_record(record),
             _validate_field(fields["was_member"], bool),
+            # In release 0.7.0, every bound node took the vote of a voter without a URL.
+            _validate_field(fields.get("is_successor", record is not None), bool),
+            _validate_field(fields.get("url", ""), str),
+            _validate_field(fields.get("uses_tls", False), bool),
         )
+
+
+def encode_home(home: Home) -> str:
+    """Return the text of a ``home`` file."""
+    return _encode_file(home._asdict())
+
+
+def decode_home(data: str) -> Home:
+    """Decode a ``home`` file.
+
+    Raises:
+        FormatInvalid: The file is corrupt.
+    """
+    with _wrap_format_errors():
+        fields = _decode_file(data)
+        return Home(
+            _validate_field(fields["url"], str),
+            _validate_field(fields["is_moving"], bool),
+            _validate_field(fields["original"], str),
+            _validate_field(fields["is_replaced"], bool),
+        )
+
+
+def _encode_file(fields: Mapping[str, Any]) -> str:
+    """Return one line of JSON, and one with its checksum."""
+    text = json.dumps(fields)
+    return f"{text}\n{_checksum(text)}\n"
+
+
+def _decode_file(data: str) -> Any:
+    text, _, checksum = data.partition("\n")
+    if checksum.strip() != _checksum(text):
+        raise ValueError("the checksum does not match")
+    return json.loads(text)
 
 
 def _checksum(text: str) -> str:

@@ -1,4 +1,4 @@
-"""Probes on the network: sending one, and the listener of a node that has no log yet."""
+"""Probes on the network: sending one, and the listener of a node that has no open log."""
 
 from __future__ import annotations
 
@@ -13,8 +13,11 @@ from paxos.formation.messages import (
     BootstrapRecord,
     ClusterView,
     FormatInvalid,
+    Probe,
     ProbeResponse,
+    decode_probe,
     decode_response,
+    encode_probe,
     encode_response,
 )
 from paxos.net import handshake
@@ -29,14 +32,12 @@ PROBE_TIMEOUT_S = 3.0
 """The timeout of a probe. A silent peer does not delay the probes of the others."""
 
 
-async def probe(
-    url: str, transport_for: TransportFor, *, may_bootstrap: bool
-) -> ProbeResponse | str:
+async def probe(url: str, transport_for: TransportFor, request: Probe) -> ProbeResponse | str:
     """Return the answer of the node at ``url``, or the reason that there is none."""
     try:
         with trio.move_on_after(PROBE_TIMEOUT_S):
             frame = await _send_request(
-                url, transport_for, handshake.encode_probe(may_bootstrap=may_bootstrap)
+                url, transport_for, handshake.encode_probe(encode_probe(request))
             )
             return decode_response(handshake.decode_probe_response(frame))
     except (ChannelClosed, TransportError, handshake.HandshakeRefused) as error:
@@ -74,7 +75,7 @@ def build_view(node: Node) -> ClusterView:
 
 
 def build_probe_response(record: BootstrapRecord, url: str, incarnation: int, node: Node) -> bytes:
-    """Return a running node's answer. ``url`` applies unless the configuration has another."""
+    """Return the answer of a node without a peer list. ``url`` applies unless the log has one."""
     view = build_view(node)
     member = view.configuration.member(node.id)
     url = member.url if member and member.url else url
@@ -84,7 +85,7 @@ def build_probe_response(record: BootstrapRecord, url: str, incarnation: int, no
 async def listen(
     url: str,
     transport_for: TransportFor,
-    get_response: Callable[[bool], ProbeResponse],
+    get_response: Callable[[Probe], ProbeResponse],
     reason: Callable[[], str],
     *,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
@@ -94,7 +95,7 @@ async def listen(
     Args:
         url: The URL to listen on.
         transport_for: Returns the transport for a URL.
-        get_response: Returns the answer, given the probe's ``may_bootstrap``.
+        get_response: Returns the answer to a probe. A replica that dials counts as a probe too.
         reason: Returns why the node is waiting.
         task_status: For ``nursery.start``.
 
@@ -120,14 +121,7 @@ async def listen(
             frames = channel.receive_nowait()
             if not frames and getattr(channel, "held_bytes", 0) <= handshake.HANDSHAKE_BYTES_MAX:
                 return
-            may_bootstrap = handshake.decode_probe(frames[0]) if frames else None
-            if may_bootstrap is None:
-                frame = handshake.encode(handshake.Rejected(handshake.WAITING_PREFIX + reason()))
-            else:
-                frame = handshake.encode_probe_response(
-                    encode_response(get_response(may_bootstrap))
-                )
-            channel.send_nowait([frame])
+            channel.send_nowait([_respond(frames[0] if frames else b"", get_response, reason())])
         close(channel)
 
     with Poller() as poller:
@@ -144,3 +138,16 @@ async def listen(
         finally:
             for channel in list(deadlines):
                 close(channel)
+
+
+def _respond(frame: bytes, get_response: Callable[[Probe], ProbeResponse], reason: str) -> bytes:
+    try:
+        if (body := handshake.decode_probe(frame)) is not None:
+            response = get_response(decode_probe(body))
+            return handshake.encode_probe_response(encode_response(response))
+        hello = handshake.decode_hello(frame)
+    except (FormatInvalid, handshake.HandshakeInvalid) as error:
+        return handshake.encode(handshake.Rejected(str(error)))
+    if hello.kind is handshake.Kind.REPLICA and hello.cluster.isprintable():
+        get_response(Probe(cluster=hello.cluster))
+    return handshake.encode(handshake.Rejected(handshake.WAITING_PREFIX + reason))

@@ -10,6 +10,7 @@ from paxos.cluster import ClusterFile, NodeEntry, PartName, dump, parse
 from paxos.core.config import Member, Part
 from paxos.core.limits import Limits, Timing
 from paxos.formation.messages import BootstrapRecord, SettingValue
+from paxos.formation.placement import address
 
 _TOP_LEVEL_KEYS = ("alpha", "feature", "storage")
 _ROLE_NAMES: Mapping[Part, PartName] = {
@@ -63,6 +64,22 @@ def file_from_record(
         **inherit_settings({key: getattr(local, key) for key in _TOP_LEVEL_KEYS}),
     )
     return parse(dump(merged), merged.path)
+
+
+def with_current_urls(file: ClusterFile, members: Iterable[Member]) -> ClusterFile:
+    """Return a file whose entries have the URLs of ``members``, unless two would share a URL."""
+    urls = {each.voter: each.url for each in members if each.url}
+
+    def update(entries: Iterable[NodeEntry]) -> tuple[NodeEntry, ...]:
+        current = ((each, urls.get(file.voter(each.id), each.url)) for each in entries)
+        return tuple(
+            each if address(url) == address(each.url) else replace(each, url=url)
+            for each, url in current
+        )
+
+    nodes = update(file.nodes)
+    is_unique = len({address(each.url) for each in nodes}) == len(nodes)
+    return replace(file, nodes=nodes if is_unique else file.nodes, joined=update(file.joined))
 
 
 def _make_node_entry(member: Member, role: PartName) -> NodeEntry:

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 from paxos.cluster import FOUNDERS_MAX
 from paxos.cluster.reader import check_cluster_id, check_http_address, check_url
 from paxos.core.errors import ConfigurationInvalid
-from paxos.formation.rules import Placement, address
+from paxos.formation.placement import Placement, address
 from paxos.net.urls import normalize_url
 from paxos.security.options import TlsOptions, read_options
 from paxos.security.settings import TlsSettings
@@ -67,22 +67,24 @@ def read_settings(
     if peers is None or isinstance(peers, str):
         peers = _value_or_env("peers", peers).replace(",", " ").split()
     own_url = _parse_node_url("url", own_url)
-    urls = {
-        address(each): each for each in (*(_parse_node_url("peers", p) for p in peers), own_url)
-    }
+    listed = [_parse_node_url("peers", each) for each in peers]
+    urls = {address(each): each for each in (*listed, own_url)}
     cluster, listen = _value_or_env("cluster", cluster), _value_or_env("listen", listen)
     if len(urls) > FOUNDERS_MAX:
         raise ConfigurationInvalid(
             f"peers has {len(urls)} nodes, but at most {FOUNDERS_MAX} are supported; use 3 or 5"
         )
+    listen = _validate_setting("listen", listen, check_url) if listen else own_url
     return NodeSettings(
         Path(directory).absolute(),
         Placement(
             own_url,
             tuple(urls[key] for key in sorted(urls)),
             cluster and _validate_setting("cluster", cluster, check_cluster_id),
+            is_listed=address(own_url) in map(address, listed),
+            is_forwarded=address(listen) != address(own_url),
         ),
-        _validate_setting("listen", listen, check_url) if listen else own_url,
+        listen,
         _validate_setting("http", _value_or_env("http", http), check_http_address),
         tls=read_options(tls),
     )

@@ -3,7 +3,7 @@
 This project's own programs call ``configure``. When a node is embedded, the library configures
 nothing: events use the application's structlog configuration if there is one, and otherwise go to
 the standard ``logging`` logger "paxos". If the application has no log handler, Python prints the
-errors to standard error, and warnings are dropped.
+errors and the reasons to wait to standard error, and other warnings are dropped.
 
 The core never logs. A line that cannot be written is dropped and counted, so a logging failure
 never stops a node.
@@ -153,8 +153,12 @@ _STDLIB_LOGGER = logging.getLogger("paxos")
 
 
 def _should_emit(record: logging.LogRecord) -> bool:
-    """Keep warnings from Python's last-resort handler: an ordinary failover causes several."""
-    return record.levelno >= logging.ERROR or _STDLIB_LOGGER.hasHandlers()
+    """Keep warnings from Python's last-resort handler: an ordinary failover causes several.
+
+    The exception is why a node waits, since its program would otherwise hang without a word.
+    """
+    is_wait = str(record.msg).startswith("waiting: ")
+    return record.levelno >= logging.ERROR or is_wait or _STDLIB_LOGGER.hasHandlers()
 
 
 _STDLIB_LOGGER.addFilter(_should_emit)

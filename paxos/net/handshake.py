@@ -21,7 +21,7 @@ Version 2 has these optional fields after the feature level, and ignores any oth
 - the settings that must be the same on all nodes
 
 A node that looks for its cluster sends a *probe* instead of a ``Hello``. The other side answers and
-closes the connection; ``paxos.formation.messages`` defines the answer's body.
+closes the connection; ``paxos.formation.messages`` defines both bodies.
 """
 
 from __future__ import annotations
@@ -71,7 +71,11 @@ ROLLBACK_PREFIX = "this data directory went back"
 
 
 WAITING_PREFIX = "waiting: "
-"""Prefix of the refusal from a node that has no log yet. The reason follows."""
+"""Prefix of the refusal from a node that has no open log yet. The reason follows."""
+
+
+FOREIGN_CLUSTER_TEXT = "belongs to cluster"
+"""Part of the refusal from a node of another cluster. Other code matches on it."""
 
 
 MISMATCH_SUFFIX = "it must be the same on every node"
@@ -268,14 +272,14 @@ def decode_hello_response(frame: bytes) -> Welcome:
     raise HandshakeInvalid("the answer to a Hello must be Welcome or Rejected")
 
 
-def encode_probe(*, may_bootstrap: bool) -> bytes:
-    """Return a probe. ``may_bootstrap`` says whether its sender may form a new cluster."""
-    return _FRAME_HEADER.pack(_MAGIC, PROTOCOL_VERSION, _PROBE) + bytes([may_bootstrap])
+def encode_probe(body: bytes) -> bytes:
+    """Return the frame of a probe."""
+    return _FRAME_HEADER.pack(_MAGIC, PROTOCOL_VERSION, _PROBE) + body
 
 
-def decode_probe(frame: bytes) -> bool | None:
-    """Return the ``may_bootstrap`` of a probe, or None if the frame is not a probe."""
-    return frame[_FRAME_HEADER.size :].startswith(b"\x01") if _frame_kind(frame) == _PROBE else None
+def decode_probe(frame: bytes) -> bytes | None:
+    """Return the body of a probe, or None if the frame is not a probe."""
+    return frame[_FRAME_HEADER.size :] if _frame_kind(frame) == _PROBE else None
 
 
 def encode_probe_response(body: bytes) -> bytes:
@@ -346,7 +350,7 @@ def hello_error(
         hello.kind is Kind.CLIENT and not hello.cluster
     ):
         return (
-            f"node {local_welcome.node} belongs to cluster {local_welcome.cluster}, not to"
+            f"node {local_welcome.node} {FOREIGN_CLUSTER_TEXT} {local_welcome.cluster}, not to"
             f" {hello.cluster or '(none)'}: "
             "check the endpoint or the configuration file"
         )

@@ -9,7 +9,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from paxos.core.config import FEATURE_OWNERS, FEATURE_QUOTAS, FEATURE_VERSIONS
-from paxos.net.handshake import MISMATCH_SUFFIX, ROLLBACK_PREFIX, WAITING_PREFIX
+from paxos.net.handshake import (
+    FOREIGN_CLUSTER_TEXT,
+    MISMATCH_SUFFIX,
+    ROLLBACK_PREFIX,
+    WAITING_PREFIX,
+)
 from paxos.operations.machine_versions import machine_versions
 from paxos.operations.status import NodeResponse, describe_divergence
 
@@ -152,6 +157,13 @@ def _diagnose_unreachable(response: NodeResponse, role: str) -> Diagnostic:
     node, url = response.node, response.url
     label = url if node is None else f"{role or 'node'} {node}"
     reason = response.reason.removeprefix(f"{url}: ")
+    if FOREIGN_CLUSTER_TEXT in reason:
+        remedy = (
+            "if the clusters are meant to be separate, correct the URLs. Otherwise choose the"
+            " cluster to keep, and restart the other nodes on empty directories; their data is not"
+            " merged, so move it aside"
+        )
+        return Diagnostic(f"the node at {url} is in another cluster: {reason}", remedy, True)
     text = (f"{label} is unreachable") + (f" at {url}" * (node is not None) if url else "")
     return Diagnostic(
         f"{text}: {reason}" if reason else text,
@@ -175,6 +187,12 @@ def _check_nodes(responses: Sequence[NodeResponse]) -> Iterator[Diagnostic]:
                 yield diagnostic._replace(text=f"{name}: {diagnostic.text}")
 
 
+def _split_remedy(message: str) -> Diagnostic:
+    """Return the diagnostic for a message whose first sentence is the cause."""
+    text, _, remedy = message.partition(". ")
+    return Diagnostic(text, remedy)
+
+
 def check_edge(edge: Mapping[str, Any]) -> Iterator[Diagnostic]:
     """Yield the diagnostics of an edge from the ``edge`` field of its status."""
     if failure := edge["trouble"]:
@@ -196,6 +214,13 @@ def check_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
     node = document["node"]
     if edge := document.get("edge"):
         yield from check_edge(edge)
+    formation = document.get("formation") or {}
+    if formation.get("conflict"):
+        yield _split_remedy(formation["conflict"])._replace(is_urgent=True)
+    if formation.get("waiting"):
+        # With a leader, the wait is a step of joining or moving, and needs no action.
+        reason = formation["waiting"]
+        yield Diagnostic(reason) if document["leader"] else _split_remedy(reason)
     if document["disk_full"]:
         yield Diagnostic(
             "its disk is full, so it accepts no writes",

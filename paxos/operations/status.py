@@ -6,12 +6,14 @@ as an error.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from paxos.client.admin.discovery import StatusResult, latest_configuration
 from paxos.core.config import Member
 from paxos.core.ids import NodeId, Slot
+from paxos.net.handshake import FOREIGN_CLUSTER_TEXT
 from paxos.net.urls import normalize_url
 from paxos.runtime.command_errors import difference_text
 
@@ -45,6 +47,7 @@ NODE_STATUS_FIELDS = (
     "edge",
     "machines",
     "timer_errors",
+    "formation",
 )
 """The fields reported for each node, besides its ID, URL and reachability.
 
@@ -73,6 +76,7 @@ def match_responses(
         statuses: The result of ``LiveCluster.ask_members``.
         urls: The node URLs from the cluster file. Empty if the operator gave URLs directly.
     """
+    statuses = _keep_one_cluster(statuses)
     responses = [
         NodeResponse(url, None, None, each)
         if isinstance(each, str)
@@ -87,6 +91,18 @@ def match_responses(
             for each in responses
         ]
     return _match_members(responses, latest.configuration.members, has_explicit_urls=not urls)
+
+
+def _keep_one_cluster(statuses: Mapping[str, StatusResult]) -> Mapping[str, StatusResult]:
+    """Keep the cluster that most nodes are in. The others' node IDs and slots do not compare."""
+    ids = {url: each["cluster_id"] for url, each in statuses.items() if not isinstance(each, str)}
+    kept = next(iter(Counter(ids.values()).most_common(1)), ("",))[0]
+    return {
+        url: each
+        if ids.get(url, kept) == kept
+        else f"it {FOREIGN_CLUSTER_TEXT} {ids[url]}, not to {kept}"
+        for url, each in statuses.items()
+    }
 
 
 def _match_members(

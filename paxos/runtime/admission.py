@@ -316,7 +316,7 @@ class HandshakeHandler:
         drop: Callable[[Connection, str], None],
         fail: Callable[[Connection, str], None],
         emit: Callable[[LocalRollback | PeerRollback], None],
-        handle_probe: Callable[[], bytes | None],
+        handle_probe: Callable[[bytes], bytes | None],
         log: NodeLog,
         log_limiter: LogRateLimiter,
     ) -> None:
@@ -378,7 +378,8 @@ class HandshakeHandler:
 
     def _process_inbound(self, connection: Connection, frame: bytes) -> bool:
         """Validate the ``Hello`` of an inbound connection and respond. Return True if admitted."""
-        if handshake.decode_probe(frame) is not None and (body := self._handle_probe()):
+        probe = handshake.decode_probe(frame)
+        if probe is not None and (body := self._handle_probe(probe)):
             with suppress(ChannelClosed):  # the sender needs no answer any more
                 connection.channel.send_nowait([handshake.encode_probe_response(body)])
             self._drop_connection(connection, "the probe was answered")

@@ -274,7 +274,7 @@ class ConnectionManager:
         get_peer_last_batch: Callable[[Voter], LogEnd] = lambda _: NO_LOG_END,
         is_batch_missing: Callable[[LogEnd], bool] = lambda _: False,
         is_client_waiting: Callable[[ClientId], bool] = lambda _: False,
-        handle_probe: Callable[[], bytes | None] = lambda: None,
+        handle_probe: Callable[[bytes], bytes | None] = lambda _: None,
     ) -> None:
         self._node = identity.node
         self._members: dict[NodeId, Member] = {}
@@ -408,8 +408,8 @@ class ConnectionManager:
 
     async def _dial(self, peer: Voter, hello: Hello, nursery: trio.Nursery) -> Connection | None:
         member = self._members.get(peer.node)
-        if member is None:
-            return None  # just removed
+        if member is None or not member.url:
+            return None  # just removed, or its address is unknown
         url, me = member.url, self._members.get(self._node)
         if me is not None and url == me.url:
             return None  # this node's predecessor
@@ -491,7 +491,7 @@ class ConnectionManager:
             connection = self._peers.get(node)
             if connection is not None and connection.origin != self._voters[node]:
                 self._drop_connection(connection, f"node {node} has another incarnation")
-        urls = {node: member.url for node, member in sorted(members.items())}
+        urls = {node: member.url for node, member in sorted(members.items()) if member.url}
         self._handshake_handler.update_members(urls, next_node, feature)
         self._dial_members()
 

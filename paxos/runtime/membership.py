@@ -11,7 +11,7 @@ removed, and is refused with an explanation so that it cannot disrupt the cluste
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -46,6 +46,9 @@ class MembershipTracker:
         me: This node.
         configurations: The membership history. The replica appends to it.
         entries: The nodes in the cluster file.
+
+    Attributes:
+        locate: Maps a member's stored URL to the one to use; see ``Supervisor.locate``.
     """
 
     def __init__(
@@ -59,6 +62,12 @@ class MembershipTracker:
         )
         self._urls: list[str] = []
         self._own_url = ""  # overrides this node's URL in the configurations
+        self._last_peer_set: tuple[tuple[int, bool], PeerSet] | None = None
+        self.locate: Callable[[Configuration, Voter, str], str] = lambda _latest, _voter, url: url
+
+    def invalidate(self) -> None:
+        """Make the next poll compute the peer set again."""
+        self._last_polled_state = None
 
     def advertise(self, url: str) -> None:
         """Report ``url`` as this node's URL from now on."""
@@ -76,7 +85,7 @@ class MembershipTracker:
         return replace(latest, members=members)
 
     def poll_peers(self, decided_through: Slot) -> PeerSet | None:
-        """Return the peer set if it may have changed since the last call, else None. Cheap."""
+        """Return the peer set if it has changed since the last call, else None. Cheap."""
         configurations = self._configurations
         latest = configurations.latest
         seen = (latest.version, configurations.latest_first <= decided_through + 1)
@@ -90,13 +99,19 @@ class MembershipTracker:
             for member in configuration.members:
                 url = member.url or self._entry_url(member.voter)
                 members[member.node] = Member(url, member.incarnation)
-        self._urls = [each.url for node, each in sorted(members.items()) if node != self._me.node]
-        return PeerSet(
+        members = {
+            node: each._replace(url=self.locate(latest, Voter(node, each.incarnation), each.url))
+            for node, each in sorted(members.items())
+        }
+        self._urls = [each.url for node, each in members.items() if node != self._me.node]
+        peer_set = PeerSet(
             latest.version,
-            dict(sorted(members.items())),
+            members,
             None if latest.feature < FEATURE_MEMBERSHIP else next_node,
             max(configuration.feature for configuration in live),
         )
+        is_new, self._last_peer_set = (seen, peer_set) != self._last_peer_set, (seen, peer_set)
+        return peer_set if is_new else None
 
     def urls(self) -> list[str]:
         """Return the URLs of the other nodes in the latest peer set."""

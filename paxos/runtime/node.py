@@ -120,6 +120,7 @@ from paxos.runtime.request_stats import RequestStats
 from paxos.runtime.snapshots.tasks import SnapshotTasks
 from paxos.runtime.startup_progress import StartupProgress
 from paxos.runtime.status import RuntimeStatus, status_fields
+from paxos.runtime.supervisor import Supervisor
 from paxos.security.credentials import Credentials, listener_credentials
 from paxos.storage.base import Identity, Storage, StorageError
 from paxos.storage.rollback_detection import DetectsRollback
@@ -328,6 +329,7 @@ class Node(StepOrder):
         self._request_stats = RequestStats(self._now.monotonic)
         self._waiters: list[tuple[Callable[[ReplicaStatus], bool], trio.Event]] = []
         self._forwarder: Forwarder | None = None
+        self._supervisor: Supervisor | None = None
         self.edge_status: Callable[[], Mapping[str, Any] | None] = lambda: None
         """Returns the ``edge`` field of the status. An edge replaces it."""
         # Events from background tasks, for the next iteration.
@@ -368,7 +370,7 @@ class Node(StepOrder):
             get_peer_last_batch=self._get_peer_last_batch,
             is_batch_missing=self._is_batch_missing,
             is_client_waiting=self._is_client_waiting,
-            handle_probe=lambda: setup.handle_probe(self),
+            handle_probe=self._answer_probe,
         )
 
     def _start_replica(
@@ -409,6 +411,10 @@ class Node(StepOrder):
         )
         if observer is not None:
             observer.finish(self._replica.executor, setup.configurations)
+
+    def _answer_probe(self, body: bytes) -> bytes | None:
+        supervisor = self._supervisor
+        return supervisor.answer_probe(body) if supervisor else self._setup.handle_probe(self)
 
     def _get_peer_last_batch(self, peer: Voter) -> LogEnd:
         return self._replica.peer_logs.position(peer)
@@ -641,6 +647,22 @@ class Node(StepOrder):
             applied_through=self.applied_through,
             sync=self._storage.sync_method,
         )
+
+    def set_supervisor(self, supervisor: Supervisor) -> None:
+        """Let ``supervisor`` answer probes and locate the members. Call it before ``start``."""
+        self._supervisor, self._membership.locate = supervisor, supervisor.locate
+        entries = {
+            node: each._replace(
+                url=supervisor.locate(None, Voter(node, each.incarnation), each.url)
+            )
+            for node, each in self._setup.members.items()
+        }
+        self._connections.update_members(entries, None)
+
+    def relocate_members(self) -> None:
+        """Ask the supervisor for the members' URLs again."""
+        self._membership.invalidate()
+        self._sync_members()
 
     def set_dedicated_process(self) -> None:
         """Declare that the node has the process to itself, so its poller may block briefly."""
@@ -987,7 +1009,7 @@ class Node(StepOrder):
             self._connections.update_members(peer_set.members, peer_set.next_node, peer_set.feature)
             self._log.info("members", version=peer_set.version, nodes=list(peer_set.members))
             # Long-lived clients need the current members in order to fail over.
-            urls = {node: member.url for node, member in peer_set.members.items()}
+            urls = {node: member.url for node, member in peer_set.members.items() if member.url}
             for client in self._clients:
                 self._buffer_response(
                     client, StatusAnswer(MEMBERSHIP_UPDATE_ID, members_document(urls))
@@ -1074,6 +1096,7 @@ class Node(StepOrder):
             writes=self._request_stats.history(self._now.monotonic),
             is_edge=self._forwarder is not None,
             edge=self.edge_status(),
+            formation=self._supervisor.status() if self._supervisor else None,
             timer_errors=self._replica.executor.timer_errors(),
         )
 

@@ -61,6 +61,7 @@ class RuntimeStatus:
         is_edge: Whether the node is an edge, which follows another cluster.
         edge: For an edge, the state of its uplink, copy and pending writes.
         timer_errors: The cause for each state machine whose timer is failing.
+        formation: For a node with a peer list, what it waits for and its conflicts.
     """
 
     cluster: str
@@ -90,6 +91,7 @@ class RuntimeStatus:
     is_edge: bool = False
     edge: Mapping[str, Any] | None = None
     timer_errors: Mapping[str, str] = field(default_factory=dict)
+    formation: Mapping[str, Any] | None = None
 
 
 def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus) -> dict[str, Any]:
@@ -128,6 +130,7 @@ def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus)
         "writes": runtime.writes,
         "is_edge": runtime.is_edge,
         "edge": runtime.edge,
+        "formation": runtime.formation,
         "certificate": _certificate_fields(runtime.url),
         "cpu_s": time.process_time(),
         "clock": time.time(),

@@ -13,6 +13,7 @@ import yaml
 
 from jepsen_like.live import namespaces
 from paxos.cli.exits import Exit
+from paxos.formation.member_rules import UNLISTED_PROBATION_S
 from tests.cli.launcher import directory_with_paxos
 from tests.cli.replicas import END_TIMEOUT_S, paxos, wait_until
 from tests.docs.pages import ROOT
@@ -145,6 +146,13 @@ def test_pods_bootstrap_despite_late_dns_scale_up_and_replace_a_lost_volume(cont
     wait_until(lambda: "waiting" in containers.log(hosts[4]), "the pod says that it waits", WAIT_S)
     containers.publish(*hosts)
     containers.wait_ready(*hosts)
+    assert containers.voters(hosts[0]) == urls[:3]
+    probation_s = WAIT_S + UNLISTED_PROBATION_S  # the peer list does not name the new pods
+    wait_until(
+        lambda: "promote to voter" in "".join(map(containers.log, hosts[3:])),
+        "they vote",
+        probation_s,
+    )
     assert containers.voters(hosts[0]) == urls
 
     containers.stop(hosts[1], wipe=True)

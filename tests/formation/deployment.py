@@ -8,6 +8,8 @@ import shutil
 import signal
 import threading
 import time
+import urllib.error
+import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import count
@@ -29,6 +31,16 @@ T = TypeVar("T")
 TIMEOUT_S = 90.0
 POLL_S = 0.1
 NAMES = "abcdef"
+
+
+def http_get(port: int, path: str) -> tuple[int, str]:
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    try:
+        with opener.open(f"http://127.0.0.1:{port}{path}", timeout=TIMEOUT_S) as response:
+            return response.status, response.read().decode()
+    except urllib.error.HTTPError as error:
+        with error:
+            return error.code, error.read().decode()
 
 
 class Deployment:
@@ -123,15 +135,25 @@ class Deployment:
 
         self.until(lambda: all(map(says, names)))
 
-    def healthy(self, names: str) -> tuple[str, dict[str, int]]:
+    def members(self, name: str) -> list[dict[str, Any]]:
+        status = self.status(name)
+        return [] if isinstance(status, str) else status["configuration"]["members"]
+
+    def voter_count(self, name: str) -> int:
+        return sum(each["part"] == "voter" for each in self.members(name))
+
+    def healthy(self, names: str, learners: str = "") -> tuple[str, dict[str, int]]:
         """Wait until exactly these hosts are members and vote. Return the cluster and node IDs."""
+        parts = {name: "learner" if name in learners else "voter" for name in names}
 
         def look() -> tuple[str, dict[str, int]] | None:
             told = [each for each in map(self.status, names) if not isinstance(each, str)]
-            if len(told) < len(names) or any((self.root / n / "joining").exists() for n in names):
+            if len(told) < len(names) or any(
+                (self.root / n / "joining").exists() for n in names if n not in learners
+            ):
                 return None
             ids = {name: each["node"] for name, each in zip(names, told, strict=True)}
-            wanted = {(ids[name], self.urls[name], "voter") for name in names}
+            wanted = {(ids[name], self.urls[name], parts[name]) for name in names}
             for each in told:
                 members = each["configuration"]["members"]
                 if {(m["node"], m["url"], m["part"]) for m in members} != wanted:

@@ -19,7 +19,7 @@ from paxos import service
 from paxos.cluster.credentials import transports_of
 from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.formation import probes
-from paxos.formation.messages import ProbeResponse
+from paxos.formation.messages import Probe, ProbeResponse
 from paxos.net import handshake
 from paxos.net.peer_identity import Identity, Role
 from paxos.storage.base import DataDamaged, DirectoryInUse
@@ -281,9 +281,9 @@ async def test_tls_probe_requires_a_node_certificate(tmp_path: Path) -> None:
         tmp_path, replicas=2, machines=DEFAULT_MACHINES, base_port=free_base_port(2), secure=True
     )
     async with service.open_node(file, 1) as node:
-        answer = await probes.probe(node.url, transports_of(file, 2), may_bootstrap=False)
+        answer = await probes.probe(node.url, transports_of(file, 2), Probe())
         assert isinstance(answer, ProbeResponse)
-        refusal = await probes.probe(node.url, transports_of(file), may_bootstrap=False)
+        refusal = await probes.probe(node.url, transports_of(file), Probe())
         assert "is not a node" in str(refusal)
 
 

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import shutil
-import urllib.error
-import urllib.request
 
 import pytest
 
-from tests.formation.deployment import TIMEOUT_S, Deployment
+from tests.formation.deployment import Deployment, http_get
 from tests.formation.forks import CRASHED
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
@@ -22,27 +20,18 @@ def crash_after(hosts: Deployment, name: str, writes: int) -> None:
 
 
 def crash_after_every_write(hosts: Deployment, name: str) -> int:
-    """Return the node's incarnation. An interrupted log is removed, which is a write too."""
+    """Return the node's incarnation. An unfinished log is removed, which is a write too."""
     crash_after(hosts, name, 1)
     candidate = hosts.candidate(name)
     assert candidate
     assert candidate["record"] is None
-    for writes in (1, 1, 1, 2, 4):  # record; log; its removal; log, cluster.toml; ..., rename
+    # record; log; its removal; log, home; ..., cluster.toml; ..., the log's name; the candidate's
+    for writes in (1, 1, 1, 2, 4, 5, 1):
         crash_after(hosts, name, writes)
     assert hosts.candidate(name) is None
     crash_after(hosts, name, 1)
     assert not (hosts.root / name / "joining").exists()
     return int(candidate["incarnation"])
-
-
-def http_get(port: int, path: str) -> tuple[int, str]:
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    try:
-        with opener.open(f"http://127.0.0.1:{port}{path}", timeout=TIMEOUT_S) as response:
-            return response.status, response.read().decode()
-    except urllib.error.HTTPError as error:
-        with error:
-            return error.code, error.read().decode()
 
 
 def test_crashing_after_every_durable_write_allocates_no_extra_node_ids(hosts: Deployment) -> None:
@@ -183,7 +172,7 @@ def test_nodes_with_matching_peer_lists_bootstrap_and_the_others_join(hosts: Dep
         hosts.waits("ab", f"{hosts.urls['c']}: has another peer list")
         hosts.kill("c")
         hosts.start("c")
-        assert hosts.healthy("abcd")[1] == INITIAL_IDS | {"d": 4}
+        assert hosts.healthy("abcd", learners="d")[1] == INITIAL_IDS | {"d": 4}
         writer.progresses()
 
 
@@ -217,7 +206,7 @@ def test_new_hosts_form_a_new_cluster_unless_the_peer_list_has_old_hosts(hosts: 
         hosts.waits("def", f"no peer is a node of cluster {old}")
         hosts.kill("def")
         hosts.start("def", peers="abcdef")
-        assert hosts.healthy("abcdef")[0] == old
+        hosts.until(lambda: hosts.voter_count("a") == 5)
         writer.progresses()
         hosts.run("d", "member", "remove", "1", "2", "3")
         assert [hosts.exit_status(name) for name in "abc"] == [0, 0, 0]

@@ -20,6 +20,6 @@ def test_same_seed_gives_the_same_trace() -> None:
 
 @pytest.mark.slow
 def test_seed_sweep_reaches_full_coverage_without_a_violation() -> None:
-    arguments = ["--profile", "formation", "--jobs", "1", "--seeds", "0:300"]
+    arguments = ["--profile", "formation", "--jobs", "1", "--seeds", "0:600"]
     done = CliRunner().invoke(simulate_command, arguments, standalone_mode=False)
     assert done.return_value == 0, done.output

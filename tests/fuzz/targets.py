@@ -321,7 +321,8 @@ _ANSWER = formation.ProbeResponse(
 
 
 def _probe_answer(frame: bytes) -> None:
-    handshake.decode_probe(frame)
+    if (body := handshake.decode_probe(frame)) is not None:
+        formation.decode_probe(body)
     answer = formation.decode_response(handshake.decode_probe_response(frame))
     if answer.record is not None:
         file_from_record(
@@ -401,12 +402,20 @@ TARGETS: dict[str, Target] = {
             handshake.HandshakeInvalid,
             handshake.HandshakeRefused,
         ),
-        [handshake.encode_probe_response(formation.encode_response(_ANSWER))],
+        [
+            handshake.encode_probe_response(formation.encode_response(_ANSWER)),
+            handshake.encode_probe(formation.encode_probe(formation.Probe(url="tcp://a:1"))),
+        ],
     ),
     "candidate files": _text_target(
         lambda text: formation.decode_candidate(f"{text}\ncrc32 {zlib.crc32(text.encode()):08x}"),
         (formation.FormatInvalid,),
         formation.encode_candidate(formation.Candidate(7, _ANSWER.record)).splitlines()[0],
+    ),
+    "home files": _text_target(
+        lambda text: formation.decode_home(f"{text}\ncrc32 {zlib.crc32(text.encode()):08x}"),
+        (formation.FormatInvalid,),
+        formation.encode_home(formation.Home("tcp://a:1")).splitlines()[0],
     ),
     "transactions": _text_target(
         parse_transaction,

@@ -50,7 +50,9 @@ def test_every_invariant_has_a_mutant() -> None:
     found = {bug.expected[0] for bug in MUTANTS if len(bug.expected) == 1}  # by nothing else
     edge_properties = {"exactly-once upload", "progress", "read-your-writes", "bounded staleness"}
     formation_properties = {
-        *("one cluster", "no lost write", "one ID per lost disk", "a removal lasts", "healing")
+        *("one cluster", "no lost write", "one ID per lost disk", "a removal lasts", "healing"),
+        *("no deleted log", "no copy joins", "only a named cluster", "fault tolerance"),
+        "no plaintext after TLS",
     }
     assert (
         found

@@ -13,6 +13,7 @@ from paxos.cli.cert.command import cert
 from paxos.client.access import Access
 from paxos.core.acl import Grant
 from paxos.formation import probes
+from paxos.formation.messages import Probe
 from paxos.gateway.tls import load_gateway_tls
 from paxos.security.options import read_options
 from paxos.security.settings import CredentialsInvalid
@@ -129,7 +130,7 @@ def test_connections_require_the_same_ca_and_probes_require_a_node_certificate(
     async def probe_with(bundle):
         monkeypatch.setenv("PAXOS_TLS_CERT", str(bundle))
         transport_for = paxos.connect.transports_for(urls, transports.transport_for)
-        return await probes.probe(urls[0], transport_for, may_bootstrap=False)
+        return await probes.probe(urls[0], transport_for, Probe())
 
     async def main():
         async with nodes(tmp_path, urls, lambda _: {"tls_cert": ca / "node-any.pem"}):

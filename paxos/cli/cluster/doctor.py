@@ -23,6 +23,7 @@ from paxos.client.admin.discovery import latest_configuration
 from paxos.cluster import ClusterFile
 from paxos.cluster.credentials import credentials_of
 from paxos.core.ids import NodeId
+from paxos.net.handshake import FOREIGN_CLUSTER_TEXT, WAITING_PREFIX
 from paxos.operations import preflight
 from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose
 from paxos.operations.preflight import PreflightResult
@@ -112,7 +113,13 @@ async def _check_cluster(target: Target, responses: list[NodeResponse]) -> list[
     documents = [response.document for response in responses if response.document is not None]
     if not documents:
         warn("no replica responded, so only this machine was checked")
-        return []
+        stuck = [
+            each
+            for each in responses
+            if WAITING_PREFIX in each.reason or FOREIGN_CLUSTER_TEXT in each.reason
+        ]
+        findings = tuple(Diagnostic(each.reason) for each in stuck)
+        return [PreflightResult("replicas", "none serves this cluster", findings)] if stuck else []
     document = cluster_document(target.cluster, responses)
     diagnostics = [each for each in diagnose(document, responses) if each.is_urgent or each.remedy]
     divergence = check_divergence(document)
@@ -121,9 +128,21 @@ async def _check_cluster(target: Target, responses: list[NodeResponse]) -> list[
     summary = f"{len(documents)} of {len(responses)} responded"
     return [
         PreflightResult("replicas", summary, tuple(diagnostics)),
+        *_check_cluster_id(documents),
         preflight.check_python_versions(documents),
         preflight.check_clocks(await _clock_offsets(target, responses)),
     ]
+
+
+def _check_cluster_id(documents: Sequence[dict[str, Any]]) -> Iterator[PreflightResult]:
+    """Say whether the nodes with a peer list are safe from forming a second cluster."""
+    pinned = [each["formation"]["is_pinned"] for each in documents if each.get("formation")]
+    if pinned:
+        advice = (
+            f"not set on {pinned.count(False)} of {len(pinned)} nodes, which form a new cluster if"
+            f" they lose their disks. In production, set PAXOS_CLUSTER={documents[0]['cluster_id']}"
+        )
+        yield PreflightResult("cluster ID", "set on every node" if all(pinned) else advice, ())
 
 
 async def _clock_offsets(target: Target, responses: Sequence[NodeResponse]) -> dict[int, float]:

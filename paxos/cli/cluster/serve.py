@@ -109,7 +109,7 @@ def log_options(command: F) -> F:
 @click.option(
     "--listen",
     metavar="URL",
-    help="The address to listen on, such as tcp://0.0.0.0:7001. Default: $PAXOS_LISTEN, or --url.",
+    help="The address to listen on, such as tcp://[::]:7001. Default: $PAXOS_LISTEN, or --url.",
 )
 @click.option(
     "--cluster",
@@ -165,7 +165,8 @@ def serve(
 
     Give --data, --url and --peers, the same on every start. The nodes form a cluster once all peers
     are running. After that, a node with an empty or corrupt directory joins as a new member, and
-    takes over the vote of its former self. A node that cannot proceed waits, and logs why.
+    takes over the vote of its former self. A node that cannot proceed, such as one whose directory
+    is from another URL, waits and logs what to do.
 
     For a cluster that `paxos init` created, give --config and --node instead.
 

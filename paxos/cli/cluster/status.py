@@ -63,8 +63,8 @@ EXAMPLES = [
 @click.option(
     "--check",
     is_flag=True,
-    help="Exit with status 1 if there is no leader, a voter is down, a disk or quota is full, "
-    "or an edge cannot follow its cluster or upload.",
+    help="Exit with status 1 if there is no leader, a voter is down, a peer is in another cluster, "
+    "a disk or quota is full, or an edge cannot follow its cluster or upload.",
 )
 def status(target: Target, check: bool) -> None:
     """Show each replica's role, lag, digest and disk usage.
@@ -88,7 +88,7 @@ def status(target: Target, check: bool) -> None:
         raise CommandError(
             Exit.UNREACHABLE,
             f"no replica responded ({reasons})",
-            "A node that is waiting gives the reason above. Start the others with `paxos serve`."
+            "A node that is waiting gives the reason and the fix above. Start any that is down."
             if any(WAITING_PREFIX in response.reason for response in responses)
             else "Are they running? Start each with `paxos serve`.",
         )

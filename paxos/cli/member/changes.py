@@ -13,6 +13,7 @@ import click
 
 from paxos.cli.admin_common import run_admin_operation
 from paxos.cli.help_examples import CommandWithExamples
+from paxos.cli.member.move import confirm_move
 from paxos.cli.member.options import (
     ROLES,
     member_urls,
@@ -289,7 +290,8 @@ def update(
     """Change a member's address or priority, or demote it.
 
     To move a node, stop it, move its data directory, run this command with --url, and restart the
-    node with `paxos serve --url URL`.
+    node with `paxos serve --url URL`. For a node with a peer list, give its own cluster.toml as
+    --config. The command then needs no quorum, so all nodes can move at once.
     """
     if url is None and priority is None and part is None:
         raise click.UsageError("nothing to change: give --url, --priority or --as learner")
@@ -297,6 +299,15 @@ def update(
         raise click.UsageError("--url can be used with only one node")
     if url is not None:
         (url,) = member_urls(target, [url])
+        if priority is None and part is None and confirm_move(target, nodes[0], url):
+            if target.json:
+                print_json({"event": "confirmed", "node": nodes[0], "url": url})
+            else:
+                print_line(
+                    f"done: node {nodes[0]} may run at {url}. The cluster records that once a"
+                    " quorum is running"
+                )
+            return
 
     def apply_update(member: Member) -> Member:
         return member._replace(

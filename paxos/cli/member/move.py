@@ -1,0 +1,65 @@
+"""The part of ``paxos member update --url`` that runs on a moved node's own directory.
+
+A node with a peer list opens its log at a new URL only on an operator's word. The command leaves
+that word in the directory, because a cluster whose nodes have all moved has no leader to take it.
+"""
+
+from __future__ import annotations
+
+from paxos.cli.admin_common import translate_admin_errors
+from paxos.cli.connect import fetch_statuses, run
+from paxos.cli.options import Target
+from paxos.formation.directory import HOME_FILE, MOVED_TO_FILE
+from paxos.formation.messages import FormatInvalid, decode_home
+from paxos.formation.placement import address
+from paxos.operations.membership_plans import PlanRefused
+from paxos.storage.disk import flush_and_fsync, rename_durably
+from paxos.storage.lock import read_holder_pid
+
+
+def confirm_move(target: Target, node: int, url: str) -> bool:
+    """Let the log of ``node`` open at ``url``, if it is next to the target's cluster file.
+
+    Returns:
+        Whether the node must tell the cluster itself. Otherwise, the caller asks the leader.
+
+    Raises:
+        CommandError: The directory is a copy, or cannot be written.
+    """
+    file = target.file
+    if file is None or node not in file.urls:
+        return False
+    log = file.data_directory(node)
+    if not (log / HOME_FILE).exists():
+        return False
+    is_running = read_holder_pid(log) is not None
+    is_waiting = not is_running and read_holder_pid(file.path.parent) is not None
+    # A waiting node checks for its original itself. The file's URLs may be those of that original.
+    responses = [] if is_running or is_waiting else run(fetch_statuses, target)
+    documents = {each.url: each.document for each in responses if each.document}
+    with translate_admin_errors():
+        try:
+            home = decode_home((log / HOME_FILE).read_text("utf-8", "replace"))
+        except FormatInvalid as error:
+            raise PlanRefused(
+                f"{log / HOME_FILE} is corrupt ({error})", "Start the node, which rewrites it."
+            ) from error
+        originals = [home.original, *(u for u, each in documents.items() if each["node"] == node)]
+        if original := next(filter(None, originals), ""):
+            raise PlanRefused(
+                f"{file.path.parent} is a copy of node {node}, which was running at {original}",
+                "A copy lacks the latest votes. To move a node, stop it first, and then move its"
+                " directory. To change the URL of a running node, give --endpoints.",
+            )
+        if address(url) == address(home.url):
+            (log / MOVED_TO_FILE).unlink(missing_ok=True)
+            return False
+        temp_path = log / f"{MOVED_TO_FILE}.new"
+        with temp_path.open("w", encoding="utf-8") as output:
+            temp_path.chmod(0o644)  # the node may run as another user
+            output.write(f"{url}\n")
+            flush_and_fsync(output)
+        rename_durably(temp_path, log / MOVED_TO_FILE)
+    has_leader = any(each["role"] == "leader" for each in documents.values())
+    is_taken = any(address(each.url) == address(url) and each.node != node for each in responses)
+    return not is_running and (is_taken or not has_leader)

@@ -1,0 +1,323 @@
+"""The rules of a running node: it gets its vote, records a new address, and watches its peers.
+
+No rule lowers the cluster's fault tolerance. A successor takes the vote of a node that has none to
+give. Any other newcomer first serves as a learner for a while, and the voters then grow only to an
+odd number, and only while all of them are running.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from paxos.core.config import Configuration, Member, Part
+from paxos.core.ids import Voter
+from paxos.formation.messages import Candidate, ClusterView, Phase, Probe, ProbeResponse
+from paxos.formation.placement import Placement, address
+from paxos.formation.steps import Copied, Done, Propose, Removed, Replaced, Step, Wait
+from paxos.formation.survey import Survey, member_urls, unique_urls
+from paxos.operations import membership_plans as plans
+
+LAG_SLOTS_MAX = 64
+"""A learner asks for a vote once it is this close to the leader, which then checks for itself."""
+
+PROBATION_S = 10.0
+"""How long a new node serves as a learner before it may become an additional voter."""
+
+UNLISTED_PROBATION_S = 60.0
+"""The same for a node that its own peer list does not name, which may be a long test run."""
+
+AUDIT_INTERVAL_S = 5.0
+"""How often a settled node probes its own URL, and listed peers that are not members."""
+
+
+class MemberRules(Survey):
+    """The decisions of one node while its log is open.
+
+    Args:
+        is_joining: Whether the node has yet to get its vote. Only such a node promotes itself, so a
+            restart cannot undo an operator's demotion.
+        is_moving: Whether the cluster has yet to record the node's new address.
+        returned_log: The incarnation and directory of a predecessor's log that has come back. The
+            other arguments are those of ``Survey``.
+    """
+
+    def __init__(
+        self,
+        placement: Placement,
+        me: Candidate,
+        boot: int,
+        now: float,
+        *,
+        is_joining: bool,
+        is_moving: bool,
+        returned_log: tuple[int, str] | None = None,
+    ) -> None:
+        super().__init__(placement, me, boot, now)
+        self._is_joining = is_joining
+        self._is_moving = is_moving
+        self._returned_log = returned_log
+        self._serving_since = float("inf")
+        self._next_audit = now
+        # Where each member was found running, and the configuration that may not have that URL.
+        self._locations: dict[int, tuple[str, int]] = {}
+
+    def finish(self) -> None:
+        """Record that a ``Done`` step was carried out."""
+        if self._is_moving:
+            self._is_moving = False
+        else:
+            self._is_joining = False
+
+    def _phase(self, now: float) -> Phase:
+        if self._is_moving:
+            return Phase.MOVING
+        if not self._is_joining:
+            return Phase.MEMBER
+        return Phase.ELIGIBLE if now >= self._serving_since + self._probation_s else Phase.JOINING
+
+    @property
+    def _probation_s(self) -> float:
+        return PROBATION_S if self._placement.is_listed else UNLISTED_PROBATION_S
+
+    # --- addresses --------------------------------------------------------------------------------
+
+    def locate(self, latest: Configuration | None, voter: Voter, stored_url: str) -> str:
+        """Return the URL at which this node and its clients reach a member, or "" if it is unknown.
+
+        A stored URL may be that of another deployment, if the log was moved or is being replayed.
+
+        Args:
+            latest: This node's latest configuration, or None before it has read its log.
+            voter: The member.
+            stored_url: Its URL in a configuration or in the cluster file.
+        """
+        is_current = not (self._is_joining or self._is_moving)
+        if voter.incarnation == self._me.incarnation:
+            is_stale = not is_current and not self._placement.is_at(stored_url)
+            return self._placement.url if is_stale else stored_url
+        url, version = self._locations.get(voter.incarnation, ("", 0))
+        if latest is not None and latest.version <= version:
+            return stored_url if address(stored_url) == address(url) else url
+        is_known = is_current and stored_url in member_urls(latest)
+        return stored_url if is_known or self._placement.lists(stored_url) else ""
+
+    def _update_locations(self, own_view: ClusterView) -> None:
+        latest = self._latest_configuration(own_view)
+        assert latest is not None
+        found: dict[int, list[str]] = {}
+        for response in self._running_peers():
+            found.setdefault(response.incarnation, []).append(response.url)
+        locations = {}
+        for member in (*own_view.configuration.members, *latest.members):
+            if urls := found.get(member.incarnation):
+                is_there = address(member.url) in map(address, urls)
+                locations[member.incarnation] = (
+                    member.url if is_there else urls[0],
+                    latest.version,
+                )
+            elif member.incarnation in self._locations:
+                locations[member.incarnation] = self._locations[member.incarnation]
+        self._locations = locations
+
+    # --- probes -----------------------------------------------------------------------------------
+
+    def urls_to_probe(self, now: float, own_view: ClusterView | None = None) -> tuple[str, ...]:
+        """See ``Survey``. A settled node probes only peers that it has no connection to."""
+        assert own_view is not None
+        configuration, placement = own_view.configuration, self._placement
+        if not self._is_settled(own_view):
+            own_urls = () if self._is_joining or self._is_moving else member_urls(configuration)
+            return unique_urls(*own_urls, *super().urls_to_probe(now))
+        me = configuration.member(own_view.node)
+        assert me is not None
+        connected = [m.url for m in configuration.members if m.node in own_view.connected]
+        if not placement.is_forwarded:
+            connected.append(placement.url)
+        skipped = set(map(address, connected))
+        urls = unique_urls(*member_urls(configuration), *placement.peers)
+        urls = tuple(url for url in urls if address(url) not in skipped)
+        for key in self._responses.keys() - map(address, urls):
+            del self._responses[key]
+        if now >= self._next_audit:
+            self._next_audit = now + AUDIT_INTERVAL_S
+            return urls
+        return tuple(url for url in urls if url != me.url and self._is_member(own_view, url))
+
+    def probe_for(self, url: str, own_view: ClusterView | None = None) -> Probe:
+        """See ``Survey``."""
+        assert own_view is not None
+        assert self._me.record is not None
+        cluster = self._me.record.cluster if self._is_member(own_view, url) else ""
+        is_new = self._is_joining and not self._me.is_successor
+        return Probe(url=self._placement.url, cluster=cluster, is_new=is_new)
+
+    def answer(
+        self, probe: Probe, now: float, own_view: ClusterView | None = None
+    ) -> ProbeResponse:
+        """See ``Survey``. A node that has not moved answers with the URL that its peers know."""
+        assert own_view is not None
+        response, me = super().answer(probe, now, own_view), self._own_member(own_view)
+        is_current = self._phase(now) is Phase.MEMBER
+        return replace(response, url=me.url) if me and me.url and is_current else response
+
+    def _is_member(self, own_view: ClusterView, url: str) -> bool:
+        return address(url) in map(address, member_urls(own_view.configuration))
+
+    def _own_member(self, own_view: ClusterView) -> Member | None:
+        return self._find_own_member(own_view.configuration.members)
+
+    def _is_settled(self, own_view: ClusterView) -> bool:
+        me = self._own_member(own_view)
+        return bool(own_view.leader and me and me.url and not (self._is_joining or self._is_moving))
+
+    def conflict(self, now: float) -> tuple[str, bool]:
+        """Describe the peers that are in other clusters, and say whether they are half or more."""
+        assert self._me.record is not None
+        clusters = {
+            each.url: each.record.cluster
+            for each in self._responses.values()
+            if each.record and self._is_foreign(each.record.cluster)
+        }
+        is_outnumbered = 2 * sum(map(self._placement.lists, clusters)) >= len(self._placement.peers)
+        clusters |= {
+            c.url: c.cluster for c in self._recent_calls(now) if self._is_foreign(c.cluster)
+        }
+        if not clusters:
+            return "", False
+        peers = ", ".join(f"{url} is in cluster {each}" for url, each in sorted(clusters.items()))
+        return (
+            f"this node is in cluster {self._me.record.cluster}, but its peer {peers}. If the"
+            " clusters are meant to be separate, correct the peer lists and URLs. Otherwise choose"
+            " the cluster to keep, and restart the other nodes on empty directories; their data is"
+            " not merged, so move it aside",
+            is_outnumbered,
+        )
+
+    # --- decisions --------------------------------------------------------------------------------
+
+    def decide(self, now: float, own_view: ClusterView | None = None) -> Step:
+        """See ``Survey``."""
+        assert own_view is not None
+        self._update_locations(own_view)
+        latest = self._latest_configuration(own_view)
+        assert latest is not None
+        me = self._find_own_member(latest.members)
+        for url in (self._placement.url, me.url if me and not self._is_moving else ""):
+            if self._is_twin_at(url):
+                return Copied(url)
+        if self._is_settled(own_view):
+            return Wait("")
+        leader = self._find_leader()
+        if leader is None or leader[1].configuration.version != latest.version:
+            return self._wait_for_leader(latest, self._returned_log_fix(latest))
+        url, view = leader
+        # The URLs of the bootstrap configuration may differ between the nodes.
+        latest, me = view.configuration, self._own_member(view)
+        if me is None:
+            if own_view.node >= latest.next_node or not view.is_settled:
+                return Wait(f"configuration {latest.version} does not list this node")
+            return Removed() if self._url_owner(latest.members) is None else Replaced()
+        if self._is_moving:
+            return self._decide_move(url, view, own_view, me)
+        if replaced_nodes := [each.node for each in latest.members if not (each.part or each.url)]:
+            text = f"remove the replaced node {', '.join(map(str, replaced_nodes))}"
+            return Propose(url, plans.without_members(latest, replaced_nodes), text)
+        if not me.url:
+            # This disk was away, and a successor began to replace it.
+            if reason := self._url_conflict_reason(view):
+                return Wait(reason)
+            released = replace(latest, members=self._with_url_released(latest.members))
+            restored = [me._replace(url=self._placement.url)]
+            return Propose(url, plans.with_updated_members(released, restored), "restore its URL")
+        if not self._is_joining:
+            return Wait(f"the leader at {url} has no connection to this node; see both logs")
+        if not me.part:
+            return self._request_vote(now, url, view, own_view, me)
+        if not view.is_settled or self._own_member(own_view) is None:
+            return Wait(f"configuration {latest.version} is not settled yet")
+        return Done()
+
+    def _returned_log_fix(self, latest: Configuration) -> str:
+        incarnation, path = self._returned_log or (0, "")
+        if not any(each.part and each.incarnation == incarnation for each in latest.members):
+            return ""
+        return f" One voter's log is next to this node's: move {path} away, and restart this node."
+
+    def _decide_move(self, url: str, view: ClusterView, own_view: ClusterView, me: Member) -> Step:
+        latest, placement = view.configuration, self._placement
+        if placement.is_at(me.url):
+            own_member = self._own_member(own_view)
+            if own_member is not None and placement.is_at(own_member.url):
+                return Done()
+            return Wait(f"node {me.node} is catching up with the leader")
+        if len(placement.peers) > 1 and (reason := self._unreachable_reason()):
+            return Wait(f"this node moves once its URL reaches it ({placement.url}: {reason})")
+        found = {incarnation: each for incarnation, (each, _) in self._locations.items()}
+        found[me.incarnation] = placement.url
+        leader = latest.member(view.node)
+        has_leader_moved = leader is None or address(leader.url) != address(url)
+
+        def new_url(member: Member) -> str:
+            if member == me or (member.incarnation in found and member.node in view.connected):
+                return found[member.incarnation]
+            if member.node == view.node:
+                return url
+            # If the whole cluster has left, whatever runs at the remaining URLs is not part of it.
+            is_left_behind = has_leader_moved and not placement.lists(member.url)
+            is_taken = any(
+                address(each) == address(member.url) and incarnation != member.incarnation
+                for incarnation, each in found.items()
+            )
+            return "" if is_taken or is_left_behind else member.url
+
+        moved = [each._replace(url=new_url(each)) for each in latest.members]
+        kept = replace(latest, members=tuple(each for each in moved if each.part or each.url))
+        return Propose(url, plans.with_updated_members(kept, ()), "record its new URL")
+
+    def _request_vote(
+        self, now: float, url: str, view: ClusterView, own_view: ClusterView, me: Member
+    ) -> Step:
+        latest = view.configuration
+        if me.node not in view.connected:
+            return Wait(f"node {me.node} has no connection to the leader; the log gives the cause")
+        if own_view.applied_through + LAG_SLOTS_MAX < view.applied_through:
+            return Wait(f"node {me.node} is catching up with the leader")
+        self._serving_since = min(self._serving_since, now)
+        is_eligible = self._phase(now) is Phase.ELIGIBLE
+        for each in latest.members:
+            if each.part is Part.VOTER and not each.url and (is_eligible or self._me.is_successor):
+                new_config = plans.with_replacements(latest, {each.node: me})
+                return Propose(url, new_config, f"take over the vote of node {each.node}")
+        voters = [each for each in latest.members if each.part]
+        eligible = [r.incarnation for r in self._running_peers() if r.phase is Phase.ELIGIBLE]
+        partners = [
+            each
+            for each in latest.members
+            if each != me
+            and not each.part
+            and each.incarnation in eligible
+            and each.node in view.connected
+        ]
+        promoted = [me, *partners[: len(voters) % 2]]
+        if not is_eligible:
+            condition = f"it has run for {self._probation_s:g} s"
+        elif down := [m.node for m in voters if m.node not in (view.node, *view.connected)]:
+            condition = f"voter {down[0]} is running or removed"
+        elif (len(voters) + len(promoted)) % 2 == 0:
+            condition = f"another node joins: {len(voters) + 1} voters tolerate no more failures"
+        elif not self._placement.lists_majority([*voters, *promoted]):
+            condition = "its peer list names most of the voters"
+        else:
+            try:
+                new_voters = [each._replace(part=Part.VOTER) for each in promoted]
+                new_config = plans.with_updated_members(latest, new_voters)
+            except plans.PlanRefused as error:
+                condition = f"it is given new quorums, because {error.reason}"
+            else:
+                nodes = " and ".join(str(each.node) for each in promoted)
+                return Propose(url, new_config, f"promote to voter: node {nodes}")
+        return Wait(
+            f"node {me.node} serves as a learner until {condition}. `paxos member promote"
+            f" {me.node}` gives it a vote now",
+            may_serve=True,
+        )

@@ -1,0 +1,51 @@
+"""A node's place in its deployment, and the comparison of URLs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import lru_cache
+from typing import NamedTuple
+
+from paxos.core.config import Member
+from paxos.net.urls import normalize_url
+
+
+@lru_cache(maxsize=1024)
+def address(url: str) -> str:
+    """Return what identifies a node in a URL. A cluster that enables TLS changes only schemes."""
+    return normalize_url(url).partition("://")[2]
+
+
+class Placement(NamedTuple):
+    """A node's place in its deployment.
+
+    Attributes:
+        url: The URL at which the others reach this node.
+        peers: The URLs of all nodes, including this one, sorted by ``address``.
+        cluster: The only cluster that this node may join. If set, it never forms one.
+        is_listed: Whether the given peer list had this node's URL. A stray process that inherits
+            the list of a deployment is not in it.
+        is_forwarded: Whether the node binds another address than its URL, which may therefore lead
+            to another process.
+    """
+
+    url: str
+    peers: tuple[str, ...]
+    cluster: str = ""
+    is_listed: bool = True
+    is_forwarded: bool = False
+
+    def is_at(self, url: str) -> bool:
+        """Whether ``url`` is this node's."""
+        return address(url) == address(self.url)
+
+    def lists(self, url: str) -> bool:
+        """Whether ``url`` is this node's or a peer's."""
+        return address(url) in map(address, self.peers)
+
+    def lists_majority(self, voters: Iterable[Member]) -> bool:
+        """Whether the given peer list names more than half of ``voters``."""
+        named = [
+            self.lists(each.url) and (self.is_listed or not self.is_at(each.url)) for each in voters
+        ]
+        return 2 * sum(named) > len(named)

@@ -1,0 +1,81 @@
+"""The steps that the rules of formation ask their driver to carry out."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from paxos.core.config import Configuration, Member
+from paxos.formation.messages import BootstrapRecord
+
+
+@dataclass(frozen=True, slots=True)
+class Bind:
+    """Store ``record`` durably, before any further probe is answered.
+
+    ``is_successor`` says whether this node has the URL of a voter that has lost its log.
+    """
+
+    record: BootstrapRecord
+    is_successor: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Install:
+    """Create the log of ``member``. ``members`` are the nodes that it contacts."""
+
+    member: Member
+    members: tuple[Member, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Open:
+    """The log belongs at this node's URL. ``is_moving`` says whether that URL is a new address."""
+
+    is_moving: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Copied:
+    """Another process runs this node at ``url``, so this log is a copy and must never be opened."""
+
+    url: str
+
+
+@dataclass(frozen=True, slots=True)
+class Propose:
+    """Ask the leader, at ``url``, for a membership change. ``text`` describes it."""
+
+    url: str
+    configuration: Configuration
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class Done:
+    """The running node has got its vote, or the cluster has recorded its new address."""
+
+
+@dataclass(frozen=True, slots=True)
+class Replaced:
+    """The running node has lost its place to a successor at its URL, and must join again."""
+
+
+@dataclass(frozen=True, slots=True)
+class Removed:
+    """An operator removed the running node, so it stays out."""
+
+
+@dataclass(frozen=True, slots=True)
+class Wait:
+    """Nothing can be done now.
+
+    Attributes:
+        reason: The cause and the fix, or empty if the node is where it belongs.
+        may_serve: Whether a new node can serve its application meanwhile, as a learner.
+    """
+
+    reason: str
+    may_serve: bool = False
+
+
+Step = Bind | Install | Open | Copied | Propose | Done | Replaced | Removed | Wait

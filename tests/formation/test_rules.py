@@ -1,0 +1,178 @@
+"""The boundaries of the formation rules, one decision at a time."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from paxos.core.config import Configuration, Member, Part
+from paxos.core.consensus.quorum import Quorums
+from paxos.formation import messages
+from paxos.formation.member_rules import PROBATION_S, UNLISTED_PROBATION_S, MemberRules
+from paxos.formation.messages import (
+    BootstrapRecord,
+    Candidate,
+    ClusterView,
+    Phase,
+    Probe,
+    ProbeResponse,
+)
+from paxos.formation.placement import Placement
+from paxos.formation.rules import CALL_WINDOW_S, UNLISTED_DELAY_S, CandidateRules
+from paxos.formation.steps import Bind, Copied, Propose, Wait
+from paxos.formation.survey import CALL_EXPIRY_S
+
+CLUSTER = "c" * 32
+BOOT = 99
+
+
+def url(name):
+    return f"tcp://{name}:1"
+
+
+def node(name):
+    return ord(name) - ord("a") + 1
+
+
+def configuration(voters, learners=""):
+    members = tuple(
+        Member(node(name), node(name), Part(name in voters), url(name))
+        for name in sorted(voters + learners)
+    )
+    return Configuration(2, Quorums.majority([m.voter for m in members if m.part]), members)
+
+
+RECORD = BootstrapRecord(CLUSTER, configuration("a").members, {})
+
+
+def view(name, latest, connected=None):
+    nodes = latest.nodes if connected is None else tuple(map(node, connected))
+    return ClusterView(node(name), latest, 1, True, tuple(n for n in nodes if n != node(name)), 9)
+
+
+def answer(rules, name, own_view, **fields):
+    response = ProbeResponse(url(name), node(name), record=RECORD, view=own_view, **fields)
+    rules.record_response(url(name), rules.epoch, response)
+
+
+def placement(name, peers):
+    return Placement(url(name), tuple(map(url, sorted({*peers, name}))), is_listed=name in peers)
+
+
+def candidate(name, peers):
+    return CandidateRules(
+        placement(name, peers), Candidate(1000), BOOT, 0.0, settings={}, rng=Random(0)
+    )
+
+
+def member(name, peers, *, is_joining=False, is_moving=False):
+    me = Candidate(node(name), RECORD)
+    return MemberRules(
+        placement(name, peers), me, BOOT, 0.0, is_joining=is_joining, is_moving=is_moving
+    )
+
+
+@pytest.mark.parametrize(
+    ("voters", "listed", "joins"),
+    [
+        ("ab", "a", False),
+        ("ab", "ab", True),
+        ("abc", "a", False),
+        ("abc", "ab", True),
+        ("abcd", "ab", False),
+        ("abcd", "abc", True),
+    ],
+)
+def test_empty_node_joins_only_if_it_lists_more_than_half_of_the_voters(voters, listed, joins):
+    rules = candidate("x", listed + "x")
+    answer(rules, "a", view("a", configuration(voters)))
+    assert isinstance(rules.decide(0.0), Bind if joins else Wait)
+
+
+@pytest.mark.parametrize(
+    ("newcomers", "now", "joins"),
+    [("x", 3600.0, False), ("xy", UNLISTED_DELAY_S - 1, False), ("xy", UNLISTED_DELAY_S, True)],
+)
+def test_unlisted_node_joins_only_with_another_and_after_a_delay(newcomers, now, joins):
+    rules = candidate("x", "abc")
+    answer(rules, "a", view("a", configuration("abc")), newcomers=tuple(map(url, newcomers)))
+    step = rules.decide(now)
+    assert isinstance(step, Bind) if joins else "peers=()" in step.reason
+
+
+def test_founder_listens_first_and_waits_while_its_old_cluster_calls():
+    rules = candidate("a", "a")
+    assert isinstance(rules.decide(CALL_WINDOW_S / 2), Wait)
+    rules.answer(Probe(url=url("b"), cluster=CLUSTER), 1.0)
+    assert CLUSTER in rules.decide(CALL_EXPIRY_S).reason
+    assert isinstance(rules.decide(1.0 + CALL_EXPIRY_S), Bind)
+
+
+@pytest.mark.parametrize(
+    ("peers", "voters", "learners", "connected", "now", "outcome"),
+    [
+        ("abcde", "abc", "de", "abcde", PROBATION_S, 5),
+        ("abd", "ab", "d", "abd", PROBATION_S, 3),
+        ("abc", "abc", "de", "abcde", UNLISTED_PROBATION_S, 5),
+        ("abcde", "abc", "de", "abcde", PROBATION_S - 1, "has run for 10 s"),
+        ("abc", "abc", "de", "abcde", UNLISTED_PROBATION_S - 1, "has run for 60 s"),
+        ("abcde", "abc", "de", "abde", PROBATION_S, "voter 3 is running"),
+        ("abcde", "abc", "de", "abcd", PROBATION_S, "another node joins"),
+        ("abcd", "abc", "d", "abcd", PROBATION_S, "another node joins"),
+        ("a", "a", "de", "ade", UNLISTED_PROBATION_S, "names most of the voters"),
+    ],
+)
+def test_learner_gets_a_vote_only_if_the_cluster_then_tolerates_more(
+    *, peers, voters, learners, connected, now, outcome
+):
+    rules, latest = member("d", peers, is_joining=True), configuration(voters, learners)
+    answer(rules, "a", view("a", latest, connected))
+    answer(rules, "e", view("e", latest), phase=Phase.ELIGIBLE)
+    assert rules.decide(0.0, view("d", latest)).may_serve
+    step = rules.decide(now, view("d", latest))
+    if isinstance(outcome, str):
+        assert outcome in step.reason
+    else:
+        assert len(step.configuration.voters) == outcome
+
+
+def test_moved_node_neither_probes_nor_dials_the_urls_in_its_log():
+    rules, latest = member("c", "cxy", is_moving=True), configuration("abc")
+    own_view = view("c", latest, "")
+    rules.record_response(
+        url("x"), 0, ProbeResponse(url("x"), 1, (), RECORD, own_view, phase=Phase.MOVING)
+    )
+    rules.decide(0.0, own_view)
+    assert set(rules.urls_to_probe(0.0, own_view)) == set(map(url, "cxy"))
+    assert [rules.locate(latest, m.voter, m.url) for m in latest.members[:2]] == [url("x"), ""]
+
+
+def test_move_of_a_quorum_forgets_the_urls_that_it_leaves_behind():
+    latest = configuration("abc")
+    rules = MemberRules(
+        placement("y", "xyz"), Candidate(2, RECORD), BOOT, 0.0, is_joining=False, is_moving=True
+    )
+    rules.record_response(
+        url("x"), 0, ProbeResponse(url("x"), 1, (), RECORD, view("a", latest, "b"))
+    )
+    rules.record_response(url("y"), 0, ProbeResponse(url("y"), 2, (), RECORD, boot=BOOT))
+    step = rules.decide(0.0, view("b", latest, "a"))
+    assert isinstance(step, Propose)
+    assert [each.url for each in step.configuration.members] == [url("x"), url("y"), ""]
+
+
+@pytest.mark.parametrize(("boot", "expected"), [(BOOT, Wait("")), (7, Copied(url("b")))])
+def test_node_is_a_copy_if_another_process_has_its_identity_at_its_url(boot, expected):
+    rules, own_view = member("b", "abc"), view("b", configuration("abc"))
+    answer(rules, "b", own_view, boot=boot)
+    assert rules.decide(0.0, own_view) == expected
+
+
+def test_settled_node_with_all_connections_sends_no_probes():
+    assert member("b", "abc").urls_to_probe(0.0, view("b", configuration("abc"))) == ()
+
+
+def test_probe_of_release_0_7_has_only_its_flag():
+    assert messages.decode_probe(b"\x01") == Probe(may_bootstrap=True)
+    assert messages.encode_probe(Probe(True, url("a"))).startswith(b"\x01")
