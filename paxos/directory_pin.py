@@ -12,7 +12,7 @@ from pathlib import Path
 
 
 class DirectoryPin:
-    """Remembers which directory a path leads to now."""
+    """Remembers which directory a path leads to now, or once it exists."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -21,7 +21,9 @@ class DirectoryPin:
     @property
     def is_in_place(self) -> bool:
         """Whether the path still leads to the same directory."""
-        return self._read_inode() == self._inode
+        inode = self._read_inode()
+        self._inode = self._inode or inode
+        return inode == self._inode
 
     def check(self) -> None:
         """Raise ``OSError`` unless the path still leads to the same directory."""
