@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -28,9 +28,9 @@ from paxos.core.state_machine import StateMachine
 from paxos.directory_pin import DirectoryPin
 from paxos.exception_groups import unwrap_groups
 from paxos.formation import probes
-from paxos.formation.directory import DirectoryChanged, NodeDirectory
+from paxos.formation.directory import DirectoryReplaced, FilesChanged, NodeDirectory
 from paxos.formation.driver import FormationDriver
-from paxos.formation.files import list_tree, open_locked_directory
+from paxos.formation.files import open_locked_directory
 from paxos.formation.member_rules import MemberRules
 from paxos.formation.messages import FormatInvalid, decode_probe, encode_response
 from paxos.formation.placement import address
@@ -44,8 +44,8 @@ from paxos.storage.base import DataDamaged, StorageError, StorageFailed
 from paxos.storage.rollback_detection import WentBack
 from transports.tls_only import to_tls_url
 
-COPY_PAUSE_S = 1.0
-"""A directory that has changed is read again once it has stayed the same for this long."""
+CHECK_INTERVAL_S = 0.5
+"""The pause between looks at a directory that has changed."""
 
 _REJOIN_HINT = "Restart it, and it joins as a new member"
 
@@ -97,20 +97,12 @@ async def open_node(
             try:
                 running = await stack.enter_async_context(context)
                 break
-            except DirectoryChanged as error:
+            except DirectoryReplaced as error:
+                await trio.sleep(CHECK_INTERVAL_S)  # one directory may be giving way to another
+                if not await trio.Path(settings.data).is_dir():
+                    raise _directory_lost(settings.data) from error
                 logger().warning("reading the directory again", why=str(error))
-                await _wait_until_unchanged(settings.data)
         yield running
-
-
-async def _wait_until_unchanged(directory: Path) -> None:
-    """Wait for the end of a copy into the directory: half a log is a log without its last votes."""
-    before = None
-    while (sizes := await trio.to_thread.run_sync(list_tree, directory)) != before:
-        before = sizes
-        await trio.sleep(COPY_PAUSE_S)
-    if not await trio.Path(directory).is_dir():
-        raise _directory_lost(directory)
 
 
 def _directory_lost(directory: Path) -> StorageFailed:
@@ -251,22 +243,34 @@ class _MemberSupervisor:
                 lambda probe: rules.answer(probe, trio.current_time()),
                 lambda: driver.reason,
             )
-            directory.check_unchanged()
-            directory.record_tls(self._settings.tls)
-            if directory.node is None:
-                self._log.info("no log yet", peers=list(self._settings.placement.peers))
-            while not directory.may_open:
-                record = directory.me.record
-                step = await driver.next_step(rules, record.cluster if record else "", on_wait)
-                if isinstance(step, Install):
-                    await trio.to_thread.run_sync(directory.execute, step)
-                    continue
-                # Not in a thread: no probe may be answered while a record is half written.
-                directory.execute(step)
-                rules = directory.rules(trio.current_time())
-                if isinstance(step, Bind):
-                    self._log.info("bound to a cluster", cluster=step.record.cluster)
+            try:
+                directory.check_unchanged()
+                directory.record_tls(self._settings.tls)
+                if directory.node is None:
+                    self._log.info("no log yet", peers=list(self._settings.placement.peers))
+                while not directory.may_open:
+                    record = directory.me.record
+                    step = await driver.next_step(rules, record.cluster if record else "", on_wait)
+                    if isinstance(step, Install):
+                        await trio.to_thread.run_sync(directory.execute, step)
+                        continue
+                    # Not in a thread: no probe may be answered while a record is half written.
+                    directory.execute(step)
+                    rules = directory.rules(trio.current_time())
+                    if isinstance(step, Bind):
+                        self._log.info("bound to a cluster", cluster=step.record.cluster)
+            except FilesChanged as error:
+                await self._wait_for_restart(driver, str(error))
             nursery.cancel_scope.cancel()
+
+    async def _wait_for_restart(self, driver: FormationDriver, reason: str) -> None:
+        """Wait instead of exiting, since a supervisor would restart the node amid the copy."""
+        while True:
+            driver.log_wait(Wait(reason))
+            self._on_wait(reason)
+            with suppress(FilesChanged):
+                self._directory.check_unchanged()
+            await trio.sleep(CHECK_INTERVAL_S)
 
     def _supervise(self, node: Node) -> None:
         self._node, self._rules = node, self._directory.member_rules(trio.current_time())
@@ -323,7 +327,7 @@ class _MemberSupervisor:
                 self._on_wait(step.reason)
             if self._is_serving:
                 self._record_machines()
-            if not step.reason:
+            if step.may_serve or not step.reason:
                 directory.record_urls(probes.build_view(node).configuration.members)
 
         while not self.removed.is_set():
@@ -353,7 +357,7 @@ class _MemberSupervisor:
     def _check_conflict(self) -> None:
         before, self._conflict = self._conflict, self._rules.conflict(trio.current_time())
         if self._conflict[0] not in ("", before[0]):
-            self._log.error("a peer is in another cluster", why=self._conflict[0])
+            self._log.error("a peer is in conflict", why=self._conflict[0])
 
     def _record_machines(self) -> None:
         """Record a new state machine only once it is added, so that it can be rolled back."""

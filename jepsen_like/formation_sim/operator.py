@@ -161,7 +161,10 @@ class Operator:
         elif command := re.search(r"`paxos member update (\d+) --url (\S+)", text):
             disk.logs[f"node-{command[1]}"].texts[MOVED_TO_FILE] = command[2]
             world.record("advice: member update", host)
-        elif re.search(r"empty (the|its data) directory", text) and "its log is gone" not in text:
+        elif (
+            re.search(r"empty (the|its data) directory|move the directory aside", text)
+            and "its log is gone" not in text
+        ):
             if world.invariants.removed is None or world.invariants.removed[1] is not disk:
                 self._empty(host)
         elif is_foreign and re.search(r"on empty directories|empty this node's|log is gone", text):

@@ -15,14 +15,15 @@ Invariants:
 - A log is created only while ``candidate`` exists, and opened only after it is gone. Otherwise,
   deleting ``node-N`` would yield a voter that has forgotten its votes.
 - The only log that is ever deleted is an unfinished one, whose name has the candidate's own
-  incarnation. A node that finds other contents than it has read starts over.
+  incarnation. A node that finds other contents than it has read writes nothing more.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from random import Random
 from typing import TypeVar
 
@@ -70,8 +71,12 @@ OLD_LOGS_MAX = 2
 _LOG_NAME_PATTERN = re.compile(r"node-\d+")
 
 
-class DirectoryChanged(StorageError):
-    """The directory is not what the node has read: a volume was mounted, or files were copied."""
+class DirectoryReplaced(StorageError):
+    """The path leads to another directory than the node has read, such as a mounted volume."""
+
+
+class FilesChanged(StorageError):
+    """Files were added to the directory or deleted. A copy may still be in progress."""
 
 
 class NodeDirectory:
@@ -126,7 +131,8 @@ class NodeDirectory:
             )
             self._become_successor()
         if self._home.is_replaced:
-            self.abandon_log(StorageError(f"node {self.node} was replaced while it was away"))
+            text = f"node {self.node} was replaced. To rejoin, give it the other nodes as peers"
+            self.abandon_log(StorageError(text))
         self._contents = self._read_contents()
 
     @property
@@ -139,9 +145,12 @@ class NodeDirectory:
         arguments = (self._placement, self.me, self._boot, now)
         if self.node is None:
             return CandidateRules(*arguments, settings=inherited_settings(self.file), rng=self._rng)
-        is_confirmed = self._placement.is_at(self._read_moved_to())
         return DisplacedRules(
-            *arguments, node=self.node, home=self._home, is_confirmed=is_confirmed, path=self._path
+            *arguments,
+            node=self.node,
+            home=self._home,
+            is_confirmed=self._is_move_confirmed,
+            path=self._path,
         )
 
     def member_rules(self, now: float) -> MemberRules:
@@ -159,9 +168,14 @@ class NodeDirectory:
         )
 
     def check_unchanged(self) -> None:
-        """Raise ``DirectoryChanged`` unless the directory is as this node has left it."""
-        if not self._files.is_in_place() or self._read_contents() != self._contents:
-            raise DirectoryChanged(f"{self._path} has changed since this node read it")
+        """Raise ``DirectoryReplaced`` or ``FilesChanged`` unless all is as this node left it."""
+        if not self._files.is_in_place():
+            raise DirectoryReplaced(f"{self._path} is another directory than this node has read")
+        if self._read_contents() != self._contents:
+            # Half of a log is a log without its last votes, and only the operator knows the end.
+            raise FilesChanged(
+                f"the files in {self._path} have changed. Restart this node once they are complete"
+            )
 
     # --- steps ------------------------------------------------------------------------------------
 
@@ -176,7 +190,7 @@ class NodeDirectory:
                 self._install(step)
             case Open(is_moving):
                 self._write_home(Home(self._placement.url, is_moving))
-                if self._placement.is_at(self._read_moved_to()):
+                if self._is_move_confirmed():
                     self._files.remove(f"{self._log_name}/{MOVED_TO_FILE}")
                 self.may_open = True
             case Copied(url):
@@ -240,19 +254,23 @@ class NodeDirectory:
         if self.node is None and not self.me.uses_tls:
             self._write_candidate(self.me._replace(uses_tls=True))
         if self.file.nodes and not self.file.requires_tls:
-            self._update_file(replace(self.file, tls=tls))
+            self._update_file(partial(replace, tls=tls))
 
     def record_machines(self, machines: dict[str, str]) -> None:
         """Update ``[machines]``, from which ``paxos recover`` learns what the log needs."""
-        self._update_file(replace(self.file, machines=machines))
+        self._update_file(partial(replace, machines=machines))
 
-    def record_urls(self, members: Iterable[Member]) -> None:
+    def record_urls(self, members: Sequence[Member]) -> None:
         """Update the URLs in the cluster file, from which commands find the cluster."""
-        self._update_file(with_current_urls(self.file, members))
+        self._update_file(partial(with_current_urls, members=members))
 
-    def _update_file(self, file: ClusterFile) -> None:
-        if file != self.file:
-            self._files.write(FILE_NAME, dump(file))
+    def _update_file(self, change: Callable[[ClusterFile], ClusterFile]) -> None:
+        if (file := change(self.file)) != self.file:
+            try:
+                stored = self._files.load()  # it may have edits that await a restart
+            except ConfigurationInvalid:
+                return  # an edit is unfinished: try again later, and let the next start report it
+            self._files.write(FILE_NAME, dump(change(stored)))
             self.file = file
 
     # --- candidates -------------------------------------------------------------------------------
@@ -331,10 +349,10 @@ class NodeDirectory:
         self._home, home = stored or Home(""), stored or Home(entry.url)
         if not (home.original or home.is_replaced or placement.is_at(home.url)):
             latest = self._files.read_configuration(self.file, node)
-            member = latest.member(node)
-            if stored is None and member is not None and member.url:
+            member = latest and latest.member(node)
+            if stored is None and member and member.url:
                 home = Home(member.url)  # an earlier release moved it
-            if latest.nodes == (node,) and len(placement.peers) == 1:
+            if latest and latest.nodes == (node,) and len(placement.peers) == 1:
                 home = Home(placement.url, is_moving=True)  # it has no cluster to disturb
         self._write_home(home)
         self.may_open = (
@@ -346,9 +364,9 @@ class NodeDirectory:
             self._files.write(f"{self._log_name}/{HOME_FILE}", encode_home(home))
             self._home = home
 
-    def _read_moved_to(self) -> str:
-        name = f"{self._log_name}/{MOVED_TO_FILE}" if self.node else ""
-        return self._files.read(name).strip() if name and self._files.exists(name) else ""
+    def _is_move_confirmed(self) -> bool:
+        name = f"{self._log_name}/{MOVED_TO_FILE}"
+        return self._files.exists(name) and self._placement.is_at(self._files.read(name))
 
     def _set_aside(self, name: str) -> None:
         suffix = OLD_LOG_SUFFIX
@@ -366,7 +384,6 @@ class NodeDirectory:
             [name for name in logs if files.exists(f"{name}/{IDENTITY_FILE_NAME}")],
             files.exists(FILE_NAME),
             files.exists(CANDIDATE_FILE),
-            self._read_moved_to(),
         )
 
     def _read_if_valid(self, name: str, decode: Callable[[str], T]) -> T | None:

@@ -8,6 +8,7 @@ member update``, and never if the original is found running.
 from __future__ import annotations
 
 import shlex
+from collections.abc import Callable
 from pathlib import Path
 
 from paxos.cluster import FILE_NAME
@@ -27,7 +28,7 @@ class DisplacedRules(Survey):
     Args:
         node: The ID of the log's node.
         home: Where the log belongs.
-        is_confirmed: Whether an operator has confirmed that it has moved to this node's URL.
+        is_confirmed: Returns whether an operator has confirmed its move to this node's URL.
         path: The node's directory, for messages. The other arguments are those of ``Survey``.
     """
 
@@ -40,7 +41,7 @@ class DisplacedRules(Survey):
         *,
         node: NodeId,
         home: Home,
-        is_confirmed: bool,
+        is_confirmed: Callable[[], bool],
         path: Path,
     ) -> None:
         super().__init__(placement, me, boot, now)
@@ -68,21 +69,19 @@ class DisplacedRules(Survey):
         if home.original:
             return Wait(
                 f"{self._path} is a copy of node {self._node}, which was running at"
-                f" {home.original}. A copy lacks the latest votes, so it never joins: empty the"
-                f" directory to start as a new node. {separate_cluster}"
+                f" {home.original}. A copy lacks the latest votes, so it never joins: move the"
+                f" directory aside to start as a new node. {separate_cluster}. If the other one was"
+                f" the copy, stop it for good, delete node-{self._node}/home here, and restart"
             )
         for probed_url in self.urls_to_probe(now):
-            if self._is_twin_at(probed_url):
+            if self._is_twin(self._responses.get(address(probed_url))):
                 return Copied(probed_url)
-        answer = self._responses.get(address(home.url))
-        is_checked = answer is not None or address(home.url) in self._errors
+        is_checked = address(home.url) in (*self._responses, *self._errors)
         if self._placement.is_at(home.url):
             if is_checked or now >= self._started_at + OWN_URL_TIMEOUT_S:
                 return Open(home.is_moving)
             return Wait("checking its own URL")
-        if answer is not None and answer.boot == self._boot:
-            return Open(home.is_moving)  # both URLs are spellings of one address
-        if is_checked and (self._is_confirmed or self._is_recorded_here()):
+        if is_checked and (self._is_confirmed() or self._is_recorded_here()):
             return Open(is_moving=True)
         file = shlex.quote(str(self._path / FILE_NAME))
         return Wait(

@@ -90,7 +90,7 @@ class FormationDriver:
                     if isinstance(step, Propose):
                         pause_s = PROBE_INTERVAL_MIN_S
                     elif isinstance(step, Wait):
-                        self._log_wait(step.reason)
+                        self.log_wait(step)
                         on_wait(step)
                         await trio.sleep_until(deadline)
                         pause_s = min(2 * pause_s, PROBE_INTERVAL_MAX_S)
@@ -113,12 +113,13 @@ class FormationDriver:
         self._log.info("membership changed", what=step.text, version=step.configuration.version)
         return None
 
-    def _log_wait(self, reason: str) -> None:
-        self.reason = reason
+    def log_wait(self, step: Wait) -> None:
+        """Publish the reason to wait, and log it if it lasts."""
+        reason = self.reason = step.reason
         last_reason, since = self._last_logged
         now = trio.current_time()
-        if not reason:
-            self._last_logged = ("", now)
+        if not reason or (step.may_serve and reason == last_reason):
+            self._last_logged = (reason, now)
         elif now - since >= (
             WAIT_LOGGING_INTERVAL_S if reason == last_reason else WAIT_LOGGING_DELAY_S
         ):

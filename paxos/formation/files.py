@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Protocol
@@ -55,8 +55,8 @@ class NodeFileSystem(Protocol):
     def create_log(self, file: ClusterFile, node: NodeId, name: str) -> None:
         """Create the data directory of ``node`` under ``name``. A crash may leave it incomplete."""
 
-    def read_configuration(self, file: ClusterFile, node: NodeId) -> Configuration:
-        """Return the latest configuration in the log of ``node``, without changing the log."""
+    def read_configuration(self, file: ClusterFile, node: NodeId) -> Configuration | None:
+        """Return the latest configuration in the log of ``node``, or None if it is unreadable."""
 
 
 @contextmanager
@@ -137,26 +137,20 @@ class _RealFileSystem:
         entry = replace(file.node(node), data=name)
         create_data_directory(replace(file, nodes=(entry,), joined=()), node)
 
-    def read_configuration(self, file: ClusterFile, node: NodeId) -> Configuration:
+    def read_configuration(self, file: ClusterFile, node: NodeId) -> Configuration | None:
         # Lazy: only a log that is found at a new URL is read here.
         from paxos.operations.disaster_recovery import merge_sources, read_sources
         from paxos.operations.membership_plans import PlanRefused
 
         try:
             sources = read_sources(file, [file.data_directory(node)])
+            if sources[0].damage is not None:
+                return None
+            if not (sources[0].entries or sources[0].snapshot):
+                return file.configurations().latest
             return merge_sources(file, sources).active_configurations[-1]
-        except (PlanRefused, DataDamaged):  # it is empty, or opening it reports the problem
-            return file.configurations().latest
-
-
-def list_tree(directory: Path) -> list[tuple[str, int]]:
-    """Return the path and size of each file below a directory, to see whether a copy has ended."""
-    sizes = []
-    for parent, _, names in os.walk(directory):
-        for path in (os.path.join(parent, name) for name in names):
-            with suppress(FileNotFoundError):  # it was just renamed
-                sizes.append((path, os.lstat(path).st_size))
-    return sorted(sizes)
+        except (PlanRefused, DataDamaged):  # opening the log reports the problem
+            return None
 
 
 @contextmanager

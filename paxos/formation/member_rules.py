@@ -27,7 +27,7 @@ UNLISTED_PROBATION_S = 60.0
 """The same for a node that its own peer list does not name, which may be a long test run."""
 
 AUDIT_INTERVAL_S = 5.0
-"""How often a settled node probes its own URL, and listed peers that are not members."""
+"""How often an idle node probes: a settled one its own URL and strangers, a learner everyone."""
 
 
 class MemberRules(Survey):
@@ -58,6 +58,7 @@ class MemberRules(Survey):
         self._returned_log = returned_log
         self._serving_since = float("inf")
         self._next_audit = now
+        self._is_idle = False  # whether it is a learner that may wait for a long time
         # Where each member was found running, and the configuration that may not have that URL.
         self._locations: dict[int, tuple[str, int]] = {}
 
@@ -125,6 +126,11 @@ class MemberRules(Survey):
         """See ``Survey``. A settled node probes only peers that it has no connection to."""
         assert own_view is not None
         configuration, placement = own_view.configuration, self._placement
+        is_audit_due = now >= self._next_audit
+        if is_audit_due:
+            self._next_audit = now + AUDIT_INTERVAL_S
+        if self._is_idle and own_view.leader and not is_audit_due:
+            return ()
         if not self._is_settled(own_view):
             own_urls = () if self._is_joining or self._is_moving else member_urls(configuration)
             return unique_urls(*own_urls, *super().urls_to_probe(now))
@@ -138,8 +144,7 @@ class MemberRules(Survey):
         urls = tuple(url for url in urls if address(url) not in skipped)
         for key in self._responses.keys() - map(address, urls):
             del self._responses[key]
-        if now >= self._next_audit:
-            self._next_audit = now + AUDIT_INTERVAL_S
+        if is_audit_due:
             return urls
         return tuple(url for url in urls if url != me.url and self._is_member(own_view, url))
 
@@ -171,8 +176,15 @@ class MemberRules(Survey):
         return bool(own_view.leader and me and me.url and not (self._is_joining or self._is_moving))
 
     def conflict(self, now: float) -> tuple[str, bool]:
-        """Describe the peers that are in other clusters, and say whether they are half or more."""
+        """Describe a twin, or peers in other clusters. Also say whether those are half or more."""
         assert self._me.record is not None
+        for key, response in self._responses.items():
+            if self._is_twin(response):
+                return (
+                    f"another process runs as this node at {key}, on a copy of its directory or on"
+                    " the original. Stop the copy, and move its directory aside",
+                    False,
+                )
         clusters = {
             each.url: each.record.cluster
             for each in self._responses.values()
@@ -202,11 +214,19 @@ class MemberRules(Survey):
         latest = self._latest_configuration(own_view)
         assert latest is not None
         me = self._find_own_member(latest.members)
-        for url in (self._placement.url, me.url if me and not self._is_moving else ""):
-            if self._is_twin_at(url):
-                return Copied(url)
+        self._is_idle = False
         if self._is_settled(own_view):
             return Wait("")
+        for url in (self._placement.url, me.url if me and not self._is_moving else ""):
+            # Of two processes with one identity, only one that is cut off and behind gives way.
+            twin = self._responses.get(address(url))
+            twin_view = twin.view if twin and self._is_twin(twin) else None
+            if (
+                twin_view
+                and twin_view.leader
+                and twin_view.applied_through >= own_view.applied_through
+            ):
+                return Copied(url)
         leader = self._find_leader()
         if leader is None or leader[1].configuration.version != latest.version:
             return self._wait_for_leader(latest, self._returned_log_fix(latest))
@@ -271,6 +291,12 @@ class MemberRules(Survey):
             return "" if is_taken or is_left_behind else member.url
 
         moved = [each._replace(url=new_url(each)) for each in latest.members]
+        for waiting in (r for r in self._responses.values() if r.phase is Phase.DISPLACED):
+            if any(m.incarnation == waiting.incarnation and not m.url for m in moved):
+                return Wait(
+                    f"the new URLs are recorded once the node at {waiting.url} has moved too, or is"
+                    " stopped. Its log says what to do"
+                )
         kept = replace(latest, members=tuple(each for each in moved if each.part or each.url))
         return Propose(url, plans.with_updated_members(kept, ()), "record its new URL")
 
@@ -316,6 +342,7 @@ class MemberRules(Survey):
             else:
                 nodes = " and ".join(str(each.node) for each in promoted)
                 return Propose(url, new_config, f"promote to voter: node {nodes}")
+        self._is_idle = is_eligible
         return Wait(
             f"node {me.node} serves as a learner until {condition}. `paxos member promote"
             f" {me.node}` gives it a vote now",

@@ -34,6 +34,9 @@ CALL_WINDOW_S = 0.7
 UNLISTED_DELAY_S = 15.0
 """How long a node that no peer list names waits before it joins, so that a test run can end."""
 
+MEMBERS_MAX = 50
+"""No node adds itself to this many members, so that strays leave room for successors."""
+
 
 class CandidateRules(Survey):
     """The decisions of one node, from an empty directory until it has a log.
@@ -125,9 +128,9 @@ class CandidateRules(Survey):
                 " data, or restore a backup. To form a new, empty cluster instead, start without a"
                 " cluster ID"
             )
-        if old_cluster := self._calling_cluster(now):
+        if callers := self._describe_callers(now):
             return Wait(
-                f"running members of cluster {old_cluster} expect a member at a URL of this peer"
+                f"running {callers} expect a member at a URL of this peer"
                 " list, so no new cluster forms. To rejoin, add their URLs to the peers. For a"
                 " separate cluster, use other URLs"
             )
@@ -150,20 +153,26 @@ class CandidateRules(Survey):
     def _may_add_itself(self, peer: ProbeResponse, now: float) -> bool:
         """Whether a node with a new URL is part of the deployment, rather than a stray process."""
         placement = self._placement
-        if placement.is_listed or any(map(placement.is_at, peer.peers)):
-            return True
-        is_even = sum(1 for each in _members(peer) if each.part) % 2 == 0
-        member_addresses = [address(each.url) for each in _members(peer) if each.part]
-        has_partner = any(
-            address(url) not in (self._address, *member_addresses) for url in peer.newcomers
+        listed = (
+            url
+            for each in self._responses.values()
+            if each.boot != self._boot
+            for url in each.peers
         )
-        return now >= self._started_at + UNLISTED_DELAY_S and (is_even or has_partner)
+        if placement.is_listed or any(map(placement.is_at, listed)):
+            return True
+        has_partner = not all(map(placement.lists, peer.newcomers))
+        return has_partner and now >= self._started_at + UNLISTED_DELAY_S
 
-    def _calling_cluster(self, now: float) -> str:
-        clusters = [each.cluster for each in self._recent_calls(now)]
+    def _describe_callers(self, now: float) -> str:
+        """Describe the members of a cluster that call the peers, unless they are peers too."""
+        calls = [each for each in self._recent_calls(now) if each.cluster]
+        clusters = [each.cluster for each in calls]
         clusters += [each.called_by for each in self._responses.values() if each.record is None]
-        is_listed = {each.record.cluster for each in self._responses.values() if each.record}
-        return next((each for each in clusters if each and each not in is_listed), "")
+        listed = {each.record.cluster for each in self._responses.values() if each.record}
+        cluster = next((each for each in clusters if each and each not in listed), "")
+        urls = ", ".join(sorted({each.url for each in calls if each.url}))
+        return cluster and f"members of cluster {cluster}" + (urls and f" ({urls})")
 
     # --- forming a cluster ------------------------------------------------------------------------
 
@@ -238,6 +247,11 @@ class CandidateRules(Survey):
             )
         if reason := self._url_conflict_reason(view):
             return Wait(reason)
+        if self._url_owner(members) is None and len(members) >= MEMBERS_MAX:
+            return Wait(
+                f"cluster {record.cluster} has {len(members)} members. Remove those that are gone"
+                " with `paxos member remove`, or use `paxos member add`"
+            )
         node = view.configuration.next_node
         learner = Member(node, self._me.incarnation, Part.LEARNER, self._placement.url)
         released = replace(view.configuration, members=self._with_url_released(members))

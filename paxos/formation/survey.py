@@ -138,6 +138,7 @@ class Survey(ABC):
             each
             for each in self._responses.values()
             if each.view and each.record and not self._is_foreign(each.record.cluster)
+            if not self._is_twin(each)
         ]
 
     def _latest_configuration(self, own_view: ClusterView | None = None) -> Configuration | None:
@@ -174,9 +175,8 @@ class Survey(ABC):
         released = (m._replace(url="") if self._placement.is_at(m.url) else m for m in members)
         return tuple(each for each in released if each.part or each.url)
 
-    def _is_twin_at(self, url: str) -> bool:
-        """Whether another process runs at ``url`` with this node's identity."""
-        response = self._responses.get(address(url))
+    def _is_twin(self, response: ProbeResponse | None) -> bool:
+        """Whether the answer is from another process that runs with this node's identity."""
         return bool(
             response
             and response.view

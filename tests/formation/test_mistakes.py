@@ -121,6 +121,20 @@ def test_clone_with_the_url_of_its_original_does_not_open_its_log(hosts: Deploym
     assert hosts.healthy("abc") == before
 
 
+def test_original_that_was_taken_for_a_copy_opens_after_the_advice(hosts: Deployment) -> None:
+    before = start_with_a_key(hosts, "a"), {"a": 1}
+    hosts.kill("a")
+    shutil.copytree(hosts.root / "a", hosts.root / "a2")
+    hosts.start(["a2"], peers="")
+    hosts.healthy("a")
+    hosts.start("a", "--listen", hosts.urls["f"], peers="")
+    hosts.waits("f", "delete node-1/home")
+    hosts.kill(["a", "a2"])
+    (hosts.root / "a" / "node-1" / "home").unlink()
+    hosts.start("a", peers="")
+    assert hosts.healthy("a") == before
+
+
 def test_test_runs_that_inherit_the_peer_list_do_not_join(hosts: Deployment) -> None:
     before = start_with_a_key(hosts), INITIAL_IDS
     for name in "def":
@@ -142,8 +156,7 @@ def test_listed_nodes_that_appear_briefly_do_not_vote(hosts: Deployment) -> None
     put(hosts, "a", "still writable")
 
 
-@pytest.mark.parametrize("restarts", [True, False])
-def test_logs_that_were_absent_at_one_start_are_reopened(hosts: Deployment, restarts: bool) -> None:
+def test_logs_that_were_absent_at_one_start_are_reopened(hosts: Deployment) -> None:
     cluster, root = start_with_a_key(hosts), hosts.root
     hosts.kill("abc")
     logs = {root / "a" / "node-1": root / "1", root / "b" / "node-2": root / "2"}
@@ -151,10 +164,11 @@ def test_logs_that_were_absent_at_one_start_are_reopened(hosts: Deployment, rest
         log.rename(elsewhere)
     hosts.start("abc")
     hosts.waits("ab", "no quorum", "runs without the log")
-    hosts.kill("ab" * restarts)
     for log, elsewhere in logs.items():
         elsewhere.rename(log)
-    hosts.start("ab" * restarts)
+    hosts.waits("ab", "Restart this node once they are complete")
+    hosts.kill("ab")
+    hosts.start("ab")
     assert hosts.healthy("abc") == (cluster, INITIAL_IDS)
     assert get(hosts, "a") == "kept"
 
@@ -228,7 +242,7 @@ def test_listed_peers_in_other_clusters_fail_every_check(hosts: Deployment) -> N
     port = hosts.port + 6
     hosts.start("a", "--http", f"127.0.0.1:{port}")
     hosts.start("bc")
-    hosts.until(lambda: all("a peer is in another cluster" in hosts.log(name) for name in "abc"))
+    hosts.until(lambda: all("a peer is in conflict" in hosts.log(name) for name in "abc"))
     hosts.until(lambda: http_get(port, "/readyz")[0] == 503)
     for host in "ad":  # with a node's directory, and with only the peer list
         assert "on empty directories" in hosts.run(host, "status", "--check", status=1)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -9,11 +11,13 @@ import pytest
 from paxos.core.config import Configuration, Member, Part
 from paxos.core.consensus.quorum import Quorums
 from paxos.formation import messages
+from paxos.formation.displaced_rules import DisplacedRules
 from paxos.formation.member_rules import PROBATION_S, UNLISTED_PROBATION_S, MemberRules
 from paxos.formation.messages import (
     BootstrapRecord,
     Candidate,
     ClusterView,
+    Home,
     Phase,
     Probe,
     ProbeResponse,
@@ -92,7 +96,12 @@ def test_empty_node_joins_only_if_it_lists_more_than_half_of_the_voters(voters, 
 
 @pytest.mark.parametrize(
     ("newcomers", "now", "joins"),
-    [("x", 3600.0, False), ("xy", UNLISTED_DELAY_S - 1, False), ("xy", UNLISTED_DELAY_S, True)],
+    [
+        ("x", 3600.0, False),
+        ("xc", 3600.0, False),
+        ("xy", UNLISTED_DELAY_S - 1, False),
+        ("xy", UNLISTED_DELAY_S, True),
+    ],
 )
 def test_unlisted_node_joins_only_with_another_and_after_a_delay(newcomers, now, joins):
     rules = candidate("x", "abc")
@@ -160,13 +169,44 @@ def test_move_of_a_quorum_forgets_the_urls_that_it_leaves_behind():
     step = rules.decide(0.0, view("b", latest, "a"))
     assert isinstance(step, Propose)
     assert [each.url for each in step.configuration.members] == [url("x"), url("y"), ""]
+    rules.record_response(
+        url("z"), 0, ProbeResponse(url("z"), 3, (), RECORD, phase=Phase.DISPLACED)
+    )
+    assert url("z") in rules.decide(0.0, view("b", latest, "a")).reason
 
 
-@pytest.mark.parametrize(("boot", "expected"), [(BOOT, Wait("")), (7, Copied(url("b")))])
-def test_node_is_a_copy_if_another_process_has_its_identity_at_its_url(boot, expected):
-    rules, own_view = member("b", "abc"), view("b", configuration("abc"))
-    answer(rules, "b", own_view, boot=boot)
-    assert rules.decide(0.0, own_view) == expected
+@pytest.mark.parametrize(
+    ("leader", "applied_through", "gives_way"), [(0, 9, True), (0, 10, False), (1, 9, False)]
+)
+def test_of_two_twins_only_one_that_is_cut_off_and_behind_gives_way(
+    leader, applied_through, gives_way
+):
+    rules, twin_view = member("b", "abc"), view("b", configuration("abc"))
+    answer(rules, "b", twin_view, boot=7)
+    step = rules.decide(0.0, replace(twin_view, leader=leader, applied_through=applied_through))
+    assert (step == Copied(url("b"))) is gives_way
+    assert "another process runs as this node" in rules.conflict(0.0)[0]
+
+
+def test_clone_that_keeps_the_host_name_of_its_original_does_not_open():
+    rules = DisplacedRules(
+        *(placement("x", "xyz"), Candidate(1, RECORD), BOOT, 0.0),
+        node=1,
+        home=Home(url("a")),
+        is_confirmed=lambda: False,
+        path=Path("data"),
+    )
+    answer(rules, "a", None, boot=BOOT)
+    assert "paxos member update 1" in rules.decide(0.0).reason
+
+
+def test_spare_learner_probes_only_now_and_then():
+    rules, latest = member("d", "abcd", is_joining=True), configuration("abc", "d")
+    answer(rules, "a", view("a", latest))
+    for now in (0.0, PROBATION_S):
+        assert rules.urls_to_probe(now, view("d", latest))
+        rules.decide(now, view("d", latest))
+    assert rules.urls_to_probe(PROBATION_S + 1, view("d", latest)) == ()
 
 
 def test_settled_node_with_all_connections_sends_no_probes():

@@ -49,7 +49,9 @@ def confirm_move(target: Target, node: int, url: str) -> bool:
             raise PlanRefused(
                 f"{file.path.parent} is a copy of node {node}, which was running at {original}",
                 "A copy lacks the latest votes. To move a node, stop it first, and then move its"
-                " directory. To change the URL of a running node, give --endpoints.",
+                " directory. To change the URL of a running node, give --endpoints."
+                + bool(home.original)
+                * f" If the other one was the copy, delete {log / HOME_FILE}.",
             )
         if address(url) == address(home.url):
             (log / MOVED_TO_FILE).unlink(missing_ok=True)
