@@ -959,6 +959,7 @@ class Replica:
         if self.activation.is_needed and self.activation.on_deadline(is_heartbeat_due, now, out):
             self._plan_activation(now)
         if is_heartbeat_due:
+            self.elector.schedule_next_heartbeat(now)
             self.activation.refresh()
             self._send_heartbeats(now, out, event.log_end)
             if self.proposer.leading:

@@ -228,7 +228,6 @@ class Elector:
         self._heartbeat_number += 1
         self._heartbeat_send_times[self._heartbeat_number] = now
         self._response_counts[self._heartbeat_number] = 0
-        self._next_heartbeat_at = now.monotonic + self._timing.heartbeat_interval_s
         oldest = now.monotonic - self._timing.election_timeout_s
         while (
             self._heartbeat_send_times[first := next(iter(self._heartbeat_send_times))].monotonic
@@ -313,6 +312,14 @@ class Elector:
     def is_heartbeat_due(self, now: Instant) -> bool:
         """Whether it is time for a heartbeat."""
         return now.monotonic >= self._next_heartbeat_at
+
+    def schedule_next_heartbeat(self, now: Instant) -> None:
+        """Start the next heartbeat interval.
+
+        Additional heartbeats, such as those that announce a decision, must not do this. A node's
+        periodic work runs with the regular heartbeat, so steady traffic would postpone it forever.
+        """
+        self._next_heartbeat_at = now.monotonic + self._timing.heartbeat_interval_s
 
     def handle_heartbeat(self, sender: Voter, heartbeat: Heartbeat, now: Instant) -> None:
         """Update the presumed leader from the sender's leadership claim."""

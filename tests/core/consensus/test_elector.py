@@ -37,6 +37,7 @@ def make_elector_for(configuration: Configuration, accepts: bool = True) -> Elec
 
 
 def send_heartbeat(elector: Elector, now: float) -> int:
+    elector.schedule_next_heartbeat(at(now))
     elector.heartbeat(BALLOT_ZERO, False, 0, at(now))
     return elector.number
 
@@ -212,6 +213,13 @@ def test_barrier_probe_is_not_sent_without_a_reachable_quorum() -> None:
     answered_in_order(elector, 0.0, SECOND)
     assert barrier_probe_targets(elector, 2 * TIMEOUT) is None
     assert elector.number == number + 1  # of the heartbeat alone
+
+
+def test_additional_broadcast_does_not_delay_the_next_heartbeat() -> None:
+    elector = make_elector()
+    send_heartbeat(elector, 0.0)
+    elector.heartbeat(B1, True, 1, at(0.09))
+    assert elector.is_heartbeat_due(at(DEFAULT_TIMING.heartbeat_interval_s))
 
 
 def test_barrier_probe_does_not_delay_the_next_heartbeat() -> None:

@@ -237,6 +237,17 @@ def prefer(cluster: SteppedCluster, leader: NodeId, target: NodeId) -> None:
     )
 
 
+def test_priority_change_moves_leadership_during_steady_light_writes() -> None:
+    """Each decision is announced by a heartbeat of its own, several times per interval."""
+    cluster, leader = started()
+    target = others(cluster, leader)[0]
+    prefer(cluster, leader, target)
+    for nonce in range(1, 100):
+        cluster.submit(leader, 1, OpenSession(nonce))
+        cluster.run(0.04)
+    assert cluster.leaders() == [target]
+
+
 def test_priority_change_moves_leadership() -> None:
     cluster, leader = started()
     target = others(cluster, leader)[0]
