@@ -52,6 +52,10 @@ class Turn:
         self.is_last_op = True  # whether the current operation is the last of this turn
 
 
+CLOSE_PROBABILITY = 0.05
+"""The probability that a client closes its session after a turn, and continues with a new one."""
+
+
 @dataclass(slots=True)
 class Operation:
     """A pending client operation.
@@ -264,6 +268,8 @@ class SimClient(WorkloadClient):
         if self._recorder is not None:
             self._recorder.complete(op.invocation, outcome)
         if op.turn is not None:
+            if op.turn.rng.random() < CLOSE_PROBABILITY:
+                self._driver.close_session()
             self._next_turn(op.turn.number)
 
     def _on_watch(self, request_link: ClientLink | None, outcome: Outcome) -> None:

@@ -132,6 +132,11 @@ class ClientDriver:
         """Flush the queued requests."""
         self._execute(self._client.flush(self._world.now))
 
+    def close_session(self) -> None:
+        """Close the session if it is idle, as a client that exits does."""
+        if (message := self._client.close_session()) is not None:
+            self._execute([Transmit(message)])
+
     # --- network events ---
 
     def connected(self, link: ClientLink) -> None:

@@ -15,7 +15,7 @@ from __future__ import annotations
 import math
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager, asynccontextmanager
+from contextlib import AbstractContextManager, asynccontextmanager, suppress
 from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING, Protocol, assert_never, cast, runtime_checkable
@@ -106,6 +106,9 @@ This applies only if the client serves other threads and has the event loop to i
 responses arrive sooner.
 """
 
+CLOSE_WAIT_S = 0.25
+"""How long a closing client waits for a transport that sends its last message in the background."""
+
 FLUSH_THRESHOLD = 256
 """The queue length that triggers a flush, so that replicas can start on a large burst early."""
 
@@ -164,7 +167,7 @@ async def running(
                     yield client
                 finally:
                     try:
-                        await client.end_leases()
+                        await client._release_cluster_state()
                     finally:
                         serve_scope.cancel()
         finally:
@@ -945,6 +948,22 @@ class Client(RecipesMixin, AdminMixin):
                 self._connect(effect.endpoint)
             else:
                 assert_never(effect)
+
+    async def _release_cluster_state(self) -> None:
+        """Revoke the leases and close the session, without waiting for the latter's decision."""
+        await self.end_leases()
+        channel = None if self._connection is None else self._connection.channel
+        if channel is None or (message := self._core.close_session()) is None:
+            return
+        # If the message is lost, the cluster lets the session's results expire.
+        with (
+            trio.CancelScope(shield=True),
+            trio.move_on_after(CLOSE_WAIT_S),
+            suppress(ChannelClosed),
+        ):
+            channel.send_nowait([codec.encode(message)])
+            while channel.unsent_bytes and not channel.closed:  # noqa: ASYNC110 - it has no event
+                await trio.sleep(0.001)
 
     def close(self) -> None:
         """Close the connection, and complete all pending requests with an unknown outcome."""

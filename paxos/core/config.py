@@ -89,6 +89,8 @@ FEATURE_URGENT_SUBMIT = 8
 """The feature level of the first release whose nodes accept ``UrgentSubmit``."""
 FEATURE_COMPACTED_DELETIONS = 8
 """The feature level at which the configuration store records the keys of compacted deletions."""
+FEATURE_SESSION_CLEANUP = 9
+"""The feature level at which clients close their sessions, and large cached results expire."""
 FEATURE = 9
 """The highest feature level that this release supports."""
 

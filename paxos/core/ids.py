@@ -22,6 +22,13 @@ SessionId = int
 RequestNumber = int
 """The sequence number of a request within its session, starting at 1."""
 
+CLOSE_REQUEST: RequestNumber = 2**63 - 2
+"""The number of the request that closes a session: the highest one that a Submit can have.
+
+Every release refuses it without applying a command, because it is beyond the session's window, and
+still discards the acknowledged results. A client can therefore send it at any feature level.
+"""
+
 
 _REQUEST_NAME_PATTERN = re.compile(r"[0-9]{1,19}\.[0-9]{1,19}")
 

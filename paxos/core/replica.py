@@ -51,7 +51,7 @@ from paxos.core.events import (
     WatchCancelled,
     WatchRequested,
 )
-from paxos.core.ids import ClientId, Instant, NodeId, SessionId, Slot, Voter
+from paxos.core.ids import CLOSE_REQUEST, ClientId, Instant, NodeId, SessionId, Slot, Voter
 from paxos.core.limits import DEFAULT_LIMITS, DEFAULT_TIMING, Limits, Timing
 from paxos.core.messages import (
     NO_LOG_END,
@@ -111,6 +111,10 @@ class Role(Enum):
 
 
 ALL_ROLES = frozenset(Role)
+
+_CLOSED_CLIENTS: ClientId = 0
+"""The queue of requests that close sessions. Their connections end at once, and a connection's own
+queue is then dropped. The runtime numbers connections from 1."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -902,7 +906,9 @@ class Replica:
                 identity = self._clients.identities.get(client)
                 if identity is not None:
                     payload, key = identity.mark + payload, (session, identity.name)
-            if self.proposer.submit(client, payload, submission.is_urgent):
+            if first == CLOSE_REQUEST:
+                self.proposer.submit(_CLOSED_CLIENTS, payload)  # if it is full, the results expire
+            elif self.proposer.submit(client, payload, submission.is_urgent):
                 if first:
                     self._clients.sessions.add(client, key)
                 else:

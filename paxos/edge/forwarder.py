@@ -87,13 +87,20 @@ _LEVEL_NAMES: Mapping[Level, LevelName] = {
 class _Session:
     """A session's accepted requests, and the results that its client has not acknowledged."""
 
-    __slots__ = ("client", "results")
+    __slots__ = ("acked_through", "client", "results")
 
     def __init__(self) -> None:
+        self.acked_through: RequestNumber = 0
         self.client: ClientId = 0
         """The session's latest connection. A client gets a new ID when it reconnects."""
         self.results: dict[RequestNumber, Result | None] = {}
         """Results by request number. None means that the request is in flight."""
+
+    def acknowledge(self, through: RequestNumber) -> None:
+        """Discard the results up to ``through``. Those requests are never forwarded again."""
+        self.acked_through = max(self.acked_through, through)
+        for number in [number for number in self.results if number <= through]:
+            del self.results[number]
 
 
 class UpstreamForwarder:
@@ -164,6 +171,9 @@ class UpstreamForwarder:
                 return b""
         if not isinstance(message, Submit | Read | Watch):
             return frame
+        if isinstance(message, Submit) and message.session in self._sessions:
+            # Also for a local state machine, and for the request that closes the session.
+            self._sessions[message.session].acknowledge(message.acked_through)
         if (
             message.machine in self._local_machines
             or len(message.machine) > MACHINE_NAME_LENGTH_MAX
@@ -204,8 +214,6 @@ class UpstreamForwarder:
             return
         session.client = client
         results = session.results
-        for number in [number for number in results if number <= submit.acked_through]:
-            del results[number]
         if len(results) + len(submit.commands) > UNACKED_REQUESTS_MAX:
             self._reject_for_retry(
                 client, submit, "too many requests of this session are in flight"
@@ -217,7 +225,11 @@ class UpstreamForwarder:
         )
         if cached_results:
             self._node.answer(client, Results(submit.session, cached_results))
-        new_commands = {number: each for number, each in commands.items() if number not in results}
+        new_commands = {
+            number: each
+            for number, each in commands.items()
+            if number > session.acked_through and number not in results
+        }
         if new_commands:
             results.update(dict.fromkeys(new_commands))
             self._nursery.start_soon(self._forward_commands, session, submit, new_commands)

@@ -243,7 +243,7 @@ async def test_concurrent_commands_are_flushed_in_bounded_batches(
     sent: list[int] = []
 
     def note(message: Any) -> bytes:
-        if isinstance(message, Submit):
+        if isinstance(message, Submit) and message.machine == ledger_name:
             sent.append(len(message.commands))
         return encode(message)
 

@@ -18,6 +18,7 @@ import paxos
 import transports
 from paxos import cluster, service
 from paxos.client.admin.node_connection import NodeConnection, connect_to_node
+from paxos.core.ids import CLOSE_REQUEST
 from paxos.core.messages import (
     FreshRead,
     Level,
@@ -104,6 +105,28 @@ async def test_command_that_a_site_sends_twice_is_applied_once_in_the_cluster(
                 expired = await answer_to(talk, submit)
             assert {each.status for each in expired.results} == {Status.EXPIRED}
         assert (await client.read("counter", b"")).data == b"2"
+
+
+@pytest.mark.parametrize("is_closed", [False, True], ids=["next command", "closed session"])
+@trio_test
+async def test_delayed_duplicate_of_an_acknowledged_command_is_not_forwarded(
+    site: SiteSetup, is_closed: bool
+) -> None:
+    async with site[0].up() as cluster, edge(site) as url, service.open_client([url]) as client:
+        await client.submit("counter", b"")  # it has started
+        async with connect_to_node(url, transports.transport_for) as talk:
+            opened = await answer_to(talk, OpenSession(7))
+            assert isinstance(opened, SessionOpened)
+            first = Submit(opened.session, 1, 0, "counter", (b"",))
+            await answer_to(talk, first)
+            if is_closed:
+                talk.send(Submit(opened.session, CLOSE_REQUEST, 1, "", (b"",)))
+            else:
+                await answer_to(talk, Submit(opened.session, 2, 1, "counter", (b"",)))
+            talk.send(first)
+            await answer_to(talk, Read(1, Level.LOCAL, "counter", b"", 0))  # it has arrived
+        await client.submit("counter", b"")
+        assert (await cluster.read("counter", b"")).data == (b"3" if is_closed else b"4")
 
 
 @trio_test

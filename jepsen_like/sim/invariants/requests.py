@@ -9,7 +9,7 @@ from collections.abc import Mapping
 
 from paxos.codec import unpack_batch
 from paxos.core.consensus.value import Value
-from paxos.core.ids import Slot
+from paxos.core.ids import CLOSE_REQUEST, Slot
 from paxos.core.messages import OpenSession, Proved, Submit, VersionEntry
 
 
@@ -47,7 +47,8 @@ def find_evicted_session_use(chosen: Mapping[Slot, Value], limit: int) -> str:
                 continue
             elif submission.session in active:
                 del active[submission.session]
-                active[submission.session] = None
+                if submission.first != CLOSE_REQUEST:
+                    active[submission.session] = None
             elif submission.session in evicted:
                 number, reason = submission.session, evicted[submission.session]
                 text = f"session {number} {reason}, but submits again in slot {slot}"

@@ -309,7 +309,7 @@ class ClientThread:
                 self.started.set_result(client)
                 try:
                     await self._stop_event.wait()
-                    await client.end_leases()
+                    await client._release_cluster_state()
                 finally:
                     # No iteration follows, so results must be delivered immediately from now on.
                     self._nursery, self._client_polls_queue, self._wait_queue.is_open = (

@@ -43,8 +43,13 @@ from paxos.core.client.events import (
     Unknown,
 )
 from paxos.core.client.urgency import LockHandoverCommand, UrgentCommand
-from paxos.core.config import FEATURE, FEATURE_FOLLOWER_READS, FEATURE_URGENT_SUBMIT
-from paxos.core.ids import RequestName, RequestNumber, SessionId, Slot
+from paxos.core.config import (
+    FEATURE,
+    FEATURE_FOLLOWER_READS,
+    FEATURE_SESSION_CLEANUP,
+    FEATURE_URGENT_SUBMIT,
+)
+from paxos.core.ids import CLOSE_REQUEST, RequestName, RequestNumber, SessionId, Slot
 from paxos.core.messages import (
     AdminAnswer,
     CancelWatch,
@@ -159,7 +164,7 @@ class ClientOptions:
 class _Session:
     """A session and its outstanding requests."""
 
-    __slots__ = ("id", "next_number", "offset", "sent")
+    __slots__ = ("has_unknown_outcome", "id", "next_number", "offset", "sent")
 
     def __init__(self, session: SessionId) -> None:
         self.id = session
@@ -169,6 +174,8 @@ class _Session:
         """The bytes of all commands that were assigned a number."""
         self.sent: dict[RequestNumber, _Request] = {}
         """The unfinished requests, by ascending number. Each was sent at least once."""
+        self.has_unknown_outcome = False
+        """Whether a request ended while it was in doubt."""
 
     @property
     def acked_through(self) -> RequestNumber:
@@ -524,6 +531,25 @@ class Client:
             else:
                 self._finish_request(entry, Refused(reason), out)
         return out
+
+    def close_session(self) -> Submit | None:
+        """End the session. Return the message that tells the connected replica, if there is one.
+
+        The message needs no response and no retry: if it is lost, the results expire. A session
+        with a request in doubt stays open, so that the request's outcome can be looked up.
+        """
+        session = self._session
+        if (
+            session is None
+            or session.sent
+            or session.has_unknown_outcome
+            or self._state is not _ConnectionState.UP
+            or self._replica_feature_level < FEATURE_SESSION_CLEANUP
+        ):
+            return None
+        self._session = None
+        self._drop_expired_session(session)
+        return Submit(session.id, CLOSE_REQUEST, session.acked_through, "", (b"",))
 
     def hold_commands(self) -> int:
         """Keep later commands unsent until the result is passed to ``release_commands``."""
@@ -947,6 +973,7 @@ class Client:
             self._urgent_tokens.pop(token, None)
         else:
             del entry.session.sent[entry.number]
+            entry.session.has_unknown_outcome |= bool(entry.frame or entry.maybe_applied)
             self._drop_expired_session(entry.session)
 
     def _drop_expired_session(self, session: _Session) -> None:

@@ -28,6 +28,7 @@ from paxos.core.config import (
     FEATURE_BASELINE,
     FEATURE_MACHINE_ROSTER,
     FEATURE_OWNERS,
+    FEATURE_SESSION_CLEANUP,
     FEATURE_VERSIONS,
     Governing,
 )
@@ -38,7 +39,7 @@ from paxos.core.consensus.replicated_clock import (
 )
 from paxos.core.consensus.value import Value
 from paxos.core.errors import CommandUnreadable, ConfigurationInvalid, InvariantBroken, ensure
-from paxos.core.ids import SessionId, Slot
+from paxos.core.ids import CLOSE_REQUEST, SessionId, Slot
 from paxos.core.messages import Malformed, OpenSession, Proved, Result, Status, Submit, VersionEntry
 from paxos.core.serving import hooks
 from paxos.core.serving.authorizer import Authorizer
@@ -50,7 +51,7 @@ from paxos.core.serving.divergence.snapshot_digests import (
 )
 from paxos.core.serving.recursion import set_recursion_budget
 from paxos.core.serving.results import Applied, describe_failure, result_digest_inputs
-from paxos.core.serving.sessions import Session, SessionTable
+from paxos.core.serving.sessions import EXPIRY_INTERVAL_US, Session, SessionTable
 from paxos.core.serving.timers import TimerScheduler
 from paxos.core.serving.versions import (
     ACTIVATION_BATCH_PREFIX,
@@ -285,6 +286,11 @@ class Executor:
                     time, calendar = self.moment
                     calendar_jumped = calendar - before.calendar != time - before.time
                     self._timers.fire(time, self._make_stamp, calendar_jumped)
+                if (
+                    before.time // EXPIRY_INTERVAL_US != self.moment.time // EXPIRY_INTERVAL_US
+                    and feature >= FEATURE_SESSION_CLEANUP
+                ):
+                    self._sessions.expire_results(slot)
                 applied = self._apply_batch(slot, value)
             finally:
                 recursion_counter.value += budget_delta
@@ -647,6 +653,9 @@ class Executor:
             numbers = range(submit.first, submit.first + len(submit.commands))
             out.extend(Result(n, status, slot, reason) for n in numbers)
             return position
+        if submit.first == CLOSE_REQUEST and self.acl.feature >= FEATURE_SESSION_CLEANUP:
+            self._sessions.close(session_id)
+            return position
         session.acknowledge(submit.acked_through)
         acked_through, results = session.acked_through, session.results
         max_request_number = acked_through + self._session_requests_max
@@ -660,6 +669,8 @@ class Executor:
         version = self.versions.version_of(submit.machine) if self.versions.active else 1
         for request, command in enumerate(submit.commands, submit.first):
             if request <= acked_through:
+                if feature >= FEATURE_SESSION_CLEANUP:  # its client may still be waiting
+                    out.append(Result(request, Status.REFUSED, slot, b"its result has expired"))
                 continue
             result = results.get(request)
             if result is None:

@@ -1,8 +1,11 @@
 """The replicated session table, which deduplicates retried commands.
 
 A (session, request number) pair is an idempotency key: it is applied at most once (invariant 9).
-Session IDs come from a replicated counter, so an ID that is not in the table was evicted or never
-existed, and its requests are never applied. Eviction uses log order, not a clock.
+Session IDs come from a replicated counter, so an ID that is not in the table was closed, was
+evicted or never existed, and its requests are never applied. Eviction uses log order, not a clock.
+
+A client that crashes acknowledges nothing, so large results expire. Their session stays: otherwise
+the first retry of a client that was merely idle would have an unknown outcome.
 
 Based on Ongaro, "Consensus: Bridging Theory and Practice", section 6.3, but with a window of
 results per session instead of only the last one.
@@ -17,13 +20,14 @@ from itertools import repeat
 from operator import attrgetter
 
 from paxos.core.errors import ensure
-from paxos.core.ids import RequestNumber, SessionId
+from paxos.core.ids import RequestNumber, SessionId, Slot
 from paxos.core.messages import Result
 from paxos.core.serving.results import comparable_result
 
 _TABLE_HEADER_STRUCT = struct.Struct(">QQ")  # last ID, session count
 _SESSION_STRUCT = struct.Struct(">QQQ")  # ID, acked_through, result count
 _RESULT_STRUCT = struct.Struct(">QBQQ")  # request, status, slot, length of the data that follows
+_TRAILER_STRUCT = struct.Struct(">Q")  # the slot of the last expiry round, omitted if it is 0
 _get_owner = attrgetter("owner")
 
 HashUpdater = Callable[[bytes], object]
@@ -31,6 +35,19 @@ HashUpdater = Callable[[bytes], object]
 
 CHUNK_BYTES = 64 * 1024
 """A chunk is emitted when it reaches this size. The value is part of the snapshot format."""
+
+EXPIRY_INTERVAL_US = 300_000_000
+"""Large results expire after one to two such intervals of replicated time.
+
+That is far longer than a client's default timeout. It affects replicated state: never change it.
+"""
+
+RETAINED_BYTES_MAX = 1024
+"""A session's results never expire if they take no more than this in a snapshot.
+
+Most results are that small, and a retry then gets them after an outage of any length. It affects
+replicated state: never change it.
+"""
 
 
 class Session:
@@ -76,6 +93,7 @@ class SessionTable:
         self._sessions_max = sessions_max
         self._sessions: dict[SessionId, Session] = {}
         self._last_id: SessionId = 0
+        self._last_expiry_slot: Slot = 0
         self._active_snapshot: SessionTableSnapshot | None = (
             None  # the capture that is still being read
         )
@@ -116,6 +134,24 @@ class SessionTable:
             return max(counts, key=counts.__getitem__)
         return max(counts, key=lambda owner: (counts[owner], owner))
 
+    def close(self, session_id: SessionId) -> None:
+        """Remove a session whose client will not use it again."""
+        del self._sessions[session_id]
+
+    def expire_results(self, slot: Slot) -> None:
+        """Discard the large results of the sessions that have had none since the previous call.
+
+        They count as acknowledged, so their requests are never applied again.
+        """
+        for session_id, session in self._sessions.items():
+            results = session.results.values()
+            size = sum(_RESULT_STRUCT.size + len(result.data) for result in results)
+            if size > RETAINED_BYTES_MAX and all(r.slot < self._last_expiry_slot for r in results):
+                if self._active_snapshot is not None:
+                    self._active_snapshot.copy_on_write(session_id, session)
+                session.acknowledge(max(session.results))
+        self._last_expiry_slot = slot
+
     def skip_id(self) -> SessionId:
         """Consume and return an ID without creating a session."""
         self._last_id += 1
@@ -153,7 +189,7 @@ class SessionTable:
 
         The table must not change during the iteration. Use ``capture`` if it might.
         """
-        return encode_table(self._last_id, self._sessions, {}, update_hash)
+        return encode_table(self._last_id, self._last_expiry_slot, self._sessions, {}, update_hash)
 
     def capture(self, update_hash: HashUpdater | None = None) -> Iterable[bytes]:
         """Return a copy-on-write snapshot of the table, as chunks that can be read once.
@@ -164,7 +200,7 @@ class SessionTable:
         if self._active_snapshot is not None:
             self._active_snapshot.is_latest = False
         self._active_snapshot = SessionTableSnapshot(
-            self, self._last_id, dict(self._sessions), update_hash
+            self, self._last_id, self._last_expiry_slot, dict(self._sessions), update_hash
         )
         return self._active_snapshot
 
@@ -193,6 +229,9 @@ class SessionTable:
                     reader.take(_RESULT_STRUCT.size)
                 )
                 session.results[request] = Result(request, status, slot, reader.take(length))
+        self._last_expiry_slot = 0
+        if not reader.at_end():
+            (self._last_expiry_slot,) = _TRAILER_STRUCT.unpack(reader.take(_TRAILER_STRUCT.size))
         ensure(reader.at_end(), "the session table in the snapshot has trailing bytes")
         ensure(len(self._sessions) == count, "the session table in the snapshot repeats a session")
 
@@ -213,12 +252,13 @@ class SessionTableSnapshot:
         self,
         table: SessionTable,
         last_id: SessionId,
+        last_expiry_slot: Slot,
         sessions: dict[SessionId, Session],
         update_hash: HashUpdater | None,
     ) -> None:
         self._table = table
         self._update_hash = update_hash
-        self._last_id = last_id
+        self._last_id, self._last_expiry_slot = last_id, last_expiry_slot
         self._sessions = sessions
         self._copies: dict[SessionId, Session] = {}
         self.is_latest = True
@@ -229,7 +269,9 @@ class SessionTableSnapshot:
             self._copies[session_id] = session.copy()
 
     def __iter__(self) -> Iterator[bytes]:
-        for chunk in encode_table(self._last_id, self._sessions, self._copies, self._update_hash):
+        for chunk in encode_table(
+            self._last_id, self._last_expiry_slot, self._sessions, self._copies, self._update_hash
+        ):
             ensure(self.is_latest, "an earlier capture of the session table is still being read")
             yield chunk
         self._table.release(self)
@@ -237,6 +279,7 @@ class SessionTableSnapshot:
 
 def encode_table(
     last_id: SessionId,
+    last_expiry_slot: Slot,
     sessions: Mapping[SessionId, Session],
     copies: Mapping[SessionId, Session],
     update_hash: HashUpdater | None = None,
@@ -264,6 +307,10 @@ def encode_table(
             if len(chunk) >= CHUNK_BYTES:
                 yield bytes(chunk)
                 chunk.clear()
+    if last_expiry_slot:
+        chunk += _TRAILER_STRUCT.pack(last_expiry_slot)
+        if update_hash is not None:
+            update_hash(_TRAILER_STRUCT.pack(last_expiry_slot))
     if chunk:
         yield bytes(chunk)
 
@@ -272,7 +319,7 @@ class _ChunkReader:
     """Reads bytes from a sequence of chunks, across chunk boundaries."""
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
-        self._chunks = iter(chunks)
+        self._chunks = filter(None, chunks)
         self._buffer = b""
         self._position = 0
 
@@ -292,4 +339,6 @@ class _ChunkReader:
         return data
 
     def at_end(self) -> bool:
-        return self._position == len(self._buffer) and next(self._chunks, None) is None
+        if self._position == len(self._buffer):
+            self._buffer, self._position = next(self._chunks, b""), 0
+        return not self._buffer
