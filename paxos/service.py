@@ -59,6 +59,7 @@ __all__ = [
     "TransportFor",
     "check_machine",
     "fetch_snapshot",
+    "for_threads",
     "load_machines",
     "load_target_for_thread",
     "memory_cluster",
@@ -343,3 +344,7 @@ def _make_machines(machines: Mapping[str, Any]) -> dict[str, StateMachine]:
     for name, machine in node_machines.items():
         check_machine(name, machine)
     return node_machines
+
+
+# Names from earlier releases.
+for_threads = load_target_for_thread

@@ -3,9 +3,14 @@
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from statemachines.edge_config.machine import EdgeConfig, evaluate_condition, summary_fields
+    from statemachines.edge_config.machine import (
+        EdgeConfig,
+        evaluate_condition,
+        holds,
+        summary_fields,
+    )
 
-__all__ = ["EdgeConfig", "evaluate_condition", "summary_fields"]
+__all__ = ["EdgeConfig", "evaluate_condition", "holds", "summary_fields"]
 
 
 def __getattr__(name: str) -> Any:

@@ -1,16 +1,20 @@
 """Released import paths still work, wherever their names have moved.
 
 The names are those of the release's manual and examples, and what one needs to handle the errors
-that its manual names.
+that its manual names. Every name that a released module listed in ``__all__`` counts too.
 """
 
 from __future__ import annotations
 
+import ast
+import zipfile
+from collections import defaultdict
 from importlib import import_module
 
 import pytest
 
 import paxos
+from tests.golden import release
 
 PUBLIC = """
     Answer Client ClusterFile ClusterFileInvalid CommandFailed ConfigurationInvalid Done Failed
@@ -43,6 +47,15 @@ MODULES = {
     "statemachines.task_worker": "TaskWorker",
 }
 
+WITHOUT_ALIAS = {
+    *(f"statemachines.typed.schema:{name}" for name in ("conflict", "differences")),
+    *(
+        f"statemachines.typed.serialization:{name}"
+        for name in ("Form", "fields_of", "record_form", "unwrapped")
+    ),
+}
+"""Names that 0.7.0 dropped, and that still need an alias. Never add one."""
+
 
 def test_released_public_names_are_still_exported() -> None:
     assert set(PUBLIC.split()) <= set(paxos.__all__)
@@ -53,3 +66,34 @@ def test_released_public_names_are_still_exported() -> None:
 def test_released_import_paths_still_resolve(module: str) -> None:
     found = import_module(module)
     assert [name for name in MODULES[module].split() if not hasattr(found, name)] == []
+
+
+def released_exports() -> dict[str, set[str]]:
+    """Return every name that a module of any recorded wheel has in ``__all__``, by module."""
+    exports = defaultdict(set)
+    for recorded in release.RELEASES:
+        with zipfile.ZipFile(recorded.wheel) as wheel:
+            sources = {path: wheel.read(path) for path in wheel.namelist() if path.endswith(".py")}
+        for path, source in sources.items():
+            module = path.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+            for node in ast.parse(source).body if b"__all__" in source else ():
+                match node:
+                    case (
+                        ast.Assign(targets=[ast.Name("__all__")])
+                        | ast.AnnAssign(target=ast.Name("__all__"))
+                        | ast.AugAssign(target=ast.Name("__all__"))
+                    ):
+                        exports[module].update(ast.literal_eval(node.value))
+    return exports
+
+
+@pytest.mark.costly
+def test_every_name_in_a_released_export_list_is_still_exported() -> None:
+    exports = released_exports()
+    assert "holds" in exports["statemachines.edge_config"]
+    missing = set()
+    for module_name, names in exports.items():
+        module = import_module(module_name)
+        exported = {name for name in getattr(module, "__all__", names) if hasattr(module, name)}
+        missing |= {f"{module_name}:{name}" for name in names - exported}
+    assert missing == WITHOUT_ALIAS
