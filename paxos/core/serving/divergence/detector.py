@@ -66,6 +66,11 @@ class DivergenceDetector:
         return {voter: mismatch.slot for voter, mismatch in self._first_mismatches.items()}
 
     @property
+    def peers_to_inform(self) -> list[Voter]:
+        """The peers that should learn the differing command. A rollback leaves no time for that."""
+        return [] if self._rolled_back_peers else list(self._first_mismatches)
+
+    @property
     def agreed_through(self) -> Slot:
         """The last slot through which a connected peer is known to have this node's results."""
         return max(self._last_matching_slots.values(), default=0)

@@ -8,7 +8,7 @@ exchange, so that the remaining nodes can report the cause.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from hashlib import blake2b
 from typing import NamedTuple
@@ -109,14 +109,18 @@ class ResultComparator:
         exchanges = self._exchanges.items()
         return {voter: each.difference for voter, each in exchanges if each.difference is not None}
 
-    def wait(self) -> bool:
+    def wait(self, diverged_peers: Collection[Voter] = ()) -> bool:
         """Whether a diverged node should delay stopping until the next heartbeat.
 
-        It should while an exchange is unfinished, up to a limit. Each call counts as one heartbeat.
+        It should while an exchange is unfinished, or has not begun with one of ``diverged_peers``,
+        up to a limit. Each call counts as one heartbeat. The limit grows with the peers, whose
+        heartbeats all count, and leaves time for the bisection that precedes an exchange.
         """
         self._heartbeats_waited += 1
-        return self._heartbeats_waited <= EXCHANGE_MESSAGES_MAX and any(
-            each.is_active for each in self._exchanges.values()
+        heartbeats_max = EXCHANGE_MESSAGES_MAX * (1 + len(diverged_peers))
+        return self._heartbeats_waited <= heartbeats_max and (
+            any(each.is_active for each in self._exchanges.values())
+            or any(peer not in self._exchanges for peer in diverged_peers)
         )
 
     def next_message(self, voter: Voter, slot: Slot) -> GaveResults | None:

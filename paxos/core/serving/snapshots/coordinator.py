@@ -420,12 +420,14 @@ class SnapshotCoordinator:
         get_digest = self._executor.results_digest_at
         has_diverged = self._divergence.on_digests(peer, m.snapshot, m.results, get_digest)
         if has_diverged:
+            exchange_peers: list[Voter] = []
             if self._configurations.latest.feature >= FEATURE_RESULT_DIFF:
                 self._send_results(peer, out)
+                exchange_peers = self._divergence.peers_to_inform
             live = self._configurations.live(self._learner.decided_through)
             reason = self._divergence.stop_reason(live)
             self.must_stop = bool(reason)
-            if reason and not self._result_comparator.wait():
+            if reason and not self._result_comparator.wait(exchange_peers):
                 raise StatesDiffer(f"{reason}. {DIVERGENCE_ADVICE}")
         return has_diverged
 

@@ -107,3 +107,9 @@ def test_invalid_message_does_not_break_the_next_exchange(nonsense: GaveResults)
     one.next_message(B, 7)
     exchange(one, other)
     assert one.differences_by_peer[B].there == b"x"
+
+
+def test_diverged_node_waits_a_limited_time_for_a_peer_whose_exchange_has_not_begun() -> None:
+    one = node(*RESULTS)
+    assert all(one.wait([B]) for _ in range(2 * EXCHANGE_MESSAGES_MAX))
+    assert not one.wait([B])

@@ -964,9 +964,13 @@ def test_node_with_diverged_results_stops_and_reports_the_first_slot() -> None:
         world.run(3.0)
 
 
-def test_all_nodes_identify_the_diverged_command_before_the_faulty_node_stops() -> None:
+@pytest.mark.parametrize("idle_s", [0.0, 0.03, 0.06, 0.12, 0.25])
+def test_all_nodes_identify_the_diverged_command_before_the_faulty_node_stops(
+    idle_s: float,
+) -> None:
     world = SnapshotCluster()
     world.put(6)
+    world.run(idle_s)  # the order of the heartbeats must not matter
     wrong = world.follower
     slot = diverge_results(world, wrong)
     with pytest.raises(StatesDiffer):
