@@ -5,7 +5,8 @@ changes since its revision on every poll would cost O(changes * watches). Instea
 matched once against a table of watched keys and prefixes, so polling an idle watch is one
 dictionary lookup.
 
-The index is a node-local cache, not replicated state. Dropping an entry only costs time.
+The index is a node-local cache, not replicated state. Dropping an entry only costs time. It is
+not told when a watch ends, so it drops the watches that are no longer polled.
 
 Invariant: if a pending watch's ``matched_at`` is 0, the watch matches no change after its own
 revision and up to ``WatchIndex.through``. Otherwise ``matched_at`` is the revision of the first
@@ -83,6 +84,8 @@ class WatchIndex:
         self.dirty = True  # a new index has not seen the pending watches yet
         self._dirty_queries: dict[bytes, None] | None = None  # None stands for all
         self._last_full_poll_revision = 0
+        self._last_sweep_revision = 0
+        self._unpolled_queries: dict[bytes, None] = {}  # not polled since the last sweep
 
     @property
     def pattern_count(self) -> int:
@@ -107,6 +110,8 @@ class WatchIndex:
         That is also due every ``period_revisions`` revisions, so that idle ones get progress
         notifications.
         """
+        if self.through - self._last_sweep_revision >= period_revisions:
+            self._drop_ended_watches()
         if not self.dirty and self.through - self._last_full_poll_revision < period_revisions:
             return False
         self.dirty, self._dirty_queries, self._last_full_poll_revision = False, {}, self.through
@@ -114,11 +119,21 @@ class WatchIndex:
 
     def take_dirty_queries(self, period_revisions: int) -> Collection[bytes] | None:
         """Like ``take_dirty_flag``, but return the watches to poll, or None for all."""
+        if self.through - self._last_sweep_revision >= period_revisions:
+            self._drop_ended_watches()
         queries, self._dirty_queries, self.dirty = self._dirty_queries, {}, False
         if queries is not None and self.through - self._last_full_poll_revision < period_revisions:
             return queries
         self._last_full_poll_revision = self.through
         return None
+
+    def _drop_ended_watches(self) -> None:
+        """Drop the watches that were not polled since the last call, and have all others polled."""
+        for query in list(self._unpolled_queries):
+            self._drop_watch(query)
+        self._unpolled_queries = dict.fromkeys(self._pending)
+        self._last_sweep_revision = self.through
+        self.mark_all_dirty()
 
     def advance(self, changed_keys_at: ChangedKeysLookup, through: int) -> None:
         """Match each new change up to revision ``through`` against the watched patterns."""
@@ -137,6 +152,8 @@ class WatchIndex:
         watch = self._pending.get(query)
         if watch is not None:
             self._pending.move_to_end(query)
+            if query in self._unpolled_queries:
+                del self._unpolled_queries[query]
         return watch
 
     def is_unchanged(self, pattern: str | tuple[str, ...], exact: bool, after: int) -> bool:
@@ -194,6 +211,7 @@ class WatchIndex:
 
     def _drop_watch(self, query: bytes) -> None:
         watch = self._pending.pop(query, None)
+        self._unpolled_queries.pop(query, None)
         for watched_pattern in () if watch is None else watch.watched_patterns:
             del watched_pattern.queries[query]
             if watched_pattern.queries or watched_pattern.matched_at:

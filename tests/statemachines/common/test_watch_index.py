@@ -126,3 +126,19 @@ def test_identical_watch_queries_share_one_entry(exact: bool) -> None:
     waiting = index.find(b"1")
     assert waiting is not None
     assert waiting.watched_patterns[0].watch_count == 1
+
+
+@pytest.mark.parametrize("take", [WatchIndex.take_dirty_flag, WatchIndex.take_dirty_queries])
+def test_watches_that_have_ended_are_dropped_and_a_polled_one_is_kept(take) -> None:
+    period, index = 10, WatchIndex()
+    index.wait(b"idle", "quiet", True, 0)
+    idle = index.find(b"idle")
+    for revision in range(1, 20 * period):
+        index.wait(b"delivered %d" % revision, "busy", True, revision - 1)
+        index.wait(b"cancelled %d" % revision, f"never-{revision}/", False, revision - 1)
+        index.advance(lambda _: ["busy"], revision)
+        if take(index, period) in (True, None):
+            assert index.find(b"idle") is idle
+    assert index.pattern_count <= 1 + 2 * period
+    assert index.find(b"delivered %d" % (17 * period)) is None
+    assert index.find(b"delivered %d" % (20 * period - 1)) is not None
