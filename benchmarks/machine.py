@@ -1,4 +1,4 @@
-"""Hardware description, CPU time and memory use. Linux only: it reads ``/proc``."""
+"""Hardware description, CPU time, memory and disk use. Linux only: it reads ``/proc``."""
 
 from __future__ import annotations
 
@@ -25,6 +25,12 @@ def rss_mib(pid: int) -> float:
         if line.startswith("VmRSS:"):
             return int(line.split()[1]) / 1024
     raise ClusterFailed(f"process {pid} has ended")
+
+
+def written_bytes(pid: int) -> int:
+    """Return the bytes that a process has sent to storage devices so far."""
+    counters = dict(line.split(": ") for line in Path(f"/proc/{pid}/io").read_text().splitlines())
+    return int(counters["write_bytes"])
 
 
 def busy_s() -> float:
