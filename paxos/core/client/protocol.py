@@ -278,7 +278,7 @@ class Client:
         # Every token that has not ended.
         self._outstanding_requests: dict[int, _Request | _Query] = {}
         self._deadlines: list[tuple[float, int, list[int]]] = []  # (time, start, [start, stop])
-        self._pending_effects: list[ClientEffect] = []  # effects for the next flush() or handle()
+        self._refusals: dict[int, Refused] = {}  # by token, for the next flush() or handle()
         # Each request is either in _unsent_requests, by token, or in its session's `sent`.
         self._unsent_requests: dict[int, _Request] = {}
         # Unsent urgent tokens, and whether holds apply to them.
@@ -407,9 +407,7 @@ class Client:
         options = self._options
         outstanding_requests, unsent = self._outstanding_requests, self._unsent_requests
         if len(commands) > self.free_capacity and not self._fits_urgent_reserve(commands):
-            self._pending_effects.extend(
-                [Ended(token, self._overload_refusal()) for token in tokens]
-            )
+            self._refusals.update(dict.fromkeys(tokens, self._overload_refusal()))
             return tokens
         limit, token = options.command_bytes_max, start
         for original in commands:
@@ -417,7 +415,7 @@ class Client:
             command = original if type(original) is bytes else bytes(original)
             if (size := len(command)) > limit:
                 text = f"a command may have {limit} bytes, not {size}"
-                self._pending_effects.append(Ended(token, Refused(text)))
+                self._refusals[token] = Refused(text)
             else:
                 outstanding_requests[token] = unsent[token] = _Request(
                     token, machine, command, size
@@ -516,6 +514,7 @@ class Client:
 
         Finished and unknown tokens are ignored.
         """
+        self._refusals.pop(token, None)
         entry = self._outstanding_requests.get(token)
         if entry is not None:
             self._remove_request(entry)
@@ -899,8 +898,10 @@ class Client:
     # --- timers and bookkeeping ---
 
     def _take_pending_effects(self) -> list[ClientEffect]:
-        out, self._pending_effects = self._pending_effects, []
-        return out
+        if not self._refusals:
+            return []
+        refusals, self._refusals = self._refusals, {}
+        return [Ended(token, refusal) for token, refusal in refusals.items()]
 
     def _run_due_work(self, now: float, out: list[ClientEffect]) -> list[ClientEffect]:
         """Perform all work that is due. This runs after every event."""
@@ -1008,11 +1009,11 @@ class Client:
         for message in messages[:capacity]:
             if len(message.query) > limit:
                 text = f"a query may have {limit} bytes, not {len(message.query)}"
-                self._pending_effects.append(Ended(message.number, Refused(text)))
+                self._refusals[message.number] = Refused(text)
             else:
                 outstanding_requests[message.number] = unsent[message.number] = _Query(message)
         for token in tokens[capacity:]:
-            self._pending_effects.append(Ended(token, self._overload_refusal()))
+            self._refusals[token] = self._overload_refusal()
         if capacity:
             self._add_deadline(deadline, tokens.start, tokens.stop)
         return tokens

@@ -237,6 +237,13 @@ def test_expired_session_id_is_not_reused() -> None:
     assert again == Transmit(Submit(6, 1, 0, "m", (b"a",)))
 
 
+def test_request_that_is_canceled_before_its_refusal_is_reported_has_no_outcome() -> None:
+    s = client_with_session(command_bytes_max=5)
+    canceled, kept = s.submit(b"too long", b"too long")
+    s.client.cancel(canceled)
+    assert s.flush() == [Ended(kept, Refused("a command may have 5 bytes, not 8"))]
+
+
 def test_canceled_request_has_no_outcome() -> None:
     s = client_with_session()
     s.submit(b"a", b"b", b"c")
