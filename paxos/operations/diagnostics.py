@@ -187,7 +187,7 @@ def _check_nodes(responses: Sequence[NodeResponse]) -> Iterator[Diagnostic]:
                 yield diagnostic._replace(text=f"{name}: {diagnostic.text}")
 
 
-def _split_remedy(message: str) -> Diagnostic:
+def split_remedy(message: str) -> Diagnostic:
     """Return the diagnostic for a message whose first sentence is the cause."""
     text, _, remedy = message.partition(". ")
     return Diagnostic(text, remedy)
@@ -216,11 +216,11 @@ def check_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
         yield from check_edge(edge)
     formation = document.get("formation") or {}
     if formation.get("conflict"):
-        yield _split_remedy(formation["conflict"])._replace(is_urgent=True)
+        yield split_remedy(formation["conflict"])._replace(is_urgent=True)
     if formation.get("waiting"):
         # With a leader, the wait is a step of joining or moving, and needs no action.
         reason = formation["waiting"]
-        yield Diagnostic(reason) if document["leader"] else _split_remedy(reason)
+        yield Diagnostic(reason) if document["leader"] else split_remedy(reason)
     if document["disk_full"]:
         yield Diagnostic(
             "its disk is full, so it accepts no writes",

@@ -34,7 +34,7 @@ from paxos.cli.styled_cell import StyledCell
 from paxos.input.quantities import duration_text
 from paxos.net.handshake import WAITING_PREFIX
 from paxos.net.urls import format_url_errors
-from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose
+from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose, split_remedy
 from paxos.operations.machine_versions import ON_HOLD_MESSAGE, machine_versions
 from paxos.operations.status import cluster_document
 from paxos.security.credentials import expiry_warning
@@ -84,12 +84,17 @@ def status(target: Target, check: bool) -> None:
     if not any(node["reachable"] for node in document["nodes"]):
         if target.json:
             print_json(document)
-        reasons = format_url_errors({response.url: response.reason for response in responses})
+        reasons = {response.url: response.reason for response in responses}
+        waiting = {url: reason for url, reason in reasons.items() if WAITING_PREFIX in reason}
+        for url, reason in waiting.items():
+            cause, remedy, _ = split_remedy(reason.partition(WAITING_PREFIX)[2])
+            warn(f"{url} is waiting: {cause}", ERROR_STYLE, remedy)
+        reasons |= dict.fromkeys(waiting, "waiting")
         raise CommandError(
             Exit.UNREACHABLE,
-            f"no replica responded ({reasons})",
+            f"no replica responded ({format_url_errors(reasons)})",
             "A node that is waiting gives the reason and the fix above. Start any that is down."
-            if any(WAITING_PREFIX in response.reason for response in responses)
+            if waiting
             else "Are they running? Start each with `paxos serve`.",
         )
     diagnostics = diagnose(document, responses)
