@@ -52,6 +52,7 @@ def test_status_has_the_documented_fields() -> None:
         "quotas": None,
         "machines": None,
         "timer_errors": None,
+        "formation": None,
         "is_edge": None,
         "edge": None,
     }
