@@ -183,6 +183,9 @@ class Rollout:
 
     def _on_start(self, node: SimNode, replica: Replica) -> None:
         replica.activation.maintain_roster()
+        restored_slot = node.facts.restoring_snapshot_slot
+        if self._release[node] == RELEASE_V1_AND_V2 and 0 < restored_slot < self._migration_slot():
+            self._invariants.coverage.hit("snapshot from before a version change was restored")
         node.on_step = self._origin_tracker.make_observer(node, self._release[node])
 
     def _install_release(self, node: SimNode, number: int) -> None:
@@ -242,8 +245,6 @@ class Rollout:
         if node.up:
             node.crash(power_cut=False)
             self._start_soon(node)
-        if number == RELEASE_V1_AND_V2 and 0 < node.facts.snapshot_through < self._migration_slot():
-            self._invariants.coverage.hit("snapshot from before a version change was restored")
 
     def _start_soon(self, node: SimNode) -> None:
         self._world.after(self._rng.random() * 0.2, self._start, node, node.start_count)
