@@ -408,7 +408,7 @@ class NodeDirectory:
         if expected and cluster and cluster != expected:
             raise ConfigurationInvalid(
                 f"{self._path} belongs to cluster {cluster}, not to {expected}: correct the cluster"
-                " ID, or empty the directory to join that cluster"
+                f" ID, as after a restore. To join {expected} instead, move the directory aside"
             )
 
     def _reject_orphaned_logs(self) -> None:
