@@ -12,6 +12,7 @@ from jepsen_like.harness.instrumented_machine import MACHINE_NAME, InstrumentedM
 from jepsen_like.harness.log_entries import Adoption, Migration
 from jepsen_like.harness.oracle import Oracle
 from jepsen_like.harness.reference import ReferenceMachine
+from paxos.core.config import FEATURE
 from paxos.core.serving.hooks import rehearse
 from paxos.core.state_machine import HasSchema, Stamp, StateMachine, Versioned, supported_versions
 
@@ -75,10 +76,15 @@ class InstrumentedTypedMachine(InstrumentedVersionedMachine):
         return self._typed_machine.describe()
 
     def common_schema(
-        self, version: int, described: Sequence[bytes], active: bytes, may_widen: bool
+        self,
+        version: int,
+        described: Sequence[bytes],
+        active: bytes,
+        may_widen: bool,
+        feature: int = FEATURE,
     ) -> bytes | None:
         """Delegate to the wrapped state machine."""
-        return self._typed_machine.common_schema(version, described, active, may_widen)
+        return self._typed_machine.common_schema(version, described, active, may_widen, feature)
 
     def disabled(self) -> Sequence[str]:
         """Delegate to the wrapped state machine."""

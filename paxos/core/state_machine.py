@@ -2,18 +2,24 @@
 
 Every replica runs the same commands in the same order, so ``apply`` must be deterministic. It may
 depend only on the state and its arguments: no clocks, randomness, iteration over sets, or
-floating-point results that could differ between machines. Use ``Stamp`` for the time. A command may
-recurse about 900 frames deep, and that limit is the same on every replica.
+floating-point results that could differ between machines. Use ``Stamp`` for the time and for
+random numbers. A command may recurse about 900 frames deep, the same on every replica.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
+from datetime import UTC, datetime, timedelta
+from hashlib import blake2b
+from random import Random
 from typing import NamedTuple, Protocol, runtime_checkable
+from uuid import UUID
 
-from paxos.core.config import FEATURE_BASELINE, FEATURE_KV, FEATURE_REQUEST_FORMAT_2
+from paxos.core.config import FEATURE, FEATURE_BASELINE, FEATURE_KV, FEATURE_REQUEST_FORMAT_2
 from paxos.core.errors import ConfigurationInvalid, PaxosError
 from paxos.core.ids import Slot
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class _StampFields(NamedTuple):
@@ -26,7 +32,7 @@ class Stamp(_StampFields):
     """The log position and time of a command, identical on every replica.
 
     A stamp is a tuple of ``slot``, ``position`` and ``time``. Use ``time`` for durations and
-    ``calendar`` for dates.
+    ``now`` for dates. Use ``uuid()`` and ``random`` instead of the modules of those names.
 
     Args:
         slot: See below.
@@ -52,6 +58,10 @@ class Stamp(_StampFields):
     feature: int = FEATURE_BASELINE
     caller: str = ""
     version: int = 1
+    _purpose = ""  # tells a timer or migration from the command at the same position
+    _is_used = False  # by ``uuid`` or ``random``; a copy starts over
+    _uuid_count = 0
+    _random: Random | None = None
 
     def __new__(cls, slot: Slot, position: int, time: int, calendar: int | None = None) -> Stamp:
         """Create a stamp, for example in a test."""
@@ -70,7 +80,38 @@ class Stamp(_StampFields):
         """Return the stamp for another position in the same batch."""
         stamp = Stamp(self.slot, position, self.time)
         stamp.__dict__.update(self.__dict__)
+        if self._is_used:
+            stamp._is_used, stamp._uuid_count, stamp._random = False, 0, None
         return stamp
+
+    def _for_purpose(self, purpose: str) -> Stamp:
+        """Return the same stamp with other UUIDs and random numbers, for a timer or migration."""
+        stamp = self.moved_to(self.position)
+        stamp._purpose = purpose
+        return stamp
+
+    @property
+    def now(self) -> datetime:
+        """``calendar`` as a ``datetime`` in UTC."""
+        return _EPOCH + timedelta(microseconds=self.calendar)
+
+    @property
+    def random(self) -> Random:
+        """A random number generator with this stamp as its seed. Its numbers are not secret."""
+        if self._random is None:
+            self._random = Random(self._derive("random"))
+        return self._random
+
+    def uuid(self) -> UUID:
+        """Return a new UUID at each call, the same on every replica. It is not secret."""
+        self._uuid_count += 1
+        return UUID(int=self._derive(f"uuid {self._uuid_count}"), version=4)
+
+    def _derive(self, label: str) -> int:
+        self._is_used = True
+        # Logs replay with these values, so this must never change.
+        seed = f"{self.slot} {self.position} {self.time} {self.version} {self._purpose} {label}"
+        return int.from_bytes(blake2b(seed.encode(), digest_size=16).digest())
 
     def at_version(self, version: int) -> Stamp:
         """Return the same stamp with another state machine version."""
@@ -322,7 +363,7 @@ def pass_time(machine: StateMachine, at: Stamp) -> None:
     if isinstance(machine, Timed):
         due = machine.due()
         if due is not None and due <= at.time:
-            machine.pass_time(at)
+            machine.pass_time(at._for_purpose("timer"))
 
 
 @runtime_checkable
@@ -409,7 +450,12 @@ class HasSchema(Versioned, Protocol):
         """Return the schemas of all supported versions."""
 
     def common_schema(
-        self, version: int, described: Sequence[bytes], active: bytes, may_widen: bool
+        self,
+        version: int,
+        described: Sequence[bytes],
+        active: bytes,
+        may_widen: bool,
+        feature: int = FEATURE,
     ) -> bytes | None:
         """Return the schema of ``version`` that all members support, or None if they conflict.
 
@@ -418,6 +464,7 @@ class HasSchema(Versioned, Protocol):
             described: The result of ``describe`` on each member that has reported.
             active: The schema in force for this version, or empty if there is none.
             may_widen: Whether the result may accept commands that ``active`` does not.
+            feature: The cluster's feature level.
         """
 
     def adopt(self, version: int, schema: bytes) -> None:

@@ -133,8 +133,8 @@ def at_newest(factory: Factory) -> Factory:
 
 
 def stamp_for(machine: StateMachine, at: Stamp) -> Stamp:
-    """Return ``at`` with the newest version of a state machine."""
-    return at.at_version(machine.machine_version) if isinstance(machine, Versioned) else at
+    """Return an unused copy of ``at`` with the newest version of a state machine."""
+    return at.at_version(machine.machine_version if isinstance(machine, Versioned) else at.version)
 
 
 def stamps() -> Iterator[Stamp]:

@@ -49,13 +49,14 @@ class KeyIndex(Generic[Key]):
 
     def add(self, key: Key) -> None:
         """Add a key that is not in the set."""
-        self._count += 1
         if not self._blocks or key > self._last_keys[-1]:
             self._append(key)
+            self._count += 1
             return
         index = bisect_left(self._last_keys, key)
         block = self._writable_block(index)
         block.insert(bisect_left(block, key), key)
+        self._count += 1  # only now, because a comparison may raise
         if len(block) > _BLOCK_KEYS_MAX:
             middle = len(block) // 2
             self._blocks.insert(index + 1, block[middle:])
@@ -119,6 +120,20 @@ class KeyIndex(Generic[Key]):
     def first(self) -> Key | None:
         """Return the smallest key, or None if the set is empty."""
         return self._blocks[0][0] if self._blocks else None
+
+    def after(self, key: Key) -> Key | None:
+        """Return the smallest key that is greater than ``key``, or None."""
+        index = bisect_right(self._last_keys, key)
+        if index == len(self._blocks):
+            return None
+        return self._blocks[index][bisect_right(self._blocks[index], key)]
+
+    def before(self, key: Key | None) -> Key | None:
+        """Return the greatest key that is less than ``key``, or of all keys if that is None."""
+        index = len(self._blocks) if key is None else bisect_left(self._last_keys, key)
+        if key is not None and index < len(self._blocks) and self._blocks[index][0] < key:
+            return self._blocks[index][bisect_left(self._blocks[index], key) - 1]
+        return self._last_keys[index - 1] if index else None
 
     def rank_and_predecessor(self, key: Key) -> tuple[int, Key | None]:
         """Return the number of keys that are less than ``key``, and the greatest of them."""

@@ -42,6 +42,7 @@ from statemachines.typed.serialization import (
     to_bytes,
 )
 from statemachines.typed.serializers import Form
+from statemachines.typed.sorted_map import SortedMap
 from statemachines.typed.state import State, StateError
 
 __all__ = [
@@ -53,6 +54,7 @@ __all__ = [
     "Machine",
     "Query",
     "RequestNotKnown",
+    "SortedMap",
     "State",
     "StateError",
     "Watch",

@@ -1,13 +1,15 @@
 """The schema in force for a typed machine: how the leader derives it, and how a node checks it.
 
 It is a JSON object. ``state``, ``timers`` and ``transactional`` (present only for a ``State``)
-belong to the version, and change only with it.
+belong to the version, and change only with it. ``objects`` is added at feature level 9, and stays:
+from that slot on, a ``State`` is in an ``ObjectStore``, and pydantic models keep their set fields.
 ``commands`` has the commands that every member knows. For each, ``fields`` is what every member
 can decode, ``result`` is its result type, and ``needs`` is whether it declares permissions.
 
 A node's description has the same members for each generation of its classes, and the ``first`` and
-``last`` version that the generation serves. For its last version, a generation must match the
-schema exactly. For an earlier one it may have more, because it also serves later versions.
+``last`` version that the generation serves. It has ``needs_objects`` if no other store can run it.
+For its last version, a generation must match the schema exactly. For an earlier one it may have
+more, because it also serves later versions.
 """
 
 from __future__ import annotations
@@ -34,6 +36,14 @@ _NEW_CLASSES_HINT = (
     " previous=the_old_machine, migrate=function). To rename a field, keep its wire name with"
     " typed.field(name=...)"
 )
+_RESTORE_ORDER_HINT = (
+    "Restore the order, or keep the old classes and declare a new version with typed.Machine(...,"
+    " version={}, previous=the_old_machine)"
+)
+_NEEDS_OBJECTS_REASON = (
+    "mutable values, initial items and SortedMap in the state need feature level 9. With the"
+    " previous code on every node, run `paxos upgrade` and then `paxos snapshot`"
+)
 _RESTORE_FIELDS_HINT = (
     "Restore it, and add a new field or command instead. To rename a field, keep its wire name with"
     " typed.field(name=...)"
@@ -55,10 +65,15 @@ def find_incompatibility(active: SchemaDescription, local: SchemaDescription, ve
     next_version = version + 1
     if reason := find_conflict(active["state"], local["state"], "state"):
         return f"{reason}. {_NEW_CLASSES_HINT.format(next_version)}"
+    if reason := find_reordering(active["state"], local["state"], "state"):
+        return f"{reason}. {_RESTORE_ORDER_HINT.format(next_version)}"
     if is_last_version and (reason := find_difference(active["state"], local["state"], "state")):
         return f"{reason}. {_NEW_VERSION_HINT.format(next_version)}"
-    if reason := find_reordering(active["state"], local["state"], "state"):
-        return f"{reason}. Restore the order"
+    if "needs_objects" in local and "transactional" not in active:
+        reason = "the base class typed.State was added, and so were types that need it"
+        return f"{reason}. {_NEW_CLASSES_HINT.format(next_version)}"
+    if "needs_objects" in local and "objects" not in active:
+        return _NEEDS_OBJECTS_REASON
     if active["timers"] != local["timers"] and (is_last_version or active["timers"]):
         reason = f"the state's timers were {'removed' if active['timers'] else 'added'}"
         hint = _NEW_CLASSES_HINT if active["timers"] else _NEW_VERSION_HINT
@@ -90,10 +105,10 @@ def _find_command_change(
     path = f"{name}'s result"
     if reason := find_conflict(active["result"], local["result"], path):
         return f"{reason}. {_NEW_CLASSES_HINT.format(next_version)}"
+    if reason := find_reordering(active["result"], local["result"], path):
+        return f"{reason}. {_RESTORE_ORDER_HINT.format(next_version)}"
     if is_last_version and (reason := find_difference(active["result"], local["result"], path)):
         return f"{reason}. {_NEW_VERSION_HINT.format(next_version)}"
-    if reason := find_reordering(active["result"], local["result"], path):
-        return f"{reason}. Restore the order"
     if active["needs"] != local["needs"] and (is_last_version or active["needs"]):
         reason = f"{name}.needs was {'removed' if active['needs'] else 'added'}"
         hint = _NEW_CLASSES_HINT if active["needs"] else _NEW_VERSION_HINT
@@ -102,12 +117,14 @@ def _find_command_change(
 
 
 def common_schema(
-    version: int, descriptions: Sequence[bytes], active: bytes, may_widen: bool
+    version: int, descriptions: Sequence[bytes], active: bytes, may_widen: bool, has_objects: bool
 ) -> bytes | None:
     """Return the schema that all members can run; see ``HasSchema.common_schema``."""
     try:
         members = [_find_generation(json.loads(each), version) for each in descriptions]
-        schema = _common_schema(version, members, json.loads(active) if active else None, may_widen)
+        schema = _common_schema(
+            version, members, json.loads(active) if active else None, may_widen, has_objects
+        )
     except PARSE_ERRORS:
         return None  # a member's machine is not typed, or its description is of a later release
     return None if schema is None else encode(schema)
@@ -123,6 +140,7 @@ def _common_schema(
     members: list[SchemaDescription],
     active: SchemaDescription | None,
     may_widen: bool,
+    has_objects: bool,
 ) -> SchemaDescription | None:
     # Classes that also serve a later version may have commands that need its migrated state.
     exact_match = next((each for each in members if each["last"] == version), None)
@@ -137,6 +155,7 @@ def _common_schema(
         "state": base["state"],
         "timers": base["timers"],
         **({"transactional": True} if "transactional" in base else {}),
+        **({"objects": True} if has_objects or "objects" in base else {}),
         "commands": dict(_common_commands(commands, members, version)),
     }
     return None if any(find_incompatibility(schema, each, version) for each in members) else schema

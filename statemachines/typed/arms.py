@@ -71,6 +71,24 @@ def is_scalar_or_literal(arm: Schema) -> bool:
     return schema_kind(arm) in ("scalar", "literal")
 
 
+def leaf_schemas(schema: Schema) -> list[Schema]:
+    """Return the types in a schema, looking through unions and tuples."""
+    leaves: list[Schema] = []
+    for arm in union_arms(schema):
+        if schema_kind(arm) == "items":
+            leaves += leaf_schemas(schema_content(arm))
+        elif schema_kind(arm) == "tuple":
+            leaves += [leaf for each in schema_content(arm) for leaf in leaf_schemas(each)]
+        else:
+            leaves.append(arm)
+    return leaves
+
+
+def is_plain(schema: Schema) -> bool:
+    """Return whether a schema has only scalars and sequences, which a state keeps unencoded."""
+    return all(map(is_scalar_or_literal, leaf_schemas(schema)))
+
+
 def literal_value(arm: Schema) -> Any:
     """Return the value of a literal arm."""
     return from_bytes(bytes.fromhex(schema_content(arm)[0]))

@@ -24,7 +24,7 @@ from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
 from statemachines.typed.validation import validator
 
 _SINGLE_ITEM_KINDS = ("items", "set", "state_list")
-_MULTI_ITEM_KINDS = ("tuple", "map", "state_dict")
+_MULTI_ITEM_KINDS = ("tuple", "map", "state_dict", "state_sorted")
 _ENUM_KINDS = ("enum", "flags")
 
 
@@ -44,7 +44,8 @@ def describe(schema: Schema) -> str:
         name = {"items": "tuple[{}, ...]", "set": "set[{}]", "state_list": "list[{}]"}[kind]
         return name.format(describe(content))
     if kind in _MULTI_ITEM_KINDS:
-        return f"{'tuple' if kind == 'tuple' else 'dict'}[{', '.join(map(describe, content))}]"
+        name = {"tuple": "tuple", "state_sorted": "SortedMap"}.get(kind, "dict")
+        return f"{name}[{', '.join(map(describe, content))}]"
     return f"{'record' if kind == 'fields' else kind}({', '.join(content)})"
 
 

@@ -55,10 +55,11 @@ def make_default_adder(schema: Schema, prefix: str = DEFAULT_VALUE_MARKER) -> Co
     return _compile(schema, compile_record, validate_input=True)
 
 
-def make_default_resolver(schema: Schema) -> Convert:
+def make_default_resolver(schema: Schema, keep_set_fields: bool = False) -> Convert:
     """Return a function that converts a sender's plain data to what the receiver would have packed.
 
-    Data that does not match the schema passes through, for the decoder to reject.
+    Data that does not match the schema passes through, for the decoder to reject. With
+    ``keep_set_fields``, so does an unmarked field at its default, which a pydantic model has set.
     """
 
     def compile_record(fields: _FieldConverters) -> Convert:
@@ -71,7 +72,8 @@ def make_default_resolver(schema: Schema) -> Convert:
                 if name in by_name:
                     convert, default = by_name[name]
                     value = convert(value)
-                    if default is None or to_bytes(value) != default:
+                    is_kept = default is None or (keep_set_fields and name == key)
+                    if is_kept or to_bytes(value) != default:
                         resolved[name] = value
                 elif name == key:
                     resolved[name] = value

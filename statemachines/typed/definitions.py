@@ -7,20 +7,16 @@ import dis
 import inspect
 from collections import deque
 from collections.abc import Iterable, Iterator
-from enum import Enum
 from functools import cached_property
 from types import CodeType
 from typing import Any, ClassVar, Final, get_origin
 
-from statemachines.typed.encoding import SCALARS
 from statemachines.typed.layout import StateLayout
 from statemachines.typed.names import annotations_of
 from statemachines.typed.requests import Command, type_arguments
+from statemachines.typed.serialization import DATA_TYPES
 
 _MUTABLE_CONTAINER_TYPES = (dict, list, set, deque, bytearray)
-
-DATA_TYPES = (*SCALARS, *_MUTABLE_CONTAINER_TYPES, tuple, frozenset, Enum)
-"""The types of the attributes that look like a part of the state."""
 
 
 def check_state(layout: StateLayout, requests: Iterable[type]) -> None:

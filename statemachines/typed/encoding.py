@@ -89,6 +89,13 @@ def from_bytes(data: bytes, items_max: int | None = None) -> Any:
         raise Mismatch("the bytes are not a valid encoding") from None
 
 
+def round_trip(plain: Any) -> Any:
+    """Return plain data as it would come back from its encoding, as new objects."""
+    return unpackb(
+        to_bytes(plain), use_list=False, ext_hook=_unpack_extension, unicode_errors="surrogatepass"
+    )
+
+
 # --- extension types ------------------------------------------------------------------------------
 
 _DECIMAL_CONTEXT = Context(capitals=1, traps=[InvalidOperation])

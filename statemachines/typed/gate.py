@@ -30,6 +30,7 @@ class SchemaGate:
     Args:
         generation: This node's classes for the version in force.
         commands: The member ``commands`` of the schema in force.
+        keep_set_fields: Whether pydantic models keep their set fields.
 
     Attributes:
         matches_cluster: Whether the classes decode exactly what the cluster accepts. This is the
@@ -40,7 +41,9 @@ class SchemaGate:
             may have more fields, for a later version, and every replica must send the same bytes.
     """
 
-    def __init__(self, generation: Generation, commands: Mapping[str, Any]) -> None:
+    def __init__(
+        self, generation: Generation, commands: Mapping[str, Any], keep_set_fields: bool
+    ) -> None:
         local = generation.commands
         cluster_schemas: dict[str, Schema] = {
             name: each["fields"] for name, each in commands.items()
@@ -49,7 +52,8 @@ class SchemaGate:
             name: make_default_adder(each["result"]) for name, each in commands.items()
         }
         self._default_resolvers = {
-            name: make_default_resolver(schema) for name, schema in cluster_schemas.items()
+            name: make_default_resolver(schema, keep_set_fields)
+            for name, schema in cluster_schemas.items()
         }
         self._cluster_validators = {
             name: validator(schema) for name, schema in cluster_schemas.items()

@@ -7,20 +7,24 @@ one generation serves every version, and its commands branch on ``at.version``.
 from __future__ import annotations
 
 import copy
+import dataclasses
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from paxos.core.state_machine import Stamp
 from statemachines.typed.compatibility import find_changed_default, find_conflict
 from statemachines.typed.definitions import check_request, check_state, check_synchronous
+from statemachines.typed.determinism import find_nondeterminism
 from statemachines.typed.hooks import OptionalHooks
 from statemachines.typed.layout import StateLayout
+from statemachines.typed.legacy import LegacyStore
 from statemachines.typed.plain_store import PlainStore
 from statemachines.typed.requests import index_requests, result_annotation
 from statemachines.typed.schema import schema_of
-from statemachines.typed.transactional_store import TransactionalStore
+from statemachines.typed.serialization import classes_in
+from statemachines.typed.store import ObjectStore
 
-Store = PlainStore | TransactionalStore
+Store = PlainStore | LegacyStore | ObjectStore
 
 Migration = Callable[[Any, Stamp], Any]
 """Converts the previous version's state. It returns the new state, or None if it changed it."""
@@ -96,6 +100,7 @@ class Generation:
             "last": self.last_version,
             "state": self.layout.schema(),
             **({"transactional": True} if self.layout.is_transactional else {}),
+            **({"needs_objects": True} if self.layout.needs_object_store else {}),
             "timers": self.hooks.has_timers,
             "commands": {
                 name: {
@@ -107,29 +112,55 @@ class Generation:
             },
         }
 
+    def find_nondeterminism(self) -> list[str]:
+        """Scan the code that every replica runs; see ``statemachines.typed.determinism``."""
+        state, fields = self.layout.cls, dataclasses.fields(self.layout.cls)
+        records = [
+            cls for each in self.layout.fields.values() for cls in classes_in(each.annotation)
+        ]
+        hooks = ["due", "pass_time"] if self.hooks.has_timers else []
+        methods = [(state, name) for name in (*hooks, "skip_numbers", "__post_init__")]
+        methods += [(each, "apply") for each in self.requests.commands.values()]
+        methods += [(each, "needs") for each in self.hooks.custom_acl_commands.values()]
+        factories = [each.default_factory for each in fields if callable(each.default_factory)]
+        return find_nondeterminism(
+            [*self._migrations.values(), *factories], [state, *records], methods
+        )
+
     def can_reuse_items(self, version: int) -> bool:
         """Whether ``version`` takes over the items of a transactional state as they are."""
         return self.layout.is_transactional and version not in self._migrations
 
-    def migrate_store(self, store: Store, at: Stamp) -> Store:
-        """Return the store for ``at.version``. That of the version before stays unchanged."""
+    def migrate_store(self, store: Store, at: Stamp, has_objects: bool) -> Store:
+        """Return the store for ``at.version``. That of the version before stays unchanged.
+
+        Args:
+            store: The store of the version before.
+            at: The stamp of the migration.
+            has_objects: Whether the cluster has switched to ``ObjectStore``.
+        """
         layout = self.layout
         # An earlier version of these classes may have been deployed without ``State``.
-        was_transactional = isinstance(store, TransactionalStore)
         is_transactional = layout.is_transactional and (
-            was_transactional or at.version == self.last_version
+            not isinstance(store, PlainStore) or at.version == self.last_version
         )
-        kind = TransactionalStore if is_transactional else PlainStore
+        kind = self.store_class(is_transactional, has_objects)
         migration = self._migrations.get(at.version)
         if migration is not None:
             return store.dry_run(lambda state: kind(layout, self._migrate(migration, state, at)))
         if store.layout.cls is layout.cls:
-            return store if isinstance(store, kind) else kind(layout, store.state)
-        if isinstance(store, TransactionalStore):
-            if is_transactional:
-                return store.with_layout(layout)
-            store = PlainStore(store.layout, copy.copy(store.state))
-        return kind.restore(layout, store.snapshot(in_place=True))
+            return convert_store(store, kind)
+        if not isinstance(store, PlainStore):
+            store = convert_store(store, kind)
+        if isinstance(store, PlainStore):
+            return kind.restore(layout, store.snapshot(in_place=True))
+        return store.with_layout(layout)
+
+    def store_class(self, is_transactional: bool, has_objects: bool) -> type[Store]:
+        """Return the kind of store that runs these classes."""
+        if self.layout.needs_object_store or (is_transactional and has_objects):
+            return ObjectStore
+        return LegacyStore if is_transactional else PlainStore
 
     def _migrate(self, migration: Migration, state: Any, at: Stamp) -> Any:
         new = migration(state, at)
@@ -138,6 +169,20 @@ class Generation:
             expected, actual = (f"{c.__module__}.{c.__qualname__}" for c in (cls, type(new)))
             raise TypeError(f"the migration must return a {expected}, not a {actual}")
         return new
+
+
+def convert_store(store: Store, kind: type[Store]) -> Store:
+    """Return a store of another kind with the same state.
+
+    Raises:
+        StateError: A plain state has a value that the other store refuses.
+    """
+    if isinstance(store, kind):
+        return store
+    if kind is PlainStore or isinstance(store, PlainStore):
+        return kind(store.layout, copy.copy(store.state))
+    # A restored replica must not differ from this one, even in which strings are one object.
+    return kind.restore(store.layout, store.snapshot(in_place=True))
 
 
 def _index_migrations(

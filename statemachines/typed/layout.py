@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import dataclasses
+import decimal
+from collections import defaultdict
 from collections.abc import Callable
 from typing import Any, NamedTuple, get_args, get_origin
 
@@ -10,25 +12,39 @@ from paxos.core.errors import ConfigurationInvalid
 from statemachines.typed.arms import (
     SCALAR_TYPES,
     Schema,
-    is_scalar_or_literal,
+    is_plain,
+    leaf_schemas,
     schema_content,
     schema_kind,
-    union_arms,
 )
 from statemachines.typed.encoding import from_bytes, to_bytes
 from statemachines.typed.names import declared_fields
-from statemachines.typed.serialization import form_of, unwrap_annotation
+from statemachines.typed.records import Decoding
+from statemachines.typed.serialization import annotation_of_default, form_of, unwrap_annotation
 from statemachines.typed.serializers import Convert, Serializer
-from statemachines.typed.state import State
+from statemachines.typed.sorted_map import SortedMap
+from statemachines.typed.state import State, StateError
 
 CHUNK_BYTES_MAX = 16 * 1024
 """The size of a snapshot chunk. It is small because encoding a chunk blocks the event loop."""
 
 _LOSSY_SCALAR_NAMES = ("Decimal", "time", "datetime")  # a time zone becomes an offset
 
+_CONTAINER_KINDS: dict[Any, type] = {
+    list: list,
+    dict: dict,
+    defaultdict: dict,
+    SortedMap: SortedMap,
+}
+_CONTAINER_SCHEMAS: dict[type, str] = {
+    list: "state_list",
+    dict: "state_dict",
+    SortedMap: "state_sorted",
+}
+
 
 class ValueCodec(NamedTuple):
-    """How a transactional state keeps the values of one annotation.
+    """How the legacy store keeps the values of one annotation, and how snapshots hold keys.
 
     Scalars and tuples of them are kept as they are. Records are kept encoded, which saves memory
     and makes snapshots cheap. Either way, a value reads the same before and after a restart.
@@ -42,6 +58,11 @@ class ValueCodec(NamedTuple):
     load: Convert | None
     """Converts a stored form to the value. None if they are the same."""
 
+    @property
+    def is_encoded(self) -> bool:
+        """Whether the stored form is bytes, and not plain data."""
+        return self.load is not None
+
 
 class StateField(NamedTuple):
     """One field of the state."""
@@ -51,13 +72,15 @@ class StateField(NamedTuple):
     """Names the field in errors."""
     annotation: Any
     kind: type | None
-    """``dict``, ``list``, or None for a single value."""
+    """``dict``, ``list``, ``SortedMap``, or None for a single value."""
     schema: Schema
     key: ValueCodec
     """The keys of a dictionary."""
     value: ValueCodec
     default_bytes: bytes | None = None
-    """The encoded default of a single value. A snapshot omits a value that equals it."""
+    """The encoded default, unless it is an empty container. A snapshot omits an equal value."""
+    needs_object_store: str = ""
+    """Why only ``ObjectStore`` can hold the field, or empty."""
 
 
 class StateLayout:
@@ -72,6 +95,8 @@ class StateLayout:
         is_transactional: Whether the class derives from ``State``.
         fields: The fields by wire name.
         attributes: The names of the fields in the source.
+        needs_object_store: Whether a field has a type that only ``ObjectStore`` can hold.
+        decimal_context: The context that each call starts with, so that none can affect another.
 
     Raises:
         TypeError: The class has a field that cannot be replicated.
@@ -84,26 +109,27 @@ class StateLayout:
         self.is_transactional = isinstance(state, State)
         if not dataclasses.is_dataclass(cls):
             raise TypeError(f"{cls.__qualname__} is not a dataclass: add @dataclass")
+        self.decimal_context = decimal.getcontext().copy()
         self.fields: dict[str, StateField] = {}
+        errors = []
         for name, wire_name, annotation, *_ in declared_fields(cls):
             path = f"{cls.__qualname__}.{name}"
             try:
                 if not hasattr(state, name):
                     raise TypeError("it needs a default")
-                field = _build_state_field(
-                    name, path, unwrap_annotation(annotation), getattr(state, name)
-                )
-                default = field.default_bytes
-                if default and default != to_bytes(
-                    field.value.serializer.pack(getattr(other, name))
-                ):
+                values = getattr(state, name), getattr(other, name)
+                field = self.fields[wire_name] = _build_state_field(name, path, annotation, *values)
+                if field.needs_object_store and not self.is_transactional:
                     raise TypeError(
-                        "its default would differ between replicas: set it in a command"
+                        f"derive {cls.__qualname__} from typed.State. Otherwise this field could"
+                        f" change while a snapshot is written; {field.needs_object_store}"
                     )
             except TypeError as error:
-                raise TypeError(f"{path}: {error}") from None
-            self.fields[wire_name] = field
+                errors.append(f"{path}: {error}")
+        if errors:
+            raise TypeError("\n".join(errors))
         self.attributes = tuple(field.attribute for field in self.fields.values())
+        self.needs_object_store = any(each.needs_object_store for each in self.fields.values())
 
     def schema(self) -> Schema:
         """Describe the state; see ``statemachines.typed.schema.state_schema``."""
@@ -118,6 +144,13 @@ class StateLayout:
         """Return the attributes of an instance that are not fields."""
         return [name for name in getattr(state, "__dict__", ()) if name not in self.attributes]
 
+    def undeclared_attribute_error(self, name: str) -> StateError:
+        """Return the error for an attribute that a call has set, and that is not a field."""
+        return StateError(
+            f"{self.cls.__qualname__}.{name} is not a field: declare it with a type annotation, or"
+            " correct its spelling"
+        )
+
     def mismatch_error(self, name: str) -> ConfigurationInvalid:
         """Return the error for a snapshot whose field this class lacks, or cannot decode."""
         return ConfigurationInvalid(
@@ -126,37 +159,36 @@ class StateLayout:
         )
 
 
-def _build_state_field(name: str, path: str, annotation: Any, value: Any) -> StateField:
-    kind, inner = get_origin(annotation), get_args(annotation)
-    if kind is set:
-        raise TypeError(
-            "a set's iteration order differs between replicas: use dict[X, None], which keeps"
-            " insertion order"
-        )
-    if kind in (dict, list) and (type(value) is not kind or value):
-        raise TypeError(f"declare it as field(default_factory={kind.__name__})")
-    if kind is dict and len(inner) == 2:
-        key, item = map(_build_value_codec, inner)
-        schema = {"state_dict": [key.serializer.schema, item.serializer.schema]}
-        return StateField(name, path, annotation, dict, schema, key, item)
-    if kind is list and len(inner) == 1:
-        item = _build_value_codec(inner[0])
-        return StateField(
-            name, path, annotation, list, {"state_list": item.serializer.schema}, item, item
-        )
-    item = _build_value_codec(annotation)
-    default = to_bytes(item.serializer.pack(value))
-    return StateField(name, path, annotation, None, item.serializer.schema, item, item, default)
+def _build_state_field(name: str, path: str, annotation: Any, value: Any, other: Any) -> StateField:
+    """Describe a field, given its values in two new states."""
+    annotation = unwrap_annotation(annotation_of_default(annotation, value))
+    origin, inner = get_origin(annotation), get_args(annotation)
+    serializer = form_of(annotation, default=value)
+    kind = _CONTAINER_KINDS.get(origin)
+    if kind and value.__class__ is not origin:
+        factory = "lambda: defaultdict(...)" if origin is defaultdict else kind.__name__
+        raise TypeError(f"declare it as field(default_factory={factory})")
+    # These refuse a set, and whatever else only a request can hold.
+    form_of(annotation, decoding=Decoding.STATE, default=value).pack(value)
+    if origin is defaultdict:
+        form_of(inner[1], decoding=Decoding.STATE).pack(value.default_factory())
+    default = to_bytes(serializer.pack(value))
+    if default != to_bytes(serializer.pack(other)):
+        raise TypeError("its default would differ between replicas: set it in a command")
+    key, item = map(_build_value_codec, (inner[0], inner[-1]) if kind else (annotation,) * 2)
+    schema = item.serializer.schema
+    if kind is not None:
+        content = schema if kind is list else [key.serializer.schema, schema]
+        schema = {_CONTAINER_SCHEMAS[kind]: content}
+    reason = item.serializer.mutable
+    if kind and (value or origin not in (dict, list)):
+        reason = "use an empty dict or list"
+    default_bytes = default if kind is None or value else None
+    return StateField(name, path, annotation, kind, schema, key, item, default_bytes, reason)
 
 
 def _build_value_codec(annotation: Any) -> ValueCodec:
     serializer = form_of(annotation)
-    if serializer.mutable:
-        name = annotation.__name__ if isinstance(annotation, type) else annotation
-        raise TypeError(
-            f"{name} cannot be replicated here, because it could change while a snapshot is"
-            f" written; {serializer.mutable}"
-        )
     pack, unpack = serializer.pack, serializer.unpack
 
     def encode(value: Any) -> bytes:
@@ -168,8 +200,8 @@ def _build_value_codec(annotation: Any) -> ValueCodec:
     def round_trip(value: Any) -> Any:
         return decode(encode(value))
 
-    leaves = _leaf_schemas(serializer.schema)
-    if not all(map(is_scalar_or_literal, leaves)):
+    leaves = leaf_schemas(serializer.schema)
+    if not is_plain(serializer.schema):
         return ValueCodec(serializer, round_trip, encode, decode)
     normalize = round_trip if any(each in _LOSSY_SCALAR_NAMES for each in leaves) else pack
     if schema_kind(serializer.schema) == "tuple" and normalize is pack:
@@ -183,16 +215,3 @@ def _make_tuple_validator(schemas: list[Schema], pack: Convert) -> Convert:
     return lambda value: (
         value if type(value) is tuple and [*map(type, value)] == types else pack(value)
     )
-
-
-def _leaf_schemas(schema: Schema) -> list[Schema]:
-    """Return the types in a schema, looking through unions and tuples."""
-    leaves: list[Schema] = []
-    for arm in union_arms(schema):
-        if schema_kind(arm) == "items":
-            leaves += _leaf_schemas(schema_content(arm))
-        elif schema_kind(arm) == "tuple":
-            leaves += [leaf for each in schema_content(arm) for leaf in _leaf_schemas(each)]
-        else:
-            leaves.append(arm)
-    return leaves

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import copy
 import json
+import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from operator import methodcaller
 from typing import Any, Generic, TypeVar
 
-from paxos.core.config import FEATURE_REQUEST_FORMAT_2
+from paxos.core.config import FEATURE_OBJECT_STATE, FEATURE_REQUEST_FORMAT_2
 from paxos.core.errors import CommandUnreadable, MachineIncompatible
 from paxos.core.state_machine import (
     EXACT_REQUESTS_GATE,
@@ -23,15 +24,16 @@ from paxos.core.state_machine import (
 from statemachines.typed import active_schema
 from statemachines.typed.encoding import Mismatch, to_bytes
 from statemachines.typed.gate import SchemaGate
-from statemachines.typed.generation import Generation, Migration, Store
+from statemachines.typed.generation import Generation, Migration, Store, convert_store
 from statemachines.typed.layout import CHUNK_BYTES_MAX
 from statemachines.typed.plain_store import PlainStore
 from statemachines.typed.rejections import raise_tagged_error
+from statemachines.typed.repetition import check_repeatable
 from statemachines.typed.requests import Command, Query, Watch, decode, get_codec, parse
 from statemachines.typed.schema import defaults_used
 from statemachines.typed.serializers import Convert
 from statemachines.typed.state import StateError
-from statemachines.typed.transactional_store import TransactionalStore
+from statemachines.typed.store import ObjectStore
 
 S = TypeVar("S")
 
@@ -58,10 +60,14 @@ class Machine(Generic[S]):
             dictionary of functions by version. A new cluster starts without migrations.
         oldest_version: The oldest version that these classes serve if there is no ``previous``.
             Set it when you delete the code of earlier versions.
+        check_determinism: Whether to scan the commands for clocks, randomness, I/O and global
+            variables, and to run them twice in ``open_local``. A finding is a warning here, and
+            stops a node from starting unless the machine is already deployed.
 
     Attributes:
         machine_version: The newest version that this code supports.
         oldest_version: The oldest version that this code supports.
+        nondeterminism: What the scan has found in the classes of the newest version.
 
     Raises:
         TypeError: One of the classes cannot be replicated or called, or the versions and migrations
@@ -76,6 +82,7 @@ class Machine(Generic[S]):
         previous: Machine[Any] | None = None,
         migrate: Migration | Mapping[int, Migration] | None = None,
         oldest_version: int | None = None,
+        check_determinism: bool = True,
     ) -> None:
         first = _first_version(version, previous, oldest_version)
         old_generations: list[Generation] = [] if previous is None else previous._generations
@@ -84,8 +91,16 @@ class Machine(Generic[S]):
         self._generations: list[Generation] = [*old_generations, self._generation]
         self.machine_version = version
         self.oldest_version = self._generations[0].first_version
-        self._store = _new_store(self._generation)
+        self._has_objects = True  # see ``active_schema``
+        try:
+            self._store = _new_store(self._generation)
+        except StateError as error:
+            raise TypeError(str(error)) from None
         self._switch_version(version)
+        self._checks_determinism, self._repeats_commands = check_determinism, False
+        self.nondeterminism = self._generation.find_nondeterminism() if check_determinism else []
+        for finding in self.nondeterminism:
+            warnings.warn(finding, RuntimeWarning, stacklevel=2)
 
     @property
     def state(self) -> S:
@@ -108,7 +123,7 @@ class Machine(Generic[S]):
         name, fields, is_format_2 = parse(command)
         if at.feature < FEATURE_REQUEST_FORMAT_2:
             is_format_2 = False  # so format 2 fails, as on the members that run an earlier release
-        if at.version != self._version:  # only without a node, for example in a unit test
+        if at.version != self._version or at._is_used:  # only without a node, as in a unit test
             at = at.at_version(self._version)
         try:
             request = self._decode_command(name, fields, is_format_2)
@@ -116,11 +131,21 @@ class Machine(Generic[S]):
             if is_format_2 and self._schema_gate is not None:
                 add_defaults = self._schema_gate.result_default_adders[name]
             elif is_format_2:
-                add_defaults = get_codec(type(request)).add_result_defaults
+                add_defaults = get_codec(type(request), self._has_objects).add_result_defaults
             store = self._store
             if isinstance(store, PlainStore):  # no extra frame: old logs may depend on the depth
-                return _encode_result(request, request.apply(store.state, at), add_defaults)
-            return store.write(_apply, request, at, add_defaults)
+                result = request.apply(store.state, at)
+                return _encode_result(request, result, add_defaults, self._has_objects)
+            if self._repeats_commands and isinstance(store, ObjectStore):
+                decode_again = partial(self._decode_command, name, fields, is_format_2)
+                check_repeatable(
+                    store,
+                    type(request).__qualname__,
+                    lambda state: _apply(
+                        state, decode_again(), at.moved_to(at.position), None, True
+                    ),
+                )
+            return store.write(_apply, request, at, add_defaults, self._has_objects)
         except CommandFailed as error:
             if is_format_2:
                 raise_tagged_error(error)
@@ -131,7 +156,7 @@ class Machine(Generic[S]):
         if gate is not None and not gate.matches_cluster:
             fields = gate.check(name, fields, is_format_2)
         try:
-            return decode(name, fields, is_format_2, self._commands)
+            return decode(name, fields, is_format_2, self._commands, self._has_objects)
         except CommandFailed:
             if gate is not None:
                 gate.check(name, fields, is_format_2)  # its error names the field
@@ -194,6 +219,10 @@ class Machine(Generic[S]):
         clone = copy.copy(self)
         clone._store = _new_store(self._generation)
         return clone
+
+    def _repeat_commands(self) -> None:
+        """Try each command twice before it is applied, and fail it if the two effects differ."""
+        self._repeats_commands = self._checks_determinism
 
     def _take_state(self, other: Machine[S]) -> None:
         self._store = other._store
@@ -272,10 +301,17 @@ class Machine(Generic[S]):
         return active_schema.encode([each.describe() for each in self._generations])
 
     def common_schema(
-        self, version: int, described: Sequence[bytes], active: bytes, may_widen: bool
+        self,
+        version: int,
+        described: Sequence[bytes],
+        active: bytes,
+        may_widen: bool,
+        feature: int = FEATURE_OBJECT_STATE,
     ) -> bytes | None:
         """Return the schema of ``version`` that all members support, or None if they conflict."""
-        return active_schema.common_schema(version, described, active, may_widen)
+        return active_schema.common_schema(
+            version, described, active, may_widen, feature >= FEATURE_OBJECT_STATE
+        )
 
     def adopt(self, version: int, schema: bytes) -> None:
         """Run ``version`` under the cluster's schema.
@@ -290,7 +326,7 @@ class Machine(Generic[S]):
         if not schema:
             # Releases before feature level 6 ignore these hooks, and may still be members.
             self._has_timers, self._custom_acl_commands = False, {}
-            self._switch_store_type(PlainStore)
+            self._switch_store(is_transactional=False, has_objects=False)
             return
         try:
             active = json.loads(schema)
@@ -301,14 +337,17 @@ class Machine(Generic[S]):
                 " release that the other members run"
             ) from error
         # The classes may derive from ``State`` only for the sake of a later version.
-        self._switch_store_type(TransactionalStore if "transactional" in active else PlainStore)
+        self._switch_store(
+            is_transactional="transactional" in active, has_objects="objects" in active
+        )
 
-    def _switch_store_type(self, kind: type[Store]) -> None:
-        if not isinstance(self._store, kind):
-            try:
-                self._store = kind(self._generation.layout, copy.copy(self.state))
-            except StateError as error:
-                raise MachineIncompatible(f"{error}. Correct it in a new version") from None
+    def _switch_store(self, *, is_transactional: bool, has_objects: bool) -> None:
+        self._has_objects = has_objects
+        kind = self._generation.store_class(is_transactional, has_objects)
+        try:
+            self._store = convert_store(self._store, kind)
+        except StateError as error:
+            raise MachineIncompatible(f"{error}. Correct it in a new version") from None
 
     def _enforce_schema(self, active: active_schema.SchemaDescription) -> None:
         generation = self._generation
@@ -321,7 +360,7 @@ class Machine(Generic[S]):
         self._custom_acl_commands = {
             n: c for n, c in self._custom_acl_commands.items() if commands.get(n, {}).get("needs")
         }
-        self._schema_gate = SchemaGate(generation, commands)
+        self._schema_gate = SchemaGate(generation, commands, "objects" in active)
 
     def disabled(self) -> Sequence[str]:
         """Return the commands and fields that this code knows, but the cluster does not accept."""
@@ -329,7 +368,9 @@ class Machine(Generic[S]):
 
     def migrate(self, at: Stamp) -> None:
         """Convert the state to ``at.version``, and run that version."""
-        self._store = self._find_generation(at.version).migrate_store(self._store, at)
+        self._store = self._find_generation(at.version).migrate_store(
+            self._store, at, self._has_objects
+        )
         self._switch_version(at.version)
 
     def rehearse(self, version: int, at: Stamp) -> Iterable[bytes]:
@@ -337,7 +378,7 @@ class Machine(Generic[S]):
         steps = range(self._version + 1, version + 1)
         can_reuse_items = (
             type(self) is Machine  # a subclass may have overridden ``migrate`` or ``snapshot``
-            and isinstance(self._store, TransactionalStore)
+            and not isinstance(self._store, PlainStore)
             and all(self._find_generation(each).can_reuse_items(each) for each in steps)
         )
         machine_copy = copy.copy(self) if can_reuse_items else self._fork()
@@ -391,7 +432,7 @@ class Machine(Generic[S]):
 
 def _new_store(generation: Generation) -> Store:
     layout = generation.layout
-    return (TransactionalStore if layout.is_transactional else PlainStore)(layout, layout.factory())
+    return generation.store_class(layout.is_transactional, True)(layout, layout.factory())
 
 
 # These run inside the transaction, so a result that cannot be encoded undoes the command.
@@ -399,8 +440,10 @@ def _new_store(generation: Generation) -> Store:
 _call_due_hook: Callable[[Any], int | None] = methodcaller("due")
 
 
-def _apply(state: Any, command: Any, at: Stamp, add_defaults: Convert | None) -> bytes:
-    return _encode_result(command, command.apply(state, at), add_defaults)
+def _apply(
+    state: Any, command: Any, at: Stamp, add_defaults: Convert | None, keep_set_fields: bool
+) -> bytes:
+    return _encode_result(command, command.apply(state, at), add_defaults, keep_set_fields)
 
 
 def _run_query(state: Any, request: Any, is_format_2: bool) -> bytes | None:
@@ -412,9 +455,11 @@ def _run_query(state: Any, request: Any, is_format_2: bool) -> bytes | None:
     )
 
 
-def _encode_result(request: Any, result: object, add_defaults: Convert | None) -> bytes:
+def _encode_result(
+    request: Any, result: object, add_defaults: Convert | None, keep_set_fields: bool = True
+) -> bytes:
     try:
-        plain = get_codec(type(request)).result.pack(result)
+        plain = get_codec(type(request), keep_set_fields).result.pack(result)
         return to_bytes(plain if add_defaults is None else add_defaults(plain))
     except Mismatch as error:
         raise Mismatch(f"the result of {type(request).__name__}: {error}") from None

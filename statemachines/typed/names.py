@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable
+from functools import cache
 from typing import Annotated, Any, NamedTuple, get_args, get_origin, get_type_hints
 
 _WIRE_NAME_KEY = "paxos.wire_name"  # in the metadata of a dataclass field
@@ -72,6 +73,19 @@ def is_pydantic_model(cls: type) -> bool:
 def is_record(cls: type) -> bool:
     """Return whether a class is stored as a map of its fields."""
     return dataclasses.is_dataclass(cls) or is_named_tuple(cls) or is_pydantic_model(cls)
+
+
+def is_frozen(cls: Any) -> bool:
+    """Return whether the fields of a record cannot be assigned."""
+    if is_pydantic_model(cls):
+        return bool(cls.model_config.get("frozen"))
+    return is_named_tuple(cls) or bool(cls.__dataclass_params__.frozen)
+
+
+@cache
+def field_names(cls: type) -> tuple[str, ...]:
+    """Return the attribute names of a record's fields."""
+    return tuple(each.name for each in declared_fields(cls))
 
 
 def declared_fields(cls: Any) -> list[DeclaredField]:

@@ -15,10 +15,9 @@ from functools import cached_property
 from typing import Any, TypeVar
 
 from statemachines.common.snapshot_records import encode_chunks, read_records
-from statemachines.typed.containers import Container
-from statemachines.typed.definitions import DATA_TYPES
 from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
 from statemachines.typed.layout import CHUNK_BYTES_MAX, StateField, StateLayout
+from statemachines.typed.serialization import DATA_TYPES
 from statemachines.typed.serializers import Serializer, fixed_tuple_serializer
 
 R = TypeVar("R")
@@ -36,7 +35,8 @@ class PlainStore:
         self.layout = layout
         self.state = state
         for name in layout.attributes:
-            if isinstance(value := getattr(state, name), Container):  # from a migration
+            value = getattr(state, name)
+            if value.__class__ in (dict, list) and type(value) is not value.__class__:  # a State's
                 object.__setattr__(state, name, value.copy())
 
     def write(self, function: Callable[..., R], *arguments: Any) -> R:

@@ -1,4 +1,4 @@
-"""Construction of records (frozen dataclasses, named tuples, pydantic models) from decoded fields.
+"""Construction of records (dataclasses, named tuples, pydantic models) from decoded fields.
 
 The sender's constructor has already converted the values. Converting them again would change them.
 """
@@ -7,17 +7,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from copy import deepcopy
-from enum import Enum, auto
+from enum import Flag, auto
 from typing import Any
 
-from statemachines.typed.names import is_named_tuple, is_pydantic_model
+from statemachines.typed.names import is_frozen, is_named_tuple, is_pydantic_model
 
 RecordFactory = Callable[[dict[str, Any]], Any]
 """Creates a record from the fields that differ from their defaults, by attribute name."""
 
 
-class Decoding(Enum):
-    """What a record's own constructor may do when the record is decoded."""
+class Decoding(Flag):
+    """How a serializer treats records. The first three say what a constructor may do to a value."""
 
     STORED = auto()
     """It can neither change nor reject the values."""
@@ -25,6 +25,11 @@ class Decoding(Enum):
     """It can reject the values, because a client may have older rules, but not change them."""
     CONVERTING = auto()
     """It can do both. Logged commands of request format 1 must replay this way."""
+    FIELDS_SET = auto()
+    """A pydantic model keeps its ``model_fields_set``. Commands need feature level 9 for this."""
+    STRICT = auto()
+    """A value is refused unless it would come back with the same class and attributes."""
+    STATE = STORED | FIELDS_SET | STRICT
 
 
 def make_record_factory(
@@ -40,7 +45,9 @@ def make_record_factory(
     """
     if is_pydantic_model(cls):
         return lambda values: _build_pydantic_model(cls, defaults | values, set(values))
-    if decoding is Decoding.CONVERTING or not _has_own_constructor(cls):
+    if not is_frozen(cls) and (Decoding.STORED in decoding or not hasattr(cls, "__post_init__")):
+        return lambda values: _set_fields(object.__new__(cls), defaults | values)
+    if is_frozen(cls) and (Decoding.CONVERTING in decoding or not _has_own_constructor(cls)):
         return lambda values: cls(**values)
 
     def build(explicit_fields: dict[str, Any]) -> Any:
@@ -48,18 +55,21 @@ def make_record_factory(
         try:
             record = cls(**(deepcopy(explicit_fields) if is_mutable else explicit_fields))
         except Exception as error:
-            if decoding is Decoding.SENT or isinstance(error, MemoryError):
+            if Decoding.STORED not in decoding or isinstance(error, MemoryError):
                 raise
             record = None
         values = defaults | explicit_fields
         if is_named_tuple(cls):
             return tuple.__new__(cls, [values[name] for name in cls._fields])
-        record = object.__new__(cls) if record is None else record
-        for name, value in values.items():
-            object.__setattr__(record, name, value)
-        return record
+        return _set_fields(object.__new__(cls) if record is None else record, values)
 
     return build
+
+
+def _set_fields(record: Any, values: dict[str, Any]) -> Any:
+    for name, value in values.items():
+        object.__setattr__(record, name, value)
+    return record
 
 
 def _has_own_constructor(cls: Any) -> bool:

@@ -120,20 +120,27 @@ class Encoding(Enum):
 
 
 class RequestCodec:
-    """The serializers for one request class and its results."""
+    """The serializers for one request class and its results.
 
-    def __init__(self, cls: type) -> None:
+    Args:
+        cls: The class.
+        keep_set_fields: Whether pydantic models keep their set fields. Only a replica that applies
+            a command below feature level 9 passes False.
+    """
+
+    def __init__(self, cls: type, keep_set_fields: bool = True) -> None:
+        option = Decoding.FIELDS_SET if keep_set_fields else Decoding(0)
         self.name = wire_name(cls)
-        self.serializer = record_serializer(cls)
-        self.unpack_format_2 = record_serializer(cls, Decoding.SENT).unpack
-        self.result = result_serializer(cls)
+        self.serializer = record_serializer(cls, Decoding.CONVERTING | option)
+        self.unpack_format_2 = record_serializer(cls, Decoding.SENT | option).unpack
+        self.result = result_serializer(cls, Decoding.STORED | option)
         self.add_defaults = make_default_adder(self.serializer.schema)
-        self.resolve_defaults = make_default_resolver(self.serializer.schema)
+        self.resolve_defaults = make_default_resolver(self.serializer.schema, keep_set_fields)
         self.add_result_defaults = make_default_adder(self.result.schema)
-        self.resolve_result_defaults = make_default_resolver(self.result.schema)
+        self.resolve_result_defaults = make_default_resolver(self.result.schema, keep_set_fields)
 
 
-get_codec: Callable[[type], RequestCodec] = cache(RequestCodec)
+get_codec: Callable[..., RequestCodec] = cache(RequestCodec)
 """Returns the serializers for a request class."""
 
 
@@ -162,7 +169,7 @@ def encode(request: Request, encoding: Encoding) -> bytes:
                 (codec.name, _FORMAT_2_MARKER | codec.add_defaults(codec.serializer.pack(request)))
             )
         else:
-            serializer = record_serializer(cls)
+            serializer = _format_1_serializer(cls)
             fields = serializer.pack(request)
             if encoding is Encoding.EXPLICIT:
                 fields = make_default_adder(serializer.schema, "")(fields)
@@ -177,6 +184,11 @@ def encode(request: Request, encoding: Encoding) -> bytes:
                 f"{cls.__name__} has a collection of more than {ITEMS_MAX:,} items"
             ) from None
     return data
+
+
+@cache
+def _format_1_serializer(cls: type) -> Serializer:
+    return record_serializer(cls, Decoding.CONVERTING | Decoding.FIELDS_SET)
 
 
 def parse(data: bytes) -> tuple[str, Any, bool]:
@@ -195,7 +207,13 @@ def parse(data: bytes) -> tuple[str, Any, bool]:
     return name, fields, type(fields) is dict and DEFAULT_VALUE_MARKER in fields
 
 
-def decode(name: str, fields: Any, is_format_2: bool, classes: Mapping[str, Any]) -> Any:
+def decode(
+    name: str,
+    fields: Any,
+    is_format_2: bool,
+    classes: Mapping[str, Any],
+    keep_set_fields: bool = True,
+) -> Any:
     """Create a request of one of the ``classes`` classes from the output of ``parse``.
 
     Raises:
@@ -203,7 +221,7 @@ def decode(name: str, fields: Any, is_format_2: bool, classes: Mapping[str, Any]
     """
     if name not in classes:
         raise unknown_request_error(is_format_2)
-    codec = get_codec(classes[name])
+    codec = get_codec(classes[name], keep_set_fields)
     try:
         return (
             codec.unpack_format_2(codec.resolve_defaults(fields))
@@ -260,16 +278,14 @@ def result_annotation(request: type) -> Any:
     return type_arguments(request)[1]
 
 
-def _make_result_serializer(request: type) -> Serializer:
+@cache
+def result_serializer(request: type, decoding: Decoding = Decoding.STORED) -> Serializer:
+    """Return the serializer for the results of a request class."""
     annotation = result_annotation(request)
     try:
-        return form_of(annotation)
+        return form_of(annotation, (), decoding)
     except TypeError as error:
         raise TypeError(f"the result of {request.__qualname__}: {error}") from None
-
-
-result_serializer: Callable[[type], Serializer] = cache(_make_result_serializer)
-"""Returns the serializer for the results of a request class."""
 
 
 class RequestClasses(NamedTuple):

@@ -8,7 +8,8 @@ a scalar type, or an object with one of these members:
 - ``enum``, ``flags``: the sorted member names. ``literal``: the sorted encoded values, in hex.
 - ``tagged``: a class's wire name and its schema, for a union arm that is stored with that name.
 - ``fields``: for each wire name, the field's schema and its encoded default in hex (or null).
-- ``state_dict``, ``state_list``: like ``map`` and ``items``, for a top-level field of the state.
+- ``state_dict``, ``state_sorted``, ``state_list``: like ``map`` and ``items``, for a top-level
+  ``dict``, ``SortedMap`` and ``list`` of the state.
 
 The members of ``fields`` are in source order, which determines the encoded bytes. Do not sort keys
 when storing a schema, and compare schemas with ``find_difference``: ``==`` ignores the order.

@@ -8,24 +8,40 @@ mutable value, so a request shares none with the state or with another request.
 from __future__ import annotations
 
 import dataclasses
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
 from enum import Enum, Flag
-from functools import cache, partial
+from functools import cache, cached_property, partial
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, Literal, NamedTuple, NewType, Union, get_args, get_origin
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    Literal,
+    NamedTuple,
+    NewType,
+    Union,
+    cast,
+    get_args,
+    get_origin,
+)
 
 from statemachines.typed import serializers
+from statemachines.typed.arms import NONE_SCHEMA, Schema, schema_content, schema_kind
+from statemachines.typed.determinism import find_nondeterminism
 from statemachines.typed.encoding import ITEMS_MAX, SCALARS, Mismatch, from_bytes, packer, to_bytes
 from statemachines.typed.names import (
     DeclaredField,
     annotations_of,
     declared_fields,
-    is_named_tuple,
+    field_names,
+    is_frozen,
     is_pydantic_model,
     is_record,
 )
 from statemachines.typed.records import Decoding, make_record_factory
 from statemachines.typed.serializers import Serializer
+from statemachines.typed.sorted_map import SortedMap
 
 __all__ = [
     "ITEMS_MAX",
@@ -44,11 +60,17 @@ __all__ = [
 
 _SUPPORTED_TYPES_TEXT = (
     "None, bool, int, float, str, bytes, Decimal, UUID, date, time, datetime, timedelta, enums,"
-    " Literal, frozen dataclasses and pydantic models, named tuples, unions, tuple[X, ...],"
-    " tuple[X, Y], frozenset[X], and outside the state list[X], set[X] and dict[K, V]"
+    " Literal, dataclasses, pydantic models, named tuples, unions, tuple[X, ...], tuple[X, Y],"
+    " list[X], deque[X], dict[K, V], defaultdict[K, V], OrderedDict[K, V], Counter[K],"
+    " typed.SortedMap[K, V], frozenset[X], and outside the state set[X]"
 )
 _EMPTY_FACTORIES = (list, dict, set, frozenset, tuple)
+_MAPPING_TYPES = (dict, defaultdict, OrderedDict, Counter, SortedMap)
 _NESTING_MAX = 64  # only a recursive type alias gets this deep
+_UNSET_KEY = "\0"  # no field has this name
+
+DATA_TYPES = (*SCALARS, dict, list, set, deque, bytearray, SortedMap, tuple, frozenset, Enum)
+"""The types of the attributes that look like a part of the state."""
 
 Within = tuple[Any, ...]
 
@@ -68,14 +90,15 @@ def unwrap_annotation(annotation: Any) -> Any:
 
 
 def form_of(
-    annotation: Any, within: Within = (), decoding: Decoding = Decoding.STORED
+    annotation: Any, within: Within = (), decoding: Decoding = Decoding.STORED, default: Any = None
 ) -> Serializer:
     """Return the serializer for an annotation.
 
     Args:
         annotation: The evaluated annotation, not a string.
         within: The enclosing annotations, which are used to detect recursive types.
-        decoding: What the constructors of records may do to decoded values.
+        decoding: How records are treated.
+        default: The default of the field, which gives a ``defaultdict`` its factory.
 
     Raises:
         TypeError: The annotation includes an unsupported type.
@@ -88,6 +111,7 @@ def form_of(
         raise TypeError(f"{annotation} is recursive, which is not supported")
     within = (*within, annotation)
     build = partial(form_of, within=within, decoding=decoding)
+    is_strict = Decoding.STRICT in decoding
     if kind in (Union, UnionType, Literal):
         return _union_serializer(annotation, build)
     if kind is tuple and inner:
@@ -95,12 +119,64 @@ def form_of(
             return serializers.variadic_tuple_serializer(build(inner[0]))
         return serializers.fixed_tuple_serializer([build(each) for each in inner])
     if kind is list and len(inner) == 1:
-        return serializers.list_serializer(build(inner[0]))
+        return serializers.list_serializer(build(inner[0]), is_strict=is_strict)
+    if kind is deque and len(inner) == 1:
+        return serializers.deque_serializer(build(inner[0]))
+    if kind is set and is_strict:
+        raise TypeError(
+            "a set's iteration order differs between replicas: use dict[X, None], which keeps"
+            " insertion order"
+        )
     if kind in (set, frozenset) and len(inner) == 1:
         return serializers.set_serializer(kind, build(inner[0]))
-    if kind is dict and len(inner) == 2:
-        return serializers.dict_serializer(build(inner[0]), build(inner[1]))
+    if kind in _MAPPING_TYPES and len(inner) == (1 if kind is Counter else 2):
+        key, item = map(build, (*inner, int)[:2])
+        if kind is SortedMap and not _is_sortable(key.schema):
+            raise TypeError(
+                f"{inner[0]} has no order: the keys of a SortedMap are numbers, strings, bytes,"
+                " UUIDs, dates, times or tuples of those"
+            )
+        empty = (
+            defaultdict(_default_factory(annotation, default)) if kind is defaultdict else kind()
+        )
+        return serializers.dict_serializer(key, item, empty, is_strict=is_strict)
     raise _unsupported_type_error(annotation)
+
+
+def _is_sortable(schema: Schema) -> bool:
+    kind, content = schema_kind(schema), schema_content(schema)
+    if kind in ("tuple", "items"):
+        return all(map(_is_sortable, content if kind == "tuple" else [content]))
+    return kind == "scalar" and schema != NONE_SCHEMA
+
+
+def _default_factory(annotation: Any, default: Any) -> Any:
+    """Return the factory of a decoded ``defaultdict``: its field's, or the class of its values."""
+    if isinstance(default, defaultdict) and default.default_factory is not None:
+        return default.default_factory
+    value = unwrap_annotation(get_args(annotation)[1])
+    return get_origin(value) or value
+
+
+def annotation_of_default(annotation: Any, default: object) -> Any:
+    """Return ``defaultdict[K, V]`` for ``dict[K, V]`` if the default is one, and so on."""
+    kind, inner = type(default), get_args(unwrap_annotation(annotation))
+    if get_origin(unwrap_annotation(annotation)) is dict and kind in _MAPPING_TYPES[1:] and inner:
+        return cast("Any", kind)[inner[0] if kind is Counter else inner]
+    return annotation
+
+
+def classes_in(annotation: Any) -> Iterator[type]:
+    """Yield the classes in an annotation that ``form_of`` accepts, and in its records."""
+    annotation = unwrap_annotation(annotation)
+    kind = get_origin(annotation) or annotation
+    if isinstance(kind, type):
+        yield kind
+    inner = [] if kind is Literal else get_args(annotation)
+    if isinstance(kind, type) and is_record(kind) and not issubclass(kind, Enum):
+        inner = [each.annotation for each in record_fields(kind)]
+    for each in inner:
+        yield from classes_in(each)
 
 
 def _unsupported_type_error(annotation: Any) -> TypeError:
@@ -176,6 +252,7 @@ def _union_serializer(annotation: Any, build: Callable[[Any], Serializer]) -> Se
 class _Field(NamedTuple):
     name: str
     wire_name: str
+    annotation: Any
     serializer: Serializer
     default: Any = None
     default_bytes: bytes | None = None
@@ -187,6 +264,8 @@ def record_serializer(cls: type, decoding: Decoding = Decoding.CONVERTING) -> Se
     """Return the cached serializer for a request class."""
     if not dataclasses.is_dataclass(cls):
         raise TypeError(f"{cls.__qualname__} is not a dataclass: add @dataclass(frozen=True)")
+    if not is_frozen(cls):
+        raise TypeError(f"{cls.__qualname__} is mutable: declare it with @dataclass(frozen=True)")
     return form_of(cls, (), decoding)
 
 
@@ -198,7 +277,7 @@ def _build_record_serializer(cls: type, fields: Sequence[_Field], decoding: Deco
     """
     packers = [
         (name, wire_name, serializer.pack, default, encoded)
-        for name, wire_name, serializer, default, encoded in fields
+        for name, wire_name, _, serializer, default, encoded in fields
     ]
     unpackers = {field.wire_name: (field.name, field.serializer.unpack) for field in fields}
     required_names = frozenset(field.wire_name for field in fields if field.default_bytes is None)
@@ -239,14 +318,78 @@ def _build_record_serializer(cls: type, fields: Sequence[_Field], decoding: Deco
 
     schema = {
         wire_name: [serializer.schema, None if default_bytes is None else default_bytes.hex()]
-        for _, wire_name, serializer, _, default_bytes in fields
+        for _, wire_name, _, serializer, _, default_bytes in fields
     }
     mutability_errors = (
         f"in {cls.__name__}.{f.name}, {f.serializer.mutable}"
         for f in fields
         if f.serializer.mutable
     )
-    return Serializer(pack, unpack, {"fields": schema}, next(mutability_errors, ""))
+    own_error = "" if is_frozen(cls) else f"{cls.__name__} is mutable: declare it with frozen=True"
+    serializer = Serializer(
+        pack, unpack, {"fields": schema}, own_error or next(mutability_errors, "")
+    )
+    if Decoding.FIELDS_SET in decoding and is_pydantic_model(cls):
+        serializer = _keep_fields_set(serializer, fields, is_strict=Decoding.STRICT in decoding)
+    return _refuse_extra_attributes(serializer, cls) if Decoding.STRICT in decoding else serializer
+
+
+def _keep_fields_set(base: Serializer, fields: Sequence[_Field], *, is_strict: bool) -> Serializer:
+    """Extend a pydantic model's serializer: a field that was set is written even at its default.
+
+    A field that was never assigned can differ from its default too, if it is a list, for example.
+    The state lists those under ``_UNSET_KEY``.
+    """
+    names = {field.wire_name: field.name for field in fields}
+
+    def pack(value: Any) -> Any:
+        packed, fields_set = base.pack(value), value.model_fields_set
+        plain = {
+            f.wire_name: packed[f.wire_name]
+            if f.wire_name in packed
+            else f.serializer.pack(getattr(value, f.name))
+            for f in fields
+            if f.wire_name in packed or f.name in fields_set
+        }
+        if is_strict and (unset := tuple(n for n in packed if names[n] not in fields_set)):
+            plain[_UNSET_KEY] = unset
+        return plain
+
+    def unpack(plain: Any) -> Any:
+        unset = ()
+        if is_strict and type(plain) is dict and _UNSET_KEY in plain:
+            unset = (plain := dict(plain)).pop(_UNSET_KEY)
+        model = base.unpack(plain)
+        model.model_fields_set.intersection_update(names[n] for n in plain if n not in unset)
+        return model
+
+    return base._replace(pack=pack, unpack=unpack)
+
+
+def _refuse_extra_attributes(base: Serializer, cls: type) -> Serializer:
+    """Extend a record's serializer: an attribute that is not a field must not get lost."""
+    names = frozenset(field_names(cls))
+    for name, member in (item for each in cls.__mro__ for item in vars(each).items()):
+        if isinstance(member, cached_property) and base.mutable:
+            raise TypeError(
+                f"{cls.__qualname__}.{name} would cache a value that commands do not update: use"
+                " @property"
+            )
+
+    def pack(value: Any) -> Any:
+        plain, attributes = base.pack(value), getattr(value, "__dict__", ())
+        if not names.issuperset(attributes):
+            copy = base.unpack(plain)  # a frozen record's constructor may derive the attribute
+            for name, item in [(n, v) for n, v in vars(value).items() if n not in names]:
+                is_data = isinstance(item, DATA_TYPES) or is_record(type(item))
+                if not hasattr(copy, name) or (is_data and getattr(copy, name) != item):
+                    raise Mismatch(
+                        f"{cls.__name__}.{name} is not a field, so its value would be lost: declare"
+                        " it with a type annotation, or correct its spelling"
+                    )
+        return plain
+
+    return base._replace(pack=pack)
 
 
 def record_fields(
@@ -258,21 +401,19 @@ def record_fields(
         raise TypeError(f"{name} is recursive, which is not supported")
     if is_pydantic_model(cls):
         _check_pydantic_model(cls)
-    elif not is_named_tuple(cls) and not cls.__dataclass_params__.frozen:  # type: ignore[attr-defined]
-        raise TypeError(f"{name} is mutable: declare it with @dataclass(frozen=True)")
-    fields = []
+    fields, errors = [], []
     for declared_field in declared_fields(cls):
         try:
             fields.append(_build_field(cls, declared_field, (*enclosing_types, cls), decoding))
         except TypeError as error:
-            raise TypeError(f"{name}.{declared_field.name}: {error}") from None
+            errors.append(f"{name}.{declared_field.name}: {error}")
+    if errors:
+        raise TypeError("\n".join(errors))
     return fields
 
 
 def _check_pydantic_model(cls: Any) -> None:
     name = cls.__qualname__
-    if not cls.model_config.get("frozen"):
-        raise TypeError(f"{name} is mutable: declare it as class {name}(BaseModel, frozen=True)")
     if cls.model_config.get("extra") == "allow" or cls.__private_attributes__:
         raise TypeError(f"{name} has extra or private attributes, which would be lost: use fields")
     if cls.__pydantic_root_model__:
@@ -285,20 +426,27 @@ def _build_field(
     name, wire_name, annotation, default, factory, init = declared_field
     if not init:
         raise TypeError("init=False is not supported: use a property")
-    serializer = form_of(annotation, enclosing_types, decoding)
-    if (get_origin(factory) or factory) in _EMPTY_FACTORIES:
+    # In a request, a factory runs once, in the client, and the value is always sent. Other records
+    # may be created by ``apply``, where it must return the same value on every replica.
+    is_request = getattr(cls, "__sent_by_clients__", False)
+    is_empty = (get_origin(factory) or factory) in _EMPTY_FACTORIES
+    has_factory = is_empty or (factory is not dataclasses.MISSING and not is_request)
+    if has_factory:
         default = factory()
-    elif factory is not dataclasses.MISSING and not getattr(cls, "__sent_by_clients__", False):
-        # In a request, the factory runs once, in the client, and the value is always sent. Other
-        # records may be created by ``apply``, where it could return a different value per replica.
-        raise TypeError("use a plain default, or an empty collection as default_factory")
+        annotation = annotation_of_default(annotation, default)
+    serializer = form_of(annotation, enclosing_types, decoding, default)
     if default is dataclasses.MISSING:
-        return _Field(name, wire_name, serializer)
+        return _Field(name, wire_name, annotation, serializer)
     plain = serializer.pack(default)
-    return _Field(
-        name,
-        wire_name,
-        serializer,
-        serializer.unpack(plain) if serializer.mutable else default,
-        to_bytes(plain),
-    )
+    data = to_bytes(plain)
+    if (
+        has_factory
+        and not is_empty
+        and (find_nondeterminism([factory]) or to_bytes(serializer.pack(factory())) != data)
+    ):
+        raise TypeError(
+            "its default_factory would return a different value on each replica: pass the value"
+            " to the constructor, for example at.now or at.uuid()"
+        )
+    default = serializer.unpack(plain) if serializer.mutable else default
+    return _Field(name, wire_name, annotation, serializer, default, data)

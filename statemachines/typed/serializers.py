@@ -6,10 +6,12 @@ value in a snapshot.
 
 from __future__ import annotations
 
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, Flag
 from functools import partial
-from typing import Any, NamedTuple
+from types import CodeType, FunctionType
+from typing import Any, NamedTuple, get_origin
 
 from statemachines.typed.arms import (
     TAG_KEY,
@@ -20,10 +22,14 @@ from statemachines.typed.arms import (
     union_arms,
     wire_types,
 )
-from statemachines.typed.encoding import SCALARS, Mismatch, to_bytes
+from statemachines.typed.encoding import SCALARS, Mismatch, round_trip, to_bytes
 from statemachines.typed.names import validate_name, wire_name
 
 Convert = Callable[[Any], Any]
+
+UNEQUAL_KEY_TEXT = (
+    "does not equal its stored copy, so it could not be found again. Convert a time to UTC first"
+)
 
 
 class Serializer(NamedTuple):
@@ -158,19 +164,44 @@ def fixed_tuple_serializer(items: Sequence[Serializer]) -> Serializer:
     )
 
 
-def list_serializer(item: Serializer) -> Serializer:
+def check_class(value: Any, kind: type) -> Any:
+    """Return a value, or raise ``Mismatch`` unless it has exactly this class."""
+    if value.__class__ is kind:
+        return value
+    if not isinstance(value, kind):
+        raise Mismatch(f"{value!r} is not a {kind.__name__}")
+    raise Mismatch(
+        f"this {value.__class__.__name__} would come back as a {kind.__name__}: convert it with"
+        f" {kind.__name__}(...), or annotate the field with its class"
+    )
+
+
+def list_serializer(item: Serializer, *, is_strict: bool = False) -> Serializer:
     """Return the serializer for ``list[X]``, which has the same encoding as ``tuple[X, ...]``."""
 
     def pack(value: Any) -> Any:
-        if isinstance(value, list):
-            return tuple(map(item.pack, value))
-        raise Mismatch(f"{value!r} is not a list")
+        if is_strict or not isinstance(value, list):
+            check_class(value, list)
+        return tuple(map(item.pack, value))
 
     return Serializer(
         pack,
         lambda plain: list(_convert_items(item.unpack, plain)),
         {"items": item.schema},
         "a list is mutable: use tuple[X, ...]",
+    )
+
+
+def deque_serializer(item: Serializer) -> Serializer:
+    """Return the serializer for ``deque[X]``, which is stored as its ``maxlen`` and its items."""
+    pair = fixed_tuple_serializer(
+        [optional_serializer(scalar_serializer(int)), variadic_tuple_serializer(item)]
+    )
+    return Serializer(
+        lambda value: pair.pack((check_class(value, deque).maxlen, tuple(value))),
+        lambda plain: deque(*reversed(pair.unpack(plain))),
+        pair.schema,
+        "a deque is mutable: use tuple[X, ...]",
     )
 
 
@@ -192,23 +223,63 @@ def set_serializer(kind: type[Any], item: Serializer) -> Serializer:
     )
 
 
-def dict_serializer(key: Serializer, item: Serializer) -> Serializer:
-    """Return the serializer for ``dict[K, V]``, which is stored as pairs in insertion order."""
+def dict_serializer(
+    key: Serializer, item: Serializer, empty: Any, *, is_strict: bool = False
+) -> Serializer:
+    """Return the serializer for mappings like ``empty``, which are stored as pairs in order."""
     if key.mutable:
         raise TypeError(f"the keys of a dict must be immutable, but {key.mutable}")
-    pack_key, pack_item, pair = key.pack, item.pack, fixed_tuple_serializer([key, item])
+    pack_item, pair = item.pack, fixed_tuple_serializer([key, item])
+    kind, factory = type(empty), getattr(empty, "default_factory", None)
+
+    def pack_checked_key(value: Any) -> Any:
+        plain = key.pack(value)
+        if key.unpack(round_trip(plain)) != value:
+            raise Mismatch(f"the key {value!r} {UNEQUAL_KEY_TEXT}")
+        return plain
+
+    pack_key = pack_checked_key if is_strict and key.schema not in ("str", "int") else key.pack
 
     def pack(value: Any) -> Any:
-        if isinstance(value, dict):
-            return tuple([(pack_key(k), pack_item(v)) for k, v in value.items()])
-        raise Mismatch(f"{value!r} is not a dict")
+        if is_strict or not isinstance(value, kind):
+            check_class(value, kind)
+        if kind is defaultdict:
+            check_factory(value, factory)
+        return tuple([(pack_key(k), pack_item(v)) for k, v in value.items()])
+
+    def unpack(plain: Any) -> Any:
+        items = dict(_convert_items(pair.unpack, plain))
+        if kind is defaultdict:
+            return defaultdict(factory, items)
+        return items if kind is dict else kind(items)
 
     return Serializer(
         pack,
-        lambda plain: dict(_convert_items(pair.unpack, plain)),
+        unpack,
         {"map": [key.schema, item.schema]},
         "a dict is mutable: use tuple[tuple[K, V], ...], or a top-level dict with tuples as keys",
     )
+
+
+def check_factory(value: Any, factory: Any) -> None:
+    """Raise ``Mismatch`` unless a ``defaultdict`` has this factory. A function cannot be stored."""
+    if _function_key(value.default_factory) != _function_key(factory):
+        raise Mismatch(
+            "this defaultdict would come back with another factory: use that of the field's"
+            " default, or else the class of its values, as in defaultdict(list)"
+        )
+
+
+def _function_key(function: Any) -> object:
+    """Return what is equal for two functions that do the same, such as two ``lambda: 0``."""
+    if isinstance(function, partial):
+        return function.func, function.args, function.keywords
+    if not isinstance(function, FunctionType):
+        return get_origin(function) or function
+    code = function.__code__
+    constants = [each if isinstance(each, CodeType) else repr(each) for each in code.co_consts]
+    variables = function.__closure__, function.__defaults__
+    return function.__module__, code.co_code, code.co_names, constants, variables
 
 
 # --- unions ---------------------------------------------------------------------------------------
@@ -284,8 +355,11 @@ def union_serializer(
 
     def pack(value: Any) -> Any:
         kind = type(value)
-        if kind not in packers and isinstance(value, dict | list):
-            kind = dict if isinstance(value, dict) else list
+        if kind not in packers:  # a subclass of a collection, which its serializer may refuse
+            kind = next(
+                (k for k in (value.__class__, dict, list) if k in packers and isinstance(value, k)),
+                kind,
+            )
         return convert_first_match(packers.get(kind, ()), value)
 
     def unpack(plain: Any) -> Any:

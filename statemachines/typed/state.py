@@ -1,8 +1,8 @@
-"""The base class of transactional states, and the guard that limits changes to commands."""
+"""The base class of transactional states, and the error for a change that they do not allow."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from paxos.errors import CommandCrashed
 
@@ -23,44 +23,24 @@ class StateError(CommandCrashed):
         )
 
 
-class WriteGuard:
-    """Tracks whether a state may be changed now, and how to undo the current command.
-
-    Attributes:
-        undo_log: For each change of a container, a function that reverses it, and its arguments.
-        dirty_dicts: The dictionaries whose deletions wait for the commit.
-    """
-
-    __slots__ = ("dirty_dicts", "is_writing", "state", "undo_log")
-
-    def __init__(self, state: object) -> None:
-        self.state = state
-        self.is_writing = False
-        self.undo_log: list[tuple[Any, ...]] = []
-        self.dirty_dicts: list[Any] = []
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        """Become None in a deep copy of the state, which is an ordinary dataclass."""
-        return type(None), ()
-
-    def check(self, name: str) -> None:
-        """Raise StateError unless a command, timer or migration is running."""
-        if not self.is_writing:
-            raise StateError(
-                f"{type(self.state).__qualname__}.{name} can be changed only by a command or by"
-                " pass_time, not by a query, a watch, needs, due or other code"
-            )
+def read_only_error(path: str) -> StateError:
+    """Return the error for a change of a field outside a command or timer."""
+    return StateError(
+        f"{path} can be changed only by a command or by pass_time, not by a query, a watch, needs,"
+        " due or other code"
+    )
 
 
 class State:
     """The base class of a state machine's state. Subclass as a dataclass.
 
-    Each field is an immutable value, or a ``dict`` or ``list`` of immutable values. Every field
-    needs a default, and dictionaries and lists start empty. In a ``Machine``:
+    Fields can hold lists, dictionaries and other dataclasses, also nested. Every field needs a
+    default. In a ``Machine``, a command has the effect that it has on an ordinary dataclass, or it
+    fails and changes nothing:
 
     - A command or timer that raises changes nothing.
-    - A value of the wrong type, or an attribute that is not a field, fails the command with
-      ``StateError``.
+    - What a restart could not bring back fails the command with ``StateError``: a value of the
+      wrong type, an attribute that is not a field, or one mutable object in two places.
     - Queries, watches, ``needs`` and ``due`` cannot change the state.
 
     An instance that you create yourself, for example in a migration or a unit test, is an ordinary
@@ -72,7 +52,7 @@ class State:
     if not TYPE_CHECKING:  # type checkers would accept any attribute otherwise
 
         def __setattr__(self, name: str, value: object) -> None:
-            guard = getattr(self, "__guard__", None)
+            guard = getattr(self, "__guard__", None)  # see ``legacy``
             if guard is not None and not guard.is_writing and guard.state is self:
                 guard.check(name)
             super().__setattr__(name, value)

@@ -60,7 +60,7 @@ def _compile(schema: Schema) -> _Validator:
         return _compile_union(union_arms(schema))
     if kind in ("items", "set", "state_list"):
         return _compile_items(_compile(content))
-    if kind in ("map", "state_dict"):
+    if kind in ("map", "state_dict", "state_sorted"):
         return _compile_items(_compile_tuple(content))
     if kind == "flags":
         return _compile_items(_compile_enum(content))

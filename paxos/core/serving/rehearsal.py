@@ -86,7 +86,9 @@ class RehearsalCoordinator:
             return
         if entry.agreed and (previous is None or entry.agreed != _full_digest(previous)):
             return  # this process has not passed the full rehearsal, so the leader starts over
-        at = Stamp(executor.applied_through + 1, 0, *executor.moment)
+        at = Stamp(executor.applied_through + 1, 0, *executor.moment)._for_purpose(
+            f"migration of {name}"
+        )
         at.feature, at.version = executor.acl.feature, self._versions.version_of(name)
         result = ResultHash(MIGRATION_CHECK_BYTES if entry.agreed else None)
         chunks = rehearse(name, self._versions.machines[name], entry.version, at)

@@ -70,7 +70,7 @@ class TimerScheduler:
                         self._failures.pop(name, None)
                     continue
                 hook = "pass_time"
-                machine.pass_time(stamp(0, name))
+                machine.pass_time(stamp(0, name)._for_purpose(f"timer of {name}"))
             except BaseException as error:  # noqa: BLE001 - it fails identically on every replica
                 raise_if_fatal(error)
                 self._on_error(name, error)

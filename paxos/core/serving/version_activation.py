@@ -437,13 +437,13 @@ class VersionActivator:
         typed_machine = self._versions.typed_machine(member_support[0].machine)
         if typed_machine is None:
             return b""
-        cache_key = (version, member_support, active, may_widen)
+        cache_key = (version, member_support, active, may_widen, self._feature_level)
         if cache_key not in self._schema_cache:
             if len(self._schema_cache) >= SCHEMA_CACHE_SIZE * len(self._supported_versions):
                 self._schema_cache.clear()
             schemas = [each.schema for each in member_support]
             self._schema_cache[cache_key] = typed_machine.common_schema(
-                version, schemas, active, may_widen
+                version, schemas, active, may_widen, self._feature_level
             )
         return self._schema_cache[cache_key]
 

@@ -290,6 +290,7 @@ class VersionRegistry:
             )
 
     def _migrate(self, name: str, old_version: int, at: Stamp) -> None:
+        at = at._for_purpose(f"migration of {name}")
         try:
             migrate(self.machines[name], old_version, self.version_of(name), at)
         except BaseException as failure:  # noqa: BLE001 - raised as the cause

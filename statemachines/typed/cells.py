@@ -1,0 +1,370 @@
+"""The cells of a state, each of which holds the committed value of one field.
+
+A call opens a cell when it first reads the field, and gets ordinary objects. When the call returns,
+``prepare`` validates what the field now holds, and changes nothing. Only if every cell has prepared
+do they ``commit``, which cannot fail. ``close`` discards whatever was not committed.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import defaultdict
+from collections.abc import Callable
+from datetime import datetime, time
+from functools import partial
+from itertools import chain, compress, count
+from operator import is_not
+from typing import Any, get_args
+
+from statemachines.common.key_index import KeyIndex
+from statemachines.typed.encoding import Mismatch, to_bytes
+from statemachines.typed.layout import StateField
+from statemachines.typed.serialization import classes_in
+from statemachines.typed.serializers import UNEQUAL_KEY_TEXT, check_class, check_factory
+from statemachines.typed.sorted_map import SortedMap
+from statemachines.typed.state import StateError
+from statemachines.typed.stored import Owners, StoredForm, claim, identity
+from statemachines.typed.table import Table, fail_call, make_table
+
+SLOW_LIST_ITEMS = 20_000
+"""The length at which a list of immutable items costs each call about a millisecond."""
+
+SLOW_VALUE_ITEMS = 1_000
+"""The same for a value that each call decodes. Ten encoded bytes count as one item."""
+
+Change = tuple[Any, ...]
+"""A method that commits a prepared change, followed by its arguments."""
+
+_logger = logging.getLogger("paxos")
+
+
+class Cell:
+    """A field that a call decodes and encodes as a whole.
+
+    Args:
+        field: The field.
+        default: Its initial value.
+
+    Attributes:
+        field: The constructor argument.
+        form: The stored form of its value, or of its items.
+        stored: The committed value in that form.
+        has_defaultdict: Whether reading the field can add a key to it.
+    """
+
+    def __init__(self, field: StateField, default: Any) -> None:
+        self.field, self._default = field, default
+        self.form = StoredForm(get_args(field.annotation)[-1] if field.kind else field.annotation)
+        self.has_defaultdict = defaultdict in classes_in(field.annotation)
+        self._opened: Any = self  # what ``open`` has returned in this call; never a value
+        self._has_warned = False
+        self.stored: Any = None
+
+    def install(self, stored: Any) -> None:
+        """Replace the committed value with one in the stored form."""
+        self.stored = stored
+
+    def copy_value(self) -> Any:
+        """Return the committed value as objects that share nothing with the cell."""
+        return self.form.value_of(self.stored)
+
+    def open(self) -> Any:
+        """Return the value for a call."""
+        self._opened = value = self.form.value_of(self.stored)
+        return value
+
+    def encode(self, value: Any, owners: Owners) -> Any:
+        """Return the stored form of any value for this field, or raise ``Mismatch``."""
+        return self.form.store(value, self.field.path, owners)
+
+    def prepare(self, value: Any, owners: Owners) -> Change | None:
+        """Validate the field's value after a call. Return None if it has not changed."""
+        if value is self._opened and not self.form.can_change:
+            return None
+        stored = self.encode(value, owners)
+        if value is self._opened and self.form.is_same(self.stored, stored):
+            return None
+        if self.form.load:
+            self._warn_if_slow(stored, "this field")
+        return self.install, stored
+
+    def is_assigned(self, value: Any) -> bool:
+        """Whether the call has evidently written to the field, and not just read a missing key."""
+        return value is not self._opened
+
+    def close(self) -> None:
+        """End the call."""
+        self._opened = self
+
+    def _warn_if_slow(self, stored: Any, what: str) -> None:
+        if not self._has_warned and _size(stored) > SLOW_VALUE_ITEMS:
+            self._warn(f"{what} is decoded and encoded as a whole")
+
+    def _warn(self, cause: str) -> None:
+        self._has_warned = True
+        _logger.warning(
+            "%s has grown slow: %s by each call that uses it. Keep many items in a dict or"
+            " typed.SortedMap that is itself a field of the state",
+            self.field.path,
+            cause,
+        )
+
+
+def _size(stored: Any) -> int:
+    if type(stored) is tuple:
+        return max(len(stored), _size(stored[-1])) if stored else 0
+    return len(stored) // 10 if type(stored) is bytes else 1
+
+
+class ListCell(Cell):
+    """A top-level list. A call gets a new one, which is then compared with the old one.
+
+    Immutable items are decoded only once, and an item that is still in the list is not encoded
+    again. ``stored`` is replaced and never changed.
+    """
+
+    _items: list[Any] | None = None
+
+    def install(self, stored: Any, items: list[Any] | None = None) -> None:
+        """Replace the committed value with one in the stored form, and its decoded items."""
+        self.stored, self._items = stored, items
+
+    def copy_value(self) -> list[Any]:
+        """Return the committed value as objects that share nothing with the cell."""
+        return list(map(self.form.load, self.stored) if self.form.load else self.stored)
+
+    def open(self) -> list[Any]:
+        """Return the value for a call."""
+        self._opened = self.copy_value() if self.form.can_change else self._cached_items().copy()
+        opened: list[Any] = self._opened
+        return opened
+
+    def _cached_items(self) -> list[Any]:
+        if self._items is None:
+            self._items = self.copy_value() if self.form.load else self.stored
+        return self._items
+
+    def encode(self, value: Any, owners: Owners) -> list[Any]:
+        """Return the stored form of any value for this field, or raise ``Mismatch``."""
+        claim(check_class(value, list), self.field.path, owners)
+        return [self._store(item, owners) for item in value]
+
+    def _store(self, item: Any, owners: Owners) -> Any:
+        try:
+            return self.form.store(item, self.field.path, owners)
+        except Mismatch as error:
+            raise StateError(f"{self.field.path}[]: {error}") from None
+
+    def prepare(self, value: Any, owners: Owners) -> Change | None:
+        """Validate the field's value after a call. Return None if it has not changed."""
+        if not self.form.can_change:
+            return self._prepare_changed_items(check_class(value, list), owners)
+        stored = self.encode(value, owners)
+        if len(stored) == len(self.stored) and all(map(self.form.is_same, self.stored, stored)):
+            return None
+        if len(stored) > SLOW_VALUE_ITEMS // 10 and not self._has_warned:
+            self._warn_if_slow(to_bytes(stored), "this list")
+        return self.install, stored
+
+    def _prepare_changed_items(self, new: list[Any], owners: Owners) -> Change | None:
+        claim(new, self.field.path, owners)
+        old = self._cached_items()
+        replaced = list(compress(count(), map(is_not, new, old)))
+        if not replaced and len(new) == len(old):
+            return None
+        # Each old item is reused at most once, because no two items of a restored list are one.
+        moved = {identity(old[i]): i for i in chain(replaced, range(len(new), len(old)))}
+        items = list(new)
+        stored = self.stored[: len(new)] + new[len(old) :] if self.form.load else items
+        for position in chain(replaced, range(len(old), len(new))):
+            source = moved.pop(identity(items[position]), None)
+            if source is None:
+                stored[position] = self._store(items[position], owners)
+                items[position] = self.form.value_of(stored[position])
+            else:
+                stored[position] = self.stored[source]
+        if len(new) > SLOW_LIST_ITEMS and not self._has_warned:
+            self._warn("this list is copied and compared")
+        return partial(self.install, items=items), stored
+
+
+class DictCell(Cell):
+    """A top-level ``dict`` or ``defaultdict``, which costs a call only the keys that it touches."""
+
+    _table: Table
+
+    def __init__(self, field: StateField, default: Any) -> None:
+        super().__init__(field, default)
+        key_annotation = get_args(field.annotation)[0]
+        self.key_form = StoredForm(key_annotation)
+        self._has_time_zones = any(each in (datetime, time) for each in classes_in(key_annotation))
+        self._factory = getattr(default, "default_factory", None)
+
+    def install(self, stored: Any) -> None:
+        """Replace the committed value with one in the stored form."""
+        fix_key = self.key_form.copy_key if self._has_time_zones else None
+        self.stored = stored
+        self._table = make_table(self.field.path, stored, self.form.load, fix_key, self._default)
+        self._table.annotation = self.field.annotation
+
+    def copy_value(self) -> Any:
+        """Return the committed value as objects that share nothing with the cell."""
+        value, stored = self._default.copy(), self.stored.copy()
+        value.clear()
+        value.update(zip(stored, map(self.form.value_of, stored.values()), strict=True))
+        return value
+
+    def open(self) -> Any:
+        """Return the value for a call."""
+        self._opened = table = self._table
+        table.is_open = True
+        return table
+
+    def encode(self, value: Any, owners: Owners) -> dict[Any, Any]:
+        """Return the stored form of any value for this field, or raise ``Mismatch``."""
+        claim(check_class(value, type(self._default)), self.field.path, owners)
+        if self._factory is not None:
+            check_factory(value, self._factory)
+        table = value._values if isinstance(value, SortedMap) else value
+        if not isinstance(table, Table) or table.annotation != self.field.annotation:
+            return dict(self._store(key, item, owners, is_new=True) for key, item in value.items())
+        stored = table.stored.copy()  # for example in a migration, which need not decode it
+        changes = self._prepare_items(table, owners)
+        for key in table.removed:
+            del stored[key]
+        return stored | changes if changes else stored
+
+    def _store(self, key: Any, value: Any, owners: Owners, *, is_new: bool) -> tuple[Any, Any]:
+        try:
+            stored_key = self.key_form.copy_key(key) if is_new else key
+            if is_new and stored_key != key:
+                raise Mismatch(f"this key {UNEQUAL_KEY_TEXT}")
+            return stored_key, self.form.store(value, self.field.path, owners)
+        except Mismatch as error:
+            raise StateError(f"{self.field.path}[{key!r}]: {error}") from None
+
+    def _prepare_items(self, table: Table, owners: Owners) -> dict[Any, Any]:
+        """Return the stored form of the items that a call has added or changed."""
+        changes, old, removed, form = {}, table.stored, table.removed, self.form
+        size = len(old) - len(removed)
+        for key, is_assigned in table.touched.items():
+            is_new = key not in old or key in removed
+            size += is_new
+            if is_new or is_assigned or form.can_change:
+                stored_key, stored = self._store(key, dict.get(table, key), owners, is_new=is_new)
+                if is_new or is_assigned or not form.is_same(old[key], stored):
+                    changes[stored_key] = stored
+                    if form.can_change:
+                        self._warn_if_slow(stored, "one of its values")
+        if size != len(table):
+            raise Mismatch("it was changed without its methods: change a copy, and assign that")
+        return changes
+
+    def prepare(self, value: Any, owners: Owners) -> Change | None:
+        """Validate the field's value after a call. Return None if it has not changed."""
+        if value is not self._opened:
+            stored = self.encode(value, owners)
+            return self.install, stored
+        claim(value, self.field.path, owners)
+        table = self._table
+        if self._factory is not None:
+            check_factory(table, self._factory)
+        changes = self._prepare_items(table, owners)
+        return (self._commit, changes, [*table.removed]) if changes or table.removed else None
+
+    def _commit(self, changes: dict[Any, Any], removed: list[Any]) -> None:
+        table, stored = self._table, self.stored
+        for key in removed:
+            del stored[key]
+        table.removed.clear()
+        for key, value in changes.items():
+            if key not in stored:  # the table must have the stored key, not the caller's object
+                dict.__delitem__(table, key)
+                dict.__setitem__(table, key, None)
+            stored[key] = value
+
+    def is_assigned(self, value: Any) -> bool:
+        """Whether the call has evidently written to the field, and not just read a missing key."""
+        table = self._table
+        return value is not self._opened or bool(table.removed) or any(table.touched.values())
+
+    def close(self) -> None:
+        """End the call."""
+        table, stored = self._table, self.stored
+        self._opened, table.is_open = self, False
+        for key in table.touched:
+            if key in stored:
+                table.show_stored(key)
+            else:
+                dict.pop(table, key, None)
+        # Only a rebuild puts a deleted key back in its place.
+        if table.removed or len(table) != len(stored):
+            table.reset()
+        table.touched.clear()
+        table.removed.clear()
+        if self._factory is not None:
+            table.default_factory = self._factory  # type: ignore[attr-defined]
+
+
+class _StoredSortedMap(SortedMap[Any, Any]):
+    """A top-level ``SortedMap``. Its values are in a table, and it can undo changes of its index."""
+
+    _values: Table
+
+    def __init__(self, table: Table, key_form: StoredForm) -> None:
+        self._values, self._index = table, KeyIndex(sorted(table.stored))
+        self._key_form = key_form
+        self.undo_log: list[tuple[Callable[[Any], None], Any]] = []
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        return SortedMap
+
+    def _add_key(self, key: Any) -> None:
+        self._values.check_open()
+        try:
+            key = self._key_form.copy_key(key)  # a key of another type could corrupt the order
+        except Mismatch as error:
+            fail_call(f"{self._values.path}[{key!r}]: {error}")
+        super()._add_key(key)
+        self.undo_log.append((self._index.remove, key))
+
+    def _remove_key(self, key: Any) -> None:
+        key = next(self._index.scan(self._values.find_key(key)))  # 1.0 deletes the key 1
+        super()._remove_key(key)
+        self.undo_log.append((self._index.add, key))
+
+
+class SortedCell(DictCell):
+    """A top-level ``SortedMap``."""
+
+    def install(self, stored: Any) -> None:
+        """Replace the committed value with one in the stored form."""
+        super().install(stored)
+        self._map = _StoredSortedMap(self._table, self.key_form)
+
+    def open(self) -> Any:
+        """Return the value for a call."""
+        super().open()
+        self._opened = self._map
+        return self._map
+
+    def _commit(self, changes: dict[Any, Any], removed: list[Any]) -> None:
+        super()._commit(changes, removed)
+        self._map.undo_log.clear()
+
+    def close(self) -> None:
+        """End the call."""
+        while self._map.undo_log:
+            undo, key = self._map.undo_log.pop()
+            undo(key)
+        # The order of this table is never seen, so it needs no rebuild.
+        self._table.touched |= dict.fromkeys(self._table.removed, False)
+        self._table.removed.clear()
+        super().close()
+
+
+def make_cell(field: StateField, default: Any) -> Cell:
+    """Return an empty cell for a field."""
+    kinds: dict[type | None, type[Cell]] = {list: ListCell, dict: DictCell, SortedMap: SortedCell}
+    return kinds.get(field.kind, Cell)(field, default)

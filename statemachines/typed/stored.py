@@ -1,0 +1,115 @@
+"""The stored form of a state's values, and the checks that a value must pass to be stored.
+
+Between calls, a value exists only in a form that is immutable and shares nothing with any other:
+scalars and tuples of them as plain data, and everything else encoded. That form is also the one in
+a snapshot, so a running replica and a restored one cannot tell themselves apart, even with ``is``.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping
+from enum import Enum
+from functools import cached_property
+from typing import Any
+
+from statemachines.typed.arms import is_plain
+from statemachines.typed.encoding import SCALARS, Mismatch, from_bytes, round_trip, to_bytes
+from statemachines.typed.names import field_names, is_frozen, is_record
+from statemachines.typed.records import Decoding
+from statemachines.typed.serialization import classes_in, form_of
+from statemachines.typed.serializers import Convert
+
+Owners = dict[int, tuple[object, str]]
+"""The mutable objects that a commit has stored so far, and their fields, by identity."""
+
+
+def identity(value: object) -> int:
+    """Return a dictionary key that stands for ``is``. Its value must not affect any result."""
+    return id(value)
+
+
+class StoredForm:
+    """Converts the values of one annotation to and from their stored form.
+
+    Attributes:
+        serializer: Converts them to and from plain data.
+        is_encoded: Whether the stored form is bytes, and not plain data.
+        load: Returns a new value for a stored form. None if the stored form is the value.
+        can_change: Whether code can change a value without replacing it.
+    """
+
+    def __init__(self, annotation: Any) -> None:
+        self.serializer = serializer = form_of(annotation, (), Decoding.STATE)
+        self.is_encoded = not is_plain(serializer.schema)
+        self.can_change = bool(serializer.mutable) or any(
+            map(_may_hide_state, classes_in(annotation))
+        )
+        self._pack, unpack = serializer.pack, serializer.unpack
+        self._finish = to_bytes if self.is_encoded else round_trip
+        self.load: Convert | None = unpack if serializer.mutable else None
+        if self.is_encoded:
+            self.load = lambda data: unpack(from_bytes(data))
+
+    def store(self, value: Any, path: str, owners: Owners) -> Any:
+        """Return the stored form of a value of the field ``path``, or raise ``Mismatch``."""
+        stored = self._finish(self._pack(value))
+        if self.can_change:
+            _claim_all(value, path, owners)
+        return stored
+
+    def value_of(self, stored: Any) -> Any:
+        """Return the value of a stored form."""
+        return stored if self.load is None else self.load(stored)
+
+    def copy_key(self, key: Any) -> Any:
+        """Return a key as it would come back from a snapshot, or raise ``Mismatch``."""
+        return self.value_of(self._finish(self._pack(key)))
+
+    def is_same(self, old: Any, new: Any) -> bool:
+        """Whether two stored forms have one value. An earlier version may have written ``old``."""
+        if not self.is_encoded:
+            return to_bytes(old) == to_bytes(new)  # 1 == True, but they are different values
+        return bool(old == new or to_bytes(self._pack(self.value_of(old))) == new)
+
+
+def claim(value: object, path: str, owners: Owners) -> None:
+    """Record that ``path`` holds a mutable object, or raise ``Mismatch`` if it has an owner."""
+    key = identity(value)
+    if key in owners:
+        raise Mismatch(
+            f"this {value.__class__.__name__} is also stored in {owners[key][1]}, and after a"
+            " restart they would be two objects: store a copy, or keep it in one place and refer to"
+            " it by its key"
+        )
+    owners[key] = value, path
+
+
+def _claim_all(value: Any, path: str, owners: Owners) -> None:
+    children: Any
+    if isinstance(value, tuple | list | deque):
+        children, is_mutable = value, not isinstance(value, tuple)
+    elif isinstance(value, Mapping):
+        children, is_mutable = value.values(), True
+    elif is_record(cls := type(value)) and not isinstance(value, Enum):
+        children, is_mutable = [getattr(value, n) for n in field_names(cls)], not is_frozen(cls)
+    else:
+        return
+    if is_mutable:
+        claim(value, path, owners)
+    for child in children:
+        if type(child) not in SCALARS:
+            _claim_all(child, path, owners)
+
+
+def _may_hide_state(cls: type) -> bool:
+    """Whether a frozen record can have attributes that are not fields, which may be mutable."""
+    bases = [each for each in cls.__mro__ if not each.__module__.startswith("pydantic.")]
+    members = [each for base in bases for each in vars(base).values()] if is_record(cls) else []
+    codes = [getattr(getattr(each, "fget", each), "__code__", None) for each in members]
+    return any(isinstance(each, cached_property) for each in members) or any(
+        not {"__setattr__", "__dict__", "vars"}.isdisjoint(code.co_names)
+        for code in codes
+        # ``dataclass`` generates or adds the methods with these names.
+        if code and not code.co_qualname.startswith(("__create_fn__", "_dataclass_"))
+    )

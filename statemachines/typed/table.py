@@ -1,0 +1,337 @@
+"""The ``dict`` that a call gets for a top-level dictionary, which is too large to copy or compare.
+
+It is a real dictionary with all the keys, beside the stored items. It notes which keys a call
+touches, so that a commit and a rollback need to visit only those. A value that has to be decoded is
+a placeholder until the call reads it, and is then the same object for the rest of the call.
+
+Whatever would not behave as in a ``dict`` fails the call, even if the call catches the exception.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import ItemsView, Iterator, KeysView, MutableMapping, ValuesView
+from contextlib import suppress
+from contextvars import ContextVar
+from typing import Any, NoReturn, Self
+
+from statemachines.typed.encoding import Mismatch
+from statemachines.typed.serializers import Convert
+from statemachines.typed.state import StateError
+
+CALL_FAILURES: ContextVar[list[StateError]] = ContextVar("call_failures")
+"""The errors that fail the current call, whether or not it catches them."""
+
+_MISSING: Any = object()
+
+
+def fail_call(reason: str) -> NoReturn:
+    """Raise ``StateError``, and fail the current call even if it catches that."""
+    error = StateError(reason)
+    CALL_FAILURES.get([]).append(error)
+    raise error
+
+
+class _Placeholder:
+    """What compiled code finds if it reads a value without calling the dictionary's methods."""
+
+    def _fail(self, *_: object) -> Any:
+        fail_call(
+            "a function read a dictionary of the state directly, so its values were not decoded:"
+            " pass it a copy, dict(state.field)"
+        )
+
+    def __getattribute__(self, name: str) -> Any:
+        if CALL_FAILURES.get(None) is not None:  # a profiler may inspect it at any other time
+            _Placeholder._fail(self)
+        return object.__getattribute__(self, name)
+
+    __repr__ = __eq__ = __hash__ = __bool__ = __iter__ = __len__ = __getitem__ = _fail
+
+
+_PLACEHOLDER = _Placeholder()
+
+
+class Table(dict[Any, Any]):
+    """A top-level dictionary. Its attributes are for its cell.
+
+    Attributes:
+        path: Names the field in errors.
+        annotation: The field's annotation.
+        stored: The committed items in their stored form. A call does not change them.
+        touched: The keys that the call has assigned (True) or only loaded (False). New keys are in
+            their order in the dictionary.
+        removed: The keys of ``stored`` that the call has deleted. It may have added them again.
+        is_open: Whether a call is using the table.
+        fix_key: Converts the time zones in a key, if its type can have any.
+    """
+
+    path: str
+    annotation: Any
+    _load: Convert | None
+    _key_changes: int
+    stored: dict[Any, Any]
+    touched: dict[Any, bool]
+    removed: dict[Any, None]
+    is_open: bool
+    fix_key: Convert | None
+
+    def __new__(cls, *arguments: Any, **items: Any) -> Any:
+        """Return an ordinary dictionary, for code like ``asdict`` that calls ``type(value)``."""
+        return (defaultdict if issubclass(cls, defaultdict) else dict)(*arguments, **items)
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        return defaultdict if issubclass(type(self), defaultdict) else dict
+
+    def reset(self) -> None:
+        """Make the dictionary show exactly the stored items, in their order."""
+        dict.clear(self)
+        dict.update(self, dict.fromkeys(self.stored, _PLACEHOLDER) if self._load else self.stored)
+
+    def show_stored(self, key: Any) -> None:
+        """Make the dictionary show one stored item."""
+        dict.__setitem__(self, key, _PLACEHOLDER if self._load else self.stored[key])
+
+    def find_key(self, key: Any) -> Any:
+        """Return the key under which an item is or would be stored.
+
+        A ``datetime`` in the repeated hour of its zone equals none in any other zone, not even its
+        own stored form.
+        """
+        if self.fix_key is not None:
+            with suppress(Mismatch):  # the commit reports it, if the key is still there
+                return key if (fixed := self.fix_key(key)) == key else fixed
+        return key
+
+    def check_open(self) -> None:
+        """Fail unless the current call has read the table from the state."""
+        if not self.is_open:
+            fail_call(f"{self.path} was kept from an earlier call: read it from the state again")
+
+    # --- items ---
+
+    def __contains__(self, key: object) -> bool:
+        return dict.__contains__(self, self.find_key(key) if self.fix_key else key)
+
+    def __getitem__(self, key: Any) -> Any:
+        if self.fix_key:
+            key = self.find_key(key)
+        value = dict.__getitem__(self, key)
+        if value is _PLACEHOLDER:
+            self.check_open()
+            assert self._load is not None
+            value = self._load(self.stored[key])
+            self.touched[key] = False
+            dict.__setitem__(self, key, value)
+        return value
+
+    def __setitem__(self, key: Any, value: Any) -> None:
+        if self.fix_key:
+            key = self.find_key(key)
+        if not self.is_open:
+            self.check_open()
+        if not dict.__contains__(self, key):
+            self._key_changes += 1
+        self.touched[key] = True
+        dict.__setitem__(self, key, value)
+
+    def __delitem__(self, key: Any) -> None:
+        if self.fix_key:
+            key = self.find_key(key)
+        if not self.is_open:
+            self.check_open()
+        dict.__delitem__(self, key)
+        self._key_changes += 1
+        self.touched.pop(key, None)
+        if key in self.stored:
+            self.removed[key] = None
+
+    def get(self, key: Any, default: Any = None, /) -> Any:
+        """Like ``dict.get``."""
+        if self._load is None and self.fix_key is None:
+            return dict.get(self, key, default)
+        return self[key] if key in self else default  # noqa: SIM401 - this is ``get``
+
+    def setdefault(self, key: Any, default: Any = None, /) -> Any:
+        """Like ``dict.setdefault``."""
+        if key not in self:
+            self[key] = default
+        return self[key]
+
+    def pop(self, key: Any, default: Any = _MISSING, /) -> Any:
+        """Like ``dict.pop``."""
+        if not self or key not in self:  # an empty dict accepts even an unhashable key
+            if default is _MISSING:
+                raise KeyError(key)
+            return default
+        value = self[key]
+        del self[key]
+        return value
+
+    def popitem(self) -> tuple[Any, Any]:
+        """Like ``dict.popitem``."""
+        for key in dict.__reversed__(self):
+            return key, self.pop(key)
+        raise KeyError("popitem(): dictionary is empty")
+
+    def clear(self) -> None:
+        """Like ``dict.clear``."""
+        self.check_open()
+        self._key_changes += bool(self)
+        self.touched, self.removed = {}, dict.fromkeys(self.stored)
+        dict.clear(self)
+
+    def update(self, other: Any = (), /, **items: Any) -> None:
+        """Like ``dict.update``."""
+        if other is not self:
+            pairs = (
+                ((key, other[key]) for key in [*other.keys()]) if hasattr(other, "keys") else other
+            )
+            for pair in pairs:
+                MutableMapping.update(self, dict([pair]))  # ``dict`` raises its usual errors
+        MutableMapping.update(self, items)
+
+    def __ior__(self, other: Any) -> Self:  # type: ignore[override,misc]
+        self.update(other)
+        return self
+
+    def __reduce_ex__(self, protocol: Any) -> Any:
+        plain = self.copy()
+        return (
+            type(plain),
+            (plain.default_factory,) if type(plain) is defaultdict else (),
+            None,
+            None,
+            iter(plain.items()),
+        )
+
+    # --- iteration ---
+
+    def __iter__(self) -> Iterator[Any]:
+        # With this override, ``dict(table)``, ``copy`` and ``|`` also call ``__getitem__``.
+        return self.guard(dict.__iter__(self))
+
+    def __reversed__(self) -> Iterator[Any]:
+        return self.guard(dict.__reversed__(self))
+
+    def guard(self, items: Iterator[Any]) -> Iterator[Any]:
+        """Return an iterator that stops the loop once a key is added or deleted.
+
+        If the size stays the same, a ``dict`` continues, and what it yields depends on its memory
+        layout. That differs between a running replica and a restored one.
+        """
+        return self._iterate(items, self._key_changes, len(self))
+
+    def _iterate(self, items: Iterator[Any], key_changes: int, size: int) -> Iterator[Any]:
+        if key_changes == self._key_changes:
+            for item in items:
+                yield item
+                if key_changes != self._key_changes:
+                    break
+            else:
+                return
+        if size != len(self):
+            raise RuntimeError("dictionary changed size during iteration")
+        fail_call(f"the keys of {self.path} changed during a loop over it: loop over list(...)")
+
+    def keys(self) -> Any:
+        """Like ``dict.keys``."""
+        return _Keys(self)
+
+    def values(self) -> Any:
+        """Like ``dict.values``."""
+        return _Values(self)
+
+    def items(self) -> Any:
+        """Like ``dict.items``."""
+        return _Items(self)
+
+
+class _DecodingTable(Table):
+    """Overrides the methods of ``dict`` that would meet a placeholder."""
+
+    def __eq__(self, other: object) -> bool:
+        return self.copy().__eq__(other.copy() if isinstance(other, Table) else other)
+
+    def __ne__(self, other: object) -> bool:
+        return self.copy().__ne__(other.copy() if isinstance(other, Table) else other)
+
+    def __repr__(self) -> str:
+        return repr(self.copy())
+
+    __hash__ = None
+
+
+class _DefaultTable(_DecodingTable, defaultdict[Any, Any]):  # type: ignore[misc]
+    def __missing__(self, key: Any) -> Any:
+        if self.default_factory is None:
+            raise KeyError(key)
+        self[key] = value = self.default_factory()
+        self.touched[key] = False  # so that a query may read a missing key
+        return value
+
+
+def make_table(
+    path: str, stored: dict[Any, Any], load: Convert | None, fix_key: Convert | None, default: Any
+) -> Table:
+    """Return a table for ``stored``, of the same kind as the field's ``default``."""
+    table: Table
+    if isinstance(default, defaultdict):
+        table = defaultdict.__new__(_DefaultTable)
+        table.default_factory = default.default_factory
+    else:
+        table = dict.__new__(_DecodingTable if load else Table)
+    table.path, table._load, table._key_changes, table.fix_key = path, load, 0, fix_key
+    table.stored, table.touched, table.removed, table.is_open = stored, {}, {}, False
+    table.reset()
+    return table
+
+
+class _Keys(KeysView[Any]):
+    _mapping: Table
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self._mapping)
+
+    def __reversed__(self) -> Iterator[Any]:
+        return reversed(self._mapping)
+
+    def __repr__(self) -> str:
+        return f"dict_keys({list(self)!r})"
+
+
+class _Values(ValuesView[Any]):
+    _mapping: Table
+
+    def __iter__(self) -> Iterator[Any]:
+        table = self._mapping
+        if table._load is None:
+            return table.guard(iter(dict.values(table)))
+        return map(table.__getitem__, table)
+
+    def __reversed__(self) -> Iterator[Any]:
+        return map(self._mapping.__getitem__, reversed(self._mapping))
+
+    def __repr__(self) -> str:
+        return f"dict_values({list(self)!r})"
+
+
+class _Items(ItemsView[Any, Any]):
+    _mapping: Table
+
+    def __iter__(self) -> Iterator[tuple[Any, Any]]:
+        table = self._mapping
+        if table._load is None:
+            return table.guard(iter(dict.items(table)))
+        return ((key, table[key]) for key in table)
+
+    def __reversed__(self) -> Iterator[tuple[Any, Any]]:
+        return ((key, self._mapping[key]) for key in reversed(self._mapping))
+
+    def __contains__(self, item: Any) -> bool:
+        is_pair = isinstance(item, tuple) and len(item) == 2
+        return is_pair and item[0] in self._mapping and super().__contains__(item)
+
+    def __repr__(self) -> str:
+        return f"dict_items({list(self)!r})"
