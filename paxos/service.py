@@ -302,6 +302,8 @@ async def open_local(
 ) -> AsyncIterator[trio_client.Client]:
     """Run an in-memory cluster in this process, and yield a client for it.
 
+    It tries each command of a ``typed.State`` twice first, and fails it if the effects differ.
+
     Args:
         machines: State machine factories, such as classes, by name. Each is called once per node.
         replicas: The number of nodes.
@@ -309,7 +311,7 @@ async def open_local(
 
     Raises:
         MachineInvalid: A factory is not callable, does not return a state machine, or returns the
-            same instance twice.
+            same instance twice. Or a typed state machine is evidently not deterministic.
     """
     if not in_trio():
         async with open_in_asyncio(
@@ -325,6 +327,9 @@ async def open_local(
                 f"state machine {name!r}: its factory returns the same instance each time, and"
                 " every replica needs its own"
             )
+    for node_machines in instances:
+        for machine in node_machines.values():
+            getattr(machine, "_repeat_commands", lambda: None)()  # see ``typed.Machine``
     async with AsyncExitStack() as stack:
         for node, node_machines in zip(cluster.urls, instances, strict=True):
             await stack.enter_async_context(open_node(cluster, node, machines=node_machines))

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import dataclasses
 import enum
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterable, Mapping
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -105,10 +106,13 @@ def value_strategy(annotation: Any) -> st.SearchStrategy[Any]:
         return st.one_of([value_strategy(each) for each in inner])
     if kind is tuple and Ellipsis not in inner:
         return st.tuples(*map(value_strategy, inner))
-    if kind in (tuple, list, frozenset, set):
+    if kind in (tuple, list, deque, frozenset, set):
         return st.lists(value_strategy(inner[0]), max_size=ITEMS_MAX).map(kind)
-    if kind is dict:
-        return st.lists(st.tuples(*map(value_strategy, inner)), max_size=ITEMS_MAX).map(dict)
+    if kind in (dict, OrderedDict, Counter, defaultdict, typed.SortedMap):
+        pairs = st.tuples(*map(value_strategy, (*inner, int)[:2]))
+        mappings = st.lists(pairs, max_size=ITEMS_MAX).map(dict)
+        factory = (get_origin(inner[-1]) or inner[-1],) if kind is defaultdict else ()
+        return mappings.map(partial(kind, *factory))
     if isinstance(annotation, enum.EnumType):
         return st.sampled_from(annotation)
     if isinstance(annotation, type) and is_record(annotation):

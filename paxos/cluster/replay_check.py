@@ -79,6 +79,20 @@ def check_log_replayable(directory: Path, machines: Mapping[str, StateMachine]) 
             raise StorageError(f"{directory}: the snapshot cannot be read: {error}") from error
 
 
+def may_have_run(directory: Path, machine: str, has_joined: bool) -> bool:
+    """Return whether a node's cluster may already run a state machine. Blocking.
+
+    Raises:
+        StorageError: The directory cannot be read.
+    """
+    if previous := _read_schemas(directory):
+        return machine in previous
+    # This is the node's first start, its data was restored, or an early release wrote it.
+    loaded = read_directory(directory).loaded
+    entries = replay(loaded.records, compacted_through=loaded.compacted_through).held
+    return has_joined or loaded.snapshot is not None or bool(entries)
+
+
 def record_schemas(directory: Path, machines: Mapping[str, StateMachine]) -> None:
     """Record the schemas of state machines that have passed every check. Blocking.
 

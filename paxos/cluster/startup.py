@@ -8,7 +8,8 @@ from collections.abc import Mapping
 import trio
 
 from paxos.cluster import ClusterFile
-from paxos.cluster.replay_check import check_log_replayable, record_schemas
+from paxos.cluster.machines import MachineInvalid
+from paxos.cluster.replay_check import check_log_replayable, may_have_run, record_schemas
 from paxos.cluster.storage import open_storage
 from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
@@ -18,6 +19,7 @@ from paxos.replay.record import NodeRun, is_built_in, read_record
 from paxos.replay.recorder import RecordingConfig
 from paxos.replay.startup import check_at_startup, requires_exact_replay, supports_replay_observer
 from paxos.storage.base import Storage, StorageError
+from statemachines.typed import Machine
 
 
 async def open_validated_storage(
@@ -28,14 +30,20 @@ async def open_validated_storage(
     If the node has a part of the check left to do, call ``record_schemas`` once that has passed.
 
     Raises:
-        ConfigurationInvalid: ``machines`` cannot replay the log. Nothing was changed.
+        ConfigurationInvalid: ``machines`` cannot replay the log, or a new one is not
+            deterministic. Nothing was changed.
         StorageError: The log is missing, belongs to another node, is in use, or is corrupt.
     """
     storage = await trio.to_thread.run_sync(open_storage, cluster, node)
-    if cluster.storage == "memory" or cluster.node(node).part == "witness":
+    if cluster.node(node).part == "witness":
         return storage, None
     directory = cluster.data_directory(node)
     try:
+        for name, machine in machines.items():
+            if isinstance(machine, Machine) and machine.nondeterminism:
+                await _report_nondeterminism(cluster, node, name, machine.nondeterminism)
+        if cluster.storage == "memory":
+            return storage, None
         await trio.to_thread.run_sync(check_log_replayable, directory, machines)
         recording = await _check_replay(cluster, node, machines)
         if recording is None or not recording.observed_machines:
@@ -44,6 +52,26 @@ async def open_validated_storage(
         storage.close()
         raise
     return storage, recording
+
+
+async def _report_nondeterminism(
+    cluster: ClusterFile, node: NodeId, name: str, findings: list[str]
+) -> None:
+    """Refuse a new state machine. One that is deployed must keep running, so it gets a warning."""
+    has_joined = any(entry.id == node for entry in cluster.joined)
+    if cluster.storage == "memory" or not await trio.to_thread.run_sync(
+        may_have_run, cluster.data_directory(node), name, has_joined
+    ):
+        raise MachineInvalid(
+            f"state machine {name!r} is not deterministic, so its replicas would diverge:\n"
+            + "".join(f"  {each}\n" for each in findings)
+            + "If this cannot affect the state or a result, pass check_determinism=False to"
+            " typed.Machine"
+        )
+    for each in findings:
+        log_setup.logger(node=node).warning(
+            "a state machine is not deterministic", machine=name, why=each
+        )
 
 
 async def _check_replay(

@@ -85,12 +85,12 @@ FEATURE_CHAINED_TIME = 8
 """The feature level at which a pipelined batch names the timestamp that it was measured from."""
 FEATURE_SCHEDULER = 8
 """The feature level at which the task log binds tasks to nodes late, and has schedules."""
-FEATURE_OBJECT_STATE = 9
-"""The feature level at which a ``typed.State`` holds ordinary objects instead of proxies."""
 FEATURE_URGENT_SUBMIT = 8
 """The feature level of the first release whose nodes accept ``UrgentSubmit``."""
 FEATURE_COMPACTED_DELETIONS = 8
 """The feature level at which the configuration store records the keys of compacted deletions."""
+FEATURE_OBJECT_STATE = 9
+"""The feature level at which a ``typed.State`` holds ordinary objects instead of proxies."""
 FEATURE = 9
 """The highest feature level that this release supports."""
 

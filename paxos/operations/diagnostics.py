@@ -64,9 +64,47 @@ def check_divergence(document: Mapping[str, Any]) -> Diagnostic | None:
         return None
     remedy = (
         "A state machine must be deterministic: no clock, no random numbers, and the same release"
-        " on every node. Fix it, then replace the diverged nodes with `paxos member replace`."
+        f" on every node. {_advise_replica_to_keep(document)}"
     )
     return Diagnostic(f"STATES DIFFER: {difference}", remedy, is_urgent=True)
+
+
+def _advise_replica_to_keep(document: Mapping[str, Any]) -> str:
+    """Choose the state that most replicas have, or else the leader's, and say how to keep it."""
+    nodes = [n for n in document["nodes"] if n["reachable"] and n["part"] != "witness"]
+
+    def differs(a: Mapping[str, Any], b: Mapping[str, Any]) -> bool:
+        is_comparable = a["digest"] and b["digest"] and a["applied_through"] == b["applied_through"]
+        return str(b["node"]) in map(str, a["differs"] or ()) or bool(
+            is_comparable and a["digest"] != b["digest"]
+        )
+
+    groups = {
+        a["node"]: [b["node"] for b in nodes if not differs(a, b) and not differs(b, a)]
+        for a in nodes
+    }
+    # A node that lags has not been compared yet, and only seems to agree with every other.
+    compared = [n for n in nodes if len(groups[n["node"]]) < len(nodes)] or nodes
+    sizes = {
+        n["node"]: sum(each["node"] in groups[n["node"]] for each in compared) for n in compared
+    }
+    best = max(compared, key=lambda n: (sizes[n["node"]], n["role"] == "leader"))
+    keep, count = best["node"], sizes[best["node"]]
+    if 2 * count > len(document["nodes"]):
+        others = ", ".join(f"node {n['node']}" for n in nodes if n["node"] not in groups[keep])
+        return (
+            f"Keep node {keep}, which agrees with a majority. Run `paxos snapshot`, fix the code,"
+            f" and replace {others} with `paxos member replace`."
+        )
+    reason = (
+        "the leader, whose results the clients received"
+        if best["role"] == "leader"
+        else "which agrees with the most nodes"
+    )
+    return (
+        f"No majority agrees. Keep node {keep}, {reason}. Do not restart it: run `paxos backup"
+        f" --node {keep} FILE`, fix the code, and create the cluster again with `paxos restore`."
+    )
 
 
 def _check_cluster(

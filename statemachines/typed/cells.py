@@ -35,6 +35,7 @@ SLOW_VALUE_ITEMS = 1_000
 Change = tuple[Any, ...]
 """A method that commits a prepared change, followed by its arguments."""
 
+_NOT_OPEN = object()
 _logger = logging.getLogger("paxos")
 
 
@@ -56,7 +57,7 @@ class Cell:
         self.field, self._default = field, default
         self.form = StoredForm(get_args(field.annotation)[-1] if field.kind else field.annotation)
         self.has_defaultdict = defaultdict in classes_in(field.annotation)
-        self._opened: Any = self  # what ``open`` has returned in this call; never a value
+        self._opened: Any = _NOT_OPEN  # what ``open`` has returned in this call
         self._has_warned = False
         self.stored: Any = None
 
@@ -94,7 +95,7 @@ class Cell:
 
     def close(self) -> None:
         """End the call."""
-        self._opened = self
+        self._opened = _NOT_OPEN
 
     def _warn_if_slow(self, stored: Any, what: str) -> None:
         if not self._has_warned and _size(stored) > SLOW_VALUE_ITEMS:
@@ -291,7 +292,7 @@ class DictCell(Cell):
     def close(self) -> None:
         """End the call."""
         table, stored = self._table, self.stored
-        self._opened, table.is_open = self, False
+        self._opened, table.is_open = _NOT_OPEN, False
         for key in table.touched:
             if key in stored:
                 table.show_stored(key)

@@ -316,11 +316,11 @@ class _FunctionScan:
         if value is None or value is _SELF:
             return value, text
         is_user_code = self._scan.is_user_code(value if callable(value) else type(value))
-        if start is not None and start[1] is not None:
-            if isinstance(value, _CONTAINER_TYPES) or (
-                is_user_code and not inspect.isroutine(value)
-            ):
-                self._shared[start] = text
+        is_shared = isinstance(value, _CONTAINER_TYPES) or (
+            is_user_code and not inspect.isroutine(value)
+        )
+        if is_shared and start is not None and start[1] is not None:
+            self._shared[start] = text
         items = list(value.values()) if type(value) is dict else []
         for each in [] if is_user_code else [value, *filter(inspect.isroutine, items)]:
             advice = _find_advice(each)

@@ -121,7 +121,7 @@ class Machine(Generic[S]):
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Apply a command and return its encoded result."""
         name, fields, is_format_2 = parse(command)
-        if at.feature < FEATURE_REQUEST_FORMAT_2:
+        if at.feature < FEATURE_REQUEST_FORMAT_2 and not self._has_objects:
             is_format_2 = False  # so format 2 fails, as on the members that run an earlier release
         if at.version != self._version or at._is_used:  # only without a node, as in a unit test
             at = at.at_version(self._version)

@@ -24,9 +24,9 @@ from statemachines.typed.defaults import (
     make_default_resolver,
 )
 from statemachines.typed.encoding import ITEMS_MAX, Mismatch, from_bytes, to_bytes
-from statemachines.typed.names import validate_name, wire_name
+from statemachines.typed.names import is_pydantic_model, validate_name, wire_name
 from statemachines.typed.records import Decoding
-from statemachines.typed.serialization import form_of, record_serializer
+from statemachines.typed.serialization import classes_in, form_of, record_serializer
 from statemachines.typed.serializers import Serializer
 from statemachines.typed.validation import validator
 
@@ -132,6 +132,7 @@ class RequestCodec:
         option = Decoding.FIELDS_SET if keep_set_fields else Decoding(0)
         self.name = wire_name(cls)
         self.serializer = record_serializer(cls, Decoding.CONVERTING | option)
+        self.has_models = any(map(is_pydantic_model, classes_in(cls)))
         self.unpack_format_2 = record_serializer(cls, Decoding.SENT | option).unpack
         self.result = result_serializer(cls, Decoding.STORED | option)
         self.add_defaults = make_default_adder(self.serializer.schema)
@@ -148,7 +149,8 @@ def request_bytes(request: Request) -> bytes:
     """Encode a command, query or watch in the format that every release accepts.
 
     It omits the fields that equal their defaults, so the receiver must have the same class. Use
-    ``Client`` to talk to code that is deployed separately.
+    ``Client`` to talk to code that is deployed separately. Only a pydantic field that was set to its
+    default needs the format of feature level 8.
 
     Raises:
         RequestInvalid: A field does not match its annotation.
@@ -156,7 +158,10 @@ def request_bytes(request: Request) -> bytes:
     """
     if isinstance(request, type):
         raise TypeError(f"{request.__name__} is a class: pass an instance, {request.__name__}(...)")
-    return encode(request, Encoding.COMPACT)
+    data, codec = encode(request, Encoding.COMPACT), get_codec(type(request))
+    if codec.has_models and to_bytes((codec.name, codec.serializer.pack(request))) != data:
+        return encode(request, Encoding.EXACT)
+    return data
 
 
 def encode(request: Request, encoding: Encoding) -> bytes:
@@ -169,7 +174,7 @@ def encode(request: Request, encoding: Encoding) -> bytes:
                 (codec.name, _FORMAT_2_MARKER | codec.add_defaults(codec.serializer.pack(request)))
             )
         else:
-            serializer = _format_1_serializer(cls)
+            serializer = record_serializer(cls)
             fields = serializer.pack(request)
             if encoding is Encoding.EXPLICIT:
                 fields = make_default_adder(serializer.schema, "")(fields)
@@ -184,11 +189,6 @@ def encode(request: Request, encoding: Encoding) -> bytes:
                 f"{cls.__name__} has a collection of more than {ITEMS_MAX:,} items"
             ) from None
     return data
-
-
-@cache
-def _format_1_serializer(cls: type) -> Serializer:
-    return record_serializer(cls, Decoding.CONVERTING | Decoding.FIELDS_SET)
 
 
 def parse(data: bytes) -> tuple[str, Any, bool]:

@@ -10,7 +10,7 @@ Whatever would not behave as in a ``dict`` fails the call, even if the call catc
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import ItemsView, Iterator, KeysView, MutableMapping, ValuesView
+from collections.abc import ItemsView, Iterator, KeysView, ValuesView
 from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, NoReturn, Self
@@ -189,22 +189,17 @@ class Table(dict[Any, Any]):
                 ((key, other[key]) for key in [*other.keys()]) if hasattr(other, "keys") else other
             )
             for pair in pairs:
-                MutableMapping.update(self, dict([pair]))  # ``dict`` raises its usual errors
-        MutableMapping.update(self, items)
+                ((key, value),) = dict([pair]).items()  # ``dict`` raises its usual errors
+                self[key] = value
+        for key, value in items.items():
+            self[key] = value
 
     def __ior__(self, other: Any) -> Self:  # type: ignore[override,misc]
         self.update(other)
         return self
 
     def __reduce_ex__(self, protocol: Any) -> Any:
-        plain = self.copy()
-        return (
-            type(plain),
-            (plain.default_factory,) if type(plain) is defaultdict else (),
-            None,
-            None,
-            iter(plain.items()),
-        )
+        return self.copy().__reduce_ex__(2)
 
     # --- iteration ---
 

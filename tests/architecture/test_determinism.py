@@ -34,6 +34,8 @@ BANNED_NAMES = (
     "random.",
 )
 ALLOWED_NAMES = frozenset({"random.Random", "uuid.UUID"})
+IDENTITY_KEY = ("statemachines.typed.stored", "identity")
+"""The one function that may call ``id``. Its result is only looked up, to find shared objects."""
 ORDER_FREE = frozenset({"all", "any", "frozenset", "len", "max", "min", "set", "sorted", "sum"})
 ORDERED = frozenset({"enumerate", "iter", "list", "map", "next", "reversed", "tuple", "zip"})
 SET_TYPES = frozenset({"AbstractSet", "MutableSet", "Set", "frozenset", "set"})
@@ -46,7 +48,7 @@ def name_violations(source: Source) -> list[str]:
     hashers = {
         node
         for function in functions(source.tree)
-        if function.name == "__hash__"
+        if function.name == "__hash__" or (source.module, function.name) == IDENTITY_KEY
         for node in ast.walk(function)
     }
     for node in ast.walk(source.tree):

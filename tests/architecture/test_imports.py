@@ -69,6 +69,11 @@ BOUNDARIES = (
                 "zlib",
             }
         ),
+        # ``Stamp`` derives these from the log. test_determinism.py rejects clocks and global randomness.
+        value_types=(
+            *(f"datetime.{name}" for name in ("UTC", "datetime", "timedelta")),
+            *("random.Random", "uuid.UUID"),
+        ),
     ),
     ImportBoundary(
         "statemachines",
@@ -80,6 +85,7 @@ BOUNDARIES = (
             "paxos.core.config.FEATURE_REQUEST_FORMAT_2",
             "paxos.core.config.FEATURE_HIDDEN_PATHS",
             "paxos.core.config.FEATURE_KV",
+            "paxos.core.config.FEATURE_OBJECT_STATE",
             "paxos.core.config.FEATURE_QUOTAS",
             "paxos.core.config.FEATURE_SCHEDULER",
             "paxos.core.errors",

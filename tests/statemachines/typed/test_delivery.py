@@ -33,7 +33,7 @@ class DirectConnection:
     def __init__(self, machine, feature=FEATURE):
         self.machine, self.at, self.commands = machine, Stamp(1, 0, 0), 0
         self.at.feature = feature
-        schema = machine.common_schema(1, [machine.describe()], b"", True)
+        schema = machine.common_schema(1, [machine.describe()], b"", True, feature)
         machine.adopt(1, schema if feature >= 6 else b"")
 
     def execute(self, name, command):

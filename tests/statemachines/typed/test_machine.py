@@ -263,8 +263,8 @@ def test_unsupported_annotation_is_rejected_with_the_reason(annotation: Any, tex
 @pytest.mark.parametrize(
     ("state", "requests", "text"),
     [
-        (Filled, (), r"Filled.counts: declare it as field\(default_factory=dict\)"),
-        (Nested, (), r"Nested.counts: list\[int\] cannot be replicated"),
+        (Filled, (), "Filled.counts: derive Filled from typed.State.*use an empty dict"),
+        (Nested, (), "Nested.counts: derive Nested from typed.State.*a list is mutable"),
         (Missing, (), "'NoSuchType' is not defined at module level"),
         (Stock, (Find, Find), "a unique name"),
         (Stock, (Item,), "each request must be a Command or a Query"),

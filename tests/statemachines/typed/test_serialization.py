@@ -293,7 +293,7 @@ def test_oversized_collection_is_rejected_before_it_is_sent() -> None:
     [
         (set[str], set, r"iteration order differs between replicas: use dict\[X, None\]"),
         (dict[str, list[int]], dict, r"a list is mutable: use tuple\[X, \.\.\.\]"),
-        (list[set[int]], list, r"a set is mutable: use frozenset\[X\]"),
+        (list[set[int]], list, r"a set's iteration order differs.*use dict\[X, None\]"),
         (dict[str, int] | None, dict, "a dict is mutable"),
         (list[Options], list, r"in Options\.extra, a list is mutable"),
         (list[tuple[int] | tuple[str]], list, "cannot be told apart"),

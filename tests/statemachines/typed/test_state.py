@@ -142,7 +142,7 @@ def test_invalid_write_fails_the_command_and_identifies_the_field(mistake, messa
     ],
 )
 def test_only_commands_and_timers_can_change_the_state(hook, change, name):
-    machine, calls = ledger(change)
+    machine, calls = ledger(lambda state: [change(state), None][1])
     before = repr(machine.state)
     with pytest.raises(typed.StateError, match=f"{name} can be changed only by a command"):
         calls[hook]()

@@ -1,4 +1,4 @@
-"""The containers of a ``typed.State`` behave like ``dict`` and ``list``, and roll back exactly."""
+"""The containers below feature level 9 behave like ``dict`` and ``list``, and roll back exactly."""
 
 import bisect
 import copy
@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from paxos import CommandFailed, typed
 from statemachines.typed.layout import StateLayout
-from statemachines.typed.transactional_store import TransactionalStore
+from statemachines.typed.legacy import LegacyStore
 
 
 @dataclass(frozen=True, order=True)
@@ -142,7 +142,7 @@ def filled():
 @given(st.lists(st.tuples(steps, st.booleans()), max_size=6))
 def test_containers_behave_like_builtins_and_roll_back_when_a_command_fails(commands):
     model = filled()
-    store = TransactionalStore(StateLayout(Shelves), model)
+    store = LegacyStore(StateLayout(Shelves), model)
     for script, fails in commands:
         trial, expected, seen = copy.deepcopy(model), [], []
         run(trial, script, False, expected)
@@ -154,12 +154,12 @@ def test_containers_behave_like_builtins_and_roll_back_when_a_command_fails(comm
             model = trial
         assert seen == expected
         assert repr(store.state) == repr(model)
-    assert repr(TransactionalStore.restore(store.layout, store.snapshot()).state) == repr(model)
+    assert repr(LegacyStore.restore(store.layout, store.snapshot()).state) == repr(model)
 
 
 @given(steps)
 def test_queries_can_read_containers_but_never_mutate_the_state(script):
-    store = TransactionalStore(StateLayout(Shelves), filled())
+    store = LegacyStore(StateLayout(Shelves), filled())
     trial, expected, seen = filled(), [], []
     run(trial, script, False, expected)
     try:
@@ -174,12 +174,12 @@ def test_queries_can_read_containers_but_never_mutate_the_state(script):
 
 @pytest.mark.parametrize("step", range(-4, 0))
 def test_containers_work_with_json_and_dataclasses_asdict(step):
-    store = TransactionalStore(StateLayout(Shelves), filled())
+    store = LegacyStore(StateLayout(Shelves), filled())
     assert store.read(STEPS[step], 0, 0) == STEPS[step](filled(), 0, 0)
 
 
 def test_heap_operation_does_not_copy_a_large_list():
-    store = TransactionalStore(StateLayout(Shelves), Shelves(row=[1, 2], stack=[Box(0)] * 100))
+    store = LegacyStore(StateLayout(Shelves), Shelves(row=[1, 2], stack=[Box(0)] * 100))
 
     def push(state):
         heapq.heappush(state.row, 0)
@@ -191,9 +191,9 @@ def test_heap_operation_does_not_copy_a_large_list():
 
 def test_snapshot_of_many_batches_restores_and_ignores_later_commands():
     source = Shelves(boxes={n: Box(n) for n in range(9000)}, row=list(range(20_000)))
-    store = TransactionalStore(StateLayout(Shelves), source)
+    store = LegacyStore(StateLayout(Shelves), source)
     chunks = store.snapshot()
     store.write(lambda state: (state.boxes.pop(5), state.row.append(1)))
-    restored = TransactionalStore.restore(store.layout, chunks)
+    restored = LegacyStore.restore(store.layout, chunks)
     assert restored.state == source
-    assert list(restored.snapshot()) == list(TransactionalStore(store.layout, source).snapshot())
+    assert list(restored.snapshot()) == list(LegacyStore(store.layout, source).snapshot())
