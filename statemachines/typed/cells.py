@@ -1,8 +1,8 @@
 """The cells of a state, each of which holds the committed value of one field.
 
-A call opens a cell when it first reads the field, and gets ordinary objects. When the call returns,
-``prepare`` validates what the field now holds, and changes nothing. Only if every cell has prepared
-do they ``commit``, which cannot fail. ``close`` discards whatever was not committed.
+``open`` gives a call ordinary objects. When the call returns, ``prepare`` validates what the field
+now holds, and changes nothing. Only if every cell has prepared are the changes committed, which
+cannot fail. ``close`` discards whatever was not committed.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from statemachines.common.key_index import KeyIndex
 from statemachines.typed.encoding import Mismatch, to_bytes
 from statemachines.typed.layout import StateField
 from statemachines.typed.serialization import classes_in
-from statemachines.typed.serializers import UNEQUAL_KEY_TEXT, check_class, check_factory
+from statemachines.typed.serializers import UNEQUAL_KEY_TEXT, Convert, check_class, check_factory
 from statemachines.typed.sorted_map import SortedMap
 from statemachines.typed.state import StateError
 from statemachines.typed.stored import Owners, StoredForm, claim, identity
-from statemachines.typed.table import Table, fail_call, make_table
+from statemachines.typed.table import Access, Table, fail_call, make_table
 
 SLOW_LIST_ITEMS = 20_000
 """The length at which a list of immutable items costs each call about a millisecond."""
@@ -32,10 +32,11 @@ SLOW_LIST_ITEMS = 20_000
 SLOW_VALUE_ITEMS = 1_000
 """The same for a value that each call decodes. Ten encoded bytes count as one item."""
 
-Change = tuple[Any, ...]
-"""A method that commits a prepared change, followed by its arguments."""
+Change = tuple[Callable[[Any], None], Any]
+"""A method that commits a prepared change, and its argument."""
 
 _NOT_OPEN = object()
+_peek, _put, _delete = dict.get, dict.__setitem__, dict.__delitem__  # unnoticed by a table
 _logger = logging.getLogger("paxos")
 
 
@@ -45,6 +46,7 @@ class Cell:
     Args:
         field: The field.
         default: Its initial value.
+        access: Whether a command is running.
 
     Attributes:
         field: The constructor argument.
@@ -53,8 +55,8 @@ class Cell:
         has_defaultdict: Whether reading the field can add a key to it.
     """
 
-    def __init__(self, field: StateField, default: Any) -> None:
-        self.field, self._default = field, default
+    def __init__(self, field: StateField, default: Any, access: Access) -> None:
+        self.field, self._default, self._access = field, default, access
         self.form = StoredForm(get_args(field.annotation)[-1] if field.kind else field.annotation)
         self.has_defaultdict = defaultdict in classes_in(field.annotation)
         self._opened: Any = _NOT_OPEN  # what ``open`` has returned in this call
@@ -90,7 +92,7 @@ class Cell:
         return self.install, stored
 
     def is_assigned(self, value: Any) -> bool:
-        """Whether the call has evidently written to the field, and not just read a missing key."""
+        """Whether the call has replaced the object that it got."""
         return value is not self._opened
 
     def close(self) -> None:
@@ -190,23 +192,36 @@ class ListCell(Cell):
 
 
 class DictCell(Cell):
-    """A top-level ``dict`` or ``defaultdict``, which costs a call only the keys that it touches."""
+    """A top-level ``dict`` or ``defaultdict``, which costs a call only the keys that it touches.
 
-    _table: Table
+    It is always open, and needs ``prepare`` and ``close`` only if its table was touched.
 
-    def __init__(self, field: StateField, default: Any) -> None:
-        super().__init__(field, default)
+    Attributes:
+        table: What a call gets.
+    """
+
+    table: Table
+
+    def __init__(self, field: StateField, default: Any, access: Access) -> None:
+        super().__init__(field, default, access)
         key_annotation = get_args(field.annotation)[0]
-        self.key_form = StoredForm(key_annotation)
+        key_form = StoredForm(key_annotation)
+        self._copy_key = key_form.copy_key if key_form.load else key_form.encode
         self._has_time_zones = any(each in (datetime, time) for each in classes_in(key_annotation))
         self._factory = getattr(default, "default_factory", None)
 
     def install(self, stored: Any) -> None:
         """Replace the committed value with one in the stored form."""
-        fix_key = self.key_form.copy_key if self._has_time_zones else None
         self.stored = stored
-        self._table = make_table(self.field.path, stored, self.form.load, fix_key, self._default)
-        self._table.annotation = self.field.annotation
+        self._opened = self.table = make_table(
+            stored,
+            self._factory,
+            path=self.field.path,
+            annotation=self.field.annotation,
+            access=self._access,
+            load=self.form.load,
+            fix_key=self._copy_key if self._has_time_zones else None,
+        )
 
     def copy_value(self) -> Any:
         """Return the committed value as objects that share nothing with the cell."""
@@ -217,9 +232,7 @@ class DictCell(Cell):
 
     def open(self) -> Any:
         """Return the value for a call."""
-        self._opened = table = self._table
-        table.is_open = True
-        return table
+        return self._opened
 
     def encode(self, value: Any, owners: Owners) -> dict[Any, Any]:
         """Return the stored form of any value for this field, or raise ``Mismatch``."""
@@ -228,112 +241,123 @@ class DictCell(Cell):
             check_factory(value, self._factory)
         table = value._values if isinstance(value, SortedMap) else value
         if not isinstance(table, Table) or table.annotation != self.field.annotation:
-            return dict(self._store(key, item, owners, is_new=True) for key, item in value.items())
+            return self._encode_items(
+                dict(value.items()), dict.fromkeys(value, True), {}, {}, owners
+            )
         stored = table.stored.copy()  # for example in a migration, which need not decode it
-        changes = self._prepare_items(table, owners)
         for key in table.removed:
             del stored[key]
-        return stored | changes if changes else stored
+        stored.update(self._encode_items(table, table.touched, table.stored, table.removed, owners))
+        return stored
 
-    def _store(self, key: Any, value: Any, owners: Owners, *, is_new: bool) -> tuple[Any, Any]:
+    def _encode_items(
+        self,
+        items: dict[Any, Any],
+        touched: dict[Any, bool],
+        old: dict[Any, Any],
+        removed: dict[Any, None],
+        owners: Owners,
+    ) -> dict[Any, Any]:
+        """Return the stored form of the items that a call has added or changed; see ``Table``."""
+        changes, form, size = {}, self.form, len(old) - len(removed)
         try:
-            stored_key = self.key_form.copy_key(key) if is_new else key
-            if is_new and stored_key != key:
-                raise Mismatch(f"this key {UNEQUAL_KEY_TEXT}")
-            return stored_key, self.form.store(value, self.field.path, owners)
+            for key, is_assigned in touched.items():
+                stored_key = key
+                if key not in old or key in removed:
+                    stored_key, size, is_assigned = self._copy_key(key), size + 1, True
+                    if stored_key != key:
+                        raise Mismatch(f"this key {UNEQUAL_KEY_TEXT}")
+                if form.can_change:
+                    stored = form.store(_peek(items, key), self.field.path, owners)
+                    self._warn_if_slow(stored, "one of its values")
+                    if is_assigned or not form.is_same(old[key], stored):
+                        changes[stored_key] = stored
+                elif is_assigned:
+                    changes[stored_key] = form.encode(_peek(items, key))
         except Mismatch as error:
             raise StateError(f"{self.field.path}[{key!r}]: {error}") from None
-
-    def _prepare_items(self, table: Table, owners: Owners) -> dict[Any, Any]:
-        """Return the stored form of the items that a call has added or changed."""
-        changes, old, removed, form = {}, table.stored, table.removed, self.form
-        size = len(old) - len(removed)
-        for key, is_assigned in table.touched.items():
-            is_new = key not in old or key in removed
-            size += is_new
-            if is_new or is_assigned or form.can_change:
-                stored_key, stored = self._store(key, dict.get(table, key), owners, is_new=is_new)
-                if is_new or is_assigned or not form.is_same(old[key], stored):
-                    changes[stored_key] = stored
-                    if form.can_change:
-                        self._warn_if_slow(stored, "one of its values")
-        if size != len(table):
+        if size != len(items):
             raise Mismatch("it was changed without its methods: change a copy, and assign that")
         return changes
 
     def prepare(self, value: Any, owners: Owners) -> Change | None:
         """Validate the field's value after a call. Return None if it has not changed."""
         if value is not self._opened:
-            stored = self.encode(value, owners)
-            return self.install, stored
-        claim(value, self.field.path, owners)
-        table = self._table
-        if self._factory is not None:
-            check_factory(table, self._factory)
-        changes = self._prepare_items(table, owners)
-        return (self._commit, changes, [*table.removed]) if changes or table.removed else None
+            return self.install, self.encode(value, owners)
+        table = self.table
+        changes = self._encode_items(table, table.touched, self.stored, table.removed, owners)
+        return (self._commit, (changes, table.removed)) if changes or table.removed else None
 
-    def _commit(self, changes: dict[Any, Any], removed: list[Any]) -> None:
-        table, stored = self._table, self.stored
-        for key in removed:
-            del stored[key]
-        table.removed.clear()
+    def _commit(self, change: tuple[dict[Any, Any], dict[Any, None]]) -> None:
+        table, stored, (changes, removed) = self.table, self.stored, change
+        if removed:
+            table.removed = {}
+            for key in removed:
+                del stored[key]
         for key, value in changes.items():
             if key not in stored:  # the table must have the stored key, not the caller's object
-                dict.__delitem__(table, key)
-                dict.__setitem__(table, key, None)
+                _delete(table, key)
             stored[key] = value
-
-    def is_assigned(self, value: Any) -> bool:
-        """Whether the call has evidently written to the field, and not just read a missing key."""
-        table = self._table
-        return value is not self._opened or bool(table.removed) or any(table.touched.values())
+            _put(table, key, value)
+        if table.load is None:  # otherwise ``close`` puts the placeholders back
+            table.touched.clear()
 
     def close(self) -> None:
         """End the call."""
-        table, stored = self._table, self.stored
-        self._opened, table.is_open = _NOT_OPEN, False
-        for key in table.touched:
-            if key in stored:
-                table.show_stored(key)
-            else:
-                dict.pop(table, key, None)
+        table, stored = self.table, self.stored
+        if table.touched:
+            for key in table.touched:
+                if key in stored:
+                    table.show_stored(key)
+                else:
+                    dict.pop(table, key, None)
+            table.touched.clear()
         # Only a rebuild puts a deleted key back in its place.
         if table.removed or len(table) != len(stored):
+            table.removed = {}
             table.reset()
-        table.touched.clear()
-        table.removed.clear()
-        if self._factory is not None:
-            table.default_factory = self._factory  # type: ignore[attr-defined]
 
 
 class _StoredSortedMap(SortedMap[Any, Any]):
-    """A top-level ``SortedMap``. Its values are in a table, and it can undo changes of its index."""
+    """A top-level ``SortedMap``, whose values are in a table. It can undo changes of its index."""
 
     _values: Table
 
-    def __init__(self, table: Table, key_form: StoredForm) -> None:
-        self._values, self._index = table, KeyIndex(sorted(table.stored))
-        self._key_form = key_form
-        self.undo_log: list[tuple[Callable[[Any], None], Any]] = []
+    def __init__(self, table: Table, copy_key: Convert) -> None:
+        self._values, self._index, self._copy_key = table, KeyIndex(sorted(table.stored)), copy_key
+        self._added_keys: dict[Any, None] = {}
+        self._removed_keys: list[Any] = []
 
     @property  # type: ignore[misc]
     def __class__(self) -> type:
         return SortedMap
 
     def _add_key(self, key: Any) -> None:
-        self._values.check_open()
+        self._values.check_writing()
         try:
-            key = self._key_form.copy_key(key)  # a key of another type could corrupt the order
+            key = self._copy_key(key)  # a key of another type could corrupt the order
         except Mismatch as error:
             fail_call(f"{self._values.path}[{key!r}]: {error}")
         super()._add_key(key)
-        self.undo_log.append((self._index.remove, key))
+        self._added_keys[key] = None
 
     def _remove_key(self, key: Any) -> None:
         key = next(self._index.scan(self._values.find_key(key)))  # 1.0 deletes the key 1
         super()._remove_key(key)
-        self.undo_log.append((self._index.add, key))
+        if key in self._added_keys:
+            del self._added_keys[key]
+        else:
+            self._removed_keys.append(key)
+
+    def end_call(self, *, is_committed: bool) -> None:
+        """Keep or undo the changes of the index."""
+        if not is_committed:
+            for key in self._added_keys:
+                self._index.remove(key)
+            for key in self._removed_keys:
+                self._index.add(key)
+        self._added_keys.clear()
+        self._removed_keys.clear()
 
 
 class SortedCell(DictCell):
@@ -342,30 +366,22 @@ class SortedCell(DictCell):
     def install(self, stored: Any) -> None:
         """Replace the committed value with one in the stored form."""
         super().install(stored)
-        self._map = _StoredSortedMap(self._table, self.key_form)
+        self._opened = _StoredSortedMap(self.table, self._copy_key)
 
-    def open(self) -> Any:
-        """Return the value for a call."""
-        super().open()
-        self._opened = self._map
-        return self._map
-
-    def _commit(self, changes: dict[Any, Any], removed: list[Any]) -> None:
-        super()._commit(changes, removed)
-        self._map.undo_log.clear()
+    def _commit(self, change: tuple[dict[Any, Any], dict[Any, None]]) -> None:
+        super()._commit(change)
+        self._opened.end_call(is_committed=True)
 
     def close(self) -> None:
         """End the call."""
-        while self._map.undo_log:
-            undo, key = self._map.undo_log.pop()
-            undo(key)
+        self._opened.end_call(is_committed=False)
         # The order of this table is never seen, so it needs no rebuild.
-        self._table.touched |= dict.fromkeys(self._table.removed, False)
-        self._table.removed.clear()
+        self.table.touched |= dict.fromkeys(self.table.removed, False)
+        self.table.removed.clear()
         super().close()
 
 
-def make_cell(field: StateField, default: Any) -> Cell:
+def make_cell(field: StateField, default: Any, access: Access) -> Cell:
     """Return an empty cell for a field."""
     kinds: dict[type | None, type[Cell]] = {list: ListCell, dict: DictCell, SortedMap: SortedCell}
-    return kinds.get(field.kind, Cell)(field, default)
+    return kinds.get(field.kind, Cell)(field, default, access)

@@ -64,8 +64,15 @@ def make_default_resolver(schema: Schema, keep_set_fields: bool = False) -> Conv
 
     def compile_record(fields: _FieldConverters) -> Convert:
         by_name = {name: (convert, default) for name, convert, default in fields}
+        # The keys of the most common request: it has no default to resolve, and nothing nested.
+        is_flat = all(convert is _identity and default is None for _, convert, default in fields)
+        flat_keys = {DEFAULT_VALUE_MARKER, *by_name} if is_flat else None
 
         def resolve(plain: dict[Any, Any]) -> Any:
+            if plain.keys() == flat_keys:
+                resolved = plain.copy()
+                del resolved[DEFAULT_VALUE_MARKER]
+                return resolved
             resolved = {}
             for key, value in plain.items():
                 name = key.removeprefix(DEFAULT_VALUE_MARKER) if type(key) is str else key

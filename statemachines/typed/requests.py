@@ -149,8 +149,8 @@ def request_bytes(request: Request) -> bytes:
     """Encode a command, query or watch in the format that every release accepts.
 
     It omits the fields that equal their defaults, so the receiver must have the same class. Use
-    ``Client`` to talk to code that is deployed separately. Only a pydantic field that was set to its
-    default needs the format of feature level 8.
+    ``Client`` to talk to code that is deployed separately. Only a pydantic field that was set to
+    its default needs the format of feature level 8.
 
     Raises:
         RequestInvalid: A field does not match its annotation.

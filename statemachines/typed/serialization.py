@@ -307,7 +307,18 @@ def _build_record_serializer(cls: type, fields: Sequence[_Field], decoding: Deco
                 raise Mismatch(f"{cls.__name__}.{name}: {error}") from None
         return packed
 
+    # Most records have only scalars, of exactly their annotated types, under their own names.
+    names, types = [f.name for f in fields], [f.annotation for f in fields]
+    is_flat = all(f.wire_name == f.name and isinstance(f.serializer.schema, str) for f in fields)
+
     def unpack(plain: Any) -> Any:
+        if (
+            is_flat
+            and type(plain) is dict
+            and [*map(type, plain.values())] == types
+            and [*plain] == names
+        ):
+            return build(plain)
         if type(plain) is not dict or not required_names <= plain.keys() <= unpackers.keys():
             raise Mismatch(f"{plain!r} does not have the fields of {cls.__name__}")
         values = {}

@@ -1,29 +1,32 @@
 """The store of a ``State``, which runs each call as a transaction on ordinary objects.
 
-A field is decoded when the call first reads it, and is then an instance attribute. When the call
-returns, the attributes are validated and encoded, and the instance forgets them. A call that fails
-has therefore changed nothing. See ``cells`` for the fields, and ``snapshots`` for their format.
+A value is decoded when the call first reads it, and is then the same object for the rest of the
+call. When the call returns, what it has used is validated and encoded, and the objects are dropped.
+A call that fails has therefore changed nothing. ``cells`` holds the fields.
 """
 
 from __future__ import annotations
 
-import copy
-import decimal
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, TypeVar
+from collections.abc import Callable, Iterable, Iterator
+from contextvars import Context
+from decimal import setcontext
+from operator import is_not
+from typing import Any, Literal, TypeVar
 
 from statemachines.common.snapshot_records import encode_chunks, read_records
-from statemachines.typed.cells import Cell, Change, make_cell
+from statemachines.typed.cells import Cell, Change, DictCell, make_cell
 from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
 from statemachines.typed.layout import CHUNK_BYTES_MAX, StateLayout
 from statemachines.typed.lazy_state import make_lazy_state, read_only_copy
 from statemachines.typed.plain_store import snapshot_serializer
 from statemachines.typed.snapshots import encode_batches, restore_batch
 from statemachines.typed.state import StateError, read_only_error
-from statemachines.typed.stored import Owners
-from statemachines.typed.table import CALL_FAILURES
+from statemachines.typed.stored import Owners, claim
+from statemachines.typed.table import CURRENT_CALL, Access, require_call
 
 R = TypeVar("R")
+
+_Mode = Literal["write", "read", "discard"]
 
 
 class ObjectStore:
@@ -38,32 +41,47 @@ class ObjectStore:
     """
 
     def __init__(self, layout: StateLayout, source: Any) -> None:
-        self.layout = layout
+        self.layout, self._access = layout, Access()
+        # Each call has its own context variables, such as the precision of ``Decimal``.
+        context = Context()
+        context.run(CURRENT_CALL.set, self._access)
+        self._new_context = context.copy
         default, owners = layout.factory(), Owners()
         cells = self._cells = {
-            f.attribute: make_cell(f, getattr(default, f.attribute)) for f in layout.fields.values()
+            f.attribute: make_cell(f, getattr(default, f.attribute), self._access)
+            for f in layout.fields.values()
         }
+        self._dict_cells = {name: c for name, c in cells.items() if isinstance(c, DictCell)}
         self._defaults = {
             n: _encode(cell, getattr(default, n), owners) for n, cell in cells.items()
         }
-        for name in layout.undeclared_attributes(source):
-            raise layout.undeclared_attribute_error(name)
-        owners.clear()
-        for name, cell in cells.items():
-            cell.install(_encode(cell, getattr(source, name), owners))
-        self._opened_cells: list[Cell] = []
-        opened_cells = self._opened_cells  # a closure over ``self`` would be a reference cycle
 
-        def open_field(name: str) -> Any:
-            if CALL_FAILURES.get(None) is None:
-                raise StateError(f"{layout.cls.__qualname__} was kept from an earlier call")
-            opened_cells.append(cells[name])
+        def open_field(name: str) -> Any:  # a method would make a reference cycle
+            require_call(layout.cls.__qualname__)
             return cells[name].open()
 
         self._live_state, self._attributes = make_lazy_state(layout, open_field, is_writable=True)
         self._view, self._viewed_attributes = make_lazy_state(
             layout, lambda name: read_only_copy(cells[name]), is_writable=False
         )
+        for name in layout.undeclared_attributes(source):
+            raise layout.undeclared_attribute_error(name)
+        owners.clear()
+        self._install({n: _encode(cell, getattr(source, n), owners) for n, cell in cells.items()})
+
+    def _install(self, values: dict[str, Any]) -> None:
+        for name, stored in values.items():
+            self._cells[name].install(stored)
+        self._reset_attributes()
+
+    def _reset_attributes(self) -> None:
+        """Leave only the dictionaries in the state that calls get. They cost nothing to open."""
+        self._attributes.clear()
+        self._tables = [(name, cell.table, cell.open()) for name, cell in self._dict_cells.items()]
+        for name, _, value in self._tables:
+            self._attributes[name] = value
+        self._idle_values = tuple(self._attributes.values())
+        self._has_other_attributes = False
 
     @property
     def state(self) -> Any:
@@ -73,8 +91,7 @@ class ObjectStore:
     def copy(self) -> ObjectStore:
         """Return a copy that shares only immutable values with this store."""
         store = ObjectStore(self.layout, self.layout.factory())
-        for name, cell in self._cells.items():
-            store._cells[name].install(copy.copy(cell.stored))
+        store._install(self._stored_values(in_place=False))
         return store
 
     def with_layout(self, layout: StateLayout) -> ObjectStore:
@@ -99,86 +116,101 @@ class ObjectStore:
             if old.kind is list or not (old.key.load or new.key.load):
                 shared[new.attribute] = values.pop(old.attribute)
         store = self.restore(layout, encode_chunks(self._snapshot_records(values)))
-        for name, items in shared.items():
-            store._cells[name].install(items)
+        store._install(shared)
         return store
 
     # --- transactions ---
 
-    def write(self, function: Callable[..., R], *arguments: Any, finish: Any = None) -> R:
-        """Call a function with the state. Keep its changes if it returns and they are valid.
-
-        If ``finish`` is given, it is called instead of the commit.
-        """
-        failures: list[StateError] = []
-        token, outer_context = CALL_FAILURES.set(failures), decimal.getcontext()
-        decimal.setcontext(self.layout.decimal_context.copy())
-        try:
-            try:
-                result = function(self._live_state, *arguments)
-            except Exception as error:
-                if failures and not isinstance(error, MemoryError):
-                    raise failures[0] from None
-                raise
-            if failures:
-                raise failures[0]
-            if finish is None:
-                for commit, *data in self._prepare(self._attributes).values():
-                    commit(*data)
-                self._viewed_attributes.clear()
-            else:
-                finish()
-            return result
-        except Mismatch as error:  # the result has the wrong type
-            raise StateError(str(error)) from None
-        finally:
-            self._attributes.clear()
-            while self._opened_cells:
-                self._opened_cells.pop().close()
-            decimal.setcontext(outer_context)
-            CALL_FAILURES.reset(token)
+    def write(self, function: Callable[..., R], *arguments: Any) -> R:
+        """Call a function with the state. Keep its changes if it returns and they are valid."""
+        return self._new_context().run(self._call, function, arguments, "write")
 
     def read(self, function: Callable[..., R], *arguments: Any) -> R:
         """Call a function with the state, and raise StateError if it changes anything."""
-        return self.write(function, *arguments, finish=self._refuse_changes)
+        return self._new_context().run(self._call, function, arguments, "read")
 
-    def dry_run(self, function: Callable[..., R], *arguments: Any) -> R:
+    def dry_run(self, function: Callable[[Any], R]) -> R:
         """Call a function that may change the state, and discard its changes."""
-        return self.write(function, *arguments, finish=lambda: None)
+        return self._new_context().run(self._call, function, (), "discard")
+
+    def _call(self, function: Callable[..., R], arguments: tuple[Any, ...], mode: _Mode) -> R:
+        access, used = self._access, None
+        setcontext(self.layout.decimal_context.copy())
+        access.is_writing = mode != "read"
+        try:
+            result = function(self._live_state, *arguments)
+            if access.failure is not None:
+                raise access.failure
+            used = self._find_used_fields()
+            if used and mode == "write":
+                for commit, change in self._prepare(used).values():
+                    commit(change)
+                self._viewed_attributes.clear()
+            elif used and mode == "read":
+                self._refuse_changes(used)
+            return result
+        except Exception as error:
+            if access.failure is not None and not isinstance(error, MemoryError):
+                raise access.failure from None
+            if isinstance(error, Mismatch):  # the result has the wrong type
+                raise StateError(str(error)) from None
+            raise
+        finally:
+            access.is_writing, access.failure = False, None
+            for name in self._find_used_fields() if used is None else used:
+                if name in self._cells:
+                    self._cells[name].close()
+            if self._has_other_attributes:
+                self._reset_attributes()
 
     def effect_of(self, function: Callable[[Any], R]) -> tuple[R, dict[str, str]]:
         """Return a function's result and a text of its changes by field, and discard them."""
-        changes: dict[str, Change] = {}
-        result = self.write(
-            function, finish=lambda: changes.update(self._prepare(self._attributes))
+        result, changes = self.dry_run(
+            lambda state: (function(state), self._prepare(self._find_used_fields()))
         )
-        return result, {
-            self._cells[n].field.path: repr(change[1:]) for n, change in changes.items()
-        }
+        return result, {self._cells[n].field.path: repr(each[1]) for n, each in changes.items()}
 
-    def _prepare(self, attributes: Mapping[str, Any]) -> dict[str, Change]:
-        changes, owners = {}, Owners()
-        for name, value in list(attributes.items()):
-            if name not in self._cells:
-                raise self.layout.undeclared_attribute_error(name)
-            cell = self._cells[name]
-            try:
-                if (change := cell.prepare(value, owners)) is not None:
+    def _find_used_fields(self) -> dict[str, Any]:
+        """Return the attributes that the call may have changed."""
+        attributes, idle_values, used = self._attributes, self._idle_values, {}
+        for name, table, value in self._tables:
+            if table.touched or table.removed or len(table) != len(table.stored):
+                used[name] = value
+        if len(attributes) != len(idle_values) or True in map(
+            is_not, attributes.values(), idle_values
+        ):
+            self._has_other_attributes = True
+            for name, value in attributes.items():
+                if name not in self._dict_cells or self._dict_cells[name].is_assigned(value):
+                    used[name] = value
+        return used
+
+    def _prepare(self, used: dict[str, Any]) -> dict[str, Change]:
+        changes: dict[str, Change] = {}
+        owners: Owners = {}
+        try:
+            for name, value in used.items():
+                if name not in self._cells:
+                    raise self.layout.undeclared_attribute_error(name)
+                if (change := self._cells[name].prepare(value, owners)) is not None:
                     changes[name] = change
-            except Mismatch as error:
-                raise StateError(f"{cell.field.path}: {error}") from None
+            for name, _, value in self._tables if owners else ():
+                if self._attributes.get(name) is value:
+                    claim(value, self._cells[name].field.path, owners)
+        except Mismatch as error:
+            raise StateError(f"{self._cells[name].field.path}: {error}") from None
         return changes
 
-    def _refuse_changes(self) -> None:
+    def _refuse_changes(self, used: dict[str, Any]) -> None:
         # Reading a missing key of a defaultdict adds it. A query may do that, and it is discarded.
-        attributes = {
+        checked = {
             name: value
-            for name, value in self._attributes.items()
+            for name, value in used.items()
             if (cell := self._cells.get(name)) is None
             or not cell.has_defaultdict
             or cell.is_assigned(value)
         }
-        for name in self._prepare(attributes):
+        for name in self._prepare(checked):
             raise read_only_error(self._cells[name].field.path)
 
     # --- snapshots ---
@@ -240,8 +272,7 @@ class ObjectStore:
                 items.append(form.store(value, field.path, {}))
             else:
                 items[value[0]] = form.store(value[1], field.path, {})
-        for name, stored in restored.items():
-            store._cells[name].install(stored)
+        store._install(restored)
         return store
 
 

@@ -13,12 +13,12 @@ from enum import Enum
 from functools import cached_property
 from typing import Any
 
-from statemachines.typed.arms import is_plain
+from statemachines.typed.arms import Schema, is_plain, schema_content, schema_kind
 from statemachines.typed.encoding import SCALARS, Mismatch, from_bytes, round_trip, to_bytes
 from statemachines.typed.names import field_names, is_frozen, is_record
 from statemachines.typed.records import Decoding
 from statemachines.typed.serialization import classes_in, form_of
-from statemachines.typed.serializers import Convert
+from statemachines.typed.serializers import Convert, Serializer
 
 Owners = dict[int, tuple[object, str]]
 """The mutable objects that a commit has stored so far, and their fields, by identity."""
@@ -35,6 +35,7 @@ class StoredForm:
     Attributes:
         serializer: Converts them to and from plain data.
         is_encoded: Whether the stored form is bytes, and not plain data.
+        encode: Returns the stored form of a value, without looking for shared objects.
         load: Returns a new value for a stored form. None if the stored form is the value.
         can_change: Whether code can change a value without replacing it.
     """
@@ -45,15 +46,16 @@ class StoredForm:
         self.can_change = bool(serializer.mutable) or any(
             map(_may_hide_state, classes_in(annotation))
         )
-        self._pack, unpack = serializer.pack, serializer.unpack
-        self._finish = to_bytes if self.is_encoded else round_trip
+        unpack = serializer.unpack
         self.load: Convert | None = unpack if serializer.mutable else None
+        self.encode: Convert = _make_copier(serializer.schema, serializer)
         if self.is_encoded:
             self.load = lambda data: unpack(from_bytes(data))
+            self.encode = lambda value: to_bytes(serializer.pack(value))
 
     def store(self, value: Any, path: str, owners: Owners) -> Any:
         """Return the stored form of a value of the field ``path``, or raise ``Mismatch``."""
-        stored = self._finish(self._pack(value))
+        stored = self.encode(value)
         if self.can_change:
             _claim_all(value, path, owners)
         return stored
@@ -64,13 +66,36 @@ class StoredForm:
 
     def copy_key(self, key: Any) -> Any:
         """Return a key as it would come back from a snapshot, or raise ``Mismatch``."""
-        return self.value_of(self._finish(self._pack(key)))
+        return self.value_of(self.encode(key))
 
     def is_same(self, old: Any, new: Any) -> bool:
         """Whether two stored forms have one value. An earlier version may have written ``old``."""
         if not self.is_encoded:
             return to_bytes(old) == to_bytes(new)  # 1 == True, but they are different values
-        return bool(old == new or to_bytes(self._pack(self.value_of(old))) == new)
+        return bool(old == new or self.encode(self.value_of(old)) == new)
+
+
+def _make_copier(schema: Schema, serializer: Serializer) -> Convert:
+    """Return a function that validates a value, and returns its plain data as new objects."""
+
+    def copy(value: Any) -> Any:
+        return round_trip(serializer.pack(value))
+
+    # The most common types take a shortcut, which has the same result.
+    if schema == "str":
+        return lambda value: (value + " ")[:-1] if type(value) is str else copy(value)
+    if schema == "int":
+        return lambda value: value + 0 if type(value) is int else copy(value)
+    if schema_kind(schema) != "tuple" or any(
+        each not in ("str", "int") for each in schema_content(schema)
+    ):
+        return copy
+    types = [str if each == "str" else int for each in schema_content(schema)]
+    return lambda value: (
+        tuple([(each + " ")[:-1] if type(each) is str else each + 0 for each in value])
+        if type(value) is tuple and [*map(type, value)] == types
+        else copy(value)
+    )
 
 
 def claim(value: object, path: str, owners: Owners) -> None:

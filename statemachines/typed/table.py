@@ -17,19 +17,41 @@ from typing import Any, NoReturn, Self
 
 from statemachines.typed.encoding import Mismatch
 from statemachines.typed.serializers import Convert
-from statemachines.typed.state import StateError
-
-CALL_FAILURES: ContextVar[list[StateError]] = ContextVar("call_failures")
-"""The errors that fail the current call, whether or not it catches them."""
+from statemachines.typed.state import StateError, read_only_error
 
 _MISSING: Any = object()
 
 
+class Access:
+    """The call that is running on one store.
+
+    Attributes:
+        is_writing: Whether it may change the state.
+        failure: The error that fails it, whether or not it has caught that.
+    """
+
+    __slots__ = ("failure", "is_writing")
+
+    def __init__(self) -> None:
+        self.is_writing = False
+        self.failure: StateError | None = None
+
+
+CURRENT_CALL: ContextVar[Access | None] = ContextVar("current_call", default=None)
+
+
 def fail_call(reason: str) -> NoReturn:
     """Raise ``StateError``, and fail the current call even if it catches that."""
-    error = StateError(reason)
-    CALL_FAILURES.get([]).append(error)
+    error, access = StateError(reason), CURRENT_CALL.get()
+    if access is not None:
+        access.failure = access.failure or error
     raise error
+
+
+def require_call(path: str) -> None:
+    """Raise ``StateError`` if a part of the state is used after the call that got it has ended."""
+    if CURRENT_CALL.get() is None:
+        raise StateError(f"{path} was kept from an earlier call: keep a copy instead")
 
 
 class _Placeholder:
@@ -42,7 +64,7 @@ class _Placeholder:
         )
 
     def __getattribute__(self, name: str) -> Any:
-        if CALL_FAILURES.get(None) is not None:  # a profiler may inspect it at any other time
+        if CURRENT_CALL.get() is not None:  # a profiler may inspect it at any other time
             _Placeholder._fail(self)
         return object.__getattribute__(self, name)
 
@@ -58,23 +80,24 @@ class Table(dict[Any, Any]):
     Attributes:
         path: Names the field in errors.
         annotation: The field's annotation.
+        access: Whether a command is running.
+        load: Decodes a stored value. None if the stored form is the value.
+        fix_key: Converts the time zones in a key, if its type can have any.
         stored: The committed items in their stored form. A call does not change them.
         touched: The keys that the call has assigned (True) or only loaded (False). New keys are in
             their order in the dictionary.
         removed: The keys of ``stored`` that the call has deleted. It may have added them again.
-        is_open: Whether a call is using the table.
-        fix_key: Converts the time zones in a key, if its type can have any.
     """
 
     path: str
     annotation: Any
-    _load: Convert | None
-    _key_changes: int
+    access: Access
+    load: Convert | None
+    fix_key: Convert | None
     stored: dict[Any, Any]
     touched: dict[Any, bool]
     removed: dict[Any, None]
-    is_open: bool
-    fix_key: Convert | None
+    _key_changes: int
 
     def __new__(cls, *arguments: Any, **items: Any) -> Any:
         """Return an ordinary dictionary, for code like ``asdict`` that calls ``type(value)``."""
@@ -87,11 +110,11 @@ class Table(dict[Any, Any]):
     def reset(self) -> None:
         """Make the dictionary show exactly the stored items, in their order."""
         dict.clear(self)
-        dict.update(self, dict.fromkeys(self.stored, _PLACEHOLDER) if self._load else self.stored)
+        dict.update(self, dict.fromkeys(self.stored, _PLACEHOLDER) if self.load else self.stored)
 
     def show_stored(self, key: Any) -> None:
         """Make the dictionary show one stored item."""
-        dict.__setitem__(self, key, _PLACEHOLDER if self._load else self.stored[key])
+        dict.__setitem__(self, key, _PLACEHOLDER if self.load else self.stored[key])
 
     def find_key(self, key: Any) -> Any:
         """Return the key under which an item is or would be stored.
@@ -104,10 +127,10 @@ class Table(dict[Any, Any]):
                 return key if (fixed := self.fix_key(key)) == key else fixed
         return key
 
-    def check_open(self) -> None:
-        """Fail unless the current call has read the table from the state."""
-        if not self.is_open:
-            fail_call(f"{self.path} was kept from an earlier call: read it from the state again")
+    def check_writing(self) -> None:
+        """Fail the call unless it may change the state."""
+        if not self.access.is_writing:
+            fail_call(str(read_only_error(self.path)))
 
     # --- items ---
 
@@ -119,9 +142,9 @@ class Table(dict[Any, Any]):
             key = self.find_key(key)
         value = dict.__getitem__(self, key)
         if value is _PLACEHOLDER:
-            self.check_open()
-            assert self._load is not None
-            value = self._load(self.stored[key])
+            require_call(self.path)
+            assert self.load is not None
+            value = self.load(self.stored[key])
             self.touched[key] = False
             dict.__setitem__(self, key, value)
         return value
@@ -129,8 +152,8 @@ class Table(dict[Any, Any]):
     def __setitem__(self, key: Any, value: Any) -> None:
         if self.fix_key:
             key = self.find_key(key)
-        if not self.is_open:
-            self.check_open()
+        if not self.access.is_writing:
+            self.check_writing()
         if not dict.__contains__(self, key):
             self._key_changes += 1
         self.touched[key] = True
@@ -139,8 +162,8 @@ class Table(dict[Any, Any]):
     def __delitem__(self, key: Any) -> None:
         if self.fix_key:
             key = self.find_key(key)
-        if not self.is_open:
-            self.check_open()
+        if not self.access.is_writing:
+            self.check_writing()
         dict.__delitem__(self, key)
         self._key_changes += 1
         self.touched.pop(key, None)
@@ -149,7 +172,7 @@ class Table(dict[Any, Any]):
 
     def get(self, key: Any, default: Any = None, /) -> Any:
         """Like ``dict.get``."""
-        if self._load is None and self.fix_key is None:
+        if self.load is None and self.fix_key is None:
             return dict.get(self, key, default)
         return self[key] if key in self else default  # noqa: SIM401 - this is ``get``
 
@@ -161,13 +184,12 @@ class Table(dict[Any, Any]):
 
     def pop(self, key: Any, default: Any = _MISSING, /) -> Any:
         """Like ``dict.pop``."""
-        if not self or key not in self:  # an empty dict accepts even an unhashable key
-            if default is _MISSING:
-                raise KeyError(key)
-            return default
-        value = self[key]
-        del self[key]
-        return value
+        value = self.get(key, _MISSING) if self else _MISSING  # as there, without hashing the key
+        if value is not _MISSING:
+            del self[key]
+        elif default is _MISSING:
+            raise KeyError(key)
+        return default if value is _MISSING else value
 
     def popitem(self) -> tuple[Any, Any]:
         """Like ``dict.popitem``."""
@@ -177,7 +199,7 @@ class Table(dict[Any, Any]):
 
     def clear(self) -> None:
         """Like ``dict.clear``."""
-        self.check_open()
+        self.check_writing()
         self._key_changes += bool(self)
         self.touched, self.removed = {}, dict.fromkeys(self.stored)
         dict.clear(self)
@@ -216,6 +238,8 @@ class Table(dict[Any, Any]):
         If the size stays the same, a ``dict`` continues, and what it yields depends on its memory
         layout. That differs between a running replica and a restored one.
         """
+        if not self.access.is_writing:
+            return items
         return self._iterate(items, self._key_changes, len(self))
 
     def _iterate(self, items: Iterator[Any], key_changes: int, size: int) -> Iterator[Any]:
@@ -260,25 +284,32 @@ class _DecodingTable(Table):
 
 class _DefaultTable(_DecodingTable, defaultdict[Any, Any]):  # type: ignore[misc]
     def __missing__(self, key: Any) -> Any:
-        if self.default_factory is None:
-            raise KeyError(key)
-        self[key] = value = self.default_factory()
-        self.touched[key] = False  # so that a query may read a missing key
+        require_call(self.path)
+        assert self.default_factory is not None
+        value = self.default_factory()
+        # Not an assignment, because a query may read a missing key.
+        self._key_changes += 1
+        self.touched[key] = False
+        dict.__setitem__(self, key, value)
         return value
 
+    def __setattr__(self, name: str, value: Any) -> None:
+        if name == "default_factory":
+            fail_call(f"the default_factory of {self.path} cannot be changed: it is not stored")
+        object.__setattr__(self, name, value)
 
-def make_table(
-    path: str, stored: dict[Any, Any], load: Convert | None, fix_key: Convert | None, default: Any
-) -> Table:
-    """Return a table for ``stored``, of the same kind as the field's ``default``."""
+
+def make_table(stored: dict[Any, Any], factory: Any, **attributes: Any) -> Table:
+    """Return a table for ``stored``. With a ``factory``, it is a ``defaultdict``."""
     table: Table
-    if isinstance(default, defaultdict):
-        table = defaultdict.__new__(_DefaultTable)
-        table.default_factory = default.default_factory
+    if factory is None:
+        table = dict.__new__(_DecodingTable if attributes["load"] else Table)
     else:
-        table = dict.__new__(_DecodingTable if load else Table)
-    table.path, table._load, table._key_changes, table.fix_key = path, load, 0, fix_key
-    table.stored, table.touched, table.removed, table.is_open = stored, {}, {}, False
+        table = defaultdict.__new__(_DefaultTable)
+        defaultdict.__init__(table, factory)
+    for name, value in attributes.items():
+        setattr(table, name, value)
+    table.stored, table.touched, table.removed, table._key_changes = stored, {}, {}, 0
     table.reset()
     return table
 
@@ -301,7 +332,7 @@ class _Values(ValuesView[Any]):
 
     def __iter__(self) -> Iterator[Any]:
         table = self._mapping
-        if table._load is None:
+        if table.load is None:
             return table.guard(iter(dict.values(table)))
         return map(table.__getitem__, table)
 
@@ -317,7 +348,7 @@ class _Items(ItemsView[Any, Any]):
 
     def __iter__(self) -> Iterator[tuple[Any, Any]]:
         table = self._mapping
-        if table._load is None:
+        if table.load is None:
             return table.guard(iter(dict.items(table)))
         return ((key, table[key]) for key in table)
 

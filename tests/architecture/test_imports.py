@@ -69,7 +69,7 @@ BOUNDARIES = (
                 "zlib",
             }
         ),
-        # ``Stamp`` derives these from the log. test_determinism.py rejects clocks and global randomness.
+        # ``Stamp`` derives these from the log. test_determinism.py rejects clocks and randomness.
         value_types=(
             *(f"datetime.{name}" for name in ("UTC", "datetime", "timedelta")),
             *("random.Random", "uuid.UUID"),

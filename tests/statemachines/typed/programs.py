@@ -1,7 +1,7 @@
 """Random programs that run on an ordinary dataclass, a running replica and a restored one.
 
-``python -m tests.statemachines.typed.programs FIRST_SEED PROGRAMS`` prints a line of JSON. Its digest
-covers every result and snapshot, so it must not depend on ``PYTHONHASHSEED``.
+``python -m tests.statemachines.typed.programs FIRST_SEED PROGRAMS`` prints a line of JSON. Its
+digest covers every result and snapshot, so it must not depend on ``PYTHONHASHSEED``.
 """
 
 import bisect
@@ -128,13 +128,14 @@ STATEMENTS = [
     "s.shows = {k: v for k, v in s.shows.items() if k != <key>}",
     "s.shows[<key>] = s.shows.pop(<key>)",
     "s.timers = SortedMap(s.timers.scan(<key>))",
-    "out.append((<key> in <map>, list(<map>), list(reversed(<dict>.items())), <map>.values().__len__()))",
+    "out.append((<key> in <map>, list(<map>), list(reversed(<dict>.items()))))",
+    "out.append((len(<map>.values()), <int> in <cash>.values()))",
     "out.append((<dict>.keys(), <dict>.values(), <dict>.items(), <map>.copy(), str(<map>)))",
     "out.append((dict(<map>), {**<map>}, <dict> | {}, {} | <dict>, OrderedDict(<dict>)))",
     "out.append((<map> == <map>, <map> != dict(<map>), {} == <map>, bool(<map>)))",
     "out.append((sorted(<dict>.keys() & <dict>.keys()), (<key>, <int>) in <cash>.items()))",
     "out.append((isinstance(<map>, dict), type(<dict>)(), copy.copy(<map>), copy.deepcopy(<map>)))",
-    "out.append((s.timers.first(), s.timers.last(), list(s.timers.scan(<key>, <key>, reverse=True))))",
+    "out.append((s.timers.first(), s.timers.last(), [*s.timers.scan(<key>, <key>, reverse=True)]))",
     # lists
     "out.append(<list>.pop(<int>))",
     "del <list>[<int>:<int>]",
