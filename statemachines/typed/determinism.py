@@ -145,8 +145,9 @@ class _Scan:
         self._attributes: dict[str, None] = {}
 
     def is_user_code(self, value: Any) -> bool:
-        """Whether a function or class is in the machine's own package, or in no library."""
-        package = _package(value)
+        """Whether a function, class or instance is of the machine's package, or of no library."""
+        is_code = isinstance(value, FunctionType | MethodType | type)
+        package = _package(value if is_code else type(value))
         path = getattr(sys.modules.get(package), "__file__", None) or ""
         return package in self._packages or not (_is_standard(package) or "-packages" in path)
 
@@ -315,7 +316,7 @@ class _FunctionScan:
     def _use(self, value: Any, text: str, start: Any) -> tuple[Any, str]:
         if value is None or value is _SELF:
             return value, text
-        is_user_code = self._scan.is_user_code(value if callable(value) else type(value))
+        is_user_code = self._scan.is_user_code(value)
         is_shared = isinstance(value, _CONTAINER_TYPES) or (
             is_user_code and not inspect.isroutine(value)
         )

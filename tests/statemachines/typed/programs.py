@@ -231,7 +231,10 @@ def expand(rng, text, depth=0):
 def generate(rng, depth=0):
     lines = []
     for _ in range(rng.randint(1, 3 if depth else 5)):
-        if depth < 2 and rng.random() < 0.35:
+        if not depth and rng.random() < 0.4:  # otherwise most programs fail at a missing key
+            body = re.sub(r"(?m)^", "    ", generate(rng, 1))
+            lines.append(rng.choice(BLOCKS[:2]).replace("{}", body))
+        elif depth < 2 and rng.random() < 0.3:
             body = re.sub(r"(?m)^", "    ", generate(rng, depth + 1))
             lines.append(expand(rng, rng.choice(BLOCKS)).replace("\n{}", f"\n{body}"))
         else:

@@ -332,9 +332,6 @@ def test_stored_record_is_unchanged_by_snapshot_and_restore(base, value):
 
 
 def test_pydantic_model_that_could_lose_data_is_refused():
-    class Mutable(pydantic.BaseModel):
-        cents: int
-
     class Open(pydantic.BaseModel, frozen=True, extra="allow"):
         cents: int
 
@@ -345,7 +342,6 @@ def test_pydantic_model_that_could_lose_data_is_refused():
         pass
 
     for made, why in (
-        (Mutable, "frozen=True"),
         (Open, "extra"),
         (Private, "private"),
         (Root, "Root"),

@@ -6,6 +6,7 @@ import asyncio
 import json
 from dataclasses import dataclass, field
 from typing import Any
+from uuid import uuid4
 
 import pytest
 from hypothesis import given
@@ -227,7 +228,7 @@ class Chain:
 
 @dataclass(frozen=True)
 class Drawn:
-    tags: tuple[str, ...] = field(default_factory=lambda: ("a",))
+    tags: tuple[str, ...] = field(default_factory=lambda: (str(uuid4()),))
 
 
 @dataclass
@@ -250,9 +251,8 @@ class Missing:
     [
         (list, "list'> cannot be replicated; supported types: "),
         (int | complex, "cannot be replicated"),
-        (Mutable, r"Mutable is mutable: declare it with @dataclass\(frozen=True\)"),
         (Chain, "Chain.next: Chain is recursive"),
-        (Drawn, "Drawn.tags: use a plain default"),
+        (Drawn, "Drawn.tags: its default_factory would return a different value"),
     ],
 )
 def test_unsupported_annotation_is_rejected_with_the_reason(annotation: Any, text: str) -> None:

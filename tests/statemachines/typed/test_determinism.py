@@ -1,0 +1,283 @@
+"""Nondeterministic commands are caught before they are acknowledged, and ``at`` replaces them."""
+
+# ruff: noqa: F401 - the commands in strings use these modules
+
+import datetime
+import decimal
+import functools
+import hashlib
+import itertools
+import json
+import logging
+import os
+import pathlib
+import random
+import re
+import secrets
+import time
+import uuid
+from dataclasses import dataclass, field
+from datetime import UTC
+from datetime import datetime as DateTime
+from typing import ClassVar
+
+import pydantic
+import pytest
+
+import paxos
+from paxos import Stamp, typed
+from paxos.cluster.machines import MachineInvalid
+from paxos.testing.processes import free_base_port
+from tests.core.serving.deployments import Fleet
+
+LOG = logging.getLogger(__name__)
+SEEN, COUNTER, RNG = set(), itertools.count(), random.Random(1)
+MAKERS, PRICES, WORD = {"id": uuid.uuid4}, {"tea": 2}, re.compile(r"\w+")
+
+
+class Clock:
+    def read(self):
+        return time.time()
+
+
+CLOCK = Clock()
+
+
+class Money(pydantic.BaseModel):
+    cents: int
+
+    @pydantic.field_validator("cents")
+    @classmethod
+    def check(cls, value):
+        return abs(value)
+
+
+@dataclass(frozen=True)
+class Order:
+    number: int = 0
+
+    def age(self):
+        return time.monotonic()
+
+    def __hash__(self):
+        return hash(self.number)
+
+
+@dataclass
+class Shop(typed.State):
+    orders: dict[str, Order] = field(default_factory=dict)
+    ids: list[uuid.UUID] = field(default_factory=list)
+    cache: ClassVar[dict[str, int]] = {"a": 1}
+
+    def touch(self):
+        return DateTime.now(UTC)
+
+    def remember(self):
+        self.cache["b"] = 2
+
+
+@functools.cache
+def token():
+    return secrets.token_hex()
+
+
+def machine_with(body, **options):
+    source = "def apply(self, state, at):\n    " + body.replace("\n", "\n    ")
+    namespace = dict(globals())
+    exec(compile(source, "shop.py", "exec"), namespace)
+
+    @dataclass(frozen=True)
+    class Do(typed.Command[Shop, None]):
+        key: uuid.UUID = field(default_factory=uuid.uuid4)
+        apply = namespace["apply"]
+
+        @classmethod
+        def get(cls):  # only clients call it
+            return cls(uuid.uuid4())
+
+    @dataclass(frozen=True)
+    class Ask(typed.Query[Shop, float]):
+        def answer(self, state):
+            return time.time()
+
+    return typed.Machine(Shop, Do, Ask, **options)
+
+
+@pytest.mark.parametrize(
+    ("body", "finding"),
+    [
+        ("pass\nuuid.uuid4()", r"shop.py, line 3, in apply: uuid.uuid4 is random: use at.uuid\(\)"),
+        ("MAKERS['id']()", "MAKERS is random"),
+        ("random.randint(0, 9)", "random.randint is random: use at.random"),
+        ("random.random()", "at.random"),
+        ("random.Random().random()", r"random.Random\(\) is random"),
+        ("RNG.choice('ab')", "RNG is random"),
+        ("os.urandom(4)", "at.random"),
+        ("secrets.choice('ab')", "at.random"),
+        ("token()", "in token: secrets.token_hex is random"),
+        ("int(time.time())", "time.time reads a clock: use at.now"),
+        ("[time.time_ns() for _ in 'a']", "at.now"),
+        ("time.gmtime()", "at.now"),
+        ("datetime.datetime.now()", "at.now"),
+        ("datetime.date.today()", "at.now"),
+        ("DateTime.utcnow()", "at.now"),
+        ("import time as t\nt.time()", "at.now"),
+        ("from time import monotonic\nmonotonic()", "at.now"),
+        ("CLOCK.read()", "in Clock.read"),
+        ("Clock().read()", "in Clock.read"),
+        ("state.touch()", "in Shop.touch"),
+        ("state.orders['a'].age()", "in Order.age"),
+        ("at.now.astimezone()", "host's time zone"),
+        ("os.environ.get('X')", "os.environ depends on the host"),
+        ("os.getenv('X')", "depends on the host"),
+        ("open('x')", "open does I/O"),
+        ("os.path.exists('x')", "does I/O"),
+        ("pathlib.Path('x').read_text()", "does I/O"),
+        ("hash('a') % 3", "hash differs between processes"),
+        ("next(COUNTER)", "COUNTER is not a field of the state"),
+        ("SEEN.add(1)", "SEEN is not a field"),
+        ("PRICES['tea'] += 1", "PRICES is not a field"),
+        ("global WORD\nWORD = 1", "WORD is not a field"),
+        ("Shop.count = 1", "Shop is not a field"),
+        ("state.cache.clear()", "state.cache is not a field"),
+        ("state.remember()", "self.cache is not a field"),
+        ("object.__setattr__(state.orders['a'], 'number', 1)", "changes a frozen record"),
+    ],
+)
+def test_scan_names_the_line_and_the_replacement(body, finding):
+    with pytest.warns(RuntimeWarning, match=finding):
+        machine_with(body)
+    assert machine_with(body, check_determinism=False).nondeterminism == []
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "LOG.warning('x %s', self); logging.info('x'); logging.getLogger('a').exception('b')",
+        "WORD.match('a'); re.sub('a', 'b', 'c')",
+        "with decimal.localcontext() as context: context.prec = 5",
+        "decimal.getcontext().prec = 4; decimal.Decimal(1).quantize(decimal.Decimal('0.1'))",
+        "json.loads(json.dumps({})); hashlib.sha256(b'').hexdigest()",
+        "Money(cents=1).model_dump_json(); Money.model_validate({}); pydantic.TypeAdapter(int)",
+        "random.Random(at.slot).random(); uuid.uuid5(uuid.NAMESPACE_DNS, 'a'); uuid.UUID(int=1)",
+        "DateTime.fromisoformat('2020-01-01').astimezone(UTC); time.gmtime(0); datetime.time(1)",
+        "at.now.date(); at.now.time(); at.uuid(); at.random.random(); at.time",
+        "state.orders.get('a'); state.orders['b'] = Order(1); state.ids.append(self.key)",
+        "prices = dict(PRICES); prices['tea'] = PRICES['tea'] + state.cache['a']; prices.clear()",
+        "state.orders[WORD.pattern] = PRICES.get('a'); secrets.compare_digest('a', 'b')",
+        "os.path.join('a', 'b'); pathlib.PurePosixPath('a').name; print(id(self))",
+    ],
+)
+def test_scan_accepts_deterministic_code(body):
+    assert machine_with(body).nondeterminism == []
+
+
+def test_scan_covers_timers_migrations_and_default_factories():
+    @dataclass
+    class Timed(typed.State):
+        day: datetime.date = field(default_factory=datetime.date.today)
+
+        def due(self):
+            return None
+
+        def pass_time(self, at):
+            random.random()
+
+    with pytest.warns(RuntimeWarning):
+        machine = typed.Machine(Timed, version=2, migrate=lambda state, at: os.getpid())
+    for part in ("date.today", "pass_time: random.random", "os.getpid"):
+        assert part in "\n".join(machine.nondeterminism)
+
+
+@pytest.mark.filterwarnings("ignore:shop.py:RuntimeWarning")
+def test_node_refuses_a_new_machine_and_runs_a_deployed_one(tmp_path):
+    def open_node(**machines):
+        url = f"tcp://127.0.0.1:{port}"
+        return paxos.blocking.open_node(data=tmp_path, url=url, peers=[], machines=machines)
+
+    port, body = free_base_port(1), "uuid.uuid4()"
+    refusal = "(?s)line 2, in apply: uuid.uuid4.*check_determinism=False"
+    with pytest.raises(MachineInvalid, match=refusal), open_node(shop=machine_with(body)):
+        pass
+    with open_node(shop=machine_with(body, check_determinism=False)):
+        pass
+    with open_node(shop=machine_with(body)) as node:
+        assert node.is_running
+    added = {"shop": machine_with(body), "audit": machine_with(body)}
+    with pytest.raises(MachineInvalid, match="'audit' is not deterministic"), open_node(**added):
+        pass
+    with (
+        pytest.raises(MachineInvalid, match=refusal),
+        paxos.blocking.open_local({"shop": lambda: machine_with(body)}),
+    ):
+        pass
+
+
+@dataclass(frozen=True)
+class Hidden(typed.Command[Shop, int]):
+    """Calls ``uuid4`` in a way that the scan cannot see."""
+
+    function: str = "uuid4"
+
+    def apply(self, state, at):
+        state.ids.append(getattr(uuid, self.function)())
+        return len(state.ids)
+
+
+@dataclass(frozen=True)
+class Draw(typed.Command[Shop, tuple[list[uuid.UUID], float, DateTime]]):
+    drained: list[int] = field(default_factory=list)
+
+    def apply(self, state, at):
+        while self.drained:
+            state.ids.append(uuid.UUID(int=self.drained.pop()))
+        state.ids += [at.uuid(), at.uuid()]
+        return state.ids, at.random.random(), at.now
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_open_local_fails_a_command_whose_two_runs_differ(replicas):
+    machines = {"m": lambda: typed.Machine(Shop, Hidden, Draw)}
+    with paxos.blocking.open_local(machines, replicas) as client:
+        shop = typed.BlockingClient(client, "m")
+        with pytest.raises(typed.StateError, match=r"Hidden is not deterministic.*in Shop.ids"):
+            shop.submit(Hidden())
+        shop.submit(Draw([1, 2]))
+        ids, _, _ = shop.submit(Draw())
+    assert len(set(ids)) == len(ids) == 6
+
+
+def test_values_derived_from_a_stamp_never_change():
+    recorded = [
+        "b62d9d12-9f83-4b12-9211-d8c54b7dc6c5",
+        "7ed08a83-dfd8-43bd-a20d-6e84db884531",
+        0.09505175218504758,
+    ]
+    at = Stamp(7, 1, 5, 1_700_000_000_000_001)
+    assert at.now == DateTime(2023, 11, 14, 22, 13, 20, 1, tzinfo=UTC)
+    assert [str(at.uuid()), str(at.uuid()), at.random.random()] == recorded
+    assert at.moved_to(1).uuid() == uuid.UUID(recorded[0]) != at.moved_to(2).uuid()
+
+
+def test_timer_migration_and_command_of_one_slot_get_different_uuids():
+    @dataclass
+    class Timed(Shop):
+        def due(self):
+            return 0 if len(self.ids) % 2 == 0 else None
+
+        def pass_time(self, at):
+            self.ids += [at.uuid(), at.uuid()]
+
+    def deployed(**options):
+        return lambda: typed.Machine(Timed, Draw, **options)
+
+    fleet = Fleet(deployed(), deployed(), deployed())
+    fleet.write(typed.request_bytes(Draw()))
+    fleet.deploy(
+        deployed(version=2, migrate=lambda state, at: state.ids.extend([at.uuid(), at.uuid()]))
+    )
+    fleet.write(typed.request_bytes(Draw([1])))
+    assert fleet.versions() == [2, 2, 2]
+    first, second, third = (machine.state.ids for machine in fleet.machine.values())
+    assert first == second == third
+    assert len(set(first)) == len(first) > 8

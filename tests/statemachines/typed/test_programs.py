@@ -1,0 +1,37 @@
+"""Random programs have the effect that they have on an ordinary dataclass, or fail cleanly."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[3]
+
+
+def run(programs, hash_seed):
+    child = subprocess.run(
+        [sys.executable, "-m", "tests.statemachines.typed.programs", "0", str(programs)],
+        cwd=ROOT,
+        env=os.environ | {"PYTHONHASHSEED": str(hash_seed)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert child.returncode == 0, child.stderr
+    return json.loads(child.stdout)
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    "programs",
+    [pytest.param(1500, marks=pytest.mark.slow), pytest.param(100_000, marks=pytest.mark.nightly)],
+)
+def test_programs_match_an_ordinary_dataclass_on_running_and_restored_replicas(programs):
+    counts = run(programs, hash_seed=1)
+    assert counts == run(programs, hash_seed=2)
+    assert counts["applied"] > programs / 2
+    assert counts["raised"] > programs / 10
+    assert programs / 200 < counts["refused"] < programs / 10
