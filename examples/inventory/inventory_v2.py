@@ -7,7 +7,7 @@ import inventory as v1
 from paxos import CommandFailed, Stamp, typed
 
 
-@dataclass(frozen=True)
+@dataclass
 class Item:
     available: int = 0
     sold: int = 0
@@ -18,18 +18,13 @@ class Inventory(typed.State):
     stock: dict[str, Item] = field(default_factory=dict)  # version 1 has dict[str, int]
     holds: dict[str, tuple[str, int]] = field(default_factory=dict)
 
-    def add(self, sku: str, available: int = 0, sold: int = 0) -> Item:
-        item = self.stock.get(sku, Item())
-        self.stock[sku] = Item(item.available + available, item.sold + sold)
-        return self.stock[sku]
-
     def due(self) -> int | None:
         return min((expiry for _, expiry in self.holds.values()), default=None)
 
     def pass_time(self, at: Stamp) -> None:
         for order in [order for order, (_, expiry) in self.holds.items() if expiry <= at.time]:
             sku, _ = self.holds.pop(order)
-            self.add(sku, available=1)
+            self.stock[sku].available += 1
 
 
 @dataclass(frozen=True)
@@ -41,7 +36,7 @@ class Reserve(typed.Command[Inventory, None]):
     def apply(self, state: Inventory, at: Stamp) -> None:
         if self.order in state.holds or not state.stock.get(self.sku, Item()).available:
             raise CommandFailed("out of stock, or already reserved")
-        state.add(self.sku, available=-1)
+        state.stock[self.sku].available -= 1
         state.holds[self.order] = (self.sku, at.time + self.seconds * 1_000_000)
 
 
@@ -53,7 +48,7 @@ class Confirm(typed.Command[Inventory, bool]):
         if self.order not in state.holds:
             return False
         sku, _ = state.holds.pop(self.order)
-        state.add(sku, sold=1)
+        state.stock[sku].sold += 1
         return True
 
 
@@ -71,7 +66,9 @@ class AddStock(typed.Command[Inventory, int], name="Restock"):  # the name in th
     def apply(self, state: Inventory, at: Stamp) -> int:
         if self.count < 1:
             raise CommandFailed("the count must be positive")
-        return state.add(self.sku, available=self.count).available
+        item = state.stock.setdefault(self.sku, Item())
+        item.available += self.count
+        return item.available
 
 
 def migrate(old: v1.Inventory, at: Stamp) -> Inventory:

@@ -110,7 +110,7 @@ def value_strategy(annotation: Any) -> st.SearchStrategy[Any]:
         return st.lists(value_strategy(inner[0]), max_size=ITEMS_MAX).map(kind)
     if kind in (dict, OrderedDict, Counter, defaultdict, typed.SortedMap):
         pairs = st.tuples(*map(value_strategy, (*inner, int)[:2]))
-        mappings = st.lists(pairs, max_size=ITEMS_MAX).map(dict)
+        mappings: st.SearchStrategy[Any] = st.lists(pairs, max_size=ITEMS_MAX).map(dict)
         factory = (get_origin(inner[-1]) or inner[-1],) if kind is defaultdict else ()
         return mappings.map(partial(kind, *factory))
     if isinstance(annotation, enum.EnumType):

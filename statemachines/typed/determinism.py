@@ -141,7 +141,7 @@ class _Scan:
         self.findings: list[str] = []
         self._packages = packages
         self._visited: set[tuple[FunctionType, type | None]] = set()
-        self._classes: list[type] = []
+        self.classes: list[type] = []
         self._attributes: dict[str, None] = {}
 
     def is_user_code(self, value: Any) -> bool:
@@ -153,8 +153,8 @@ class _Scan:
 
     def add_class(self, cls: type) -> None:
         """Visit the special methods of a class whose instances the code may hold."""
-        if cls not in self._classes and self.is_user_code(cls):
-            self._classes.append(cls)
+        if cls not in self.classes and self.is_user_code(cls):
+            self.classes.append(cls)
             special = [n for n in dir(cls) if n.startswith("__") and n not in _CONSTRUCTORS]
             for name in (*special, *self._attributes):
                 self._visit_method(cls, name)
@@ -163,16 +163,16 @@ class _Scan:
         """Visit the methods of this name. Return the class variable that it must be, if any."""
         if name not in self._attributes:
             self._attributes[name] = None
-            for cls in list(self._classes):
+            for cls in list(self.classes):
                 self._visit_method(cls, name)
-        values = [inspect.getattr_static(cls, name, None) for cls in self._classes]
-        if any(_is_field(cls, name) for cls in self._classes):
+        values = [inspect.getattr_static(cls, name, None) for cls in self.classes]
+        if any(_is_field(cls, name) for cls in self.classes):
             return None
         return next((each for each in values if isinstance(each, _CONTAINER_TYPES)), None)
 
     def defines(self, name: str) -> bool:
         """Whether one of the user's classes has this attribute."""
-        return any(hasattr(cls, name) for cls in self._classes)
+        return any(hasattr(cls, name) for cls in self.classes)
 
     def _visit_method(self, cls: type, name: str) -> None:
         for base in cls.__mro__:  # an override may call ``super()``
@@ -289,7 +289,7 @@ class _FunctionScan:
             self._report(text, _SHARED)
         elif name in _FILE_METHODS and not self._scan.defines(name):
             self._report(path, _EFFECT)
-        elif owner is object and name == "__setattr__" and self._owner is None:
+        elif owner is object and name == "__setattr__" and self._owner not in self._scan.classes:
             self._report(path, _FROZEN)
         if owner is None:
             value = self._scan.add_attribute(name)

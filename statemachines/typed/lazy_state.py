@@ -38,7 +38,8 @@ def make_lazy_state(
     layout: StateLayout, load: Callable[[str], Any], *, is_writable: bool
 ) -> tuple[Any, dict[str, Any]]:
     """Return a state that gets its fields from ``load``, and its attributes that are in use."""
-    state = object.__new__(_lazy_class(layout.cls, layout.attributes, is_writable))
+    cls: type = layout.cls
+    state = object.__new__(_lazy_class(cls, layout.attributes, is_writable))
     object.__setattr__(state, "__load__", load)
     return state, _get_attributes(state)
 

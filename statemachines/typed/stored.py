@@ -112,11 +112,12 @@ def claim(value: object, path: str, owners: Owners) -> None:
 
 def _claim_all(value: Any, path: str, owners: Owners) -> None:
     children: Any
+    cls: type = type(value)
     if isinstance(value, tuple | list | deque):
         children, is_mutable = value, not isinstance(value, tuple)
     elif isinstance(value, Mapping):
         children, is_mutable = value.values(), True
-    elif is_record(cls := type(value)) and not isinstance(value, Enum):
+    elif is_record(cls) and not isinstance(value, Enum):
         children, is_mutable = [getattr(value, n) for n in field_names(cls)], not is_frozen(cls)
     else:
         return

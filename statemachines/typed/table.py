@@ -216,7 +216,7 @@ class Table(dict[Any, Any]):
         for key, value in items.items():
             self[key] = value
 
-    def __ior__(self, other: Any) -> Self:  # type: ignore[override,misc]
+    def __ior__(self, other: Any) -> Self:  # type: ignore[misc]
         self.update(other)
         return self
 
@@ -279,10 +279,8 @@ class _DecodingTable(Table):
     def __repr__(self) -> str:
         return repr(self.copy())
 
-    __hash__ = None
 
-
-class _DefaultTable(_DecodingTable, defaultdict[Any, Any]):  # type: ignore[misc]
+class _DefaultTable(_DecodingTable, defaultdict[Any, Any]):
     def __missing__(self, key: Any) -> Any:
         require_call(self.path)
         assert self.default_factory is not None

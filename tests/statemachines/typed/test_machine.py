@@ -216,11 +216,6 @@ def test_empty_snapshot_is_rejected() -> None:
 # --- definitions ----------------------------------------------------------------------------------
 
 
-@dataclass
-class Mutable:
-    count: int
-
-
 @dataclass(frozen=True)
 class Chain:
     next: Chain | None
