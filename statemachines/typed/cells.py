@@ -14,16 +14,15 @@ from datetime import datetime, time
 from functools import partial
 from itertools import chain, compress, count
 from operator import is_not
-from typing import Any, get_args
+from typing import Any
 
 from statemachines.common.key_index import KeyIndex
 from statemachines.typed.encoding import Mismatch, to_bytes
 from statemachines.typed.layout import StateField
-from statemachines.typed.serialization import classes_in
 from statemachines.typed.serializers import UNEQUAL_KEY_TEXT, Convert, check_class, check_factory
 from statemachines.typed.sorted_map import SortedMap
 from statemachines.typed.state import StateError
-from statemachines.typed.stored import Owners, StoredForm, claim, identity
+from statemachines.typed.stored import Owners, claim, identity
 from statemachines.typed.table import Access, Table, fail_call, make_table
 
 SLOW_LIST_ITEMS = 20_000
@@ -57,8 +56,8 @@ class Cell:
 
     def __init__(self, field: StateField, default: Any, access: Access) -> None:
         self.field, self._default, self._access = field, default, access
-        self.form = StoredForm(get_args(field.annotation)[-1] if field.kind else field.annotation)
-        self.has_defaultdict = defaultdict in classes_in(field.annotation)
+        self.form = field.value_form
+        self.has_defaultdict = defaultdict in (type(default), *self.form.classes)
         self._opened: Any = _NOT_OPEN  # what ``open`` has returned in this call
         self._has_warned = False
         self.stored: Any = None
@@ -204,10 +203,9 @@ class DictCell(Cell):
 
     def __init__(self, field: StateField, default: Any, access: Access) -> None:
         super().__init__(field, default, access)
-        key_annotation = get_args(field.annotation)[0]
-        key_form = StoredForm(key_annotation)
+        key_form = field.key_form
         self._copy_key = key_form.copy_key if key_form.load else key_form.encode
-        self._has_time_zones = any(each in (datetime, time) for each in classes_in(key_annotation))
+        self._has_time_zones = any(each in (datetime, time) for each in key_form.classes)
         self._factory = getattr(default, "default_factory", None)
 
     def install(self, stored: Any) -> None:

@@ -10,14 +10,16 @@ from __future__ import annotations
 import builtins
 import dis
 import inspect
+import re
 import sys
-from collections import deque
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterable
 from contextlib import suppress
-from fnmatch import fnmatchcase
-from functools import cached_property, partial
+from dataclasses import fields, is_dataclass
+from fnmatch import translate
+from functools import cache, cached_property, partial
 from importlib import import_module
-from types import CodeType, FunctionType, MethodType, ModuleType
+from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 _TIME = "reads a clock: use at.now for a date, or at.time for a duration"
@@ -59,7 +61,8 @@ _MUTATING_METHODS = (
     *("append", "appendleft", "extend", "insert", "add", "update", "setdefault"),
     *("pop", "popleft", "popitem", "remove", "discard", "clear"),
 )
-_CONTAINER_TYPES = (dict, list, set, deque)
+_CONTAINER_TYPES = (dict, list, set, deque, defaultdict, Counter, OrderedDict)
+_FUNCTION_TYPES = (FunctionType, MethodType, BuiltinFunctionType)
 _CONSTRUCTORS = ("__new__", "__init__", "__post_init__", "__setstate__", "model_post_init")
 _IMPORTED_ON_DEMAND = (
     "time",
@@ -86,7 +89,7 @@ def find_nondeterminism(
         methods: The classes and names of methods that replicas call.
     """
     functions, classes, methods = list(functions), list(classes), list(methods)
-    roots = [*functions, *(cls for cls, _ in methods)]
+    roots = [*functions, *classes[:1], *(cls for cls, _ in methods)]
     scan = _Scan({_package(each) for each in roots if not _is_standard(_package(each))})
     for each in classes:
         scan.add_class(each)
@@ -96,6 +99,8 @@ def find_nondeterminism(
         scan.visit(each)
     for cls, name in methods:
         scan.visit(inspect.getattr_static(cls, name, None), cls)
+    while scan.pending:
+        _FunctionScan(scan, *scan.pending.popleft()).run()
     return list(dict.fromkeys(scan.findings))
 
 
@@ -126,12 +131,15 @@ def _qualified_name(value: Any) -> str:
 
 def _find_advice(value: Any) -> str:
     name = _qualified_name(value)
-    matches = (
-        advice
+    return next((advice for pattern, advice in _compile_patterns() if pattern.match(name)), "")
+
+
+@cache
+def _compile_patterns() -> list[tuple[re.Pattern[str], str]]:
+    return [
+        (re.compile("|".join(map(translate, patterns.split()))), advice)
         for advice, patterns in _FORBIDDEN.items()
-        if any(fnmatchcase(name, each) for each in patterns.split())
-    )
-    return next(matches, "")
+    ]
 
 
 class _Scan:
@@ -139,6 +147,7 @@ class _Scan:
 
     def __init__(self, packages: set[str]) -> None:
         self.findings: list[str] = []
+        self.pending: deque[tuple[FunctionType, type | None]] = deque()
         self._packages = packages
         self._visited: set[tuple[FunctionType, type | None]] = set()
         self.classes: list[type] = []
@@ -155,7 +164,8 @@ class _Scan:
         """Visit the special methods of a class whose instances the code may hold."""
         if cls not in self.classes and self.is_user_code(cls):
             self.classes.append(cls)
-            special = [n for n in dir(cls) if n.startswith("__") and n not in _CONSTRUCTORS]
+            skipped = (*_CONSTRUCTORS, "__annotate_func__", "__init_subclass__")
+            special = [n for n in dir(cls) if n.startswith("__") and n not in skipped]
             for name in (*special, *self._attributes):
                 self._visit_method(cls, name)
 
@@ -168,7 +178,7 @@ class _Scan:
         values = [inspect.getattr_static(cls, name, None) for cls in self.classes]
         if any(_is_field(cls, name) for cls in self.classes):
             return None
-        return next((each for each in values if isinstance(each, _CONTAINER_TYPES)), None)
+        return next((each for each in values if type(each) in _CONTAINER_TYPES), None)
 
     def defines(self, name: str) -> bool:
         """Whether one of the user's classes has this attribute."""
@@ -176,11 +186,13 @@ class _Scan:
 
     def _visit_method(self, cls: type, name: str) -> None:
         for base in cls.__mro__:  # an override may call ``super()``
-            if not isinstance(member := vars(base).get(name), type | dict | list | tuple):
+            if not issubclass(type(member := vars(base).get(name)), type | dict | list | tuple):
                 self.visit(member, cls)
 
     def visit(self, value: Any, owner: type | None = None) -> None:
         """Scan the user's code that using a value may run."""
+        if _is_proxy(value):
+            return
         if isinstance(value, MethodType):
             is_class_method = isinstance(value.__self__, type)
             self.visit(value.__func__, None if is_class_method else type(value.__self__))
@@ -193,7 +205,7 @@ class _Scan:
             self.visit(value.func, owner)
         elif isinstance(value, dict | list | tuple):  # a table of functions
             for each in list(value.values() if isinstance(value, dict) else value):
-                if isinstance(each, FunctionType):
+                if type(each) is FunctionType:
                     self.visit(each)
         elif isinstance(value, type):
             self.add_class(value)
@@ -204,15 +216,19 @@ class _Scan:
                 self._visited.add((value, owner))
                 self.visit(vars(value).get("__wrapped__"), owner)
                 if self.is_user_code(value):
-                    _FunctionScan(self, value, owner).run()
+                    self.pending.append((value, owner))
         elif value is not None and not isinstance(value, ModuleType):
             self.add_class(type(value))
             self.visit(inspect.getattr_static(value, "__wrapped__", None), owner)
 
 
 def _is_field(cls: type, name: str) -> bool:
-    annotations = [vars(each).get("__annotations__", {}) for each in cls.__mro__]
-    return any(name in each and "ClassVar" not in str(each[name]) for each in annotations)
+    return is_dataclass(cls) and any(each.name == name for each in fields(cls))
+
+
+def _is_proxy(value: object) -> bool:
+    """Whether even ``isinstance`` would run an object's code, as for a web framework's globals."""
+    return any("__class__" in vars(each) for each in type(value).__mro__[:-1])
 
 
 class _FunctionScan:
@@ -289,8 +305,14 @@ class _FunctionScan:
             self._report(text, _SHARED)
         elif name in _FILE_METHODS and not self._scan.defines(name):
             self._report(path, _EFFECT)
-        elif owner is object and name == "__setattr__" and self._owner not in self._scan.classes:
-            self._report(path, _FROZEN)
+        elif (
+            owner is object
+            and name == "__setattr__"
+            and self._function.__name__ not in _CONSTRUCTORS
+        ):
+            # A record's own methods may do this: such a class is validated after each call.
+            if self._owner not in self._scan.classes:
+                self._report(path, _FROZEN)
         if owner is None:
             value = self._scan.add_attribute(name)
         elif owner is _SELF:
@@ -301,21 +323,21 @@ class _FunctionScan:
                 else inspect.getattr_static(self._owner, name, None)
             )
             self._scan.visit(value, self._owner)
-            value = value if isinstance(value, _CONTAINER_TYPES) else None
+            value = value if type(value) in _CONTAINER_TYPES else None
         elif isinstance(owner, ModuleType):
             value = vars(owner).get(name)
         elif isinstance(owner, type):
             value = getattr(owner, name, None)
         else:
             value = inspect.getattr_static(owner, name, None)
-            if inspect.isroutine(value) or isinstance(value, property):
+            if _is_proxy(value) or inspect.isroutine(value) or isinstance(value, property):
                 self._scan.visit(value, type(owner))
                 value = None
         return self._use(value, path, start)
 
     def _use(self, value: Any, text: str, start: Any) -> tuple[Any, str]:
-        if value is None or value is _SELF:
-            return value, text
+        if value is None or value is _SELF or _is_proxy(value):
+            return _SELF if value is _SELF else None, text
         is_user_code = self._scan.is_user_code(value)
         is_shared = isinstance(value, _CONTAINER_TYPES) or (
             is_user_code and not inspect.isroutine(value)
@@ -323,7 +345,9 @@ class _FunctionScan:
         if is_shared and start is not None and start[1] is not None:
             self._shared[start] = text
         items = list(value.values()) if type(value) is dict else []
-        for each in [] if is_user_code else [value, *filter(inspect.isroutine, items)]:
+        for each in (
+            [] if is_user_code else [value, *(i for i in items if type(i) in _FUNCTION_TYPES)]
+        ):
             advice = _find_advice(each)
             if advice and not (advice == _HASH and self._function.__name__ == "__hash__"):
                 self._report(text, advice)

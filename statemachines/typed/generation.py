@@ -9,6 +9,7 @@ from __future__ import annotations
 import copy
 import dataclasses
 from collections.abc import Callable, Iterable, Mapping
+from functools import lru_cache
 from typing import Any
 
 from paxos.core.state_machine import Stamp
@@ -21,13 +22,14 @@ from statemachines.typed.legacy import LegacyStore
 from statemachines.typed.plain_store import PlainStore
 from statemachines.typed.requests import index_requests, result_annotation
 from statemachines.typed.schema import schema_of
-from statemachines.typed.serialization import classes_in
 from statemachines.typed.store import ObjectStore
 
 Store = PlainStore | LegacyStore | ObjectStore
 
 Migration = Callable[[Any, Stamp], Any]
 """Converts the previous version's state. It returns the new state, or None if it changed it."""
+
+_scan_methods = lru_cache(64)(find_nondeterminism)  # a test creates one machine thousands of times
 
 
 class Generation:
@@ -114,18 +116,21 @@ class Generation:
 
     def find_nondeterminism(self) -> list[str]:
         """Scan the code that every replica runs; see ``statemachines.typed.determinism``."""
-        state, fields = self.layout.cls, dataclasses.fields(self.layout.cls)
-        records = [
-            cls for each in self.layout.fields.values() for cls in classes_in(each.annotation)
-        ]
+        state, fields = self.layout.cls, self.layout.fields.values()
+        classes = (
+            state,
+            *(cls for f in fields for cls in (*f.key_form.classes, *f.value_form.classes)),
+        )
         hooks = ["due", "pass_time"] if self.hooks.has_timers else []
         methods = [(state, name) for name in (*hooks, "skip_numbers", "__post_init__")]
         methods += [(each, "apply") for each in self.requests.commands.values()]
         methods += [(each, "needs") for each in self.hooks.custom_acl_commands.values()]
-        factories = [each.default_factory for each in fields if callable(each.default_factory)]
-        return find_nondeterminism(
-            [*self._migrations.values(), *factories], [state, *records], methods
-        )
+        findings = list(_scan_methods((), classes, tuple(methods)))
+        factories = [each.default_factory for each in dataclasses.fields(state)]
+        functions = [f for f in factories if callable(f) and f not in (dict, list)]
+        if functions := [*self._migrations.values(), *functions]:
+            findings += find_nondeterminism(functions, classes)
+        return list(dict.fromkeys(findings))
 
     def can_reuse_items(self, version: int) -> bool:
         """Whether ``version`` takes over the items of a transactional state as they are."""

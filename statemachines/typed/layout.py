@@ -24,6 +24,7 @@ from statemachines.typed.serialization import annotation_of_default, form_of, un
 from statemachines.typed.serializers import Convert, Serializer
 from statemachines.typed.sorted_map import SortedMap
 from statemachines.typed.state import State, StateError
+from statemachines.typed.stored import StoredForm
 
 CHUNK_BYTES_MAX = 16 * 1024
 """The size of a snapshot chunk. It is small because encoding a chunk blocks the event loop."""
@@ -58,11 +59,6 @@ class ValueCodec(NamedTuple):
     load: Convert | None
     """Converts a stored form to the value. None if they are the same."""
 
-    @property
-    def is_encoded(self) -> bool:
-        """Whether the stored form is bytes, and not plain data."""
-        return self.load is not None
-
 
 class StateField(NamedTuple):
     """One field of the state."""
@@ -77,6 +73,9 @@ class StateField(NamedTuple):
     key: ValueCodec
     """The keys of a dictionary."""
     value: ValueCodec
+    key_form: StoredForm
+    """The same two for ``ObjectStore``."""
+    value_form: StoredForm
     default_bytes: bytes | None = None
     """The encoded default, unless it is an empty container. A snapshot omits an equal value."""
     needs_object_store: str = ""
@@ -168,14 +167,17 @@ def _build_state_field(name: str, path: str, annotation: Any, value: Any, other:
     if kind and value.__class__ is not origin:
         factory = "lambda: defaultdict(...)" if origin is defaultdict else kind.__name__
         raise TypeError(f"declare it as field(default_factory={factory})")
-    # These refuse a set, and whatever else only a request can hold.
+    # This refuses a set, and whatever else only a request can hold.
     form_of(annotation, decoding=Decoding.STATE, default=value).pack(value)
-    if origin is defaultdict:
-        form_of(inner[1], decoding=Decoding.STATE).pack(value.default_factory())
     default = to_bytes(serializer.pack(value))
     if default != to_bytes(serializer.pack(other)):
         raise TypeError("its default would differ between replicas: set it in a command")
-    key, item = map(_build_value_codec, (inner[0], inner[-1]) if kind else (annotation,) * 2)
+    item = key = _build_value_codec(inner[-1] if kind else annotation)
+    form = key_form = StoredForm(inner[-1] if kind else annotation)
+    if kind in (dict, SortedMap):
+        key, key_form = _build_value_codec(inner[0]), StoredForm(inner[0])
+    if origin is defaultdict:
+        form.encode(value.default_factory())
     schema = item.serializer.schema
     if kind is not None:
         content = schema if kind is list else [key.serializer.schema, schema]
@@ -184,7 +186,9 @@ def _build_state_field(name: str, path: str, annotation: Any, value: Any, other:
     if kind and (value or origin not in (dict, list)):
         reason = "use an empty dict or list"
     default_bytes = default if kind is None or value else None
-    return StateField(name, path, annotation, kind, schema, key, item, default_bytes, reason)
+    return StateField(
+        name, path, annotation, kind, schema, key, item, key_form, form, default_bytes, reason
+    )
 
 
 def _build_value_codec(annotation: Any) -> ValueCodec:

@@ -632,7 +632,7 @@ class LegacyStore:
     def _snapshot_records(self, values: list[Any]) -> Iterator[tuple[Any, ...]]:
         for (name, field), value in zip(self.layout.fields.items(), values, strict=False):
             if field.kind is not None:
-                yield from encode_batches(name, field, value)
+                yield from encode_batches(name, field.key, value)
             elif (data := to_bytes(field.value.serializer.pack(value))) != field.default_bytes:
                 yield name, data
 
@@ -653,7 +653,7 @@ class LegacyStore:
             try:
                 field = fields[name]
                 if batch:
-                    restore_batch(field, field.value, decoded[name], data, batch[0])
+                    restore_batch(field.key, field.value, decoded[name], data, batch[0])
                     continue
                 value = unpackers[name](from_bytes(data))
             except (KeyError, TypeError):

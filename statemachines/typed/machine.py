@@ -185,11 +185,16 @@ class Machine(Generic[S]):
 
     def snapshot(self) -> Iterable[bytes]:
         """Capture the current state, and return chunks that are encoded lazily."""
-        return self._store.snapshot()
+        return self._snapshot(in_place=False)
 
     def _snapshot_in_place(self) -> Iterable[bytes]:
         """Return the same chunks without capturing the state; see ``hooks.read_snapshot``."""
-        return self._store.snapshot(in_place=True)
+        return self._snapshot(in_place=True)
+
+    def _snapshot(self, *, in_place: bool) -> Iterable[bytes]:
+        if isinstance(self._store, PlainStore):
+            return self._store.snapshot(in_place, self._has_objects)
+        return self._store.snapshot(in_place)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state with a snapshot of the version in force.
@@ -231,7 +236,11 @@ class Machine(Generic[S]):
 
     def due(self) -> int | None:
         """Return the replicated time of the state's next timer, or None."""
-        return self._store.read(_call_due_hook) if self._has_timers else None
+        if not self._has_timers:
+            return None
+        if isinstance(self._store, ObjectStore):  # the replica asks several times per batch
+            return self._store.read_cached(_call_due_hook)
+        return self._store.read(_call_due_hook)
 
     def pass_time(self, at: Stamp) -> None:
         """Fire the state's timers that are due."""

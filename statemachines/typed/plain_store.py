@@ -12,12 +12,14 @@ import dataclasses
 import inspect
 from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
-from typing import Any, TypeVar
+from typing import Any, TypeVar, get_args
 
 from statemachines.common.snapshot_records import encode_chunks, read_records
 from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
 from statemachines.typed.layout import CHUNK_BYTES_MAX, StateField, StateLayout
-from statemachines.typed.serialization import DATA_TYPES
+from statemachines.typed.names import is_pydantic_model
+from statemachines.typed.records import Decoding
+from statemachines.typed.serialization import DATA_TYPES, form_of
 from statemachines.typed.serializers import Serializer, fixed_tuple_serializer
 
 R = TypeVar("R")
@@ -60,14 +62,18 @@ class PlainStore:
         values = {name: getattr(self.state, name) for name in self.layout.attributes}
         return values if in_place else {name: _shallow_copy(each) for name, each in values.items()}
 
-    def snapshot(self, in_place: bool = False) -> Iterable[bytes]:
+    def snapshot(self, in_place: bool = False, keep_set_fields: bool = False) -> Iterable[bytes]:
         """Return chunks that are encoded lazily. Unless ``in_place``, capture the state first.
+
+        With ``keep_set_fields``, pydantic models are written with the fields that were set.
 
         Raises:
             Mismatch: The state has data that a restore would lose.
         """
         self._check_extra_attributes()
-        return encode_chunks(self._snapshot_records(self._field_values(in_place)), CHUNK_BYTES_MAX)
+        return encode_chunks(
+            self._snapshot_records(self._field_values(in_place), keep_set_fields), CHUNK_BYTES_MAX
+        )
 
     def _check_extra_attributes(self) -> None:
         state, cls = self.state, self.layout.cls
@@ -91,9 +97,11 @@ class PlainStore:
                     " If it is only a cache, start its name with an underscore"
                 )
 
-    def _snapshot_records(self, values: dict[str, Any]) -> Iterator[tuple[str, bytes]]:
+    def _snapshot_records(
+        self, values: dict[str, Any], keep_set_fields: bool
+    ) -> Iterator[tuple[str, bytes]]:
         for name, field in self.layout.fields.items():
-            value, pack = values[field.attribute], snapshot_serializer(field).pack
+            value, pack = values[field.attribute], snapshot_serializer(field, keep_set_fields).pack
             try:
                 if field.kind is not None and not isinstance(value, field.kind):
                     raise Mismatch(f"{value!r} is not a {field.kind.__name__}")
@@ -132,13 +140,15 @@ class PlainStore:
         return cls(layout, _build_state(layout, values))
 
 
-def snapshot_serializer(field: StateField) -> Serializer:
+def snapshot_serializer(field: StateField, keep_set_fields: bool = False) -> Serializer:
     """Return the serializer for a field's records: a value, a list item, or a (key, value) pair."""
-    return (
-        fixed_tuple_serializer([field.key.serializer, field.value.serializer])
-        if field.kind is dict
-        else field.value.serializer
-    )
+    parts = [field.key.serializer, field.value.serializer]
+    if keep_set_fields and any(
+        map(is_pydantic_model, field.key_form.classes + field.value_form.classes)
+    ):
+        annotations = get_args(field.annotation) if field.kind else [field.annotation]
+        parts = [form_of(each, (), Decoding.STORED | Decoding.FIELDS_SET) for each in annotations]
+    return parts[-1] if field.kind in (None, list) else fixed_tuple_serializer(parts)
 
 
 def _shallow_copy(value: Any) -> Any:

@@ -12,17 +12,20 @@ from itertools import chain, islice
 from typing import Any
 
 from statemachines.typed.encoding import from_bytes, packer
-from statemachines.typed.layout import CHUNK_BYTES_MAX, StateField
+from statemachines.typed.layout import CHUNK_BYTES_MAX, ValueCodec
+from statemachines.typed.stored import StoredForm
+
+_Form = ValueCodec | StoredForm
 
 _VALUES_PER_GROUP = 14  # the most whole pairs in an array whose header is one byte
 _ARRAY_32_HEADER = b"\xdd"  # msgpack's header of an array with a length of four bytes
 
 
-def encode_batches(name: str, field: StateField, items: Any) -> Iterator[tuple[str, bytes, int]]:
+def encode_batches(name: str, key: _Form, items: Any) -> Iterator[tuple[str, bytes, int]]:
     """Yield the records for the stored items of a list or mapping."""
     values = iter(items)
-    if field.kind is not list:
-        keys = items if field.key.load is None else map(field.key.serializer.pack, items)
+    if type(items) is dict:
+        keys = items if key.load is None else map(key.serializer.pack, items)
         values = chain.from_iterable(zip(keys, items.values(), strict=True))
     pack, batch, length = packer(), bytearray(), 0
     while group := tuple(islice(values, _VALUES_PER_GROUP)):
@@ -35,16 +38,16 @@ def encode_batches(name: str, field: StateField, items: Any) -> Iterator[tuple[s
         yield name, bytes(batch), length
 
 
-def restore_batch(field: StateField, form: Any, items: Any, data: bytes, length: int) -> None:
+def restore_batch(key: _Form, form: _Form, items: Any, data: bytes, length: int) -> None:
     """Add a batch to the stored items of a list or mapping. ``form`` describes their values."""
     values = from_bytes(_ARRAY_32_HEADER + length.to_bytes(4, "big") + data)
     if not values:
         return
     # The schema in force vouches for the rest, and decoding every item is what a batch avoids.
     (form.load or form.serializer.unpack)(values[-1])
-    if field.kind is list:
+    if type(items) is list:
         items += values
         return
-    field.key.serializer.unpack(values[0])
-    keys = values[::2] if field.key.load is None else map(field.key.serializer.unpack, values[::2])
+    key.serializer.unpack(values[0])
+    keys = values[::2] if key.load is None else map(key.serializer.unpack, values[::2])
     items.update(zip(keys, values[1::2], strict=True))

@@ -46,6 +46,7 @@ class ObjectStore:
         context = Context()
         context.run(CURRENT_CALL.set, self._access)
         self._new_context = context.copy
+        self._cached_results: dict[object, Any] = {}
         default, owners = layout.factory(), Owners()
         cells = self._cells = {
             f.attribute: make_cell(f, getattr(default, f.attribute), self._access)
@@ -106,7 +107,9 @@ class ObjectStore:
             if old.kind is None or self._is_default(old.attribute, values[old.attribute]):
                 continue
             items = values[old.attribute]
-            if new.value.is_encoded and not old.value.is_encoded:  # a union has gained a record
+            if (
+                new.value_form.is_encoded and not old.value_form.is_encoded
+            ):  # a union has gained a record
                 items = (
                     list(map(to_bytes, items))
                     if old.kind is list
@@ -129,6 +132,13 @@ class ObjectStore:
         """Call a function with the state, and raise StateError if it changes anything."""
         return self._new_context().run(self._call, function, arguments, "read")
 
+    def read_cached(self, function: Callable[[Any], R]) -> R:
+        """Like ``read``, but return the previous result if the state has not changed since."""
+        if function not in self._cached_results:
+            self._cached_results[function] = self.read(function)
+        result: R = self._cached_results[function]
+        return result
+
     def dry_run(self, function: Callable[[Any], R]) -> R:
         """Call a function that may change the state, and discard its changes."""
         return self._new_context().run(self._call, function, (), "discard")
@@ -146,6 +156,7 @@ class ObjectStore:
                 for commit, change in self._prepare(used).values():
                     commit(change)
                 self._viewed_attributes.clear()
+                self._cached_results.clear()
             elif used and mode == "read":
                 self._refuse_changes(used)
             return result
@@ -230,9 +241,9 @@ class ObjectStore:
         field, default = self._cells[attribute].field, self._defaults[attribute]
         if field.kind is None:
             return to_bytes(stored) == to_bytes(default)
-        return len(stored) == len(default) and list(encode_batches("", field, stored)) == list(
-            encode_batches("", field, default)
-        )
+        return len(stored) == len(default) and list(
+            encode_batches("", field.key_form, stored)
+        ) == list(encode_batches("", field.key_form, default))
 
     def _snapshot_records(self, values: dict[str, Any]) -> Iterator[tuple[Any, ...]]:
         for name, field in self.layout.fields.items():
@@ -240,9 +251,11 @@ class ObjectStore:
             if self._is_default(field.attribute, stored):
                 continue
             if field.kind is None:
-                yield name, stored if field.value.is_encoded else to_bytes(stored)
+                yield name, stored if field.value_form.is_encoded else to_bytes(stored)
             else:  # an empty batch says that the initial items were removed
-                yield from encode_batches(name, field, stored) if stored else [(name, b"", 0)]
+                yield from (
+                    encode_batches(name, field.key_form, stored) if stored else [(name, b"", 0)]
+                )
 
     @classmethod
     def restore(cls, layout: StateLayout, chunks: Iterable[bytes]) -> ObjectStore:
@@ -256,14 +269,14 @@ class ObjectStore:
         for name, data, *batch in read_records(chunks):
             try:
                 field = layout.fields[name]
-                form = store._cells[field.attribute].form
+                form = field.value_form
                 if field.kind is None:
                     value = form.serializer.unpack(from_bytes(data))
                     restored[field.attribute] = form.store(value, field.path, {})
                     continue
                 items = restored.setdefault(field.attribute, [] if field.kind is list else {})
                 if batch:
-                    restore_batch(field, form, items, data, batch[0])
+                    restore_batch(field.key_form, form, items, data, batch[0])
                     continue
                 value = snapshot_serializer(field).unpack(from_bytes(data))
             except (KeyError, TypeError):

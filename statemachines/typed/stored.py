@@ -37,15 +37,15 @@ class StoredForm:
         is_encoded: Whether the stored form is bytes, and not plain data.
         encode: Returns the stored form of a value, without looking for shared objects.
         load: Returns a new value for a stored form. None if the stored form is the value.
+        classes: The classes that a value can contain.
         can_change: Whether code can change a value without replacing it.
     """
 
     def __init__(self, annotation: Any) -> None:
         self.serializer = serializer = form_of(annotation, (), Decoding.STATE)
         self.is_encoded = not is_plain(serializer.schema)
-        self.can_change = bool(serializer.mutable) or any(
-            map(_may_hide_state, classes_in(annotation))
-        )
+        self.classes = list(classes_in(annotation))
+        self.can_change = bool(serializer.mutable) or any(map(_may_hide_state, self.classes))
         unpack = serializer.unpack
         self.load: Convert | None = unpack if serializer.mutable else None
         self.encode: Convert = _make_copier(serializer.schema, serializer)

@@ -48,6 +48,7 @@ def run(root: Path, time_us: int, scenario: Callable[[Nodes], Awaitable[None]]) 
 
 def test_typed_commands_of_feature_level_8_keep_their_results(contents: dict[str, Any]) -> None:
     machine = quirks.machine()
+    machine.adopt(1, machine.common_schema(1, [machine.describe()], b"", True, FEATURE_RECORDED))
     commands = [command for each in contents["rounds"] for command in each["commands"]]
     for slot, command in enumerate(commands, 1):
         at = paxos.Stamp(slot, 0, slot)

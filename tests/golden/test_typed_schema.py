@@ -91,4 +91,6 @@ def test_golden_schema_is_accepted_and_matches_the_derived_schema():
     machine.adopt(1, stored)
     assert not machine.disabled()
     for active in (b"", stored):
-        assert machine.common_schema(1, [machine.describe()], active, True) == stored
+        assert machine.common_schema(1, [machine.describe()], active, True, 8) == stored
+        at_level_9 = stored.replace(b',"commands":', b',"objects":true,"commands":')
+        assert machine.common_schema(1, [machine.describe()], active, True, 9) == at_level_9

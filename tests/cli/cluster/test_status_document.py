@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import Any
 
 import pytest
@@ -10,7 +11,7 @@ from click.testing import CliRunner
 
 from paxos.cli import main
 from paxos.cli.cluster import status
-from paxos.operations.diagnostics import check_node
+from paxos.operations.diagnostics import check_divergence, check_node
 from paxos.operations.status import NodeResponse, cluster_document
 from tests.cli.cluster.node_statuses import URL, answer, silent
 
@@ -188,3 +189,19 @@ def test_status_reports_divergence_and_exits_7(monkeypatch, fields, said) -> Non
         assert said in shown.stderr
         assert shown.stderr.startswith("paxos: STATES DIFFER") is bool(said)
         assert "tcp://127.0.0.1:7002" in shown.stdout
+
+
+@pytest.mark.parametrize(
+    ("differs", "advice"),
+    [
+        ({1: [2, 3], 2: [1], 3: [1]}, "Keep node 2, which agrees with a majority.*replace node 1 "),
+        ({1: [3], 2: [3], 3: [1, 2]}, "Keep node 1, which agrees with a majority.*replace node 3 "),
+        ({1: [2, 3], 2: [1, 3], 3: [1, 2]}, "Keep node 1, the leader.*paxos backup --node 1 "),
+        ({1: [2], 2: [1], 3: []}, "No majority agrees. Keep node 1, the leader"),
+    ],
+)
+def test_status_says_which_diverged_replica_to_keep(differs, advice) -> None:
+    responses = [answer(1, 7, 7, "leader"), answer(2, 7, 7), answer(3, 7, 7)]
+    for response in responses:
+        response.document["differs"] = dict.fromkeys(map(str, differs[response.node]), 5)
+    assert re.search(advice, check_divergence(cluster_document(None, responses)).remedy)

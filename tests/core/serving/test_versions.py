@@ -338,7 +338,7 @@ def test_commands_wait_for_the_schema_of_a_returning_member():
 
 
 def test_leader_disables_a_command_missing_from_its_code_despite_a_schema_conflict():
-    def common_schema(self, version, described, active, may_widen):
+    def common_schema(self, version, described, active, may_widen, feature):
         return None if b"x" in described else b"a"
 
     fleet = running(*[letters(b"ab")] * 3)

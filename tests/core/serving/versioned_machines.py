@@ -81,7 +81,7 @@ class Letters(Notes2):
     def describe(self):
         return self.known
 
-    def common_schema(self, version, described, active, may_widen):
+    def common_schema(self, version, described, active, may_widen, feature):
         bounds = [*described, *([] if may_widen or not active else [active])]
         return bytes(sorted(set.intersection(*map(set, bounds)))) or None
 

@@ -116,8 +116,10 @@ def total_is_the_sum(stock: Totals) -> None:
     assert stock.total == sum(stock.counts.values())
 
 
-def _second(migrate) -> typed.Machine[Totals]:
-    return typed.Machine(Totals, Totaled, Count, version=2, previous=first(), migrate=migrate)
+def _second(migrate, **options) -> typed.Machine[Totals]:
+    return typed.Machine(
+        Totals, Totaled, Count, version=2, previous=first(), migrate=migrate, **options
+    )
 
 
 def migrated() -> typed.Machine[Totals]:
@@ -136,7 +138,7 @@ _SERIAL = itertools.count()
 
 
 def migration_counts_calls() -> typed.Machine[Totals]:
-    return _second(lambda old, _: Totals(old.counts, next(_SERIAL)))
+    return _second(lambda old, _: Totals(old.counts, next(_SERIAL)), check_determinism=False)
 
 
 def migration_iterates_a_set() -> typed.Machine[Totals]:

@@ -40,7 +40,13 @@ class Clock:
         return time.time()
 
 
-CLOCK = Clock()
+class LazyProxy:
+    @property
+    def __class__(self):
+        raise RuntimeError("working outside of a request")
+
+
+CLOCK, REQUEST = Clock(), LazyProxy()
 
 
 class Money(pydantic.BaseModel):
@@ -165,6 +171,7 @@ def test_scan_names_the_line_and_the_replacement(body, finding):
         "state.orders.get('a'); state.orders['b'] = Order(1); state.ids.append(self.key)",
         "prices = dict(PRICES); prices['tea'] = PRICES['tea'] + state.cache['a']; prices.clear()",
         "state.orders[WORD.pattern] = PRICES.get('a'); secrets.compare_digest('a', 'b')",
+        "REQUEST.logger.info('a')",
         "os.path.join('a', 'b'); pathlib.PurePosixPath('a').name; print(id(self))",
     ],
 )

@@ -444,3 +444,17 @@ def test_set_fields_are_derived_as_before_below_feature_level_9():
     fleet = Fleet(patches, patches, patches, feature=FEATURE_OBJECT_STATE - 1)
     result = typed.from_bytes(fleet.write(typed.request_bytes(Patch(User(is_admin=False)))))
     assert result == (("tags",), {"\0is_admin": False, "\0tags": ()})
+
+
+def test_plain_state_keeps_the_set_fields_of_a_model_in_its_snapshot():
+    class Flags(pydantic.BaseModel, frozen=True):
+        is_admin: bool = False
+
+    @dataclass
+    class Plain:
+        users: dict[str, Flags] = field(default_factory=dict)
+
+    machine = typed.Machine(Plain)
+    machine.state = Plain({"ann": Flags(is_admin=False)})
+    machine.restore(list(machine.snapshot()))
+    assert machine.state.users["ann"].model_fields_set == {"is_admin"}

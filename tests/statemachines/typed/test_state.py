@@ -265,7 +265,7 @@ def test_switch_to_typed_state_waits_while_a_value_has_the_wrong_type():
     last_after(fleet, "text")
     fleet.deploy(ADOPTIONS["same classes"])
     assert fleet.versions() == [1, 1, 1]
-    assert "numbers: 'text' is not int" in fleet.status(fleet.leader).migration_error
+    assert "numbers['last']: 'text' is not int" in fleet.status(fleet.leader).migration_error
 
 
 def test_base_class_cannot_change_without_a_new_version():
