@@ -305,14 +305,8 @@ class _FunctionScan:
             self._report(text, _SHARED)
         elif name in _FILE_METHODS and not self._scan.defines(name):
             self._report(path, _EFFECT)
-        elif (
-            owner is object
-            and name == "__setattr__"
-            and self._function.__name__ not in _CONSTRUCTORS
-        ):
-            # A record's own methods may do this: such a class is validated after each call.
-            if self._owner not in self._scan.classes:
-                self._report(path, _FROZEN)
+        elif owner is object and name == "__setattr__" and not self._may_change_frozen_record():
+            self._report(path, _FROZEN)
         if owner is None:
             value = self._scan.add_attribute(name)
         elif owner is _SELF:
@@ -334,6 +328,10 @@ class _FunctionScan:
                 self._scan.visit(value, type(owner))
                 value = None
         return self._use(value, path, start)
+
+    def _may_change_frozen_record(self) -> bool:
+        """A record's own methods may, because the store then validates it after each call."""
+        return self._owner in self._scan.classes or self._function.__name__ in _CONSTRUCTORS
 
     def _use(self, value: Any, text: str, start: Any) -> tuple[Any, str]:
         if value is None or value is _SELF or _is_proxy(value):

@@ -13,7 +13,7 @@ from collections import defaultdict
 from collections.abc import ItemsView, Iterator, KeysView, ValuesView
 from contextlib import suppress
 from contextvars import ContextVar
-from typing import Any, NoReturn, Self
+from typing import Any, ClassVar, NoReturn, Self
 
 from statemachines.typed.encoding import Mismatch
 from statemachines.typed.serializers import Convert
@@ -74,7 +74,19 @@ class _Placeholder:
 _PLACEHOLDER = _Placeholder()
 
 
-class Table(dict[Any, Any]):
+class _TableType(type):
+    """Makes a table's class equal the built-in one, for libraries that look up ``type(value)``."""
+
+    builtin: type
+
+    def __eq__(cls, other: object) -> bool:
+        return other is cls or other is cls.builtin
+
+    def __hash__(cls) -> int:
+        return hash(cls.builtin)
+
+
+class Table(dict[Any, Any], metaclass=_TableType):
     """A top-level dictionary. Its attributes are for its cell.
 
     Attributes:
@@ -89,6 +101,7 @@ class Table(dict[Any, Any]):
         removed: The keys of ``stored`` that the call has deleted. It may have added them again.
     """
 
+    builtin: ClassVar[type] = dict
     path: str
     annotation: Any
     access: Access
@@ -101,11 +114,11 @@ class Table(dict[Any, Any]):
 
     def __new__(cls, *arguments: Any, **items: Any) -> Any:
         """Return an ordinary dictionary, for code like ``asdict`` that calls ``type(value)``."""
-        return (defaultdict if issubclass(cls, defaultdict) else dict)(*arguments, **items)
+        return cls.builtin(*arguments, **items)
 
     @property  # type: ignore[misc]
     def __class__(self) -> type:
-        return defaultdict if issubclass(type(self), defaultdict) else dict
+        return self.builtin
 
     def reset(self) -> None:
         """Make the dictionary show exactly the stored items, in their order."""
@@ -281,6 +294,8 @@ class _DecodingTable(Table):
 
 
 class _DefaultTable(_DecodingTable, defaultdict[Any, Any]):
+    builtin = defaultdict
+
     def __missing__(self, key: Any) -> Any:
         require_call(self.path)
         assert self.default_factory is not None

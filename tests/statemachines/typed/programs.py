@@ -23,6 +23,7 @@ from dataclasses import dataclass, field
 
 import msgpack
 import pydantic
+import yaml
 
 from paxos import CommandFailed, Stamp, typed
 from paxos.typed import SortedMap
@@ -171,6 +172,7 @@ STATEMENTS = [
     "out.append(json.dumps([<cash>, <ints>], default=list))",
     "out.append(json.dumps(s.shows, default=dataclasses.asdict, sort_keys=True))",
     "out.append(json.dumps(<map>, default=str, indent=<int>))",
+    "out.append((yaml.safe_dump([s.money, s.debts]), type(<dict>) in (dict, list)))",
     "out.append(msgpack.packb([<cash>, s.groups, <ints>]))",
     "out.append(SHOWS.validate_python(dict(s.shows), strict=True))",
     "out.append(SHOWS.validate_python(s.shows))",
@@ -214,7 +216,7 @@ NAMES = {
     each.__name__: each
     for each in (
         *(bisect, collections, contextlib, copy, dataclasses, functools, heapq, itertools, json),
-        *(msgpack, operator, Bid, Seat, Show, Patch, SortedMap, CommandFailed),
+        *(msgpack, operator, yaml, Bid, Seat, Show, Patch, SortedMap, CommandFailed),
         *(Counter, OrderedDict, deque),
     )
 } | {"SHOWS": SHOWS, "MONEY": MONEY}
