@@ -122,12 +122,14 @@ class Generation:
             *(cls for f in fields for cls in (*f.key_form.classes, *f.value_form.classes)),
         )
         hooks = ["due", "pass_time"] if self.hooks.has_timers else []
-        methods = [(state, name) for name in (*hooks, "skip_numbers", "__post_init__")]
+        methods: list[tuple[type, str]] = [
+            (state, name) for name in (*hooks, "skip_numbers", "__post_init__")
+        ]
         methods += [(each, "apply") for each in self.requests.commands.values()]
         methods += [(each, "needs") for each in self.hooks.custom_acl_commands.values()]
         findings = list(_scan_methods((), classes, tuple(methods)))
         factories = [each.default_factory for each in dataclasses.fields(state)]
-        functions = [f for f in factories if callable(f) and f not in (dict, list)]
+        functions: list[Any] = [f for f in factories if callable(f) and f not in (dict, list)]
         if functions := [*self._migrations.values(), *functions]:
             findings += find_nondeterminism(functions, classes)
         return list(dict.fromkeys(findings))
