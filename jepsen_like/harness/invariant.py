@@ -39,7 +39,7 @@ class Invariant:
         """Evaluate the invariant. Return a description of the violation, or "" if it holds."""
         argument = machine
         if isinstance(machine, typed.Machine) and _is_state_class(
-            self._annotation, type(machine.state)
+            self._annotation, machine.state.__class__
         ):
             argument = machine.state
         try:

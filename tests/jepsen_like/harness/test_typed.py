@@ -315,3 +315,31 @@ def test_suite_accepts_typed_requests_and_reports_the_offending_field() -> None:
         check_state_machine(name + "fails_after_a_change", Exercise([Add("a"), Take("a", 2)]))
     with pytest.raises(StateMachineBroken, match=r"Drop\(name='a'\) raised KeyError"):
         check_state_machine(name + "command_crashes", Exercise([Drop("a")]))
+
+
+@dataclass
+class Ticket:
+    notes: list[str] = field(default_factory=list)
+
+
+@dataclass
+class Desk(typed.State):
+    tickets: typed.SortedMap[UUID, Ticket] = field(default_factory=typed.SortedMap)
+
+
+@dataclass(frozen=True)
+class Open(typed.Command[Desk, UUID]):
+    ticket: Ticket
+
+    def apply(self, desk, at):
+        desk.tickets[key := at.uuid()] = self.ticket
+        self.ticket.notes.append(f"{at.now} {at.random.random()}")
+        return key
+
+
+def test_mutable_state_and_values_derived_from_the_stamp_pass_a_cluster_test():
+    def every_ticket_has_a_note(desk):
+        assert all(each.notes for each in desk.tickets.values())
+
+    every_ticket_has_a_note.__annotations__["desk"] = Desk
+    run(lambda: typed.Machine(Desk, Open), examples=10, invariant=every_ticket_has_a_note)

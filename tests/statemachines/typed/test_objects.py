@@ -11,6 +11,7 @@ import gc
 import heapq
 import json
 import logging
+import sys
 import weakref
 from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass, field
@@ -383,6 +384,25 @@ def test_old_results_hold_until_the_feature_level_is_raised_and_in_every_replay(
     fleet.deploy(auction)
     assert [machine.state for machine in fleet.machine.values()] == [Auction([Bid(1)] * 2)] * 3
     assert len({replica.executor.digest() for replica in fleet.replicas.values()}) == 1
+
+
+@dataclass(frozen=True)
+class Recurse(typed.Command[Auction, int]):
+    def apply(self, state, at):
+        def depth():
+            try:
+                return depth() + 1
+            except RecursionError:
+                return 0
+
+        return depth()
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 12), reason="later versions count C calls separately")
+@pytest.mark.parametrize(("feature", "frames"), [(8, 894), (9, 892)])
+def test_recursion_depth_of_a_command_is_fixed_for_each_feature_level(feature, frames):
+    fleet = Fleet(lambda: typed.Machine(Auction, Recurse), feature=feature)
+    assert typed.from_bytes(fleet.write(typed.request_bytes(Recurse()))) == frames
 
 
 def test_mutable_records_are_refused_below_feature_level_9():
