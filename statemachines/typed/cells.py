@@ -375,7 +375,7 @@ class SortedCell(DictCell):
         self._opened.end_call(is_committed=False)
         # The order of this table is never seen, so it needs no rebuild.
         self.table.touched |= dict.fromkeys(self.table.removed, False)
-        self.table.removed.clear()
+        self.table.removed = {}
         super().close()
 
 

@@ -107,9 +107,8 @@ class ObjectStore:
             if old.kind is None or self._is_default(old.attribute, values[old.attribute]):
                 continue
             items = values[old.attribute]
-            if (
-                new.value_form.is_encoded and not old.value_form.is_encoded
-            ):  # a union has gained a record
+            if new.value_form.is_encoded and not old.value_form.is_encoded:
+                # A union has gained a record.
                 items = (
                     list(map(to_bytes, items))
                     if old.kind is list
@@ -161,6 +160,7 @@ class ObjectStore:
                 self._refuse_changes(used)
             return result
         except Exception as error:
+            used = None  # the validation may have loaded more
             if access.failure is not None and not isinstance(error, MemoryError):
                 raise access.failure from None
             if isinstance(error, Mismatch):  # the result has the wrong type

@@ -275,7 +275,7 @@ def is_storable(state):
         pending += items.values() if hasattr(items, "values") else items
         if isinstance(value, Seat) and 1 in value.tags:
             return False
-    has_only_dicts = all(type(each) is dict for each in (state.money, state.debts))
+    has_only_dicts = not any(type(each) is Counter and each is not state.counts for each in pending)
     return has_only_dicts and "text" not in [each for each in pending if isinstance(each, str)]
 
 
