@@ -35,7 +35,7 @@ Change = tuple[Callable[[Any], None], Any]
 """A method that commits a prepared change, and its argument."""
 
 _NOT_OPEN = object()
-_peek, _put, _delete = dict.get, dict.__setitem__, dict.__delitem__  # unnoticed by a table
+_peek = dict.get  # does not decode a value
 _logger = logging.getLogger("paxos")
 
 
@@ -287,18 +287,7 @@ class DictCell(Cell):
         return (self._commit, (changes, table.removed)) if changes or table.removed else None
 
     def _commit(self, change: tuple[dict[Any, Any], dict[Any, None]]) -> None:
-        table, stored, (changes, removed) = self.table, self.stored, change
-        if removed:
-            table.removed = {}
-            for key in removed:
-                del stored[key]
-        for key, value in changes.items():
-            if key not in stored:  # the table must have the stored key, not the caller's object
-                _delete(table, key)
-            stored[key] = value
-            _put(table, key, value)
-        if table.load is None:  # otherwise ``close`` puts the placeholders back
-            table.touched.clear()
+        self.table.commit(change[0])
 
     def close(self) -> None:
         """End the call."""

@@ -129,6 +129,21 @@ class Table(dict[Any, Any], metaclass=_TableType):
         """Make the dictionary show one stored item."""
         dict.__setitem__(self, key, _PLACEHOLDER if self.load else self.stored[key])
 
+    def commit(self, changes: dict[Any, Any]) -> None:
+        """Store the call's deletions, and the stored form of its added and changed items."""
+        stored, touched, is_decoding = self.stored, self.touched, self.load is not None
+        if self.removed:
+            for key in self.removed:
+                del stored[key]
+            self.removed = {}
+        for key, value in changes.items():
+            if key not in stored:  # the dictionary must have the stored key, not the caller's
+                dict.__delitem__(self, key)
+            stored[key] = value
+            dict.__setitem__(self, key, _PLACEHOLDER if is_decoding else value)
+        if len(changes) == len(touched):  # otherwise some values were only loaded
+            touched.clear()
+
     def find_key(self, key: Any) -> Any:
         """Return the key under which an item is or would be stored.
 
