@@ -125,11 +125,13 @@ class ObjectStore:
 
     def write(self, function: Callable[..., R], *arguments: Any) -> R:
         """Call a function with the state. Keep its changes if it returns and they are valid."""
-        return self._new_context().run(self._call, function, arguments, "write")
+        # Keep the star. Python 3.11 stops counting an ordinary call of a built-in method as a frame
+        # once it has optimized it, and replicas would then differ in their recursion depth.
+        return self._new_context().run(self._call, "write", function, *arguments)
 
     def read(self, function: Callable[..., R], *arguments: Any) -> R:
         """Call a function with the state, and raise StateError if it changes anything."""
-        return self._new_context().run(self._call, function, arguments, "read")
+        return self._new_context().run(self._call, "read", function, *arguments)
 
     def read_cached(self, function: Callable[[Any], R]) -> R:
         """Like ``read``, but return the previous result if the state has not changed since."""
@@ -138,11 +140,11 @@ class ObjectStore:
         result: R = self._cached_results[function]
         return result
 
-    def dry_run(self, function: Callable[[Any], R]) -> R:
+    def dry_run(self, function: Callable[..., R], *arguments: Any) -> R:
         """Call a function that may change the state, and discard its changes."""
-        return self._new_context().run(self._call, function, (), "discard")
+        return self._new_context().run(self._call, "discard", function, *arguments)
 
-    def _call(self, function: Callable[..., R], arguments: tuple[Any, ...], mode: _Mode) -> R:
+    def _call(self, mode: _Mode, function: Callable[..., R], *arguments: Any) -> R:
         access, used = self._access, None
         setcontext(self.layout.decimal_context.copy())
         access.is_writing = mode != "read"

@@ -402,7 +402,9 @@ class Recurse(typed.Command[Auction, int]):
 @pytest.mark.parametrize(("feature", "frames"), [(8, 894), (9, 892)])
 def test_recursion_depth_of_a_command_is_fixed_for_each_feature_level(feature, frames):
     fleet = Fleet(lambda: typed.Machine(Auction, Recurse), feature=feature)
-    assert typed.from_bytes(fleet.write(typed.request_bytes(Recurse()))) == frames
+    # The interpreter optimizes the store's code after a few calls.
+    results = {fleet.write(typed.request_bytes(Recurse())) for _ in range(30)}
+    assert list(map(typed.from_bytes, results)) == [frames]
 
 
 def test_mutable_records_are_refused_below_feature_level_9():
