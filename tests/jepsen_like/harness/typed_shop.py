@@ -157,4 +157,4 @@ class Year(typed.Command[Shop, int]):
 
 
 def reads_the_clock() -> typed.Machine[Shop]:
-    return typed.Machine(Shop, Year, Find)
+    return typed.Machine(Shop, Year, Find, check_determinism=False)
