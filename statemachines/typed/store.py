@@ -1,0 +1,298 @@
+"""The store of a ``State``, which runs each call as a transaction on ordinary objects.
+
+A value is decoded when the call first reads it, and is then the same object for the rest of the
+call. When the call returns, what it has used is validated and encoded, and the objects are dropped.
+A call that fails has therefore changed nothing. ``cells`` holds the fields.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextvars import Context
+from decimal import setcontext
+from operator import is_not
+from typing import Any, Literal, TypeVar
+
+from statemachines.common.snapshot_records import encode_chunks, read_records
+from statemachines.typed.cells import Cell, Change, DictCell, make_cell
+from statemachines.typed.encoding import Mismatch, from_bytes, to_bytes
+from statemachines.typed.layout import CHUNK_BYTES_MAX, StateLayout
+from statemachines.typed.lazy_state import make_lazy_state, read_only_copy
+from statemachines.typed.plain_store import snapshot_serializer
+from statemachines.typed.snapshots import encode_batches, restore_batch
+from statemachines.typed.state import StateError, read_only_error
+from statemachines.typed.stored import Owners, claim
+from statemachines.typed.table import CURRENT_CALL, Access, require_call
+
+R = TypeVar("R")
+
+_Mode = Literal["write", "read", "discard"]
+
+
+class ObjectStore:
+    """Holds a state whose changes are validated, and discarded if the call fails.
+
+    Args:
+        layout: The state class.
+        source: The instance whose values are copied.
+
+    Raises:
+        StateError: A value cannot be stored, or an attribute is not a field.
+    """
+
+    def __init__(self, layout: StateLayout, source: Any) -> None:
+        self.layout, self._access = layout, Access()
+        # Each call has its own context variables, such as the precision of ``Decimal``.
+        context = Context()
+        context.run(CURRENT_CALL.set, self._access)
+        self._new_context = context.copy
+        self._cached_results: dict[object, Any] = {}
+        default, owners = layout.factory(), Owners()
+        cells = self._cells = {
+            f.attribute: make_cell(f, getattr(default, f.attribute), self._access)
+            for f in layout.fields.values()
+        }
+        self._dict_cells = {name: c for name, c in cells.items() if isinstance(c, DictCell)}
+        self._defaults = {
+            n: _encode(cell, getattr(default, n), owners) for n, cell in cells.items()
+        }
+
+        def open_field(name: str) -> Any:  # a method would make a reference cycle
+            require_call(layout.cls.__qualname__)
+            return cells[name].open()
+
+        self._live_state, self._attributes = make_lazy_state(layout, open_field, is_writable=True)
+        self._view, self._viewed_attributes = make_lazy_state(
+            layout, lambda name: read_only_copy(cells[name]), is_writable=False
+        )
+        for name in layout.undeclared_attributes(source):
+            raise layout.undeclared_attribute_error(name)
+        owners.clear()
+        self._install({n: _encode(cell, getattr(source, n), owners) for n, cell in cells.items()})
+
+    def _install(self, values: dict[str, Any]) -> None:
+        for name, stored in values.items():
+            self._cells[name].install(stored)
+        self._reset_attributes()
+
+    def _reset_attributes(self) -> None:
+        """Leave only the dictionaries in the state that calls get. They cost nothing to open."""
+        self._attributes.clear()
+        self._tables = [(name, cell.table, cell.open()) for name, cell in self._dict_cells.items()]
+        for name, _, value in self._tables:
+            self._attributes[name] = value
+        self._idle_values = tuple(self._attributes.values())
+        self._has_other_attributes = False
+
+    @property
+    def state(self) -> Any:
+        """The committed state, for reading outside a call. Its fields are copies."""
+        return self._view
+
+    def copy(self) -> ObjectStore:
+        """Return a copy that shares only immutable values with this store."""
+        store = ObjectStore(self.layout, self.layout.factory())
+        store._install(self._stored_values(in_place=False))
+        return store
+
+    def with_layout(self, layout: StateLayout) -> ObjectStore:
+        """Return this state as an instance of a compatible class. Do not change both stores.
+
+        The result is that of a snapshot and a restore. But the containers share their items, which
+        do not depend on the class unless their keys are records or only one class encodes them.
+        """
+        values, shared = self._stored_values(in_place=True), {}
+        for name, old in self.layout.fields.items():
+            new = layout.fields[name]
+            if old.kind is None or self._is_default(old.attribute, values[old.attribute]):
+                continue
+            items = values[old.attribute]
+            if new.value_form.is_encoded and not old.value_form.is_encoded:
+                # A union has gained a record.
+                items = (
+                    list(map(to_bytes, items))
+                    if old.kind is list
+                    else {key: to_bytes(value) for key, value in items.items()}
+                )
+            values[old.attribute] = items
+            if old.kind is list or not (old.key.load or new.key.load):
+                shared[new.attribute] = values.pop(old.attribute)
+        store = self.restore(layout, encode_chunks(self._snapshot_records(values)))
+        store._install(shared)
+        return store
+
+    # --- transactions ---
+
+    def write(self, function: Callable[..., R], *arguments: Any) -> R:
+        """Call a function with the state. Keep its changes if it returns and they are valid."""
+        # Keep the star. Python 3.11 stops counting an ordinary call of a built-in method as a frame
+        # once it has optimized it, and replicas would then differ in their recursion depth.
+        return self._new_context().run(self._call, "write", function, *arguments)
+
+    def read(self, function: Callable[..., R], *arguments: Any) -> R:
+        """Call a function with the state, and raise StateError if it changes anything."""
+        return self._new_context().run(self._call, "read", function, *arguments)
+
+    def read_cached(self, function: Callable[[Any], R]) -> R:
+        """Like ``read``, but return the previous result if the state has not changed since."""
+        if function not in self._cached_results:
+            self._cached_results[function] = self.read(function)
+        result: R = self._cached_results[function]
+        return result
+
+    def dry_run(self, function: Callable[..., R], *arguments: Any) -> R:
+        """Call a function that may change the state, and discard its changes."""
+        return self._new_context().run(self._call, "discard", function, *arguments)
+
+    def _call(self, mode: _Mode, function: Callable[..., R], *arguments: Any) -> R:
+        access, used = self._access, None
+        setcontext(self.layout.decimal_context.copy())
+        access.is_writing = mode != "read"
+        try:
+            result = function(self._live_state, *arguments)
+            if access.failure is not None:
+                raise access.failure
+            used = self._find_used_fields()
+            if used and mode == "write":
+                for commit, change in self._prepare(used).values():
+                    commit(change)
+                self._viewed_attributes.clear()
+                self._cached_results.clear()
+            elif used and mode == "read":
+                self._refuse_changes(used)
+            return result
+        except Exception as error:
+            used = None  # the validation may have loaded more
+            if access.failure is not None and not isinstance(error, MemoryError):
+                raise access.failure from None
+            if isinstance(error, Mismatch):  # the result has the wrong type
+                raise StateError(str(error)) from None
+            raise
+        finally:
+            access.is_writing, access.failure = False, None
+            for name in self._find_used_fields() if used is None else used:
+                if name in self._cells:
+                    self._cells[name].close()
+            if self._has_other_attributes:
+                self._reset_attributes()
+
+    def effect_of(self, function: Callable[[Any], R]) -> tuple[R, dict[str, str]]:
+        """Return a function's result and a text of its changes by field, and discard them."""
+        result, changes = self.dry_run(
+            lambda state: (function(state), self._prepare(self._find_used_fields()))
+        )
+        return result, {self._cells[n].field.path: repr(each[1]) for n, each in changes.items()}
+
+    def _find_used_fields(self) -> dict[str, Any]:
+        """Return the attributes that the call may have changed."""
+        attributes, idle_values, used = self._attributes, self._idle_values, {}
+        for name, table, value in self._tables:
+            if table.touched or table.removed or len(table) != len(table.stored):
+                used[name] = value
+        if len(attributes) != len(idle_values) or True in map(
+            is_not, attributes.values(), idle_values
+        ):
+            self._has_other_attributes = True
+            for name, value in attributes.items():
+                if name not in self._dict_cells or self._dict_cells[name].is_assigned(value):
+                    used[name] = value
+        return used
+
+    def _prepare(self, used: dict[str, Any]) -> dict[str, Change]:
+        changes: dict[str, Change] = {}
+        owners: Owners = {}
+        try:
+            for name, value in used.items():
+                if name not in self._cells:
+                    raise self.layout.undeclared_attribute_error(name)
+                if (change := self._cells[name].prepare(value, owners)) is not None:
+                    changes[name] = change
+            for name, _, value in self._tables if owners else ():
+                if self._attributes.get(name) is value:
+                    claim(value, self._cells[name].field.path, owners)
+        except Mismatch as error:
+            raise StateError(f"{self._cells[name].field.path}: {error}") from None
+        return changes
+
+    def _refuse_changes(self, used: dict[str, Any]) -> None:
+        # Reading a missing key of a defaultdict adds it. A query may do that, and it is discarded.
+        checked = {
+            name: value
+            for name, value in used.items()
+            if (cell := self._cells.get(name)) is None
+            or not cell.has_defaultdict
+            or cell.is_assigned(value)
+        }
+        for name in self._prepare(checked):
+            raise read_only_error(self._cells[name].field.path)
+
+    # --- snapshots ---
+
+    def snapshot(self, in_place: bool = False) -> Iterable[bytes]:
+        """Return chunks that are encoded lazily. Unless ``in_place``, capture the state first."""
+        return encode_chunks(self._snapshot_records(self._stored_values(in_place)), CHUNK_BYTES_MAX)
+
+    def _stored_values(self, in_place: bool) -> dict[str, Any]:
+        """Return each field's stored form. A commit changes only a dictionary in place."""
+        return {
+            name: cell.stored.copy() if type(cell.stored) is dict and not in_place else cell.stored
+            for name, cell in self._cells.items()
+        }
+
+    def _is_default(self, attribute: str, stored: Any) -> bool:
+        field, default = self._cells[attribute].field, self._defaults[attribute]
+        if field.kind is None:
+            return to_bytes(stored) == to_bytes(default)
+        return len(stored) == len(default) and list(
+            encode_batches("", field.key_form, stored)
+        ) == list(encode_batches("", field.key_form, default))
+
+    def _snapshot_records(self, values: dict[str, Any]) -> Iterator[tuple[Any, ...]]:
+        for name, field in self.layout.fields.items():
+            stored = values.get(field.attribute, self._defaults[field.attribute])
+            if self._is_default(field.attribute, stored):
+                continue
+            if field.kind is None:
+                yield name, stored if field.value_form.is_encoded else to_bytes(stored)
+            else:  # an empty batch says that the initial items were removed
+                yield from (
+                    encode_batches(name, field.key_form, stored) if stored else [(name, b"", 0)]
+                )
+
+    @classmethod
+    def restore(cls, layout: StateLayout, chunks: Iterable[bytes]) -> ObjectStore:
+        """Return the store that a snapshot holds. It may be the snapshot of a plain state.
+
+        Raises:
+            ConfigurationInvalid: The class lacks a field of the snapshot, or its type differs.
+            SnapshotDamaged: The chunks are not a valid snapshot.
+        """
+        store, restored = cls(layout, layout.factory()), dict[str, Any]()
+        for name, data, *batch in read_records(chunks):
+            try:
+                field = layout.fields[name]
+                form = field.value_form
+                if field.kind is None:
+                    value = form.serializer.unpack(from_bytes(data))
+                    restored[field.attribute] = form.store(value, field.path, {})
+                    continue
+                items = restored.setdefault(field.attribute, [] if field.kind is list else {})
+                if batch:
+                    restore_batch(field.key_form, form, items, data, batch[0])
+                    continue
+                value = snapshot_serializer(field).unpack(from_bytes(data))
+            except (KeyError, TypeError):
+                raise layout.mismatch_error(name) from None
+            if field.kind is list:
+                items.append(form.store(value, field.path, {}))
+            else:
+                items[value[0]] = form.store(value[1], field.path, {})
+        store._install(restored)
+        return store
+
+
+def _encode(cell: Cell, value: Any, owners: Owners) -> Any:
+    try:
+        return cell.encode(value, owners)
+    except Mismatch as error:
+        raise StateError(f"{cell.field.path}: {error}") from None
