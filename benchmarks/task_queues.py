@@ -1,7 +1,8 @@
 """The task queue compared with RQ and Celery: ``python -m benchmarks.task_queues``.
 
-Each system has four worker processes that run one task at a time, and stores every result. One
-blocking producer submits tasks one by one. Redis is a single server with an fsync per write.
+Each system has four workers that run one task at a time, and stores every result. One blocking
+producer submits tasks one by one, and then in batches. Redis is a single server with an fsync per
+write.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import gc
 import shutil
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from importlib import import_module, util
@@ -25,28 +26,45 @@ from benchmarks.cluster import load_average, temporary_cluster
 from benchmarks.machine import cpu_s
 from benchmarks.peers import task_app
 from paxos import blocking
+from paxos.cli.watchdog import process_table
 
 WORKERS = 4
 LONG_S, SHORT_S = 1.0, 0.05
 WAIT_S = 60
 
-Submit = Callable[[str, float, float], object]
-System = tuple[Submit, list[int]]
-"""How to submit a task, and the process IDs of the servers and then of the workers."""
+CELERY_PREFETCH = 32  # as many as our workers claim ahead
+
+Call = tuple[str, float, float]
+Submit = Callable[[Iterable[Call]], object]
+System = tuple[Submit, Submit, list[int]]
+"""How to submit tasks singly and in a batch, and the process IDs of the servers, then workers."""
+
+
+def singly(submit: Callable[..., object]) -> Submit:
+    def submit_each(calls: Iterable[Call]) -> None:
+        for call in calls:
+            submit(*call)
+
+    return submit_each
 
 
 @contextmanager
-def multipaxos(replicas: int, parent: Path | None) -> Iterator[System]:
+def multipaxos(replicas: int, options: Sequence[str], parent: Path | None) -> Iterator[System]:
     with temporary_cluster("tasks", replicas, parent) as cluster:
         for node in range(1, replicas + 1):
             cluster.serve(node)
         cluster.wait_for_leader()
         urls = [f"tcp://{HOST}:{port}" for port in cluster.ports[:replicas]]
-        worker = [sys.executable, "-m", "paxos.cli", "worker", task_app.__name__]
+        worker = [sys.executable, "-m", "paxos.cli", "worker", task_app.__name__, *options]
         for number in range(WORKERS):
             cluster.owned.serve(f"w{number}", [*worker, "--endpoints", ",".join(urls)])
         with blocking.open_client(urls, timeout=WAIT_S) as client:
-            yield partial(client.tasks.submit, task_app.replicated_work), cluster.owned.pids
+            work = task_app.replicated_work
+            yield (
+                singly(partial(client.tasks.submit, work)),
+                lambda calls: client.tasks.submit_many(work.call(*each) for each in calls),
+                cluster.owned.pids,
+            )
 
 
 @contextmanager
@@ -75,17 +93,22 @@ def rq(parent: Path | None) -> Iterator[System]:
         for number in range(WORKERS):  # RQ's default worker forks for each task, which is slower
             owned.serve(f"w{number}", [*worker, "--worker-class", "rq.SimpleWorker"])
         queue = import_module("rq").Queue(connection=connection)
-        yield partial(queue.enqueue, task_app.work), owned.pids
+        yield (
+            singly(partial(queue.enqueue, task_app.work)),
+            lambda calls: queue.enqueue_many([queue.prepare_data(task_app.work, c) for c in calls]),
+            owned.pids,
+        )
 
 
 @contextmanager
-def celery(parent: Path | None) -> Iterator[System]:
+def celery(prefetch: int, parent: Path | None) -> Iterator[System]:
     with redis_server(parent) as (owned, url, _), task_app.celery_app(url) as app:
-        worker = [sys.executable, "-m", task_app.__name__, url, "--pool", "solo"]
+        worker = [sys.executable, "-m", task_app.__name__, url, str(prefetch), "--pool", "solo"]
         for number in range(WORKERS):
             quiet = ["--without-mingle", "--without-gossip"]
             owned.serve(f"w{number}", [*worker, *quiet, "--hostname", f"w{number}"])
-        yield app.tasks["work"].delay, owned.pids
+        work, group = app.tasks["work"], import_module("celery").group
+        yield singly(work.delay), lambda calls: group(work.s(*c) for c in calls)(), owned.pids
         gc.collect()  # result objects unsubscribe when they are freed, which needs the server
 
 
@@ -93,8 +116,7 @@ def run(submit: Submit, durations: Sequence[float]) -> tuple[float, float]:
     """Run tasks. Return the total time, and the longest time from submission to start."""
     with NamedTemporaryFile() as file:
         began, lines = time.monotonic(), b""
-        for seconds in durations:
-            submit(file.name, time.monotonic(), seconds)
+        submit((file.name, time.monotonic(), seconds) for seconds in durations)
         while lines.count(b"\n") < len(durations):
             if time.monotonic() > began + WAIT_S:
                 raise TimeoutError(f"the tasks did not finish within {WAIT_S} s")
@@ -106,11 +128,17 @@ def run(submit: Submit, durations: Sequence[float]) -> tuple[float, float]:
 
 def cpu_times(pids: list[int]) -> tuple[float, ...]:
     """Return the CPU seconds of the servers, the workers and the producer."""
-    used = list(map(cpu_s, pids))
+    table = process_table()
+
+    def with_descendants(pid: int) -> float:
+        children = (each for each, (parent, _, _) in table.items() if parent == pid)
+        return cpu_s(pid) + sum(map(with_descendants, children))
+
+    used = [*map(cpu_s, pids[:-WORKERS]), *map(with_descendants, pids[-WORKERS:])]
     return sum(used[:-WORKERS]), sum(used[-WORKERS:]), time.process_time()
 
 
-def measure(submit: Submit, pids: list[int], scale: float) -> str:
+def measure(submit: Submit, submit_batch: Submit, pids: list[int], scale: float) -> str:
     """Return one system's cells of the table."""
     # All workers are up once that many tasks run side by side.
     if not any(run(submit, [0.5] * WORKERS)[1] < 0.4 for _ in range(30)):
@@ -120,11 +148,13 @@ def measure(submit: Submit, pids: list[int], scale: float) -> str:
     rate = count / run(submit, [0.0] * count)[0]
     used = zip(before, cpu_times(pids), strict=True)
     cpu = " + ".join(f"{1000 * (end - start) / count:.1f}" for start, end in used)
+    batch_rate = count / run(submit_batch, [0.0] * count)[0]
     starts = sorted(1000 * run(submit, [0.0])[1] for _ in range(round(200 * scale)))
     mix = [LONG_S, *[SHORT_S] * 19] * round(20 * scale)
     total, ideal = run(submit, mix)[0], sum(mix) / WORKERS
     p95 = starts[len(starts) * 95 // 100]
-    return f"{rate:,.0f} | {cpu} | {median(starts):.1f} | {p95:.1f} | {total / ideal:.2f}"
+    latency = f"{median(starts):.1f} | {p95:.1f}"
+    return f"{rate:,.0f} | {batch_rate:,.0f} | {cpu} | {latency} | {total / ideal:.2f}"
 
 
 def main() -> None:
@@ -135,13 +165,15 @@ def main() -> None:
     if not (shutil.which("redis-server") and util.find_spec("rq") and util.find_spec("celery")):
         parser.error("install the other systems: apt install redis-server; pip install rq celery")
     systems = {
-        "multipaxos, 3 replicas": partial(multipaxos, 3),
-        "multipaxos, 1 replica": partial(multipaxos, 1),
+        "multipaxos, 3 replicas": partial(multipaxos, 3, []),
+        "multipaxos, 3 replicas, `--processes`": partial(multipaxos, 3, ["--processes", "1"]),
+        "multipaxos, 1 replica": partial(multipaxos, 1, []),
         "RQ, 1 Redis": partial(rq),
-        "Celery, 1 Redis": partial(celery),
+        "Celery, 1 Redis": partial(celery, 1),
+        f"Celery, 1 Redis, prefetch {CELERY_PREFETCH}": partial(celery, CELERY_PREFETCH),
     }
-    print("| system | tasks/s | CPU per task, ms | start, median ms | p95 ms | mix / ideal |")
-    print("|---|---|---|---|---|---|")
+    print("| system | tasks/s | batched | CPU per task, ms | start, ms | p95 ms | mix / ideal |")
+    print("|---|---|---|---|---|---|---|")
     for name, start in systems.items():
         with start(options.directory) as system:
             print(f"| {name} | {measure(*system, 0.2 if options.quick else 1)} |", flush=True)

@@ -20,10 +20,10 @@ def work(path: str, sent: float, seconds: float) -> int:
 replicated_work = task(work)
 
 
-def celery_app(url: str) -> Any:
+def celery_app(url: str, prefetch: int = 1) -> Any:
     """Return Celery as it is configured for tasks that must survive a crash and vary in length."""
     app = import_module("celery").Celery(broker=url, backend=url)
-    app.conf.update(task_acks_late=True, worker_prefetch_multiplier=1)
+    app.conf.update(task_acks_late=True, worker_prefetch_multiplier=prefetch)
     app.task(name="work")(work)
     return app
 
@@ -31,4 +31,4 @@ def celery_app(url: str) -> Any:
 if __name__ == "__main__":
     import sys
 
-    celery_app(sys.argv[1]).worker_main(["worker", *sys.argv[2:]])
+    celery_app(sys.argv[1], int(sys.argv[2])).worker_main(["worker", *sys.argv[3:]])

@@ -113,6 +113,7 @@ async def open_supervised_process(
     grace_s: float = 0.0,
     new_process_group: bool = True,
     use_pipes: bool = False,
+    pass_fds: Sequence[int] = (),
 ) -> AsyncIterator[SupervisedProcess]:
     """Run a command for the duration of the context. Exiting waits for its processes to end.
 
@@ -125,6 +126,7 @@ async def open_supervised_process(
         new_process_group: Run the command in its own process group. It then cannot read from the
             terminal.
         use_pipes: Connect the command's standard streams to pipes. Otherwise they are inherited.
+        pass_fds: Further descriptors that the command inherits.
 
     Raises:
         StartFailed: The command could not be started.
@@ -154,7 +156,7 @@ async def open_supervised_process(
                 stdout=stream,
                 stderr=stream,
                 env=dict(environment),
-                pass_fds=[child_end.fileno()],
+                pass_fds=[child_end.fileno(), *pass_fds],
                 process_group=0 if new_process_group else None,
             )
         except OSError as error:

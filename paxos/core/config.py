@@ -85,6 +85,8 @@ FEATURE_CHAINED_TIME = 8
 """The feature level at which a pipelined batch names the timestamp that it was measured from."""
 FEATURE_SCHEDULER = 8
 """The feature level at which the task log binds tasks to nodes late, and has schedules."""
+FEATURE_TASK_ISOLATION = 9
+"""The feature level at which one task cannot use up the attempts, quota or history of others."""
 FEATURE_URGENT_SUBMIT = 8
 """The feature level of the first release whose nodes accept ``UrgentSubmit``."""
 FEATURE_COMPACTED_DELETIONS = 8

@@ -11,9 +11,9 @@ Example::
         assert await handle.result() == 3
 """
 
+from paxos.tasks.attempt import RunningTask, current_task
 from paxos.tasks.client import TaskHandle, TaskQueue, TaskStatus
-from paxos.tasks.functions import TaskFunction, task
-from paxos.tasks.handlers import RunningTask, current_task
+from paxos.tasks.functions import TaskCall, TaskFunction, task
 from paxos.tasks.options import TaskOptions
 from paxos.tasks.schedule import Schedule
 from paxos.tasks.worker import WorkerOptions
@@ -26,6 +26,7 @@ __all__ = [
     "NodeUnable",
     "RunningTask",
     "Schedule",
+    "TaskCall",
     "TaskFailed",
     "TaskFunction",
     "TaskHandle",

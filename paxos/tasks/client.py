@@ -4,27 +4,37 @@
 
 from __future__ import annotations
 
+import builtins
+import re
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any, Generic, ParamSpec, TypeVar, Unpack, overload
-from uuid import uuid4
 
 import trio
 
+from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestRefused
-from paxos.tasks.functions import TaskFunction, check_task
+from paxos.tasks.attempt import waiting_for
+from paxos.tasks.functions import TaskCall, TaskFunction, check_task
 from paxos.tasks.handlers import Source
 from paxos.tasks.options import Duration, to_micro_units
 from paxos.tasks.schedule import Schedule, to_recurrence
 from paxos.tasks.worker import EmbeddedWorker, WorkerOptions
-from statemachines.common.client import MachineClient
-from statemachines.common.requests import check
+from statemachines.common.client import Level, MachineClient
+from statemachines.common.requests import RequestInvalid, check
 from statemachines.task_log.client import TaskLogClient
-from statemachines.task_log.format import DONE, MICRO, STATE_NAMES, ScheduleSpec
+from statemachines.task_log.format import (
+    DEFAULT_LIMITS,
+    DONE,
+    MICRO,
+    STATE_NAMES,
+    ScheduleSpec,
+    Task,
+)
 from statemachines.task_log.responses import TaskUnknown
 from statemachines.task_log.validation import check_schedule_name
 from statemachines.worker.handlers import in_trio
@@ -32,6 +42,12 @@ from statemachines.worker.pipelines import wait_result
 
 P = ParamSpec("P")
 R = TypeVar("R")
+
+GROUP_BYTES_MAX = 512 * 1024
+"""The size of the tasks in one command of a batch, which keeps it far below a command's limit."""
+
+READ_TIMEOUT_S_MIN = 1.0
+"""The time that ``result`` allows for reading the task, so that a timeout of 0 polls it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,12 +59,23 @@ class TaskStatus:
         attempt: The number of attempts so far.
         progress: The latest progress message, or "".
         reason: Why the task is dead or its last attempt failed, or "".
+        id: The task ID.
+        kind: The task's kind.
     """
 
     state: str
     attempt: int
     progress: str
     reason: str
+    id: str = field(default="", compare=False)
+    kind: str = field(default="", compare=False)
+
+
+def _to_status(task: Task) -> TaskStatus:
+    progress, spec = task.progress.decode(errors="replace"), task.spec
+    return TaskStatus(
+        STATE_NAMES[task.state], task.attempt, progress, task.reason, spec.id, spec.kind
+    )
 
 
 class TaskHandle(Generic[R]):
@@ -69,7 +96,7 @@ class TaskHandle(Generic[R]):
     async def result(
         self, timeout: Duration | None = None, *, on_progress: Callable[[str], object] | None = None
     ) -> R:
-        """Wait for the task's result.
+        """Wait for the task's result. A task that waits lends its slot to this one.
 
         Args:
             timeout: How long to wait. None waits indefinitely.
@@ -83,17 +110,22 @@ class TaskHandle(Generic[R]):
         tasks, log = self._tasks, self._tasks.log
         if timeout is not None:
             log = TaskLogClient(_DeadlineClient(tasks._client, self.id, timeout), tasks._machine)
-        if on_progress is None:
-            data = await wait_result(log, self.id)
-        else:
+        after = None
+        if on_progress is not None:
             task = (await log.get(self.id)).task
             after = task.revision - 1 if task is not None and task.state < DONE else None
 
-            def report(_task_id: str, message: bytes) -> None:
+        def report(_task_id: str, message: bytes) -> None:
+            if on_progress is not None:
                 on_progress(message.decode(errors="replace"))
 
-            data = await wait_result(log, self.id, report, after=after)
-        result: R = self._function._decode_result(data)
+        with waiting_for(self.id):
+            data, details = await wait_result(log, self.id, report, after=after), b""
+        if self._function._returns_records:
+            if (task := (await log.get_detailed(self.id)).task) is None:
+                raise TaskUnknown(self.id)
+            details = task.result_details
+        result: R = self._function._decode_result(data, details)
         return result
 
     async def status(self) -> TaskStatus:
@@ -101,8 +133,7 @@ class TaskHandle(Generic[R]):
         task = (await self._tasks.log.get(self.id)).task
         if task is None:
             raise TaskUnknown(self.id)
-        progress = task.progress.decode(errors="replace")
-        return TaskStatus(STATE_NAMES[task.state], task.attempt, progress, task.reason)
+        return _to_status(task)
 
     async def cancel(self) -> bool:
         """Cancel the task. Return False if it was already done or dead."""
@@ -116,14 +147,23 @@ class TaskHandle(Generic[R]):
 
 
 class _DeadlineClient:
-    """A connection whose watches end at one deadline."""
+    """A connection whose reads and watches end at one deadline."""
 
     def __init__(self, client: Any, task_id: str, timeout: Duration) -> None:
-        self.execute, self.query = client.execute, client.query
+        self.execute = client.execute
         self._client = client
         self._task_id = task_id
         self._now = trio.current_time if in_trio() else time.monotonic
         self._deadline = self._now() + to_micro_units(timeout, "timeout") / MICRO
+
+    async def query(self, machine: str, query: bytes, level: Level = "linearizable") -> Any:
+        timeout = max(self._deadline - self._now(), READ_TIMEOUT_S_MIN)
+        try:
+            return await self._client.read(machine, query, level=level, timeout=timeout)
+        except RequestRefused as error:
+            if self._now() < self._deadline:
+                raise
+            raise TimeoutError(f"task {self._task_id} cannot be read: {error}") from error
 
     async def watch_once(self, machine: str, query: bytes) -> Any:
         try:
@@ -177,15 +217,76 @@ class TaskQueue:
             OutcomeUnknown: The task may exist. With the option ``id``, it is safe to submit again.
         """
         check_task(function)
-        settings = function.settings
-        spec = function._build_spec(settings.get("id", uuid4().hex), args, kwargs)
-        try:
-            await self.log.submit([spec], wait_for_node=settings.get("wait_for_node", False))
-        except CommandFailed as failure:
-            if str(failure).startswith(f"task {spec.id} cannot be met"):
-                failure.add_note("To wait for such a worker, set the option wait_for_node=True.")
-            raise
-        return TaskHandle(self, function, spec.id)
+        call = function.call(*args, **kwargs)
+        await self._submit_group([call])
+        return TaskHandle(self, function, call.spec.id)
+
+    @overload
+    async def submit_many(
+        self, calls: Iterable[TaskCall[Coroutine[Any, Any, R]]]
+    ) -> builtins.list[TaskHandle[R]]: ...
+    @overload
+    async def submit_many(self, calls: Iterable[TaskCall[R]]) -> builtins.list[TaskHandle[R]]: ...
+    async def submit_many(self, calls: Iterable[TaskCall[Any]]) -> builtins.list[TaskHandle[Any]]:
+        """Submit calls such as ``resize.call(path)`` in order, and return their handles.
+
+        This is much faster than ``submit`` in a loop, but not atomic. After an error, pass the same
+        list again: a call keeps its task ID, so none is submitted twice while it is retained.
+
+        Raises:
+            TypeError, CommandFailed, OutcomeUnknown: As for ``submit``.
+        """
+        calls = tuple(calls)
+        for call in calls:
+            if not isinstance(call, TaskCall):
+                raise TypeError(
+                    f"submit_many takes calls such as function.call(1, 2), not {call!r}"
+                )
+        count = 0
+        for group in _group_calls(calls):
+            try:
+                await self._submit_group(group)
+            except (PaxosError, RequestInvalid) as error:
+                error.add_note(f"The first {count} of {len(calls)} tasks were submitted.")
+                raise
+            count += len(group)
+        return [TaskHandle(self, call.function, call.spec.id) for call in calls]
+
+    async def _submit_group(self, calls: Sequence[TaskCall[Any]]) -> None:
+        """Submit calls in one command. Leave out those that exist with other bytes or options."""
+        pending = {call.spec.id: call for call in calls}
+        while pending:
+            try:
+                await self.log.submit(
+                    [call.spec for call in pending.values()],
+                    wait_for_node=calls[0].function.settings.get("wait_for_node", False),
+                    needs_details=any("timeout" in call.function._overrides for call in calls),
+                )
+                return
+            except CommandFailed as failure:
+                if re.match(r"task \S+ cannot be met", str(failure)):
+                    failure.add_note(
+                        "To wait for such a worker, set the option wait_for_node=True."
+                    )
+                conflict = re.fullmatch(r"task (\S+) exists with other content", str(failure))
+                if conflict is None:
+                    raise
+                call, existing = (
+                    pending[conflict[1]],
+                    (await self.log.get_detailed(conflict[1])).task,
+                )
+                if existing is not None:
+                    if not call.function._is_same_call(call.spec, existing.spec):
+                        raise
+                    del pending[conflict[1]]
+
+    async def list(self, state: str = "", kind: str = "") -> builtins.list[TaskStatus]:
+        """Return the retained tasks in submission order, or those in one state or of one kind."""
+        return [_to_status(task) async for task in self.log.tasks(state, kind)]
+
+    async def retry(self, task_id: str) -> None:
+        """Restart a dead or cancelled task with all its attempts, or raise ``CommandFailed``."""
+        await self.log.retry(task_id)
 
     @overload
     def handle(
@@ -212,7 +313,8 @@ class TaskQueue:
             raise TypeError("a schedule names its own tasks: remove the option id")
         template = function._build_spec(when.name, args, kwargs)
         next_run_us = await self.log.schedule(
-            ScheduleSpec(template, recurrence, when.missed, when.overlap)
+            ScheduleSpec(template, recurrence, when.missed, when.overlap),
+            needs_details="timeout" in function._overrides,
         )
         return datetime.fromtimestamp(next_run_us / MICRO, UTC)
 
@@ -230,3 +332,27 @@ class TaskQueue:
         """
         run_in_client = getattr(self._client, "_run_with_client", lambda run: run(self._client))
         return EmbeddedWorker(self._machine, functions, options).run_in_background(run_in_client)
+
+
+def _group_calls(calls: Iterable[TaskCall[Any]]) -> Iterator[list[TaskCall[Any]]]:
+    """Split calls into runs that one command can submit."""
+    limits = DEFAULT_LIMITS
+    group: dict[str, TaskCall[Any]] = {}
+    size = dependencies = 0
+    waits_for_node = False
+    for call in calls:
+        spec, waits = call.spec, call.function.settings.get("wait_for_node", False)
+        if group and (
+            len(group) == limits.submit_tasks_max
+            or size > GROUP_BYTES_MAX
+            or dependencies + len(spec.depends_on) > limits.submit_depends_on_max
+            or waits != waits_for_node
+            or spec.id in group
+        ):
+            yield list(group.values())
+            group, size, dependencies = {}, 0, 0
+        group[spec.id], waits_for_node = call, waits
+        size += len(spec.payload) + len(spec.details)
+        dependencies += len(spec.depends_on)
+    if group:
+        yield list(group.values())

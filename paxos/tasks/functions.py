@@ -9,6 +9,7 @@ from __future__ import annotations
 import copy
 import inspect
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import update_wrapper
 from typing import (
     Any,
@@ -21,14 +22,26 @@ from typing import (
     get_type_hints,
     overload,
 )
+from uuid import uuid4
 
-from paxos.tasks.options import TaskOptions, build_spec
-from statemachines.task_log.format import TaskSpec
+from paxos.tasks.details import decode_details, encode_details
+from paxos.tasks.options import TaskOptions, build_spec, to_micro_units
+from paxos.tasks.origin import find_origin, is_same_function
+from statemachines.task_log.format import MICRO, TaskSpec
+from statemachines.typed.defaults import make_default_adder, make_default_resolver
 from statemachines.typed.serialization import Mismatch, Serializer, form_of, from_bytes, to_bytes
 
 P = ParamSpec("P")
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
+
+
+@dataclass(frozen=True)
+class TaskCall(Generic[R_co]):
+    """A call that has been validated but not submitted; see ``TaskFunction.call``."""
+
+    function: TaskFunction[..., R_co]
+    spec: TaskSpec
 
 
 class TaskFunction(Generic[P, R_co]):
@@ -48,10 +61,15 @@ class TaskFunction(Generic[P, R_co]):
         update_wrapper(self, function)
         self.kind = kind or function.__name__
         self.settings = options
-        self.is_async = any(map(inspect.iscoroutinefunction, (function, inspect.unwrap(function))))
+        self.is_async = any(map(inspect.iscoroutinefunction, (function, type(function).__call__)))
         self._function = function
         self._signature = inspect.signature(function)
         self._serializers = _build_serializers(function, self._signature)
+        schemas = {name: each.schema for name, each in self._serializers.items()}
+        self._default_adders = {name: make_default_adder(each) for name, each in schemas.items()}
+        self._resolvers = {name: make_default_resolver(each) for name, each in schemas.items()}
+        self._origin = None if kind else find_origin(function)
+        self._overrides: TaskOptions = {}
         build_spec("-", self.kind, b"", options)  # fail on import, not on the first submission
 
     def __repr__(self) -> str:
@@ -65,12 +83,60 @@ class TaskFunction(Generic[P, R_co]):
         """Return a copy with other options, such as ``resize.options(priority=10)``."""
         clone = copy.copy(self)
         clone.settings = self.settings | options
+        clone._overrides = self._overrides | options
+        build_spec(options.get("id", "-"), self.kind, b"", clone.settings)
         return clone
 
+    def call(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskCall[R_co]:
+        """Return a call for ``client.tasks.submit_many``.
+
+        Raises:
+            TypeError: The arguments do not match the function's signature or annotations.
+        """
+        spec = self._build_spec(self.settings.get("id") or uuid4().hex, args, kwargs)
+        return TaskCall(self, spec._replace(keeps_id=True) if "id" in self.settings else spec)
+
     def _build_spec(self, task_id: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskSpec:
-        arguments = self._bind(args, kwargs)
-        payload = to_bytes({name: self._pack(name, value) for name, value in arguments.items()})
-        return build_spec(task_id, self.kind, payload, self.settings)
+        plain = {name: self._pack(name, value) for name, value in self._bind(args, kwargs).items()}
+        # The decorator's timeout is the worker's, so that a deployment changes it for queued tasks.
+        details = encode_details(
+            self._needed_schemas(plain), self._origin, _timeout_s(self._overrides)
+        )
+        return build_spec(task_id, self.kind, to_bytes(plain), self.settings)._replace(
+            details=details
+        )
+
+    def _needed_schemas(self, plain: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the schemas of the values from which a default was omitted."""
+        return {
+            name: self._serializers[name].schema
+            for name, value in plain.items()
+            if (complete := self._default_adders[name](value)) is not value and complete != value
+        }
+
+    def _attempt_timeout_s(self, details: bytes) -> float | None:
+        return decode_details(details).timeout_s or _timeout_s(self.settings)
+
+    def _find_other_origin(self, details: bytes) -> str:
+        """Return a task's module if it is a call of another function of this name, or else ""."""
+        origin, own = decode_details(details).origin, self._origin
+        is_own = origin is None or own is None or is_same_function(self.kind, origin, own)
+        return "" if origin is None or is_own else origin.module
+
+    def _is_same_call(self, spec: TaskSpec, other: TaskSpec) -> bool:
+        """Return whether two tasks call this function with equal arguments."""
+        if other.kind != self.kind or self._find_other_origin(other.details):
+            return False
+        try:
+            calls = [
+                self._signature.bind(**self._decode_arguments(each.payload, each.details))
+                for each in (spec, other)
+            ]
+        except (TypeError, ValueError):
+            return False  # this function cannot have been called with those arguments
+        for each in calls:
+            each.apply_defaults()
+        return spec.payload == other.payload or calls[0].arguments == calls[1].arguments
 
     def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Mapping[str, Any]:
         try:
@@ -92,23 +158,43 @@ class TaskFunction(Generic[P, R_co]):
         except Mismatch as error:
             raise TypeError(f"{_describe_parameter(self.kind, name)}: {error}") from None
 
-    def _decode_arguments(self, payload: bytes) -> dict[str, Any]:
-        raw_arguments = from_bytes(payload) if payload else {}
-        if type(raw_arguments) is not dict:
-            raise TypeError("they are not a map")
-        arguments = self._signature.bind(**raw_arguments).arguments
-        return {name: self._serializers[name].unpack(value) for name, value in arguments.items()}
+    def _unpack(self, name: str, plain: Any, details: bytes) -> Any:
+        if (add_defaults := decode_details(details).default_adders.get(name)) is not None:
+            plain = self._resolvers[name](add_defaults(plain))
+        return self._serializers[name].unpack(plain)
 
-    def _encode_result(self, value: Any) -> bytes:
-        return to_bytes(self._pack("return", value))
-
-    def _decode_result(self, data: bytes) -> Any:
+    def _decode_arguments(self, payload: bytes, details: bytes = b"") -> dict[str, Any]:
+        """Raise ``TypeError`` for another signature, and ``ValueError`` if no function matches."""
         try:
-            return self._serializers["return"].unpack(from_bytes(data))
+            raw_arguments = from_bytes(payload) if payload else {}
+        except Mismatch as error:
+            raise ValueError(str(error)) from None
+        if type(raw_arguments) is not dict:
+            raise ValueError("they are not a map")
+        arguments = self._signature.bind(**raw_arguments).arguments
+        return {name: self._unpack(name, value, details) for name, value in arguments.items()}
+
+    def _encode_result(self, value: Any) -> tuple[bytes, bytes]:
+        """Return a result and its details."""
+        plain = self._pack("return", value)
+        schemas = self._needed_schemas({"return": plain})
+        return to_bytes(plain), encode_details(schemas) if schemas else b""
+
+    @property
+    def _returns_records(self) -> bool:
+        return "'fields'" in repr(self._serializers["return"].schema)
+
+    def _decode_result(self, data: bytes, details: bytes = b"") -> Any:
+        try:
+            return self._unpack("return", from_bytes(data), details)
         except Mismatch as error:
             raise TypeError(
                 f"{_describe_parameter(self.kind, 'return')} has another type: {error}"
             ) from None
+
+
+def _timeout_s(options: TaskOptions) -> float | None:
+    return to_micro_units(options["timeout"], "timeout") / MICRO if "timeout" in options else None
 
 
 def _describe_parameter(kind: str, name: str) -> str:

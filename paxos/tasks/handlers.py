@@ -1,31 +1,36 @@
 """The adapter from task functions to the handlers of a ``TaskWorker``.
 
-A handler runs in trio. A blocking function runs in a thread, and an async function in the
-application's event loop.
+A handler runs in trio, and enforces the timeout. A *runner* calls the function. With the runner of
+this module, a blocking function runs in a thread, and an async one in the application's event loop.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
-import threading
-from collections.abc import Callable, Iterable, Iterator
+import math
+import sys
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from concurrent.futures import BrokenExecutor, Future
-from contextlib import contextmanager, suppress
-from contextvars import ContextVar
-from functools import partial
+from contextlib import suppress
 from types import ModuleType
 from typing import Any
 
 import trio
 
+from paxos.tasks.attempt import (
+    Result,
+    RunningTask,
+    await_result,
+    call_function,
+    contain_exit,
+    logger,
+    running_task,
+)
 from paxos.tasks.functions import TaskFunction, check_task
-from statemachines.task_log.format import DEFAULT_LIMITS
 from statemachines.worker.events import Notifier
 from statemachines.worker.handlers import (
-    THREADS_MAX,
     Handler,
-    NodeUnable,
+    TaskDeclined,
     TaskFailed,
     Work,
     describe,
@@ -34,73 +39,39 @@ from statemachines.worker.handlers import (
 )
 
 Source = TaskFunction[..., Any] | ModuleType
-"""A task function, or a module that stands for all task functions in it."""
+"""A task function, or a module that stands for its task functions."""
+
+Runner = Callable[
+    [TaskFunction[..., Any], Work, RunningTask, Callable[[], None]], Awaitable[Result]
+]
+"""Runs one attempt. It calls its last argument when the function starts."""
 
 PROGRESS_INTERVAL_S = 0.1
 """The minimum time between a task's progress reports, because each is a replicated write."""
 
-logger = logging.getLogger("paxos.tasks")
-_current_task: ContextVar[RunningTask] = ContextVar("paxos.tasks.current")
+PREFETCH_MAX = 32
+"""The number of short tasks that a worker claims ahead. More would save little."""
 
 
-class RunningTask:
-    """The attempt that the calling function runs in; see ``current_task``.
-
-    Attributes:
-        id: The task ID.
-        attempt: The attempt number, starting at 1.
-        token: The fencing token, which is higher than that of any earlier attempt.
-        cancelled: Whether the worker no longer waits for this attempt. A thread cannot be
-            interrupted, so a long blocking function should check this and return early.
-    """
-
-    def __init__(self, work: Work) -> None:
-        self.id, self.attempt, self.token = work.job.id, work.job.attempt, work.job.token
-        self.cancelled = False
-        self._work = work
-        self._trio_token = trio.lowlevel.current_trio_token()
-        self._latest_progress = b""
-        self._changed = Notifier()
-
-    def progress(self, message: object) -> None:
-        """Publish ``str(message)`` without waiting. A newer message replaces an unsent one."""
-        self._latest_progress = str(message).encode(errors="replace")[
-            : DEFAULT_LIMITS.progress_bytes_max
-        ]
-        with suppress(trio.RunFinishedError):  # an abandoned thread can outlive its worker
-            self._trio_token.run_sync_soon(self._changed.notify, idempotent=True)
-
-    async def _publish_progress(self) -> None:
-        while True:
-            await self._changed.wait()
-            await self._work.progress(self._latest_progress)
-            await trio.sleep(PROGRESS_INTERVAL_S)
-
-
-def current_task() -> RunningTask:
-    """Return the attempt that a worker is running in this thread or coroutine.
-
-    Raises:
-        RuntimeError: The function was called directly, not by a worker.
-    """
-    running_task = _current_task.get(None)
-    if running_task is None:
-        raise RuntimeError("current_task() works only in a task that a worker runs")
-    return running_task
-
-
-def collect_task_functions(sources: Iterable[Source]) -> list[TaskFunction[..., Any]]:
+def collect_task_functions(
+    sources: Iterable[Source], *, warn: bool = True
+) -> list[TaskFunction[..., Any]]:
     """Return the task functions of ``sources``, one per kind.
 
     Raises:
         ValueError: There are none, or two have the same kind.
     """
     by_kind: dict[str, TaskFunction[..., Any]] = {}
+    imported: list[TaskFunction[..., Any]] = []
     for source in sources:
         if isinstance(source, ModuleType):
-            functions = [each for each in vars(source).values() if isinstance(each, TaskFunction)]
-            if not functions:
+            found = {n: each for n, each in vars(source).items() if isinstance(each, TaskFunction)}
+            if not found:
                 raise ValueError(f"module {source.__name__} has no function decorated with @task")
+            own = [each for name, each in found.items() if _belongs_to(source, name, each)]
+            # A module without tasks of its own exists to collect those of others.
+            functions = own or list(found.values())
+            imported += [each for each in found.values() if each not in functions]
         else:
             check_task(source)
             functions = [source]
@@ -111,102 +82,133 @@ def collect_task_functions(sources: Iterable[Source]) -> list[TaskFunction[..., 
                 )
     if not by_kind:
         raise ValueError("a worker needs at least one task function or module")
+    for each in imported:
+        if warn and each.kind not in by_kind:
+            logger.warning(
+                "task %s is only imported, so this worker does not run it; to run it, give the"
+                " worker the module %s too",
+                each.kind,
+                each.__module__,
+            )
     return list(by_kind.values())
 
 
-def make_handler(
-    function: TaskFunction[..., Any], loop: asyncio.AbstractEventLoop | None, slots: int
-) -> Handler:
-    """Return a function's handler. An async function runs in ``loop``, or else in trio."""
-    call: Handler
-    if not function.is_async:
-        call = in_thread(partial(_run_blocking, function), slots + THREADS_MAX)
-    elif loop is None:
-        call = partial(_run_async, function)
-    else:
-        call = partial(_await_in_asyncio, function, loop)
+def _belongs_to(module: ModuleType, name: str, function: TaskFunction[..., Any]) -> bool:
+    """Return whether a module or one of its submodules made the task, or the module exports it."""
+    home = function.__module__
+    if f"{home}.".startswith(f"{module.__name__}.") or name in getattr(module, "__all__", ()):
+        return True
+    neighbors = getattr(sys.modules.get(home), "__dict__", {}).values()
+    return not any(
+        isinstance(each, TaskFunction) and each._function is function._function
+        for each in neighbors
+    )
+
+
+class _ProgressPublisher:
+    """The latest progress of an attempt, which any thread may set."""
+
+    def __init__(self, work: Work) -> None:
+        self._work = work
+        self._trio_token = trio.lowlevel.current_trio_token()
+        self._latest = b""
+        self._changed = Notifier()
+
+    def set_progress(self, data: bytes) -> None:
+        self._latest = data
+        with suppress(trio.RunFinishedError):  # an abandoned thread can outlive its worker
+            self._trio_token.run_sync_soon(self._changed.notify, idempotent=True)
+
+    def set_awaited(self, task_ids: Sequence[str]) -> None:
+        with suppress(trio.RunFinishedError):
+            self._trio_token.run_sync_soon(self._work.set_awaited, task_ids)
+
+    async def run(self) -> None:
+        while True:
+            await self._changed.wait()
+            await self._work.progress(self._latest)
+            await trio.sleep(PROGRESS_INTERVAL_S)
+
+
+def make_handler(function: TaskFunction[..., Any], runner: Runner) -> Handler:
+    """Return a function's handler."""
 
     async def handle(work: Work) -> bytes:
-        running_task = RunningTask(work)
-        _current_task.set(running_task)
+        job = work.job
+        if module := function._find_other_origin(job.details):
+            raise TaskDeclined(
+                f"it calls {module}.{job.kind}, but worker {job.node} has"
+                f" {function.__module__}.{job.kind}. Give different functions different kinds with"
+                f" @task(kind=...). If the function has moved, give it @task(kind={job.kind!r})"
+            )
+        timeout_s = function._attempt_timeout_s(job.details) or math.inf
+        publisher = _ProgressPublisher(work)
+        attempt = RunningTask(job, publisher.set_progress, publisher.set_awaited)
+        result: Result | None = None
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(running_task._publish_progress)
+
+            def start_timer() -> None:
+                nursery.cancel_scope.deadline = trio.current_time() + timeout_s
+
+            nursery.start_soon(publisher.run)
             try:
-                result = await call(work)
+                result = await runner(function, work, attempt, start_timer)
             except BrokenExecutor as error:  # the function's own, which must not stop the worker
                 raise TaskFailed(describe(error)) from error
             finally:
-                running_task.cancelled = True
+                attempt.cancelled = True
                 nursery.cancel_scope.cancel()
-        return result
+        if result is None:
+            raise TaskFailed(f"it exceeded its timeout of {timeout_s:g} s")
+        work.result_details = result[1] if job.details else b""
+        return result[0]
 
     return handle
 
 
-def _run_blocking(function: TaskFunction[..., Any], work: Work) -> bytes:
-    with _attempt_context(function, work) as call:
-        return _encode_result(function, call())
+async def run_in_this_process(
+    loop: asyncio.AbstractEventLoop | None,
+    function: TaskFunction[..., Any],
+    work: Work,
+    attempt: RunningTask,
+    on_start: Callable[[], None],
+) -> Result:
+    """The runner for threads and event loops. Async functions run in ``loop``, or else in trio."""
+    running_task.set(attempt)
+    on_start()
+    called: Any = None
+    if not function.is_async:
 
+        def call(_: Work) -> Any:
+            if not leftover.set_running_or_notify_cancel():
+                return None
+            try:
+                return [call_function(function, work.job)]  # trio rejects a bare coroutine
+            finally:
+                leftover.set_result(None)
 
-async def _run_async(function: TaskFunction[..., Any], work: Work) -> bytes:
-    with _attempt_context(function, work) as call:
-        return _encode_result(function, await call())
-
-
-async def _await_in_asyncio(
-    function: TaskFunction[..., Any], loop: asyncio.AbstractEventLoop, work: Work
-) -> bytes:
-    async def run_guarded() -> bytes:
+        leftover: Future[None] = Future()
+        work.leftover = leftover
         try:
-            return await _run_async(function, work)
-        except (SystemExit, asyncio.CancelledError) as error:
-            if (task := asyncio.current_task()) is not None and task.cancelling():
-                raise
-            # The function's own exit or cancellation must end neither the loop nor the worker.
-            raise TaskFailed(describe(error)) from error
+            (called,) = await in_thread(call)(work)
+        finally:
+            leftover.cancel()  # only if the thread has not started
+        if isinstance(called, tuple):
+            return called
+    if loop is None:
+        return await await_result(function, work.job, called)
 
-    return await wait_future(asyncio.run_coroutine_threadsafe(run_guarded(), loop))
+    async def run() -> Result:
+        if not unfinished.set_running_or_notify_cancel():
+            raise asyncio.CancelledError
+        try:
+            return await contain_exit(await_result(function, work.job, called))
+        finally:
+            unfinished.set_result(None)
 
-
-@contextmanager
-def _attempt_context(function: TaskFunction[..., Any], work: Work) -> Iterator[Callable[[], Any]]:
+    unfinished: Future[None] = Future()
+    work.leftover = unfinished
     try:
-        arguments = function._decode_arguments(work.job.payload)
-    except TypeError as error:
-        # This is retried, because a deployment may be replacing this worker's code.
-        raise TaskFailed(
-            f"the arguments do not match {function.kind} on worker {work.job.node}: {error}; submit"
-            " it with client.tasks.submit, from code with a compatible signature"
-        ) from error
-    try:
-        yield partial(function, **arguments)
-    except (TaskFailed, NodeUnable):
-        raise
-    except Exception:
-        # The task log keeps only the message, so the traceback goes to the worker's log.
-        logger.exception("task %s (%s) failed", work.job.id, function.kind)
-        raise
-
-
-def _encode_result(function: TaskFunction[..., Any], result: object) -> bytes:
-    try:
-        return function._encode_result(result)
-    except TypeError as error:
-        raise TaskFailed(str(error), retry=False) from error
-
-
-@contextmanager
-def background_loop() -> Iterator[asyncio.AbstractEventLoop]:
-    """Run an asyncio loop in a thread, for the async functions of a program that has none."""
-    started: Future[asyncio.AbstractEventLoop] = Future()
-    stop: Future[None] = Future()
-
-    async def serve() -> None:
-        started.set_result(asyncio.get_running_loop())
-        await asyncio.wrap_future(stop)
-
-    threading.Thread(target=asyncio.run, args=(serve(),), name="paxos tasks", daemon=True).start()
-    try:
-        yield started.result()
+        return await wait_future(asyncio.run_coroutine_threadsafe(run(), loop))
     finally:
-        stop.set_result(None)
+        unfinished.cancel()

@@ -23,6 +23,7 @@ class TaskOptions(TypedDict, total=False):
         not_before: The earliest start, as a duration after submission or an aware ``datetime``.
         deadline: When an unfinished task becomes dead, in the same form.
         attempts: The maximum number of attempts; 3 by default.
+        timeout: How long one attempt may run. There is no limit by default.
         backoff: The wait after the first failure, which then doubles; 1 s by default.
         after: The IDs of the tasks that must be done first.
         labels: The labels that the worker must have.
@@ -40,6 +41,7 @@ class TaskOptions(TypedDict, total=False):
     not_before: Duration | datetime
     deadline: Duration | datetime
     attempts: int
+    timeout: Duration
     backoff: Duration
     after: Sequence[str]
     labels: Mapping[str, str]
@@ -72,7 +74,7 @@ def check_options(options: Mapping[str, object], allowed: Collection[str]) -> No
 
 
 def build_spec(task_id: str, kind: str, payload: bytes, options: TaskOptions) -> TaskSpec:
-    """Build and validate a task. The caller handles the options ``id`` and ``wait_for_node``."""
+    """Build and validate a task. The caller handles ``id``, ``wait_for_node`` and ``timeout``."""
     check_options(options, TaskOptions.__annotations__)
     fields: dict[str, Any] = {}
     for name, value in options.items():
@@ -85,6 +87,9 @@ def build_spec(task_id: str, kind: str, payload: bytes, options: TaskOptions) ->
                 fields[f"{name}_in"] = to_micro_units(value, name)
             case "backoff" | "demand":
                 fields[name] = to_micro_units(value, name)
+            case "timeout":
+                if not to_micro_units(value, name):
+                    raise RequestInvalid("timeout must be above 0; leave it out for no limit")
             case "estimate":
                 fields["size"] = to_micro_units(value, name)
             case "after":

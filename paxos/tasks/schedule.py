@@ -27,6 +27,15 @@ _EPOCH = datetime(1970, 1, 1)
 # A constant, so that compiling again gives the same table.
 _ZONE_SCAN_START_MINUTE = 50 * 365 * MINUTES_PER_DAY
 _ZONE_SCAN_STEP_MINUTES = 3 * MINUTES_PER_DAY  # no zone changes its offset twice within this time
+_CRON_MACROS = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
 
 
 @dataclass(frozen=True)
@@ -36,7 +45,8 @@ class Schedule:
     Attributes:
         name: Identifies the schedule, and starts the IDs of its tasks.
         every: An interval. Occurrences are its multiples since the Unix epoch.
-        cron: A cron expression with five fields, such as ``"30 6 * * mon-fri"``.
+        cron: A cron expression with five fields, such as ``"30 6 * * mon-fri"``, or one like
+            ``"@daily"``.
         zone: The IANA time zone of ``cron``.
         missed: Which occurrences get a task after an outage of the cluster: the "latest", "all", or
             none that is more than 10 s late ("skip").
@@ -68,7 +78,7 @@ def to_recurrence(schedule: Schedule) -> Recurrence:
 
 @lru_cache(maxsize=64)
 def _compile_cron(cron: str, zone: str) -> Timetable:
-    fields = cron.split()
+    fields = _CRON_MACROS.get(cron.strip().lower(), cron).split()
     try:
         if len(fields) != 5:
             raise CronSimError("it needs five fields")

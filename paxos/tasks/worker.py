@@ -14,17 +14,19 @@ import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import asynccontextmanager, contextmanager
+from functools import partial
 from typing import Any, Literal, TypedDict
 
 import trio
 
 from paxos.exception_groups import unwrap_groups
+from paxos.tasks.attempt import background_loop, logger
 from paxos.tasks.handlers import (
+    PREFETCH_MAX,
     Source,
-    background_loop,
     collect_task_functions,
-    logger,
     make_handler,
+    run_in_this_process,
 )
 from paxos.tasks.options import Duration, check_options, to_micro_units
 from statemachines.common.client import MachineClient
@@ -94,12 +96,16 @@ class EmbeddedWorker:
         self._should_drain: Future[bool] = _uncancellable_future()
 
     async def _run(self, client: MachineClient) -> None:
-        handlers = {
-            each.kind: make_handler(each, self._loop, self._concurrency) for each in self._functions
-        }
+        runner = partial(run_in_this_process, self._loop)
+        handlers = {each.kind: make_handler(each, runner) for each in self._functions}
         log = TaskLogClient(client, self._machine)
         worker = TaskWorker(
-            log, self._node, handlers, slots=self._concurrency, observe=self._on_event
+            log,
+            self._node,
+            handlers,
+            slots=self._concurrency,
+            observe=self._on_event,
+            prefetch=PREFETCH_MAX,
         )
 
         async def stop() -> None:
@@ -117,6 +123,8 @@ class EmbeddedWorker:
             self._started.set_result(None)
         if event.what in ("cut off", "unable", "refused"):
             logger.warning("worker %s: %s: %s", self._node.name, event.what, event.detail)
+        elif event.what in ("given back", "waiting", "abandoned"):
+            logger.warning("task %s: %s: %s", event.task, event.what, event.detail)
 
     @asynccontextmanager
     async def run_in_background(self, run_in_client: ClientRunner) -> AsyncIterator[None]:

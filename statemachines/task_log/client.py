@@ -16,9 +16,11 @@ from collections.abc import Callable, Iterable, Sequence
 from paxos.core.client.urgency import UrgentCommand
 from paxos.core.state_machine import CommandFailed
 from statemachines.common.client import Level, MachineClient
+from statemachines.common.fields import Fields
 from statemachines.common.requests import MachineCaller
 from statemachines.task_log import requests, responses
 from statemachines.task_log.format import (
+    BASIC_FIELDS,
     DEFAULT_LIMITS,
     UNKNOWN_COMMAND_ERROR,
     Backlog,
@@ -31,12 +33,16 @@ from statemachines.task_log.format import (
     TaskChange,
     TaskLogLimits,
     TaskSpec,
+    Wanted,
+    spec_fields,
+    without_details,
 )
 from statemachines.task_log.requests import Scope
 from statemachines.task_log.responses import (
     AnswerInvalid,
     ChangeBatch,
     Changed,
+    Claim,
     Claimed,
     Extended,
     Failed,
@@ -53,6 +59,9 @@ from statemachines.task_log.responses import (
     Ticked,
     decode_failure,
 )
+
+BASIC_SUBMISSIONS = 20
+"""After a cluster has refused details, this many submissions omit them before the next attempt."""
 
 
 class TaskLogClient:
@@ -85,16 +94,34 @@ class TaskLogClient:
         """The task log's limits, which should match the cluster's."""
         self._caller = MachineCaller(client, machine, decode_failure)
         self._now_us = now_us
+        self._basic_submissions_left = 0
 
     # --- tasks -----------------------------------------------------------------------------------
 
-    async def submit(self, tasks: Iterable[TaskSpec], *, wait_for_node: bool = False) -> Submitted:
+    async def submit(
+        self, tasks: Iterable[TaskSpec], *, wait_for_node: bool = False, needs_details: bool = False
+    ) -> Submitted:
         """Submit tasks atomically; see ``task_spec`` and ``submit_command``.
 
         If the cluster accepts only dates, relative times are converted with ``now_us``.
         Resubmitting is then not idempotent, because the dates differ each time.
+
+        Below feature level 9, ``details`` and ``keeps_id`` are left out. With ``needs_details``,
+        the method raises ``SchedulerUnavailable`` instead.
         """
         specs = tuple(tasks)
+        if any(len(spec_fields(spec)) > BASIC_FIELDS for spec in specs):
+            if needs_details or self._basic_submissions_left <= 0:
+                command = requests.submit_command(specs, self.limits, wait_for_node=wait_for_node)
+                try:
+                    slot, data = await self._execute_scheduler_command(command, "this option", 9)
+                    return responses.decode_submit(data, slot)
+                except SchedulerUnavailable:
+                    if needs_details:
+                        raise
+                    self._basic_submissions_left = BASIC_SUBMISSIONS
+            self._basic_submissions_left -= 1
+            specs = tuple(map(without_details, specs))
         command = requests.submit_command(specs, self.limits, wait_for_node=wait_for_node)
         if wait_for_node:
             slot, data = await self._execute_scheduler_command(command, "waiting for a node")
@@ -144,10 +171,20 @@ class TaskLogClient:
 
     # --- schedules -------------------------------------------------------------------------------
 
-    async def schedule(self, spec: ScheduleSpec) -> int:
-        """Create or update a schedule, and return the date of its next occurrence."""
+    async def schedule(self, spec: ScheduleSpec, *, needs_details: bool = False) -> int:
+        """Create or update a schedule, and return the date of its next occurrence.
+
+        ``needs_details`` is as for ``submit``.
+        """
         command = requests.schedule_command(spec, self.limits)
-        _, data = await self._execute_scheduler_command(command, "a schedule")
+        try:
+            _, data = await self._execute_scheduler_command(
+                command, *(("this option", 9) if needs_details else ("a schedule", 8))
+            )
+        except SchedulerUnavailable:
+            if needs_details or len(spec_fields(spec.task)) == BASIC_FIELDS:
+                raise
+            return await self.schedule(spec._replace(task=without_details(spec.task)))
         return responses.decode_schedule(data)
 
     async def unschedule(self, name: str) -> bool:
@@ -162,7 +199,9 @@ class TaskLogClient:
         _, data = await self._caller.query(requests.schedules_query(), level)
         return responses.decode_schedules(data)
 
-    async def _execute_scheduler_command(self, command: bytes, feature: str) -> tuple[int, bytes]:
+    async def _execute_scheduler_command(
+        self, command: bytes, feature: str, level: int = 8
+    ) -> tuple[int, bytes]:
         try:
             return await self._caller.execute(command)
         except CommandFailed as failure:
@@ -170,6 +209,9 @@ class TaskLogClient:
                 raise
             raise SchedulerUnavailable(
                 f"{feature} needs feature level 8: upgrade all members, then run `paxos upgrade`"
+                if level == 8
+                else f"{feature} needs feature level 9: upgrade all members, then run"
+                " `paxos upgrade`"
             ) from None
 
     # --- nodes -----------------------------------------------------------------------------------
@@ -227,6 +269,21 @@ class TaskLogClient:
         slot, data = await self._caller.execute_or_undo(command, release)
         return responses.decode_claim(data, slot)
 
+    async def exchange(
+        self, node: str, registration: int, seen: int, reports: Sequence[Fields], wanted: Wanted
+    ) -> tuple[tuple[Claim, ...], tuple[bool, ...]]:
+        """Report outcomes and claim tasks; see ``statemachines.task_log.claims``.
+
+        Returns:
+            The claims with a token above ``seen``, and whether each report was accepted.
+
+        Raises:
+            SchedulerUnavailable: The cluster is below feature level 9.
+        """
+        command = requests.exchange_command(node, registration, seen, reports, wanted, self.limits)
+        _, data = await self._execute_scheduler_command(command, "an exchange", 9)
+        return responses.decode_exchange(data)
+
     async def extend(
         self, node: str, registration: int, claims: Sequence[tuple[str, int]], lease: int
     ) -> Extended:
@@ -244,9 +301,11 @@ class TaskLogClient:
         slot, data = await self._caller.execute(command)
         return responses.decode_changed(data, slot)
 
-    async def complete(self, task_id: str, token: int, result: bytes) -> Changed:
+    async def complete(
+        self, task_id: str, token: int, result: bytes, details: bytes = b""
+    ) -> Changed:
         """Complete a claimed task. Repeating the call with the same result is idempotent."""
-        command = requests.complete_command(task_id, token, result, self.limits)
+        command = requests.complete_command(task_id, token, result, self.limits, details)
         slot, data = await self._caller.execute(command)
         return responses.decode_changed(data, slot)
 
@@ -273,11 +332,31 @@ class TaskLogClient:
 
     give_back = release  # the name in earlier releases
 
+    async def decline(self, task_id: str, token: int, reason: str) -> Failed:
+        """Like ``release``, and never get this task again. Below feature level 9, like ``fail``."""
+        command = requests.decline_command(task_id, token, reason, self.limits)
+        try:
+            slot, data = await self._execute_scheduler_command(command, "declining", 9)
+        except SchedulerUnavailable:
+            return await self.fail(task_id, token, reason)
+        return responses.decode_fail(data, slot)
+
     # --- reads -----------------------------------------------------------------------------------
 
     async def get(self, task_id: str, level: Level = "linearizable") -> TaskRead:
         """Read one task, with its payload and result."""
         slot, data = await self._caller.query(requests.get_query(task_id), level)
+        return responses.decode_get(data, slot)
+
+    async def get_detailed(self, task_id: str) -> TaskRead:
+        """Like ``get``, with the fields of feature level 9."""
+        try:
+            query = requests.get_query(task_id, detailed=True)
+            slot, data = await self._caller.query(query, "linearizable")
+        except CommandFailed as failure:
+            if str(failure) != "malformed: unknown query":
+                raise
+            return await self.get(task_id)  # an earlier release, which stores no such fields
         return responses.decode_get(data, slot)
 
     async def page(
@@ -328,6 +407,11 @@ class TaskLogClient:
         The watch runs on one replica, which may lag, so the next claim can still be empty.
         """
         await self._caller.watch(requests.work_query(node, registration))
+
+    async def next_claims(self, node: str, registration: int, seen: int) -> tuple[Claim, ...]:
+        """Wait for claims with a token above ``seen``. No claims mean: send an ``exchange``."""
+        _, data = await self._caller.watch(requests.next_claims_query(node, registration, seen))
+        return responses.decode_next_claims(data)
 
     async def watch_once(self, scope: Scope, name: str, after: int) -> ChangeBatch:
         """Wait for the next changes after a revision. ``watch`` calls this in a loop.

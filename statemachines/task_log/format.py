@@ -14,7 +14,7 @@ follows::
     CLAIM, node, registration, count, lease   -> revision, [Claim, ...], queued
     EXTEND, node, registration, [(id, token), ...], lease -> revision, until, [held, ...]
     PROGRESS, id, token, progress             -> revision
-    COMPLETE, id, token, result               -> revision
+    COMPLETE, id, token, result[, details]    -> revision
     FAIL, id, token, reason, retry            -> revision, state
     RELEASE, id, token, reason                -> revision, state
     CANCEL, id                                -> revision
@@ -26,6 +26,12 @@ follows::
     DECLARE_WORKER, NodeSpec, registration, kinds or nil, slots -> as REGISTER
     SCHEDULE, ScheduleSpec                    -> next occurrence
     UNSCHEDULE, name                          -> whether it existed
+    SUBMIT_DETAILED, [TaskSpec, ...], wait for node -> as SUBMIT
+    SCHEDULE_DETAILED, ScheduleSpec           -> as SCHEDULE
+    DECLINE, id, token, reason                -> revision, state
+    EXCHANGE, node, registration, seen, [report, ...], *Wanted -> [Claim, ...], [accepted, ...]
+    NEXT_CLAIMS, node, registration, seen     -> [Claim, ...] (a watch)
+    GET_DETAILED, id                          -> as GET
     BACKLOG                                   -> [Backlog, ...]
     LIST_SCHEDULES                            -> [ScheduleSummary, ...]
     GET, id                                   -> revision, Task or nil
@@ -43,6 +49,10 @@ follows::
   speed, energy curve, link properties and lease.
 * CLAIM: a Claim is (TaskSpec, attempt, token, until). ``queued`` is the number of tasks still
   waiting on the node.
+* EXCHANGE, NEXT_CLAIMS: see ``statemachines.task_log.claims``.
+* DECLINE: like RELEASE, and this registration is not offered the task again.
+* Only these two and the DETAILED requests carry the fields of ``TaskSpec`` and ``Task`` that have
+  defaults. Earlier releases reject those fields.
 * EXPLAIN: ``chosen`` may be nil. Candidates are (node, wait, delay, compute, price, energy, cost,
   finish, late, preferred), best first. Refused nodes are (node, reason).
 
@@ -92,6 +102,14 @@ SCHEDULE: Final = 19
 UNSCHEDULE: Final = 20
 SCHEDULER_COMMANDS: Final = (ENQUEUE, DECLARE_WORKER, SCHEDULE, UNSCHEDULE)
 """The commands that need feature level 8."""
+SUBMIT_DETAILED: Final = 21
+SCHEDULE_DETAILED: Final = 22
+DECLINE: Final = 23
+EXCHANGE: Final = 24
+ISOLATION_COMMANDS: Final = (SUBMIT_DETAILED, SCHEDULE_DETAILED, DECLINE, EXCHANGE)
+"""The commands that need feature level 9."""
+REPORTS: Final = (COMPLETE, FAIL, RELEASE, DECLINE)
+"""The commands that end a claim. An EXCHANGE can contain them."""
 
 GET: Final = 32
 LIST: Final = 33
@@ -101,6 +119,8 @@ EXPLAIN: Final = 36
 WATCH: Final = 37
 BACKLOG: Final = 38
 LIST_SCHEDULES: Final = 39
+NEXT_CLAIMS: Final = 40
+GET_DETAILED: Final = 41
 
 UNKNOWN_COMMAND_ERROR: Final = "malformed: unknown command"
 """The error for a command kind that is unknown, or not enabled at the current feature level."""
@@ -174,6 +194,22 @@ TASK_KINDS_MAX: Final = 1024
 SCHEDULES_MAX: Final = 2000
 """The number of schedules. One response lists them all."""
 
+DETAILS_BYTES_MAX: Final = 64 * 1024
+"""The size of the details of a task, and of its result."""
+
+ID_RETENTION_US: Final = 24 * 3600 * MICRO
+"""How long a finished task with ``keeps_id`` is retained, unless a command has set another age."""
+
+SUSPECT_LOSSES: Final = 2
+"""From this many lost claims on, a task is suspected of killing its workers.
+
+A worker holds only one suspect, so tasks that were lost together are not lost together again. One
+loss is no evidence: a worker that is killed in a deployment loses all its claims.
+"""
+
+LOSSES_MAX: Final = 5
+"""The number of lost claims that makes a task dead, unless it has more attempts than that."""
+
 Missed = Literal["latest", "all", "skip"]
 Overlap = Literal["allow", "skip", "wait"]
 
@@ -200,6 +236,8 @@ class TaskSpec(NamedTuple):
         data_node: The node that holds the input, or an empty string.
         data_bytes: The size of the input, which must be transferred to any other node.
         policy: BALANCED, COST, LATENCY or ENERGY.
+        details: Further input that workers of earlier releases do without.
+        keeps_id: Whether the ID is an idempotency key; see ``statemachines.task_log.retention``.
     """
 
     id: str
@@ -218,6 +256,8 @@ class TaskSpec(NamedTuple):
     data_node: str
     data_bytes: int
     policy: int
+    details: bytes = b""
+    keeps_id: bool = False
 
 
 class NodeSpec(NamedTuple):
@@ -272,6 +312,10 @@ class Task(NamedTuple):
         progress: The latest progress reported by the current claim; otherwise empty.
         why: The time and cost estimate of its placement on ``node``, as in EXPLAIN: (time, wait,
             delay, compute, price, energy, cost). Empty if it is not placed.
+        result_details: Further output that clients of earlier releases do without.
+        is_loss_free: Whether losing the current claim costs no attempt.
+        losses: How many of the ``attempt`` claims were lost at no cost.
+        declined_by: The registrations that cannot run it, in ascending order.
     """
 
     spec: TaskSpec
@@ -290,6 +334,31 @@ class Task(NamedTuple):
     result: bytes | None
     progress: bytes
     why: Fields
+    result_details: bytes = b""
+    is_loss_free: bool = False
+    losses: int = 0
+    declined_by: tuple[int, ...] = ()
+
+
+BASIC_FIELDS: Final = 16
+"""The number of fields of a ``TaskSpec``, and of a ``Task``, that every release knows."""
+
+_SPEC_DEFAULTS = tuple(TaskSpec._field_defaults.values())
+
+
+def spec_fields(spec: TaskSpec) -> Fields:
+    """Return the fields to send or store, in the form of earlier releases if that loses nothing."""
+    return spec[:BASIC_FIELDS] if spec[BASIC_FIELDS:] == _SPEC_DEFAULTS else tuple(spec)
+
+
+def without_details(spec: TaskSpec) -> TaskSpec:
+    """Return a spec that the task log accepts below feature level 9."""
+    return spec._replace(**TaskSpec._field_defaults)
+
+
+def basic_task_fields(task: Task) -> Fields:
+    """Return the fields of a task that every release knows."""
+    return task.spec[:BASIC_FIELDS], *task[1:BASIC_FIELDS]
 
 
 class Node(NamedTuple):
@@ -350,6 +419,23 @@ class NodeChange(NamedTuple):
     drained: bool
 
 
+class Wanted(NamedTuple):
+    """The tasks that an EXCHANGE claims.
+
+    Attributes:
+        free: How many that fit the node's free capacity.
+        prefetch: How many more, which the worker starts later or releases.
+        lent: How many of the ``awaited`` tasks, or of those that block them. Each runs in the slot
+            of a task that is waiting, so it needs no free capacity.
+        awaited: The IDs of the tasks that the worker's running tasks are waiting for.
+    """
+
+    free: int = 0
+    prefetch: int = 0
+    lent: int = 0
+    awaited: tuple[str, ...] = ()
+
+
 class Backlog(NamedTuple):
     """The ready tasks with one kind, node kind and set of labels.
 
@@ -388,12 +474,15 @@ class Schedule(NamedTuple):
         next: The first occurrence that has not been processed.
         due: When to process it. This is later than ``next`` if it was postponed.
         last: The last occurrence that got a task, or 0.
+        owed: The occurrences that were overdue when the times were changed, as (recurrence, first
+            occurrence, end). They come before ``next``.
     """
 
     spec: ScheduleSpec
     next: int
     due: int
     last: int
+    owed: tuple[tuple[Recurrence, int, int], ...] = ()
 
 
 class ScheduleSummary(NamedTuple):
@@ -514,6 +603,11 @@ def unknown_task_error(task_id: str) -> CommandFailed:
 def no_handler_reason(node: str, kind: str) -> str:
     """Return the reason with which workers of every release fail a task of an unknown kind."""
     return f"node {node} has no handler for kind {kind}"
+
+
+def mismatch_prefix(node: str, kind: str) -> str:
+    """Return how workers of every release start the reason for arguments that they cannot read."""
+    return f"the arguments do not match {kind} on worker {node}: "
 
 
 def invalid_token_error(token: int, reason: str) -> CommandFailed:

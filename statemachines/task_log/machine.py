@@ -19,14 +19,15 @@ from typing import NoReturn
 
 from msgpack import Packer
 
-from paxos.core.config import FEATURE_QUOTAS, FEATURE_SCHEDULER
+from paxos.core.config import FEATURE_QUOTAS, FEATURE_SCHEDULER, FEATURE_TASK_ISOLATION
 from paxos.core.state_machine import CommandFailed, Ownership, RequiredPermission, Stamp
 from statemachines import placement
 from statemachines.common.fields import Fields, expect_fields, fail_malformed, unpack_fields
-from statemachines.common.quota import QUOTA, Quota, Usage
+from statemachines.common.quota import QUOTA, QUOTA_EXCEEDED_PREFIX, Quota, Usage
 from statemachines.common.snapshot_records import encode_chunks, read_records
 from statemachines.task_log import format as fmt
 from statemachines.task_log import permissions, validation
+from statemachines.task_log.claims import TaskClaims
 from statemachines.task_log.clock import TaskClock
 from statemachines.task_log.format import (
     CANCELLED,
@@ -41,6 +42,7 @@ from statemachines.task_log.format import (
     Task,
     TaskLogLimits,
     TaskSpec,
+    Wanted,
 )
 from statemachines.task_log.nodes import NodeRecord, NodeTable
 from statemachines.task_log.queries import TaskQueries
@@ -92,6 +94,10 @@ class TaskLog:
             fmt.DECLARE_WORKER: self._declare_worker,
             fmt.SCHEDULE: self._schedule,
             fmt.UNSCHEDULE: self._unschedule,
+            fmt.SUBMIT_DETAILED: self._submit,
+            fmt.SCHEDULE_DETAILED: self._schedule,
+            fmt.DECLINE: self._release,
+            fmt.EXCHANGE: self._exchange,
             QUOTA: self._set_quota,
         }
         self._clock = TaskClock()
@@ -99,8 +105,12 @@ class TaskLog:
         quota = Quota(limits.state_bytes_max, limits.history_bytes_max)
         self._store = TaskStore(self._nodes, limits.keep_changes, limits.keep_finished, quota)
         self._transitions = TaskTransitions(self._store, self._nodes, self._clock, limits)
-        self._queries = TaskQueries(
-            self._store, self._nodes, self._transitions, self._clock, limits
+        self._claims = TaskClaims(self._store, self._nodes, self._transitions, self._clock, limits)
+        self._queries = self._new_queries()
+
+    def _new_queries(self) -> TaskQueries:
+        return TaskQueries(
+            self._store, self._nodes, self._transitions, self._claims, self._clock, self._limits
         )
 
     # --- the StateMachine interface --------------------------------------------------------------
@@ -115,12 +125,13 @@ class TaskLog:
         kind = fields[1]
         self._redacts_node_names = permissions.should_redact_nodes(at)
         handler = self._commands.get(kind)
-        self._transitions.enforces_quota = at.feature >= FEATURE_QUOTAS
+        self._set_feature(at)
         if (
             handler is None
             or (kind == fmt.RELEASE and not (self._clock.has_calendar or at.has_calendar))
             or (kind == QUOTA and not self._transitions.enforces_quota)
             or (kind in fmt.SCHEDULER_COMMANDS and at.feature < FEATURE_SCHEDULER)
+            or (kind in fmt.ISOLATION_COMMANDS and not self._transitions.isolates_tasks)
         ):
             fail_malformed("unknown command")
         steps, previous = self._limits.steps_max, self._clock.advance(at)
@@ -153,14 +164,19 @@ class TaskLog:
 
     def pass_time(self, at: Stamp) -> None:
         """Process a limited number of due timers and follow-ups; see ``Timed``."""
-        self._transitions.enforces_quota = at.feature >= FEATURE_QUOTAS
+        self._set_feature(at)
         self._clock.advance(at)
         self._transitions.reset_budgets(self._limits.steps_max)
         self._finish_step()
 
+    def _set_feature(self, at: Stamp) -> None:
+        self._transitions.enforces_quota = at.feature >= FEATURE_QUOTAS
+        self._transitions.isolates_tasks = at.feature >= FEATURE_TASK_ISOLATION
+
     def _finish_step(self) -> None:
         self._clock.record_jump()
         self._transitions.run_deferred_work()
+        self._claims.serve_waiting_claims()
         if self._store.needs_compaction:
             self._queries.before_compaction()
             self._store.compact_changes()
@@ -232,7 +248,8 @@ class TaskLog:
 
     def _take_state(self, other: TaskLog) -> None:
         self._clock, self._nodes, self._store = other._clock, other._nodes, other._store
-        self._transitions, self._queries = other._transitions, other._queries
+        self._transitions, self._claims = other._transitions, other._claims
+        self._queries = other._queries
 
     def skip_numbers(self, least: int) -> None:
         """Continue revisions, and therefore tokens, from a later number; see ``Numbered``.
@@ -240,35 +257,33 @@ class TaskLog:
         Existing claims and registrations keep their tokens.
         """
         self._store.restart_history(least)
-        self._queries = TaskQueries(
-            self._store, self._nodes, self._transitions, self._clock, self._limits
-        )
+        self._queries = self._new_queries()
 
     # --- tasks: validate everything, then write ---------------------------------------------------
 
     def _submit(self, fields: Fields) -> Fields:
-        expect_fields(fields, 3)
-        specs = validation.check_submission(fields[2], self._limits, self._clock.has_calendar)
+        is_detailed = fields[1] == fmt.SUBMIT_DETAILED
+        expect_fields(fields, 4 if is_detailed else 3)
+        waits_for_node = fields[3] if is_detailed else fields[1] == fmt.ENQUEUE
+        validation.check_flag(waits_for_node, "wait_for_node")
+        specs = validation.check_submission(
+            fields[2], self._limits, self._clock.has_calendar, is_detailed
+        )
         new: dict[str, TaskSpec] = {}
         for spec in specs:
             existing = self._store.find(spec.id)
             if existing is None:
                 new[spec.id] = spec
-            elif spec not in (existing.spec, self._clock.spec(existing)):
+            elif spec[: fmt.BASIC_FIELDS] not in (
+                existing.spec[: fmt.BASIC_FIELDS],
+                self._clock.spec(existing)[: fmt.BASIC_FIELDS],
+            ):
                 raise CommandFailed(f"task {spec.id} exists with other content")
-        if len(self._store) + len(new) > self._limits.tasks_max:
-            raise CommandFailed(f"the task log is full: the limit is {self._limits.tasks_max}")
-        quota = self._store.quota
-        if (
-            new
-            and self._store.state_bytes >= quota.state_bytes
-            and self._transitions.enforces_quota
-        ):
-            raise quota.quota_exceeded_error()
+        self._check_room(new.values())
         eligible_nodes: dict[str, placement.Node] = {}
         for spec in new.values():
             self._check_new_task(spec, new)
-            if fields[1] == fmt.SUBMIT:
+            if not waits_for_node:
                 self._check_feasible(spec, eligible_nodes)
         for spec in new.values():
             self._transitions.create(spec, self._missing_dependencies(spec))
@@ -278,6 +293,27 @@ class TaskLog:
             assert task is not None
             created.append((spec.id, task.created))
         return FORMAT, self._store.revision, created
+
+    def _check_room(self, new: Collection[TaskSpec]) -> None:
+        """Reject new tasks if the task log, or their share of it, is full."""
+        store, transitions = self._store, self._transitions
+        if len(store) + len(new) > self._limits.tasks_max:
+            raise CommandFailed(f"the task log is full: the limit is {self._limits.tasks_max}")
+        if new and store.state_bytes >= store.quota.state_bytes and transitions.enforces_quota:
+            raise store.quota.quota_exceeded_error()
+        for spec in new:
+            if transitions.has_used_its_share(spec.kind):
+                raise CommandFailed(
+                    f"{QUOTA_EXCEEDED_PREFIX}kind {spec.kind} has no worker, and the rest of the"
+                    " quota is kept for other kinds; start a worker for it, cancel its tasks, or"
+                    " raise the limit with `paxos quota --state SIZE`"
+                )
+            if spec.keeps_id and not store.deletable_tasks.has_room_for_ids(store, self._clock.now):
+                raise CommandFailed(
+                    f"{QUOTA_EXCEEDED_PREFIX}the finished tasks that are retained for their IDs"
+                    " take half of the history quota; raise it with `paxos quota --history SIZE`,"
+                    " or set a shorter age with TaskLogClient.retain"
+                )
 
     def _check_new_task(self, spec: TaskSpec, new_specs: dict[str, TaskSpec]) -> None:
         """Reject a task that can never complete."""
@@ -361,12 +397,13 @@ class TaskLog:
     def _schedule(self, fields: Fields) -> Fields:
         expect_fields(fields, 3)
         spec, schedules = (
-            validation.check_schedule(fields[2], self._limits),
+            validation.check_schedule(fields[2], self._limits, fields[1] == fmt.SCHEDULE_DETAILED),
             self._transitions.schedules,
         )
         if spec.task.id not in schedules.by_name and len(schedules.by_name) >= fmt.SCHEDULES_MAX:
             raise CommandFailed(f"too many schedules: the limit is {fmt.SCHEDULES_MAX}")
-        return FORMAT, schedules.upsert(spec).next
+        keep_overdue = self._transitions.isolates_tasks and spec.missed == "all"
+        return FORMAT, schedules.upsert(spec, keep_overdue=keep_overdue).next
 
     def _unschedule(self, fields: Fields) -> Fields:
         expect_fields(fields, 3)
@@ -388,31 +425,28 @@ class TaskLog:
             return FORMAT, store.revision, (), len(worker.queue)
         if not worker.queue and not transitions.late_binding:
             transitions.run_deferred_work()  # this may place unplaced tasks on the node
-        claims: list[Fields] = []
-        bytes_left = limits.answer_bytes_max
-        # Allow a limited number of extra iterations for tasks that have missed their deadline.
-        for _ in range(count + limits.steps_max):
-            first = (
-                transitions.next_task(worker)
-                if len(claims) < count and transitions.has_claim_budget
-                else None
-            )
-            if first is None:
-                break
-            task = transitions.apply_timers(first)
-            if task.state != READY:
-                continue
-            spec = task.spec
-            if not worker.has_capacity(spec.demand):
-                break  # smaller tasks must not starve the head of the queue
-            bytes_left -= len(spec.payload)
-            if claims and bytes_left < 0:
-                break
-            task = transitions.claim(task, worker, lease)
-            if task.state == CLAIMED:
-                claims.append((self._clock.spec(task), task.attempt, task.token, task.until))
-        transitions.reassign_displaced_tasks(worker)
+        claims = [
+            (self._clock.spec(task)[: fmt.BASIC_FIELDS], task.attempt, task.token, task.until)
+            for task in self._claims.claim(worker, count, lease, is_loss_free=False)
+        ]
         return FORMAT, store.revision, claims, len(worker.queue)
+
+    def _exchange(self, fields: Fields) -> Fields:
+        expect_fields(fields, 10)
+        _, _, name, registration, seen, reports, *wanted = fields
+        validation.check_exchange(fields[4:], self._limits)
+        self._check_registration(name, registration)
+        # Each report may leave a task to discard.
+        self._transitions.reset_budgets(self._limits.steps_max + len(reports))
+        worker, accepted = self._nodes.worker(registration), []
+        for report in reports:
+            try:
+                self._commands[report[1]](report)
+            except CommandFailed:  # the worker sends it again on its own, to learn the reason
+                accepted.append(False)
+            else:
+                accepted.append(True)
+        return FORMAT, self._claims.exchange(worker, seen, Wanted(*wanted)), accepted
 
     def _extend_claims(self, fields: Fields) -> Fields:
         expect_fields(fields, 6)
@@ -441,14 +475,18 @@ class TaskLog:
         return FORMAT, task.revision
 
     def _complete(self, fields: Fields) -> Fields:
-        expect_fields(fields, 5)
-        _, _, task_id, token, result = fields
+        has_details = len(fields) == 6 and self._transitions.isolates_tasks
+        expect_fields(fields, 6 if has_details else 5)
+        task_id, token, result, details = (*fields[2:5], fields[5] if has_details else b"")
+        validation.check_bytes(details, "the details", fmt.DETAILS_BYTES_MAX)
         validation.check_bytes(result, "the result", self._limits.payload_bytes_max)
         validation.check_count(token, "the token", 1)
         task = self._require_task(task_id)
         if task.state == DONE and task.token == token and task.result == result:
             return FORMAT, task.revision
-        task = self._transitions.finish(self._require_claim(task_id, token), DONE, "", result)
+        task = self._transitions.finish(
+            self._require_claim(task_id, token), DONE, "", result, details
+        )
         return FORMAT, task.revision
 
     def _fail(self, fields: Fields) -> Fields:
@@ -463,7 +501,8 @@ class TaskLog:
         expect_fields(fields, 5)
         _, _, task_id, token, reason = fields
         validation.check_reason(reason, self._limits)
-        task = self._transitions.release(self._require_claim(task_id, token), reason)
+        end = self._transitions.decline if fields[1] == fmt.DECLINE else self._transitions.release
+        task = end(self._require_claim(task_id, token), reason)
         return FORMAT, task.revision, task.state
 
     def _require_claim(self, task_id: object, token: object) -> Task:
@@ -528,6 +567,7 @@ class TaskLog:
         worker = self._nodes.worker(response[1])
         worker.unsupported_kinds = ()
         worker.kinds, worker.slots = None if kinds is None else dict.fromkeys(kinds), slots
+        self._nodes.update_profile(worker)
         return response
 
     def _record_heartbeat(self, fields: Fields) -> Fields:

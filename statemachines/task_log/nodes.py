@@ -15,7 +15,8 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from bisect import insort
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from statemachines import placement
@@ -72,6 +73,9 @@ class WorkerState:
             handler.
         slots: The number of tasks that the worker runs concurrently.
         is_stalled: Whether the worker left a reservation unused, and has not sent a claim since.
+        waiting_claim: How many more tasks its last exchange asked for, and until when.
+        losses: The ``losses`` of its claimed tasks that are suspects, in ascending order.
+        profile: What placement knows about it, apart from its name, labels and tasks.
     """
 
     def __init__(self, registration: int, view: placement.Node, is_deregistered: bool) -> None:
@@ -82,6 +86,8 @@ class WorkerState:
         self.claimed_demand = 0
         self.view = view
         self.reservations: KeyIndex[tuple[int, int]] = KeyIndex()
+        self.losses: list[int] = []
+        self.profile: tuple[object, ...] = ()
         self.reset_worker()
 
     def reset_worker(self) -> None:
@@ -90,6 +96,21 @@ class WorkerState:
         self.unsupported_kinds: tuple[str, ...] = ()
         self.slots = fmt.COUNT_MAX
         self.is_stalled = False
+        self.waiting_claim = (0, 0)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the worker accepts tasks and has none."""
+        return not (self.view.closed or self.claims or self.queue)
+
+    def accepts(self, task: Task) -> bool:
+        """Return whether the worker may get a task, apart from placement constraints."""
+        if self.losses and (
+            # A task on its last chance gets no new neighbors, which might kill the worker.
+            task.losses >= fmt.SUSPECT_LOSSES or self.losses[-1] >= fmt.LOSSES_MAX - 1
+        ):
+            return False
+        return self.has_handler(task.spec.kind) and self.registration not in task.declined_by
 
     def has_handler(self, kind: str) -> bool:
         """Return whether the worker has a handler for a task kind, as far as is known."""
@@ -108,6 +129,10 @@ class NodeTable:
         reassignment_queue: The registrations with tasks to reassign: non-empty void seats, and
             drained seats with queued tasks.
         timers: The expiry of each live registration, as (time, name).
+        idle_groups: The names of the idle workers, by profile. Those of one group cost
+            the same, so placement evaluates only one of them.
+        busy_workers: The other workers that accept tasks, by registration.
+        on_change: Called with the name of a node when it changes or gets a task.
     """
 
     def __init__(self) -> None:
@@ -119,6 +144,10 @@ class NodeTable:
         self.reassignment_queue: KeyIndex[int] = KeyIndex()
         self.timers: KeyIndex[tuple[int, str]] = KeyIndex()
         self._schedulable_count = 0  # the number of nodes that accept new tasks
+        self.idle_groups: dict[tuple[object, ...], KeyIndex[str]] = {}
+        self.busy_workers: dict[int, WorkerState] = {}
+        self._idle_entries: dict[int, tuple[tuple[object, ...], str]] = {}
+        self.on_change: Callable[[str], None] = lambda _name: None
 
     def __len__(self) -> int:
         return len(self._records)
@@ -135,6 +164,14 @@ class NodeTable:
     def worker(self, registration: int) -> WorkerState:
         """Return the seat of a registration that is live or still holds tasks."""
         return self._workers[registration]
+
+    def live_worker(self, name: str) -> WorkerState:
+        """Return the seat of a node that is live."""
+        return self._workers[self._records[name].registration]
+
+    def is_live(self, registration: int) -> bool:
+        """Return whether a registration has not been ended."""
+        return registration in self._workers and not self._workers[registration].is_deregistered
 
     def available_workers(self) -> list[WorkerState]:
         """Return the seats that accept new tasks, in an order that may differ between replicas."""
@@ -174,6 +211,29 @@ class NodeTable:
             if worker is None:
                 self._workers[record.registration] = WorkerState(record.registration, view, False)
             self._update_reassignment(self._workers[record.registration])
+            self.update_profile(self._workers[record.registration])
+        self.on_change(name)
+
+    def update_profile(self, worker: WorkerState) -> None:
+        """Index a live worker again after its node or its kinds have changed."""
+        record = self._records[worker.view.id]
+        kinds = None if worker.kinds is None else " ".join(worker.kinds)
+        worker.profile = (kinds, record.load, record.spec._replace(name="", labels=(), lease=0))
+        self._index_activity(worker)
+
+    def _index_activity(self, worker: WorkerState) -> None:
+        registration, name = worker.registration, worker.view.id
+        if (entry := self._idle_entries.pop(registration, None)) is not None:
+            group = self.idle_groups[entry[0]]
+            group.remove(entry[1])
+            if not group:
+                del self.idle_groups[entry[0]]
+        self.busy_workers.pop(registration, None)
+        if worker.is_idle:
+            self._idle_entries[registration] = worker.profile, name
+            self.idle_groups.setdefault(worker.profile, KeyIndex()).add(name)
+        elif not worker.view.closed:
+            self.busy_workers[registration] = worker
 
     def remove(self, name: str) -> None:
         """Remove a lapsed node."""
@@ -231,8 +291,8 @@ class NodeTable:
 
     def job(self, spec: TaskSpec) -> placement.Job:
         """Return a task's placement requirements. Equal requirements share one object."""
-        # The job depends on the deadline and on all fields from ``node_kind`` on.
-        key = (spec.deadline, *spec[9:])
+        # The job depends on the deadline and on the fields from ``node_kind`` to ``policy``.
+        key = (spec.deadline, *spec[9 : fmt.BASIC_FIELDS])
         job = self._jobs.get(key)
         if job is None:
             if len(self._jobs) >= _JOB_CACHE_SIZE:
@@ -261,12 +321,17 @@ class NodeTable:
         if task.state == fmt.CLAIMED:
             worker.claims.add(task.created)
             worker.claimed_demand += task.spec.demand
+            if task.losses >= fmt.SUSPECT_LOSSES:
+                insort(worker.losses, task.losses)
         else:
             worker.queue.add(queue_key(task))
             if task.until:
                 worker.reservations.add(queue_key(task))
         if not worker.is_deregistered:
             worker.view.take(self.job(task.spec))
+            if worker.registration not in self.busy_workers:
+                self._index_activity(worker)
+            self.on_change(task.node)
         if worker.is_deregistered or worker.view.closed:
             self._update_reassignment(worker)
 
@@ -276,12 +341,16 @@ class NodeTable:
         if task.state == fmt.CLAIMED:
             worker.claims.remove(task.created)
             worker.claimed_demand -= task.spec.demand
+            if task.losses >= fmt.SUSPECT_LOSSES:
+                worker.losses.remove(task.losses)
         else:
             worker.queue.remove(queue_key(task))
             if task.until:
                 worker.reservations.remove(queue_key(task))
         if not worker.is_deregistered:
             worker.view.release(self.job(task.spec))
+            if worker.is_idle:
+                self._index_activity(worker)
         if worker.is_deregistered or worker.view.closed:
             self._update_reassignment(worker)
 
@@ -289,6 +358,7 @@ class NodeTable:
         worker = self._workers[registration]
         worker.is_deregistered, worker.view = True, _NO_NODE
         worker.reset_worker()
+        self._index_activity(worker)
         self._update_reassignment(worker)
 
     def _update_reassignment(self, worker: WorkerState) -> None:

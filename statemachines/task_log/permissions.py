@@ -9,9 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from paxos.core.config import FEATURE_HIDDEN_PATHS
+from paxos.core.config import FEATURE_HIDDEN_PATHS, FEATURE_TASK_ISOLATION
 from paxos.core.state_machine import (
     EXACT_REQUESTS_GATE,
+    FeatureGate,
     Ownership,
     RequiredPermission,
     Stamp,
@@ -37,7 +38,14 @@ _WORKER_COMMANDS = (
     fmt.COMPLETE,
     fmt.FAIL,
     fmt.RELEASE,
+    fmt.DECLINE,
+    fmt.EXCHANGE,
 )
+
+
+class _IsolationGate(FeatureGate):
+    __slots__ = ()
+    feature = FEATURE_TASK_ISOLATION
 
 
 def command_permissions(
@@ -48,8 +56,11 @@ def command_permissions(
     kind = fields[1]
     if kind in fmt.SCHEDULER_COMMANDS:
         yield EXACT_REQUESTS_GATE
-    if kind in (fmt.SUBMIT, fmt.ENQUEUE):
-        specs = validation.check_submission(fields[2] if len(fields) == 3 else None, limits)
+    if is_new := kind in fmt.ISOLATION_COMMANDS:
+        yield _IsolationGate("", "")
+    if kind in (fmt.SUBMIT, fmt.ENQUEUE, fmt.SUBMIT_DETAILED):
+        tasks = fields[2] if len(fields) == (4 if is_new else 3) else None
+        specs = validation.check_submission(tasks, limits, allow_details=is_new)
         for spec in specs:
             yield RequiredPermission("submit", spec.kind)
             for other in (spec.id, *spec.depends_on):
@@ -59,8 +70,10 @@ def command_permissions(
                 )
     elif kind in (fmt.CANCEL, fmt.RETRY):
         yield _task_permission("submit", store, _parse_task_id(fields))
-    elif kind == fmt.SCHEDULE:
-        task = validation.check_schedule(fields[2] if len(fields) == 3 else None, limits).task
+    elif kind in (fmt.SCHEDULE, fmt.SCHEDULE_DETAILED):
+        task = validation.check_schedule(
+            fields[2] if len(fields) == 3 else None, limits, is_new
+        ).task
         yield RequiredPermission("submit", task.kind)
         yield _schedule_permission(schedules, task.id)
     elif kind == fmt.UNSCHEDULE:
@@ -83,7 +96,9 @@ def query_permissions(query: bytes, store: TaskStore) -> Iterator[RequiredPermis
     kind = fields[1]
     if kind in (fmt.LIST_NODES, fmt.EXPLAIN):  # an explanation lists every worker
         yield WorkerPermission("read")
-    elif kind == fmt.GET:
+    elif kind == fmt.NEXT_CLAIMS:
+        yield RequiredPermission("claim")
+    elif kind in (fmt.GET, fmt.GET_DETAILED):
         yield _task_permission("read", store, _parse_task_id(fields))
     elif kind == fmt.LIST:
         yield RequiredPermission(

@@ -12,20 +12,27 @@ from collections.abc import Iterator
 from typing import TypeVar
 
 from statemachines.common.key_index import KeyIndex
-from statemachines.task_log.format import ANY_NODE_KIND, Backlog, Task, TaskSpec
+from statemachines.task_log.format import ANY_NODE_KIND, SUSPECT_LOSSES, Backlog, Task, TaskSpec
 from statemachines.task_log.nodes import WorkerState, queue_key
 
 _IndexName = TypeVar("_IndexName")
 _SortKey = tuple[int, int]
 _Selector = tuple[int, tuple[tuple[str, str], ...]]  # a node kind and labels
+_QueueName = tuple[str, _Selector, int, tuple[int, ...], bool]
 _ALL_KINDS = ""
 
 
 class ReadyPool:
-    """The READY tasks. Reserved ones count toward the backlog, but are in no queue."""
+    """The READY tasks. Reserved ones count toward the backlog, but are in no queue.
+
+    Attributes:
+        new_queues: The queues that were created since a reader last cleared this. Only a new queue
+            can give work to an idle worker. This is not replicated state.
+    """
 
     def __init__(self) -> None:
-        self._queues: dict[tuple[str, _Selector, int], KeyIndex[_SortKey]] = {}
+        self._queues: dict[_QueueName, KeyIndex[_SortKey]] = {}
+        self.new_queues: dict[_QueueName, None] = {}
         self._queue_heads: dict[_Selector, dict[str, KeyIndex[_SortKey]]] = {}
         # The selectors without their label values. A node fills in its own values to look them up.
         self._selector_shapes: Counter[tuple[int, tuple[str, ...]]] = Counter()
@@ -37,9 +44,11 @@ class ReadyPool:
         selector = spec.node_kind, spec.labels
         _add_to_index(self._ready_times, (spec.kind, selector), (task.changed, task.created))
         if not task.until:
-            name, key = (spec.kind, selector, spec.demand), queue_key(task)
+            name, key = _queue_name(task), queue_key(task)
             head = self._queues[name].first() if name in self._queues else None
             _add_to_index(self._queues, name, key)
+            if head is None:
+                self.new_queues[name] = None
             if head is None or key < head:
                 self._replace_head(spec, head, key)
 
@@ -49,10 +58,12 @@ class ReadyPool:
         selector = spec.node_kind, spec.labels
         _remove_from_index(self._ready_times, (spec.kind, selector), (task.changed, task.created))
         if not task.until:
-            name, key = (spec.kind, selector, spec.demand), queue_key(task)
+            name, key = _queue_name(task), queue_key(task)
             queue = self._queues[name]
             was_head = queue.first() == key
             _remove_from_index(self._queues, name, key)
+            if not queue:
+                self.new_queues.pop(name, None)
             if was_head:
                 self._replace_head(spec, key, queue.first())
 
@@ -76,7 +87,7 @@ class ReadyPool:
     def heads(self, node_kind: int, worker: WorkerState) -> Iterator[Iterator[_SortKey]]:
         """Yield sorted runs of queue heads, which include all that a node may run.
 
-        The caller must still check each task's kind and demand.
+        The caller must still check each task's demand, and that the worker accepts it.
         """
         labels, kinds = worker.view.labels, worker.kinds
         for required_kind, names in self._selector_shapes:
@@ -95,6 +106,11 @@ class ReadyPool:
         for kind, selector in sorted(self._ready_times):
             ready_times = self._ready_times[kind, selector]
             yield Backlog(kind, *selector, len(ready_times), next(ready_times.scan())[0])
+
+
+def _queue_name(task: Task) -> _QueueName:
+    spec, is_suspect = task.spec, task.losses >= SUSPECT_LOSSES
+    return spec.kind, (spec.node_kind, spec.labels), spec.demand, task.declined_by, is_suspect
 
 
 def _add_to_index(

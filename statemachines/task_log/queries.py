@@ -19,6 +19,7 @@ from statemachines.common.reader_history import RETENTION_FACTOR, ReaderHistory
 from statemachines.common.watch_index import WatchIndex
 from statemachines.task_log import format as fmt
 from statemachines.task_log import validation
+from statemachines.task_log.claims import TaskClaims
 from statemachines.task_log.clock import TaskClock
 from statemachines.task_log.format import (
     DONE,
@@ -37,7 +38,6 @@ from statemachines.task_log.format import (
     TaskLogLimits,
 )
 from statemachines.task_log.nodes import NodeTable
-from statemachines.task_log.schedules import occurrence_id
 from statemachines.task_log.store import TaskStore
 from statemachines.task_log.transitions import TaskTransitions
 
@@ -49,6 +49,7 @@ class TaskQueries:
         store: The tasks.
         nodes: The nodes.
         transitions: Supplies each task's placement requirements.
+        claims: Supplies a worker's new claims.
         clock: The time of the last command.
         limits: The task log's limits.
     """
@@ -58,6 +59,7 @@ class TaskQueries:
         store: TaskStore,
         nodes: NodeTable,
         transitions: TaskTransitions,
+        claims: TaskClaims,
         clock: TaskClock,
         limits: TaskLogLimits,
     ) -> None:
@@ -66,10 +68,17 @@ class TaskQueries:
         self._transitions = transitions
         self._clock = clock
         self._limits = limits
+        self._claims = claims
         self._watches = WatchIndex()
+        # The watch of each idle worker, by node name. It is polled again only after a change to
+        # its node, or when the pool gets a new queue of one of its kinds.
+        self._idle_watches: dict[str, bytes] = {}
+        self._idle_queries: set[bytes] = set()
+        nodes.on_change = self._wake
         self._reader_history: ReaderHistory[TaskChange | NodeChange] = ReaderHistory()
         self._queries: dict[int, Callable[[Fields], Fields]] = {
             fmt.GET: self._get,
+            fmt.GET_DETAILED: self._get,
             fmt.LIST: self._list_tasks,
             fmt.LIST_NODES: self._list_nodes,
             fmt.STATS: self._query_stats,
@@ -89,11 +98,11 @@ class TaskQueries:
         expect_fields(fields, 3)
         validation.check_id(fields[2])
         task = self._store.find(fields[2])
-        return (
-            FORMAT,
-            self._store.revision,
-            None if task is None else self._clock.with_calendar_times(task),
-        )
+        if task is None:
+            return FORMAT, self._store.revision, None
+        task = self._clock.with_calendar_times(task)
+        is_detailed = fields[1] == fmt.GET_DETAILED
+        return FORMAT, self._store.revision, task if is_detailed else fmt.basic_task_fields(task)
 
     def _list_tasks(self, fields: Fields) -> Fields:
         expect_fields(fields, 7)
@@ -105,7 +114,7 @@ class TaskQueries:
                 validation.check_name(name, label)
         validation.check_count(after, "the revision")
         validation.check_count(limit, "the limit", 1)
-        items: list[Task] = []
+        items: list[Fields] = []
         items_max = min(limit, self._limits.answer_items_max)
         bytes_left = self._limits.answer_bytes_max
         scan_budget = self._limits.scan_max
@@ -171,7 +180,7 @@ class TaskQueries:
         for name, schedule in sorted(self._transitions.schedules.by_name.items()):
             task, when, missed, overlap = schedule.spec
             text = f"every {placement.decimal(when)} s" if isinstance(when, int) else when.text
-            last = occurrence_id(name, schedule.last) if schedule.last else ""
+            last = self._transitions.schedules.last_task_id(schedule) if schedule.last else ""
             rows.append((name, task.kind, text, missed, overlap, schedule.next, last))
         return FORMAT, rows
 
@@ -213,12 +222,12 @@ class TaskQueries:
             explanation.refused,
         )
 
-    def _summarize_task(self, task: Task) -> Task:
+    def _summarize_task(self, task: Task) -> Fields:
         """Return a task with its payload and result replaced by their lengths."""
         calendar_task = self._clock.with_calendar_times(task)
         spec: Any = calendar_task.spec._replace(payload=len(task.spec.payload))  # type: ignore[arg-type]
         result: Any = None if task.result is None else len(task.result)
-        return calendar_task._replace(spec=spec, result=result)
+        return fmt.basic_task_fields(calendar_task._replace(spec=spec, result=result))
 
     # --- watches ----------------------------------------------------------------------------------
 
@@ -249,7 +258,23 @@ class TaskQueries:
     def stirred_queries(self) -> Collection[bytes] | None:
         """Return the watches that may have a new event; see ``ReportsChangedQueries``."""
         self.match_changes_to_watches()
+        self._wake_for_new_queues()
         return self._watches.take_dirty_queries(self._limits.keep_changes // 4)
+
+    def _wake(self, name: str) -> None:
+        if (query := self._idle_watches.pop(name, None)) is not None:
+            self._idle_queries.remove(query)
+            self._watches.mark_dirty(query)
+
+    def _wake_for_new_queues(self) -> None:
+        if not (new_queues := self._store.ready_pool.new_queues):
+            return
+        for group in self._nodes.idle_groups.values():
+            kinds = self._nodes.live_worker(next(group.scan())).kinds
+            if kinds is None or any(queue[0] in kinds for queue in new_queues):
+                for name in group.scan():
+                    self._wake(name)
+        new_queues.clear()
 
     def _changed_keys(self, revision: int) -> list[str]:
         """Return the ``WatchIndex`` keys of the change at a revision."""
@@ -262,37 +287,60 @@ class TaskQueries:
 
     def watch(self, query: bytes) -> Fields | None:
         """Return the response fields for a watch, or None if it must keep waiting."""
+        self._wake_for_new_queues()
+        if query in self._idle_queries:
+            return None
         self.match_changes_to_watches()
         store = self._store
         pending = self._watches.find(query)
         if pending is not None and not pending.matched_at:
             return self._progress_notification(pending.after)
-        scope, name, after = _decode_watch(query)
-        if scope == SCOPE_WORK or after > store.revision:
-            self._watches.mark_dirty(query)  # the index cannot tell when this watch has an event
+        fields = unpack_fields(query, FORMAT)
+        if fields[1] == fmt.NEXT_CLAIMS:
+            return self._poll_claims(query, fields)
+        scope, name, after = _decode_watch(fields)
         if scope == SCOPE_WORK:
-            return self._poll_work(name, after)
+            return (FORMAT, store.revision, ()) if self._has_work(query, name, after) else None
+        if after > store.revision:
+            self._watches.mark_dirty(query)  # the index cannot tell when this watch has an event
         if pending is not None:
             return self._poll_changes(query, scope, name, pending.matched_at)
         if after > store.revision:
             return None  # this replica lags behind the one that sent the previous response
         return self._poll_changes(query, scope, name, after + 1)
 
-    def _poll_work(self, name: str, registration: int) -> Fields | None:
-        """Return a response if the node should send a claim, else None."""
+    def _poll_claims(self, query: bytes, fields: Fields) -> Fields | None:
+        """Return a worker's new claims, or none if it should send an exchange, or else None."""
+        expect_fields(fields, 5)
+        _, _, name, registration, seen = fields
+        validation.check_name(name, "the name of the node")
+        validation.check_count(registration, "the registration", 1)
+        validation.check_count(seen, "the token")
+        if self._nodes.is_live(registration) and (
+            rows := self._claims.unseen_rows(self._nodes.worker(registration), seen)
+        ):
+            return FORMAT, rows
+        return (FORMAT, ()) if self._has_work(query, name, registration) else None
+
+    def _has_work(self, query: bytes, name: str, registration: int) -> bool:
+        """Return whether a node should send a claim. If not, arrange for the next poll."""
         record = self._nodes.record(name)
         if record is not None and record.registration == registration and record.state == LIVE:
             worker = self._nodes.worker(registration)
-            if record.drained:
-                return None
-            # A stalled worker gets reservations again once it has sent a claim, even an empty one.
-            if not worker.is_stalled:
+            if not record.drained:
                 first = self._transitions.next_task(worker)
-                if first is None or not worker.has_capacity(first.spec.demand):
-                    return None
-        elif self._store.revision < registration:
-            return None  # this replica lags behind the one that registered the node
-        return FORMAT, self._store.revision, ()
+                # A stalled worker gets reservations again once it has sent a claim.
+                if worker.is_stalled or (first and worker.has_capacity(first.spec.demand)):
+                    return True
+            if not (worker.claims or worker.queue):
+                self._wake(name)  # an earlier watch of this node
+                self._idle_watches[name] = query
+                self._idle_queries.add(query)
+                return False
+        elif self._store.revision >= registration:  # otherwise this replica lags behind
+            return True
+        self._watches.mark_dirty(query)
+        return False
 
     def _poll_changes(self, query: bytes, scope: int, name: str, first: int) -> Fields | None:
         """Return a watch's response from revision ``first`` on, or None if it must keep waiting."""
@@ -355,8 +403,7 @@ def _watch_key(scope: int, name: str) -> str:
     return f"{scope}{name}"
 
 
-def _decode_watch(query: bytes) -> tuple[int, str, int]:
-    fields = unpack_fields(query, FORMAT)
+def _decode_watch(fields: Fields) -> tuple[int, str, int]:
     if fields[1] != fmt.WATCH:
         fail_malformed("not a watch")
     expect_fields(fields, 5)

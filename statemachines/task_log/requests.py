@@ -14,6 +14,7 @@ from decimal import Decimal, InvalidOperation
 from typing import Literal
 
 from paxos.core.state_machine import CommandFailed
+from statemachines.common.fields import Fields
 from statemachines.common.requests import RequestInvalid as RequestInvalid
 from statemachines.common.requests import as_name_tuple, check, request
 from statemachines.task_log import format as fmt
@@ -107,7 +108,7 @@ def task_spec(
         data_bytes,
         _enum_value(fmt.POLICIES, policy, "policy"),
     )
-    check(validation.check_task, tuple(spec), limits)
+    check(validation.check_task, fmt.spec_fields(spec), limits)
     return spec
 
 
@@ -163,8 +164,10 @@ def submit_command(
         RequestInvalid: There are no tasks or too many, or a task is invalid, is duplicated or
             depends on a later one.
     """
-    fields = tuple(tuple(task) for task in tasks)
-    check(validation.check_submission, fields, limits)
+    fields = tuple(map(fmt.spec_fields, tasks))
+    check(validation.check_submission, fields, limits, True, True)
+    if any(len(each) > fmt.BASIC_FIELDS for each in fields):
+        return _encode(fmt.SUBMIT_DETAILED, fields, bool(wait_for_node))
     return _encode(fmt.ENQUEUE if wait_for_node else fmt.SUBMIT, fields)
 
 
@@ -176,7 +179,9 @@ def refusal_of_durations(
     Below feature level 3, the task log accepts only dates, and rejects relative times.
     """
     try:
-        validation.check_submission(tuple(map(tuple, tasks)), limits, allow_durations=False)
+        validation.check_submission(
+            tuple(task[: fmt.BASIC_FIELDS] for task in tasks), limits, allow_durations=False
+        )
     except CommandFailed as failure:
         return str(failure)
     return None
@@ -271,12 +276,16 @@ def progress_command(
 
 
 def complete_command(
-    task_id: str, token: int, result: bytes, limits: TaskLogLimits = DEFAULT_LIMITS
+    task_id: str,
+    token: int,
+    result: bytes,
+    limits: TaskLogLimits = DEFAULT_LIMITS,
+    details: bytes = b"",
 ) -> bytes:
     """Build the command that completes a claimed task. It is idempotent for the same result."""
     _check_claim(task_id, token)
     check(validation.check_bytes, result, "the result", limits.payload_bytes_max)
-    return _encode(fmt.COMPLETE, task_id, token, result)
+    return _encode(fmt.COMPLETE, task_id, token, result, *((details,) if details else ()))
 
 
 def fail_command(
@@ -302,6 +311,33 @@ def give_back_command(
     _check_claim(task_id, token)
     check(validation.check_reason, reason, limits)
     return _encode(fmt.RELEASE, task_id, token, reason)
+
+
+def decline_command(
+    task_id: str, token: int, reason: str, limits: TaskLogLimits = DEFAULT_LIMITS
+) -> bytes:
+    """Like ``give_back_command``, and this worker is not offered the task again."""
+    _check_claim(task_id, token)
+    check(validation.check_reason, reason, limits)
+    return _encode(fmt.DECLINE, task_id, token, reason)
+
+
+def exchange_command(
+    node: str,
+    registration: int,
+    seen: int,
+    reports: Sequence[Fields],
+    wanted: fmt.Wanted,
+    limits: TaskLogLimits = DEFAULT_LIMITS,
+) -> bytes:
+    """Build the command that reports outcomes and claims tasks; see ``task_log.claims``.
+
+    A report is the kind and the fields of one of the commands in ``REPORTS``.
+    """
+    _check_registration(node, registration)
+    fields = seen, tuple((FORMAT, *each) for each in reports), *wanted
+    check(validation.check_exchange, fields, limits)
+    return _encode(fmt.EXCHANGE, node, registration, *fields)
 
 
 def cancel_command(task_id: str) -> bytes:
@@ -344,9 +380,10 @@ def retain_command(count: int, age: int = 0) -> bytes:
 
 def schedule_command(spec: fmt.ScheduleSpec, limits: TaskLogLimits = DEFAULT_LIMITS) -> bytes:
     """Build the command that creates or updates a schedule. It is idempotent."""
-    fields = tuple(tuple(each) if isinstance(each, tuple) else each for each in spec)
-    check(validation.check_schedule, fields, limits)
-    return _encode(fmt.SCHEDULE, fields)
+    task = fmt.spec_fields(spec.task)
+    fields = task, *(tuple(each) if isinstance(each, tuple) else each for each in spec[1:])
+    check(validation.check_schedule, fields, limits, True)
+    return _encode(fmt.SCHEDULE_DETAILED if len(task) > fmt.BASIC_FIELDS else fmt.SCHEDULE, fields)
 
 
 def unschedule_command(name: str) -> bytes:
@@ -358,10 +395,10 @@ def unschedule_command(name: str) -> bytes:
 # --- queries --------------------------------------------------------------------------------------
 
 
-def get_query(task_id: str) -> bytes:
+def get_query(task_id: str, *, detailed: bool = False) -> bytes:
     """Build the query for one task, with its payload and result."""
     check(validation.check_id, task_id)
-    return _encode(fmt.GET, task_id)
+    return _encode(fmt.GET_DETAILED if detailed else fmt.GET, task_id)
 
 
 def list_query(
@@ -429,6 +466,12 @@ def work_query(node: str, registration: int) -> bytes:
     """
     _check_registration(node, registration)
     return _encode(fmt.WATCH, fmt.SCOPE_WORK, node, registration)
+
+
+def next_claims_query(node: str, registration: int, seen: int) -> bytes:
+    """Build a watch for claims with a token above ``seen``, or for a reason to send an exchange."""
+    _check_registration(node, registration)
+    return _encode(fmt.NEXT_CLAIMS, node, registration, seen)
 
 
 # --- validation and encoding ----------------------------------------------------------------------

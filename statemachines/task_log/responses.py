@@ -82,7 +82,7 @@ class ChangesCompacted(CommandFailed):
 
 
 class SchedulerUnavailable(CommandFailed):
-    """The request needs feature level 8, and the cluster is below it."""
+    """The request needs a feature level that the cluster has not reached."""
 
 
 # --- result types ---------------------------------------------------------------------------------
@@ -356,11 +356,18 @@ def decode_changed(data: bytes, slot: int = 0) -> Changed:
 def decode_claim(data: bytes, slot: int = 0) -> Claimed:
     """Decode the response to ``claim_command``."""
     revision, rows, queued = _decode_fields(data, 3)
-    claims = []
-    for row in expect_list(rows):
-        spec, *rest = expect_row(row, 4)
-        claims.append(Claim(_decode_spec(spec), *rest))
-    return Claimed(revision, tuple(claims), queued, slot)
+    return Claimed(revision, _decode_claims(rows), queued, slot)
+
+
+def decode_exchange(data: bytes) -> tuple[tuple[Claim, ...], tuple[bool, ...]]:
+    """Decode the response to ``exchange_command``: the claims, and which reports were accepted."""
+    rows, accepted = _decode_fields(data, 2)
+    return _decode_claims(rows), expect_list(accepted)
+
+
+def decode_next_claims(data: bytes) -> tuple[Claim, ...]:
+    """Decode the response to ``next_claims_query``."""
+    return _decode_claims(*_decode_fields(data, 1))
 
 
 def decode_extend(data: bytes, slot: int = 0) -> Extended:
@@ -485,12 +492,23 @@ def _decode_fields(data: bytes, count: int) -> tuple[Any, ...]:
     return unpack_response(data, count, FORMAT, "the task log")
 
 
+def _decode_claims(rows: object) -> tuple[Claim, ...]:
+    fields = (expect_row(row, 4) for row in expect_list(rows))
+    return tuple(Claim(_decode_spec(spec), *rest) for spec, *rest in fields)
+
+
+def _expect_fields(fields: object, count: int) -> tuple[Any, ...]:
+    """Validate a task or spec, which has either the basic fields or all ``count``."""
+    is_basic = len(expect_list(fields)) == fmt.BASIC_FIELDS
+    return expect_row(fields, fmt.BASIC_FIELDS if is_basic else count)
+
+
 def _decode_spec(fields: object) -> TaskSpec:
-    return TaskSpec(*expect_row(fields, len(TaskSpec._fields)))
+    return TaskSpec(*_expect_fields(fields, len(TaskSpec._fields)))
 
 
 def _decode_task(fields: object) -> Task:
-    spec, *rest = expect_row(fields, len(Task._fields))
+    spec, *rest = _expect_fields(fields, len(Task._fields))
     return Task(_decode_spec(spec), *rest)
 
 

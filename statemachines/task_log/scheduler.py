@@ -10,7 +10,7 @@ This module only reads the state. ``TaskTransitions`` carries out its decisions.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from heapq import merge
 from typing import Final
@@ -18,7 +18,7 @@ from typing import Final
 from statemachines import placement
 from statemachines.placement import Candidate, Job
 from statemachines.task_log.clock import TaskClock
-from statemachines.task_log.format import MICRO, Task, TaskSpec
+from statemachines.task_log.format import LIVE, MICRO, Task
 from statemachines.task_log.nodes import NodeTable, WorkerState, queue_key
 from statemachines.task_log.store import TaskStore
 
@@ -43,9 +43,9 @@ class Scheduler:
         self._nodes = nodes
         self._clock = clock
 
-    def next_task(self, worker: WorkerState) -> Task | None:
+    def next_task(self, worker: WorkerState, *, is_prefetch: bool = False) -> Task | None:
         """Return the task that a node must start next, which may not fit its free capacity yet."""
-        if not worker.has_capacity(1):
+        if not is_prefetch and not worker.has_capacity(1):
             return None
         record = self._nodes.record(worker.view.id)
         assert record is not None
@@ -54,10 +54,11 @@ class Scheduler:
         for _, create_revision in merge(worker.reservations.scan(), *heads):
             task = self._store.get_by_revision(create_revision)
             spec = task.spec
-            if not worker.has_handler(spec.kind) or spec.demand > worker.view.capacity:
+            if not worker.accepts(task) or spec.demand > worker.view.capacity:
                 continue
             if (
-                worker.has_capacity(spec.demand)
+                is_prefetch
+                or worker.has_capacity(spec.demand)
                 or skipped_count == SKIPPED_QUEUES_MAX
                 or self._must_reserve_capacity(worker, task)
             ):
@@ -76,7 +77,7 @@ class Scheduler:
             return True
         workers = [
             each
-            for each in self._eligible_workers(task.spec)
+            for each in self._eligible(task, self._nodes.available_workers())
             if each is worker or not each.is_stalled
         ]
         workers.sort(key=lambda each: each.view.id)
@@ -89,11 +90,36 @@ class Scheduler:
             rotation_index > 0 and worker is workers[rotation_index % len(workers)]
         )
 
-    def _eligible_workers(self, spec: TaskSpec) -> Iterator[WorkerState]:
-        job = self._nodes.job(spec)
-        for worker in self._nodes.available_workers():
-            if worker.has_handler(spec.kind) and not placement.obstacle(job, worker.view):
+    def _eligible(self, task: Task, workers: Iterable[WorkerState]) -> Iterator[WorkerState]:
+        job = self._nodes.job(task.spec)
+        for worker in workers:
+            if worker.accepts(task) and not placement.obstacle(job, worker.view):
                 yield worker
+
+    def _contenders(
+        self, task: Task, claiming_worker: WorkerState | None, excluded_node: str
+    ) -> Iterator[WorkerState]:
+        """Yield the eligible workers, except idle ones that would lose a tie to an equal one."""
+        nodes, data_node = self._nodes, task.spec.data_node
+
+        def competes(worker: WorkerState) -> bool:
+            return not (
+                worker is claiming_worker or worker.is_stalled or worker.view.id == excluded_node
+            )
+
+        yield from filter(competes, self._eligible(task, nodes.busy_workers.values()))
+        holder = nodes.record(data_node)
+        if holder is not None and holder.state == LIVE and nodes.live_worker(data_node).is_idle:
+            yield from filter(competes, self._eligible(task, [nodes.live_worker(data_node)]))
+        for group in nodes.idle_groups.values():
+            kinds = nodes.live_worker(next(group.scan())).kinds
+            if kinds is not None and task.spec.kind not in kinds:
+                continue
+            members = (nodes.live_worker(name) for name in group.scan() if name != data_node)
+            for worker in filter(competes, self._eligible(task, members)):
+                yield worker
+                if self._find_preceding_task(worker, task) is None:
+                    break
 
     def choose_node(
         self,
@@ -111,10 +137,8 @@ class Scheduler:
             excluded_node: A node to leave out.
         """
         candidates: list[tuple[Candidate, WorkerState, bool]] = []
-        for worker in self._eligible_workers(task.spec):
+        for worker in self._contenders(task, claiming_worker, excluded_node):
             view, count = worker.view, len(worker.claims) + len(worker.queue)
-            if worker is claiming_worker or worker.is_stalled or view.id == excluded_node:
-                continue
             if worker.registration == task.registration:
                 view, count = replace(view), count - 1
                 view.release(job)
@@ -176,6 +200,10 @@ class Scheduler:
         """Return why a task cannot count on an open node, or "" if it can."""
         if not worker.has_handler(task.spec.kind):
             return f"it has no handler for kind {task.spec.kind}"
+        if worker.registration in task.declined_by:
+            return "its code cannot run this task"
+        if not worker.accepts(task):
+            return "it runs a task that is suspected of killing workers"
         if worker.is_stalled:
             return "its worker is not claiming tasks"
         if (preceding_task := self._find_preceding_task(worker, task)) is not None:

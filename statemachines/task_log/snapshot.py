@@ -25,7 +25,7 @@ from statemachines.task_log.format import (
     TaskSpec,
 )
 from statemachines.task_log.nodes import NodeRecord, NodeTable, WorkerState
-from statemachines.task_log.recurrence import Timetable
+from statemachines.task_log.recurrence import Recurrence, Timetable
 from statemachines.task_log.store import TaskStore, TaskStoreCapture
 from statemachines.task_log.transitions import TaskTransitions
 
@@ -41,6 +41,8 @@ Its header is longer, and records of the calendar's jumps precede the node recor
 _SCHEDULER_TAG = "scheduler"
 _WORKER_TAG = "worker"
 _SCHEDULE_TAG = "schedule"
+
+_TASK_DEFAULTS = tuple(Task._field_defaults.values())
 
 
 def snapshot_records(
@@ -85,9 +87,12 @@ def _scheduler_records(nodes: NodeTable, transitions: TaskTransitions) -> Iterat
                 " ".join(worker.unsupported_kinds),
                 worker.slots,
                 worker.is_stalled,
+                *(worker.waiting_claim if worker.waiting_claim[0] else ()),
             )
     for _, schedule in sorted(transitions.schedules.by_name.items()):
-        yield _SCHEDULE_TAG, *schedule
+        spec, *position, owed = schedule
+        definition = fmt.spec_fields(spec.task), *spec[1:]
+        yield _SCHEDULE_TAG, definition, *position, *((owed,) if owed else ())
 
 
 def _iter_records(
@@ -100,7 +105,21 @@ def _iter_records(
     yield from clock_jumps
     yield from nodes
     yield from capture.changes
-    yield from capture.tasks()
+    yield from map(_task_record, capture.tasks())
+
+
+def _task_record(task: Task) -> Fields:
+    spec = fmt.spec_fields(task.spec)
+    if task[fmt.BASIC_FIELDS :] == _TASK_DEFAULTS:
+        return spec, *task[1 : fmt.BASIC_FIELDS]
+    # Registrations are joined, because an array in a record has at most 64 items.
+    return spec, *task[1:-1], " ".join(map(str, task.declined_by))
+
+
+def _decode_task(record: Fields) -> Task:
+    if len(record) == fmt.BASIC_FIELDS:
+        return Task(TaskSpec(*record[0]), *record[1:])
+    return Task._make((TaskSpec(*record[0]), *record[1:-1], tuple(map(int, record[-1].split()))))
 
 
 def load_state(
@@ -149,10 +168,11 @@ def load_state(
                 transitions.late_binding = True
             elif record[0] == _WORKER_TAG:
                 _load_worker(nodes.worker(record[1]), record[2:])
+                nodes.update_profile(nodes.worker(record[1]))
             elif record[0] == _SCHEDULE_TAG:
-                transitions.schedules.put(Schedule(_decode_schedule_spec(record[1]), *record[2:]))
+                transitions.schedules.put(_decode_schedule(record[1:]))
             elif (quota := Quota.from_record(record)) is None:
-                store.add(Task(TaskSpec(*record[0]), *record[1:]))
+                store.add(_decode_task(record))
             else:
                 store.quota = quota
     except SnapshotDamaged:
@@ -164,14 +184,23 @@ def load_state(
 
 
 def _load_worker(worker: WorkerState, fields: Fields) -> None:
-    kinds, unsupported_kinds, worker.slots, worker.is_stalled = fields
+    kinds, unsupported_kinds, worker.slots, worker.is_stalled, *waiting = fields
+    count, until = waiting or (0, 0)
+    worker.waiting_claim = count, until
     worker.kinds = None if kinds is None else dict.fromkeys(kinds.split())
     worker.unsupported_kinds = tuple(unsupported_kinds.split())
 
 
-def _decode_schedule_spec(fields: Fields) -> ScheduleSpec:
-    task, when, *policies = fields
-    return ScheduleSpec(TaskSpec(*task), when if type(when) is int else Timetable(*when), *policies)
+def _decode_schedule(fields: Fields) -> Schedule:
+    (task, when, *policies), next_time, due, last, *rest = fields
+    (owed,) = rest or ((),)
+    spec = ScheduleSpec(TaskSpec(*task), _decode_recurrence(when), *policies)
+    owed = tuple((_decode_recurrence(each), first, end) for each, first, end in owed)
+    return Schedule(spec, next_time, due, last, owed)
+
+
+def _decode_recurrence(when: int | Fields) -> Recurrence:
+    return when if isinstance(when, int) else Timetable(*when)
 
 
 def _take_records(records: Iterator[Fields], count: int) -> Iterable[Fields]:

@@ -17,20 +17,17 @@ history, and would differ between a store and its restored copy.
 from __future__ import annotations
 
 import weakref
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 
 from statemachines.common.key_index import KeyIndex
-from statemachines.common.quota import ENTRY_OVERHEAD_BYTES, Quota
+from statemachines.common.quota import Quota
 from statemachines.task_log import format as fmt
 from statemachines.task_log.clock import next_timer_date, next_timer_time
 from statemachines.task_log.format import NodeChange, Task, TaskChange
 from statemachines.task_log.nodes import NodeTable, queue_key
 from statemachines.task_log.pool import ReadyPool
-
-
-def task_bytes(task: Task) -> int:
-    """Return the bytes that a task is charged against the quota."""
-    return ENTRY_OVERHEAD_BYTES + len(task.spec.payload) + len(task.result or b"")
+from statemachines.task_log.retention import DeletableTasks, task_bytes
 
 
 class TaskStore:
@@ -53,14 +50,14 @@ class TaskStore:
         ready_pool: The READY tasks, by their requirements.
         unblock_queue: The finished tasks that still have BLOCKED dependents, as
             (revision, created).
-        deletable_tasks: The finished tasks that no unfinished task depends on, as (revision,
-            created).
+        deletable_tasks: The finished tasks that no unfinished task depends on.
         keep_finished: The number of finished tasks to retain. Commands assign it.
         keep_age: How long to retain a finished task, in microseconds; 0 for no limit. Commands
             assign it.
         quota: The current quota. Commands assign it.
         default_quota: The initial quota.
         state_bytes: The ``task_bytes`` of all unfinished tasks.
+        kind_bytes: The same by kind.
         history_bytes: The ``task_bytes`` of all finished tasks.
     """
 
@@ -73,6 +70,7 @@ class TaskStore:
         self.keep_age = 0
         self.quota = self.default_quota = quota
         self.state_bytes = 0
+        self.kind_bytes: Counter[str] = Counter()
         self.history_bytes = 0
         self.revision = 0
         self.oldest = 0
@@ -95,7 +93,7 @@ class TaskStore:
         self.unplaced_tasks: KeyIndex[tuple[int, int]] = KeyIndex()
         self.ready_pool = ReadyPool()
         self.unblock_queue: KeyIndex[tuple[int, int]] = KeyIndex()
-        self.deletable_tasks: KeyIndex[tuple[int, int]] = KeyIndex()
+        self.deletable_tasks = DeletableTasks()
         # Captures that may still be read.
         self._snapshot_captures: list[weakref.ref[TaskStoreCapture]] = []
 
@@ -183,6 +181,7 @@ class TaskStore:
             _get_or_create_index(self._node_index, task.node).add(created)
         if task.state < fmt.DONE:
             self._pin_dependencies(task)
+            self._charge_kind(task, 1)
         self._add_blockers(created, task.missing)
         self._index_task(task)
 
@@ -203,8 +202,10 @@ class TaskStore:
                 _get_or_create_index(self._node_index, new.node).add(created)
         if old.state < fmt.DONE <= new.state:
             self._unpin_dependencies(old)
+            self._charge_kind(old, -1)
         elif new.state < fmt.DONE <= old.state:
             self._pin_dependencies(new)
+            self._charge_kind(new, 1)
         if old.missing != new.missing:
             new_blockers = frozenset(new.missing)
             self._remove_blockers(
@@ -229,6 +230,11 @@ class TaskStore:
 
     # --- indexes derived from a task's state ------------------------------------------------------
 
+    def _charge_kind(self, task: Task, sign: int) -> None:
+        self.kind_bytes[task.spec.kind] += sign * task_bytes(task)
+        if not self.kind_bytes[task.spec.kind]:
+            del self.kind_bytes[task.spec.kind]
+
     def _index_task(self, task: Task) -> None:
         created, state = task.created, task.state
         timer, date = next_timer_time(task), next_timer_date(task)
@@ -249,7 +255,7 @@ class TaskStore:
             if task.spec.id in self._blocked_dependents:
                 self.unblock_queue.add((task.revision, created))
             if task.spec.id not in self._dependent_counts:
-                self.deletable_tasks.add((task.revision, created))
+                self.deletable_tasks.add(task)
 
     def _unindex_task(self, task: Task) -> None:
         created, state = task.created, task.state
@@ -271,7 +277,7 @@ class TaskStore:
             if task.spec.id in self._blocked_dependents:
                 self.unblock_queue.remove((task.revision, created))
             if task.spec.id not in self._dependent_counts:
-                self.deletable_tasks.remove((task.revision, created))
+                self.deletable_tasks.remove(task)
 
     def _add_blockers(self, created: int, names: Iterable[str]) -> None:
         """Index the dependencies that a BLOCKED task waits for."""
@@ -307,7 +313,7 @@ class TaskStore:
             if count == 0:
                 dependency = self.find(name)
                 if dependency is not None and dependency.state >= fmt.DONE:
-                    self.deletable_tasks.remove((dependency.revision, dependency.created))
+                    self.deletable_tasks.remove(dependency)
 
     def _unpin_dependencies(self, task: Task) -> None:
         for name in task.spec.depends_on:
@@ -318,7 +324,7 @@ class TaskStore:
             del self._dependent_counts[name]
             dependency = self.find(name)
             if dependency is not None and dependency.state >= fmt.DONE:
-                self.deletable_tasks.add((dependency.revision, dependency.created))
+                self.deletable_tasks.add(dependency)
 
     # --- captures --------------------------------------------------------------------------------
 

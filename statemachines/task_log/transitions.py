@@ -75,6 +75,8 @@ class TaskTransitions:
         placement_cursor: The queue key at which to resume placing unplaced tasks, or None if none
             can be placed. This is replicated state.
         enforces_quota: Whether the current command's feature level has quotas.
+        isolates_tasks: Whether it is at least ``FEATURE_TASK_ISOLATION``.
+        newly_reserved: The registrations that got a reservation in the current step.
         late_binding: Whether ``scheduler`` assigns tasks. Below feature level 8, a task joins one
             node's queue as soon as it is ready. This is replicated state.
         scheduler: Matches tasks and nodes.
@@ -92,6 +94,8 @@ class TaskTransitions:
         self._evaluations_left = 0  # the nodes that the current command may still evaluate
         self.placement_cursor: tuple[int, int] | None = None
         self.enforces_quota = False
+        self.isolates_tasks = False
+        self.newly_reserved: dict[int, None] = {}
         self.late_binding = False
         self.scheduler = Scheduler(store, nodes, clock)
         self.schedules = ScheduleTable(store, clock)
@@ -177,6 +181,8 @@ class TaskTransitions:
             return self.finish(task, DEAD, "its deadline has passed")
         if task.state == CLAIMED:
             reason = self.expiry_reason(task)
+            if reason and task.is_loss_free:
+                return self._lose(task, reason)
             # No backoff: the task may not be at fault, and it has already waited.
             return self._retry(task, reason, 0) if reason else task
         if task.state == WAITING and self._clock.is_wait_over(task):
@@ -244,14 +250,13 @@ class TaskTransitions:
 
     def _evict_oldest_task(self) -> bool:
         """Discard the oldest finished task if a limit of count, bytes or age is exceeded."""
-        store = self._store
-        first = store.deletable_tasks.first()
-        if first is None:
-            return False
-        task = store.get_by_revision(first[1])
-        is_expired = 0 < store.keep_age <= self._clock.now - task.changed
-        is_over_quota = self.enforces_quota and store.history_bytes > store.quota.history_bytes
-        if store.finished_count <= store.keep_finished and not (is_expired or is_over_quota):
+        store, now = self._store, self._clock.now
+        task = (
+            store.deletable_tasks.group_excess(store, now)
+            if self.isolates_tasks
+            else store.deletable_tasks.oldest_excess(store, now, self.enforces_quota)
+        )
+        if task is None:
             return False
         store.remove(task)
         return True
@@ -262,13 +267,27 @@ class TaskTransitions:
         if due is None or due > self._clock.now:
             return False
         spec = self.schedules.advance(
-            len(store) >= self._limits.tasks_max or store.state_bytes >= store.quota.state_bytes
+            lambda kind: (
+                len(store) >= self._limits.tasks_max
+                or store.state_bytes >= store.quota.state_bytes
+                or self.has_used_its_share(kind)
+            ),
+            sortable_ids=self.isolates_tasks,
         )
         if spec is not None:
             self.create(spec, ())
         return True
 
     # --- tasks ------------------------------------------------------------------------------------
+
+    def has_used_its_share(self, kind: str) -> bool:
+        """Return whether a kind has no worker, and takes more of the quota than is left."""
+        store = self._store
+        return (
+            self.isolates_tasks
+            and 0 < store.kind_bytes[kind] >= store.quota.state_bytes - store.state_bytes
+            and not any(each.has_handler(kind) for each in self._nodes.available_workers())
+        )
 
     def create(self, spec: TaskSpec, missing: tuple[str, ...]) -> Task:
         """Add a new task as BLOCKED, WAITING or READY."""
@@ -293,17 +312,25 @@ class TaskTransitions:
         """Whether the current command's budget allows another call to ``claim``."""
         return not self.late_binding or self._evaluations_left > 0
 
-    def claim(self, task: Task, worker: WorkerState, lease: int) -> Task:
+    def claim(
+        self,
+        task: Task,
+        worker: WorkerState,
+        lease: int,
+        *,
+        is_loss_free: bool = False,
+        may_redirect: bool = True,
+    ) -> Task:
         """Claim a node's next task, or reserve it for a node that its policy prefers.
 
         The claim's revision is its fencing token.
         """
         estimate = task.why
         if self.late_binding:
-            if task.until:
+            if task.until or not may_redirect:
                 candidate = self.scheduler.estimate_immediate_cost(self.job(task), worker)
             else:
-                self._evaluations_left -= self._nodes.schedulable_count
+                self._charge_evaluations()
                 chosen = self.scheduler.choose_node(task, self.job(task), worker)
                 assert chosen is not None
                 if chosen.id != worker.view.id:
@@ -320,7 +347,16 @@ class TaskTransitions:
                 attempt=task.attempt + 1,
                 token=self._store.revision + 1,
                 until=self._clock.now + lease,
+                is_loss_free=is_loss_free,
             ),
+        )
+
+    def _charge_evaluations(self) -> None:
+        nodes = self._nodes
+        self._evaluations_left -= (
+            len(nodes.busy_workers) + len(nodes.idle_groups)
+            if self.isolates_tasks
+            else nodes.schedulable_count
         )
 
     def extend(self, task: Task, until: int) -> None:
@@ -343,18 +379,38 @@ class TaskTransitions:
                 )
             if not worker.has_handler(task.spec.kind):
                 return self.release(task, reason)
-        backoff = min(task.spec.backoff << (task.attempt - 1), fmt.BACKOFF_US_MAX)
+        is_mismatch = reason.startswith(fmt.mismatch_prefix(task.node, task.spec.kind))
+        if self.isolates_tasks and is_mismatch:  # from a worker that does not know DECLINE
+            return self.decline(task, reason)
+        backoff = min(task.spec.backoff << (task.attempt - task.losses - 1), fmt.BACKOFF_US_MAX)
         return self._retry(task, reason, backoff)
 
-    def release(self, task: Task, reason: str) -> Task:
+    def decline(self, task: Task, reason: str) -> Task:
+        """Release a claim without counting the attempt, and never offer it to this worker again."""
+        others = filter(self._nodes.is_live, task.declined_by)
+        return self.release(task, reason, tuple(sorted({*others, task.registration})))
+
+    def release(self, task: Task, reason: str, declined_by: tuple[int, ...] = ()) -> Task:
         """Release a claim without counting the attempt, because the node cannot run the task.
 
         The task goes to another node if possible.
         """
-        base = task._replace(attempt=task.attempt - 1, reason=reason, progress=b"")
+        base = task._replace(
+            attempt=task.attempt - 1,
+            reason=reason or (task.reason if self.isolates_tasks else ""),
+            progress=b"",
+            declined_by=declined_by or task.declined_by,
+        )
         return self._enqueue(task, base, 0, excluded_node=task.node)
 
-    def finish(self, task: Task, state: int, reason: str = "", result: bytes | None = None) -> Task:
+    def finish(
+        self,
+        task: Task,
+        state: int,
+        reason: str = "",
+        result: bytes | None = None,
+        result_details: bytes = b"",
+    ) -> Task:
         """Finish a task. Its dependents are updated later, by follow-ups."""
         was_claimed = task.state == CLAIMED
         return self._store_task(
@@ -368,6 +424,10 @@ class TaskTransitions:
                 reason=reason,
                 result=result,
                 why=task.why if was_claimed else (),
+                result_details=result_details,
+                is_loss_free=False,
+                losses=0,
+                declined_by=(),
             ),
         )
 
@@ -395,9 +455,20 @@ class TaskTransitions:
         self._store.replace(task, new)
         return new
 
+    def _lose(self, task: Task, reason: str) -> Task:
+        """End a claim whose worker has vanished, which is rarely the task's fault."""
+        losses = task.losses + 1
+        if losses >= max(fmt.LOSSES_MAX, task.spec.attempts):
+            return self.finish(
+                task,
+                DEAD,
+                f"it may crash or freeze its worker, which was lost {losses} times: {reason}",
+            )
+        return self._enqueue(task, task._replace(losses=losses, reason=reason, progress=b""), 0)
+
     def _retry(self, task: Task, reason: str, backoff: int) -> Task:
-        if task.attempt >= task.spec.attempts:
-            return self.finish(task, DEAD, f"all {task.attempt} attempts are used up: {reason}")
+        if (used := task.attempt - task.losses) >= task.spec.attempts:
+            return self.finish(task, DEAD, f"all {used} attempts are used up: {reason}")
         return self.make_ready(task, reason, backoff)
 
     def _enqueue(self, old: Task | None, base: Task, backoff: int, excluded_node: str = "") -> Task:
@@ -466,7 +537,7 @@ class TaskTransitions:
         self._expire_nodes()
         if self._evaluations_left <= 0:
             return _as_unplaced(task)
-        self._evaluations_left -= self._nodes.schedulable_count
+        self._charge_evaluations()
         if not task.created:  # a new task is last in submission order
             task = task._replace(created=self._store.revision + 1)
         candidate = self.scheduler.choose_node(task, self.job(task), excluded_node=excluded_node)
@@ -475,6 +546,7 @@ class TaskTransitions:
     def _with_reservation(self, task: Task, candidate: placement.Candidate) -> Task:
         record = self._nodes.record(candidate.id)
         assert record is not None
+        self.newly_reserved[record.registration] = None
         return task._replace(
             state=READY,
             node=candidate.id,

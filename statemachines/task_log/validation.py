@@ -16,13 +16,16 @@ from statemachines.common.fields import fail_malformed
 from statemachines.task_log import recurrence
 from statemachines.task_log.format import (
     BACKOFF_US_MAX,
+    BASIC_FIELDS,
     CLOUD,
     COUNT_MAX,
     DEFAULT_LIMITS,
+    DETAILS_BYTES_MAX,
     EDGE,
     NODE_KINDS,
     POLICIES,
     QUANTITY_MAX,
+    REPORTS,
     TASK_KINDS_MAX,
     Missed,
     NodeSpec,
@@ -138,7 +141,10 @@ def check_labels(labels: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> None
 
 
 def check_task(
-    fields: object, limits: TaskLogLimits = DEFAULT_LIMITS, allow_durations: bool = True
+    fields: object,
+    limits: TaskLogLimits = DEFAULT_LIMITS,
+    allow_durations: bool = True,
+    allow_details: bool = False,
 ) -> TaskSpec:
     """Validate one task on its own, and return its spec.
 
@@ -147,10 +153,15 @@ def check_task(
         limits: The task log's limits.
         allow_durations: Whether ``not_before`` and ``deadline`` may be relative times. Below
             feature level 3, the task log accepts only dates.
+        allow_details: Whether the fields of feature level 9 may be present.
     """
-    if type(fields) is not tuple or len(fields) != len(TaskSpec._fields):
+    if type(fields) is not tuple or not (
+        len(fields) == BASIC_FIELDS or (allow_details and len(fields) == len(TaskSpec._fields))
+    ):
         fail_malformed("a task has another number of fields")
-    spec = TaskSpec._make(fields)
+    spec = TaskSpec(*fields)
+    check_bytes(spec.details, "the details", DETAILS_BYTES_MAX)
+    check_flag(spec.keeps_id, "keeps_id")
     check_id(spec.id)
     check_name(spec.kind, "the kind")
     check_bytes(spec.payload, "the payload", limits.payload_bytes_max)
@@ -194,12 +205,15 @@ def deadline_before_start_error(spec: TaskSpec) -> CommandFailed:
 
 
 def check_submission(
-    tasks: object, limits: TaskLogLimits = DEFAULT_LIMITS, allow_durations: bool = True
+    tasks: object,
+    limits: TaskLogLimits = DEFAULT_LIMITS,
+    allow_durations: bool = True,
+    allow_details: bool = False,
 ) -> tuple[TaskSpec, ...]:
     """Validate the tasks of a submission and their dependencies, and return their specs.
 
     A task may depend on earlier tasks in the same submission, and on previously submitted tasks.
-    For ``allow_durations``, see ``check_task``.
+    For the last two arguments, see ``check_task``.
     """
     if type(tasks) is not tuple:
         fail_malformed("the tasks are not a list")
@@ -209,7 +223,7 @@ def check_submission(
         raise CommandFailed(
             f"too many tasks in one submission: the limit is {limits.submit_tasks_max}"
         )
-    specs = tuple(check_task(fields, limits, allow_durations) for fields in tasks)
+    specs = tuple(check_task(fields, limits, allow_durations, allow_details) for fields in tasks)
     if sum(len(spec.depends_on) for spec in specs) > limits.submit_depends_on_max:
         raise CommandFailed(
             f"too many dependencies in one submission: the limit is {limits.submit_depends_on_max}"
@@ -294,6 +308,23 @@ def check_claims(claims: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> None
         check_count(claim[1], "the token", 1)
 
 
+def check_exchange(fields: Sequence[object], limits: TaskLogLimits = DEFAULT_LIMITS) -> None:
+    """Validate the fields of an exchange that follow the registration, except inside reports."""
+    seen, reports, *counts, awaited = fields
+    maximum = limits.claim_tasks_max
+    check_count(seen, "the token")
+    for count in counts:
+        check_count(count, "the number of tasks", 0, maximum)
+    if type(reports) is not tuple or type(awaited) is not tuple:
+        fail_malformed("the claims are not a list")
+    if max(len(reports), len(awaited)) > maximum:
+        raise CommandFailed(f"too many claims: the limit is {maximum}")
+    if any(type(each) is not tuple or len(each) < 2 or each[1] not in REPORTS for each in reports):
+        fail_malformed("unknown command")
+    for task_id in awaited:
+        check_id(task_id)
+
+
 # --- schedules ------------------------------------------------------------------------------------
 
 
@@ -302,12 +333,14 @@ def check_schedule_name(name: object) -> None:
     check_name(name, "the name of the schedule")
 
 
-def check_schedule(fields: object, limits: TaskLogLimits = DEFAULT_LIMITS) -> ScheduleSpec:
+def check_schedule(
+    fields: object, limits: TaskLogLimits = DEFAULT_LIMITS, allow_details: bool = False
+) -> ScheduleSpec:
     """Validate a schedule, and return its spec."""
     if type(fields) is not tuple or len(fields) != len(ScheduleSpec._fields):
         fail_malformed("a schedule has the wrong number of fields")
     template, timing, missed_policy, overlap = fields
-    task = check_task(template, limits)
+    task = check_task(template, limits, True, allow_details)
     check_schedule_name(task.id)
     if task.depends_on or task.not_before > 0 or task.deadline > 0:
         raise CommandFailed("a recurring task cannot have dependencies or dates; use durations")

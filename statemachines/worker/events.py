@@ -30,7 +30,8 @@ class WorkerEvent:
             task log recorded that step. "lost": the claim ended before the task's result was
             accepted. "refused": the task log rejected the report. "given back": this node could not
             run the task. "unable": the node is pausing because it cannot run tasks. "cut off" and
-            "back": the cluster became unreachable or reachable.
+            "back": the cluster became unreachable or reachable. "waiting": the task has waited long
+            for another. "abandoned": its function is still running, and keeps its slot.
         task: The task ID, or an empty string.
         token: The claim's fencing token, or the registration for a "registered" event.
         detail: The reason, if there is one.
@@ -47,6 +48,8 @@ class WorkerEvent:
         "unable",
         "cut off",
         "back",
+        "waiting",
+        "abandoned",
     ]
     task: str = ""
     token: int = 0

@@ -7,7 +7,7 @@ worker cancels a handler when its claim is lost.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import BrokenExecutor, Executor, Future
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -71,6 +71,13 @@ class NodeUnable(Exception):
     """
 
 
+class TaskDeclined(Exception):
+    """Raised by a handler whose code cannot run this one task, for example because it is too old.
+
+    This does not use up an attempt. The task waits for another worker, and this one continues.
+    """
+
+
 @dataclass(frozen=True, slots=True)
 class Job:
     """The inputs of one task attempt. It can be pickled and sent to another process or machine.
@@ -85,6 +92,7 @@ class Job:
             highest they have seen.
         inputs: The results of the task's dependencies, by ID, in the order of ``depends_on``.
         node: The name of the node that runs the task.
+        details: The task's ``TaskSpec.details``.
     """
 
     id: str
@@ -94,6 +102,7 @@ class Job:
     token: int
     inputs: Mapping[str, bytes]
     node: str
+    details: bytes = b""
 
 
 class Work:
@@ -102,10 +111,20 @@ class Work:
     Args:
         job: The task's inputs.
         tell: The callback that replicates a progress update.
+
+    Attributes:
+        result_details: Set by a handler, and stored with its result. Only for a job with details.
+        leftover: Set by a handler whose function may outlive it. The worker keeps the task's slot
+            taken until this future is done.
+        set_awaited: Tells the worker which tasks the handler is waiting for now, so that it can
+            run them in this task's slot. Call it in the worker's event loop.
     """
 
     def __init__(self, job: Job, tell: Callable[[bytes], Awaitable[bool]]) -> None:
         self.job = job
+        self.result_details = b""
+        self.leftover: Future[None] | None = None
+        self.set_awaited: Callable[[Sequence[str]], None] = lambda _task_ids: None
         self._report_progress = tell
 
     async def progress(self, data: bytes) -> bool:

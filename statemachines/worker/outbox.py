@@ -57,6 +57,7 @@ class Done:
     task: str
     token: int
     result: bytes
+    details: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -273,7 +274,8 @@ def _apply_write(
 def _to_record(report: Report) -> tuple[object, ...]:
     match report:
         case Done():
-            return _DONE_RECORD, report.task, report.token, report.result
+            details = (report.details,) if report.details else ()
+            return _DONE_RECORD, report.task, report.token, report.result, *details
         case Failed():
             return _FAILED_RECORD, report.task, report.token, report.reason, report.retry
 
@@ -284,6 +286,8 @@ def _replay_record(pending: dict[int, Report], record: Any) -> None:
     match record:
         case (1, str(task), int(token), bytes(result)):
             pending[token] = Done(task, token, result)
+        case (1, str(task), int(token), bytes(result), bytes(details)):
+            pending[token] = Done(task, token, result, details)
         case (2, str(task), int(token), str(reason), bool(retry)):
             pending[token] = Failed(task, token, reason, retry)
         case (3, int(token)):

@@ -6,18 +6,25 @@ Repeating a report has no further effect, so exactly one result is recorded.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from types import MappingProxyType
+from typing import Final
 
 import trio
 
 from paxos.core.state_machine import CommandFailed
+from statemachines.common.fields import Fields
+from statemachines.task_log import format as fmt
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.requests import RequestInvalid
 from statemachines.task_log.responses import TaskUnknown, TokenInvalid
 from statemachines.worker.events import ConnectivityTracker, Notifier, Observer, WorkerEvent
 from statemachines.worker.outbox import Done, Failed, MemoryOutbox, Outbox, Report
+
+BATCH_BYTES_MAX: Final = 256 * 1024
+"""The size of the results in one batch, which keeps it far below the limit of a command."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,11 +32,13 @@ class TaskReleased:
     """A report that this node could not run a task.
 
     The report is not written to the outbox, because it contains no result that a crash could lose.
+    A task that was only prefetched has no reason.
     """
 
     task: str
     token: int
     reason: str
+    is_declined: bool = False
 
 
 class ReportSender:
@@ -66,6 +75,8 @@ class ReportSender:
         self._write_queue: list[Report | TaskReleased] = []  # pending, but not yet in the outbox
         self._acked_tokens: list[int] = []  # acknowledged, but still in the outbox
         self._notifier = Notifier()
+        self._batch: list[Report | TaskReleased] | None = None  # written, and not yet taken
+        self._nursery: trio.Nursery | None = None
 
     @property
     def pending(self) -> Mapping[int, Report | TaskReleased]:
@@ -85,15 +96,54 @@ class ReportSender:
         Raises:
             OutboxFailed: The outbox's disk failed.
         """
-        async with trio.open_nursery() as nursery:
-            for recovered_report in self._outbox.pending:
-                nursery.start_soon(self._deliver, recovered_report)
+        async with trio.open_nursery() as self._nursery:
+            self._send_singly(self._outbox.pending)
             while True:
                 await self._notifier.wait()
                 reports, self._write_queue = self._write_queue, []
                 await self._write([each for each in reports if not isinstance(each, TaskReleased)])
-                for report in reports:
-                    nursery.start_soon(self._deliver, report)
+                if self._batch is None:
+                    self._send_singly(reports)
+                else:
+                    self._batch += reports
+                    self._on_change()
+
+    @contextmanager
+    def batching(self) -> Iterator[None]:
+        """Keep reports for ``take_batch`` during the block, instead of sending them."""
+        batch: list[Report | TaskReleased] = []
+        self._batch = batch
+        try:
+            yield
+        finally:
+            self._batch = None
+        self._send_singly(batch)
+
+    def take_batch(self) -> list[Report | TaskReleased]:
+        """Return reports for the caller to send. It must then call ``settle`` for each."""
+        assert self._batch is not None
+        count, bytes_left = 0, BATCH_BYTES_MAX
+        for report in self._batch[: self._log.limits.claim_tasks_max]:
+            bytes_left -= len(report.result) + len(report.details) if type(report) is Done else 0
+            if count and bytes_left < 0:
+                break
+            count += 1
+        reports, self._batch[:count] = self._batch[:count], []
+        self.unsent_count -= count
+        return reports
+
+    def settle(self, report: Report | TaskReleased, *, was_accepted: bool) -> None:
+        """End a report of a batch, or send it again on its own."""
+        if was_accepted:
+            self._finish(report, _accepted_event(report))
+        else:
+            self.unsent_count += 1
+            self._send_singly([report])
+
+    def _send_singly(self, reports: Iterable[Report | TaskReleased]) -> None:
+        for report in reports:
+            assert self._nursery is not None
+            self._nursery.start_soon(self._deliver, report)
 
     async def flush_acks(self) -> None:
         """Remove acknowledged reports from the outbox, so that a restart does not resend them."""
@@ -110,13 +160,18 @@ class ReportSender:
         self.unsent_count -= 1
         self._on_change()
         try:
-            event = await self._connectivity.call_with_retry(self._send, report)
+            await self._connectivity.call_with_retry(self._send, report)
+            event = _accepted_event(report)
         except (TokenInvalid, TaskUnknown) as error:
             event = WorkerEvent("lost", report.task, report.token, str(error))
         except (CommandFailed, RequestInvalid) as error:
             event = WorkerEvent("refused", report.task, report.token, str(error))
             await self._fail_rejected_task(report, str(error))
-        self._on_event(event)
+        self._finish(report, event)
+
+    def _finish(self, report: Report | TaskReleased, event: WorkerEvent) -> None:
+        if not isinstance(report, TaskReleased) or report.reason:
+            self._on_event(event)
         del self._pending[report.token]
         self._acked_tokens.append(report.token)
         self._on_change()
@@ -136,14 +191,31 @@ class ReportSender:
         except CommandFailed:
             pass  # the lease will expire instead, which uses up an attempt
 
-    async def _send(self, report: Report | TaskReleased) -> WorkerEvent:
+    async def _send(self, report: Report | TaskReleased) -> None:
         match report:
-            case Done(task, token, result):
+            case Done(task, token, result, b""):
                 await self._log.complete(task, token, result)
-                return WorkerEvent("done", task, token)
+            case Done(task, token, result, details):
+                await self._log.complete(task, token, result, details)
             case Failed(task, token, reason, retry):
                 await self._log.fail(task, token, reason, retry=retry)
-                return WorkerEvent("failed", task, token, reason)
-            case TaskReleased(task, token, reason):
-                await self._log.release(task, token, reason)
-                return WorkerEvent("given back", task, token, reason)
+            case TaskReleased(task, token, reason, is_declined):
+                await (self._log.decline if is_declined else self._log.release)(task, token, reason)
+
+
+def report_fields(report: Report | TaskReleased) -> Fields:
+    """Return a report in the form that ``TaskLogClient.exchange`` takes."""
+    match report:
+        case Done(task, token, result, details):
+            return fmt.COMPLETE, task, token, result, details
+        case Failed(task, token, reason, retry):
+            return fmt.FAIL, task, token, reason, retry
+        case TaskReleased(task, token, reason, is_declined):
+            return fmt.DECLINE if is_declined else fmt.RELEASE, task, token, reason
+
+
+def _accepted_event(report: Report | TaskReleased) -> WorkerEvent:
+    if isinstance(report, Done):
+        return WorkerEvent("done", report.task, report.token)
+    what: Final = "failed" if isinstance(report, Failed) else "given back"
+    return WorkerEvent(what, report.task, report.token, report.reason)

@@ -5,8 +5,9 @@ the task is running or its report is in flight, and cancels the task if the clai
 expire in replicated time, so the worker never uses its own clock to decide that one has expired.
 The task log makes that decision, rejects late results, and records each result exactly once.
 
-If the outcome of a claim request is unknown, any claims it made are left to expire, which costs one
-attempt each.
+One *exchange* at a time carries the finished reports and claims the next tasks; see
+``statemachines.task_log.claims``. Below feature level 9, each report and claim is a command. If
+the outcome of such a claim is unknown, any claims it made expire, which costs one attempt each.
 
 Below feature level 8, the task log neither fires timers nor rebalances by itself. The worker then
 sends a heartbeat when a timer is due, and requests a replan while it is idle and others are not.
@@ -16,8 +17,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from concurrent.futures import BrokenExecutor
-from dataclasses import dataclass, field
+from concurrent.futures import BrokenExecutor, Future
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import Final
@@ -29,7 +30,7 @@ from paxos.core.state_machine import CommandFailed
 from paxos.exception_groups import unwrap_groups
 from statemachines.task_log import format as fmt
 from statemachines.task_log.client import TaskLogClient
-from statemachines.task_log.format import NodeSpec
+from statemachines.task_log.format import NodeSpec, Wanted
 from statemachines.task_log.responses import (
     Claim,
     Registered,
@@ -49,13 +50,16 @@ from statemachines.worker.handlers import (
     Handler,
     Job,
     NodeUnable,
+    TaskDeclined,
     TaskFailed,
     Work,
     describe,
     in_trio,
+    wait_future,
 )
 from statemachines.worker.outbox import Done, Failed, MemoryOutbox, Outbox, Report
-from statemachines.worker.reporter import ReportSender, TaskReleased
+from statemachines.worker.reporter import ReportSender, TaskReleased, report_fields
+from statemachines.worker.slots import PREFETCH_HOLD_S, RunningClaim, Slots
 
 SLOTS: Final = 64
 """The default number of concurrent tasks. The node's capacity limits them too."""
@@ -86,6 +90,15 @@ prefers other nodes.
 BEATS_PER_LEASE: Final = 3
 """The number of renewals per lease period. A failed renewal is retried within ``RETRY_DELAY_S``."""
 
+AWAITED_POLL_S: Final = 1.0
+"""How often a worker asks for the tasks that its own tasks are waiting for."""
+
+WAIT_WARNING_S: Final = 10.0
+"""How long a task waits for another before the worker reports it."""
+
+ABANDONED_WARNING_S: Final = 1.0
+"""How long a function may run on after its attempt has ended, before the worker reports it."""
+
 ANY_KIND: Final = "*"
 """The key of the fallback handler, which runs every kind that has no specific handler."""
 
@@ -106,14 +119,6 @@ def _ignore_event(_event: WorkerEvent) -> None:
     pass
 
 
-@dataclass(slots=True)
-class _RunningClaim:
-    """A claim whose task is running."""
-
-    claim: Claim
-    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-
-
 class TaskWorker:
     """A worker that runs the tasks placed on one node until it is stopped. It can run only once.
 
@@ -127,6 +132,7 @@ class TaskWorker:
         slots: The maximum number of concurrent tasks.
         load: Returns the node's load from sources other than tasks, in micro-units of capacity.
         observe: Called with each ``WorkerEvent``.
+        prefetch: How many tasks to claim ahead while tasks are short and all slots are full.
     """
 
     def __init__(
@@ -139,13 +145,13 @@ class TaskWorker:
         slots: int = SLOTS,
         load: Callable[[], int] = _zero_load,
         observe: Observer = _ignore_event,
+        prefetch: int = 0,
     ) -> None:
         if slots < 1:
             raise ValueError(f"slots must be at least 1, not {slots}")
         self._log = log
         self._node = node
         self._handlers = dict(handlers)
-        self._concurrency = slots
         self._get_external_load = load
         self._on_event = observe
         self._limits = log.limits
@@ -156,9 +162,16 @@ class TaskWorker:
         )
         # Whether one of this worker's register commands had an unknown outcome.
         self._registration_uncertain = False
-        # Running claims by token. When its handler ends, a claim moves to the pending reports until
-        # the task log responds. Leases are extended in both stages.
-        self._running_claims: dict[int, _RunningClaim] = {}
+        # When its handler ends, a claim moves from the slots to the pending reports until the task
+        # log responds. Leases are extended in both stages.
+        self._slots = Slots(slots, prefetch)
+        self._prefetch = prefetch
+        self._can_exchange = False  # whether the cluster is known to be at feature level 9
+        self._seen_token = 0  # the highest token received
+        self._exchange_at = 0.0  # when to ask for tasks even without a report, on trio's clock
+        self._is_waiting_for_work = False
+        self._watch_notifier = Notifier()
+        self._is_aborted = False
         self._connectivity = ConnectivityTracker(observe)
         self._report_sender = ReportSender(
             log,
@@ -194,6 +207,16 @@ class TaskWorker:
         self._stop_in_thread()
         self._idle_scope.cancel()
         self._free_slot_notifier.notify()
+
+    def abort(self) -> None:
+        """Like ``stop``, but cancel the running tasks and release them, which uses no attempt.
+
+        Other workers start them at once, so the process must exit if they run in threads.
+        """
+        self._is_aborted = True
+        for token in self._slots.running:
+            self._cancel_claim(token)
+        self.stop()
 
     async def run(self) -> None:
         """Run tasks until ``stop`` is called.
@@ -246,11 +269,14 @@ class TaskWorker:
             self._node,
             {kind: partial(bridge.run_in_asyncio, each) for kind, each in self._handlers.items()},
             outbox=self._outbox,
-            slots=self._concurrency,
+            slots=self._slots.size,
             load=self._get_external_load,
             observe=partial(bridge.call_soon_in_asyncio, self._on_event),
+            prefetch=self._prefetch,
         )
-        self._stop_in_thread = partial(bridge.call_soon_in_trio, worker.stop)
+        self._stop_in_thread = partial(
+            bridge.call_soon_in_trio, lambda: worker.abort() if self._is_aborted else worker.stop()
+        )
         if self._is_stopped:
             worker.stop()
         await bridge.run(worker.run)
@@ -275,7 +301,7 @@ class TaskWorker:
         self._timer_notifier.notify()
 
     async def _wait_until_idle(self) -> None:
-        while self._running_claims or self._report_sender.pending:
+        while self._slots.running or self._report_sender.pending:
             await self._idle_notifier.wait()
 
     # --- the registration ------------------------------------------------------------------------
@@ -296,6 +322,7 @@ class TaskWorker:
             else:
                 self._connectivity.mark_connected()
                 self._registration = response.registration
+                self._exchange_at = 0
                 self._set_next_timer(0)
                 self._on_event(WorkerEvent("registered", token=response.registration))
                 return
@@ -306,7 +333,7 @@ class TaskWorker:
         accepts_any_kind = ANY_KIND in self._handlers or len(self._handlers) > fmt.TASK_KINDS_MAX
         kinds = None if accepts_any_kind else list(self._handlers)
         try:
-            response = await self._log.declare(self._node, registration, kinds, self._concurrency)
+            response = await self._log.declare(self._node, registration, kinds, self._slots.size)
         except SchedulerUnavailable:
             return None
         self._has_declared_kinds = True
@@ -352,6 +379,7 @@ class TaskWorker:
         wait_s = self._heartbeat_interval_s
         while True:
             await trio.sleep(wait_s)
+            self._report_long_waits()
             registration = self._registration
             if not registration:
                 continue  # not registered during a pause
@@ -363,9 +391,11 @@ class TaskWorker:
                 # changes no state, so the log lists this node as live and idle until another
                 # command succeeds.
                 if registration == self._registration:
-                    for token in self._running_claims:
+                    self._slots.queued.clear()
+                    for token in self._slots.running:
                         self._cancel_claim(token)
                     self._work_wait_scope.cancel()
+                    self._request_exchange()
             except CommandFailed:
                 raise
             except PaxosError as error:
@@ -385,8 +415,27 @@ class TaskWorker:
                 if not is_claim_held:
                     self._cancel_claim(token)
         # The cluster may have been upgraded.
-        if self._running_claims and not self._has_declared_kinds:
+        if self._slots.running and not self._has_declared_kinds:
             await self._register_with_kinds(registration)
+        await self._detect_exchange(registration)
+
+    async def _detect_exchange(self, registration: int) -> None:
+        if self._has_declared_kinds and not self._can_exchange:
+            with suppress(SchedulerUnavailable):
+                await self._log.exchange(self._node.name, registration, fmt.COUNT_MAX, (), Wanted())
+                self._can_exchange = True
+                self._work_wait_scope.cancel()
+                self._free_slot_notifier.notify()
+
+    def _report_long_waits(self) -> None:
+        for token, run in self._slots.running.items():
+            if run.warn_at <= trio.current_time():
+                run.warn_at = math.inf
+                detail = (
+                    f"it has waited for task {run.awaited[0]} for over {WAIT_WARNING_S:g} s;"
+                    f" `paxos task explain {run.awaited[0]}` says whether a worker can run that"
+                )
+                self._on_event(WorkerEvent("waiting", run.claim.task.id, token, detail))
 
     async def _send_heartbeat(self, registration: int) -> None:
         capacity, excess_failures = (
@@ -422,7 +471,8 @@ class TaskWorker:
                 self._connectivity.mark_disconnected(error)
 
     def _active_claims(self) -> list[tuple[str, int]]:
-        running = [(run.claim.task.id, token) for token, run in self._running_claims.items()]
+        running = [(run.claim.task.id, token) for token, run in self._slots.running.items()]
+        running += [(claim.task.id, claim.token) for claim, _ in self._slots.queued]
         return running + [(each.task, token) for token, each in self._report_sender.pending.items()]
 
     async def _rebalance(self) -> None:
@@ -435,7 +485,7 @@ class TaskWorker:
         while not self._has_declared_kinds:
             await trio.sleep(wait_s)
             try:
-                is_busy = self._running_claims or self._is_stopped or not self._registration
+                is_busy = self._slots.running or self._is_stopped or not self._registration
                 if is_busy or not await self._peers_have_backlog():
                     wait_s, after = self._heartbeat_interval_s, 0
                     continue
@@ -461,29 +511,39 @@ class TaskWorker:
     # --- claims ----------------------------------------------------------------------------------
 
     def _free_slots(self) -> int:
-        slots = 1 if self._pause_count else self._concurrency
+        slots = 1 if self._pause_count else self._slots.size
         # A slot is free once its report is sent. The next claim then follows the report into the
         # same batch, and finds the capacity that the report releases.
-        used_slots = len(self._running_claims) + self._report_sender.unsent_count
-        free = min(slots - used_slots, UNREPORTED_MAX - len(self._report_sender.pending))
-        return min(free, self._limits.claim_tasks_max)
+        used_slots = self._slots.used + self._report_sender.unsent_count
+        return min(slots - used_slots, UNREPORTED_MAX - len(self._report_sender.pending))
 
     async def _claim_until_stopped(self) -> None:
         has_more = False  # whether the last claim was full, so that more tasks may be queued
+        has_probed = False
         while not self._is_stopped:
             if self._pause_reason:
                 await self._pause()
                 continue
-            free_slots = self._free_slots()
+            if self._can_exchange:
+                await self._exchange_until_interrupted()
+                continue
+            free_slots = min(self._free_slots(), self._limits.claim_tasks_max)
             if free_slots < 1:
                 await self._free_slot_notifier.wait()
                 continue
             registration = self._registration
             try:
+                if not has_probed:
+                    await self._detect_exchange(registration)
+                    has_probed = True
+                    continue
                 if not has_more and not await self._run_until_stopped(
                     self._wait_for_work, registration
                 ):
                     return
+                if self._work_wait_scope.cancel_called:  # the registration or feature level changed
+                    self._work_wait_scope, has_more = trio.CancelScope(), True
+                    continue
                 response = await self._log.claim(
                     self._node.name, registration, free_slots, self._node.lease
                 )
@@ -498,8 +558,87 @@ class TaskWorker:
             else:
                 self._connectivity.mark_connected()
                 has_more = len(response.claims) == free_slots
-                for claim in response.claims:
-                    self._start_task(claim)
+                self._accept_claims(response.claims)
+
+    async def _exchange_until_interrupted(self) -> None:
+        """Report and claim in exchanges, until the worker stops or pauses."""
+        with self._report_sender.batching():
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._watch_claims)
+                while not self._is_stopped and not self._pause_reason:
+                    await self._exchange_or_wait()
+                nursery.cancel_scope.cancel()
+            self._start_queued()
+            if self._registration:
+                with suppress(RegistrationInvalid):  # the claim has ended with the registration
+                    await self._exchange([], Wanted())  # ends the waiting claim
+
+    async def _exchange_or_wait(self) -> None:
+        self._start_queued()
+        reports = self._report_sender.take_batch()
+        wanted = self._slots.wanted(self._free_slots(), self._limits.claim_tasks_max)
+        if reports or self._exchange_at <= trio.current_time():
+            self._exchange_at = math.inf
+            try:
+                if not await self._exchange(reports, wanted):
+                    await self._run_until_stopped(trio.sleep, RETRY_DELAY_S)
+                    self._exchange_at = 0
+            except RegistrationInvalid:
+                self._slots.queued.clear()
+                await self._reregister()
+            return
+        if wanted.lent:
+            self._exchange_at = min(self._exchange_at, trio.current_time() + AWAITED_POLL_S)
+        release_at = self._slots.queued[0][1] if self._slots.queued else math.inf
+        if wanted.free:
+            self._is_waiting_for_work = True
+            self._watch_notifier.notify()
+        with trio.move_on_at(min(self._exchange_at, release_at)):
+            await self._free_slot_notifier.wait()
+        self._is_waiting_for_work = False
+
+    async def _exchange(self, reports: Sequence[Report | TaskReleased], wanted: Wanted) -> bool:
+        """Send one exchange, and return whether the task log has responded."""
+        accepted: Sequence[bool] = [False] * len(reports)
+        fields = [report_fields(report) for report in reports]
+        try:
+            claims, accepted = await self._log.exchange(
+                self._node.name, self._registration, self._seen_token, fields, wanted
+            )
+        except CommandFailed as failure:
+            error: PaxosError | None = failure
+        except PaxosError as failure:
+            error = failure
+            self._connectivity.mark_disconnected(error)
+        else:
+            error = None
+            self._connectivity.mark_connected()
+            self._accept_claims(claims)
+        for report, was_accepted in zip(reports, accepted, strict=True):
+            self._report_sender.settle(report, was_accepted=was_accepted)
+        if isinstance(error, CommandFailed):
+            raise error
+        return error is None
+
+    def _request_exchange(self) -> None:
+        self._exchange_at = 0
+        self._free_slot_notifier.notify()
+
+    async def _watch_claims(self) -> None:
+        """Receive the tasks of a waiting claim, and the news that an exchange would get some."""
+        while True:
+            while not self._is_waiting_for_work:
+                await self._watch_notifier.wait()
+            registration = self._registration
+            claims = await self._connectivity.call_with_retry(
+                self._log.next_claims, self._node.name, registration, self._seen_token
+            )
+            self._is_waiting_for_work = False
+            if not claims:
+                self._exchange_at = 0
+            elif registration == self._registration:
+                self._accept_claims(claims)
+            self._free_slot_notifier.notify()
 
     async def _pause(self) -> None:
         """Deregister so that other nodes take the tasks, pause, then register again."""
@@ -530,31 +669,79 @@ class TaskWorker:
             await wait(*arguments)
         return not self._idle_scope.cancelled_caught
 
+    def _accept_claims(self, claims: Sequence[Claim]) -> None:
+        for claim in claims:
+            if not self._can_exchange:
+                self._start_task(claim)
+            elif claim.token > self._seen_token:  # both an exchange and the watch may deliver it
+                self._slots.queued.append((claim, trio.current_time() + PREFETCH_HOLD_S))
+            self._seen_token = max(self._seen_token, claim.token)
+        self._start_queued()
+
+    def _start_queued(self) -> None:
+        """Release the claims that have waited too long, and start those that have a slot."""
+        is_leaving = self._is_stopped or self._pause_reason
+        self._release_queued(math.inf if is_leaving else trio.current_time())
+        while (claim := self._slots.take_startable()) is not None:
+            self._start_task(claim)
+
+    def _release_queued(self, due: float) -> None:
+        for claim in self._slots.take_overdue(due):
+            self._report_sender.add(TaskReleased(claim.task.id, claim.token, ""))
+
     def _start_task(self, claim: Claim) -> None:
         self._on_event(WorkerEvent("claimed", claim.task.id, claim.token))
-        run = self._running_claims[claim.token] = _RunningClaim(claim)
+        run = self._slots.running[claim.token] = RunningClaim(claim)
         assert self._nursery is not None
         self._nursery.start_soon(self._run_claim, run)
 
     # --- running ---------------------------------------------------------------------------------
 
-    async def _run_claim(self, run: _RunningClaim) -> None:
-        token = run.claim.token
+    async def _run_claim(self, run: RunningClaim) -> None:
+        task_id, token, started_at = run.claim.task.id, run.claim.token, trio.current_time()
         report: Report | TaskReleased | None = None
         try:
             with run.scope:
                 report = await self._run_handler(run)
         finally:
-            del self._running_claims[token]
+            del self._slots.running[token]
+        self._slots.record_duration(trio.current_time() - started_at)
+        if report is None and self._is_aborted:
+            report = TaskReleased(task_id, token, f"worker {self._node.name} was stopped")
         if report is None:
-            self._on_event(WorkerEvent("lost", run.claim.task.id, token, "cancelled"))
+            self._on_event(WorkerEvent("lost", task_id, token, "cancelled"))
         else:
             self._report_sender.add(report)
             if not isinstance(report, TaskReleased):
                 self._pause_count = 0  # the node can run tasks again
+        if run.leftover is not None and not run.leftover.done():
+            await self._hold_slot(run, run.leftover)
+        self._start_queued()
         self._notify_waiters()
 
-    async def _run_handler(self, run: _RunningClaim) -> Report | TaskReleased:
+    async def _hold_slot(self, run: RunningClaim, leftover: Future[None]) -> None:
+        """Keep a slot taken until a function ends that could not be interrupted."""
+        self._slots.abandoned += 1
+        self._notify_waiters()
+        with trio.move_on_after(ABANDONED_WARNING_S) as grace:
+            await wait_future(leftover)
+        if grace.cancelled_caught:
+            detail = (
+                f"its function is still running; such functions take {self._slots.abandoned} of"
+                f" {self._slots.size} slots. `paxos worker --processes` can stop them"
+            )
+            self._on_event(WorkerEvent("abandoned", run.claim.task.id, run.claim.token, detail))
+            await wait_future(leftover)
+        self._slots.abandoned -= 1
+
+    def _set_awaited(self, run: RunningClaim, task_ids: Sequence[str]) -> None:
+        run.awaited = tuple(task_ids)
+        run.warn_at = trio.current_time() + WAIT_WARNING_S if task_ids else math.inf
+        if task_ids:
+            self._release_queued(math.inf)  # the slot is lent only to the awaited tasks
+            self._request_exchange()
+
+    async def _run_handler(self, run: RunningClaim) -> Report | TaskReleased:
         """Run a task's handler, and convert its result or exception to a report."""
         spec, token = run.claim.task, run.claim.token
         handler = self._handlers.get(spec.kind) or self._handlers.get(ANY_KIND)
@@ -569,9 +756,15 @@ class TaskWorker:
                 token=token,
                 node=self._node.name,
                 inputs=await self._fetch_inputs(run),
+                details=spec.details,
             )
-            with unwrap_groups():  # a handler's own nursery raises exception groups
-                result: object = await handler(Work(job, partial(self._report_progress, run)))
+            work = Work(job, partial(self._report_progress, run))
+            work.set_awaited = partial(self._set_awaited, run)
+            try:
+                with unwrap_groups():  # a handler's own nursery raises exception groups
+                    result: object = await handler(work)
+            finally:
+                run.leftover = work.leftover
             if type(result) is not bytes:
                 type_name = type(result).__name__
                 raise TaskFailed(f"the result is not bytes but {type_name}", retry=False)
@@ -582,9 +775,12 @@ class TaskWorker:
                     retry=False,
                 )
         except NodeUnable as error:
-            self._pause_reason = str(error)
+            self._pause_reason = str(error) or "it cannot run tasks"
             self._free_slot_notifier.notify()
-            return TaskReleased(spec.id, token, self._sanitize_reason(str(error)))
+            return TaskReleased(spec.id, token, self._sanitize_reason(self._pause_reason))
+        except TaskDeclined as error:
+            reason = self._sanitize_reason(str(error) or "a worker has declined it")
+            return TaskReleased(spec.id, token, reason, is_declined=True)
         except BrokenExecutor as error:
             # The executor will reject every other task too, so this is not the task's failure.
             self._executor_error = error
@@ -603,7 +799,7 @@ class TaskWorker:
                 # The handler's nursery raised other errors during cleanup. Drop those errors.
                 raise interrupts from None
             return Failed(spec.id, token, self._sanitize_reason(describe(error)), True)
-        return Done(spec.id, token, result)
+        return Done(spec.id, token, result, work.result_details)
 
     def _sanitize_reason(self, text: str) -> str:
         """Return ``text`` as a valid failure reason: UTF-8 encodable and within the limit."""
@@ -611,7 +807,7 @@ class TaskWorker:
         sanitized_text = text.encode("utf-8", "replace").decode()
         return sanitized_text if len(sanitized_text) <= limit else sanitized_text[: limit - 1] + "…"
 
-    async def _fetch_inputs(self, run: _RunningClaim) -> dict[str, bytes]:
+    async def _fetch_inputs(self, run: RunningClaim) -> dict[str, bytes]:
         """Return the results of the task's dependencies."""
         inputs: dict[str, bytes] = {}
         for name in run.claim.task.depends_on:
@@ -621,7 +817,7 @@ class TaskWorker:
             inputs[name] = task.result
         return inputs
 
-    async def _report_progress(self, run: _RunningClaim, data: bytes) -> bool:
+    async def _report_progress(self, run: RunningClaim, data: bytes) -> bool:
         limit = self._limits.progress_bytes_max
         if len(data) > limit:
             raise TaskFailed(
@@ -648,9 +844,11 @@ class TaskWorker:
 
         A pending report is still sent, and the task log decides whether to accept it.
         """
-        run = self._running_claims.get(token)
+        run = self._slots.running.get(token)
         if run is not None:
             run.scope.cancel()
+        for entry in [each for each in self._slots.queued if each[0].token == token]:
+            self._slots.queued.remove(entry)
 
 
 def _is_interrupt(error: BaseException) -> bool:

@@ -82,6 +82,7 @@ BOUNDARIES = (
             "paxos.core.config.FEATURE_KV",
             "paxos.core.config.FEATURE_QUOTAS",
             "paxos.core.config.FEATURE_SCHEDULER",
+            "paxos.core.config.FEATURE_TASK_ISOLATION",
             "paxos.core.errors",
             "paxos.core.state_machine",
             "paxos.core.client.urgency",

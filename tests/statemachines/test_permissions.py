@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxos.core.state_machine import (
-    EXACT_REQUESTS_GATE,
     CommandFailed,
+    FeatureGate,
     Guarded,
     Ownership,
     RequiredPermission,
@@ -200,5 +200,5 @@ def test_arbitrary_request_is_rejected_or_declares_its_permissions(
         except CommandFailed:
             continue
         assert needs or (kind, rest) == (config_form.TRANSACTION, [[], [], []])  # touches nothing
-        needs = [each for each in needs if each is not EXACT_REQUESTS_GATE]  # a marker, not a need
+        needs = [each for each in needs if not isinstance(each, FeatureGate)]  # only a marker
         assert all(each.path is None or type(each.path) is str for each in needs)

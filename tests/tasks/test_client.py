@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import queue
+import socket
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -38,7 +40,7 @@ def client() -> Iterator[Client]:
 
 
 def test_blocking_worker_runs_a_modules_tasks_with_typed_results(client: Client) -> None:
-    with client.tasks.worker(sys.modules[__name__], concurrency=2):
+    with client.tasks.worker(sys.modules[__name__], second_try, concurrency=2):
         handle = client.tasks.submit(total.options(id="t"), [Item(Decimal("0.1"))], factor=3)
         assert handle.result() == client.tasks.handle(total, "t").result(0) == Item(Decimal("0.3"))
         assert not handle.cancel()
@@ -102,6 +104,92 @@ def test_task_that_cancels_itself_does_not_stop_the_worker(client: Client) -> No
         client.tasks.submit(give_up).result()
 
 
+def test_exit_in_a_child_coroutine_fails_only_its_task(client: Client) -> None:
+    @task(attempts=1)
+    async def convert(error: str) -> None:
+        async def step() -> None:
+            raise {"SystemExit": SystemExit, "KeyboardInterrupt": KeyboardInterrupt}[error]
+
+        await asyncio.gather(step())
+
+    with client.tasks.worker(convert, second_try):
+        for error in ("SystemExit", "KeyboardInterrupt"):
+            with pytest.raises(TaskNotDone, match=error):
+                client.tasks.submit(convert, error).result()
+        assert client.tasks.submit(second_try).result()
+
+
+@pytest.mark.parametrize("finish", [asyncio.run, lambda coroutine: coroutine])
+def test_blocking_wrapper_may_run_an_async_function_or_return_it(
+    client: Client, finish: Any
+) -> None:
+    async def double(number: int) -> int:
+        await asyncio.sleep(0)
+        return 2 * number
+
+    wrapped = task(functools.wraps(double)(lambda number: finish(double(number))))
+    with client.tasks.worker(wrapped):
+        assert client.tasks.submit(wrapped, 2).result() == 4
+
+
+def test_thread_that_times_out_fails_its_attempt_and_keeps_its_slot(client: Client) -> None:
+    may_end, events = threading.Event(), list[str]()
+
+    @task(attempts=1)
+    def hang(name: str) -> None:
+        events.append(name)
+        may_end.wait()
+        events.append(f"{name} {current_task().cancelled}")
+
+    with client.tasks.worker(hang):
+        first, second = client.tasks.submit_many(
+            [hang.options(timeout=0.5).call("a"), hang.call("b")]
+        )
+        with pytest.raises(TaskNotDone, match=r"timeout of 0\.5 s"):
+            first.result()
+        assert second.status().state == "ready"
+        may_end.set()
+        second.result()
+        assert events == ["a", "a True", "b", "b False"]
+        assert [(each.id, each.kind) for each in client.tasks.list("dead")] == [(first.id, "hang")]
+        client.tasks.retry(first.id)
+        assert first.result() is None
+
+
+def test_tasks_that_wait_for_their_own_tasks_finish_on_one_slot(client: Client) -> None:
+    @task
+    def leaves(depth: int) -> int:
+        children = client.tasks.submit_many(
+            [leaves.call(depth - 1) for _ in range(2 * bool(depth))]
+        )
+        return sum(each.result() for each in children) or 1
+
+    with client.tasks.worker(leaves):
+        handles = client.tasks.submit_many(leaves.call(2) for _ in range(3))
+        assert [each.result() for each in handles] == [4, 4, 4]
+
+
+def test_batch_is_split_into_commands_and_can_be_submitted_again(client: Client) -> None:
+    @task
+    def size(data: bytes) -> int:
+        return len(data)
+
+    sizes = [*range(70), *[60_000] * 40]
+    calls = [size.call(bytes(each)) for each in sizes]
+    handles = client.tasks.submit_many(calls)
+    client.tasks.submit_many([*calls, calls[-1]])
+    assert [each.id for each in client.tasks.list()] == [each.id for each in handles]
+    with client.tasks.worker(size):
+        assert [each.result() for each in handles] == sizes
+
+
+def test_result_timeout_holds_while_the_cluster_is_unreachable() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        url = f"tcp://127.0.0.1:{silent.getsockname()[1]}"
+        with paxos.blocking.open_client(url, timeout=3600) as client, pytest.raises(TimeoutError):
+            client.tasks.handle(total, "t").result(timeout=0.1)
+
+
 def test_closing_the_client_stops_its_worker(client: Client) -> None:
     with pytest.raises(paxos.PaxosError, match="closed"), client.tasks.worker(total):
         client.close()
@@ -123,14 +211,10 @@ def test_task_failure_is_raised_to_the_caller_and_its_traceback_is_logged(
     def divide(by: int) -> int:
         return 1 / by
 
-    @task(kind="divide", attempts=1)
-    def newer(by: int, exactly: bool) -> int: ...
-
     with client.tasks.worker(divide):
         for call, text in [
             ((divide, 0), "ZeroDivisionError"),
             ((divide, 2), "0.5 is not int"),
-            ((newer, 1, True), "do not match.*exactly"),
         ]:
             with pytest.raises(TaskNotDone, match=text):
                 client.tasks.submit(*call).result()
@@ -165,13 +249,16 @@ def test_schedule_triggers_consecutive_runs(client: Client) -> None:
         (lambda t: t.submit(total.options(backoff="1s"), []), "backoff must be a number"),
         (lambda t: t.submit(total.options(deadline=datetime(2040, 1, 1)), []), "no time zone"),
         (lambda t: t.submit(total.options(after=[t.handle(total, "a")]), []), "handle.id"),
+        (lambda t: total.options(time_limit=5), "time_limit.*timeout"),
+        (lambda t: total.options(timeout=0), "above 0"),
+        (lambda t: t.submit_many([total]), r"function\.call"),
         (lambda t: t.worker(), "at least one"),
         (lambda t: t.worker(queue), "no function decorated"),
         (lambda t: t.worker(total, concurrency=0), "concurrency"),
         (lambda t: t.schedule(Schedule("s"), second_try), "exactly one"),
         (lambda t: t.schedule(Schedule("s", every=0), second_try), "0.1 seconds"),
         (lambda t: t.schedule(Schedule("s", every=1, missed="x"), second_try), "latest, all"),
-        (lambda t: t.schedule(Schedule("s", cron="@daily"), second_try), "five fields"),
+        (lambda t: t.schedule(Schedule("s", cron="@reboot"), second_try), "five fields"),
         (lambda t: t.schedule(Schedule("s", cron="0 0 30 2 *"), second_try), "day-of-month"),
         (lambda t: t.schedule(Schedule("s", cron="0 0 1 1 *", zone="Europe"), second_try), "zone"),
     ],

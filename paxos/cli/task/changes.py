@@ -224,7 +224,8 @@ def submit(
     async def execute() -> Submitted:
         async with open_task_log(target, machine) as log:
             for chunk in chunks:
-                submitted = await log.submit(chunk, wait_for_node=wait_for_node)
+                keyed = [spec._replace(keeps_id=True) for spec in chunk]
+                submitted = await log.submit(keyed, wait_for_node=wait_for_node)
         return submitted
 
     with report_write_errors(target):

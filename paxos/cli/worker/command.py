@@ -15,7 +15,7 @@ import shutil
 import signal
 import tempfile
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -36,14 +36,21 @@ from paxos.cli.task.options import (
     size_callback,
     task_log_options,
 )
-from paxos.cli.worker.modules import module_handlers
-from paxos.cli.worker.program import ProgramFailed, ProgramLimits, ProgramMissing, run_program
+from paxos.cli.worker.modules import TaskModules
+from paxos.cli.worker.program import (
+    KILL_GRACE_S,
+    ProgramFailed,
+    ProgramLimits,
+    ProgramMissing,
+    run_program,
+)
 from paxos.cli.worker.progress import progress_pipe
 from paxos.client.client import Client
 from paxos.errors import RequestRefused
 from paxos.exception_groups import unwrap_groups
 from paxos.input.quantities import MICRO, QuantityInvalid, parse_amount
 from paxos.storage.base import StorageError
+from paxos.tasks.handlers import PREFETCH_MAX
 from paxos.tasks.worker import unique_node_name
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import DEFAULT_LIMITS, NodeSpec
@@ -60,7 +67,14 @@ The worker renews its claims every third of the lease duration, so at least two 
 remain at the moment of suspension.
 """
 
+ABORT_TIMEOUT_S = KILL_GRACE_S + 1
+"""How long a forced stop may take to end the running tasks and to release them."""
+
 EXAMPLES = [
+    (
+        "run the @task functions of a module in four processes",
+        "paxos worker myapp.tasks --processes 4",
+    ),
     (
         "convert each task's payload to upper case",
         "paxos worker --node cloud-1 --exec 'tr a-z A-Z'",
@@ -109,6 +123,12 @@ def _parse_command(_ctx: click.Context, _param: click.Parameter, text: str | Non
     "--node", metavar="NODE", help="Unique name of this worker node. Optional with MODULE."
 )
 @click.option(
+    "--processes",
+    type=click.IntRange(1, 1024),
+    metavar="N",
+    help="Run a MODULE's tasks in N child processes, so that a crash ends only one task.",
+)
+@click.option(
     "--exec",
     "command",
     callback=_parse_command,
@@ -154,7 +174,7 @@ def _parse_command(_ctx: click.Context, _param: click.Parameter, text: str | Non
     "--capacity",
     callback=amount_callback,
     default="1",
-    show_default=True,
+    show_default="1, or --processes",
     metavar="AMOUNT",
     help="Limit on the sum of the --demand values of the tasks that run at once.",
 )
@@ -221,6 +241,7 @@ def worker(
     machine: str,
     modules: tuple[str, ...],
     node: str | None,
+    processes: int | None,
     command: list[str],
     handles: tuple[str, ...],
     time_limit: int,
@@ -230,8 +251,9 @@ def worker(
 ) -> None:
     """Run a worker for Python functions or for a program.
 
-    `paxos worker myapp.tasks` imports that module, and runs its @task functions: blocking ones in
-    threads, and async ones in asyncio. With --exec, the worker runs a program for each task.
+    `paxos worker myapp.tasks` imports that module, and runs its @task functions: in child processes
+    with --processes, and otherwise in threads and asyncio. With --exec, the worker runs a program
+    for each task.
 
     The program receives the task's payload on standard input. If it exits with status 0, its
     standard output is the result. Status 65 marks the task dead, without a retry. Any other status,
@@ -248,9 +270,9 @@ def worker(
     them reject a lower token. A program is terminated if its claim is lost, or if its worker is
     killed or suspended.
 
-    On SIGTERM or SIGINT, the worker waits for running programs and exits with status 0. A second
-    signal makes it exit immediately, with status 130. While no replica is reachable, the worker
-    keeps running and reports results later.
+    On SIGTERM or SIGINT, the worker waits for running tasks and exits with status 0. A second
+    signal makes it release them to other workers and exit with status 130. While no replica is
+    reachable, the worker keeps running and reports results later.
     """  # noqa: D301 - click needs a literal backspace to keep the list unwrapped
     _check_modules_or_exec(modules, command)
     if node is None and (command or outbox is not None):
@@ -263,18 +285,27 @@ def worker(
             f"--output-limit is above {DEFAULT_LIMITS.payload_bytes_max} bytes, the largest result"
         )
     fields["labels"] = dict(fields["labels"])
+    if processes:
+        if command:
+            raise click.UsageError(
+                "--processes applies only to a MODULE; with --exec, use --capacity"
+            )
+        if click.get_current_context().get_parameter_source("capacity") is ParameterSource.DEFAULT:
+            fields["capacity"] = processes * MICRO
     with translate_request_errors():
         spec = node_spec(unique_node_name() if node is None else node, **fields)
-    with ExitStack() as stack:
-        if modules:
-            slots = math.ceil(spec.capacity / MICRO)
-            handlers = stack.enter_context(module_handlers(modules, slots))
-        else:
-            handler = program_handler(command, limits, SUSPEND_LEASE_FRACTION * spec.lease / MICRO)
-            slots, handlers = SLOTS, dict.fromkeys(handles or (ANY_KIND,), handler)
-        use_nonblocking_streams(_make_notice_formatter(target.json), _make_notice_formatter(False))
-        with _translate_worker_errors():
-            trio.run(_work_until_stopped, target, machine, spec, handlers, slots, outbox)
+    suspend_limit_s = SUSPEND_LEASE_FRACTION * spec.lease / MICRO
+    handlers: AbstractAsyncContextManager[Mapping[str, Handler]]
+    if modules:
+        handlers = TaskModules(modules).open_handlers(processes, suspend_limit_s)
+        options = {"slots": processes or math.ceil(spec.capacity / MICRO), "prefetch": PREFETCH_MAX}
+    else:
+        handler = program_handler(command, limits, suspend_limit_s)
+        handlers = nullcontext(dict.fromkeys(handles or (ANY_KIND,), handler))
+        options = {"slots": SLOTS}
+    use_nonblocking_streams(_make_notice_formatter(target.json), _make_notice_formatter(False))
+    with _translate_worker_errors():
+        trio.run(_work_until_stopped, target, machine, spec, handlers, options, outbox)
 
 
 def _check_modules_or_exec(modules: Sequence[str], command: Sequence[str]) -> None:
@@ -368,15 +399,19 @@ async def _work_until_stopped(
     target: Target,
     machine: str,
     spec: NodeSpec,
-    handlers: Mapping[str, Handler],
-    slots: int,
+    open_handlers: AbstractAsyncContextManager[Mapping[str, Handler]],
+    options: Mapping[str, Any],
     directory: Path | None,
 ) -> None:
     def on_event(event: WorkerEvent) -> None:
         _print_event(target, spec.name, event)
 
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals, ExitStack() as stack:
-        async with open_client(target) as client, trio.open_nursery() as nursery:
+        async with (
+            open_handlers as handlers,
+            open_client(target) as client,
+            trio.open_nursery() as nursery,
+        ):
             outbox: FileOutbox | None = None
             if directory is not None:
                 cluster = target.cluster or await _fetch_cluster_id(client, signals)
@@ -386,10 +421,14 @@ async def _work_until_stopped(
                 stack.callback(outbox.close)
             log = TaskLogClient(client, machine)
             task_worker = TaskWorker(
-                log, spec, handlers, outbox=outbox, slots=slots, observe=on_event
+                log, spec, handlers, outbox=outbox, observe=on_event, **options
             )
-            nursery.start_soon(_stop_on_signal, signals, task_worker)
-            await task_worker.run()
+            forced = trio.CancelScope()
+            nursery.start_soon(_stop_on_signal, signals, task_worker, forced)
+            with forced:
+                await task_worker.run()
+            if forced.deadline < math.inf:
+                raise SystemExit(EXIT_INTERRUPTED)
             nursery.cancel_scope.cancel()
 
 
@@ -415,14 +454,17 @@ async def _fetch_cluster_id(client: Client, signals: AsyncIterator[int]) -> str 
     return cluster_id
 
 
-async def _stop_on_signal(signals: Any, task_worker: TaskWorker) -> None:
-    signal_count = 0
+async def _stop_on_signal(
+    signals: AsyncIterator[int], task_worker: TaskWorker, forced: trio.CancelScope
+) -> None:
+    await anext(signals)
+    task_worker.stop()
+    await anext(signals)
+    task_worker.abort()
+    # If the cluster does not respond, the tasks are reassigned when their leases expire.
+    forced.deadline = trio.current_time() + ABORT_TIMEOUT_S
     async for _signal_number in signals:
-        signal_count += 1
-        task_worker.stop()
-        if signal_count == 2:
-            # Exiting terminates the programs. Their tasks are reassigned when the leases expire.
-            raise SystemExit(EXIT_INTERRUPTED)
+        forced.cancel()
 
 
 def _print_event(target: Target, node: str, event: WorkerEvent) -> None:

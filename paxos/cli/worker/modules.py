@@ -6,26 +6,45 @@ import importlib
 import os
 import sys
 import traceback
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from types import ModuleType
 
 from paxos.cli.exits import CommandError, Exit
-from paxos.tasks.handlers import background_loop, collect_task_functions, make_handler
+from paxos.cli.worker.processes import open_process_pool
+from paxos.tasks.attempt import background_loop
+from paxos.tasks.handlers import Runner, collect_task_functions, make_handler, run_in_this_process
+from paxos.tasks.signals import reset_signals_after_fork
 from statemachines.worker.handlers import Handler
 
 
-@contextmanager
-def module_handlers(names: Sequence[str], slots: int) -> Iterator[dict[str, Handler]]:
-    """Import modules as ``python -m`` would, and provide the handlers of their tasks."""
-    sys.path.insert(0, os.getcwd())
-    modules = [_load(name) for name in names]
-    try:
-        functions = collect_task_functions(modules)
-    except ValueError as error:
-        raise CommandError(Exit.USAGE, str(error)) from error
-    with background_loop() as loop:
-        yield {each.kind: make_handler(each, loop, slots) for each in functions}
+class TaskModules:
+    """Modules, imported as ``python -m`` would, and their task functions."""
+
+    def __init__(self, names: Sequence[str]) -> None:
+        sys.path.insert(0, os.getcwd())
+        modules = [_load(name) for name in names]
+        self._names = [module.__name__ for module in modules]
+        try:
+            self.functions = collect_task_functions(modules)
+        except ValueError as error:
+            raise CommandError(Exit.USAGE, str(error)) from error
+
+    @asynccontextmanager
+    async def open_handlers(
+        self, processes: int | None, suspend_limit_s: float
+    ) -> AsyncIterator[dict[str, Handler]]:
+        """Provide handlers that run the functions in child processes, or else in this one."""
+        async with AsyncExitStack() as stack:
+            runner: Runner
+            if processes:
+                pool = open_process_pool(self._names, processes, suspend_limit_s)
+                runner = (await stack.enter_async_context(pool)).run
+            else:
+                reset_signals_after_fork()
+                runner = partial(run_in_this_process, stack.enter_context(background_loop()))
+            yield {each.kind: make_handler(each, runner) for each in self.functions}
 
 
 def _load(name: str) -> ModuleType:

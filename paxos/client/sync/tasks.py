@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+import builtins
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import AbstractContextManager
 from datetime import datetime
 from functools import partial
@@ -11,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, Unpack, over
 from paxos import tasks
 from paxos.client.bridge.requests import NO_TARGET, CallRequest
 from paxos.client.sync.wrappers import AsyncAdapter, SyncWrapper, run_sync, sync_method
-from paxos.tasks import Schedule, TaskFunction, TaskStatus, WorkerOptions
+from paxos.tasks import Schedule, TaskCall, TaskFunction, TaskStatus, WorkerOptions
 from paxos.tasks.handlers import Source
 from paxos.tasks.options import Duration
 from paxos.tasks.worker import EmbeddedWorker
@@ -73,6 +74,16 @@ class TaskQueue(SyncWrapper[tasks.TaskQueue]):
         return TaskHandle(run_sync(self._wrapped.submit(function, *args, **kwargs)))
 
     @overload
+    def submit_many(
+        self, calls: Iterable[TaskCall[Coroutine[Any, Any, R]]]
+    ) -> builtins.list[TaskHandle[R]]: ...
+    @overload
+    def submit_many(self, calls: Iterable[TaskCall[R]]) -> builtins.list[TaskHandle[R]]: ...
+    def submit_many(self, calls: Iterable[TaskCall[Any]]) -> builtins.list[TaskHandle[Any]]:
+        """Submit calls such as ``resize.call(path)`` in order, and return their handles."""
+        return [TaskHandle(each) for each in run_sync(self._wrapped.submit_many(calls))]
+
+    @overload
     def handle(
         self, function: TaskFunction[..., Coroutine[Any, Any, R]], task_id: str
     ) -> TaskHandle[R]: ...
@@ -89,6 +100,8 @@ class TaskQueue(SyncWrapper[tasks.TaskQueue]):
         return run_sync(self._wrapped.schedule(when, function, *args, **kwargs))
 
     unschedule = sync_method(tasks.TaskQueue.unschedule)
+    list = sync_method(tasks.TaskQueue.list)
+    retry = sync_method(tasks.TaskQueue.retry)
 
     def worker(
         self, *functions: Source, **options: Unpack[WorkerOptions]

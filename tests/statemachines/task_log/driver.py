@@ -225,6 +225,8 @@ def indexes(value: Any, seen: frozenset[int] = frozenset()) -> Any:
     """
     if isinstance(value, KeyIndex):
         return list(value.scan()), len(value)
+    if isinstance(value, list):
+        return [indexes(each, seen) for each in value]
     if isinstance(value, dict):
         return {key: indexes(each, seen) for key, each in value.items()}
     fields = [*getattr(value, "__slots__", ()), *getattr(value, "__dict__", ())]
@@ -232,5 +234,6 @@ def indexes(value: Any, seen: frozenset[int] = frozenset()) -> Any:
         return value
     seen |= {id(value)}
     skipped = ("_jobs", "_snapshot_captures", "_queries", "_commands", "_pack", "_deferred_steps",
-               "_limits", "_steps_left", "_evaluations_left")  # fmt: skip
+               "_limits", "_steps_left", "_evaluations_left", "on_change", "new_queues",
+               "enforces_quota", "isolates_tasks")  # fmt: skip
     return {name: indexes(getattr(value, name), seen) for name in fields if name not in skipped}

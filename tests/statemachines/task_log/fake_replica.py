@@ -37,6 +37,8 @@ class Unreachable(PaxosError):
 class FakeReplica:
     """The task log and the slot of its last command. With ``dated``, it has a wall clock."""
 
+    feature = 1
+
     def __init__(self, limits: TaskLogLimits = DEFAULT_LIMITS, *, dated: bool = True) -> None:
         self.dated = dated
         self.machine = TaskLog(limits)
@@ -47,10 +49,10 @@ class FakeReplica:
         """Apply a command at once."""
         self.slot += 1
         time = EPOCH + round(trio.current_time() * MICRO)
+        at = Stamp(self.slot, 0, time, time if self.dated else None)
+        at.feature = self.feature
         try:
-            return self.machine.apply(
-                command, Stamp(self.slot, 0, time, time if self.dated else None)
-            )
+            return self.machine.apply(command, at)
         finally:
             self.changed.set()
             self.changed = trio.Event()

@@ -20,7 +20,7 @@ TASK = task_spec("a", "k")
 
 def unvalidated_submission(**fields: Any) -> bytes:
     """Return a submission that bypasses the client's validation."""
-    return bytes(requests._encode(fmt.SUBMIT, [TASK._replace(**fields)]))
+    return bytes(requests._encode(fmt.SUBMIT, [fmt.spec_fields(TASK._replace(**fields))]))
 
 
 BAD_TASKS: list[tuple[dict[str, Any], str]] = [
@@ -105,7 +105,10 @@ def test_invalid_task_batch_is_rejected_identically_by_the_log_and_the_client(
         requests.submit_command(tasks)
     assert str(by_builder.value).startswith(reason)
     with pytest.raises(CommandFailed) as by_log:
-        TaskLog().apply(requests._encode(fmt.SUBMIT, tasks), Stamp(1, 0, START))
+        TaskLog().apply(
+            requests._encode(fmt.SUBMIT, [fmt.spec_fields(each) for each in tasks]),
+            Stamp(1, 0, START),
+        )
     assert str(by_log.value) == str(by_builder.value)
 
 

@@ -14,7 +14,7 @@ from msgpack import packb
 from paxos.core.state_machine import EXACT_REQUESTS_GATE, CommandFailed, RequiredPermission
 from paxos.tasks.schedule import Schedule, to_recurrence
 from statemachines.task_log import requests
-from statemachines.task_log.format import MICRO, SCHEDULE, ScheduleSpec, TaskLogLimits
+from statemachines.task_log.format import MICRO, SCHEDULE, ScheduleSpec, TaskLogLimits, spec_fields
 from statemachines.task_log.recurrence import latest_occurrence, next_occurrence
 from tests.statemachines.task_log.driver import Driver
 
@@ -128,6 +128,37 @@ def test_replacing_a_schedule_needs_permission_for_old_and_new_task_kinds() -> N
 @pytest.mark.parametrize("value", [None, b"", bytes(180), b"\xff" * 1279, b"\xff" * 6])
 def test_malformed_schedule_is_rejected(field: str, value: object) -> None:
     table = to_recurrence(Schedule("s", cron="0 0 1 1 *"))._replace(**{field: value})
-    spec = requests.task_spec("s", "work"), table, "all", "allow"
+    spec = spec_fields(requests.task_spec("s", "work")), table, "all", "allow"
     with pytest.raises(CommandFailed, match="malformed: the timetable"):
         Driver(lead=0, feature=8).apply(packb((1, SCHEDULE, spec)))
+
+
+def test_redefinition_keeps_overdue_occurrences_in_order_from_level_9() -> None:
+    policy = {"missed": "all", "overlap": "wait"}
+    log = scheduled(every=120, **policy)
+    log.feature = 9
+    for fields in ({"cron": "*/5 * * * *"}, {"every": 60}):
+        log.idle(6 * MINUTE)
+        log.apply(command(**fields, **policy))
+        log = log.restored()
+    log.idle(MINUTE)
+    for _ in range(6):
+        log.cancel(log.ids()[-1])
+        log.idle(MICRO)
+    assert times(log) == ["00:02", "00:04", "00:06", "00:10", "00:13"]
+
+
+def test_ids_of_a_fractional_interval_sort_by_time_from_level_9() -> None:
+    log = scheduled(every=0.5, missed="all", overlap="wait")
+    log.feature = 9
+    for _ in range(4):
+        log.idle(MICRO // 2)
+        log.idle(MICRO // 2)
+        assert len(log.ids(state="ready")) == 1
+        log.cancel(log.ids()[-1])
+    assert log.ids() == sorted(log.ids())
+
+
+def test_cron_macro_stands_for_its_expression() -> None:
+    macro, fields = (to_recurrence(Schedule("s", cron=each)) for each in ("@daily", "0 0 * * *"))
+    assert macro == fields

@@ -1,0 +1,106 @@
+"""A child process of ``paxos worker --processes``, which runs one task at a time.
+
+The supervisor is ``paxos.cli.worker.processes``. Messages are msgpack arrays on a socket:
+
+- to the child: the fields of each ``Job``;
+- from the child: ``[token, word, ...]``. The word is "started", "progress" or "awaited", and
+  finally "done", "failed", "declined" or "unable".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import faulthandler
+import importlib
+import os
+import signal
+import socket
+import sys
+import threading
+from collections.abc import Iterable, Mapping
+from functools import partial
+from typing import Any
+
+import msgpack
+
+from paxos.tasks.attempt import (
+    RunningTask,
+    await_result,
+    background_loop,
+    call_function,
+    contain_exit,
+    running_task,
+)
+from paxos.tasks.functions import TaskFunction
+from paxos.tasks.handlers import collect_task_functions
+from paxos.tasks.signals import STOP_SIGNALS, reset_signals_after_fork
+from statemachines.task_log.format import DEFAULT_LIMITS, no_handler_reason
+from statemachines.worker.handlers import Job, NodeUnable, TaskDeclined, TaskFailed, describe
+
+
+def serve(connection: socket.socket, modules: Iterable[str]) -> None:
+    """Run the jobs that arrive, until the supervisor closes the connection."""
+    lock, pid = threading.Lock(), os.getpid()
+
+    def send(*message: object) -> None:
+        if os.getpid() == pid:  # a process that a task has forked does not speak for it
+            with lock:
+                connection.sendall(msgpack.packb(message, unicode_errors="replace"))
+
+    messages = msgpack.Unpacker(connection.makefile("rb", buffering=0))
+    imported = [importlib.import_module(name) for name in modules]
+    functions = {each.kind: each for each in collect_task_functions(imported, warn=False)}
+    with background_loop() as loop:
+        for fields in messages:
+            job = Job(*fields)
+            tell = partial(send, job.token)
+            attempt = RunningTask(job, partial(tell, "progress"), partial(tell, "awaited"))
+            running_task.set(attempt)
+            tell("started")
+            outcome = _run(functions, job, loop)
+            attempt.cancelled = True
+            if os.getpid() != pid:
+                os._exit(0 if outcome[0] == "done" else 1)
+            tell(*outcome)
+
+
+def _run(
+    functions: Mapping[str, TaskFunction[..., Any]], job: Job, loop: asyncio.AbstractEventLoop
+) -> tuple[object, ...]:
+    limits = DEFAULT_LIMITS
+    if (function := functions.get(job.kind)) is None:  # the code on disk has changed
+        return "declined", no_handler_reason(job.node, job.kind)
+    try:
+        called = None if function.is_async else call_function(function, job)
+        if not isinstance(called, tuple):
+            coroutine = contain_exit(await_result(function, job, called))
+            called = asyncio.run_coroutine_threadsafe(coroutine, loop).result()
+    except TaskDeclined as error:
+        return "declined", str(error)[: limits.reason_chars_max]
+    except NodeUnable as error:
+        return "unable", str(error)[: limits.reason_chars_max]
+    except TaskFailed as error:
+        return "failed", str(error)[: limits.reason_chars_max + 1], bool(error.retry)
+    except BaseException as error:  # noqa: BLE001 - even SystemExit ends only the attempt
+        return "failed", describe(error)[: limits.reason_chars_max + 1], True
+    if (size := len(called[0])) > limits.payload_bytes_max:
+        reason = f"the result is too long: {size} bytes, the limit is {limits.payload_bytes_max}"
+        return "failed", reason, False
+    return "done", *called
+
+
+def _main(descriptor: str, search_path: str, *modules: str) -> None:
+    sys.path[:] = search_path.split(os.pathsep)
+    connection = socket.socket(fileno=int(descriptor))
+    connection.set_inheritable(False)
+    faulthandler.enable()  # a crash then shows its line in the worker's log
+    # A service manager signals every process of the worker, and only the supervisor should react.
+    # Unlike SIG_IGN, a handler is not inherited by the programs that a task starts.
+    for number in STOP_SIGNALS:
+        signal.signal(number, lambda *_: None)
+    reset_signals_after_fork()
+    serve(connection, modules)
+
+
+if __name__ == "__main__":
+    _main(*sys.argv[1:])

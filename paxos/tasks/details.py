@@ -1,0 +1,50 @@
+"""The details of a task and of its result: JSON that accompanies the payload from feature level 9.
+
+Payloads and results keep the format of earlier releases, which omits the fields of a record that
+equal their defaults. The details hold the sender's schemas, from which the receiver restores those
+fields, so that a changed default changes no value.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+from paxos.tasks.origin import Origin
+from statemachines.typed.defaults import make_default_adder
+from statemachines.typed.serializers import Convert
+
+
+class Details(NamedTuple):
+    """Decoded details.
+
+    Attributes:
+        origin: The submitted function, unless its kind was given explicitly.
+        timeout_s: The timeout that was set for this call, if any.
+        default_adders: Adds the sender's defaults to a value, by parameter name or "return".
+    """
+
+    origin: Origin | None
+    timeout_s: float | None
+    default_adders: Mapping[str, Convert]
+
+
+def encode_details(
+    schemas: Mapping[str, Any], origin: Origin | None = None, timeout_s: float | None = None
+) -> bytes:
+    """Encode details. They are never empty, which tells a worker that results may have some too."""
+    fields = {"origin": origin, "timeout": timeout_s, "schemas": schemas}
+    return json.dumps({k: v for k, v in fields.items() if v}, separators=(",", ":")).encode()
+
+
+@lru_cache(maxsize=256)
+def decode_details(data: bytes) -> Details:
+    """Decode details, and ignore the fields of later releases."""
+    fields = json.loads(data or b"{}")
+    return Details(
+        Origin(*fields["origin"]) if "origin" in fields else None,
+        fields.get("timeout"),
+        {name: make_default_adder(schema) for name, schema in fields.get("schemas", {}).items()},
+    )

@@ -1,0 +1,166 @@
+"""The worker at feature level 9, on virtual time."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from random import Random
+
+import pytest
+import trio
+
+from paxos.core.config import FEATURE_TASK_ISOLATION
+from statemachines.task_log import format as fmt
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.requests import task_spec
+from statemachines.worker.handlers import Handler, Work
+from statemachines.worker.worker import WAIT_WARNING_S, TaskWorker
+from tests.statemachines.task_log.fake_replica import FakeConnection, pass_time
+from tests.statemachines.worker.testbed import (
+    LEASE_S,
+    WorkerTestbed,
+    echo,
+    node,
+    on_virtual_time,
+    sleeper,
+    work_until_finished,
+)
+
+
+def run(
+    scenario: Callable[[WorkerTestbed], Awaitable[None]], feature: int = FEATURE_TASK_ISOLATION
+) -> None:
+    async def main() -> None:
+        stage = WorkerTestbed()
+        stage.replica.feature = feature
+        with trio.fail_after(1000):
+            await scenario(stage)
+
+    on_virtual_time(main)
+
+
+def one_slot_worker(
+    stage: WorkerTestbed, handler: Handler, link: FakeConnection | None = None
+) -> TaskWorker:
+    log = TaskLogClient(link or FakeConnection(stage.replica))
+    return TaskWorker(
+        log, node(capacity=1), {"work": handler}, slots=1, observe=stage.observe, prefetch=32
+    )
+
+
+async def submit(stage: WorkerTestbed, count: int, prefix: str = "t") -> list[str]:
+    names = [f"{prefix}{number}" for number in range(count)]
+    await stage.log.submit(task_spec(name, "work", attempts=1) for name in names)
+    return names
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_lost_requests_and_responses_cost_no_attempt_and_repeat_no_task(seed: int) -> None:
+    async def scenario(stage: WorkerTestbed) -> None:
+        names, ran = await submit(stage, 30), list[str]()
+        link = FakeConnection(stage.replica, Random(seed), lost=10)
+        tasks = await work_until_finished(
+            stage, one_slot_worker(stage, sleeper(0.05, ran), link), *names
+        )
+        assert {task.state for task in tasks} == {fmt.DONE}
+        assert sorted(ran) == sorted(f"{name} 1" for name in names)
+
+    run(scenario)
+
+
+def test_short_tasks_are_claimed_and_reported_in_batches() -> None:
+    async def scenario(stage: WorkerTestbed) -> None:
+        names = await submit(stage, 64)
+        await work_until_finished(stage, one_slot_worker(stage, echo), *names)
+        assert stage.told("done") == names
+        assert stage.replica.slot < 25
+
+    run(scenario)
+
+
+def test_prefetched_tasks_behind_a_long_one_are_released_at_no_cost() -> None:
+    async def scenario(stage: WorkerTestbed) -> None:
+        async def handle(work: Work) -> bytes:
+            await pass_time(100 if work.job.id == "t20" else 0)
+            return b""
+
+        await submit(stage, 30)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(one_slot_worker(stage, handle).run)
+            await stage.until_told("claimed", 21)
+            assert (await stage.task("t21")).state == fmt.CLAIMED
+            await pass_time(0.3)
+            waiting = (await stage.log.page("ready")).tasks
+            assert [task.attempt for task in waiting] == [0] * 9
+            nursery.cancel_scope.cancel()
+
+    run(scenario)
+
+
+def test_abort_releases_the_running_task_without_an_attempt() -> None:
+    async def scenario(stage: WorkerTestbed) -> None:
+        await submit(stage, 1)
+        worker = one_slot_worker(stage, sleeper(100))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(worker.run)
+            await stage.until_told("claimed")
+            worker.abort()
+        task = await stage.task("t0")
+        assert (task.state, task.attempt) == (fmt.READY, 0)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("feature", [8, FEATURE_TASK_ISOLATION])
+def test_function_that_outlives_its_claim_keeps_its_slot(feature: int) -> None:
+    async def scenario(stage: WorkerTestbed) -> None:
+        leftover: Future[None] = Future()
+        leftover.set_running_or_notify_cancel()
+
+        async def handle(work: Work) -> bytes:
+            work.leftover = leftover
+            raise TimeoutError
+
+        await submit(stage, 2)
+        worker = one_slot_worker(stage, handle)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(worker.run)
+            await pass_time(3 * LEASE_S)
+            assert stage.told("claimed") == stage.told("abandoned") == ["t0"]
+            leftover.set_result(None)
+            await stage.finished("t1")
+            worker.stop()
+
+    run(scenario, feature)
+
+
+def test_long_wait_for_another_task_is_reported() -> None:
+    async def scenario(stage: WorkerTestbed) -> None:
+        async def handle(work: Work) -> bytes:
+            work.set_awaited(["elsewhere"])
+            return await sleeper(WAIT_WARNING_S + LEASE_S)(work)
+
+        await work_until_finished(stage, one_slot_worker(stage, handle), *await submit(stage, 1))
+        (event,) = (each for each in stage.events if each.what == "waiting")
+        assert "paxos task explain elsewhere" in event.detail
+
+    run(scenario)
+
+
+def test_running_worker_starts_to_exchange_once_the_cluster_is_upgraded() -> None:
+    async def scenario(stage: WorkerTestbed) -> None:
+        link, kinds = FakeConnection(stage.replica), list[int]()
+        link.before = lambda command: kinds.append(command[2])
+        worker = one_slot_worker(stage, echo, link)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(worker.run)
+            await stage.finished(*await submit(stage, 1))
+            assert fmt.CLAIM in kinds
+            stage.replica.feature = FEATURE_TASK_ISOLATION
+            await pass_time(LEASE_S)
+            kinds.clear()
+            await stage.finished(*await submit(stage, 1, "new"))
+            assert not {fmt.CLAIM, fmt.COMPLETE} & set(kinds)
+            worker.stop()
+
+    run(scenario, 8)

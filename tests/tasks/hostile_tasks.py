@@ -1,0 +1,57 @@
+"""Tasks that crash, hang, hold the GIL and start processes, for ``paxos worker``."""
+
+import asyncio
+import ctypes
+import multiprocessing
+import os
+import resource
+import signal
+import subprocess
+import sys
+import threading
+from pathlib import Path
+
+import paxos
+from paxos.tasks import current_task, task
+
+
+@task(attempts=1)
+def crash(how: str) -> None:
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    {"segfault": lambda: ctypes.string_at(0), "_exit": lambda: os._exit(3), "exit": sys.exit}[how]()
+
+
+@task(attempts=1)
+def hang(marker: str) -> None:
+    """Start a program whose command line has ``marker``, and then hold the GIL forever."""
+    subprocess.Popen([sys.executable, "-c", "import signal; signal.pause()", marker])
+    current_task().progress(os.getpid())
+    while True:
+        ctypes.PyDLL(None).pause()
+
+
+@task(attempts=1)
+async def wait_for_file(path: str) -> int:
+    current_task().progress(os.getpid())
+    while not Path(path).exists():  # noqa: ASYNC110, ASYNC240
+        await asyncio.sleep(0.01)
+    return os.getpid()
+
+
+@task(attempts=1)
+def terminate_fork() -> bool:
+    child = multiprocessing.get_context("fork").Process(target=threading.Event().wait)
+    child.start()
+    child.terminate()
+    child.join()
+    return child.exitcode == -signal.SIGTERM
+
+
+@task(attempts=1)
+def nest(depth: int, label: str) -> int:
+    if not depth:
+        return 0
+    with paxos.blocking.open_client(os.environ["PAXOS_CONFIG"]) as client:
+        return (
+            1 + client.tasks.submit(nest.options(labels={"only": label}), depth - 1, label).result()
+        )

@@ -1,0 +1,142 @@
+"""Tasks whose submitter and worker run different code."""
+
+from __future__ import annotations
+
+import importlib
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from types import ModuleType
+
+import pytest
+
+import paxos
+from paxos.blocking import Client
+from paxos.client.sync.wrappers import SyncIterator
+from paxos.tasks import TaskLog
+from paxos.tasks.handlers import collect_task_functions
+
+Deploy = Callable[[str, str], ModuleType]
+
+HEADER = "from dataclasses import dataclass\nfrom paxos.tasks import task\n"
+PURGE = """
+@dataclass(frozen=True)
+class Purge:
+    dry_run: bool = %s
+    %s
+@task
+def purge(requests: list[Purge]) -> tuple[str, Purge]:
+    return repr(requests[0].dry_run), Purge()
+"""
+CLEANUP = "@task(attempts=1)\ndef cleanup() -> str:\n    return __name__ + %r\n"
+
+
+@pytest.fixture
+def client() -> Iterator[Client]:
+    with paxos.blocking.open_local({"tasks": TaskLog}, 1) as opened:
+        yield opened
+
+
+@pytest.fixture
+def deploy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Deploy]:
+    """Write a module and import it anew."""
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    names = set()
+
+    def write(name: str, source: str) -> ModuleType:
+        (tmp_path / f"{name}.py").write_text(HEADER + source)
+        names.add(name)
+        sys.modules.pop(name, None)
+        importlib.invalidate_caches()
+        return importlib.import_module(name)
+
+    yield write
+    for name in names:
+        del sys.modules[name]
+
+
+def wait_until_declined(client: Client, task_id: str) -> str:
+    """Return the reason once a worker has released the task."""
+    changes = SyncIterator(client.tasks._wrapped.log.watch("task", task_id, after=0))
+    return next(change.reason for change in changes if change.reason)
+
+
+@pytest.mark.parametrize("extra", [("", ""), ("note: str = ''", ""), ("", "note: str = ''")])
+def test_changed_default_changes_neither_arguments_nor_results(
+    client: Client, deploy: Deploy, extra: tuple[str, str]
+) -> None:
+    old = deploy("jobs", PURGE % (True, extra[0]))
+    handle = client.tasks.submit(old.purge, [old.Purge(dry_run=True)])
+    with client.tasks.worker(deploy("jobs", PURGE % (False, extra[1]))):
+        assert handle.result() == ("True", old.Purge(dry_run=False))
+
+
+@pytest.mark.parametrize("other_code", ["", "!"])
+def test_function_of_the_same_name_leaves_the_task_to_its_own_function(
+    client: Client, deploy: Deploy, other_code: str
+) -> None:
+    sessions, invoices = deploy("sessions", CLEANUP % ""), deploy("invoices", CLEANUP % other_code)
+    handle = client.tasks.submit(sessions.cleanup)
+    with client.tasks.worker(invoices):
+        assert "@task(kind=" in wait_until_declined(client, handle.id)
+        with client.tasks.worker(sessions):
+            assert handle.result() == "sessions"
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (CLEANUP % "", CLEANUP % ""),
+        ("@task\ndef cleanup() -> str: ...\n", CLEANUP % ""),
+        (CLEANUP % "!", CLEANUP.replace("attempts=1", "kind='cleanup'") % ""),
+    ],
+    ids=["moved", "stub", "moved and changed"],
+)
+def test_task_runs_in_the_module_that_its_function_has_moved_to(
+    client: Client, deploy: Deploy, before: str, after: str
+) -> None:
+    handle = client.tasks.submit(deploy("jobs", before).cleanup)
+    deploy("jobs", "")
+    with client.tasks.worker(deploy("sessions", after)):
+        assert handle.result() == "sessions"
+
+
+def test_task_that_an_old_worker_cannot_read_waits_for_a_new_one(
+    client: Client, deploy: Deploy
+) -> None:
+    source = "@task(attempts=1)\ndef mail(%s) -> None: ...\n"
+    old, new = deploy("jobs", source % ""), deploy("jobs", source % "language: str = 'en'")
+    with client.tasks.worker(old):
+        handle = client.tasks.submit(new.mail, "de")
+        assert "language" in wait_until_declined(client, handle.id)
+        assert client.tasks.submit(new.mail).result() is None
+    with client.tasks.worker(new):
+        assert (handle.result(), handle.status().attempt) == (None, 1)
+
+
+def test_same_id_returns_the_task_for_an_equal_call_only(client: Client, deploy: Deploy) -> None:
+    source = "@task(attempts=%d)\ndef pay(meta: dict[str, int], note: str = '') -> None: ...\n"
+    old, new = (deploy("jobs", source % attempts).pay.options(id="7") for attempts in (3, 5))
+    client.tasks.submit(old, {"a": 1, "b": 2})
+    client.tasks.submit_many([new.call({"b": 2, "a": 1}, ""), new.options(id="8").call({})])
+    assert [each.id for each in client.tasks.list()] == ["7", "8"]
+    with pytest.raises(paxos.CommandFailed, match="other content"):
+        client.tasks.submit(new, {"a": 1, "b": 3})
+
+
+@pytest.mark.parametrize(
+    ("source", "kinds"),
+    [
+        ("@task\ndef send() -> None: ...\n", ["send"]),
+        ("@task\ndef send() -> None: ...\n__all__ = ['cleanup']\n", ["cleanup", "send"]),
+        ("", ["cleanup"]),
+    ],
+)
+def test_module_stands_for_an_imported_task_only_if_it_exports_it_or_has_no_other(
+    deploy: Deploy, caplog: pytest.LogCaptureFixture, source: str, kinds: list[str]
+) -> None:
+    deploy("sessions", CLEANUP % "")
+    module = deploy("mail", "from sessions import cleanup\n" + source)
+    assert [each.kind for each in collect_task_functions([module])] == kinds
+    assert ("cleanup is only imported" in caplog.text) == ("cleanup" not in kinds)
