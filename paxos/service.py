@@ -9,8 +9,8 @@ from __future__ import annotations
 import gc
 import os
 import secrets
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -247,8 +247,11 @@ async def serve(
     """
     tune_gc()
     async with open_node(cluster, node, url=url) as replica:
-        with dedicate_process(replica, ready):
+        dedicate_process(replica, ready)
+        try:
             return await replica.released()
+        finally:
+            sd_notify("STOPPING=1")
 
 
 def tune_gc() -> None:
@@ -257,21 +260,16 @@ def tune_gc() -> None:
     gc.set_threshold(*GC_THRESHOLDS)
 
 
-@contextmanager
 def dedicate_process(
     replica: node_runtime.Node, ready: Callable[[node_runtime.Node], None]
-) -> Iterator[None]:
-    """Tune this process for one node, and report the node's start and stop to systemd."""
+) -> None:
+    """Tune this process for one node, and report the node's start to systemd."""
     # Objects created during startup are long-lived, so exclude them from garbage collection.
     # Running a collection now would pause this node while the other nodes wait for it.
     gc.freeze()
     replica.set_dedicated_process()
     ready(replica)
     sd_notify("READY=1", f"STATUS=listens on {replica.url}")
-    try:
-        yield
-    finally:
-        sd_notify("STOPPING=1")
 
 
 # --- in-memory clusters -------------------------------------------------------------------------
@@ -304,6 +302,8 @@ async def open_local(
 ) -> AsyncIterator[trio_client.Client]:
     """Run an in-memory cluster in this process, and yield a client for it.
 
+    It tries each command of a ``typed.State`` twice first, and fails it if the effects differ.
+
     Args:
         machines: State machine factories, such as classes, by name. Each is called once per node.
         replicas: The number of nodes.
@@ -311,7 +311,7 @@ async def open_local(
 
     Raises:
         MachineInvalid: A factory is not callable, does not return a state machine, or returns the
-            same instance twice.
+            same instance twice. Or a typed state machine is evidently not deterministic.
     """
     if not in_trio():
         async with open_in_asyncio(
@@ -327,6 +327,9 @@ async def open_local(
                 f"state machine {name!r}: its factory returns the same instance each time, and"
                 " every replica needs its own"
             )
+    for node_machines in instances:
+        for machine in node_machines.values():
+            getattr(machine, "_repeat_commands", lambda: None)()  # see ``typed.Machine``
     async with AsyncExitStack() as stack:
         for node, node_machines in zip(cluster.urls, instances, strict=True):
             await stack.enter_async_context(open_node(cluster, node, machines=node_machines))

@@ -9,7 +9,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from paxos.core.config import FEATURE_OWNERS, FEATURE_QUOTAS, FEATURE_VERSIONS
-from paxos.net.handshake import MISMATCH_SUFFIX, ROLLBACK_PREFIX, WAITING_PREFIX
+from paxos.net.handshake import (
+    FOREIGN_CLUSTER_TEXT,
+    MISMATCH_SUFFIX,
+    ROLLBACK_PREFIX,
+    WAITING_PREFIX,
+)
 from paxos.operations.machine_versions import machine_versions
 from paxos.operations.status import NodeResponse, describe_divergence
 
@@ -59,9 +64,47 @@ def check_divergence(document: Mapping[str, Any]) -> Diagnostic | None:
         return None
     remedy = (
         "A state machine must be deterministic: no clock, no random numbers, and the same release"
-        " on every node. Fix it, then replace the diverged nodes with `paxos member replace`."
+        f" on every node. {_advise_replica_to_keep(document)}"
     )
     return Diagnostic(f"STATES DIFFER: {difference}", remedy, is_urgent=True)
+
+
+def _advise_replica_to_keep(document: Mapping[str, Any]) -> str:
+    """Choose the state that most replicas have, or else the leader's, and say how to keep it."""
+    nodes = [n for n in document["nodes"] if n["reachable"] and n["part"] != "witness"]
+
+    def differs(a: Mapping[str, Any], b: Mapping[str, Any]) -> bool:
+        is_comparable = a["digest"] and b["digest"] and a["applied_through"] == b["applied_through"]
+        return str(b["node"]) in map(str, a["differs"] or ()) or bool(
+            is_comparable and a["digest"] != b["digest"]
+        )
+
+    groups = {
+        a["node"]: [b["node"] for b in nodes if not differs(a, b) and not differs(b, a)]
+        for a in nodes
+    }
+    # A node that lags has not been compared yet, and only seems to agree with every other.
+    compared = [n for n in nodes if len(groups[n["node"]]) < len(nodes)] or nodes
+    sizes = {
+        n["node"]: sum(each["node"] in groups[n["node"]] for each in compared) for n in compared
+    }
+    best = max(compared, key=lambda n: (sizes[n["node"]], n["role"] == "leader"))
+    keep, count = best["node"], sizes[best["node"]]
+    if 2 * count > len(document["nodes"]):
+        others = ", ".join(f"node {n['node']}" for n in nodes if n["node"] not in groups[keep])
+        return (
+            f"Keep node {keep}, which agrees with a majority. Run `paxos snapshot`, fix the code,"
+            f" and replace {others} with `paxos member replace`."
+        )
+    reason = (
+        "the leader, whose results the clients received"
+        if best["role"] == "leader"
+        else "which agrees with the most nodes"
+    )
+    return (
+        f"No majority agrees. Keep node {keep}, {reason}. Do not restart it: run `paxos backup"
+        f" --node {keep} FILE`, fix the code, and create the cluster again with `paxos restore`."
+    )
 
 
 def _check_cluster(
@@ -152,6 +195,13 @@ def _diagnose_unreachable(response: NodeResponse, role: str) -> Diagnostic:
     node, url = response.node, response.url
     label = url if node is None else f"{role or 'node'} {node}"
     reason = response.reason.removeprefix(f"{url}: ")
+    if FOREIGN_CLUSTER_TEXT in reason:
+        remedy = (
+            "if the clusters are meant to be separate, correct the URLs. Otherwise choose the"
+            " cluster to keep, and restart the other nodes on empty directories; their data is not"
+            " merged, so move it aside"
+        )
+        return Diagnostic(f"the node at {url} is in another cluster: {reason}", remedy, True)
     text = (f"{label} is unreachable") + (f" at {url}" * (node is not None) if url else "")
     return Diagnostic(
         f"{text}: {reason}" if reason else text,
@@ -175,6 +225,12 @@ def _check_nodes(responses: Sequence[NodeResponse]) -> Iterator[Diagnostic]:
                 yield diagnostic._replace(text=f"{name}: {diagnostic.text}")
 
 
+def _split_remedy(message: str) -> Diagnostic:
+    """Return the diagnostic for a message whose first sentence is the cause."""
+    text, _, remedy = message.partition(". ")
+    return Diagnostic(text, remedy)
+
+
 def check_edge(edge: Mapping[str, Any]) -> Iterator[Diagnostic]:
     """Yield the diagnostics of an edge from the ``edge`` field of its status."""
     if failure := edge["trouble"]:
@@ -196,6 +252,13 @@ def check_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
     node = document["node"]
     if edge := document.get("edge"):
         yield from check_edge(edge)
+    formation = document.get("formation") or {}
+    if formation.get("conflict"):
+        yield _split_remedy(formation["conflict"])._replace(is_urgent=True)
+    if formation.get("waiting"):
+        # With a leader, the wait is a step of joining or moving, and needs no action.
+        reason = formation["waiting"]
+        yield Diagnostic(reason) if document["leader"] else _split_remedy(reason)
     if document["disk_full"]:
         yield Diagnostic(
             "its disk is full, so it accepts no writes",

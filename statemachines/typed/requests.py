@@ -24,9 +24,9 @@ from statemachines.typed.defaults import (
     make_default_resolver,
 )
 from statemachines.typed.encoding import ITEMS_MAX, Mismatch, from_bytes, to_bytes
-from statemachines.typed.names import validate_name, wire_name
+from statemachines.typed.names import is_pydantic_model, validate_name, wire_name
 from statemachines.typed.records import Decoding
-from statemachines.typed.serialization import form_of, record_serializer
+from statemachines.typed.serialization import classes_in, form_of, record_serializer
 from statemachines.typed.serializers import Serializer
 from statemachines.typed.validation import validator
 
@@ -120,20 +120,28 @@ class Encoding(Enum):
 
 
 class RequestCodec:
-    """The serializers for one request class and its results."""
+    """The serializers for one request class and its results.
 
-    def __init__(self, cls: type) -> None:
+    Args:
+        cls: The class.
+        keep_set_fields: Whether pydantic models keep their set fields. Only a replica that applies
+            a command below feature level 9 passes False.
+    """
+
+    def __init__(self, cls: type, keep_set_fields: bool = True) -> None:
+        option = Decoding.FIELDS_SET if keep_set_fields else Decoding(0)
         self.name = wire_name(cls)
-        self.serializer = record_serializer(cls)
-        self.unpack_format_2 = record_serializer(cls, Decoding.SENT).unpack
-        self.result = result_serializer(cls)
+        self.serializer = record_serializer(cls, Decoding.CONVERTING | option)
+        self.has_models = any(map(is_pydantic_model, classes_in(cls)))
+        self.unpack_format_2 = record_serializer(cls, Decoding.SENT | option).unpack
+        self.result = result_serializer(cls, Decoding.STORED | option)
         self.add_defaults = make_default_adder(self.serializer.schema)
-        self.resolve_defaults = make_default_resolver(self.serializer.schema)
+        self.resolve_defaults = make_default_resolver(self.serializer.schema, keep_set_fields)
         self.add_result_defaults = make_default_adder(self.result.schema)
-        self.resolve_result_defaults = make_default_resolver(self.result.schema)
+        self.resolve_result_defaults = make_default_resolver(self.result.schema, keep_set_fields)
 
 
-get_codec: Callable[[type], RequestCodec] = cache(RequestCodec)
+get_codec: Callable[..., RequestCodec] = cache(RequestCodec)
 """Returns the serializers for a request class."""
 
 
@@ -141,7 +149,8 @@ def request_bytes(request: Request) -> bytes:
     """Encode a command, query or watch in the format that every release accepts.
 
     It omits the fields that equal their defaults, so the receiver must have the same class. Use
-    ``Client`` to talk to code that is deployed separately.
+    ``Client`` to talk to code that is deployed separately. Only a pydantic field that was set to
+    its default needs the format of feature level 8.
 
     Raises:
         RequestInvalid: A field does not match its annotation.
@@ -149,7 +158,10 @@ def request_bytes(request: Request) -> bytes:
     """
     if isinstance(request, type):
         raise TypeError(f"{request.__name__} is a class: pass an instance, {request.__name__}(...)")
-    return encode(request, Encoding.COMPACT)
+    data, codec = encode(request, Encoding.COMPACT), get_codec(type(request))
+    if codec.has_models and to_bytes((codec.name, codec.serializer.pack(request))) != data:
+        return encode(request, Encoding.EXACT)
+    return data
 
 
 def encode(request: Request, encoding: Encoding) -> bytes:
@@ -195,7 +207,13 @@ def parse(data: bytes) -> tuple[str, Any, bool]:
     return name, fields, type(fields) is dict and DEFAULT_VALUE_MARKER in fields
 
 
-def decode(name: str, fields: Any, is_format_2: bool, classes: Mapping[str, Any]) -> Any:
+def decode(
+    name: str,
+    fields: Any,
+    is_format_2: bool,
+    classes: Mapping[str, Any],
+    keep_set_fields: bool = True,
+) -> Any:
     """Create a request of one of the ``classes`` classes from the output of ``parse``.
 
     Raises:
@@ -203,7 +221,7 @@ def decode(name: str, fields: Any, is_format_2: bool, classes: Mapping[str, Any]
     """
     if name not in classes:
         raise unknown_request_error(is_format_2)
-    codec = get_codec(classes[name])
+    codec = get_codec(classes[name], keep_set_fields)
     try:
         return (
             codec.unpack_format_2(codec.resolve_defaults(fields))
@@ -260,16 +278,14 @@ def result_annotation(request: type) -> Any:
     return type_arguments(request)[1]
 
 
-def _make_result_serializer(request: type) -> Serializer:
+@cache
+def result_serializer(request: type, decoding: Decoding = Decoding.STORED) -> Serializer:
+    """Return the serializer for the results of a request class."""
     annotation = result_annotation(request)
     try:
-        return form_of(annotation)
+        return form_of(annotation, (), decoding)
     except TypeError as error:
         raise TypeError(f"the result of {request.__qualname__}: {error}") from None
-
-
-result_serializer: Callable[[type], Serializer] = cache(_make_result_serializer)
-"""Returns the serializer for the results of a request class."""
 
 
 class RequestClasses(NamedTuple):

@@ -6,6 +6,7 @@ import asyncio
 import json
 from dataclasses import dataclass, field
 from typing import Any
+from uuid import uuid4
 
 import pytest
 from hypothesis import given
@@ -215,11 +216,6 @@ def test_empty_snapshot_is_rejected() -> None:
 # --- definitions ----------------------------------------------------------------------------------
 
 
-@dataclass
-class Mutable:
-    count: int
-
-
 @dataclass(frozen=True)
 class Chain:
     next: Chain | None
@@ -227,7 +223,7 @@ class Chain:
 
 @dataclass(frozen=True)
 class Drawn:
-    tags: tuple[str, ...] = field(default_factory=lambda: ("a",))
+    tags: tuple[str, ...] = field(default_factory=lambda: (str(uuid4()),))
 
 
 @dataclass
@@ -250,9 +246,8 @@ class Missing:
     [
         (list, "list'> cannot be replicated; supported types: "),
         (int | complex, "cannot be replicated"),
-        (Mutable, r"Mutable is mutable: declare it with @dataclass\(frozen=True\)"),
         (Chain, "Chain.next: Chain is recursive"),
-        (Drawn, "Drawn.tags: use a plain default"),
+        (Drawn, "Drawn.tags: its default_factory would return a different value"),
     ],
 )
 def test_unsupported_annotation_is_rejected_with_the_reason(annotation: Any, text: str) -> None:
@@ -263,8 +258,8 @@ def test_unsupported_annotation_is_rejected_with_the_reason(annotation: Any, tex
 @pytest.mark.parametrize(
     ("state", "requests", "text"),
     [
-        (Filled, (), r"Filled.counts: declare it as field\(default_factory=dict\)"),
-        (Nested, (), r"Nested.counts: list\[int\] cannot be replicated"),
+        (Filled, (), "Filled.counts: derive Filled from typed.State.*use an empty dict"),
+        (Nested, (), "Nested.counts: derive Nested from typed.State.*a list is mutable"),
         (Missing, (), "'NoSuchType' is not defined at module level"),
         (Stock, (Find, Find), "a unique name"),
         (Stock, (Item,), "each request must be a Command or a Query"),
