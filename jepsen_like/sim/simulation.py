@@ -32,6 +32,7 @@ from jepsen_like.sim.kv_client import KvClient
 from jepsen_like.sim.lock_client import LockClient
 from jepsen_like.sim.nemesis import Nemesis
 from jepsen_like.sim.node import SimNode
+from jepsen_like.sim.orders_client import OrdersClient
 from jepsen_like.sim.pacer import WorkloadClient, default_timeout_s
 from jepsen_like.sim.plan import Plan, generate_plan
 from jepsen_like.sim.reader import ReadOnlyClient
@@ -39,7 +40,6 @@ from jepsen_like.sim.recorder import Recorder
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.rollout import Rollout
 from jepsen_like.sim.schedule import FaultRecord, Schedule, generate_schedule
-from jepsen_like.sim.scheduler_client import SchedulerClient
 from jepsen_like.sim.setup import ReplicaFactory
 from jepsen_like.sim.stock_client import StockClient
 from jepsen_like.sim.task_client import TaskClient, TaskTracker
@@ -199,7 +199,7 @@ class Simulation:
     def _make_client(self, driver: ClientDriver, schedule: Schedule) -> WorkloadClient:
         histories = self._invariants.histories
         if driver.number > self._plan.clients:
-            extra = SchedulerClient if self._plan.task_log else ReadOnlyClient
+            extra = OrdersClient if self._plan.task_log else ReadOnlyClient
             return extra(self.world, driver, schedule, self._invariants)
         if self._rollout is not None:
             return StockClient(self.world, driver, schedule, histories, self._rollout)

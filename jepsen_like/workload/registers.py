@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
+from jepsen_like.workload.orders import NumberedOrders
 from paxos.core.state_machine import (
     CommandFailed,
     Ownership,
@@ -163,6 +164,10 @@ SCHEDULER_MACHINE = "scheduler"
 SCHEDULER_LIMITS = TaskLogLimits(tasks_max=20, keep_finished=2, keep_changes=8)
 """A second task log. It is small, because it is checked in full after every step."""
 
+ORDERS_MACHINE = "orders"
+RELAYED_MACHINE = "relayed"
+"""A typed machine with an outbox, and the task log that gets its tasks."""
+
 
 def make_machines(
     edge_config: bool, task_log: bool = False, locks: bool = False
@@ -174,6 +179,8 @@ def make_machines(
     if task_log:
         machines[TASK_LOG] = NumberedTaskLog()
         machines[SCHEDULER_MACHINE] = NumberedTaskLog(SCHEDULER_LIMITS)
+        machines[ORDERS_MACHINE] = NumberedOrders(COMMAND_ID_BYTES)
+        machines[RELAYED_MACHINE] = NumberedTaskLog(TaskLogLimits(keep_changes=8))
     if locks:
         machines[LOCKS_MACHINE] = NumberedEdgeConfig()
     return machines

@@ -121,7 +121,7 @@ class TaskHandle(Generic[R]):
 
         with waiting_for(self.id):
             data, details = await wait_result(log, self.id, report, after=after), b""
-        if self._function._returns_records:
+        if self._function._has_records("return"):
             if (task := (await log.get_detailed(self.id)).task) is None:
                 raise TaskUnknown(self.id)
             details = task.result_details

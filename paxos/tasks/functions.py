@@ -25,11 +25,15 @@ from typing import (
 from uuid import uuid4
 
 from paxos.tasks.details import decode_details, encode_details
+from paxos.tasks.json_values import json_serializer
 from paxos.tasks.options import TaskOptions, build_spec, to_micro_units
 from paxos.tasks.origin import find_origin, is_same_function
 from statemachines.task_log.format import MICRO, TaskSpec
+from statemachines.typed import outbox
 from statemachines.typed.defaults import make_default_adder, make_default_resolver
+from statemachines.typed.records import Decoding
 from statemachines.typed.serialization import Mismatch, Serializer, form_of, from_bytes, to_bytes
+from statemachines.typed.state import StateError
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -67,7 +71,9 @@ class TaskFunction(Generic[P, R_co]):
         self._serializers = _build_serializers(function, self._signature)
         schemas = {name: each.schema for name, each in self._serializers.items()}
         self._default_adders = {name: make_default_adder(each) for name, each in schemas.items()}
-        self._resolvers = {name: make_default_resolver(each) for name, each in schemas.items()}
+        self._resolvers = {
+            name: make_default_resolver(each, True) for name, each in schemas.items()
+        }
         self._origin = None if kind else find_origin(function)
         self._overrides: TaskOptions = {}
         build_spec("-", self.kind, b"", options)  # fail on import, not on the first submission
@@ -95,6 +101,33 @@ class TaskFunction(Generic[P, R_co]):
         """
         spec = self._build_spec(self.settings.get("id") or uuid4().hex, args, kwargs)
         return TaskCall(self, spec._replace(keeps_id=True) if "id" in self.settings else spec)
+
+    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """In a command or timer of a ``typed.State``, submit a call as part of the transaction.
+
+        If the command fails, there is no task. If it commits, there is exactly one.
+
+        Raises:
+            StateError: This is not such a command, or the call is invalid.
+            CommandFailed: Too many tasks of this kind are waiting for a worker.
+        """
+        try:
+            bound = self._bind(args, kwargs)
+            if name := next((n for n in bound if self._has_records(n)), ""):
+                # Replicas would store different bytes as soon as the class differs between them.
+                raise TypeError(f"parameter {name} takes a record; pass its ID or fields instead")
+            if unsupported := sorted({"id", "after"} & self._overrides.keys()):
+                raise TypeError(f"the option {unsupported[0]} needs client.tasks.submit")
+            payload = to_bytes({name: self._pack(name, value) for name, value in bound.items()})
+            build_spec("-", self.kind, payload, self._overrides)
+        except (TypeError, ValueError) as error:
+            raise StateError(f"{self.kind}.enqueue(): {error}") from None
+        outbox.enqueue(self.kind, payload, to_bytes(self._overrides))
+
+    def _enqueued_spec(self, task_id: str, entry: outbox.Entry) -> TaskSpec:
+        options: TaskOptions = from_bytes(entry.options)
+        spec = build_spec(task_id, self.kind, entry.payload, self.settings | options)
+        return spec._replace(details=encode_details({}, None, _timeout_s(options)))
 
     def _build_spec(self, task_id: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskSpec:
         plain = {name: self._pack(name, value) for name, value in self._bind(args, kwargs).items()}
@@ -180,9 +213,8 @@ class TaskFunction(Generic[P, R_co]):
         schemas = self._needed_schemas({"return": plain})
         return to_bytes(plain), encode_details(schemas) if schemas else b""
 
-    @property
-    def _returns_records(self) -> bool:
-        return "'fields'" in repr(self._serializers["return"].schema)
+    def _has_records(self, name: str) -> bool:
+        return "{'fields': {" in repr(self._serializers[name].schema)
 
     def _decode_result(self, data: bytes, details: bytes = b"") -> Any:
         try:
@@ -228,7 +260,9 @@ def _build_serializers(
                 f" `{example_annotation}`"
             )
         try:
-            serializers[name] = form_of(hints[name])
+            serializers[name] = json_serializer(hints[name]) or form_of(
+                hints[name], decoding=Decoding.STORED | Decoding.FIELDS_SET
+            )
         except TypeError as error:
             raise TypeError(f"{_describe_parameter(kind, name)}: {error}") from None
     return serializers

@@ -29,6 +29,7 @@ from paxos.tasks.handlers import (
     run_in_this_process,
 )
 from paxos.tasks.options import Duration, check_options, to_micro_units
+from paxos.tasks.relay import Relay
 from statemachines.common.client import MachineClient
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import MICRO
@@ -116,7 +117,9 @@ class EmbeddedWorker:
         with unwrap_groups():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(stop)
+                nursery.start_soon(Relay(client, self._machine, self._functions).run)
                 await worker.run()
+                nursery.cancel_scope.cancel()
 
     def _on_event(self, event: WorkerEvent) -> None:
         if not self._started.done():

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Literal, Protocol
 
+from paxos.core.state_machine import CommandFailed
+
 Level = Literal["linearizable", "session", "local"]
 
 Undo = Callable[[bytes], Sequence[bytes]]
@@ -70,3 +72,13 @@ class BoundedStalenessClient(MachineClient, Protocol):
 
         If ``max_age`` is given, the result's ``age`` attribute is an upper bound on its staleness.
         """
+
+
+async def machine_names(client: MachineClient) -> list[str]:
+    """Return the names of the cluster's state machines."""
+    names = ""
+    try:
+        await client.query("?", b"", "local")
+    except CommandFailed as error:  # every release lists them in this error, and nowhere else
+        names = str(error).partition("; this cluster has: ")[2]
+    return names.split(", ")

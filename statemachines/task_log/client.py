@@ -11,7 +11,7 @@ Amounts are integers in micro-units. Times and durations are integers in microse
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from paxos.core.client.urgency import UrgentCommand
 from paxos.core.state_machine import CommandFailed
@@ -137,6 +137,11 @@ class TaskLogClient:
                 requests.submit_command(absolute_time_specs, self.limits)
             )
         return responses.decode_submit(data, slot)
+
+    async def relay(self, source: str, tasks: Mapping[int, TaskSpec]) -> int:
+        """Submit tasks of one kind from an outbox, and return how many were new."""
+        _, data = await self._caller.execute(requests.relay_command(source, tasks, self.limits))
+        return responses.decode_relay(data)
 
     async def cancel(self, task_id: str) -> Changed:
         """Cancel an unfinished task. Any claim on it becomes invalid."""

@@ -30,6 +30,7 @@ follows::
     SCHEDULE_DETAILED, ScheduleSpec           -> as SCHEDULE
     DECLINE, id, token, reason                -> revision, state
     EXCHANGE, node, registration, seen, [report, ...], *Wanted -> [Claim, ...], [accepted, ...]
+    RELAY, source, [number, ...], [TaskSpec, ...] -> how many were new
     NEXT_CLAIMS, node, registration, seen     -> [Claim, ...] (a watch)
     GET_DETAILED, id                          -> as GET
     BACKLOG                                   -> [Backlog, ...]
@@ -51,7 +52,9 @@ follows::
   waiting on the node.
 * EXCHANGE, NEXT_CLAIMS: see ``statemachines.task_log.claims``.
 * DECLINE: like RELEASE, and this registration is not offered the task again.
-* Only these two and the DETAILED requests carry the fields of ``TaskSpec`` and ``Task`` that have
+* RELAY: submits the tasks of an outbox whose sequence numbers are above all earlier ones of that
+  source and kind. Their commands are committed, so only a full task log rejects them.
+* Only the requests of feature level 9 carry the fields of ``TaskSpec`` and ``Task`` that have
   defaults. Earlier releases reject those fields.
 * EXPLAIN: ``chosen`` may be nil. Candidates are (node, wait, delay, compute, price, energy, cost,
   finish, late, preferred), best first. Refused nodes are (node, reason).
@@ -106,7 +109,8 @@ SUBMIT_DETAILED: Final = 21
 SCHEDULE_DETAILED: Final = 22
 DECLINE: Final = 23
 EXCHANGE: Final = 24
-ISOLATION_COMMANDS: Final = (SUBMIT_DETAILED, SCHEDULE_DETAILED, DECLINE, EXCHANGE)
+RELAY: Final = 25
+ISOLATION_COMMANDS: Final = (SUBMIT_DETAILED, SCHEDULE_DETAILED, DECLINE, EXCHANGE, RELAY)
 """The commands that need feature level 9."""
 REPORTS: Final = (COMPLETE, FAIL, RELEASE, DECLINE)
 """The commands that end a claim. An EXCHANGE can contain them."""
@@ -193,6 +197,9 @@ TASK_KINDS_MAX: Final = 1024
 
 SCHEDULES_MAX: Final = 2000
 """The number of schedules. One response lists them all."""
+
+RELAY_SOURCES_MAX: Final = 65_536
+"""The number of (state machine, kind) pairs whose last sequence number the task log remembers."""
 
 DETAILS_BYTES_MAX: Final = 64 * 1024
 """The size of the details of a task, and of its result."""

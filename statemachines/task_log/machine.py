@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import NoReturn
+from zlib import crc32
 
 from msgpack import Packer
 
@@ -98,6 +99,7 @@ class TaskLog:
             fmt.SCHEDULE_DETAILED: self._schedule,
             fmt.DECLINE: self._release,
             fmt.EXCHANGE: self._exchange,
+            fmt.RELAY: self._relay,
             QUOTA: self._set_quota,
         }
         self._clock = TaskClock()
@@ -293,6 +295,22 @@ class TaskLog:
             assert task is not None
             created.append((spec.id, task.created))
         return FORMAT, self._store.revision, created
+
+    def _relay(self, fields: Fields) -> Fields:
+        specs, store = validation.check_relay(fields[2:], self._limits), self._store
+        source, numbers = (fields[2], specs[0].kind), fields[3]
+        last = store.relayed.get(source, 0)
+        if not last and len(store.relayed) >= fmt.RELAY_SOURCES_MAX:
+            raise CommandFailed(f"too many outboxes: the limit is {fmt.RELAY_SOURCES_MAX}")
+        new = [spec for number, spec in zip(numbers, specs, strict=True) if number > last]
+        self._check_room(new)
+        for spec in new:
+            task_id = spec.id
+            while store.find(task_id):  # a client has taken the ID
+                task_id = f"{spec.kind}-{store.revision}-{crc32(task_id.encode())}"
+            self._transitions.create(spec._replace(id=task_id), ())
+        store.relayed[source] = max(last, numbers[-1])
+        return FORMAT, len(new)
 
     def _check_room(self, new: Collection[TaskSpec]) -> None:
         """Reject new tasks if the task log, or their share of it, is full."""

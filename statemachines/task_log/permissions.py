@@ -68,6 +68,9 @@ def command_permissions(
                     StoredPathPermission("read", stored_kind)
                     for stored_kind in _iter_stored_kind(store, other)
                 )
+    elif kind == fmt.RELAY:
+        yield RequiredPermission("claim")
+        yield RequiredPermission("submit", validation.check_relay(fields[2:], limits)[0].kind)
     elif kind in (fmt.CANCEL, fmt.RETRY):
         yield _task_permission("submit", store, _parse_task_id(fields))
     elif kind in (fmt.SCHEDULE, fmt.SCHEDULE_DETAILED):

@@ -171,6 +171,15 @@ def submit_command(
     return _encode(fmt.ENQUEUE if wait_for_node else fmt.SUBMIT, fields)
 
 
+def relay_command(
+    source: str, tasks: Mapping[int, TaskSpec], limits: TaskLogLimits = DEFAULT_LIMITS
+) -> bytes:
+    """Build the command that submits tasks of one kind from an outbox, by sequence number."""
+    fields = source, tuple(tasks), tuple(map(fmt.spec_fields, tasks.values()))
+    check(validation.check_relay, fields, limits)
+    return _encode(fmt.RELAY, *fields)
+
+
 def refusal_of_durations(
     tasks: Iterable[TaskSpec], limits: TaskLogLimits = DEFAULT_LIMITS
 ) -> str | None:

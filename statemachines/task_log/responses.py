@@ -335,6 +335,12 @@ def decode_submit(data: bytes, slot: int = 0) -> Submitted:
     return Submitted(revision, tuple(expect_row(each, 2) for each in expect_list(created)), slot)
 
 
+def decode_relay(data: bytes) -> int:
+    """Decode the response to ``relay_command``: the number of new tasks."""
+    count: int = _decode_fields(data, 1)[0]
+    return count
+
+
 def decode_register(data: bytes, slot: int = 0) -> Registered:
     """Decode the response to ``register_command``."""
     registration, until, drained = _decode_fields(data, 3)

@@ -41,6 +41,7 @@ Its header is longer, and records of the calendar's jumps precede the node recor
 _SCHEDULER_TAG = "scheduler"
 _WORKER_TAG = "worker"
 _SCHEDULE_TAG = "schedule"
+_RELAYED_TAG = "relayed"  # from feature level 9 on
 
 _TASK_DEFAULTS = tuple(Task._field_defaults.values())
 
@@ -70,6 +71,7 @@ def snapshot_records(
         _iter_records(header, clock_jumps, records, capture),
         store.quota.records(store.default_quota),
         list(_scheduler_records(nodes, transitions)) if transitions.late_binding else (),
+        [(_RELAYED_TAG, *source, number) for source, number in store.relayed.items()],
     )
 
 
@@ -171,6 +173,8 @@ def load_state(
                 nodes.update_profile(nodes.worker(record[1]))
             elif record[0] == _SCHEDULE_TAG:
                 transitions.schedules.put(_decode_schedule(record[1:]))
+            elif record[0] == _RELAYED_TAG:
+                store.relayed[record[1], record[2]] = record[3]
             elif (quota := Quota.from_record(record)) is None:
                 store.add(_decode_task(record))
             else:

@@ -58,6 +58,7 @@ class TaskStore:
         default_quota: The initial quota.
         state_bytes: The ``task_bytes`` of all unfinished tasks.
         kind_bytes: The same by kind.
+        relayed: The last sequence number from each outbox, by (source, kind).
         history_bytes: The ``task_bytes`` of all finished tasks.
     """
 
@@ -71,6 +72,7 @@ class TaskStore:
         self.quota = self.default_quota = quota
         self.state_bytes = 0
         self.kind_bytes: Counter[str] = Counter()
+        self.relayed: dict[tuple[str, str], int] = {}
         self.history_bytes = 0
         self.revision = 0
         self.oldest = 0

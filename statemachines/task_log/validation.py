@@ -325,6 +325,22 @@ def check_exchange(fields: Sequence[object], limits: TaskLogLimits = DEFAULT_LIM
         check_id(task_id)
 
 
+def check_relay(
+    fields: Sequence[object], limits: TaskLogLimits = DEFAULT_LIMITS
+) -> tuple[TaskSpec, ...]:
+    """Validate the source, sequence numbers and tasks of a relay, and return the specs."""
+    if len(fields) != 3 or type(fields[0]) is not str or type(numbers := fields[1]) is not tuple:
+        fail_malformed("a relay has the wrong fields")
+    check_reason(fields[0], limits)
+    specs = check_submission(fields[2], limits, allow_details=True)
+    for number in numbers:
+        check_count(number, "the sequence number", 1)
+    is_ordered = len(numbers) == len(specs) and list(numbers) == sorted(set(numbers))
+    if not is_ordered or any(spec.depends_on or spec.kind != specs[0].kind for spec in specs):
+        fail_malformed("a relay has the wrong fields")
+    return specs
+
+
 # --- schedules ------------------------------------------------------------------------------------
 
 

@@ -27,6 +27,7 @@ from statemachines.typed.client import (
     Client,
     RequestNotKnown,
 )
+from statemachines.typed.idempotency import KeyReused
 from statemachines.typed.layout import CHUNK_BYTES_MAX
 from statemachines.typed.machine import Machine
 from statemachines.typed.names import field
@@ -51,6 +52,7 @@ __all__ = [
     "BlockingMachineClient",
     "Client",
     "Command",
+    "KeyReused",
     "Machine",
     "Query",
     "RequestNotKnown",

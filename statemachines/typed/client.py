@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from datetime import timedelta
 from functools import partial
 from itertools import repeat
 from typing import Any, Protocol, TypeVar
@@ -14,6 +15,12 @@ from paxos.errors import RequestFailed, RequestForbidden
 from statemachines.common.client import Level, MachineClient
 from statemachines.common.requests import AnswerInvalid
 from statemachines.typed.encoding import Mismatch
+from statemachines.typed.idempotency import (
+    KEY_REUSED_PREFIX,
+    KEY_TTL_S,
+    KeyReused,
+    make_key_wrapper,
+)
 from statemachines.typed.names import wire_name
 from statemachines.typed.rejections import decode_rejection
 from statemachines.typed.requests import (
@@ -86,6 +93,14 @@ class _ClientBase:
             return self._client.execute(self._machine, data)
         return self._require_timeout_method("submit")(self._machine, data, timeout=timeout)
 
+    def _sender(
+        self, command: Request, timeout: float | None, key: str | None, key_ttl: float | timedelta
+    ) -> Callable[[bytes], Any]:
+        if key is None:
+            return partial(self._submit, timeout)
+        wrap = make_key_wrapper(command, key, key_ttl)
+        return lambda data: self._submit(timeout, wrap(data))
+
     def _read(self, level: Level, max_age: float | None, timeout: float | None, data: bytes) -> Any:
         if timeout is not None:
             read = self._require_timeout_method("read")
@@ -126,6 +141,8 @@ class _ClientBase:
             raise _unknown_request_error(
                 f"{reason}. Nothing was applied. {hint}", reason, failure
             ) from None
+        if reason.startswith(KEY_REUSED_PREFIX):
+            raise KeyReused(reason, getattr(failure, "slot", 0)) from None
         if not is_denied and not reason.startswith(NOT_KNOWN):
             raise decode_rejection(failure) from failure.__cause__
         if last_encoding is Encoding.EXACT:
@@ -152,7 +169,8 @@ class _ClientBase:
         raise _unknown_request_error(
             f"state machine {self._machine!r} does not know {name}{wire_name_hint}"
             f"{reason.removeprefix(NOT_KNOWN)}. Nothing was applied. Either {name} is not listed in"
-            " typed.Machine(...), or not every member runs code that knows it and its fields yet",
+            " typed.Machine(...), or not every member runs code that knows it and its fields yet."
+            " A key also needs feature level 9",
             reason,
             failure,
         ) from None
@@ -190,14 +208,27 @@ class Client(_ClientBase):
             except CommandFailed as failure:
                 encoding = self._next_encoding(request, kind, encoding, failure)
 
-    async def submit(self, command: Command[Any, R], *, timeout: float | None = None) -> R:
+    async def submit(
+        self,
+        command: Command[Any, R],
+        *,
+        timeout: float | None = None,
+        key: str | None = None,
+        key_ttl: float | timedelta = KEY_TTL_S,
+    ) -> R:
         """Apply a command exactly once, and return its result.
 
         Args:
             command: The command.
             timeout: The timeout in seconds. None uses the connection's default.
+            key: An idempotency key. If this caller has already applied an equal command with it,
+                from any process, that result is returned instead.
+            key_ttl: How long the key lasts, in seconds; one day by default.
+
+        Raises:
+            KeyReused: The key belongs to another command.
         """
-        result: R = await self._call(command, Command, partial(self._submit, timeout))
+        result: R = await self._call(command, Command, self._sender(command, timeout, key, key_ttl))
         return result
 
     async def read(
@@ -267,9 +298,16 @@ class BlockingClient(_ClientBase):
             except CommandFailed as failure:
                 encoding = self._next_encoding(request, kind, encoding, failure)
 
-    def submit(self, command: Command[Any, R], *, timeout: float | None = None) -> R:
+    def submit(
+        self,
+        command: Command[Any, R],
+        *,
+        timeout: float | None = None,
+        key: str | None = None,
+        key_ttl: float | timedelta = KEY_TTL_S,
+    ) -> R:
         """Apply a command exactly once, and return its result; see ``Client.submit``."""
-        result: R = self._call(command, Command, partial(self._submit, timeout))
+        result: R = self._call(command, Command, self._sender(command, timeout, key, key_ttl))
         return result
 
     def read(

@@ -244,6 +244,7 @@ class _FunctionScan:
         if owner is not None and code.co_argcount:
             self._variables[code.co_varnames[0]] = _SELF
         self._position = dis.Positions()
+        self._task: Any = None  # a task function that the previous instruction has loaded
         self._module: Any = None  # the last one that was imported
         # The text of each expression that is shared between calls, by its start in the source.
         self._shared: dict[object, str] = {}
@@ -270,6 +271,15 @@ class _FunctionScan:
         """Return the value that an instruction loads if it is known, and its source text."""
         start = self._position.lineno, self._position.col_offset
         names = argument if isinstance(argument, tuple) else (argument,)
+        task, self._task = self._task, None
+        if (
+            task is not None
+            and operation.startswith("LOAD_")
+            and argument in ("enqueue", "options")
+        ):
+            return None, ""  # a worker runs it, not the command
+        if task is not None and operation != "STORE_FAST":
+            self._scan.visit(task)
         if operation in ("LOAD_ATTR", "LOAD_METHOD", "IMPORT_FROM"):
             owner = self._module if operation == "IMPORT_FROM" else value
             return self._load_attribute(owner, text, argument, start)
@@ -336,6 +346,9 @@ class _FunctionScan:
     def _use(self, value: Any, text: str, start: Any) -> tuple[Any, str]:
         if value is None or value is _SELF or _is_proxy(value):
             return _SELF if value is _SELF else None, text
+        if type(value).__name__ == "TaskFunction":  # of paxos.tasks, which is a higher layer
+            self._task = value
+            return value, text
         is_user_code = self._scan.is_user_code(value)
         is_shared = isinstance(value, _CONTAINER_TYPES) or (
             is_user_code and not inspect.isroutine(value)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import json
 import warnings
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from operator import methodcaller
@@ -21,17 +21,21 @@ from paxos.core.state_machine import (
     RequiredPermission,
     Stamp,
 )
+from statemachines.common.watch_index import WatchIndex
 from statemachines.typed import active_schema
 from statemachines.typed.encoding import Mismatch, to_bytes
 from statemachines.typed.gate import SchemaGate
 from statemachines.typed.generation import Generation, Migration, Store, convert_store
+from statemachines.typed.idempotency import KEYED_COMMAND, KeyedCommand
 from statemachines.typed.layout import CHUNK_BYTES_MAX
+from statemachines.typed.outbox import OUTBOX_REMOVAL, OUTBOX_WATCH, Outbox
 from statemachines.typed.plain_store import PlainStore
 from statemachines.typed.rejections import raise_tagged_error
 from statemachines.typed.repetition import check_repeatable
-from statemachines.typed.requests import Command, Query, Watch, decode, get_codec, parse
+from statemachines.typed.requests import NOT_KNOWN, Command, Query, Watch, decode, get_codec, parse
 from statemachines.typed.schema import defaults_used
 from statemachines.typed.serializers import Convert
+from statemachines.typed.side_tables import SideTables, SnapshotReader
 from statemachines.typed.state import StateError
 from statemachines.typed.store import ObjectStore
 
@@ -39,6 +43,8 @@ S = TypeVar("S")
 
 _DEFAULT_COMMAND_PERMISSIONS = (RequiredPermission("write"),)
 _DEFAULT_QUERY_PERMISSIONS = (RequiredPermission("read"),)
+_RELAY_PERMISSIONS = (RequiredPermission("claim"),)
+_IDLE_WATCHES_MAX = 1024  # one for each different set of kinds that workers have
 
 
 class Machine(Generic[S]):
@@ -91,6 +97,8 @@ class Machine(Generic[S]):
         self._generations: list[Generation] = [*old_generations, self._generation]
         self.machine_version = version
         self.oldest_version = self._generations[0].first_version
+        self._tables = SideTables()
+        self._watch_index, self._idle_watches = WatchIndex(), set[bytes]()
         self._has_objects = True  # see ``active_schema``
         try:
             self._store = _new_store(self._generation)
@@ -121,6 +129,12 @@ class Machine(Generic[S]):
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Apply a command and return its encoded result."""
         name, fields, is_format_2 = parse(command)
+        if name == KEYED_COMMAND and self._has_objects:
+            return self._tables.keys.apply_once(
+                _parse_keyed(fields), at, partial(Machine.apply, self)
+            )
+        if name == OUTBOX_REMOVAL and self._has_objects:
+            return self._tables.outbox.remove(fields)
         if at.feature < FEATURE_REQUEST_FORMAT_2 and not self._has_objects:
             is_format_2 = False  # so format 2 fails, as on the members that run an earlier release
         if at.version != self._version or at._is_used:  # only without a node, as in a unit test
@@ -136,20 +150,32 @@ class Machine(Generic[S]):
             if isinstance(store, PlainStore):  # no extra frame: old logs may depend on the depth
                 result = request.apply(store.state, at)
                 return _encode_result(request, result, add_defaults, self._has_objects)
-            if self._repeats_commands and isinstance(store, ObjectStore):
-                decode_again = partial(self._decode_command, name, fields, is_format_2)
-                check_repeatable(
-                    store,
-                    type(request).__qualname__,
-                    lambda state: _apply(
-                        state, decode_again(), at.moved_to(at.position), None, True
-                    ),
-                )
-            return store.write(_apply, request, at, add_defaults, self._has_objects)
+            if not isinstance(store, ObjectStore):
+                return store.write(_apply, request, at, add_defaults, self._has_objects)
+            outbox = self._tables.outbox
+            if self._repeats_commands:
+
+                def try_command(state: Any) -> bytes:
+                    again, stamp = (
+                        self._decode_command(name, fields, is_format_2),
+                        at.moved_to(at.position),
+                    )
+                    return _apply(state, again, stamp, None, True, outbox) + to_bytes(outbox.staged)
+
+                check_repeatable(store, type(request).__qualname__, try_command)
+            data = store.write(_apply, request, at, add_defaults, True, outbox)
+            if outbox.staged:
+                self._commit_outbox(at)
+            return data
         except CommandFailed as error:
             if is_format_2:
                 raise_tagged_error(error)
             raise
+
+    def _commit_outbox(self, at: Stamp) -> None:
+        self._tables.outbox.commit(at)
+        while self._idle_watches:
+            self._watch_index.mark_dirty(self._idle_watches.pop())
 
     def _decode_command(self, name: str, fields: Any, is_format_2: bool) -> Any:
         gate = self._schema_gate
@@ -170,10 +196,24 @@ class Machine(Generic[S]):
 
     def watch(self, query: bytes) -> bytes | None:
         """Poll a watch. Return its encoded event, or None if there is none yet."""
+        if query in self._idle_watches:
+            return None
+        self._watch_index.mark_dirty(query)
         return self._read(query, self._watches)
+
+    def stirred_queries(self) -> Collection[bytes] | None:
+        """Return all pending watches, except those of workers while the outbox is unchanged."""
+        if type(self).watch is not Machine.watch:
+            return None  # a subclass has watches that the index does not know
+        return self._watch_index.take_dirty_queries(1)
 
     def _read(self, data: bytes, classes: Mapping[str, Any]) -> bytes | None:
         name, fields, is_format_2 = parse(data)
+        if name == OUTBOX_WATCH and classes is self._watches:
+            response = self._tables.outbox.peek(fields)
+            if response is None and len(self._idle_watches) < _IDLE_WATCHES_MAX:
+                self._idle_watches.add(data)
+            return response
         try:
             return self._store.read(
                 _run_query, decode(name, fields, is_format_2, classes), is_format_2
@@ -193,8 +233,8 @@ class Machine(Generic[S]):
 
     def _snapshot(self, *, in_place: bool) -> Iterable[bytes]:
         if isinstance(self._store, PlainStore):
-            return self._store.snapshot(in_place, self._has_objects)
-        return self._store.snapshot(in_place)
+            return self._tables.append_to(self._store.snapshot(in_place, self._has_objects))
+        return self._tables.append_to(self._store.snapshot(in_place))
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state with a snapshot of the version in force.
@@ -204,7 +244,13 @@ class Machine(Generic[S]):
                 different type there.
             SnapshotDamaged: The chunks are not a valid snapshot.
         """
-        self._store = self._store.restore(self._generation.layout, chunks)
+        reader = SnapshotReader(chunks)
+        store = self._store.restore(self._generation.layout, reader.state_chunks())
+        self._set_tables(reader.side_tables())
+        self._store = store
+
+    def _set_tables(self, tables: SideTables) -> None:
+        self._tables, self._watch_index, self._idle_watches = tables, WatchIndex(), set()
 
     @property
     def _is_transactional(self) -> bool:
@@ -215,6 +261,7 @@ class Machine(Generic[S]):
         """Return a machine with a copy of the state."""
         clone = copy.copy(self)
         clone._store = self._store.copy()
+        clone._set_tables(SideTables(self._tables.capture()))
         return clone
 
     def _blank(self) -> Machine[S] | None:
@@ -223,6 +270,7 @@ class Machine(Generic[S]):
             return None
         clone = copy.copy(self)
         clone._store = _new_store(self._generation)
+        clone._set_tables(SideTables())
         return clone
 
     def _repeat_commands(self) -> None:
@@ -231,6 +279,7 @@ class Machine(Generic[S]):
 
     def _take_state(self, other: Machine[S]) -> None:
         self._store = other._store
+        self._set_tables(other._tables)
 
     # --- optional interfaces ---
 
@@ -247,6 +296,10 @@ class Machine(Generic[S]):
         at = at.at_version(self._version)
         if self._has_timers and isinstance(self._store, PlainStore):
             self._store.state.pass_time(at)  # no extra frame, as in ``apply``
+        elif self._has_timers and isinstance(self._store, ObjectStore):
+            self._store.write(_pass_time, at, self._tables.outbox)
+            if self._tables.outbox.staged:
+                self._commit_outbox(at)
         elif self._has_timers:
             self._store.write(methodcaller("pass_time", at))
 
@@ -257,6 +310,10 @@ class Machine(Generic[S]):
 
     def command_needs(self, command: bytes) -> Iterable[RequiredPermission | Ownership]:
         """Return the permissions that a command requires."""
+        if self._has_objects and _is_named(command, OUTBOX_REMOVAL):
+            return _RELAY_PERMISSIONS
+        if self._has_objects and _is_named(command, KEYED_COMMAND):
+            command = _parse_keyed(parse(command)[1]).command
         parsed = _parse_if_known(command, self._custom_acl_commands)
         if parsed is None:
             return _DEFAULT_COMMAND_PERMISSIONS
@@ -269,6 +326,8 @@ class Machine(Generic[S]):
 
     def query_needs(self, query: bytes) -> Iterable[RequiredPermission]:
         """Return the permissions that a query or watch requires."""
+        if _is_named(query, OUTBOX_WATCH):
+            return _RELAY_PERMISSIONS
         classes = self._generation.hooks.custom_acl_reads
         parsed = _parse_if_known(query, classes)
         if parsed is None:
@@ -450,9 +509,21 @@ _call_due_hook: Callable[[Any], int | None] = methodcaller("due")
 
 
 def _apply(
-    state: Any, command: Any, at: Stamp, add_defaults: Convert | None, keep_set_fields: bool
+    state: Any,
+    command: Any,
+    at: Stamp,
+    add_defaults: Convert | None,
+    keep_set_fields: bool,
+    outbox: Outbox | None = None,
 ) -> bytes:
+    if outbox is not None:
+        outbox.begin()
     return _encode_result(command, command.apply(state, at), add_defaults, keep_set_fields)
+
+
+def _pass_time(state: Any, at: Stamp, outbox: Outbox) -> None:
+    outbox.begin()
+    state.pass_time(at)
 
 
 def _run_query(state: Any, request: Any, is_format_2: bool) -> bytes | None:
@@ -486,6 +557,18 @@ def _require_format_2_feature(
     yield EXACT_REQUESTS_GATE
     # Below that level, no user code runs, as on members of earlier releases.
     yield from permissions()
+
+
+def _is_named(data: bytes, name: str) -> bool:
+    """Return whether a request is one of the built-in ones, without decoding any other."""
+    return name.encode() in data[:32] and _parse_if_known(data, {name: None}) is not None
+
+
+def _parse_keyed(fields: Any) -> KeyedCommand:
+    keyed = KeyedCommand.parse(fields)
+    if _is_named(keyed.command, KEYED_COMMAND) or _is_named(keyed.command, OUTBOX_REMOVAL):
+        raise CommandFailed(NOT_KNOWN)  # its permissions would not be checked
+    return keyed
 
 
 def _parse_if_known(data: bytes, classes: Mapping[str, Any]) -> tuple[str, Any, bool] | None:

@@ -32,6 +32,8 @@ INVARIANT_NAMES = {
     23: "a worker claims the most urgent task that it may run",
     24: "each occurrence of a schedule creates one task",
     25: "no ready task waits for long beside an idle worker",
+    26: "a committed command creates each task that it enqueues exactly once",
+    27: "an idempotency key applies one command once",
 }
 
 

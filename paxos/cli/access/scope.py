@@ -12,13 +12,13 @@ import click
 
 from paxos.cli.connect import open_client
 from paxos.cli.options import Target
-from paxos.client.client import Client
 from paxos.client.grant_advice import CONFIG_MACHINE, KEY_PERMISSIONS
 from paxos.core.acl import ACCESS, read_answer
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestRefused
 from paxos.operations.diagnostics import Diagnostic
 from paxos.operations.live import STATUS_TIMEOUT_S
+from statemachines.common.client import machine_names as machine_names
 
 _TASK_LOG_CLASS_PATH = "statemachines.task_log:TaskLog"
 
@@ -31,16 +31,6 @@ def task_log_names(target: Target) -> list[str]:
     if target.file is None:
         return ["tasks"]
     return [name for name, kind in target.file.machines.items() if kind == _TASK_LOG_CLASS_PATH]
-
-
-async def machine_names(client: Client) -> list[str]:
-    """Return the names of the cluster's state machines."""
-    names = ""
-    try:
-        await client.read("?", b"", level="local")
-    except CommandFailed as error:  # every release lists them in this error, and nowhere else
-        names = str(error).partition("; this cluster has: ")[2]
-    return names.split(", ")
 
 
 async def default_grant_machine(target: Target) -> str:

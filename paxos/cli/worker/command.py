@@ -50,7 +50,9 @@ from paxos.errors import RequestRefused
 from paxos.exception_groups import unwrap_groups
 from paxos.input.quantities import MICRO, QuantityInvalid, parse_amount
 from paxos.storage.base import StorageError
+from paxos.tasks.functions import TaskFunction
 from paxos.tasks.handlers import PREFETCH_MAX
+from paxos.tasks.relay import Relay
 from paxos.tasks.worker import unique_node_name
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import DEFAULT_LIMITS, NodeSpec
@@ -296,8 +298,10 @@ def worker(
         spec = node_spec(unique_node_name() if node is None else node, **fields)
     suspend_limit_s = SUSPEND_LEASE_FRACTION * spec.lease / MICRO
     handlers: AbstractAsyncContextManager[Mapping[str, Handler]]
+    functions: Sequence[TaskFunction[..., Any]] = ()
     if modules:
-        handlers = TaskModules(modules).open_handlers(processes, suspend_limit_s)
+        loaded = TaskModules(modules)
+        functions, handlers = loaded.functions, loaded.open_handlers(processes, suspend_limit_s)
         options = {"slots": processes or math.ceil(spec.capacity / MICRO), "prefetch": PREFETCH_MAX}
     else:
         handler = program_handler(command, limits, suspend_limit_s)
@@ -305,7 +309,7 @@ def worker(
         options = {"slots": SLOTS}
     use_nonblocking_streams(_make_notice_formatter(target.json), _make_notice_formatter(False))
     with _translate_worker_errors():
-        trio.run(_work_until_stopped, target, machine, spec, handlers, options, outbox)
+        trio.run(_work_until_stopped, target, machine, spec, handlers, functions, options, outbox)
 
 
 def _check_modules_or_exec(modules: Sequence[str], command: Sequence[str]) -> None:
@@ -400,6 +404,7 @@ async def _work_until_stopped(
     machine: str,
     spec: NodeSpec,
     open_handlers: AbstractAsyncContextManager[Mapping[str, Handler]],
+    functions: Sequence[TaskFunction[..., Any]],
     options: Mapping[str, Any],
     directory: Path | None,
 ) -> None:
@@ -423,6 +428,8 @@ async def _work_until_stopped(
             task_worker = TaskWorker(
                 log, spec, handlers, outbox=outbox, observe=on_event, **options
             )
+            if functions:
+                nursery.start_soon(Relay(client, machine, functions).run)
             forced = trio.CancelScope()
             nursery.start_soon(_stop_on_signal, signals, task_worker, forced)
             with forced:

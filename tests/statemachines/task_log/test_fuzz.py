@@ -158,7 +158,7 @@ DECODERS.remove(responses.decode_failure)  # type: ignore[arg-type]
 def test_decoders_raise_only_invalid_response_errors_on_arbitrary_bytes(
     data: bytes,
 ) -> None:
-    assert len(DECODERS) == 22
+    assert len(DECODERS) == 23
     for decode in DECODERS:
         with contextlib.suppress(responses.AnswerInvalid):
             decode(data)

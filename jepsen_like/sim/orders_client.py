@@ -1,0 +1,96 @@
+"""Simulated orders with idempotency keys, unreliable relays of their outbox, and a worker."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from functools import partial
+
+from jepsen_like.sim.client_driver import ClientDriver
+from jepsen_like.sim.invariants import InvariantMonitor
+from jepsen_like.sim.invariants.orders import OrdersChecker
+from jepsen_like.sim.rng import stream
+from jepsen_like.sim.schedule import Schedule
+from jepsen_like.sim.scheduler_client import SchedulerClient
+from jepsen_like.sim.world import World
+from jepsen_like.workload.orders import KINDS, NumberedOrders, Place
+from jepsen_like.workload.registers import ORDERS_MACHINE, RELAYED_MACHINE, numbered
+from paxos.core.client.events import Done, Outcome
+from paxos.core.ids import Slot
+from statemachines.task_log import TaskLog, requests, responses
+from statemachines.task_log.format import COMPLETE, MICRO, Wanted
+from statemachines.typed import outbox, request_bytes
+from statemachines.typed.idempotency import make_key_wrapper
+
+_FIRST_COMMAND_ID = 2**33  # above the numbers of the scheduler's commands
+
+
+class OrdersClient(SchedulerClient):
+    """The scheduler's client, which in each turn also takes one step for the orders."""
+
+    def __init__(
+        self, world: World, driver: ClientDriver, schedule: Schedule, invariants: InvariantMonitor
+    ) -> None:
+        super().__init__(world, driver, schedule, invariants)
+        machines = invariants.machines
+        orders, log = machines.models[ORDERS_MACHINE], machines.models[RELAYED_MACHINE]
+        assert isinstance(orders, NumberedOrders)
+        assert isinstance(log, TaskLog)
+        self._orders = OrdersChecker(orders, log)
+        machines.observers[ORDERS_MACHINE] = machines.observers[RELAYED_MACHINE] = self._orders
+        self._command_id = _FIRST_COMMAND_ID
+        self._reads: list[tuple[str, list[outbox.Entry]]] = []  # a slow relay uses an old one
+        self._registration = 0
+        self._claims: tuple[responses.Claim, ...] = ()
+
+    def _run_turn(self, number: int, rng: random.Random, timeout_s: float) -> None:
+        own_rng = stream(self._world.seed, "orders", self.number, number)
+        send = partial(self._send, timeout_s)
+        sample = own_rng.random()
+        self._reads += self._orders.waiting().items()
+        if sample < 0.45 or not self._reads:
+            order = Place(own_rng.choice((0, 0, 0, 1)), own_rng.random() < 0.2)
+            wrap = make_key_wrapper(order, f"k{own_rng.randrange(8)}", own_rng.choice((0.2, 60)))
+            send(ORDERS_MACHINE, wrap(request_bytes(order)), lambda _: None)
+        elif sample < 0.8:
+            kind, entries = own_rng.choice(self._reads[-own_rng.choice((2, 2, 100)) :])
+            tasks = {e.number: requests.task_spec(f"t{e.number}", kind, e.payload) for e in entries}
+            remove = partial(send, ORDERS_MACHINE, outbox.removal_command(kind, entries[-1].number))
+            crashes = own_rng.random() < 0.3
+            send(
+                RELAYED_MACHINE,
+                requests.relay_command("orders", tasks),
+                lambda _: crashes or remove(bool),
+            )
+        elif not self._registration or sample < 0.82:
+            node = requests.node_spec("w", "cloud", lease=5 * MICRO, capacity=2 * MICRO)
+            send(RELAYED_MACHINE, requests.declare_command(node, 0, KINDS, 2), self._on_registered)
+        else:
+            reports = [(COMPLETE, each.task.id, each.token, b"") for each in self._claims]
+            command = requests.exchange_command("w", self._registration, 0, reports, Wanted(2, 2))
+            send(RELAYED_MACHINE, command, self._on_exchanged)
+        super()._run_turn(number, rng, timeout_s)
+
+    def _on_registered(self, response: bytes) -> None:
+        self._registration = responses.decode_register(response).registration
+
+    def _on_exchanged(self, response: bytes) -> None:
+        self._claims = responses.decode_exchange(response)[0]
+
+    def _send(
+        self, timeout_s: float, machine: str, payload: bytes, then: Callable[[bytes], object]
+    ) -> None:
+        self._command_id += 1
+        command = numbered(self._command_id, payload)
+
+        def on_outcome(min_slot: Slot, outcome: Outcome) -> None:
+            self._report_outcome(command, min_slot, outcome)
+            self.completed = 0  # as in ``SchedulerClient``
+            self._count_finished(outcome)
+            if isinstance(outcome, Done) and self._is_running:
+                then(outcome.data)
+
+        self._record_started_ops(1)
+        callback = partial(on_outcome, self._history_checker.min_slot())
+        self._driver.submit(machine, [command], timeout_s, [callback])
+        self._driver.flush()

@@ -1,0 +1,111 @@
+"""The relay in each worker, which moves enqueued tasks from outboxes to the task log.
+
+``statemachines.typed.outbox`` describes the protocol. A worker relays only its own kinds. Any
+number of workers may do so at once, but one that finds its tasks already relayed pauses, so that a
+task usually wakes only one.
+"""
+
+from __future__ import annotations
+
+import random
+import zlib
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any, Final
+
+import trio
+
+from paxos.core.errors import PaxosError
+from paxos.core.state_machine import CommandFailed
+from paxos.errors import RequestForbidden
+from paxos.tasks.attempt import logger
+from paxos.tasks.functions import TaskFunction
+from statemachines.common.client import MachineClient, machine_names
+from statemachines.common.requests import RequestInvalid
+from statemachines.task_log.client import TaskLogClient
+from statemachines.typed.encoding import from_bytes
+from statemachines.typed.outbox import Entry, removal_command, watch_query
+from statemachines.typed.requests import NOT_KNOWN
+
+DISCOVERY_INTERVAL_S: Final = 10.0
+"""How often a worker looks for new state machines, and retries one that has refused it."""
+
+PAUSE_S: Final = (1.0, 5.0)
+"""The range of a pause. It is also the longest delay after the active relay has died."""
+
+
+class Relay:
+    """The relay for the task functions of one worker."""
+
+    def __init__(
+        self, client: MachineClient, machine: str, functions: Iterable[TaskFunction[..., Any]]
+    ) -> None:
+        self._client = client
+        self._log = TaskLogClient(client, machine)
+        self._functions = {each.kind: each for each in functions}
+        self._known_machines = {machine, ""}
+        self._warnings: dict[str, str] = {}
+
+    async def run(self) -> None:
+        """Relay the outboxes of all state machines, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            while True:
+                with suppress(PaxosError):  # the worker reports an unreachable cluster
+                    for name in sorted(
+                        set(await machine_names(self._client)) - self._known_machines
+                    ):
+                        self._known_machines.add(name)
+                        nursery.start_soon(self._follow, name)
+                await trio.sleep(DISCOVERY_INTERVAL_S)
+
+    async def _follow(self, source: str) -> None:
+        """Relay one machine's outbox. Return if it turns out to have none."""
+        query = watch_query(tuple(sorted(self._functions)))
+        while True:
+            try:
+                rows = _decode_rows((await self._client.watch_once(source, query))[1])
+            except RequestForbidden as error:
+                self._warn(source, error)
+                await trio.sleep(DISCOVERY_INTERVAL_S)
+            except CommandFailed as error:
+                # A typed machine of an earlier release gets an outbox when it is upgraded.
+                if not str(getattr(error, "reason", error)).startswith(NOT_KNOWN):
+                    return
+                await trio.sleep(DISCOVERY_INTERVAL_S)
+            except PaxosError:
+                await trio.sleep(PAUSE_S[0])
+            else:
+                if not rows or any(kind not in self._functions for kind, _ in rows):
+                    return
+                if not sum([await self._relay(source, kind, entries) for kind, entries in rows]):
+                    await trio.sleep(random.uniform(*PAUSE_S))
+
+    async def _relay(self, source: str, kind: str, entries: list[Entry]) -> int:
+        """Move tasks of one kind, and return how many were new. After an error, they stay."""
+        function, prefix = self._functions[kind], f"{kind}-{zlib.crc32(source.encode()):08x}"
+        try:
+            tasks = {
+                each.number: function._enqueued_spec(f"{prefix}-{each.number}", each)
+                for each in entries
+            }
+            count = await self._log.relay(source, tasks)
+            await self._client.execute(source, removal_command(kind, entries[-1].number))
+        except (PaxosError, RequestInvalid, TypeError) as error:
+            self._warn(f"{source} ({kind})", error)
+            return 0
+        return count
+
+    def _warn(self, subject: str, error: Exception) -> None:
+        if self._warnings.get(subject) != str(error):
+            self._warnings[subject] = str(error)
+            logger.warning("tasks that %s has enqueued, if any, are waiting: %s", subject, error)
+
+
+def _decode_rows(response: bytes) -> list[tuple[str, list[Entry]]]:
+    """Decode an outbox's response. That of a hand-written machine has no rows."""
+    try:
+        return [
+            (kind, [Entry(*each) for each in entries]) for kind, entries in from_bytes(response)
+        ]
+    except (TypeError, ValueError):
+        return []

@@ -1,0 +1,156 @@
+"""Idempotency keys of typed commands.
+
+The client wraps a command with its key and a digest of its fields. The machine stores the result
+of the first command that succeeds, and returns it for every later one with that key. A rejected
+command has changed nothing, so it does not use up its key.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterator, Mapping
+from datetime import timedelta
+from enum import Enum
+from functools import cache
+from hashlib import blake2b
+from typing import Any, Final, NamedTuple
+
+from paxos.core.state_machine import CommandFailed, Stamp
+from paxos.errors import RequestFailed
+from statemachines.common.fields import fail_malformed
+from statemachines.common.key_index import KeyIndex
+from statemachines.common.quota import ENTRY_OVERHEAD_BYTES, QUOTA_EXCEEDED_PREFIX
+from statemachines.common.requests import RequestInvalid
+from statemachines.typed.encoding import to_bytes
+from statemachines.typed.names import is_record, wire_name
+from statemachines.typed.serialization import record_fields
+
+KEYED_COMMAND: Final = "\0keyed"
+"""The name of the wrapping request. The wire name of a class is printable."""
+
+KEY_TTL_S: Final = 24 * 3600.0
+"""How long a key lasts by default."""
+
+KEY_TTL_S_MAX: Final = 10 * 365 * KEY_TTL_S
+KEY_CHARS_MAX: Final = 255
+
+KEYS_BYTES_MAX: Final = 1024**3
+"""The size of a machine's keys and their results, which every replica keeps in memory."""
+
+KEY_REUSED_PREFIX: Final = "the idempotency key was used for another command"
+
+_EXPIRED_PER_COMMAND = 8  # more than one, so that the table shrinks while it is in use
+
+
+class KeyReused(RequestFailed):
+    """The idempotency key belongs to another command. Nothing was applied."""
+
+
+class KeyedCommand(NamedTuple):
+    """An encoded command with its key, the digest of its fields, and the key's lifetime."""
+
+    key: str
+    digest: bytes
+    ttl_us: int
+    command: bytes
+
+    @classmethod
+    def parse(cls, fields: Any) -> KeyedCommand:
+        """Validate the fields of the wrapping request."""
+        if type(fields) is tuple and tuple(map(type, fields)) == (str, bytes, int, bytes):
+            keyed = cls(*fields)
+            is_key_valid = 0 < len(keyed.key) <= KEY_CHARS_MAX and keyed.key.isascii()
+            if is_key_valid and len(keyed.digest) <= 32 and 0 < keyed.ttl_us <= KEY_TTL_S_MAX * 1e6:
+                return keyed
+        fail_malformed("invalid idempotency key")
+
+
+def make_key_wrapper(request: Any, key: str, ttl: float | timedelta) -> Callable[[bytes], bytes]:
+    """Return a function that adds a key to the encoded ``request``."""
+    if type(key) is not str or not 0 < len(key) <= KEY_CHARS_MAX or not key.isascii():
+        raise RequestInvalid(f"key must be 1 to {KEY_CHARS_MAX} ASCII characters, not {key!r}")
+    seconds = ttl.total_seconds() if isinstance(ttl, timedelta) else ttl
+    if type(seconds) not in (int, float) or not 0.001 <= seconds <= KEY_TTL_S_MAX:
+        raise RequestInvalid(f"key_ttl must be from 0.001 seconds to ten years, not {ttl!r}")
+
+    def wrap(command: bytes) -> bytes:  # encoding it has validated the request
+        digest = blake2b(to_bytes(_canonical(request)), digest_size=16).digest()
+        return to_bytes((KEYED_COMMAND, KeyedCommand(key, digest, round(seconds * 1e6), command)))
+
+    return wrap
+
+
+_fields_of: Callable[[type], list[Any]] = cache(record_fields)
+
+
+def _canonical(value: Any) -> Any:
+    """Return plain data that ignores the order of a dictionary, and a new field at its default."""
+    if isinstance(value, Enum):
+        return str(value.name)
+    if is_record(type(value)):
+        was_set = getattr(value, "model_fields_set", ())
+        fields = {
+            f.wire_name: getattr(value, f.name)
+            for f in _fields_of(type(value))
+            if f.default_bytes is None or getattr(value, f.name) != f.default or f.name in was_set
+        }
+        return wire_name(type(value)), _canonical(fields)
+    if isinstance(value, Mapping):
+        pairs = [(_canonical(key), _canonical(item)) for key, item in value.items()]
+        return {"": pairs if isinstance(value, OrderedDict) else sorted(pairs, key=to_bytes)}
+    if isinstance(value, set | frozenset):
+        return sorted(map(_canonical, value), key=to_bytes)
+    return list(map(_canonical, value)) if isinstance(value, list | tuple | deque) else value
+
+
+class KeyTable:
+    """The keys of one machine. Each belongs to the caller that used it."""
+
+    def __init__(self) -> None:
+        self._results: dict[str, tuple[int, bytes, bytes]] = {}  # expiry, digest and result
+        self._expiries: KeyIndex[tuple[int, str]] = KeyIndex()
+        self._size = 0
+
+    def __len__(self) -> int:
+        return len(self._results)
+
+    def apply_once(
+        self, keyed: KeyedCommand, at: Stamp, apply: Callable[[bytes, Stamp], bytes]
+    ) -> bytes:
+        """Return the stored result for a key, or else apply its command and store the result."""
+        name = f"{len(at.caller)}:{at.caller}{keyed.key}"
+        stored = self._results.get(name)
+        if stored is not None and stored[0] > at.time:
+            if stored[1] != keyed.digest:
+                raise CommandFailed(f"{KEY_REUSED_PREFIX}: {keyed.key}; give each its own key")
+            return stored[2]
+        if self._size >= KEYS_BYTES_MAX and next(self._expiries.scan())[0] > at.time:
+            raise CommandFailed(
+                f"{QUOTA_EXCEEDED_PREFIX}the idempotency keys and their results take"
+                f" {KEYS_BYTES_MAX} bytes; retry when some have expired, and pass a shorter key_ttl"
+            )
+        result = apply(keyed.command, at)
+        if stored is not None:
+            self._remove(name)
+        for _ in range(_EXPIRED_PER_COMMAND):
+            if (first := self._expiries.first()) is None or first[0] > at.time:
+                break
+            self._remove(first[1])
+        self.load(("key", name, at.time + keyed.ttl_us, keyed.digest, result))
+        return result
+
+    def _remove(self, name: str) -> None:
+        expiry, _, result = self._results.pop(name)
+        self._expiries.remove((expiry, name))
+        self._size -= ENTRY_OVERHEAD_BYTES + len(name) + len(result)
+
+    def capture(self) -> Iterator[tuple[Any, ...]]:
+        """Return the current state as snapshot records, which are produced lazily."""
+        return (("key", name, *stored) for name, stored in self._results.copy().items())
+
+    def load(self, record: tuple[Any, ...]) -> None:
+        """Add one record of ``capture``."""
+        _, name, expiry, digest, result = record
+        self._results[name] = expiry, digest, result
+        self._expiries.add((expiry, name))
+        self._size += ENTRY_OVERHEAD_BYTES + len(name) + len(result)

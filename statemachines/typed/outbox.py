@@ -1,0 +1,157 @@
+"""The outbox of a typed machine: the tasks that its commands have enqueued.
+
+A task enters the outbox in the transaction of its command. A worker watches the outbox, copies the
+tasks to the task log, and then removes them here (see ``paxos.tasks.relay``). Each task has a
+sequence number, and the task log ignores numbers that it has seen, so any step can be repeated.
+
+The outbox stores only what the command passed. The task's decorator may differ between replicas
+during a deployment, so the relaying worker adds its options.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from contextvars import ContextVar
+from itertools import chain, islice
+from typing import Any, Final, NamedTuple
+
+from paxos.core.state_machine import CommandFailed, Stamp
+from statemachines.common.fields import fail_malformed
+from statemachines.common.quota import ENTRY_OVERHEAD_BYTES, QUOTA_EXCEEDED_PREFIX
+from statemachines.typed.encoding import to_bytes
+from statemachines.typed.state import StateError
+
+OUTBOX_WATCH: Final = "\0outbox"
+OUTBOX_REMOVAL: Final = "\0relayed"
+"""The names of the two requests. The wire name of a class is printable."""
+
+KIND_BYTES_MAX: Final = 64 * 1024 * 1024
+"""The size of the tasks of one kind. A kind without a worker must not block other commands."""
+
+RESPONSE_TASKS_MAX: Final = 64
+RESPONSE_BYTES_MAX: Final = 256 * 1024
+"""The limits of one response, which keep the command that relays a kind's tasks small."""
+
+_current_outbox: ContextVar[Outbox] = ContextVar("current_outbox")
+
+
+class Entry(NamedTuple):
+    """An enqueued task: its sequence number, arguments and encoded options."""
+
+    number: int
+    payload: bytes
+    options: bytes
+
+    @property
+    def size(self) -> int:
+        """The bytes that it is charged."""
+        return ENTRY_OVERHEAD_BYTES + len(self.payload) + len(self.options)
+
+
+def enqueue(kind: str, payload: bytes, options: bytes) -> None:
+    """Add a task to the transaction of the running command or timer."""
+    outbox = _current_outbox.get(None)
+    if outbox is None:
+        raise StateError(
+            f"{kind}.enqueue() works only in a command or timer of a typed.State, from feature"
+            f" level 9 on. Elsewhere, call client.tasks.submit({kind}, ...)"
+        )
+    outbox.stage(kind, Entry(0, payload, options))
+
+
+class Outbox:
+    """The tasks that no worker has relayed yet, by kind.
+
+    Attributes:
+        staged: The tasks of the running call.
+    """
+
+    def __init__(self) -> None:
+        self._queues: dict[str, deque[Entry]] = {}
+        self._sizes: dict[str, int] = {}
+        self._last_number = 0
+        self.staged: list[tuple[str, Entry]] = []
+        self._staged_bytes = 0
+
+    def begin(self) -> None:
+        """Start a call. It must run in a context of its own."""
+        _current_outbox.set(self)
+        if self.staged:
+            self.staged, self._staged_bytes = [], 0
+
+    def stage(self, kind: str, entry: Entry) -> None:
+        """Add a task to the running call, or raise ``CommandFailed`` if the outbox is full."""
+        if self._sizes.get(kind, 0) + self._staged_bytes + entry.size > KIND_BYTES_MAX:
+            raise CommandFailed(
+                f"{QUOTA_EXCEEDED_PREFIX}too many enqueued tasks of kind {kind} are waiting; start"
+                " a worker for it, or enqueue fewer in one command"
+            )
+        self.staged.append((kind, entry))
+        self._staged_bytes += entry.size
+
+    def commit(self, at: Stamp) -> None:
+        """Keep the tasks of a call that has succeeded."""
+        for kind, entry in self.staged:
+            # The time keeps the numbers rising if a machine of this name is created again.
+            self._last_number = max(self._last_number + 1, at.time)
+            self._append(kind, entry._replace(number=self._last_number))
+        self.staged, self._staged_bytes = [], 0
+
+    def _append(self, kind: str, entry: Entry) -> None:
+        self._queues.setdefault(kind, deque()).append(entry)
+        self._sizes[kind] = self._sizes.get(kind, 0) + entry.size
+
+    def peek(self, kinds: Any) -> bytes | None:
+        """Answer ``watch_query`` with the first tasks of each kind, or None if there are none."""
+        if type(kinds) is not tuple:
+            fail_malformed("the kinds are not a list")
+        rows, bytes_left = [], RESPONSE_BYTES_MAX
+        for kind in (each for each in self._queues if each in kinds):
+            entries: list[Entry] = []
+            for entry in islice(self._queues[kind], RESPONSE_TASKS_MAX):
+                bytes_left -= entry.size
+                if entries and bytes_left < 0:
+                    break
+                entries.append(entry)
+            rows.append((kind, entries))
+        return to_bytes(rows) if rows else None
+
+    def remove(self, fields: Any) -> bytes:
+        """Apply ``removal_command``."""
+        if type(fields) is not tuple or tuple(map(type, fields)) != (str, int):
+            fail_malformed("a removal is not (kind, number)")
+        kind, number = fields
+        while (queue := self._queues.get(kind)) and queue[0].number <= number:
+            self._sizes[kind] -= queue.popleft().size
+            if not queue:
+                del self._queues[kind], self._sizes[kind]
+        return b""
+
+    def capture(self) -> Iterator[tuple[Any, ...]]:
+        """Return the current state as snapshot records, which are produced lazily."""
+        queues = [(kind, tuple(queue)) for kind, queue in self._queues.items()]
+        header = [("outbox", self._last_number)] if self._last_number else []
+        return chain(header, (("task", kind, *each) for kind, queue in queues for each in queue))
+
+    def load(self, record: tuple[Any, ...]) -> None:
+        """Add one record of ``capture``."""
+        if record[0] == "outbox":
+            (self._last_number,) = record[1:]
+        else:
+            self._append(record[1], Entry(*record[2:]))
+
+    @property
+    def is_unused(self) -> bool:
+        """Whether no task was ever enqueued."""
+        return not self._last_number
+
+
+def watch_query(kinds: tuple[str, ...]) -> bytes:
+    """Build the watch for tasks of these kinds. Its response lists (kind, entries)."""
+    return to_bytes((OUTBOX_WATCH, kinds))
+
+
+def removal_command(kind: str, number: int) -> bytes:
+    """Build the command that removes the tasks of a kind up to a sequence number."""
+    return to_bytes((OUTBOX_REMOVAL, (kind, number)))

@@ -1,0 +1,69 @@
+"""The types of parameters and results."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from decimal import Decimal
+from typing import Any, NotRequired, TypedDict
+
+import pytest
+from pydantic import BaseModel
+
+from paxos.tasks import task
+
+
+class Event(TypedDict):
+    name: str
+    tags: list[str]
+    extra: NotRequired[dict[str, Any]]
+
+
+class Patch(BaseModel):
+    name: str = ""
+    active: bool = True
+
+
+@dataclass
+class Cart:
+    items: list[str] = field(default_factory=list)
+
+
+def deliver(annotation: Any, value: Any) -> Any:
+    def function(value: Any) -> None: ...
+
+    function.__annotations__["value"] = annotation
+    spec = task(function).call(value).spec
+    return task(function)._decode_arguments(spec.payload, spec.details)["value"]
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (dict[str, Any], {"a": [1, {"b": None}], "c": Decimal("1.0"), "d": b""}),
+        (dict, {"a": []}),
+        (list[Event] | None, [{"name": "a", "tags": ["b"]}, {"name": "", "tags": [], "extra": {}}]),
+        (Cart, Cart(["a"])),
+    ],
+)
+def test_value_arrives_unchanged(annotation: Any, value: Any) -> None:
+    assert repr(deliver(annotation, value)) == repr(value)
+
+
+def test_model_keeps_its_set_fields() -> None:
+    assert deliver(Patch, Patch(active=True)).model_dump(exclude_unset=True) == {"active": True}
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "text"),
+    [
+        (dict[str, Any], {"a": (1,)}, "a scalar, a list or a dict"),
+        (dict[str, Any], {"a": {1: 2}}, "str keys"),
+        (Event, {"name": "a"}, "Event"),
+        (Event, {"name": 1, "tags": []}, "not str"),
+        (dict[int, Any], {}, "must be str"),
+        (Cart | dict[str, Any], {}, "use a dataclass"),
+    ],
+)
+def test_value_that_would_change_is_refused(annotation: Any, value: Any, text: str) -> None:
+    with pytest.raises(TypeError, match=text):
+        deliver(annotation, value)
