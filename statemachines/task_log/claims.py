@@ -29,7 +29,7 @@ from statemachines.task_log.format import (
     Wanted,
     spec_fields,
 )
-from statemachines.task_log.nodes import NodeTable, WorkerState
+from statemachines.task_log.nodes import NodeTable, WaitingClaim, WorkerState
 from statemachines.task_log.store import TaskStore
 from statemachines.task_log.transitions import TaskTransitions
 
@@ -39,9 +39,6 @@ CLAIM_WAIT_US: Final = MICRO // 4
 A claim that waited indefinitely would give tasks to workers that died long ago, and those tasks
 would wait for a whole lease. After this time, a worker only gets reservations.
 """
-
-PREFETCH_BYTES_MAX: Final = 8 * 1024
-"""The largest task that is prefetched, so that all prefetched tasks fit into one response."""
 
 
 class TaskClaims:
@@ -101,11 +98,11 @@ class TaskClaims:
             if task.state == CLAIMED:  # it starts only now, so it needs a whole lease
                 transitions.extend(task, self._clock.now + lease)
                 count, prefetch = (count - 1, prefetch) if count else (0, max(0, prefetch - 1))
-        worker.waiting_claim = (0, 0)
+        worker.waiting_claim = WaitingClaim(count, prefetch, self._clock.now + CLAIM_WAIT_US)
         if not worker.view.closed:
             if count:
                 worker.is_stalled = False
-                self._claim_and_wait(worker, count, self._clock.now + CLAIM_WAIT_US)
+                self._serve_waiting_claim(worker)
             for task in islice(self._awaited_tasks(worker, wanted.awaited), wanted.lent):
                 transitions.claim(task, worker, lease, is_loss_free=True, may_redirect=False)
             if prefetch:
@@ -118,9 +115,9 @@ class TaskClaims:
         for registration in list(reserved):
             if self._nodes.is_live(registration):
                 worker = self._nodes.worker(registration)
-                count, until = worker.waiting_claim
-                if until > self._clock.now and not worker.view.closed:
-                    self._claim_and_wait(worker, count, until)
+                free, _, until = worker.waiting_claim
+                if free and until > self._clock.now and not worker.view.closed:
+                    self._serve_waiting_claim(worker)
         reserved.clear()
 
     def unseen_rows(self, worker: WorkerState, seen: int) -> list[Fields]:
@@ -143,27 +140,19 @@ class TaskClaims:
         assert record is not None
         return record.spec.lease
 
-    def _claim_and_wait(self, worker: WorkerState, count: int, until: int) -> None:
-        count -= len(self.claim(worker, count, self._lease(worker), is_loss_free=True))
-        worker.waiting_claim = (count, until) if count else (0, 0)
+    def _serve_waiting_claim(self, worker: WorkerState) -> None:
+        free = worker.waiting_claim.free
+        free -= len(self.claim(worker, free, self._lease(worker), is_loss_free=True))
+        worker.waiting_claim = worker.waiting_claim._replace(free=free)
 
     def _prefetch(self, worker: WorkerState, count: int) -> None:
-        """Claim tasks for a worker whose slots are full.
-
-        The worker starts one whenever a slot is free, so each task must fit into one slot.
-        """
         transitions, demand_max = self._transitions, worker.view.capacity // worker.slots
         held = map(self._store.get_by_revision, worker.claims.scan())
-        if len(worker.claims) < worker.slots or any(each.spec.demand > demand_max for each in held):
-            return
+        if any(each.spec.demand > demand_max for each in held):
+            return  # a free slot might then lack the capacity
         for _ in range(count):
             task = transitions.scheduler.next_task(worker, is_prefetch=True)
-            if (
-                task is None
-                or task.losses  # it must not be lost again while it only waits
-                or task.spec.demand > demand_max
-                or len(task.spec.payload) + len(task.spec.details) > PREFETCH_BYTES_MAX
-            ):
+            if task is None or not worker.can_prefetch(task):
                 return
             if transitions.apply_timers(task).state == READY:
                 transitions.claim(

@@ -27,6 +27,9 @@ from statemachines.task_log.format import Node, NodeSpec, Task, TaskSpec
 DRAINED_REASON = "it is drained"
 EXPIRED_REASON = "its lease has lapsed"
 
+PREFETCH_BYTES_MAX = 8 * 1024
+"""The largest task that is prefetched, so that all prefetched tasks fit into one response."""
+
 _JOB_CACHE_SIZE = 4096
 """The size of the cache of ``placement.Job`` objects, which cost more to build than to look up."""
 
@@ -54,6 +57,14 @@ class NodeRecord(NamedTuple):
     load: int
 
 
+class WaitingClaim(NamedTuple):
+    """The rest of a worker's ``Wanted``, which holds until an elapsed time."""
+
+    free: int = 0
+    prefetch: int = 0
+    until: int = 0
+
+
 class WorkerState:
     """The tasks that are assigned to one registration.
 
@@ -73,7 +84,7 @@ class WorkerState:
             handler.
         slots: The number of tasks that the worker runs concurrently.
         is_stalled: Whether the worker left a reservation unused, and has not sent a claim since.
-        waiting_claim: How many more tasks its last exchange asked for, and until when.
+        waiting_claim: What its last exchange asked for and has not got yet.
         losses: The ``losses`` of its claimed tasks that are suspects, in ascending order.
         profile: What placement knows about it, apart from its name, labels and tasks.
     """
@@ -96,7 +107,7 @@ class WorkerState:
         self.unsupported_kinds: tuple[str, ...] = ()
         self.slots = fmt.COUNT_MAX
         self.is_stalled = False
-        self.waiting_claim = (0, 0)
+        self.waiting_claim = WaitingClaim()
 
     @property
     def is_idle(self) -> bool:
@@ -115,6 +126,16 @@ class WorkerState:
     def has_handler(self, kind: str) -> bool:
         """Return whether the worker has a handler for a task kind, as far as is known."""
         return kind not in self.unsupported_kinds if self.kinds is None else kind in self.kinds
+
+    def can_prefetch(self, task: Task) -> bool:
+        """Return whether a task may wait in the worker, which starts it when any slot is free."""
+        spec = task.spec
+        return (
+            len(self.claims) >= self.slots
+            and spec.demand <= self.view.capacity // self.slots
+            and not task.losses  # it must not be lost again while it only waits
+            and len(spec.payload) + len(spec.details) <= PREFETCH_BYTES_MAX
+        )
 
     def has_capacity(self, demand: int) -> bool:
         """Return whether the node can start a task with this demand now."""

@@ -25,6 +25,9 @@ from statemachines.task_log.store import TaskStore
 RESERVATION_TTL_US: Final = MICRO
 """How long a reservation lasts, in addition to a round trip over the node's link."""
 
+COLLECTION_US: Final = MICRO // 20
+"""How long a task waits for a worker that is running short tasks; see ``find_collector``."""
+
 WAITING_TASKS_MAX: Final = 256
 """The number of tasks that may wait for one busy node. Each is reviewed once per reservation."""
 
@@ -167,6 +170,27 @@ class Scheduler:
             ):
                 return candidate
         return best
+
+    def find_collector(self, task: Task, job: Job, chosen: Candidate) -> Candidate | None:
+        """Return a node like the chosen one that is about to come back for more short tasks.
+
+        Its next exchange collects all that have arrived, whereas waking a free worker costs a
+        commit for each task.
+        """
+        nodes, now = self._nodes, self._clock.now
+        profile = nodes.live_worker(chosen.id).profile
+        collectors = (
+            worker
+            for worker in nodes.busy_workers.values()
+            if worker.waiting_claim.until > now
+            and worker.waiting_claim.prefetch > len(worker.reservations)
+            and worker.profile == profile
+            and worker.can_prefetch(task)
+            and self._store.get_by_revision(next(worker.claims.scan())).changed
+            > now - COLLECTION_US
+        )
+        best = min(self._eligible(task, collectors), key=lambda each: each.view.id, default=None)
+        return None if best is None else self._estimate_cost(job, best.view)
 
     def estimate_immediate_cost(self, job: Job, worker: WorkerState) -> Candidate:
         """Return the cost of a task that starts now, ahead of the node's reserved tasks."""

@@ -24,7 +24,7 @@ from statemachines.task_log.format import (
     TaskChange,
     TaskSpec,
 )
-from statemachines.task_log.nodes import NodeRecord, NodeTable, WorkerState
+from statemachines.task_log.nodes import NodeRecord, NodeTable, WaitingClaim, WorkerState
 from statemachines.task_log.recurrence import Recurrence, Timetable
 from statemachines.task_log.store import TaskStore, TaskStoreCapture
 from statemachines.task_log.transitions import TaskTransitions
@@ -89,7 +89,7 @@ def _scheduler_records(nodes: NodeTable, transitions: TaskTransitions) -> Iterat
                 " ".join(worker.unsupported_kinds),
                 worker.slots,
                 worker.is_stalled,
-                *(worker.waiting_claim if worker.waiting_claim[0] else ()),
+                *(worker.waiting_claim if worker.waiting_claim.until else ()),
             )
     for _, schedule in sorted(transitions.schedules.by_name.items()):
         spec, *position, owed = schedule
@@ -189,8 +189,7 @@ def load_state(
 
 def _load_worker(worker: WorkerState, fields: Fields) -> None:
     kinds, unsupported_kinds, worker.slots, worker.is_stalled, *waiting = fields
-    count, until = waiting or (0, 0)
-    worker.waiting_claim = count, until
+    worker.waiting_claim = WaitingClaim(*waiting)
     worker.kinds = None if kinds is None else dict.fromkeys(kinds.split())
     worker.unsupported_kinds = tuple(unsupported_kinds.split())
 

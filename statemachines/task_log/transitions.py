@@ -47,7 +47,7 @@ from statemachines.task_log.format import (
     TaskSpec,
 )
 from statemachines.task_log.nodes import NodeRecord, NodeTable, WorkerState, queue_key
-from statemachines.task_log.scheduler import RESERVATION_TTL_US, Scheduler
+from statemachines.task_log.scheduler import COLLECTION_US, RESERVATION_TTL_US, Scheduler
 from statemachines.task_log.schedules import ScheduleTable
 from statemachines.task_log.store import TaskStore
 
@@ -541,7 +541,14 @@ class TaskTransitions:
         if not task.created:  # a new task is last in submission order
             task = task._replace(created=self._store.revision + 1)
         candidate = self.scheduler.choose_node(task, self.job(task), excluded_node=excluded_node)
-        return _as_unplaced(task) if candidate is None else self._with_reservation(task, candidate)
+        if candidate is None:
+            return _as_unplaced(task)
+        if task.state == BLOCKED and not task.spec.data_node:  # it is new, and has not waited yet
+            collector = self.scheduler.find_collector(task, self.job(task), candidate)
+            if collector is not None:
+                reserved = self._with_reservation(task, collector)
+                return reserved._replace(until=self._clock.now + COLLECTION_US)
+        return self._with_reservation(task, candidate)
 
     def _with_reservation(self, task: Task, candidate: placement.Candidate) -> Task:
         record = self._nodes.record(candidate.id)

@@ -90,6 +90,12 @@ prefers other nodes.
 BEATS_PER_LEASE: Final = 3
 """The number of renewals per lease period. A failed renewal is retried within ``RETRY_DELAY_S``."""
 
+LINGER_S: Final = 0.02
+"""How long reports wait while short tasks arrive in a stream, so that an exchange carries several.
+
+A backlog needs no such wait, and a single task gets none.
+"""
+
 AWAITED_POLL_S: Final = 1.0
 """How often a worker asks for the tasks that its own tasks are waiting for."""
 
@@ -169,6 +175,7 @@ class TaskWorker:
         self._can_exchange = False  # whether the cluster is known to be at feature level 9
         self._seen_token = 0  # the highest token received
         self._exchange_at = 0.0  # when to ask for tasks even without a report, on trio's clock
+        self._linger_until = 0.0
         self._is_waiting_for_work = False
         self._watch_notifier = Notifier()
         self._is_aborted = False
@@ -575,9 +582,11 @@ class TaskWorker:
 
     async def _exchange_or_wait(self) -> None:
         self._start_queued()
-        reports = self._report_sender.take_batch()
+        now = trio.current_time()
+        is_lingering = now < min(self._linger_until, self._exchange_at)
+        reports = [] if is_lingering else self._report_sender.take_batch()
         wanted = self._slots.wanted(self._free_slots(), self._limits.claim_tasks_max)
-        if reports or self._exchange_at <= trio.current_time():
+        if reports or self._exchange_at <= now:
             self._exchange_at = math.inf
             try:
                 if not await self._exchange(reports, wanted):
@@ -588,12 +597,13 @@ class TaskWorker:
                 await self._reregister()
             return
         if wanted.lent:
-            self._exchange_at = min(self._exchange_at, trio.current_time() + AWAITED_POLL_S)
+            self._exchange_at = min(self._exchange_at, now + AWAITED_POLL_S)
         release_at = self._slots.queued[0][1] if self._slots.queued else math.inf
         if wanted.free:
             self._is_waiting_for_work = True
             self._watch_notifier.notify()
-        with trio.move_on_at(min(self._exchange_at, release_at)):
+        report_at = self._linger_until if is_lingering else math.inf
+        with trio.move_on_at(min(self._exchange_at, release_at, report_at)):
             await self._free_slot_notifier.wait()
         self._is_waiting_for_work = False
 
@@ -614,6 +624,8 @@ class TaskWorker:
             error = None
             self._connectivity.mark_connected()
             self._accept_claims(claims)
+            if 0 < len(claims) < wanted.prefetch:
+                self._linger_until = trio.current_time() + LINGER_S
         for report, was_accepted in zip(reports, accepted, strict=True):
             self._report_sender.settle(report, was_accepted=was_accepted)
         if isinstance(error, CommandFailed):

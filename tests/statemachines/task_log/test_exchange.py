@@ -15,6 +15,7 @@ from statemachines.task_log import requests, responses
 from statemachines.task_log.claims import CLAIM_WAIT_US
 from statemachines.task_log.format import MICRO, TaskLogLimits, Wanted
 from statemachines.task_log.responses import Claim
+from statemachines.task_log.scheduler import COLLECTION_US
 from tests.statemachines.task_log.driver import Driver, indexes, node_spec
 from tests.statemachines.task_log.random_commands import IDS, NODES, RandomCommands
 
@@ -99,6 +100,23 @@ def test_prefetch_takes_only_tasks_that_fit_a_slot_and_releases_them_free(log: D
     assert worker.exchange(free=2, prefetch=8) == list("abcd")
     worker.exchange(worker.report(fmt.RELEASE, "d", ""))
     assert (log.state("d"), log.get("d").attempt) == ("ready", 0)
+
+
+@pytest.mark.parametrize("comes_back", [True, False])
+def test_worker_with_short_tasks_briefly_collects_new_ones(log: Driver, comes_back: bool) -> None:
+    first, second = Worker(log, "v"), Worker(log, "w")
+    submit(log, "a")
+    assert (first.exchange(free=1, prefetch=2), second.exchange(free=1)) == (["a"], [])
+    submit(log, "bc")
+    assert second.watch() is None
+    if comes_back:
+        assert first.exchange(first.report(fmt.COMPLETE, "a", b""), free=1, prefetch=2) == [
+            "b",
+            "c",
+        ]
+    else:
+        log.idle(COLLECTION_US)
+        assert (second.watch(), log.get("c").node) == (["b"], "")
 
 
 def test_lent_slot_gets_the_task_that_blocks_the_awaited_one(log: Driver) -> None:
