@@ -576,7 +576,7 @@ class TaskWorker:
                     await self._exchange_or_wait()
                 nursery.cancel_scope.cancel()
             self._start_queued()
-            if self._registration:
+            if self._registration and self._connectivity.is_connected:
                 with suppress(RegistrationInvalid):  # the claim has ended with the registration
                     await self._exchange([], Wanted())  # ends the waiting claim
 

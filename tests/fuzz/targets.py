@@ -49,7 +49,7 @@ from paxos.testing.disk import ModelDisk
 from statemachines.edge_config.client import RequestInvalid, put_command
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.task_log import requests as task_requests
-from statemachines.task_log.format import ScheduleSpec
+from statemachines.task_log.format import COMPLETE, ScheduleSpec, Wanted
 from statemachines.task_log.machine import TaskLog
 from statemachines.typed import request_bytes
 from statemachines.worker import outbox as task_outbox
@@ -285,6 +285,11 @@ def _scheduler_commands() -> list[bytes]:
     return [
         task_requests.declare_command(node, 0, ["k"], 1),
         *map(task_requests.schedule_command, specs),
+        task_requests.submit_command([task._replace(details=b"{}", keeps_id=True)]),
+        task_requests.relay_command("m", {1: task}),
+        task_requests.exchange_command(
+            "n", 1, 0, [(COMPLETE, "s", 2, b"")], Wanted(1, 1, 1, ("s",))
+        ),
     ]
 
 

@@ -17,7 +17,7 @@ import msgpack
 import pytest
 
 from paxos.core.acl import Grant
-from paxos.core.config import FEATURE_KV, FEATURE_SCHEDULER
+from paxos.core.config import FEATURE_KV, FEATURE_SCHEDULER, FEATURE_TASK_ISOLATION
 from paxos.core.messages import Status
 from statemachines.common.quota import QUOTA, quota_command
 from statemachines.common.requests import request
@@ -272,6 +272,7 @@ def task_requests(rng: Random, world: World) -> tuple[list[bytes], list[bytes]]:
     task_id, kind = rng.choice(TASKS), rng.choice(("open", "open", "secret"))
     token, registration = world.token(task_id), world.registration()
     past = rng.randint(0, world.log._store.revision)
+    detailed = tasks.task_spec(task_id, kind, b"secret")._replace(details=b"secret")
     commands = [
         tasks.submit_command([tasks.task_spec(task_id, kind, b"secret")]),
         tasks.submit_command([tasks.task_spec(f"e{past}", kind, depends_on=[task_id])]),
@@ -294,6 +295,11 @@ def task_requests(rng: Random, world: World) -> tuple[list[bytes], list[bytes]]:
         tasks.declare_command(tasks.node_spec("n", "edge", lease=LONG), 0, [kind], 1),
         schedule_command(task_id, kind),
         tasks.unschedule_command(task_id),
+        tasks.submit_command([detailed]),
+        tasks.schedule_command(task_form.ScheduleSpec(detailed, 10**15, "all", "allow")),
+        tasks.decline_command(task_id, token, "eve"),
+        tasks.exchange_command("n", registration, 0, [], task_form.Wanted(1, 1, 1, (task_id,))),
+        tasks.relay_command("shop", {past + 1: detailed}),
         quota_command(2**20, None),
     ]
     queries = [
@@ -308,6 +314,8 @@ def task_requests(rng: Random, world: World) -> tuple[list[bytes], list[bytes]]:
         tasks.watch_query("task", task_id, past),
         tasks.watch_query("node", "n", past),
         tasks.work_query("n", registration),
+        tasks.get_query(task_id, detailed=True),
+        tasks.next_claims_query("n", registration, 0),
         request(1, QUOTA),
     ]
     return commands, queries
@@ -363,6 +371,7 @@ def run(profile: str, seed: int, feature: int) -> None:
         (6, range(3)),
         (FEATURE_KV, range(1)),
         (FEATURE_SCHEDULER, range(2)),
+        (FEATURE_TASK_ISOLATION, range(2)),
         pytest.param(6, range(3, 15), marks=pytest.mark.slow),
         pytest.param(FEATURE_KV, range(1, 5), marks=pytest.mark.slow),
     ],
@@ -384,4 +393,4 @@ def test_generated_requests_cover_every_command_and_query() -> None:
     drawn = task_requests(rng, World("site", 0))
     commands, queries = ({each[2] for each in part} for part in drawn)
     assert commands == {*log._commands, QUOTA}
-    assert queries == {*log._queries._queries, task_form.WATCH, QUOTA}
+    assert queries == {*log._queries._queries, task_form.WATCH, task_form.NEXT_CLAIMS, QUOTA}

@@ -1,6 +1,7 @@
 """Tasks that crash, hang, hold the GIL and start processes, for ``paxos worker``."""
 
 import asyncio
+import atexit
 import ctypes
 import multiprocessing
 import os
@@ -55,3 +56,8 @@ def nest(depth: int, label: str) -> int:
         return (
             1 + client.tasks.submit(nest.options(labels={"only": label}), depth - 1, label).result()
         )
+
+
+@task
+def touch_at_exit(path: str) -> None:
+    atexit.register(Path(path).touch)

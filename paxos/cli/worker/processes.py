@@ -27,6 +27,9 @@ from statemachines.worker.handlers import Job, NodeUnable, TaskDeclined, TaskFai
 _JOB_FIELDS = [each.name for each in fields(Job)]
 _CHUNK_BYTES = 64 * 1024
 
+EXIT_GRACE_S = 2.0
+"""How long an idle child may take to exit by itself, and so to run its ``atexit`` hooks."""
+
 
 class _Child:
     """One child process.
@@ -63,7 +66,8 @@ class _Child:
             self.cause = str(error)
         finally:
             # A daemon that a task has forked may keep its copy open, so closing is not enough.
-            self._theirs.shutdown(socket.SHUT_RDWR)
+            with suppress(OSError):  # our end is closed
+                self._theirs.shutdown(socket.SHUT_RDWR)
             self._theirs.close()
             self.ended.set()
 
@@ -93,6 +97,11 @@ class _Child:
                 return list(message)
         await self.ended.wait()
         return None
+
+    def dismiss(self) -> None:
+        """Let the process exit, and kill it if that takes too long."""
+        self.scope.deadline = trio.current_time() + EXIT_GRACE_S
+        self._socket.close()
 
     async def kill(self) -> None:
         """End the process and its descendants, and wait for that even if cancelled."""
@@ -138,9 +147,10 @@ class ProcessPool:
             except BaseException:
                 await child.kill()
                 raise
-            # A task that waits for another makes the pool grow for a while.
-            if outcome is None or len(self._idle) >= self._size:
+            if outcome is None:
                 await child.kill()
+            elif len(self._idle) >= self._size:  # a task that waits makes the pool grow
+                child.dismiss()
             else:
                 self._idle.append(child)
             match outcome:
@@ -180,12 +190,10 @@ class ProcessPool:
                     return True, message[1:]
         return has_started, None
 
-    async def close(self) -> None:
-        """End the idle children."""
-        for child in self._idle:
-            child.scope.cancel()
+    def close(self) -> None:
+        """Dismiss the idle children. The nursery waits for them."""
         while self._idle:
-            await self._idle.pop().kill()
+            self._idle.pop().dismiss()
 
 
 @asynccontextmanager
@@ -201,4 +209,4 @@ async def open_process_pool(
         try:
             yield pool
         finally:
-            await pool.close()
+            pool.close()

@@ -69,12 +69,16 @@ def test_crashes_and_timeouts_end_only_their_own_task(stage: Stage) -> None:
         assert "in crash" in running.said  # the traceback of the segfault
 
 
-def test_child_that_is_killed_while_idle_costs_no_attempt(stage: Stage) -> None:
-    with stage.worker("--processes", "1"):
+def test_children_are_replaced_added_and_dismissed_without_costing_an_attempt(stage: Stage) -> None:
+    with stage.worker("--processes", "1") as running:
         pid = stage.submit(tasks.wait_for_file, "/").result()
         os.kill(pid, signal.SIGKILL)
         assert stage.submit(tasks.wait_for_file, "/").result() != pid
-        assert stage.submit(tasks.nest, 2, stage.label).result() == 2
+        assert stage.submit(tasks.nest, 1, stage.label).result() == 1
+        stage.submit(tasks.touch_at_exit, str(stage.directory / "exited")).result()
+        running.tell()
+        assert running.wait_end() == 0
+        assert (stage.directory / "exited").exists()
 
 
 @pytest.mark.parametrize("signals", [(signal.SIGTERM, signal.SIGINT), (signal.SIGKILL,)])

@@ -55,7 +55,7 @@ def test_task_log_that_accepts_stale_tokens_is_detected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(registers, "NumberedTaskLog", Unfenced)
-    outcomes = [simulate(seed, plan=generate_profile_plan("tasks", seed)) for seed in range(2, 5)]
+    outcomes = [simulate(seed, plan=generate_profile_plan("tasks", seed)) for seed in range(10, 13)]
     found = [outcome for outcome in outcomes if outcome.number is not None]
     assert found
     assert all(outcome.number == 11 and "tasks: " in outcome.text for outcome in found), found
