@@ -10,7 +10,7 @@ This module only reads the state. ``TaskTransitions`` carries out its decisions.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from heapq import merge
 from typing import Final
@@ -18,12 +18,15 @@ from typing import Final
 from statemachines import placement
 from statemachines.placement import Candidate, Job
 from statemachines.task_log.clock import TaskClock
-from statemachines.task_log.format import MICRO, Task, TaskSpec
+from statemachines.task_log.format import LIVE, MICRO, Task
 from statemachines.task_log.nodes import NodeTable, WorkerState, queue_key
 from statemachines.task_log.store import TaskStore
 
 RESERVATION_TTL_US: Final = MICRO
 """How long a reservation lasts, in addition to a round trip over the node's link."""
+
+COLLECTION_US: Final = MICRO // 20
+"""How long a task waits for a worker that is running short tasks; see ``find_collector``."""
 
 WAITING_TASKS_MAX: Final = 256
 """The number of tasks that may wait for one busy node. Each is reviewed once per reservation."""
@@ -43,9 +46,9 @@ class Scheduler:
         self._nodes = nodes
         self._clock = clock
 
-    def next_task(self, worker: WorkerState) -> Task | None:
+    def next_task(self, worker: WorkerState, *, is_prefetch: bool = False) -> Task | None:
         """Return the task that a node must start next, which may not fit its free capacity yet."""
-        if not worker.has_capacity(1):
+        if not is_prefetch and not worker.has_capacity(1):
             return None
         record = self._nodes.record(worker.view.id)
         assert record is not None
@@ -54,10 +57,11 @@ class Scheduler:
         for _, create_revision in merge(worker.reservations.scan(), *heads):
             task = self._store.get_by_revision(create_revision)
             spec = task.spec
-            if not worker.has_handler(spec.kind) or spec.demand > worker.view.capacity:
+            if not worker.accepts(task) or spec.demand > worker.view.capacity:
                 continue
             if (
-                worker.has_capacity(spec.demand)
+                is_prefetch
+                or worker.has_capacity(spec.demand)
                 or skipped_count == SKIPPED_QUEUES_MAX
                 or self._must_reserve_capacity(worker, task)
             ):
@@ -76,7 +80,7 @@ class Scheduler:
             return True
         workers = [
             each
-            for each in self._eligible_workers(task.spec)
+            for each in self._eligible(task, self._nodes.available_workers())
             if each is worker or not each.is_stalled
         ]
         workers.sort(key=lambda each: each.view.id)
@@ -89,11 +93,36 @@ class Scheduler:
             rotation_index > 0 and worker is workers[rotation_index % len(workers)]
         )
 
-    def _eligible_workers(self, spec: TaskSpec) -> Iterator[WorkerState]:
-        job = self._nodes.job(spec)
-        for worker in self._nodes.available_workers():
-            if worker.has_handler(spec.kind) and not placement.obstacle(job, worker.view):
+    def _eligible(self, task: Task, workers: Iterable[WorkerState]) -> Iterator[WorkerState]:
+        job = self._nodes.job(task.spec)
+        for worker in workers:
+            if worker.accepts(task) and not placement.obstacle(job, worker.view):
                 yield worker
+
+    def _contenders(
+        self, task: Task, claiming_worker: WorkerState | None, excluded_node: str
+    ) -> Iterator[WorkerState]:
+        """Yield the eligible workers, except idle ones that would lose a tie to an equal one."""
+        nodes, data_node = self._nodes, task.spec.data_node
+
+        def competes(worker: WorkerState) -> bool:
+            return not (
+                worker is claiming_worker or worker.is_stalled or worker.view.id == excluded_node
+            )
+
+        yield from filter(competes, self._eligible(task, nodes.busy_workers.values()))
+        holder = nodes.record(data_node)
+        if holder is not None and holder.state == LIVE and nodes.live_worker(data_node).is_idle:
+            yield from filter(competes, self._eligible(task, [nodes.live_worker(data_node)]))
+        for group in nodes.idle_groups.values():
+            kinds = nodes.live_worker(next(group.scan())).kinds
+            if kinds is not None and task.spec.kind not in kinds:
+                continue
+            members = (nodes.live_worker(name) for name in group.scan() if name != data_node)
+            for worker in filter(competes, self._eligible(task, members)):
+                yield worker
+                if self._find_preceding_task(worker, task) is None:
+                    break
 
     def choose_node(
         self,
@@ -111,10 +140,8 @@ class Scheduler:
             excluded_node: A node to leave out.
         """
         candidates: list[tuple[Candidate, WorkerState, bool]] = []
-        for worker in self._eligible_workers(task.spec):
+        for worker in self._contenders(task, claiming_worker, excluded_node):
             view, count = worker.view, len(worker.claims) + len(worker.queue)
-            if worker is claiming_worker or worker.is_stalled or view.id == excluded_node:
-                continue
             if worker.registration == task.registration:
                 view, count = replace(view), count - 1
                 view.release(job)
@@ -143,6 +170,27 @@ class Scheduler:
             ):
                 return candidate
         return best
+
+    def find_collector(self, task: Task, job: Job, chosen: Candidate) -> Candidate | None:
+        """Return a node like the chosen one that is about to come back for more short tasks.
+
+        Its next exchange collects all that have arrived, whereas waking a free worker costs a
+        commit for each task.
+        """
+        nodes, now = self._nodes, self._clock.now
+        profile = nodes.live_worker(chosen.id).profile
+        collectors = (
+            worker
+            for worker in nodes.busy_workers.values()
+            if worker.waiting_claim.until > now
+            and worker.waiting_claim.prefetch > len(worker.reservations)
+            and worker.profile == profile
+            and worker.can_prefetch(task)
+            and self._store.get_by_revision(next(worker.claims.scan())).changed
+            > now - COLLECTION_US
+        )
+        best = min(self._eligible(task, collectors), key=lambda each: each.view.id, default=None)
+        return None if best is None else self._estimate_cost(job, best.view)
 
     def estimate_immediate_cost(self, job: Job, worker: WorkerState) -> Candidate:
         """Return the cost of a task that starts now, ahead of the node's reserved tasks."""
@@ -176,6 +224,10 @@ class Scheduler:
         """Return why a task cannot count on an open node, or "" if it can."""
         if not worker.has_handler(task.spec.kind):
             return f"it has no handler for kind {task.spec.kind}"
+        if worker.registration in task.declined_by:
+            return "its code cannot run this task"
+        if not worker.accepts(task):
+            return "it runs a task that is suspected of killing workers"
         if worker.is_stalled:
             return "its worker is not claiming tasks"
         if (preceding_task := self._find_preceding_task(worker, task)) is not None:
