@@ -180,9 +180,14 @@ class _Scan:
             return None
         return next((each for each in values if type(each) in _CONTAINER_TYPES), None)
 
-    def defines(self, name: str) -> bool:
-        """Whether one of the user's classes has this attribute."""
-        return any(hasattr(cls, name) for cls in self.classes)
+    def defines(self, name: str, owner: type | None) -> bool:
+        """Whether one of the user's classes, or the class of a method, has this attribute."""
+        # A field without a default is not an attribute of its class.
+        return any(hasattr(cls, name) for cls in self.classes) or any(
+            _is_field(cls, name) or name in getattr(cls, "model_fields", ())
+            for cls in (*self.classes, owner)
+            if cls is not None
+        )
 
     def _visit_method(self, cls: type, name: str) -> None:
         for base in cls.__mro__:  # an override may call ``super()``
@@ -303,7 +308,7 @@ class _FunctionScan:
             and text in self._shared.values()
         ):
             self._report(text, _SHARED)
-        elif name in _FILE_METHODS and not self._scan.defines(name):
+        elif name in _FILE_METHODS and not self._scan.defines(name, self._owner):
             self._report(path, _EFFECT)
         elif owner is object and name == "__setattr__" and not self._may_change_frozen_record():
             self._report(path, _FROZEN)

@@ -179,6 +179,29 @@ def test_scan_accepts_deterministic_code(body):
     assert machine_with(body).nondeterminism == []
 
 
+def test_scan_accepts_fields_that_are_named_like_file_methods():
+    @dataclass(frozen=True)
+    class Entry:
+        is_file: bool
+
+    class Usage(pydantic.BaseModel):
+        read_bytes: int
+
+    @dataclass
+    class Disk(typed.State):
+        entries: dict[str, Entry] = field(default_factory=dict)
+        usage: Usage | None = None
+
+    @dataclass(frozen=True)
+    class Count(typed.Command[Disk, int]):
+        write_bytes: int
+
+        def apply(self, state, at):
+            return state.entries["a"].is_file + state.usage.read_bytes + self.write_bytes
+
+    assert typed.Machine(Disk, Count).nondeterminism == []
+
+
 def test_scan_covers_timers_migrations_and_default_factories():
     @dataclass
     class Timed(typed.State):
