@@ -10,7 +10,7 @@ from copy import deepcopy
 from enum import Flag, auto
 from typing import Any
 
-from statemachines.typed.names import is_frozen, is_named_tuple, is_pydantic_model
+from statemachines.typed.names import field_names, is_frozen, is_named_tuple, is_pydantic_model
 
 RecordFactory = Callable[[dict[str, Any]], Any]
 """Creates a record from the fields that differ from their defaults, by attribute name."""
@@ -46,7 +46,8 @@ def make_record_factory(
     if is_pydantic_model(cls):
         return lambda values: _build_pydantic_model(cls, defaults | values, set(values))
     if not is_frozen(cls) and (Decoding.STORED in decoding or not hasattr(cls, "__post_init__")):
-        return lambda values: _set_fields(object.__new__(cls), defaults | values)
+        template = dict.fromkeys(field_names(cls)) | defaults  # ``vars`` shows the order
+        return lambda values: _set_fields(object.__new__(cls), template | values)
     if is_frozen(cls) and (Decoding.CONVERTING in decoding or not _has_own_constructor(cls)):
         return lambda values: cls(**values)
 

@@ -393,7 +393,13 @@ def _refuse_extra_attributes(base: Serializer, cls: type) -> Serializer:
             copy = base.unpack(plain)  # a frozen record's constructor may derive the attribute
             for name, item in [(n, v) for n, v in vars(value).items() if n not in names]:
                 is_data = isinstance(item, DATA_TYPES) or is_record(type(item))
-                if not hasattr(copy, name) or (is_data and getattr(copy, name) != item):
+                if not hasattr(copy, name) or (
+                    (is_data or not is_frozen(cls))
+                    and getattr(copy, name) != item
+                    and not _is_derived(
+                        item, getattr(copy, name), getattr(base.unpack(plain), name, None)
+                    )
+                ):
                     raise Mismatch(
                         f"{cls.__name__}.{name} is not a field, so its value would be lost: declare"
                         " it with a type annotation, or correct its spelling"
@@ -401,6 +407,25 @@ def _refuse_extra_attributes(base: Serializer, cls: type) -> Serializer:
         return plain
 
     return base._replace(pack=pack)
+
+
+def _is_derived(value: Any, first: Any, second: Any) -> bool:
+    """Whether an attribute is unchanged, given its values in two newly decoded records.
+
+    Those two differ if they contain a NaN, a function or another object without ``__eq__``.
+    """
+    if first == second:
+        return bool(value == first)
+    if not type(value) is type(first) is type(second):
+        return False
+    parts = [value, first, second]
+    if dataclasses.is_dataclass(type(value)):
+        parts = [[getattr(each, f.name) for f in dataclasses.fields(each)] for each in parts]
+    elif isinstance(value, dict) or is_pydantic_model(type(value)):
+        parts = [list(dict(each).items()) for each in parts]
+    elif not isinstance(value, tuple | list | deque):
+        return not isinstance(value, DATA_TYPES) or repr(value) == repr(first)
+    return len(parts[0]) == len(parts[1]) == len(parts[2]) and all(map(_is_derived, *parts))
 
 
 def record_fields(

@@ -25,7 +25,8 @@ def encode_batches(name: str, key: _Form, items: Any) -> Iterator[tuple[str, byt
     """Yield the records for the stored items of a list or mapping."""
     values = iter(items)
     if type(items) is dict:
-        keys = items if key.load is None else map(key.serializer.pack, items)
+        pack_key = key.pack_key if isinstance(key, StoredForm) else key.serializer.pack
+        keys = items if key.load is None else map(pack_key, items)
         values = chain.from_iterable(zip(keys, items.values(), strict=True))
     pack, batch, length = packer(), bytearray(), 0
     while group := tuple(islice(values, _VALUES_PER_GROUP)):

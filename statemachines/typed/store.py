@@ -274,7 +274,9 @@ class ObjectStore:
                 form = field.value_form
                 if field.kind is None:
                     value = form.serializer.unpack(from_bytes(data))
-                    restored[field.attribute] = form.store(value, field.path, {})
+                    # Not ``store``: the legacy store accepted records that a command now could not
+                    # store, and refusing one here would stop every replica at the switch.
+                    restored[field.attribute] = data if form.is_encoded else form.encode(value)
                     continue
                 items = restored.setdefault(field.attribute, [] if field.kind is list else {})
                 if batch:

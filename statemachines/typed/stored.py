@@ -39,6 +39,7 @@ class StoredForm:
         load: Returns a new value for a stored form. None if the stored form is the value.
         classes: The classes that a value can contain.
         can_change: Whether code can change a value without replacing it.
+        pack_key: Returns the plain data of a committed key, for a snapshot.
     """
 
     def __init__(self, annotation: Any) -> None:
@@ -46,6 +47,10 @@ class StoredForm:
         self.is_encoded = not is_plain(serializer.schema)
         self.classes = list(classes_in(annotation))
         self.can_change = bool(serializer.mutable) or any(map(_may_hide_state, self.classes))
+        self.pack_key: Convert = serializer.pack
+        if self.can_change and not serializer.mutable:
+            # A key outlives its call, and what it has cached since must not fail a snapshot.
+            self.pack_key = form_of(annotation, (), Decoding.STORED | Decoding.FIELDS_SET).pack
         unpack = serializer.unpack
         self.load: Convert | None = unpack if serializer.mutable else None
         self.encode: Convert = _make_copier(serializer.schema, serializer)
@@ -132,7 +137,9 @@ def _may_hide_state(cls: type) -> bool:
     """Whether a frozen record can have attributes that are not fields, which may be mutable."""
     bases = [each for each in cls.__mro__ if not each.__module__.startswith("pydantic.")]
     members = [each for base in bases for each in vars(base).values()] if is_record(cls) else []
-    codes = [getattr(getattr(each, "fget", each), "__code__", None) for each in members]
+    functions = [getattr(each, "fget", each) for each in members]
+    functions += [getattr(type(each), "__get__", None) for each in members]  # a library's cache
+    codes = [getattr(each, "__code__", None) for each in functions]
     return any(isinstance(each, cached_property) for each in members) or any(
         not {"__setattr__", "__dict__", "vars"}.isdisjoint(code.co_names)
         for code in codes

@@ -9,6 +9,7 @@ import decimal
 import functools
 import gc
 import heapq
+import itertools
 import json
 import logging
 import sys
@@ -17,6 +18,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal
+from fractions import Fraction
 from zoneinfo import ZoneInfo
 
 import pydantic
@@ -174,6 +176,90 @@ def test_inexact_change_fails_the_command_even_if_it_catches_the_error(source, m
     with pytest.raises(typed.StateError, match=message):
         replica.write(change)
     assert (replica.read(repr), list(replica.machine.snapshot())) == before
+
+
+def test_decoded_record_has_its_attributes_in_field_order():
+    @dataclass
+    class Transfer:
+        source: str
+        target: str = "bank"
+
+    @dataclass
+    class Ledger(typed.State):
+        transfers: list[Transfer] = field(default_factory=lambda: [Transfer("ann")])
+
+    def copy_first(state):
+        return Transfer(*vars(state.transfers[0]).values())
+
+    assert Replica(Ledger).write(copy_first) == repr(Transfer("ann"))
+
+
+def test_attribute_that_hides_a_class_attribute_fails_the_command():
+    @dataclass
+    class Share:
+        ratio = None
+
+    @dataclass
+    class Fund(typed.State):
+        share: Share = field(default_factory=Share)
+
+    with pytest.raises(typed.StateError, match=r"Share\.ratio is not a field"):
+        Replica(Fund).write(lambda s: setattr(s.share, "ratio", Fraction(1, 2)))
+
+
+def test_cache_of_a_custom_descriptor_does_not_outlive_its_call():
+    class CachedList:
+        def __get__(self, record, cls):
+            return self if record is None else record.__dict__.setdefault("seen", [])
+
+    @dataclass(frozen=True)
+    class Page:
+        seen = CachedList()
+
+    @dataclass
+    class Book(typed.State):
+        pages: list[Page] = field(default_factory=lambda: [Page()])
+
+    replica = Replica(Book)
+    with pytest.raises(typed.StateError, match=r"Page\.seen is not a field"):
+        replica.write(lambda s: s.pages[0].seen.append(1))
+    assert replica.write(lambda s: s.pages[0].seen) == "[]"
+
+
+@dataclass(frozen=True)
+class Rule:
+    limit: int = 0
+
+    def __post_init__(self):
+        checks = {"upper": [lambda value: value <= self.limit], "ratio": float("nan")}
+        object.__setattr__(self, "checks", checks)
+
+
+@dataclass
+class Policy(typed.State):
+    rules: dict[str, Rule] = field(default_factory=dict)
+    fallback: Rule = Rule()
+
+
+def test_derived_attribute_without_equality_is_accepted_until_it_changes():
+    replica = Replica(Policy)
+    replica.write(code("s.rules['a'] = Rule(5)"))
+    assert replica.read(lambda s: s.rules["a"].checks["upper"][0](5)) == "True"
+    for change in ("['upper'].clear()", "['ratio'] = 1.0", "['upper'][0] = 1", ".pop('ratio')"):
+        with pytest.raises(typed.StateError, match=r"Rule\.checks is not a field"):
+            replica.write(code(f"s.rules['a'].checks{change}"))
+
+
+def test_key_with_a_stale_cache_does_not_fail_the_snapshot():
+    @dataclass
+    class Bookings(typed.State):
+        by_plan: dict[Plan, int] = field(default_factory=dict)
+
+    replica = Replica(Bookings)
+    replica.write(code("s.by_plan[Plan()] = 1"))
+    replica.read(lambda s: next(iter(s.by_plan)).free.pop())
+    replica.restart()
+    assert replica.machine.state.by_plan == {Plan(): 1}
 
 
 def test_stored_strings_have_the_same_identity_before_and_after_a_restart():
@@ -384,6 +470,34 @@ def test_old_results_hold_until_the_feature_level_is_raised_and_in_every_replay(
     fleet.deploy(auction)
     assert [machine.state for machine in fleet.machine.values()] == [Auction([Bid(1)] * 2)] * 3
     assert len({replica.executor.digest() for replica in fleet.replicas.values()}) == 1
+
+
+def test_switch_keeps_a_record_that_a_command_could_no_longer_store():
+    serial_numbers = itertools.count()
+
+    @dataclass(frozen=True)
+    class Lot:
+        name: str
+
+        def __post_init__(self):
+            object.__setattr__(self, "trace_id", next(serial_numbers))
+
+    @dataclass
+    class Sale(typed.State):
+        lot: Lot | None = None
+
+    @dataclass(frozen=True)
+    class Offer(typed.Command[Sale, None]):
+        def apply(self, state, at):
+            state.lot = Lot("vase")
+
+    def sale():
+        return typed.Machine(Sale, Offer, check_determinism=False)
+
+    fleet = Fleet(sale, sale, sale, feature=FEATURE_OBJECT_STATE - 1)
+    fleet.write(typed.request_bytes(Offer()))
+    fleet.raise_feature_level()
+    assert [machine.state.lot for machine in fleet.machine.values()] == [Lot("vase")] * 3
 
 
 @dataclass(frozen=True)
