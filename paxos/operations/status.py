@@ -95,7 +95,9 @@ def match_responses(
 
 def _keep_one_cluster(statuses: Mapping[str, StatusResult]) -> Mapping[str, StatusResult]:
     """Keep the cluster that most nodes are in. The others' node IDs and slots do not compare."""
-    ids = {url: each["cluster_id"] for url, each in statuses.items() if not isinstance(each, str)}
+    ids = {
+        url: each.get("cluster_id") for url, each in statuses.items() if not isinstance(each, str)
+    }
     kept = next(iter(Counter(ids.values()).most_common(1)), ("",))[0]
     return {
         url: each
