@@ -85,12 +85,16 @@ FEATURE_CHAINED_TIME = 8
 """The feature level at which a pipelined batch names the timestamp that it was measured from."""
 FEATURE_SCHEDULER = 8
 """The feature level at which the task log binds tasks to nodes late, and has schedules."""
+FEATURE_TASK_ISOLATION = 9
+"""The feature level at which one task cannot use up the attempts, quota or history of others."""
 FEATURE_URGENT_SUBMIT = 8
 """The feature level of the first release whose nodes accept ``UrgentSubmit``."""
 FEATURE_COMPACTED_DELETIONS = 8
 """The feature level at which the configuration store records the keys of compacted deletions."""
 FEATURE_SESSION_CLEANUP = 9
 """The feature level at which clients close their sessions, and large cached results expire."""
+FEATURE_OBJECT_STATE = 9
+"""The feature level at which a ``typed.State`` holds ordinary objects instead of proxies."""
 FEATURE = 9
 """The highest feature level that this release supports."""
 

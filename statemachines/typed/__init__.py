@@ -27,6 +27,7 @@ from statemachines.typed.client import (
     Client,
     RequestNotKnown,
 )
+from statemachines.typed.idempotency import KeyReused
 from statemachines.typed.layout import CHUNK_BYTES_MAX
 from statemachines.typed.machine import Machine
 from statemachines.typed.names import field
@@ -42,6 +43,7 @@ from statemachines.typed.serialization import (
     to_bytes,
 )
 from statemachines.typed.serializers import Form
+from statemachines.typed.sorted_map import SortedMap
 from statemachines.typed.state import State, StateError
 
 __all__ = [
@@ -50,9 +52,11 @@ __all__ = [
     "BlockingMachineClient",
     "Client",
     "Command",
+    "KeyReused",
     "Machine",
     "Query",
     "RequestNotKnown",
+    "SortedMap",
     "State",
     "StateError",
     "Watch",

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import copy
 import json
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+import warnings
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from operator import methodcaller
 from typing import Any, Generic, TypeVar
 
-from paxos.core.config import FEATURE_REQUEST_FORMAT_2
+from paxos.core.config import FEATURE_OBJECT_STATE, FEATURE_REQUEST_FORMAT_2
 from paxos.core.errors import CommandUnreadable, MachineIncompatible
 from paxos.core.state_machine import (
     EXACT_REQUESTS_GATE,
@@ -20,23 +21,30 @@ from paxos.core.state_machine import (
     RequiredPermission,
     Stamp,
 )
+from statemachines.common.watch_index import WatchIndex
 from statemachines.typed import active_schema
 from statemachines.typed.encoding import Mismatch, to_bytes
 from statemachines.typed.gate import SchemaGate
-from statemachines.typed.generation import Generation, Migration, Store
+from statemachines.typed.generation import Generation, Migration, Store, convert_store
+from statemachines.typed.idempotency import KEYED_COMMAND, KeyedCommand
 from statemachines.typed.layout import CHUNK_BYTES_MAX
+from statemachines.typed.outbox import OUTBOX_REMOVAL, OUTBOX_WATCH, Outbox
 from statemachines.typed.plain_store import PlainStore
 from statemachines.typed.rejections import raise_tagged_error
-from statemachines.typed.requests import Command, Query, Watch, decode, get_codec, parse
+from statemachines.typed.repetition import check_repeatable
+from statemachines.typed.requests import NOT_KNOWN, Command, Query, Watch, decode, get_codec, parse
 from statemachines.typed.schema import defaults_used
 from statemachines.typed.serializers import Convert
+from statemachines.typed.side_tables import SideTables, SnapshotReader
 from statemachines.typed.state import StateError
-from statemachines.typed.transactional_store import TransactionalStore
+from statemachines.typed.store import ObjectStore
 
 S = TypeVar("S")
 
 _DEFAULT_COMMAND_PERMISSIONS = (RequiredPermission("write"),)
 _DEFAULT_QUERY_PERMISSIONS = (RequiredPermission("read"),)
+_RELAY_PERMISSIONS = (RequiredPermission("claim"),)
+_IDLE_WATCHES_MAX = 1024  # one for each different set of kinds that workers have
 
 
 class Machine(Generic[S]):
@@ -58,10 +66,14 @@ class Machine(Generic[S]):
             dictionary of functions by version. A new cluster starts without migrations.
         oldest_version: The oldest version that these classes serve if there is no ``previous``.
             Set it when you delete the code of earlier versions.
+        check_determinism: Whether to scan the commands for clocks, randomness, I/O and global
+            variables, and to run them twice in ``open_local``. A finding is a warning here, and
+            stops a node from starting unless the machine is already deployed.
 
     Attributes:
         machine_version: The newest version that this code supports.
         oldest_version: The oldest version that this code supports.
+        nondeterminism: What the scan has found in the classes of the newest version.
 
     Raises:
         TypeError: One of the classes cannot be replicated or called, or the versions and migrations
@@ -76,6 +88,7 @@ class Machine(Generic[S]):
         previous: Machine[Any] | None = None,
         migrate: Migration | Mapping[int, Migration] | None = None,
         oldest_version: int | None = None,
+        check_determinism: bool = True,
     ) -> None:
         first = _first_version(version, previous, oldest_version)
         old_generations: list[Generation] = [] if previous is None else previous._generations
@@ -84,8 +97,18 @@ class Machine(Generic[S]):
         self._generations: list[Generation] = [*old_generations, self._generation]
         self.machine_version = version
         self.oldest_version = self._generations[0].first_version
-        self._store = _new_store(self._generation)
+        self._tables = SideTables()
+        self._watch_index, self._idle_watches = WatchIndex(), set[bytes]()
+        self._has_objects = True  # see ``active_schema``
+        try:
+            self._store = _new_store(self._generation)
+        except StateError as error:
+            raise TypeError(str(error)) from None
         self._switch_version(version)
+        self._checks_determinism, self._repeats_commands = check_determinism, False
+        self.nondeterminism = self._generation.find_nondeterminism() if check_determinism else []
+        for finding in self.nondeterminism:
+            warnings.warn(finding, RuntimeWarning, stacklevel=2)
 
     @property
     def state(self) -> S:
@@ -106,9 +129,15 @@ class Machine(Generic[S]):
     def apply(self, command: bytes, at: Stamp) -> bytes:
         """Apply a command and return its encoded result."""
         name, fields, is_format_2 = parse(command)
-        if at.feature < FEATURE_REQUEST_FORMAT_2:
+        if name == KEYED_COMMAND and self._has_objects:
+            return self._tables.keys.apply_once(
+                _parse_keyed(fields), at, partial(Machine.apply, self)
+            )
+        if name == OUTBOX_REMOVAL and self._has_objects:
+            return self._tables.outbox.remove(fields)
+        if at.feature < FEATURE_REQUEST_FORMAT_2 and not self._has_objects:
             is_format_2 = False  # so format 2 fails, as on the members that run an earlier release
-        if at.version != self._version:  # only without a node, for example in a unit test
+        if at.version != self._version or at._is_used:  # only without a node, as in a unit test
             at = at.at_version(self._version)
         try:
             request = self._decode_command(name, fields, is_format_2)
@@ -116,22 +145,44 @@ class Machine(Generic[S]):
             if is_format_2 and self._schema_gate is not None:
                 add_defaults = self._schema_gate.result_default_adders[name]
             elif is_format_2:
-                add_defaults = get_codec(type(request)).add_result_defaults
+                add_defaults = get_codec(type(request), self._has_objects).add_result_defaults
             store = self._store
             if isinstance(store, PlainStore):  # no extra frame: old logs may depend on the depth
-                return _encode_result(request, request.apply(store.state, at), add_defaults)
-            return store.write(_apply, request, at, add_defaults)
+                result = request.apply(store.state, at)
+                return _encode_result(request, result, add_defaults, self._has_objects)
+            if not isinstance(store, ObjectStore):
+                return store.write(_apply, request, at, add_defaults, self._has_objects)
+            outbox = self._tables.outbox
+            if self._repeats_commands:
+
+                def try_command(state: Any) -> bytes:
+                    again, stamp = (
+                        self._decode_command(name, fields, is_format_2),
+                        at.moved_to(at.position),
+                    )
+                    return _apply(state, again, stamp, None, True, outbox) + to_bytes(outbox.staged)
+
+                check_repeatable(store, type(request).__qualname__, try_command)
+            data = store.write(_apply, request, at, add_defaults, True, outbox)
+            if outbox.staged:
+                self._commit_outbox(at)
+            return data
         except CommandFailed as error:
             if is_format_2:
                 raise_tagged_error(error)
             raise
+
+    def _commit_outbox(self, at: Stamp) -> None:
+        self._tables.outbox.commit(at)
+        while self._idle_watches:
+            self._watch_index.mark_dirty(self._idle_watches.pop())
 
     def _decode_command(self, name: str, fields: Any, is_format_2: bool) -> Any:
         gate = self._schema_gate
         if gate is not None and not gate.matches_cluster:
             fields = gate.check(name, fields, is_format_2)
         try:
-            return decode(name, fields, is_format_2, self._commands)
+            return decode(name, fields, is_format_2, self._commands, self._has_objects)
         except CommandFailed:
             if gate is not None:
                 gate.check(name, fields, is_format_2)  # its error names the field
@@ -145,10 +196,24 @@ class Machine(Generic[S]):
 
     def watch(self, query: bytes) -> bytes | None:
         """Poll a watch. Return its encoded event, or None if there is none yet."""
+        if query in self._idle_watches:
+            return None
+        self._watch_index.mark_dirty(query)
         return self._read(query, self._watches)
+
+    def stirred_queries(self) -> Collection[bytes] | None:
+        """Return all pending watches, except those of workers while the outbox is unchanged."""
+        if type(self).watch is not Machine.watch:
+            return None  # a subclass has watches that the index does not know
+        return self._watch_index.take_dirty_queries(1)
 
     def _read(self, data: bytes, classes: Mapping[str, Any]) -> bytes | None:
         name, fields, is_format_2 = parse(data)
+        if name == OUTBOX_WATCH and classes is self._watches:
+            response = self._tables.outbox.peek(fields)
+            if response is None and len(self._idle_watches) < _IDLE_WATCHES_MAX:
+                self._idle_watches.add(data)
+            return response
         try:
             return self._store.read(
                 _run_query, decode(name, fields, is_format_2, classes), is_format_2
@@ -160,11 +225,16 @@ class Machine(Generic[S]):
 
     def snapshot(self) -> Iterable[bytes]:
         """Capture the current state, and return chunks that are encoded lazily."""
-        return self._store.snapshot()
+        return self._snapshot(in_place=False)
 
     def _snapshot_in_place(self) -> Iterable[bytes]:
         """Return the same chunks without capturing the state; see ``hooks.read_snapshot``."""
-        return self._store.snapshot(in_place=True)
+        return self._snapshot(in_place=True)
+
+    def _snapshot(self, *, in_place: bool) -> Iterable[bytes]:
+        if isinstance(self._store, PlainStore):
+            return self._tables.append_to(self._store.snapshot(in_place, self._has_objects))
+        return self._tables.append_to(self._store.snapshot(in_place))
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state with a snapshot of the version in force.
@@ -174,7 +244,13 @@ class Machine(Generic[S]):
                 different type there.
             SnapshotDamaged: The chunks are not a valid snapshot.
         """
-        self._store = self._store.restore(self._generation.layout, chunks)
+        reader = SnapshotReader(chunks)
+        store = self._store.restore(self._generation.layout, reader.state_chunks())
+        self._set_tables(reader.side_tables())
+        self._store = store
+
+    def _set_tables(self, tables: SideTables) -> None:
+        self._tables, self._watch_index, self._idle_watches = tables, WatchIndex(), set()
 
     @property
     def _is_transactional(self) -> bool:
@@ -185,6 +261,7 @@ class Machine(Generic[S]):
         """Return a machine with a copy of the state."""
         clone = copy.copy(self)
         clone._store = self._store.copy()
+        clone._set_tables(SideTables(self._tables.capture()))
         return clone
 
     def _blank(self) -> Machine[S] | None:
@@ -193,22 +270,36 @@ class Machine(Generic[S]):
             return None
         clone = copy.copy(self)
         clone._store = _new_store(self._generation)
+        clone._set_tables(SideTables())
         return clone
+
+    def _repeat_commands(self) -> None:
+        """Try each command twice before it is applied, and fail it if the two effects differ."""
+        self._repeats_commands = self._checks_determinism
 
     def _take_state(self, other: Machine[S]) -> None:
         self._store = other._store
+        self._set_tables(other._tables)
 
     # --- optional interfaces ---
 
     def due(self) -> int | None:
         """Return the replicated time of the state's next timer, or None."""
-        return self._store.read(_call_due_hook) if self._has_timers else None
+        if not self._has_timers:
+            return None
+        if isinstance(self._store, ObjectStore):  # the replica asks several times per batch
+            return self._store.read_cached(_call_due_hook)
+        return self._store.read(_call_due_hook)
 
     def pass_time(self, at: Stamp) -> None:
         """Fire the state's timers that are due."""
         at = at.at_version(self._version)
         if self._has_timers and isinstance(self._store, PlainStore):
             self._store.state.pass_time(at)  # no extra frame, as in ``apply``
+        elif self._has_timers and isinstance(self._store, ObjectStore):
+            self._store.write(_pass_time, at, self._tables.outbox)
+            if self._tables.outbox.staged:
+                self._commit_outbox(at)
         elif self._has_timers:
             self._store.write(methodcaller("pass_time", at))
 
@@ -219,6 +310,10 @@ class Machine(Generic[S]):
 
     def command_needs(self, command: bytes) -> Iterable[RequiredPermission | Ownership]:
         """Return the permissions that a command requires."""
+        if self._has_objects and _is_named(command, OUTBOX_REMOVAL):
+            return _RELAY_PERMISSIONS
+        if self._has_objects and _is_named(command, KEYED_COMMAND):
+            command = _parse_keyed(parse(command)[1]).command
         parsed = _parse_if_known(command, self._custom_acl_commands)
         if parsed is None:
             return _DEFAULT_COMMAND_PERMISSIONS
@@ -231,6 +326,8 @@ class Machine(Generic[S]):
 
     def query_needs(self, query: bytes) -> Iterable[RequiredPermission]:
         """Return the permissions that a query or watch requires."""
+        if _is_named(query, OUTBOX_WATCH):
+            return _RELAY_PERMISSIONS
         classes = self._generation.hooks.custom_acl_reads
         parsed = _parse_if_known(query, classes)
         if parsed is None:
@@ -272,10 +369,17 @@ class Machine(Generic[S]):
         return active_schema.encode([each.describe() for each in self._generations])
 
     def common_schema(
-        self, version: int, described: Sequence[bytes], active: bytes, may_widen: bool
+        self,
+        version: int,
+        described: Sequence[bytes],
+        active: bytes,
+        may_widen: bool,
+        feature: int = FEATURE_OBJECT_STATE,
     ) -> bytes | None:
         """Return the schema of ``version`` that all members support, or None if they conflict."""
-        return active_schema.common_schema(version, described, active, may_widen)
+        return active_schema.common_schema(
+            version, described, active, may_widen, feature >= FEATURE_OBJECT_STATE
+        )
 
     def adopt(self, version: int, schema: bytes) -> None:
         """Run ``version`` under the cluster's schema.
@@ -290,7 +394,7 @@ class Machine(Generic[S]):
         if not schema:
             # Releases before feature level 6 ignore these hooks, and may still be members.
             self._has_timers, self._custom_acl_commands = False, {}
-            self._switch_store_type(PlainStore)
+            self._switch_store(is_transactional=False, has_objects=False)
             return
         try:
             active = json.loads(schema)
@@ -301,14 +405,17 @@ class Machine(Generic[S]):
                 " release that the other members run"
             ) from error
         # The classes may derive from ``State`` only for the sake of a later version.
-        self._switch_store_type(TransactionalStore if "transactional" in active else PlainStore)
+        self._switch_store(
+            is_transactional="transactional" in active, has_objects="objects" in active
+        )
 
-    def _switch_store_type(self, kind: type[Store]) -> None:
-        if not isinstance(self._store, kind):
-            try:
-                self._store = kind(self._generation.layout, copy.copy(self.state))
-            except StateError as error:
-                raise MachineIncompatible(f"{error}. Correct it in a new version") from None
+    def _switch_store(self, *, is_transactional: bool, has_objects: bool) -> None:
+        self._has_objects = has_objects
+        kind = self._generation.store_class(is_transactional, has_objects)
+        try:
+            self._store = convert_store(self._store, kind)
+        except StateError as error:
+            raise MachineIncompatible(f"{error}. Correct it in a new version") from None
 
     def _enforce_schema(self, active: active_schema.SchemaDescription) -> None:
         generation = self._generation
@@ -321,7 +428,7 @@ class Machine(Generic[S]):
         self._custom_acl_commands = {
             n: c for n, c in self._custom_acl_commands.items() if commands.get(n, {}).get("needs")
         }
-        self._schema_gate = SchemaGate(generation, commands)
+        self._schema_gate = SchemaGate(generation, commands, "objects" in active)
 
     def disabled(self) -> Sequence[str]:
         """Return the commands and fields that this code knows, but the cluster does not accept."""
@@ -329,7 +436,9 @@ class Machine(Generic[S]):
 
     def migrate(self, at: Stamp) -> None:
         """Convert the state to ``at.version``, and run that version."""
-        self._store = self._find_generation(at.version).migrate_store(self._store, at)
+        self._store = self._find_generation(at.version).migrate_store(
+            self._store, at, self._has_objects
+        )
         self._switch_version(at.version)
 
     def rehearse(self, version: int, at: Stamp) -> Iterable[bytes]:
@@ -337,7 +446,7 @@ class Machine(Generic[S]):
         steps = range(self._version + 1, version + 1)
         can_reuse_items = (
             type(self) is Machine  # a subclass may have overridden ``migrate`` or ``snapshot``
-            and isinstance(self._store, TransactionalStore)
+            and not isinstance(self._store, PlainStore)
             and all(self._find_generation(each).can_reuse_items(each) for each in steps)
         )
         machine_copy = copy.copy(self) if can_reuse_items else self._fork()
@@ -391,7 +500,7 @@ class Machine(Generic[S]):
 
 def _new_store(generation: Generation) -> Store:
     layout = generation.layout
-    return (TransactionalStore if layout.is_transactional else PlainStore)(layout, layout.factory())
+    return generation.store_class(layout.is_transactional, True)(layout, layout.factory())
 
 
 # These run inside the transaction, so a result that cannot be encoded undoes the command.
@@ -399,8 +508,22 @@ def _new_store(generation: Generation) -> Store:
 _call_due_hook: Callable[[Any], int | None] = methodcaller("due")
 
 
-def _apply(state: Any, command: Any, at: Stamp, add_defaults: Convert | None) -> bytes:
-    return _encode_result(command, command.apply(state, at), add_defaults)
+def _apply(
+    state: Any,
+    command: Any,
+    at: Stamp,
+    add_defaults: Convert | None,
+    keep_set_fields: bool,
+    outbox: Outbox | None = None,
+) -> bytes:
+    if outbox is not None:
+        outbox.begin()
+    return _encode_result(command, command.apply(state, at), add_defaults, keep_set_fields)
+
+
+def _pass_time(state: Any, at: Stamp, outbox: Outbox) -> None:
+    outbox.begin()
+    state.pass_time(at)
 
 
 def _run_query(state: Any, request: Any, is_format_2: bool) -> bytes | None:
@@ -412,9 +535,11 @@ def _run_query(state: Any, request: Any, is_format_2: bool) -> bytes | None:
     )
 
 
-def _encode_result(request: Any, result: object, add_defaults: Convert | None) -> bytes:
+def _encode_result(
+    request: Any, result: object, add_defaults: Convert | None, keep_set_fields: bool = True
+) -> bytes:
     try:
-        plain = get_codec(type(request)).result.pack(result)
+        plain = get_codec(type(request), keep_set_fields).result.pack(result)
         return to_bytes(plain if add_defaults is None else add_defaults(plain))
     except Mismatch as error:
         raise Mismatch(f"the result of {type(request).__name__}: {error}") from None
@@ -432,6 +557,18 @@ def _require_format_2_feature(
     yield EXACT_REQUESTS_GATE
     # Below that level, no user code runs, as on members of earlier releases.
     yield from permissions()
+
+
+def _is_named(data: bytes, name: str) -> bool:
+    """Return whether a request is one of the built-in ones, without decoding any other."""
+    return name.encode() in data[:32] and _parse_if_known(data, {name: None}) is not None
+
+
+def _parse_keyed(fields: Any) -> KeyedCommand:
+    keyed = KeyedCommand.parse(fields)
+    if _is_named(keyed.command, KEYED_COMMAND) or _is_named(keyed.command, OUTBOX_REMOVAL):
+        raise CommandFailed(NOT_KNOWN)  # its permissions would not be checked
+    return keyed
 
 
 def _parse_if_known(data: bytes, classes: Mapping[str, Any]) -> tuple[str, Any, bool] | None:

@@ -33,7 +33,7 @@ class DirectConnection:
     def __init__(self, machine, feature=FEATURE):
         self.machine, self.at, self.commands = machine, Stamp(1, 0, 0), 0
         self.at.feature = feature
-        schema = machine.common_schema(1, [machine.describe()], b"", True)
+        schema = machine.common_schema(1, [machine.describe()], b"", True, feature)
         machine.adopt(1, schema if feature >= 6 else b"")
 
     def execute(self, name, command):
@@ -332,9 +332,6 @@ def test_stored_record_is_unchanged_by_snapshot_and_restore(base, value):
 
 
 def test_pydantic_model_that_could_lose_data_is_refused():
-    class Mutable(pydantic.BaseModel):
-        cents: int
-
     class Open(pydantic.BaseModel, frozen=True, extra="allow"):
         cents: int
 
@@ -345,7 +342,6 @@ def test_pydantic_model_that_could_lose_data_is_refused():
         pass
 
     for made, why in (
-        (Mutable, "frozen=True"),
         (Open, "extra"),
         (Private, "private"),
         (Root, "Root"),
