@@ -127,15 +127,15 @@ class TaskLog:
         kind = fields[1]
         self._redacts_node_names = permissions.should_redact_nodes(at)
         handler = self._commands.get(kind)
-        self._set_feature(at)
         if (
             handler is None
             or (kind == fmt.RELEASE and not (self._clock.has_calendar or at.has_calendar))
-            or (kind == QUOTA and not self._transitions.enforces_quota)
+            or (kind == QUOTA and at.feature < FEATURE_QUOTAS)
             or (kind in fmt.SCHEDULER_COMMANDS and at.feature < FEATURE_SCHEDULER)
-            or (kind in fmt.ISOLATION_COMMANDS and not self._transitions.isolates_tasks)
+            or (kind in fmt.ISOLATION_COMMANDS and at.feature < FEATURE_TASK_ISOLATION)
         ):
             fail_malformed("unknown command")
+        self._set_feature(at.feature)
         steps, previous = self._limits.steps_max, self._clock.advance(at)
         self._transitions.reset_budgets(steps * 3 // 2 if kind == fmt.TICK else steps)
         was_late_binding = self._transitions.late_binding
@@ -145,6 +145,7 @@ class TaskLog:
         except CommandFailed:
             self._clock.set_time(previous)
             self._transitions.late_binding = was_late_binding
+            self._set_feature(0)
             raise
         self._finish_step()
         return self._pack(response)
@@ -166,14 +167,15 @@ class TaskLog:
 
     def pass_time(self, at: Stamp) -> None:
         """Process a limited number of due timers and follow-ups; see ``Timed``."""
-        self._set_feature(at)
+        self._set_feature(at.feature)
         self._clock.advance(at)
         self._transitions.reset_budgets(self._limits.steps_max)
         self._finish_step()
 
-    def _set_feature(self, at: Stamp) -> None:
-        self._transitions.enforces_quota = at.feature >= FEATURE_QUOTAS
-        self._transitions.isolates_tasks = at.feature >= FEATURE_TASK_ISOLATION
+    def _set_feature(self, level: int) -> None:
+        """Set the step's feature level. It is 0 between steps, because no snapshot holds it."""
+        self._transitions.enforces_quota = level >= FEATURE_QUOTAS
+        self._transitions.isolates_tasks = level >= FEATURE_TASK_ISOLATION
 
     def _finish_step(self) -> None:
         self._clock.record_jump()
@@ -182,6 +184,7 @@ class TaskLog:
         if self._store.needs_compaction:
             self._queries.before_compaction()
             self._store.compact_changes()
+        self._set_feature(0)
 
     def query(self, query: bytes) -> bytes:
         """Run a query; see ``StateMachine.query`` and ``statemachines.task_log.format``."""

@@ -98,7 +98,6 @@ class WorkerState:
         self.view = view
         self.reservations: KeyIndex[tuple[int, int]] = KeyIndex()
         self.losses: list[int] = []
-        self.profile: tuple[object, ...] = ()
         self.reset_worker()
 
     def reset_worker(self) -> None:
@@ -108,6 +107,7 @@ class WorkerState:
         self.slots = fmt.COUNT_MAX
         self.is_stalled = False
         self.waiting_claim = WaitingClaim()
+        self.profile: tuple[object, ...] = ()
 
     @property
     def is_idle(self) -> bool:

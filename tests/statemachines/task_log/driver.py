@@ -229,11 +229,13 @@ def indexes(value: Any, seen: frozenset[int] = frozenset()) -> Any:
         return [indexes(each, seen) for each in value]
     if isinstance(value, dict):
         return {key: indexes(each, seen) for key, each in value.items()}
+    if callable(value):
+        return value.__qualname__
     fields = [*getattr(value, "__slots__", ()), *getattr(value, "__dict__", ())]
     if isinstance(value, tuple) or id(value) in seen or not fields:
         return value
     seen |= {id(value)}
+    # ``new_queues`` belongs to ``_queries``: it depends on when this replica last polled a watch.
     skipped = ("_jobs", "_snapshot_captures", "_queries", "_commands", "_pack", "_deferred_steps",
-               "_limits", "_steps_left", "_evaluations_left", "on_change", "new_queues",
-               "enforces_quota", "isolates_tasks")  # fmt: skip
+               "_limits", "_steps_left", "_evaluations_left", "new_queues")  # fmt: skip
     return {name: indexes(getattr(value, name), seen) for name in fields if name not in skipped}
