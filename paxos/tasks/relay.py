@@ -16,7 +16,7 @@ from typing import Any, Final
 import trio
 
 from paxos.core.errors import PaxosError
-from paxos.core.state_machine import CommandFailed
+from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed
 from paxos.errors import RequestForbidden
 from paxos.tasks.attempt import logger
 from paxos.tasks.functions import TaskFunction
@@ -68,8 +68,11 @@ class Relay:
                 self._warn(source, error)
                 await trio.sleep(DISCOVERY_INTERVAL_S)
             except CommandFailed as error:
+                reason = str(getattr(error, "reason", error))
+                if reason.startswith(UNKNOWN_MACHINE_PREFIX):  # it may be added again
+                    self._known_machines.remove(source)
                 # A typed machine of an earlier release gets an outbox when it is upgraded.
-                if not str(getattr(error, "reason", error)).startswith(NOT_KNOWN):
+                if not reason.startswith(NOT_KNOWN):
                     return
                 await trio.sleep(DISCOVERY_INTERVAL_S)
             except PaxosError:

@@ -1,0 +1,98 @@
+"""The relay between outboxes and task logs, on virtual time."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any
+
+import trio
+
+from paxos import CommandFailed, Stamp, typed
+from paxos.core.config import FEATURE_TASK_ISOLATION
+from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX
+from paxos.tasks import TaskLog, task
+from paxos.tasks.relay import DISCOVERY_INTERVAL_S, Relay
+from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.format import MICRO, TaskSpec
+from tests.statemachines.task_log.fake_replica import EPOCH, pass_time
+from tests.statemachines.worker.testbed import on_virtual_time
+
+LATENCY_S = 0.01
+
+
+@task
+def mail(order: int) -> None: ...
+
+
+@dataclass
+class Shop(typed.State):
+    pass
+
+
+@dataclass(frozen=True)
+class Order(typed.Command[Shop, None]):
+    number: int
+    delay: int = 0
+
+    def apply(self, shop: Shop, at: Stamp) -> None:
+        (mail.options(not_before=self.delay) if self.delay else mail).enqueue(self.number)
+
+
+class Cluster:
+    """A ``MachineClient`` for machines that a test can add and remove."""
+
+    def __init__(self) -> None:
+        self.machines: dict[str, Any] = {"tasks": TaskLog(), "shop": typed.Machine(Shop, Order)}
+
+    async def _find(self, name: str) -> Any:
+        await pass_time(LATENCY_S)
+        if name not in self.machines:
+            names = ", ".join(self.machines)
+            raise CommandFailed(f"{UNKNOWN_MACHINE_PREFIX} {name!r}; this cluster has: {names}")
+        return self.machines[name]
+
+    async def execute(self, machine: str, command: bytes) -> tuple[int, bytes]:
+        found, now = await self._find(machine), EPOCH + round(trio.current_time() * MICRO)
+        at = Stamp(1, 0, now, now)
+        at.feature = FEATURE_TASK_ISOLATION
+        return 1, found.apply(command, at)
+
+    async def query(self, machine: str, query: bytes, level: str = "") -> tuple[int, bytes]:
+        return 1, (await self._find(machine)).query(query)
+
+    async def watch_once(self, machine: str, query: bytes) -> tuple[int, bytes]:
+        while (response := (await self._find(machine)).watch(query)) is None:
+            await pass_time(10 * LATENCY_S)
+        return 1, response
+
+    async def order(self, number: int, delay: int = 0) -> None:
+        await self.execute("shop", typed.request_bytes(Order(number, delay)))
+
+    async def specs(self, log: str = "tasks") -> list[TaskSpec]:
+        """Return a task log's tasks, once the relays have had time."""
+        await pass_time(2 * DISCOVERY_INTERVAL_S)
+        return [each.spec async for each in TaskLogClient(self, log).tasks()]
+
+
+def run(scenario: Callable[[Cluster, trio.Nursery], Awaitable[None]]) -> None:
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            await scenario(Cluster(), nursery)
+            nursery.cancel_scope.cancel()
+
+    on_virtual_time(main)
+
+
+def test_relay_follows_a_machine_that_was_missing_for_a_while() -> None:
+    async def scenario(cluster: Cluster, nursery: trio.Nursery) -> None:
+        nursery.start_soon(Relay(cluster, "tasks", [mail]).run)
+        await cluster.order(1)
+        assert len(await cluster.specs()) == 1
+        del cluster.machines["shop"]
+        await pass_time(1)
+        cluster.machines["shop"] = typed.Machine(Shop, Order)
+        await cluster.order(2)
+        assert len(await cluster.specs()) == 2
+
+    run(scenario)
