@@ -24,7 +24,7 @@ from statemachines.common.client import MachineClient, machine_names
 from statemachines.common.requests import RequestInvalid
 from statemachines.task_log.client import TaskLogClient
 from statemachines.typed.encoding import from_bytes
-from statemachines.typed.outbox import Entry, removal_command, watch_query
+from statemachines.typed.outbox import Entry, assignment_command, removal_command, watch_query
 from statemachines.typed.requests import NOT_KNOWN
 
 DISCOVERY_INTERVAL_S: Final = 10.0
@@ -41,7 +41,7 @@ class Relay:
         self, client: MachineClient, machine: str, functions: Iterable[TaskFunction[..., Any]]
     ) -> None:
         self._client = client
-        self._log = TaskLogClient(client, machine)
+        self._log, self._log_name = TaskLogClient(client, machine), machine
         self._functions = {each.kind: each for each in functions}
         self._known_machines = {machine, ""}
         self._warnings: dict[str, str] = {}
@@ -86,19 +86,26 @@ class Relay:
     async def _relay(self, source: str, kind: str, entries: list[Entry]) -> int:
         """Move tasks of one kind, and return how many were new. After an error, they stay."""
         function, prefix = self._functions[kind], f"{kind}-{zlib.crc32(source.encode()):08x}"
+        subject = f"{source} ({kind})"
         try:
             tasks = {
                 each.number: function._enqueued_spec(f"{prefix}-{each.number}", each)
                 for each in entries
             }
+            assignment = assignment_command(kind, entries[0].number, self._log_name)
+            log_name = from_bytes((await self._client.execute(source, assignment))[1])
+            if log_name != self._log_name:
+                if log_name is not None:
+                    self._warn(subject, f"a worker of task log {log_name} must relay them")
+                return 0
             count = await self._log.relay(source, tasks)
             await self._client.execute(source, removal_command(kind, entries[-1].number))
         except (PaxosError, RequestInvalid, TypeError) as error:
-            self._warn(f"{source} ({kind})", error)
+            self._warn(subject, error)
             return 0
         return count
 
-    def _warn(self, subject: str, error: Exception) -> None:
+    def _warn(self, subject: str, error: Exception | str) -> None:
         if self._warnings.get(subject) != str(error):
             self._warnings[subject] = str(error)
             logger.warning("tasks that %s has enqueued, if any, are waiting: %s", subject, error)

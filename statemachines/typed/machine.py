@@ -28,7 +28,7 @@ from statemachines.typed.gate import SchemaGate
 from statemachines.typed.generation import Generation, Migration, Store, convert_store
 from statemachines.typed.idempotency import KEYED_COMMAND, KeyedCommand
 from statemachines.typed.layout import CHUNK_BYTES_MAX
-from statemachines.typed.outbox import OUTBOX_REMOVAL, OUTBOX_WATCH, Outbox
+from statemachines.typed.outbox import OUTBOX_ASSIGNMENT, OUTBOX_REMOVAL, OUTBOX_WATCH, Outbox
 from statemachines.typed.plain_store import PlainStore
 from statemachines.typed.rejections import raise_tagged_error
 from statemachines.typed.repetition import check_repeatable
@@ -133,6 +133,8 @@ class Machine(Generic[S]):
             return self._tables.keys.apply_once(
                 _parse_keyed(fields), at, partial(Machine.apply, self)
             )
+        if name == OUTBOX_ASSIGNMENT and self._has_objects:
+            return self._tables.outbox.assign(fields)
         if name == OUTBOX_REMOVAL and self._has_objects:
             return self._tables.outbox.remove(fields)
         if at.feature < FEATURE_REQUEST_FORMAT_2 and not self._has_objects:
@@ -310,7 +312,7 @@ class Machine(Generic[S]):
 
     def command_needs(self, command: bytes) -> Iterable[RequiredPermission | Ownership]:
         """Return the permissions that a command requires."""
-        if self._has_objects and _is_named(command, OUTBOX_REMOVAL):
+        if self._has_objects and _is_relay_command(command):
             return _RELAY_PERMISSIONS
         if self._has_objects and _is_named(command, KEYED_COMMAND):
             command = _parse_keyed(parse(command)[1]).command
@@ -564,9 +566,13 @@ def _is_named(data: bytes, name: str) -> bool:
     return name.encode() in data[:32] and _parse_if_known(data, {name: None}) is not None
 
 
+def _is_relay_command(data: bytes) -> bool:
+    return _is_named(data, OUTBOX_ASSIGNMENT) or _is_named(data, OUTBOX_REMOVAL)
+
+
 def _parse_keyed(fields: Any) -> KeyedCommand:
     keyed = KeyedCommand.parse(fields)
-    if _is_named(keyed.command, KEYED_COMMAND) or _is_named(keyed.command, OUTBOX_REMOVAL):
+    if _is_named(keyed.command, KEYED_COMMAND) or _is_relay_command(keyed.command):
         raise CommandFailed(NOT_KNOWN)  # its permissions would not be checked
     return keyed
 

@@ -1,8 +1,10 @@
 """The outbox of a typed machine: the tasks that its commands have enqueued.
 
-A task enters the outbox in the transaction of its command. A worker watches the outbox, copies the
-tasks to the task log, and then removes them here (see ``paxos.tasks.relay``). Each task has a
-sequence number, and the task log ignores numbers that it has seen, so any step can be repeated.
+A task enters the outbox in the transaction of its command. A worker watches the outbox, assigns the
+kind to its task log, copies the tasks there, and then removes them here (see
+``paxos.tasks.relay``). Each task has a sequence number, and the task log ignores numbers that it
+has seen, so any step can be repeated. Another task log has not seen them, so the assignment
+excludes its workers until no task of the kind is left.
 
 The outbox stores only what the command passed. The task's decorator may differ between replicas
 during a deployment, so the relaying worker adds its options.
@@ -23,8 +25,9 @@ from statemachines.typed.encoding import to_bytes
 from statemachines.typed.state import StateError
 
 OUTBOX_WATCH: Final = "\0outbox"
+OUTBOX_ASSIGNMENT: Final = "\0assigned"
 OUTBOX_REMOVAL: Final = "\0relayed"
-"""The names of the two requests. The wire name of a class is printable."""
+"""The names of the requests. The wire name of a class is printable."""
 
 KIND_BYTES_MAX: Final = 64 * 1024 * 1024
 """The size of the tasks of one kind. A kind without a worker must not block other commands."""
@@ -70,6 +73,7 @@ class Outbox:
     def __init__(self) -> None:
         self._queues: dict[str, deque[Entry]] = {}
         self._sizes: dict[str, int] = {}
+        self._task_logs: dict[str, str] = {}
         self._last_number = 0
         self.staged: list[tuple[str, Entry]] = []
         self._staged_bytes = 0
@@ -117,6 +121,15 @@ class Outbox:
             rows.append((kind, entries))
         return to_bytes(rows) if rows else None
 
+    def assign(self, fields: Any) -> bytes:
+        """Apply ``assignment_command``."""
+        if type(fields) is not tuple or tuple(map(type, fields)) != (str, int, str):
+            fail_malformed("an assignment is not (kind, number, task log)")
+        kind, number, task_log = fields
+        if kind not in self._queues or self._queues[kind][0].number != number:
+            return to_bytes(None)
+        return to_bytes(self._task_logs.setdefault(kind, task_log))
+
     def remove(self, fields: Any) -> bytes:
         """Apply ``removal_command``."""
         if type(fields) is not tuple or tuple(map(type, fields)) != (str, int):
@@ -126,18 +139,22 @@ class Outbox:
             self._sizes[kind] -= queue.popleft().size
             if not queue:
                 del self._queues[kind], self._sizes[kind]
+                self._task_logs.pop(kind, None)
         return b""
 
     def capture(self) -> Iterator[tuple[Any, ...]]:
         """Return the current state as snapshot records, which are produced lazily."""
         queues = [(kind, tuple(queue)) for kind, queue in self._queues.items()]
-        header = [("outbox", self._last_number)] if self._last_number else []
+        header: list[tuple[Any, ...]] = [("outbox", self._last_number)] if self._last_number else []
+        header += [("task log", *each) for each in self._task_logs.items()]
         return chain(header, (("task", kind, *each) for kind, queue in queues for each in queue))
 
     def load(self, record: tuple[Any, ...]) -> None:
         """Add one record of ``capture``."""
         if record[0] == "outbox":
             (self._last_number,) = record[1:]
+        elif record[0] == "task log":
+            self._task_logs[record[1]] = record[2]
         else:
             self._append(record[1], Entry(*record[2:]))
 
@@ -150,6 +167,14 @@ class Outbox:
 def watch_query(kinds: tuple[str, ...]) -> bytes:
     """Build the watch for tasks of these kinds. Its response lists (kind, entries)."""
     return to_bytes((OUTBOX_WATCH, kinds))
+
+
+def assignment_command(kind: str, number: int, task_log: str) -> bytes:
+    """Build the command that assigns a kind to a task log, unless it is assigned already.
+
+    Its result is the kind's task log, or None if the kind's first task is no longer ``number``.
+    """
+    return to_bytes((OUTBOX_ASSIGNMENT, (kind, number, task_log)))
 
 
 def removal_command(kind: str, number: int) -> bytes:

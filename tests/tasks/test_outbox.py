@@ -180,6 +180,23 @@ def test_relay_creates_each_number_once_even_if_its_id_is_taken() -> None:
     assert len(log.ids(kind="mail")) == 3
 
 
+def test_kind_stays_with_one_task_log_until_its_tasks_are_relayed() -> None:
+    def assign(number: int, task_log: str) -> str | None:
+        shop.restore(shop.snapshot())
+        command = outbox.assignment_command("mail", number, task_log)
+        return typed.from_bytes(shop.apply(command, Stamp(1, 0, 1)))
+
+    shop = machine()
+    for _ in range(2):
+        apply(shop, Order())
+    assert [assign(1, "a"), assign(1, "b")] == ["a", "a"]
+    shop.apply(outbox.removal_command("mail", 1), Stamp(1, 0, 1))
+    assert assign(2, "b") == "a"
+    shop.apply(outbox.removal_command("mail", 2), Stamp(1, 0, 1))
+    apply(shop, Order())
+    assert [assign(2, "b"), assign(3, "b")] == [None, "b"]
+
+
 def test_key_returns_the_first_result_and_refuses_another_command(client: Client) -> None:
     shop = typed.BlockingClient(client, "shop")
     with pytest.raises(paxos.CommandFailed, match="no"):
@@ -222,6 +239,7 @@ def test_key_neither_hides_a_commands_permissions_nor_wraps_a_removal() -> None:
     assert [each.right for each in shop.command_needs(wrap(typed.request_bytes(Reset())))] == [
         "administer"
     ]
-    assert [each.right for each in shop.command_needs(removal)] == ["claim"]
-    with pytest.raises(paxos.CommandFailed):
-        shop.apply(wrap(removal), Stamp(1, 0, 1))
+    for command in (removal, outbox.assignment_command("mail", 1, "tasks")):
+        assert [each.right for each in shop.command_needs(command)] == ["claim"]
+        with pytest.raises(paxos.CommandFailed):
+            shop.apply(wrap(command), Stamp(1, 0, 1))

@@ -96,3 +96,15 @@ def test_relay_follows_a_machine_that_was_missing_for_a_while() -> None:
         assert len(await cluster.specs()) == 2
 
     run(scenario)
+
+
+def test_workers_of_two_task_logs_create_each_task_in_only_one() -> None:
+    async def scenario(cluster: Cluster, nursery: trio.Nursery) -> None:
+        cluster.machines["urgent"] = TaskLog()
+        for number in range(3):
+            await cluster.order(number)
+        for log in ("tasks", "urgent"):
+            nursery.start_soon(Relay(cluster, log, [mail]).run)
+        assert len(await cluster.specs("tasks") + await cluster.specs("urgent")) == 3
+
+    run(scenario)
