@@ -28,6 +28,7 @@ from paxos.tasks.details import decode_details, encode_details
 from paxos.tasks.json_values import json_serializer
 from paxos.tasks.options import TaskOptions, build_spec, to_micro_units
 from paxos.tasks.origin import find_origin, is_same_function
+from statemachines.common.requests import RequestInvalid
 from statemachines.task_log.format import MICRO, TaskSpec
 from statemachines.typed import outbox
 from statemachines.typed.defaults import make_default_adder, make_default_resolver
@@ -126,7 +127,15 @@ class TaskFunction(Generic[P, R_co]):
 
     def _enqueued_spec(self, task_id: str, entry: outbox.Entry) -> TaskSpec:
         options: TaskOptions = from_bytes(entry.options)
-        spec = build_spec(task_id, self.kind, entry.payload, self.settings | options)
+        try:
+            spec = build_spec(task_id, self.kind, entry.payload, self.settings | options)
+        except RequestInvalid:
+            # The decorator's times have changed, and contradict the call's. The command is
+            # committed, and refusing its task would block all later ones of this kind.
+            settings = self.settings.copy()
+            settings.pop("not_before", None)
+            settings.pop("deadline", None)
+            spec = build_spec(task_id, self.kind, entry.payload, settings | options)
         return spec._replace(details=encode_details({}, None, _timeout_s(options)))
 
     def _build_spec(self, task_id: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskSpec:

@@ -108,3 +108,15 @@ def test_workers_of_two_task_logs_create_each_task_in_only_one() -> None:
         assert len(await cluster.specs("tasks") + await cluster.specs("urgent")) == 3
 
     run(scenario)
+
+
+def test_start_after_the_decorators_new_deadline_does_not_block_the_outbox() -> None:
+    async def scenario(cluster: Cluster, nursery: trio.Nursery) -> None:
+        await cluster.order(1, delay=3600)
+        await cluster.order(2)
+        deployed = task(deadline=60, attempts=7)(mail._function)
+        nursery.start_soon(Relay(cluster, "tasks", [deployed]).run)
+        specs = await cluster.specs()
+        assert [(bool(each.deadline), each.attempts) for each in specs] == [(False, 7), (True, 7)]
+
+    run(scenario)
