@@ -115,10 +115,17 @@ class TaskFunction(Generic[P, R_co]):
         try:
             bound = self._bind(args, kwargs)
             if name := next((n for n in bound if self._has_records(n)), ""):
-                # Replicas would store different bytes as soon as the class differs between them.
-                raise TypeError(f"parameter {name} takes a record; pass its ID or fields instead")
-            if unsupported := sorted({"id", "after"} & self._overrides.keys()):
-                raise TypeError(f"the option {unsupported[0]} needs client.tasks.submit")
+                # With its defaults, replicas would store different bytes once a field is added.
+                # Without them, a changed default would change the arguments of a waiting task.
+                raise TypeError(
+                    f"parameter {name} takes a record, whose class may change while the task is in"
+                    " the outbox; pass its ID or fields instead"
+                )
+            if option := next((n for n in ("id", "after") if self.settings.get(n)), ""):
+                raise TypeError(
+                    f"the option {option} needs client.tasks.submit, because a command cannot see"
+                    " other tasks; remove it, or enqueue a task that submits this one"
+                )
             payload = to_bytes({name: self._pack(name, value) for name, value in bound.items()})
             build_spec("-", self.kind, payload, self._overrides)
         except (TypeError, ValueError) as error:

@@ -33,6 +33,10 @@ class Address:
 def label(address: Address) -> None: ...
 
 
+@task(after=["setup"])
+def report() -> None: ...
+
+
 @dataclass
 class Shop(typed.State):
     orders: int = 0
@@ -63,6 +67,8 @@ class Order(typed.Command[Shop, int]):
                 label.enqueue(Address())
             case "id":
                 mail.options(id="x").enqueue(1)
+            case "dependency":
+                report.enqueue()
             case "argument":
                 mail.enqueue("one")
             case "remind":
@@ -102,6 +108,7 @@ def test_only_committed_commands_and_timers_create_tasks(client: Client) -> None
         ("invalid state", "Shop.orders"),
         ("record", "pass its ID"),
         ("id", "needs client.tasks.submit"),
+        ("dependency", "option after needs client.tasks.submit"),
         ("argument", "not int"),
     ]:
         with pytest.raises(paxos.CommandFailed, match=text):
