@@ -68,9 +68,13 @@ def collect_task_functions(
             found = {n: each for n, each in vars(source).items() if isinstance(each, TaskFunction)}
             if not found:
                 raise ValueError(f"module {source.__name__} has no function decorated with @task")
-            own = [each for name, each in found.items() if _belongs_to(source, name, each)]
             # A module without tasks of its own exists to collect those of others.
-            functions = own or list(found.values())
+            is_collection = not any(_is_defined_in(source, each) for each in found.values())
+            functions = [
+                each
+                for name, each in found.items()
+                if is_collection or _belongs_to(source, name, each)
+            ]
             imported += [each for each in found.values() if each not in functions]
         else:
             check_task(source)
@@ -95,11 +99,17 @@ def collect_task_functions(
 
 def _belongs_to(module: ModuleType, name: str, function: TaskFunction[..., Any]) -> bool:
     """Return whether a module or one of its submodules made the task, or the module exports it."""
-    home = function.__module__
-    if f"{home}.".startswith(f"{module.__name__}.") or name in getattr(module, "__all__", ()):
-        return True
-    neighbors = getattr(sys.modules.get(home), "__dict__", {}).values()
-    return not any(
+    return (
+        _is_defined_in(module, function)
+        or function.__module__.startswith(f"{module.__name__}.")
+        or name in getattr(module, "__all__", ())
+    )
+
+
+def _is_defined_in(module: ModuleType, function: TaskFunction[..., Any]) -> bool:
+    """Return whether a module made the task, of its own function or of an imported one."""
+    neighbors = getattr(sys.modules.get(function.__module__), "__dict__", {}).values()
+    return function.__module__ == module.__name__ or not any(
         isinstance(each, TaskFunction) and each._function is function._function
         for each in neighbors
     )

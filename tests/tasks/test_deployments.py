@@ -140,3 +140,20 @@ def test_module_stands_for_an_imported_task_only_if_it_exports_it_or_has_no_othe
     module = deploy("mail", "from sessions import cleanup\n" + source)
     assert [each.kind for each in collect_task_functions([module])] == kinds
     assert ("cleanup is only imported" in caplog.text) == ("cleanup" not in kinds)
+
+
+@pytest.mark.parametrize(
+    "source",
+    ["from app.tasks import send\n", "from app_tasks import send\n__all__ = ['send']\n"],
+    ids=["submodule", "exported"],
+)
+def test_module_that_defines_no_task_stands_for_all_that_it_imports(
+    deploy: Deploy, monkeypatch: pytest.MonkeyPatch, source: str
+) -> None:
+    deploy("sessions", CLEANUP % "")
+    tasks = deploy("app_tasks", "@task\ndef send() -> None: ...\n")
+    if "app.tasks" in source:
+        monkeypatch.setitem(sys.modules, "app.tasks", tasks)
+        tasks.send.__module__ = "app.tasks"
+    module = deploy("app", "from sessions import cleanup\n" + source)
+    assert [each.kind for each in collect_task_functions([module])] == ["cleanup", "send"]
