@@ -173,7 +173,7 @@ class TaskWorker:
         self._slots = Slots(slots, prefetch)
         self._prefetch = prefetch
         self._can_exchange = False  # whether the cluster is known to be at feature level 9
-        self._seen_token = 0  # the highest token received
+        self._seen_token = 0  # the highest token received under this registration
         self._exchange_at = 0.0  # when to ask for tasks even without a report, on trio's clock
         self._linger_until = 0.0
         self._is_waiting_for_work = False
@@ -329,6 +329,7 @@ class TaskWorker:
             else:
                 self._connectivity.mark_connected()
                 self._registration = response.registration
+                self._seen_token = 0  # a task log that was created again has lower tokens
                 self._exchange_at = 0
                 self._set_next_timer(0)
                 self._on_event(WorkerEvent("registered", token=response.registration))
@@ -595,6 +596,7 @@ class TaskWorker:
             except RegistrationInvalid:
                 self._slots.queued.clear()
                 await self._reregister()
+                self._work_wait_scope.cancel()  # a watch for an unknown registration never ends
             return
         if wanted.lent:
             self._exchange_at = min(self._exchange_at, now + AWAITED_POLL_S)
@@ -642,9 +644,11 @@ class TaskWorker:
             while not self._is_waiting_for_work:
                 await self._watch_notifier.wait()
             registration = self._registration
-            claims = await self._connectivity.call_with_retry(
-                self._log.next_claims, self._node.name, registration, self._seen_token
-            )
+            claims: Sequence[Claim] = ()
+            with trio.CancelScope() as self._work_wait_scope:
+                claims = await self._connectivity.call_with_retry(
+                    self._log.next_claims, self._node.name, registration, self._seen_token
+                )
             self._is_waiting_for_work = False
             if not claims:
                 self._exchange_at = 0

@@ -12,6 +12,7 @@ import trio
 from paxos.core.config import FEATURE_TASK_ISOLATION
 from statemachines.task_log import format as fmt
 from statemachines.task_log.client import TaskLogClient
+from statemachines.task_log.machine import TaskLog
 from statemachines.task_log.requests import task_spec
 from statemachines.worker.handlers import Handler, Work
 from statemachines.worker.worker import WAIT_WARNING_S, TaskWorker
@@ -164,3 +165,26 @@ def test_running_worker_starts_to_exchange_once_the_cluster_is_upgraded() -> Non
             worker.stop()
 
     run(scenario, 8)
+
+
+@pytest.mark.parametrize("is_busy", [False, True])
+def test_worker_starts_the_tasks_of_a_task_log_that_was_created_again(is_busy: bool) -> None:
+    async def scenario(stage: WorkerTestbed) -> None:
+        names = await submit(stage, 5)
+        worker = stage.worker({"work": echo, "slow": sleeper(1.5)})
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(worker.run)
+            for name in names:
+                await stage.finished(name)
+            if is_busy:  # then a report finds the registration gone, and not a lease renewal
+                await stage.log.submit([task_spec("slow", "slow")])
+            await pass_time(1)
+            stage.replica.machine = TaskLog()  # its tokens start at 1 again
+            await stage.until_told("registered", 2)
+            await pass_time(1)  # the waiting claim has ended, so only the watch wakes the worker
+            with trio.fail_after(1):
+                task = await stage.finished(*await submit(stage, 1, "new"))
+            worker.stop()
+        assert (task.state, task.attempt) == (fmt.DONE, 1)
+
+    run(scenario)
