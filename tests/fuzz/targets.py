@@ -52,6 +52,8 @@ from statemachines.task_log import requests as task_requests
 from statemachines.task_log.format import COMPLETE, ScheduleSpec, Wanted
 from statemachines.task_log.machine import TaskLog
 from statemachines.typed import request_bytes
+from statemachines.typed.idempotency import make_key_wrapper
+from statemachines.typed.outbox import assignment_command, removal_command
 from statemachines.worker import outbox as task_outbox
 from tests.codec.examples import (
     CONFIGURATION,
@@ -305,9 +307,15 @@ _cluster = replace(
     storage="segments",
     machines={"config": "statemachines.edge_config:EdgeConfig"},
 )
+_KEYED = typed_stock.Add("bolt", typed_stock.Item(1))
 _TYPED = [
     request_bytes(typed_stock.Add("nut", typed_stock.Item(2**70, tags=("m4",)))),
     request_bytes(typed_stock.Place(3, True, "nut")),
+]
+_TYPED_BUILT_IN = [
+    make_key_wrapper(_KEYED, "key", 60)(request_bytes(_KEYED)),
+    assignment_command("mail", 1, "tasks"),
+    removal_command("mail", 1),
 ]
 HISTORIES = {
     "a.edn": b"[{:type :invoke, :f :write, :value 3, :time 1, :process 0, :index 0}]\n",
@@ -390,7 +398,7 @@ TARGETS: dict[str, Target] = {
     "typed commands": Target(
         lambda data: typed_stock.machine().apply(data, Stamp(1, 0, NOW_US)),
         (CommandFailed,),
-        _TYPED,
+        [*_TYPED, *_TYPED_BUILT_IN],
     ),
     **{
         f"histories ({name})": Target(_in_a_file(read_file, name), (HistoryError,), [seed])

@@ -53,6 +53,19 @@ def test_model_keeps_its_set_fields() -> None:
     assert deliver(Patch, Patch(active=True)).model_dump(exclude_unset=True) == {"active": True}
 
 
+def test_nested_model_and_result_keep_their_set_fields() -> None:
+    @task
+    def echo(patches: list[Patch]) -> list[Patch]:
+        return patches
+
+    patches = [Patch(name=""), Patch()]
+    for arrived in (
+        deliver(list[Patch], patches),
+        echo._decode_result(*echo._encode_result(patches)),
+    ):
+        assert [each.model_fields_set for each in arrived] == [{"name"}, set()]
+
+
 @pytest.mark.parametrize(
     ("annotation", "value", "text"),
     [
