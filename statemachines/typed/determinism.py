@@ -277,11 +277,10 @@ class _FunctionScan:
         start = self._position.lineno, self._position.col_offset
         names = argument if isinstance(argument, tuple) else (argument,)
         task, self._task = self._task, None
-        if (
-            task is not None
-            and operation.startswith("LOAD_")
-            and argument in ("enqueue", "options")
-        ):
+        is_attribute = operation in ("LOAD_ATTR", "LOAD_METHOD")
+        if task is not None and is_attribute and not argument.startswith("_"):
+            if argument == "call" or not hasattr(task, argument):
+                self._report(f"{text}.{argument}", f"creates no task here: use {text}.enqueue(...)")
             return None, ""  # a worker runs it, not the command
         if task is not None and operation != "STORE_FAST":
             self._scan.visit(task)

@@ -250,3 +250,16 @@ def test_key_neither_hides_a_commands_permissions_nor_wraps_a_removal() -> None:
         assert [each.right for each in shop.command_needs(command)] == ["claim"]
         with pytest.raises(paxos.CommandFailed):
             shop.apply(wrap(command), Stamp(1, 0, 1))
+
+
+@pytest.mark.parametrize("method", ["delay", "call"])
+def test_scan_advises_enqueue_for_another_method_of_a_task(method: str) -> None:
+    @dataclass(frozen=True)
+    class Submit(typed.Command[Shop, None]):
+        apply = {
+            "delay": lambda self, shop, at: mail.delay(1),
+            "call": lambda self, shop, at: mail.call(1),
+        }[method]
+
+    with pytest.warns(RuntimeWarning, match=r"use mail\.enqueue"):
+        assert len(typed.Machine(Shop, Submit).nondeterminism) == 1
