@@ -126,7 +126,8 @@ class TaskFunction(Generic[P, R_co]):
                     f"the option {option} needs client.tasks.submit, because a command cannot see"
                     " other tasks; remove it, or enqueue a task that submits this one"
                 )
-            payload = to_bytes({name: self._pack(name, value) for name, value in bound.items()})
+            # Sorted, so that replicas agree while a deployment reorders the parameters.
+            payload = to_bytes({name: self._pack(name, bound[name]) for name in sorted(bound)})
             build_spec("-", self.kind, payload, self._overrides)
         except (TypeError, ValueError) as error:
             raise StateError(f"{self.kind}.enqueue(): {error}") from None

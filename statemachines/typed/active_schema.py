@@ -5,6 +5,8 @@ belong to the version, and change only with it. ``objects`` is added at feature 
 from that slot on, a ``State`` is in an ``ObjectStore``, and pydantic models keep their set fields.
 ``commands`` has the commands that every member knows. For each, ``fields`` is what every member
 can decode, ``result`` is its result type, and ``needs`` is whether it declares permissions.
+``tasks`` has the parameter names, by kind, of the tasks that a command enqueues. At the top level,
+it has those of the timers. It is absent if there are none.
 
 A node's description has the same members for each generation of its classes, and the ``first`` and
 ``last`` version that the generation serves. It has ``needs_objects`` if no other store can run it.
@@ -83,6 +85,8 @@ def find_incompatibility(active: SchemaDescription, local: SchemaDescription, ve
         reason = f"the base class typed.State was {'removed' if was_transactional else 'added'}"
         hint = _NEW_CLASSES_HINT if was_transactional else _NEW_VERSION_HINT
         return f"{reason}. {hint.format(next_version)}"
+    if reason := _find_renamed_task("pass_time", active, local, next_version):
+        return reason
     for name, command in active["commands"].items():
         if name in local["commands"]:
             reason = _find_command_change(
@@ -113,7 +117,38 @@ def _find_command_change(
         reason = f"{name}.needs was {'removed' if active['needs'] else 'added'}"
         hint = _NEW_CLASSES_HINT if active["needs"] else _NEW_VERSION_HINT
         return f"{reason}. {hint.format(next_version)}"
+    return _find_renamed_task(name, active, local, next_version)
+
+
+def _find_renamed_task(
+    name: str, active: SchemaDescription, local: SchemaDescription, next_version: int
+) -> str:
+    """Return why the outbox would get other names from this code than from the other replicas.
+
+    A name that is only missing or only new is no reason, because the scan can overlook a task.
+    """
+    old, new = active.get("tasks", {}), local.get("tasks", {})
+    hint = (
+        "or keep the old classes and declare a new version with typed.Machine(...,"
+        f" version={next_version}, previous=the_old_machine)"
+    )
+    if renamed := _find_renaming(old, new):
+        return (
+            f"{name} enqueues the task {renamed[1]} instead of {renamed[0]}. Keep the old name with"
+            f" @task(kind={renamed[0]!r}), {hint}"
+        )
+    for kind, parameters in old.items():
+        if renamed := _find_renaming(parameters, new.get(kind, ())):
+            return (
+                f"the parameter {renamed[0]} of task {kind}, which {name} enqueues, was renamed to"
+                f" {renamed[1]}. Restore its name, {hint}"
+            )
     return ""
+
+
+def _find_renaming(old: Iterable[str], new: Iterable[str]) -> tuple[str, str] | None:
+    removed, added = set(old) - set(new), set(new) - set(old)
+    return (min(removed), min(added)) if removed and added else None
 
 
 def common_schema(
@@ -154,6 +189,7 @@ def _common_schema(
     schema = {
         "state": base["state"],
         "timers": base["timers"],
+        **({"tasks": base["tasks"]} if "tasks" in base else {}),
         **({"transactional": True} if "transactional" in base else {}),
         **({"objects": True} if has_objects or "objects" in base else {}),
         "commands": dict(_common_commands(commands, members, version)),

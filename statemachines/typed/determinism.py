@@ -88,6 +88,17 @@ def find_nondeterminism(
         classes: The state and its records. A method counts if any scanned code names it.
         methods: The classes and names of methods that replicas call.
     """
+    return list(dict.fromkeys(_run_scan(functions, classes, methods).findings))
+
+
+def find_enqueued_tasks(classes: Iterable[type], methods: Iterable[tuple[type, str]]) -> list[Any]:
+    """Return the task functions that methods enqueue by name; see ``find_nondeterminism``."""
+    return _run_scan((), classes, methods).tasks
+
+
+def _run_scan(
+    functions: Iterable[Any], classes: Iterable[type], methods: Iterable[tuple[type, str]]
+) -> _Scan:
     functions, classes, methods = list(functions), list(classes), list(methods)
     roots = [*functions, *classes[:1], *(cls for cls, _ in methods)]
     scan = _Scan({_package(each) for each in roots if not _is_standard(_package(each))})
@@ -101,7 +112,7 @@ def find_nondeterminism(
         scan.visit(inspect.getattr_static(cls, name, None), cls)
     while scan.pending:
         _FunctionScan(scan, *scan.pending.popleft()).run()
-    return list(dict.fromkeys(scan.findings))
+    return scan
 
 
 def _package(value: Any) -> str:
@@ -147,6 +158,7 @@ class _Scan:
 
     def __init__(self, packages: set[str]) -> None:
         self.findings: list[str] = []
+        self.tasks: list[Any] = []
         self.pending: deque[tuple[FunctionType, type | None]] = deque()
         self._packages = packages
         self._visited: set[tuple[FunctionType, type | None]] = set()
@@ -279,7 +291,9 @@ class _FunctionScan:
         task, self._task = self._task, None
         is_attribute = operation in ("LOAD_ATTR", "LOAD_METHOD")
         if task is not None and is_attribute and not argument.startswith("_"):
-            if argument == "call" or not hasattr(task, argument):
+            if argument in ("enqueue", "options"):
+                self._scan.tasks.append(task)
+            elif argument == "call" or not hasattr(task, argument):
                 self._report(f"{text}.{argument}", f"creates no task here: use {text}.enqueue(...)")
             return None, ""  # a worker runs it, not the command
         if task is not None and operation != "STORE_FAST":

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import copy
 import dataclasses
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 from typing import Any
@@ -15,7 +16,7 @@ from typing import Any
 from paxos.core.state_machine import Stamp
 from statemachines.typed.compatibility import find_changed_default, find_conflict
 from statemachines.typed.definitions import check_request, check_state, check_synchronous
-from statemachines.typed.determinism import find_nondeterminism
+from statemachines.typed.determinism import find_enqueued_tasks, find_nondeterminism
 from statemachines.typed.hooks import OptionalHooks
 from statemachines.typed.layout import StateLayout
 from statemachines.typed.legacy import LegacyStore
@@ -30,6 +31,7 @@ Migration = Callable[[Any, Stamp], Any]
 """Converts the previous version's state. It returns the new state, or None if it changed it."""
 
 _scan_methods = lru_cache(64)(find_nondeterminism)  # a test creates one machine thousands of times
+_scan_tasks = lru_cache(1024)(find_enqueued_tasks)
 
 
 class Generation:
@@ -70,11 +72,26 @@ class Generation:
         self.hooks = OptionalHooks(self.layout.cls, self.requests)
         self.commands = {name: schema_of(each) for name, each in self.requests.commands.items()}
         """The schema of each command's fields."""
+        self._command_tasks = {
+            name: self._find_tasks(each, "apply") for name, each in self.requests.commands.items()
+        }
+        self._timer_tasks = self._find_tasks(self.layout.cls, "pass_time")
         self._migrations = _index_migrations(
             migrate, range(first_version if previous else first_version + 1, last_version + 1)
         )
         if previous is not None:
             self._check_upgrade(previous)
+
+    @property
+    def _scanned_classes(self) -> tuple[type, ...]:
+        fields = self.layout.fields.values()
+        records = (cls for f in fields for cls in (*f.key_form.classes, *f.value_form.classes))
+        return self.layout.cls, *records
+
+    def _find_tasks(self, cls: type, method: str) -> list[Any]:
+        if not self.layout.is_transactional or "paxos.tasks" not in sys.modules:
+            return []  # nothing can be enqueued, so a scan for each command would be wasted
+        return _scan_tasks(self._scanned_classes, ((cls, method),))
 
     def _check_upgrade(self, previous: Generation) -> None:
         name = self.layout.cls.__qualname__
@@ -104,11 +121,13 @@ class Generation:
             **({"transactional": True} if self.layout.is_transactional else {}),
             **({"needs_objects": True} if self.layout.needs_object_store else {}),
             "timers": self.hooks.has_timers,
+            **_describe_tasks(self._timer_tasks),
             "commands": {
                 name: {
                     "fields": self.commands[name],
                     "result": schema_of(result_annotation(each)),
                     "needs": name in self.hooks.custom_acl_commands,
+                    **_describe_tasks(self._command_tasks[name]),
                 }
                 for name, each in self.requests.commands.items()
             },
@@ -116,11 +135,7 @@ class Generation:
 
     def find_nondeterminism(self) -> list[str]:
         """Scan the code that every replica runs; see ``statemachines.typed.determinism``."""
-        state, fields = self.layout.cls, self.layout.fields.values()
-        classes = (
-            state,
-            *(cls for f in fields for cls in (*f.key_form.classes, *f.value_form.classes)),
-        )
+        state, classes = self.layout.cls, self._scanned_classes
         hooks = ["due", "pass_time"] if self.hooks.has_timers else []
         methods: list[tuple[type, str]] = [
             (state, name) for name in (*hooks, "skip_numbers", "__post_init__")
@@ -176,6 +191,11 @@ class Generation:
             expected, actual = (f"{c.__module__}.{c.__qualname__}" for c in (cls, type(new)))
             raise TypeError(f"the migration must return a {expected}, not a {actual}")
         return new
+
+
+def _describe_tasks(tasks: Iterable[Any]) -> dict[str, Any]:
+    parameters = {each.kind: sorted(each._signature.parameters) for each in tasks}
+    return {"tasks": dict(sorted(parameters.items()))} if parameters else {}
 
 
 def convert_store(store: Store, kind: type[Store]) -> Store:

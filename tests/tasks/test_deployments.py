@@ -11,8 +11,10 @@ from types import ModuleType
 import pytest
 
 import paxos
+from paxos import typed
 from paxos.blocking import Client
 from paxos.client.sync.wrappers import SyncIterator
+from paxos.core.errors import MachineIncompatible
 from paxos.tasks import TaskLog
 from paxos.tasks.handlers import collect_task_functions
 
@@ -157,3 +159,63 @@ def test_module_that_defines_no_task_stands_for_all_that_it_imports(
         tasks.send.__module__ = "app.tasks"
     module = deploy("app", "from sessions import cleanup\n" + source)
     assert [each.kind for each in collect_task_functions([module])] == ["cleanup", "send"]
+
+
+SHOP = """
+from paxos import typed
+%s
+@dataclass
+class Shop(typed.State):
+    def due(self) -> int | None: return None
+    def pass_time(self, at): %s
+@dataclass(frozen=True)
+class Order(typed.Command[Shop, None]):
+    def apply(self, shop, at): %s
+def machine(): return typed.Machine(Shop, Order)
+"""
+MAIL = "@task(attempts=7)\ndef mail(to: str, text: str = '') -> str:\n    return __name__\n"
+
+
+def redeploy_shop(deploy: Deploy, task: str, call: str, *, in_timer: bool = False) -> None:
+    """Start new code under the old code's schema, and compare their states after a command."""
+    machines = []
+    for source, statement in [(MAIL, "mail.enqueue('a', 'b')"), (task, call)]:
+        bodies = (statement, "pass") if in_timer else ("pass", statement)
+        machines.append(deploy("shop", SHOP % (source, *bodies)).machine())
+        schema = machines[0].common_schema(1, [machines[0].describe()], b"", True)
+        machines[-1].adopt(1, schema)
+        machines[-1].apply(typed.request_bytes(sys.modules["shop"].Order()), paxos.Stamp(1, 0, 1))
+    assert list(machines[0].snapshot()) == list(machines[1].snapshot())
+
+
+@pytest.mark.parametrize("in_timer", [False, True])
+@pytest.mark.parametrize(
+    ("task", "call", "text"),
+    [
+        (MAIL.replace("mail", "email"), "email.enqueue('a', 'b')", r"@task\(kind='mail'\)"),
+        (MAIL.replace("to:", "address:"), "mail.enqueue('a', 'b')", "parameter to of task mail"),
+    ],
+    ids=["function", "parameter"],
+)
+def test_node_refuses_code_that_renames_an_enqueued_task(
+    deploy: Deploy, task: str, call: str, text: str, in_timer: bool
+) -> None:
+    with pytest.raises(MachineIncompatible, match=text):
+        redeploy_shop(deploy, task, call, in_timer=in_timer)
+
+
+@pytest.mark.parametrize(
+    ("task", "call"),
+    [
+        ("from sessions import mail", "mail.enqueue('a', 'b')"),
+        (MAIL.replace("mail", "email").replace("7", "2, kind='mail'"), "email.enqueue('a', 'b')"),
+        (MAIL.replace("= ''", "= '', language: str = ''"), "mail.enqueue('a', 'b')"),
+        (MAIL.replace("to: str, text: str = ''", "text: str, to: str"), "mail.enqueue('b', 'a')"),
+    ],
+    ids=["moved", "kind kept", "parameter added", "parameters reordered"],
+)
+def test_refactored_task_is_enqueued_with_the_same_bytes(
+    deploy: Deploy, task: str, call: str
+) -> None:
+    deploy("sessions", MAIL)
+    redeploy_shop(deploy, task, call)
