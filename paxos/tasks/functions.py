@@ -27,7 +27,7 @@ from uuid import uuid4
 from paxos.tasks.details import decode_details, encode_details
 from paxos.tasks.json_values import json_serializer
 from paxos.tasks.options import TaskOptions, build_spec, to_micro_units
-from paxos.tasks.origin import find_origin, is_same_function
+from paxos.tasks.origin import Origin, find_origin, is_same_function
 from statemachines.common.requests import RequestInvalid
 from statemachines.task_log.format import MICRO, TaskSpec
 from statemachines.typed import outbox
@@ -133,7 +133,7 @@ class TaskFunction(Generic[P, R_co]):
             raise StateError(f"{self.kind}.enqueue(): {error}") from None
         outbox.enqueue(self.kind, payload, to_bytes(self._overrides))
 
-    def _enqueued_spec(self, task_id: str, entry: outbox.Entry) -> TaskSpec:
+    def _enqueued_spec(self, task_id: str, entry: outbox.Entry, origin: Origin | None) -> TaskSpec:
         options: TaskOptions = from_bytes(entry.options)
         try:
             spec = build_spec(task_id, self.kind, entry.payload, self.settings | options)
@@ -144,7 +144,9 @@ class TaskFunction(Generic[P, R_co]):
             settings.pop("not_before", None)
             settings.pop("deadline", None)
             spec = build_spec(task_id, self.kind, entry.payload, settings | options)
-        return spec._replace(details=encode_details({}, None, _timeout_s(options)))
+        return spec._replace(
+            details=encode_details({}, self._origin or origin, _timeout_s(options))
+        )
 
     def _build_spec(self, task_id: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskSpec:
         plain = {name: self._pack(name, value) for name, value in self._bind(args, kwargs).items()}
@@ -169,9 +171,11 @@ class TaskFunction(Generic[P, R_co]):
 
     def _find_other_origin(self, details: bytes) -> str:
         """Return a task's module if it is a call of another function of this name, or else ""."""
-        origin, own = decode_details(details).origin, self._origin
-        is_own = origin is None or own is None or is_same_function(self.kind, origin, own)
-        return "" if origin is None or is_own else origin.module
+        origin = decode_details(details).origin
+        return "" if origin is None or self._has_origin(origin) else origin.module
+
+    def _has_origin(self, origin: Origin) -> bool:
+        return self._origin is None or is_same_function(self.kind, origin, self._origin)
 
     def _is_same_call(self, spec: TaskSpec, other: TaskSpec) -> bool:
         """Return whether two tasks call this function with equal arguments."""

@@ -20,6 +20,7 @@ from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed
 from paxos.errors import RequestForbidden
 from paxos.tasks.attempt import logger
 from paxos.tasks.functions import TaskFunction
+from paxos.tasks.origin import Origin
 from statemachines.common.client import MachineClient, machine_names
 from statemachines.common.requests import RequestInvalid
 from statemachines.task_log.client import TaskLogClient
@@ -78,18 +79,28 @@ class Relay:
             except PaxosError:
                 await trio.sleep(PAUSE_S[0])
             else:
-                if not rows or any(kind not in self._functions for kind, _ in rows):
+                if not rows or any(kind not in self._functions for kind, _, _ in rows):
                     return
-                if not sum([await self._relay(source, kind, entries) for kind, entries in rows]):
+                if not sum([await self._relay(source, *row) for row in rows]):
                     await trio.sleep(random.uniform(*PAUSE_S))
 
-    async def _relay(self, source: str, kind: str, entries: list[Entry]) -> int:
+    async def _relay(
+        self, source: str, kind: str, origin: Origin | None, entries: list[Entry]
+    ) -> int:
         """Move tasks of one kind, and return how many were new. After an error, they stay."""
         function, prefix = self._functions[kind], f"{kind}-{zlib.crc32(source.encode()):08x}"
         subject = f"{source} ({kind})"
+        if origin is not None and not function._has_origin(origin):
+            self._warn(
+                subject,
+                f"they call {origin.module}.{kind}, but this worker has "
+                f"{function.__module__}.{kind}. Start a worker for {origin.module}. If the function"
+                f" has moved, give it @task(kind={kind!r})",
+            )
+            return 0
         try:
             tasks = {
-                each.number: function._enqueued_spec(f"{prefix}-{each.number}", each)
+                each.number: function._enqueued_spec(f"{prefix}-{each.number}", each, origin)
                 for each in entries
             }
             assignment = assignment_command(kind, entries[0].number, self._log_name)
@@ -111,11 +122,12 @@ class Relay:
             logger.warning("tasks that %s has enqueued, if any, are waiting: %s", subject, error)
 
 
-def _decode_rows(response: bytes) -> list[tuple[str, list[Entry]]]:
+def _decode_rows(response: bytes) -> list[tuple[str, Origin | None, list[Entry]]]:
     """Decode an outbox's response. That of a hand-written machine has no rows."""
     try:
         return [
-            (kind, [Entry(*each) for each in entries]) for kind, entries in from_bytes(response)
+            (kind, origin and Origin(*origin), [Entry(*each) for each in entries])
+            for kind, origin, entries in from_bytes(response)
         ]
     except (TypeError, ValueError):
         return []

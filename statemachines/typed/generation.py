@@ -11,6 +11,7 @@ import dataclasses
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
+from itertools import chain
 from typing import Any
 
 from paxos.core.state_machine import Stamp
@@ -76,6 +77,11 @@ class Generation:
             name: self._find_tasks(each, "apply") for name, each in self.requests.commands.items()
         }
         self._timer_tasks = self._find_tasks(self.layout.cls, "pass_time")
+        self.task_origins: dict[str, Any] = {
+            **(previous.task_origins if previous else {}),
+            **_index_origins(chain(self._timer_tasks, *self._command_tasks.values())),
+        }
+        """The origin of the function of each enqueued kind; see ``paxos.tasks.origin``."""
         self._migrations = _index_migrations(
             migrate, range(first_version if previous else first_version + 1, last_version + 1)
         )
@@ -191,6 +197,17 @@ class Generation:
             expected, actual = (f"{c.__module__}.{c.__qualname__}" for c in (cls, type(new)))
             raise TypeError(f"the migration must return a {expected}, not a {actual}")
         return new
+
+
+def _index_origins(tasks: Iterable[Any]) -> dict[str, Any]:
+    by_kind: dict[str, Any] = {}
+    for each in tasks:
+        if (other := by_kind.setdefault(each.kind, each))._function is not each._function:
+            raise TypeError(
+                f"the enqueued tasks of {other.__module__} and {each.__module__} are both named"
+                f" {each.kind}; rename one with @task(kind=...)"
+            )
+    return {kind: each._origin for kind, each in by_kind.items()}
 
 
 def _describe_tasks(tasks: Iterable[Any]) -> dict[str, Any]:

@@ -212,7 +212,7 @@ class Machine(Generic[S]):
     def _read(self, data: bytes, classes: Mapping[str, Any]) -> bytes | None:
         name, fields, is_format_2 = parse(data)
         if name == OUTBOX_WATCH and classes is self._watches:
-            response = self._tables.outbox.peek(fields)
+            response = self._tables.outbox.peek(fields, self._generations[-1].task_origins)
             if response is None and len(self._idle_watches) < _IDLE_WATCHES_MAX:
                 self._idle_watches.add(data)
             return response

@@ -7,13 +7,14 @@ has seen, so any step can be repeated. Another task log has not seen them, so th
 excludes its workers until no task of the kind is left.
 
 The outbox stores only what the command passed. The task's decorator may differ between replicas
-during a deployment, so the relaying worker adds its options.
+during a deployment, so the relaying worker adds its options. The function's module may differ too,
+so it is not stored either: a replica adds the origin in its own code when it answers a watch.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextvars import ContextVar
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
@@ -106,7 +107,7 @@ class Outbox:
         self._queues.setdefault(kind, deque()).append(entry)
         self._sizes[kind] = self._sizes.get(kind, 0) + entry.size
 
-    def peek(self, kinds: Any) -> bytes | None:
+    def peek(self, kinds: Any, origins: Mapping[str, Any]) -> bytes | None:
         """Answer ``watch_query`` with the first tasks of each kind, or None if there are none."""
         if type(kinds) is not tuple:
             fail_malformed("the kinds are not a list")
@@ -118,7 +119,7 @@ class Outbox:
                 if entries and bytes_left < 0:
                     break
                 entries.append(entry)
-            rows.append((kind, entries))
+            rows.append((kind, origins.get(kind), entries))
         return to_bytes(rows) if rows else None
 
     def assign(self, fields: Any) -> bytes:
@@ -165,7 +166,7 @@ class Outbox:
 
 
 def watch_query(kinds: tuple[str, ...]) -> bytes:
-    """Build the watch for tasks of these kinds. Its response lists (kind, entries)."""
+    """Build the watch for tasks of these kinds. Its response lists (kind, origin, entries)."""
     return to_bytes((OUTBOX_WATCH, kinds))
 
 

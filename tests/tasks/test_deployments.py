@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import ModuleType
@@ -13,10 +14,12 @@ import pytest
 import paxos
 from paxos import typed
 from paxos.blocking import Client
-from paxos.client.sync.wrappers import SyncIterator
+from paxos.client.sync.wrappers import SyncIterator, run_sync
 from paxos.core.errors import MachineIncompatible
 from paxos.tasks import TaskLog
+from paxos.tasks.attempt import logger
 from paxos.tasks.handlers import collect_task_functions
+from statemachines.task_log.format import DONE
 
 Deploy = Callable[[str, str], ModuleType]
 
@@ -219,3 +222,32 @@ def test_refactored_task_is_enqueued_with_the_same_bytes(
 ) -> None:
     deploy("sessions", MAIL)
     redeploy_shop(deploy, task, call)
+
+
+def test_enqueued_task_is_left_to_its_own_function(
+    deploy: Deploy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shop = deploy("shop", SHOP % (MAIL, "pass", "mail.enqueue('a')"))
+    newsletter = deploy("newsletter", MAIL.replace("7", "1"))
+    warned = threading.Event()
+    monkeypatch.setattr(logger, "warning", lambda *args: "shop.mail" in str(args) and warned.set())
+    with paxos.blocking.open_local({"tasks": TaskLog, "shop": shop.machine}, 1) as client:
+        typed.BlockingClient(client, "shop").submit(shop.Order())
+        with client.tasks.worker(newsletter, name="a", concurrency=9):
+            assert warned.wait(10)
+            with client.tasks.worker(shop, name="b"):
+                log = client.tasks._wrapped.log
+                done = next(c for c in SyncIterator(log.watch(after=0)) if c.state == DONE)
+        assert client.tasks.handle(shop.mail, done.id).result() == "shop"
+        assert run_sync(log.get(done.id)).task.spec.attempts == 7
+
+
+def test_machine_refuses_to_enqueue_two_functions_of_one_kind(deploy: Deploy) -> None:
+    deploy("newsletter", MAIL)
+    source = SHOP % (
+        "import newsletter\n" + MAIL,
+        "newsletter.mail.enqueue('a')",
+        "mail.enqueue('a')",
+    )
+    with pytest.raises(TypeError, match=r"@task\(kind="):
+        deploy("shop", source).machine()

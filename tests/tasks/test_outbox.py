@@ -88,7 +88,7 @@ def client() -> Iterator[Client]:
 
 def waiting(shop: typed.Machine[Any]) -> list[int]:
     rows = typed.from_bytes(shop.watch(outbox.watch_query(("mail",))) or b"\x90")
-    return [typed.from_bytes(entry[1])["order"] for _, entries in rows for entry in entries]
+    return [typed.from_bytes(entry[1])["order"] for _, _, entries in rows for entry in entries]
 
 
 def apply(

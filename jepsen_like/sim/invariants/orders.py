@@ -28,7 +28,7 @@ class OrdersChecker:
         rows = self._orders.machine.watch(outbox.watch_query(KINDS))
         return {
             kind: [outbox.Entry(*e) for e in each]
-            for kind, each in (from_bytes(rows) if rows else ())
+            for kind, _, each in (from_bytes(rows) if rows else ())
         }
 
     def on_timers(self, at: Stamp) -> None:
