@@ -179,6 +179,7 @@ class TaskWorker:
         self._is_waiting_for_work = False
         self._watch_notifier = Notifier()
         self._is_aborted = False
+        self._is_draining = False  # whether it is stopped, and claims only awaited tasks
         self._connectivity = ConnectivityTracker(observe)
         self._report_sender = ReportSender(
             log,
@@ -206,7 +207,7 @@ class TaskWorker:
         self._stop_in_thread: Callable[[], None] = lambda: None  # see ``_run_from_asyncio``
 
     def stop(self) -> None:
-        """Stop claiming tasks.
+        """Stop claiming tasks, except those that a running task waits for.
 
         ``run`` returns once running tasks have finished and are reported.
         """
@@ -258,6 +259,7 @@ class TaskWorker:
                 nursery.start_soon(self._drive_timers)
                 nursery.start_soon(self._rebalance)
                 await self._claim_until_stopped()
+                await self._claim_awaited_tasks()
                 await self._wait_until_idle()
                 await self._deregister()
                 nursery.cancel_scope.cancel()
@@ -581,6 +583,20 @@ class TaskWorker:
                 with suppress(RegistrationInvalid):  # the claim has ended with the registration
                     await self._exchange([], Wanted())  # ends the waiting claim
 
+    async def _claim_awaited_tasks(self) -> None:
+        """Until the running tasks end, claim what they wait for. No other worker may be left."""
+        self._is_draining = True
+        with suppress(RegistrationInvalid):  # the running tasks are lost too
+            while self._can_exchange and self._registration and self._slots.running:
+                wanted = self._slots.wanted(self._free_slots(), self._limits.claim_tasks_max)
+                if wanted.lent:
+                    await self._exchange([], wanted._replace(free=0, prefetch=0))
+                with trio.move_on_after(AWAITED_POLL_S):
+                    await self._free_slot_notifier.wait()
+                self._start_queued()
+        self._is_draining = False
+        self._start_queued()
+
     async def _exchange_or_wait(self) -> None:
         self._start_queued()
         now = trio.current_time()
@@ -696,7 +712,8 @@ class TaskWorker:
 
     def _start_queued(self) -> None:
         """Release the claims that have waited too long, and start those that have a slot."""
-        is_leaving = self._is_stopped or self._pause_reason
+        is_stopping = self._is_stopped and not self._is_draining
+        is_leaving = is_stopping or self._is_aborted or self._pause_reason
         self._release_queued(math.inf if is_leaving else trio.current_time())
         while (claim := self._slots.take_startable()) is not None:
             self._start_task(claim)

@@ -188,3 +188,24 @@ def test_worker_starts_the_tasks_of_a_task_log_that_was_created_again(is_busy: b
         assert (task.state, task.attempt) == (fmt.DONE, 1)
 
     run(scenario)
+
+
+def test_stopping_worker_claims_only_what_its_running_task_waits_for() -> None:
+    async def scenario(stage: WorkerTestbed) -> None:
+        async def handle(work: Work) -> bytes:
+            if work.job.id == "parent0":
+                worker.stop()
+                await pass_time(1)
+                await submit(stage, 1, "other")
+                work.set_awaited(await submit(stage, 1, "child"))
+                await stage.finished("child0")
+            return b""
+
+        await submit(stage, 1, "parent")
+        worker = stage.worker({"work": handle}, slots=2)
+        with trio.fail_after(3):
+            await worker.run()
+        states = [(await stage.task(name)).state for name in ("parent0", "child0", "other0")]
+        assert states == [fmt.DONE, fmt.DONE, fmt.READY]
+
+    run(scenario)
