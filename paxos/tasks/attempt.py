@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import math
 import threading
+import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
@@ -19,8 +21,12 @@ from statemachines.worker.handlers import Job, NodeUnable, TaskDeclined, TaskFai
 Result = tuple[bytes, bytes]
 """An encoded result and its details."""
 
+POLL_WARNING_S = 10.0
+"""How long a task may poll another that has not started, before a warning."""
+
 logger = logging.getLogger("paxos.tasks")
 running_task: ContextVar[RunningTask] = ContextVar("paxos.tasks.current")
+_process_attempts: list[RunningTask] = []
 
 
 class RunningTask:
@@ -46,6 +52,7 @@ class RunningTask:
         self._on_progress = on_progress
         self._on_awaited = on_awaited
         self._awaited: list[str] = []
+        self._first_polls: dict[str, float] = {}
 
     def progress(self, message: object) -> None:
         """Publish ``str(message)`` without waiting. A newer message replaces an unsent one."""
@@ -67,9 +74,41 @@ def current_task() -> RunningTask:
 
 
 @contextmanager
+def owning_threads(attempt: RunningTask) -> Iterator[None]:
+    """Count waits in any thread as this attempt's. The process must run nothing but tasks."""
+    _process_attempts.append(attempt)
+    try:
+        yield
+    finally:
+        _process_attempts.remove(attempt)
+
+
+def _calling_attempt() -> RunningTask | None:
+    # A thread that a task starts has no context. With several attempts, any slot will do.
+    return running_task.get(None) or min(
+        _process_attempts.copy(), key=lambda each: len(each._awaited), default=None
+    )
+
+
+def note_poll(task_id: str) -> None:
+    """Warn if the caller is a task that keeps polling an unstarted one, which may need its slot."""
+    if (attempt := _calling_attempt()) is None:
+        return
+    now = time.monotonic()
+    if now - attempt._first_polls.setdefault(task_id, now) > POLL_WARNING_S:
+        attempt._first_polls[task_id] = math.inf
+        logger.warning(
+            "task %s keeps its slot while it polls task %s, which has not started; call result(),"
+            " which lends the slot",
+            attempt.id,
+            task_id,
+        )
+
+
+@contextmanager
 def waiting_for(task_id: str) -> Iterator[None]:
     """If the caller is a task, lend its slot to the task that it waits for during the block."""
-    attempt = running_task.get(None)
+    attempt = _calling_attempt()
     if attempt is None:
         yield
         return

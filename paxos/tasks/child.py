@@ -29,6 +29,7 @@ from paxos.tasks.attempt import (
     background_loop,
     call_function,
     contain_exit,
+    owning_threads,
     running_task,
 )
 from paxos.tasks.functions import TaskFunction
@@ -57,7 +58,8 @@ def serve(connection: socket.socket, modules: Iterable[str]) -> None:
             attempt = RunningTask(job, partial(tell, "progress"), partial(tell, "awaited"))
             running_task.set(attempt)
             tell("started")
-            outcome = _run(functions, job, loop)
+            with owning_threads(attempt):
+                outcome = _run(functions, job, loop)
             attempt.cancelled = True
             if os.getpid() != pid:
                 os._exit(0 if outcome[0] == "done" else 1)

@@ -18,7 +18,7 @@ import trio
 from paxos.core.errors import PaxosError
 from paxos.core.state_machine import CommandFailed
 from paxos.errors import RequestRefused
-from paxos.tasks.attempt import waiting_for
+from paxos.tasks.attempt import note_poll, waiting_for
 from paxos.tasks.functions import TaskCall, TaskFunction, check_task
 from paxos.tasks.handlers import Source
 from paxos.tasks.options import Duration, to_micro_units
@@ -28,6 +28,7 @@ from statemachines.common.client import Level, MachineClient
 from statemachines.common.requests import RequestInvalid, check
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.format import (
+    CLAIMED,
     DEFAULT_LIMITS,
     DONE,
     MICRO,
@@ -133,6 +134,8 @@ class TaskHandle(Generic[R]):
         task = (await self._tasks.log.get(self.id)).task
         if task is None:
             raise TaskUnknown(self.id)
+        if task.state < CLAIMED:
+            note_poll(self.id)
         return _to_status(task)
 
     async def cancel(self) -> bool:

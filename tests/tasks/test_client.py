@@ -19,7 +19,7 @@ import trio
 
 import paxos
 from paxos.blocking import Client
-from paxos.tasks import Schedule, TaskLog, TaskNotDone, TaskUnknown, current_task, task
+from paxos.tasks import Schedule, TaskLog, TaskNotDone, TaskUnknown, attempt, current_task, task
 from tests.tasks.sample_tasks import second_try
 
 
@@ -268,3 +268,19 @@ def test_api_misuse_raises_a_descriptive_error(
 ) -> None:
     with pytest.raises((TypeError, ValueError), match=text):
         mistake(client.tasks)
+
+
+def test_task_that_polls_an_unstarted_task_is_advised_to_wait(
+    client: Client, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(attempt, "POLL_WARNING_S", 0)
+
+    @task
+    def poll() -> None:
+        handle = client.tasks.submit(total, [])
+        for _ in range(4):
+            handle.status()
+
+    with client.tasks.worker(poll, total):
+        client.tasks.submit(poll).result()
+    assert caplog.text.count("call result()") == 1

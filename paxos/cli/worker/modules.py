@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 import importlib
 import os
 import sys
 import traceback
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from types import ModuleType
+from typing import Any
 
 from paxos.cli.exits import CommandError, Exit
 from paxos.cli.worker.processes import open_process_pool
-from paxos.tasks.attempt import background_loop
+from paxos.tasks.attempt import Result, RunningTask, background_loop, owning_threads
+from paxos.tasks.functions import TaskFunction
 from paxos.tasks.handlers import Runner, collect_task_functions, make_handler, run_in_this_process
 from paxos.tasks.signals import reset_signals_after_fork
-from statemachines.worker.handlers import Handler
+from statemachines.worker.handlers import Handler, Work
 
 
 class TaskModules:
@@ -43,8 +46,19 @@ class TaskModules:
                 runner = (await stack.enter_async_context(pool)).run
             else:
                 reset_signals_after_fork()
-                runner = partial(run_in_this_process, stack.enter_context(background_loop()))
+                runner = partial(_run_in_threads, stack.enter_context(background_loop()))
             yield {each.kind: make_handler(each, runner) for each in self.functions}
+
+
+async def _run_in_threads(
+    loop: asyncio.AbstractEventLoop,
+    function: TaskFunction[..., Any],
+    work: Work,
+    attempt: RunningTask,
+    on_start: Callable[[], None],
+) -> Result:
+    with owning_threads(attempt):
+        return await run_in_this_process(loop, function, work, attempt, on_start)
 
 
 def _load(name: str) -> ModuleType:
