@@ -12,7 +12,7 @@ Example::
 """
 
 from paxos.tasks.attempt import RunningTask, current_task
-from paxos.tasks.client import TaskHandle, TaskQueue, TaskStatus
+from paxos.tasks.client import BatchIncomplete, TaskHandle, TaskQueue, TaskStatus
 from paxos.tasks.functions import TaskCall, TaskFunction, task
 from paxos.tasks.options import TaskOptions
 from paxos.tasks.schedule import Schedule
@@ -23,6 +23,7 @@ from statemachines.worker.handlers import NodeUnable, TaskFailed
 from statemachines.worker.pipelines import TaskNotDone
 
 __all__ = [
+    "BatchIncomplete",
     "NodeUnable",
     "RunningTask",
     "Schedule",

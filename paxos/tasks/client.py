@@ -72,6 +72,19 @@ class TaskStatus:
     kind: str = field(default="", compare=False)
 
 
+class BatchIncomplete(PaxosError):
+    """``submit_many`` has failed partway. ``__cause__`` is the error of the failed command.
+
+    Attributes:
+        handles: The handles of the calls that were submitted.
+        remaining: The other calls. After an unknown outcome, some may exist. They keep their task
+            IDs, so passing them to ``submit_many`` creates none twice.
+    """
+
+    handles: Sequence[Any] = ()
+    remaining: Sequence[TaskCall[Any]] = ()
+
+
 def _to_status(task: Task) -> TaskStatus:
     progress, spec = task.progress.decode(errors="replace"), task.spec
     return TaskStatus(
@@ -233,11 +246,13 @@ class TaskQueue:
     async def submit_many(self, calls: Iterable[TaskCall[Any]]) -> builtins.list[TaskHandle[Any]]:
         """Submit calls such as ``resize.call(path)`` in order, and return their handles.
 
-        This is much faster than ``submit`` in a loop, but not atomic. After an error, pass the same
-        list again: a call keeps its task ID, so none is submitted twice while it is retained.
+        This is much faster than ``submit`` in a loop, but not atomic: one command takes at most 64
+        calls.
 
         Raises:
-            TypeError, CommandFailed, OutcomeUnknown: As for ``submit``.
+            TypeError: An item is not a call. Nothing was submitted.
+            BatchIncomplete: A command has failed. The error has the handles so far, and the
+                remaining calls.
         """
         calls = tuple(calls)
         for call in calls:
@@ -245,15 +260,19 @@ class TaskQueue:
                 raise TypeError(
                     f"submit_many takes calls such as function.call(1, 2), not {call!r}"
                 )
-        count = 0
+        handles: list[TaskHandle[Any]] = []
         for group in _group_calls(calls):
             try:
                 await self._submit_group(group)
             except (PaxosError, RequestInvalid) as error:
-                error.add_note(f"The first {count} of {len(calls)} tasks were submitted.")
-                raise
-            count += len(group)
-        return [TaskHandle(self, call.function, call.spec.id) for call in calls]
+                incomplete = BatchIncomplete(
+                    f"only the first {len(handles)} of {len(calls)} calls are known to be"
+                    f" submitted: {error}. To continue, pass this error's .remaining to submit_many"
+                )
+                incomplete.handles, incomplete.remaining = handles, calls[len(handles) :]
+                raise incomplete from error
+            handles += [TaskHandle(self, call.function, call.spec.id) for call in group]
+        return handles
 
     async def _submit_group(self, calls: Sequence[TaskCall[Any]]) -> None:
         """Submit calls in one command. Leave out those that exist with other bytes or options."""

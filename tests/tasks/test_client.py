@@ -284,3 +284,15 @@ def test_task_that_polls_an_unstarted_task_is_advised_to_wait(
     with client.tasks.worker(poll, total):
         client.tasks.submit(poll).result()
     assert caplog.text.count("call result()") == 1
+
+
+def test_failed_batch_tells_which_calls_were_submitted(client: Client) -> None:
+    client.tasks.submit(total.options(id="taken"), [], 1)
+    calls = [*(total.call([]) for _ in range(70)), total.options(id="taken").call([], 2)]
+    with pytest.raises(paxos.PaxosError, match=r"first 64 of 71 .* other content") as caught:
+        client.tasks.submit_many(calls)
+    error = caught.value
+    assert isinstance(error.__cause__, paxos.CommandFailed)
+    assert [each.status().id for each in error.handles] == [each.spec.id for each in calls[:64]]
+    client.tasks.submit_many(error.remaining[:-1])
+    assert len(client.tasks.list()) == 71

@@ -81,7 +81,11 @@ class TaskQueue(SyncWrapper[tasks.TaskQueue]):
     def submit_many(self, calls: Iterable[TaskCall[R]]) -> builtins.list[TaskHandle[R]]: ...
     def submit_many(self, calls: Iterable[TaskCall[Any]]) -> builtins.list[TaskHandle[Any]]:
         """Submit calls such as ``resize.call(path)`` in order, and return their handles."""
-        return [TaskHandle(each) for each in run_sync(self._wrapped.submit_many(calls))]
+        try:
+            return [TaskHandle(each) for each in run_sync(self._wrapped.submit_many(calls))]
+        except tasks.BatchIncomplete as error:
+            error.handles = [TaskHandle(each) for each in error.handles]
+            raise
 
     @overload
     def handle(
