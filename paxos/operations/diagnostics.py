@@ -21,6 +21,9 @@ from paxos.operations.status import NodeResponse, describe_divergence
 QUOTA_WARNING_RATIO = 0.8
 """The fraction of a state quota above which a warning is reported."""
 
+ENQUEUED_WARNING_S = 30.0
+"""How long a task may wait in an outbox before a warning. A new worker finds it within 10 s."""
+
 _EDGE_REMEDIES = {
     "unreachable": "check the link and the cluster; the edge reconnects automatically",
     "certificate": "check the edge's clock, or replace its certificate; no restart is needed",
@@ -225,6 +228,21 @@ def _check_nodes(responses: Sequence[NodeResponse]) -> Iterator[Diagnostic]:
                 yield diagnostic._replace(text=f"{name}: {diagnostic.text}")
 
 
+def _check_enqueued_tasks(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
+    for machine, kinds in (document.get("enqueued") or {}).items():
+        overdue = [
+            f"{each['tasks']} of kind {kind} for up to {each['oldest_s']:.0f} s"
+            for kind, each in kinds.items()
+            if each["oldest_s"] > ENQUEUED_WARNING_S
+        ]
+        if overdue:
+            yield Diagnostic(
+                f"tasks that {machine} has enqueued are waiting: {', '.join(overdue)}",
+                "run `paxos worker MODULE` for the module that defines them, and read its log if it"
+                ' is running. The cluster also needs a task log, such as "tasks": TaskLog()',
+            )
+
+
 def split_remedy(message: str) -> Diagnostic:
     """Return the diagnostic for a message whose first sentence is the cause."""
     text, _, remedy = message.partition(". ")
@@ -292,6 +310,7 @@ def check_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
                 "correct due() or pass_time() in a new version; the node's log has the details",
                 is_urgent=True,
             )
+        yield from _check_enqueued_tasks(document)
     for peer, reason in (document.get("troubles") or {}).items():
         # Skip peers that are merely unreachable; the status table already shows them.
         is_refused = reason.startswith(ROLLBACK_PREFIX) or reason.endswith(MISMATCH_SUFFIX)

@@ -47,6 +47,7 @@ NODE_STATUS_FIELDS = (
     "edge",
     "machines",
     "timer_errors",
+    "enqueued",
     "formation",
 )
 """The fields reported for each node, besides its ID, URL and reachability.

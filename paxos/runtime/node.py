@@ -284,6 +284,9 @@ class Node(StepOrder):
         # A witness runs no state machines.
         machines = {} if self.part is Part.WITNESS else setup.machines
         self._machines_with_quota = {n: m for n, m in machines.items() if isinstance(m, HasQuota)}
+        self._machines_with_outbox: dict[str, Any] = {
+            name: each for name, each in machines.items() if hasattr(type(each), "_outbox_backlog")
+        }
         self._connections = self._make_connections(machines)
         self._local_clients = LocalClientManager(poller, self._connections.accept)
         # The deadline that the current iteration waited for.
@@ -1098,7 +1101,17 @@ class Node(StepOrder):
             edge=self.edge_status(),
             formation=self._supervisor.status() if self._supervisor else None,
             timer_errors=self._replica.executor.timer_errors(),
+            enqueued=self._enqueued_tasks(),
         )
+
+    def _enqueued_tasks(self) -> dict[str, Any]:
+        time, calendar = self._replica.executor.moment
+        time += max(0, self._now.wall - calendar)  # replicated time stands still between batches
+        return {
+            name: backlog
+            for name, machine in self._machines_with_outbox.items()
+            if (backlog := machine._outbox_backlog(time))
+        }
 
 
 def _is_follower_read(message: Read | Watch) -> bool:

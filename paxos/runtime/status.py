@@ -61,6 +61,7 @@ class RuntimeStatus:
         is_edge: Whether the node is an edge, which follows another cluster.
         edge: For an edge, the state of its uplink, copy and pending writes.
         timer_errors: The cause for each state machine whose timer is failing.
+        enqueued: The tasks in each typed machine's outbox, by kind.
         formation: For a node with a peer list, what it waits for and its conflicts.
     """
 
@@ -92,6 +93,7 @@ class RuntimeStatus:
     edge: Mapping[str, Any] | None = None
     timer_errors: Mapping[str, str] = field(default_factory=dict)
     formation: Mapping[str, Any] | None = None
+    enqueued: Mapping[str, Any] = field(default_factory=dict)
 
 
 def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus) -> dict[str, Any]:
@@ -127,6 +129,7 @@ def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus)
         "quotas": {name: usage._asdict() for name, usage in runtime.quotas.items()},
         "machines": {name: each._asdict() for name, each in replica.machines.items()},
         "timer_errors": dict(runtime.timer_errors),
+        "enqueued": dict(runtime.enqueued),
         "writes": runtime.writes,
         "is_edge": runtime.is_edge,
         "edge": runtime.edge,

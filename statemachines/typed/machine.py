@@ -179,6 +179,10 @@ class Machine(Generic[S]):
         while self._idle_watches:
             self._watch_index.mark_dirty(self._idle_watches.pop())
 
+    def _outbox_backlog(self, time: int) -> dict[str, dict[str, float]]:
+        """Return the tasks that no worker has relayed, for the node's status."""
+        return self._tables.outbox.backlog(time)
+
     def _decode_command(self, name: str, fields: Any, is_format_2: bool) -> Any:
         gate = self._schema_gate
         if gate is not None and not gate.matches_cluster:

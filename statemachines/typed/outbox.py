@@ -122,6 +122,13 @@ class Outbox:
             rows.append((kind, origins.get(kind), entries))
         return to_bytes(rows) if rows else None
 
+    def backlog(self, time: int) -> dict[str, dict[str, float]]:
+        """Return each kind's number of tasks, and the age of its oldest at a replicated time."""
+        return {
+            kind: {"tasks": len(queue), "oldest_s": max(0, time - queue[0].number) / 1e6}
+            for kind, queue in self._queues.items()
+        }
+
     def assign(self, fields: Any) -> bytes:
         """Apply ``assignment_command``."""
         if type(fields) is not tuple or tuple(map(type, fields)) != (str, int, str):

@@ -263,3 +263,12 @@ def test_scan_advises_enqueue_for_another_method_of_a_task(method: str) -> None:
 
     with pytest.warns(RuntimeWarning, match=r"use mail\.enqueue"):
         assert len(typed.Machine(Shop, Submit).nondeterminism) == 1
+
+
+def test_status_reports_the_tasks_in_an_outbox(client: Client) -> None:
+    assert [each["enqueued"] for each in client.status().values()] == [{}]
+    for _ in range(2):
+        typed.BlockingClient(client, "shop").submit(Order())
+    (backlog,) = (each["enqueued"]["shop"]["mail"] for each in client.status().values())
+    assert backlog["tasks"] == 2
+    assert 0 <= backlog["oldest_s"] < 30

@@ -62,3 +62,14 @@ def test_check_reports_a_failing_timer_once_and_exits_1(
     checked = check(monkeypatch, answers, "--check")
     assert checked.exit_code == 1
     assert checked.stderr.splitlines()[-1].count("bank fails: pass_time() raised KeyError") == 1
+
+
+def test_status_names_only_the_enqueued_tasks_that_have_waited_long() -> None:
+    answers = [answer(1, 7, 7, "leader"), answer(2, 7, 7), answer(3, 7, 7)]
+    for each in answers:
+        kinds = {"mail": {"tasks": 3, "oldest_s": 45.0}, "ship": {"tasks": 9, "oldest_s": 0.1}}
+        each.document["enqueued"] = {"shop": kinds}
+    (found,) = (d for d in diagnose(cluster_document(None, answers), answers) if "shop" in d.text)
+    assert "3 of kind mail" in found.text
+    assert "ship" not in found.text
+    assert "paxos worker" in found.remedy

@@ -53,6 +53,7 @@ def test_status_has_the_documented_fields() -> None:
         "quotas": None,
         "machines": None,
         "timer_errors": None,
+        "enqueued": None,
         "formation": None,
         "is_edge": None,
         "edge": None,
