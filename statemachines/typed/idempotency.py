@@ -122,7 +122,10 @@ class KeyTable:
         stored = self._results.get(name)
         if stored is not None and stored[0] > at.time:
             if stored[1] != keyed.digest:
-                raise CommandFailed(f"{KEY_REUSED_PREFIX}: {keyed.key}; give each its own key")
+                raise CommandFailed(
+                    f"{KEY_REUSED_PREFIX}: {keyed.key}; give different commands different keys. A"
+                    " retry must have equal fields, also those that a default_factory fills"
+                )
             return stored[2]
         if self._size >= KEYS_BYTES_MAX and next(self._expiries.scan())[0] > at.time:
             raise CommandFailed(

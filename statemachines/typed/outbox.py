@@ -58,8 +58,9 @@ def enqueue(kind: str, payload: bytes, options: bytes) -> None:
     outbox = _current_outbox.get(None)
     if outbox is None:
         raise StateError(
-            f"{kind}.enqueue() works only in a command or timer of a typed.State, from feature"
-            f" level 9 on. Elsewhere, call client.tasks.submit({kind}, ...)"
+            f"{kind}.enqueue() works only in a command or timer of a typed.State. Elsewhere, call"
+            f" client.tasks.submit({kind}, ...). If this is one, the cluster is below feature level"
+            " 9: run `paxos upgrade`"
         )
     outbox.stage(kind, Entry(0, payload, options))
 

@@ -123,8 +123,16 @@ def test_only_committed_commands_and_timers_create_tasks(client: Client) -> None
 
 
 def test_enqueue_outside_a_command_names_the_alternative() -> None:
-    with pytest.raises(typed.StateError, match=r"client\.tasks\.submit"):
+    with pytest.raises(typed.StateError, match=r"client\.tasks\.submit.*feature level 9"):
         mail.enqueue(1)
+
+
+def test_submission_to_a_cluster_without_a_task_log_names_the_fix() -> None:
+    with (
+        paxos.blocking.open_local({"shop": machine}, 1) as client,
+        pytest.raises(paxos.CommandFailed, match=r"add .* TaskLog"),
+    ):
+        client.tasks.submit(mail, 1)
 
 
 def test_scan_still_reports_a_task_that_a_command_calls_directly() -> None:
@@ -211,7 +219,7 @@ def test_key_returns_the_first_result_and_refuses_another_command(client: Client
     assert shop.submit(Order(tags={"a": 1, "b": 2}), key="k") == 1
     assert shop.submit(Order()) == 2
     assert typed.BlockingClient(client, "shop").submit(Order(tags={"b": 2, "a": 1}), key="k") == 1
-    with pytest.raises(typed.KeyReused):
+    with pytest.raises(typed.KeyReused, match="default_factory"):
         shop.submit(Order(tags={"a": 2, "b": 1}), key="k")
     for options in ({"key": ""}, {"key": 7}, {"key": "k", "key_ttl": 0}):
         with pytest.raises(ValueError, match="must be"):
