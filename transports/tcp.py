@@ -61,7 +61,6 @@ class TcpChannel:
         self._buffer = memoryview(buffer)
         self._frame_bytes_max = frame_bytes_max
         self._decoder = FrameDecoder(frame_bytes_max, len(buffer))
-        self._encode: Callable[[Iterable[bytes], int], bytes] = encode_frames
         self._remote = address.remote_address(sock)
         self._send_buffer: deque[memoryview] = deque()
         """The send buffer. Its total length is ``_unsent_bytes``."""
@@ -117,6 +116,9 @@ class TcpChannel:
             self._send_buffer.append(memoryview(data)[sent:])
             self._unsent_bytes = len(data) - sent
             self._poller.want_writable(self._sock, True)
+
+    def _encode(self, frames: Iterable[bytes], frame_bytes_max: int) -> bytes:
+        return encode_frames(frames, frame_bytes_max)
 
     def receive_nowait(self) -> list[bytes]:
         """See ``Channel.receive_nowait``. Reads once; remaining data wakes the poller again."""

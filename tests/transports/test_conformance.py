@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import socket
+import weakref
 from pathlib import Path
 
 import pytest
@@ -79,3 +80,22 @@ class TestMemory(TransportSuite):
 class TestMemoryOnVirtualTime(TestMemory):
     def clock(self) -> trio.abc.Clock | None:
         return MockClock(autojump_threshold=0)
+
+
+@pytest.mark.usefixtures("gc_disabled")
+@pytest.mark.parametrize("suite_class", [TestTcp, TestTls])
+def test_closed_channel_is_freed_without_garbage_collection(suite_class, tmp_path):
+    """A node rarely collects, and a reference cycle would keep the buffers of every connection.
+
+    A WebSocket has cycles in its library, with enough objects to start a collection soon.
+    """
+    suite = suite_class()
+    suite.credentials = Certificates(tmp_path).credentials()
+
+    async def use_channel():
+        async with suite.wired() as wires:
+            wires.near.channel.send_nowait([b"frame"])
+            await wires.far.take(1)
+            return weakref.ref(wires.far.channel)
+
+    assert trio.run(use_channel)() is None

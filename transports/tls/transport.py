@@ -53,7 +53,6 @@ class TlsChannel(TcpChannel):
     ) -> None:
         super().__init__(sock, poller, buffer, frame_bytes_max)
         self._session = session
-        self._encode = self._encode_encrypted
         self._eof_reason = ""
         """Why no more data can be read. Data received earlier is returned first."""
         session.watch(self)
@@ -127,7 +126,7 @@ class TlsChannel(TcpChannel):
                 self._sock.send(self._session.close_notify())
         super().close()
 
-    def _encode_encrypted(self, frames: Iterable[bytes], frame_bytes_max: int) -> bytes:
+    def _encode(self, frames: Iterable[bytes], frame_bytes_max: int) -> bytes:
         data = encode_frames(frames, frame_bytes_max)
         try:
             return self._session.encrypt(data) if data else data
