@@ -136,9 +136,12 @@ class LocalCluster:
     async def caught_up(self) -> None:
         """Wait until all nodes that run have applied what any has; their states must agree."""
         nodes = self.nodes.values()
-        last = max(node.status()["decided_through"] for node in nodes)
-        for node in nodes:
-            await node.wait_applied(last)
+        # A client does not wait until its session is closed, so another slot may be in flight.
+        while (last := max(node.status()["decided_through"] for node in nodes)) > min(
+            node.applied_through for node in nodes
+        ):
+            for node in nodes:
+                await node.wait_applied(last)
         states = {(node.applied_through, node.status()["digest"]) for node in nodes}
         assert len(states) == 1
         assert all(digest for _, digest in states)  # empty digests would be trivially equal
