@@ -102,15 +102,37 @@ def _is_same_file(file: int, path: Path) -> bool:
 
 
 def read_holder_pid(directory: Path) -> int | None:
-    """Return the process ID in a directory's lock file, if it is a live local process."""
+    """Return the process ID in a directory's lock file, if it is a live local process.
+
+    The file must be locked too. A copy of a directory names the process of its original, and after
+    a crash another process may have the ID, as process 1 does in every container.
+    """
+    process = None
     try:
-        process = int((directory / LOCK_NAME).read_text(encoding="ascii"))
+        with (directory / LOCK_NAME).open("rb") as file:
+            process = int(file.read())
+            if _is_unlocked(file.fileno()):
+                return None
         os.kill(process, 0)
     except PermissionError:
-        return process
+        return process  # it runs as another user
     except (OSError, ValueError, OverflowError):
         return None
     return process
+
+
+def _is_unlocked(descriptor: int) -> bool:
+    """Whether a file is known to have no lock. Only OFD locks can be tested without taking them."""
+    import fcntl
+
+    if not hasattr(fcntl, "F_OFD_GETLK"):
+        return False
+    wanted = _FLOCK_STRUCT.pack(fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
+    try:
+        kind, *_ = _FLOCK_STRUCT.unpack(fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, wanted))
+    except OSError:
+        return False
+    return bool(kind == fcntl.F_UNLCK)
 
 
 def _lock_error(directory: Path, error: OSError) -> StorageError:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -111,3 +112,13 @@ def test_lock_falls_back_to_flock_without_ofd_locks(
         acquire_lock(tmp_path)
     lock.release()
     acquire_lock(tmp_path).release()
+
+
+@pytest.mark.skipif(not hasattr(fcntl, "F_OFD_GETLK"), reason="needs OFD locks")
+def test_copy_of_a_locked_directory_has_no_holder(tmp_path: Path) -> None:
+    original = tmp_path / "original"
+    original.mkdir()
+    lock = acquire_lock(original)
+    copy = shutil.copytree(original, tmp_path / "copy")
+    assert (read_holder_pid(original), read_holder_pid(copy)) == (os.getpid(), None)
+    lock.release()
