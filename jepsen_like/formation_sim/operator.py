@@ -167,7 +167,7 @@ class Operator:
         ):
             if world.invariants.removed is None or world.invariants.removed[1] is not disk:
                 self._empty(host)
-        elif is_foreign and re.search(r"on empty directories|empty this node's|log is gone", text):
+        elif is_foreign and re.search(r"on empty directories|is the one to keep|log is gone", text):
             self._empty(host)
         elif files := re.search(r"delete (that file|node-\S+\.old(?: and node-\S+\.old)*)", text):
             for name in files[1].replace("that file", "candidate").split(" and "):

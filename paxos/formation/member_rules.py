@@ -16,6 +16,7 @@ from paxos.formation.placement import Placement, address
 from paxos.formation.steps import Copied, Done, Propose, Removed, Replaced, Step, Wait
 from paxos.formation.survey import Survey, member_urls, unique_urls
 from paxos.operations import membership_plans as plans
+from paxos.operations.diagnostics import FOREIGN_PEER_REMEDY
 
 LAG_SLOTS_MAX = 64
 """A learner asks for a vote once it is this close to the leader, which then checks for itself."""
@@ -57,6 +58,7 @@ class MemberRules(Survey):
         self._is_moving = is_moving
         self._returned_log = returned_log
         self._serving_since = float("inf")
+        self._settled_member: Member | None = None  # this node's entry, once it has joined or moved
         self._next_audit = now
         self._is_idle = False  # whether it is a learner that may wait for a long time
         # Where each member was found running, and the configuration that may not have that URL.
@@ -176,7 +178,10 @@ class MemberRules(Survey):
         return bool(own_view.leader and me and me.url and not (self._is_joining or self._is_moving))
 
     def conflict(self, now: float) -> tuple[str, bool]:
-        """Describe a twin, or peers in other clusters. Also say whether those are half or more."""
+        """Describe a twin, a wrong URL, or peers in other clusters, if there is such a conflict.
+
+        Also say whether half or more of the peers are in other clusters.
+        """
         assert self._me.record is not None
         for key, response in self._responses.items():
             if self._is_twin(response):
@@ -185,6 +190,14 @@ class MemberRules(Survey):
                     " the original. Stop the copy, and move its directory aside",
                     False,
                 )
+        me, url = self._settled_member, self._placement.url
+        if me and me.url and not self._placement.is_at(me.url) and self._has_failed(me.url):
+            return (
+                f"the cluster has the URL {me.url} for this node, but it runs at {url}. Move it"
+                f" there, or undo the change: `paxos member update {me.node} --url {url}"
+                f" --endpoints {url}`",
+                False,
+            )
         clusters = {
             each.url: each.record.cluster
             for each in self._responses.values()
@@ -198,10 +211,8 @@ class MemberRules(Survey):
             return "", False
         peers = ", ".join(f"{url} is in cluster {each}" for url, each in sorted(clusters.items()))
         return (
-            f"this node is in cluster {self._me.record.cluster}, but its peer {peers}. If the"
-            " clusters are meant to be separate, correct the peer lists and URLs. Otherwise choose"
-            " the cluster to keep, and restart the other nodes on empty directories; their data is"
-            " not merged, so move it aside",
+            f"this node is in cluster {self._me.record.cluster}, but its peer {peers}."
+            f" {FOREIGN_PEER_REMEDY}",
             is_outnumbered,
         )
 
@@ -215,6 +226,7 @@ class MemberRules(Survey):
         assert latest is not None
         me = self._find_own_member(latest.members)
         self._is_idle = False
+        self._settled_member = me if self._phase(now) is Phase.MEMBER else None
         if self._is_settled(own_view):
             return Wait("")
         for url in (self._placement.url, me.url if me and not self._is_moving else ""):

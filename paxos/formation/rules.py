@@ -137,7 +137,8 @@ class CandidateRules(Survey):
         if blockers:
             return Wait(
                 "a new cluster forms only when every peer is running, empty and has the same peer"
-                f" list, and no peer has a cluster to join ({format_url_errors(blockers)})"
+                f" list, and no peer has a cluster to join ({format_url_errors(blockers)})."
+                " Start every peer, and give all of them the same peers"
             )
         if not self._may_bootstrap or now < self._started_at + CALL_WINDOW_S:
             return Wait(f"every peer is empty, and {peers[0]} is about to form the cluster")
@@ -220,7 +221,8 @@ class CandidateRules(Survey):
         if unbound_reasons and self._latest_configuration() is None:
             return Wait(
                 f"cluster {record.cluster} starts when every founder is a listed peer and has"
-                f" stored its ID ({format_url_errors(unbound_reasons)})"
+                f" stored its ID ({format_url_errors(unbound_reasons)})."
+                f"{self._foreign_cluster_fix(record.founders)}"
             )
         return Install(initial_member, record.founders)
 
@@ -242,8 +244,8 @@ class CandidateRules(Survey):
         ):
             return Wait(
                 f"no member of cluster {record.cluster} has the URL {self._placement.url}, so this"
-                " node was removed, or its directory is from another URL. To join as a new node,"
-                " empty its data directory"
+                " node was removed or has moved, or its directory is from another URL. `paxos"
+                " member list` shows the members. To join as a new node, move the directory aside"
             )
         if reason := self._url_conflict_reason(view):
             return Wait(reason)

@@ -189,6 +189,10 @@ class Survey(ABC):
     def _probe_error(self, url: str) -> str:
         return self._errors.get(address(url), _NO_ANSWER_YET)
 
+    def _has_failed(self, url: str) -> bool:
+        """Whether the latest probe of ``url`` got no answer."""
+        return address(url) in self._errors and address(url) not in self._responses
+
     def _unreachable_reason(self) -> str:
         """Return why this node's URL, and only that, does not reach this process."""
         for key, response in self._responses.items():
@@ -219,10 +223,18 @@ class Survey(ABC):
         if response.record is None:
             return "is empty"
         if self._is_foreign(response.record.cluster):
-            return (
-                f"is in cluster {response.record.cluster}; to join that one, empty this node's"
-                " data directory"
-            )
+            return f"is in cluster {response.record.cluster}"
+        return ""
+
+    def _foreign_cluster_fix(self, members: Iterable[Member]) -> str:
+        """Return advice if another cluster runs at a member's URL, as it does after a recovery."""
+        for member in members:
+            response = self._responses.get(address(member.url))
+            if response and response.record and self._is_foreign(response.record.cluster):
+                return (
+                    f" If cluster {response.record.cluster} is the one to keep, as after `paxos"
+                    " recover`, move this node's data directory aside and restart it."
+                )
         return ""
 
     def _wait_for_leader(self, latest: Configuration | None, other_fix: str = "") -> Wait:
@@ -238,7 +250,8 @@ class Survey(ABC):
             return Wait(f"cluster {record.cluster} has no leader yet")
         return Wait(
             f"cluster {record.cluster} has no quorum: {len(voters) - len(reasons)} of"
-            f" {len(voters)} voters are running ({format_url_errors(reasons)}). Start the others"
+            f" {len(voters)} voters are running ({format_url_errors(reasons)})."
+            f"{self._foreign_cluster_fix(voters)} To keep this cluster, start the others"
             f" on their own directories, and give every node their current URLs as peers."
             f"{other_fix} If their data is lost for good, see `paxos recover --help`"
         )

@@ -21,6 +21,12 @@ from paxos.operations.status import NodeResponse, describe_divergence
 QUOTA_WARNING_RATIO = 0.8
 """The fraction of a state quota above which a warning is reported."""
 
+FOREIGN_PEER_REMEDY = (
+    "If the clusters are meant to be separate, correct the peer lists and URLs. Otherwise choose"
+    " the cluster to keep, and restart the other nodes on empty directories; their data is not"
+    " merged, so move it aside"
+)
+
 _EDGE_REMEDIES = {
     "unreachable": "check the link and the cluster; the edge reconnects automatically",
     "certificate": "check the edge's clock, or replace its certificate; no restart is needed",
@@ -196,17 +202,16 @@ def _diagnose_unreachable(response: NodeResponse, role: str) -> Diagnostic:
     label = url if node is None else f"{role or 'node'} {node}"
     reason = response.reason.removeprefix(f"{url}: ")
     if FOREIGN_CLUSTER_TEXT in reason:
-        remedy = (
-            "if the clusters are meant to be separate, correct the URLs. Otherwise choose the"
-            " cluster to keep, and restart the other nodes on empty directories; their data is not"
-            " merged, so move it aside"
-        )
-        return Diagnostic(f"the node at {url} is in another cluster: {reason}", remedy, True)
+        text = f"the node at {url} is in another cluster: {reason}"
+        return Diagnostic(text, FOREIGN_PEER_REMEDY, is_urgent=True)
+    if reason.startswith(WAITING_PREFIX):
+        cause, remedy, _ = split_remedy(reason.removeprefix(WAITING_PREFIX))
+        return Diagnostic(f"{label} is waiting: {cause}", remedy, role in ("voter", "witness"))
     text = (f"{label} is unreachable") + (f" at {url}" * (node is not None) if url else "")
     return Diagnostic(
         f"{text}: {reason}" if reason else text,
         ""
-        if node is None or reason.startswith(WAITING_PREFIX)
+        if node is None
         else (
             "start it as before, with its peer list (it replaces lost data itself) or with"
             f" `paxos serve --node {node}` (if its data is lost: `paxos member replace {node} --url"

@@ -223,6 +223,39 @@ def test_node_moves_after_the_cluster_has_been_given_its_url(hosts: Deployment) 
     assert hosts.healthy("bcd") == (cluster, {"b": 2, "c": 3, "d": 1})
 
 
+def test_wrong_url_of_a_running_node_fails_the_checks_until_it_is_undone(hosts: Deployment) -> None:
+    cluster = start_with_a_key(hosts)
+    hosts.run(
+        "a", "member", "update", "3", "--url", hosts.urls["d"], "--endpoints", hosts.urls["a"]
+    )
+    hosts.until(lambda: "undo the change" in hosts.log("c"))
+    hosts.run("a", "doctor", status=1)
+    advice = re.search(
+        r"`paxos (member update [^`]+)`", hosts.run("a", "status", "--check", status=1)
+    )
+    assert advice
+    hosts.kill("b")
+    hosts.run("a", *shlex.split(advice[1]))
+    hosts.start("b")
+    assert hosts.healthy("abc") == (cluster, INITIAL_IDS)
+    hosts.until(lambda: not hosts.status("c")["formation"]["conflict"])
+
+
+def test_recovery_accepts_a_copy_of_a_running_node(hosts: Deployment) -> None:
+    cluster, root = start_with_a_key(hosts), hosts.root
+    assert get(hosts, "a") == "kept"
+    hosts.until(lambda: len({hosts.status(name)["applied_through"] for name in "abc"}) == 1)
+    with hosts.paused("a"):
+        copy = shutil.copytree(root / "a", root / "copy")
+    words = ("--url", hosts.urls["d"], "--yes-lose-data", cluster)
+    assert "still running" in hosts.run(
+        "d", "recover", root / "d", "--from", root / "a", *words, status=1
+    )
+    assert "PAXOS_CLUSTER=" in hosts.run("d", "recover", root / "d", "--from", copy, *words)
+    hosts.start("d", peers="d")
+    assert get(hosts, "d") == "kept"
+
+
 def test_single_node_moves_without_a_command(hosts: Deployment) -> None:
     cluster = start_with_a_key(hosts, "a")
     hosts.kill("a")

@@ -143,7 +143,7 @@ def test_two_of_three_wiped_nodes_wait_for_disaster_recovery(hosts: Deployment) 
         words = ("--from", lost, "--url", hosts.urls["c"], "--yes-lose-data", old)
         assert "peer list" in hosts.run("c", "recover", hosts.root / "c", *words)
         hosts.start("abc")
-        hosts.waits("ab", "empty this node's data directory")
+        hosts.waits("ab", "move this node's data directory aside")
         hosts.wipe("ab")
         hosts.start("ab")
         assert hosts.healthy("abc")[0] != old

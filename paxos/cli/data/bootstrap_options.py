@@ -185,7 +185,8 @@ def print_new_cluster(cluster: BootstrapResult, last_slot: int, as_json: bool) -
     if len(file.nodes) == 1 and not cluster.host_directories:
         print_line(
             f"  with a peer list, make {file.path.parent} the data directory of"
-            f" {file.nodes[0].url}, empty those of the other nodes, and start all"
+            f" {file.nodes[0].url}, move those of the other nodes aside, and start all. If they"
+            f" have a cluster ID, change it: PAXOS_CLUSTER={file.cluster}"
         )
     if acl.grants and file.tls is None:
         print_line(
