@@ -28,7 +28,9 @@ from statemachines.typed.validation import defaults_used, validator
 
 __all__ = [
     "Schema",
+    "conflict",
     "defaults_used",
+    "differences",
     "find_conflict",
     "find_difference",
     "intersect",
@@ -46,3 +48,8 @@ def schema_of(annotation: Any) -> Schema:
 def state_schema(state: type) -> Schema:
     """Describe a state class: its fields in order, their container kinds, types and defaults."""
     return StateLayout(state).schema()
+
+
+# Names of earlier releases.
+conflict = find_conflict
+differences = find_difference

@@ -46,16 +46,20 @@ from statemachines.typed.sorted_map import SortedMap
 __all__ = [
     "ITEMS_MAX",
     "SCALARS",
+    "Form",
     "Mismatch",
     "Serializer",
     "annotations_of",
+    "fields_of",
     "form_of",
     "from_bytes",
     "packer",
     "record_fields",
+    "record_form",
     "record_serializer",
     "to_bytes",
     "unwrap_annotation",
+    "unwrapped",
 ]
 
 _SUPPORTED_TYPES_TEXT = (
@@ -486,3 +490,10 @@ def _build_field(
         )
     default = serializer.unpack(plain) if serializer.mutable else default
     return _Field(name, wire_name, annotation, serializer, default, data)
+
+
+# Names of earlier releases.
+Form = Serializer
+fields_of = record_fields
+record_form = record_serializer
+unwrapped = unwrap_annotation

@@ -47,15 +47,6 @@ MODULES = {
     "statemachines.task_worker": "TaskWorker",
 }
 
-WITHOUT_ALIAS = {
-    *(f"statemachines.typed.schema:{name}" for name in ("conflict", "differences")),
-    *(
-        f"statemachines.typed.serialization:{name}"
-        for name in ("Form", "fields_of", "record_form", "unwrapped")
-    ),
-}
-"""Names that 0.7.0 dropped, and that still need an alias. Never add one."""
-
 
 def test_released_public_names_are_still_exported() -> None:
     assert set(PUBLIC.split()) <= set(paxos.__all__)
@@ -96,4 +87,4 @@ def test_every_name_in_a_released_export_list_is_still_exported() -> None:
         module = import_module(module_name)
         exported = {name for name in getattr(module, "__all__", names) if hasattr(module, name)}
         missing |= {f"{module_name}:{name}" for name in names - exported}
-    assert missing == WITHOUT_ALIAS
+    assert not missing
