@@ -127,7 +127,12 @@ class _ClientBase:
             ) from None
 
     def _next_encoding(
-        self, request: Request, kind: type, last_encoding: Encoding, failure: CommandFailed
+        self,
+        request: Request,
+        kind: type,
+        last_encoding: Encoding,
+        failure: CommandFailed,
+        key: str | None,
     ) -> Encoding:
         """Return how to send a request that a cluster below feature level 8 could not decode.
 
@@ -169,8 +174,8 @@ class _ClientBase:
         raise _unknown_request_error(
             f"state machine {self._machine!r} does not know {name}{wire_name_hint}"
             f"{reason.removeprefix(NOT_KNOWN)}. Nothing was applied. Either {name} is not listed in"
-            " typed.Machine(...), or not every member runs code that knows it and its fields yet."
-            " A key also needs feature level 9",
+            " typed.Machine(...), or not every member runs code that knows it and its fields yet"
+            + ("" if key is None else ". A key also needs feature level 9: run `paxos upgrade`"),
             reason,
             failure,
         ) from None
@@ -198,7 +203,9 @@ class Client(_ClientBase):
     def __init__(self, client: MachineClient, machine: str) -> None:
         super().__init__(client, machine)
 
-    async def _call(self, request: Request, kind: type, send: Callable[[bytes], Any]) -> Any:
+    async def _call(
+        self, request: Request, kind: type, send: Callable[[bytes], Any], key: str | None = None
+    ) -> Any:
         encoding = self._first_encoding(request, kind)
         while True:
             try:
@@ -206,7 +213,7 @@ class Client(_ClientBase):
                     request, kind, encoding, await send(encode(request, encoding))
                 )
             except CommandFailed as failure:
-                encoding = self._next_encoding(request, kind, encoding, failure)
+                encoding = self._next_encoding(request, kind, encoding, failure, key)
 
     async def submit(
         self,
@@ -228,7 +235,8 @@ class Client(_ClientBase):
         Raises:
             KeyReused: The key belongs to another command.
         """
-        result: R = await self._call(command, Command, self._sender(command, timeout, key, key_ttl))
+        send = self._sender(command, timeout, key, key_ttl)
+        result: R = await self._call(command, Command, send, key)
         return result
 
     async def read(
@@ -290,13 +298,15 @@ class BlockingClient(_ClientBase):
     def __init__(self, client: BlockingMachineClient, machine: str) -> None:
         super().__init__(client, machine)
 
-    def _call(self, request: Request, kind: type, send: Callable[[bytes], Any]) -> Any:
+    def _call(
+        self, request: Request, kind: type, send: Callable[[bytes], Any], key: str | None = None
+    ) -> Any:
         encoding = self._first_encoding(request, kind)
         while True:
             try:
                 return self._decode_result(request, kind, encoding, send(encode(request, encoding)))
             except CommandFailed as failure:
-                encoding = self._next_encoding(request, kind, encoding, failure)
+                encoding = self._next_encoding(request, kind, encoding, failure, key)
 
     def submit(
         self,
@@ -307,7 +317,8 @@ class BlockingClient(_ClientBase):
         key_ttl: float | timedelta = KEY_TTL_S,
     ) -> R:
         """Apply a command exactly once, and return its result; see ``Client.submit``."""
-        result: R = self._call(command, Command, self._sender(command, timeout, key, key_ttl))
+        send = self._sender(command, timeout, key, key_ttl)
+        result: R = self._call(command, Command, send, key)
         return result
 
     def read(

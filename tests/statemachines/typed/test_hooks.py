@@ -221,6 +221,11 @@ def test_unknown_request_error_names_the_field_and_possible_causes() -> None:
     )
 
 
+def test_unknown_request_with_a_key_names_the_feature_level() -> None:
+    with pytest.raises(typed.RequestNotKnown, match=r"feature level 9.*paxos upgrade"):
+        typed.BlockingClient(MinimalConnection(), "seats").submit(Hold("a"), key="k")
+
+
 def test_client_on_a_minimal_connection_reads_but_rejects_a_timeout_option() -> None:
     seats = typed.BlockingClient(MinimalConnection(), "seats")
     assert seats.read(Tickets()) == 3
