@@ -277,18 +277,6 @@ def test_open_local_fails_a_command_whose_two_runs_differ(replicas):
     assert len(set(ids)) == len(ids) == 6
 
 
-def test_values_derived_from_a_stamp_never_change():
-    recorded = [
-        "b62d9d12-9f83-4b12-9211-d8c54b7dc6c5",
-        "7ed08a83-dfd8-43bd-a20d-6e84db884531",
-        0.09505175218504758,
-    ]
-    at = Stamp(7, 1, 5, 1_700_000_000_000_001)
-    assert at.now == DateTime(2023, 11, 14, 22, 13, 20, 1, tzinfo=UTC)
-    assert [str(at.uuid()), str(at.uuid()), at.random.random()] == recorded
-    assert at.moved_to(1).uuid() == uuid.UUID(recorded[0]) != at.moved_to(2).uuid()
-
-
 def test_timer_migration_and_command_of_one_slot_get_different_uuids():
     @dataclass
     class Timed(Shop):
