@@ -297,7 +297,7 @@ def _build_record_serializer(cls: type, fields: Sequence[_Field], decoding: Deco
     )
 
     def pack(value: Any) -> Any:
-        if type(value) is not cls:
+        if value.__class__ is not cls:  # ``type`` would differ for the state itself
             raise Mismatch(f"{value!r} is not {cls.__name__}")
         packed = {}
         for name, wire_name, pack_field, default, default_bytes in packers:
