@@ -1,8 +1,8 @@
 """A scan of a machine's code for clocks, randomness, I/O and state outside its fields.
 
-It reads bytecode, so it needs no source files and runs nothing. It follows global names, attributes
-of modules and classes, and methods by their name, but does not enter libraries. It finds the common
-mistakes, and proves nothing.
+It reads bytecode and runs nothing; only ``set_order`` needs source files. It follows global names,
+attributes of modules and classes, and methods by their name, but does not enter libraries. It finds
+the common mistakes, and proves nothing.
 """
 
 from __future__ import annotations
@@ -22,6 +22,8 @@ from importlib import import_module
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
 
+from statemachines.typed.set_order import find_set_iterations
+
 _TIME = "reads a clock: use at.now for a date, or at.time for a duration"
 _RANDOM = "is random: use at.random. Create a secret in the client, and send it in the command"
 _UUID = "is random: use at.uuid()"
@@ -30,6 +32,9 @@ _EFFECT = "does I/O on every replica, and again at each restart: do it in the cl
 _HASH = "differs between processes: use hashlib or zlib.crc32"
 _SHARED = "is not a field of the state, so a restart would lose the change: make it a field"
 _FROZEN = "changes a frozen record, which would be lost: remove frozen=True from its class"
+
+_SET_ORDER = "is a set, whose order differs between replicas: use sorted(), or dict.fromkeys(items)"
+_LOCAL_ZONE = "uses the host's time zone: pass a zone"
 
 _FORBIDDEN = {
     _TIME: "time.time time.*_ns time.monotonic time.perf_counter time.*_time time.clock_gettime"
@@ -49,13 +54,16 @@ _FORBIDDEN = {
 }
 """Patterns for the qualified names of functions. ``Class.*`` also matches a shared instance."""
 
-_FORBIDDEN_WITHOUT_ARGUMENTS = {
-    "random.Random": _RANDOM,
-    "time.gmtime": _TIME,
-    "time.ctime": _TIME,
-    "time.asctime": _TIME,
-    "astimezone": "uses the host's time zone: pass a zone",
+_FORBIDDEN_BY_ARGUMENT_COUNT = {
+    ("random.Random", 0): _RANDOM,
+    ("time.gmtime", 0): _TIME,
+    ("time.ctime", 0): _TIME,
+    ("time.asctime", 0): _TIME,
+    ("astimezone", 0): _LOCAL_ZONE,
+    ("datetime.datetime.fromtimestamp", 1): _LOCAL_ZONE,
+    ("datetime.date.fromtimestamp", 1): "uses the host's time zone: use at.now.date()",
 }
+_SET_ANNOTATION = re.compile(r"(typing\.)?(frozen)?set\[(?!int\])", re.IGNORECASE)
 _FILE_METHODS = ("read_text", "read_bytes", "write_text", "write_bytes", "iterdir", "is_file")
 _MUTATING_METHODS = (
     *("append", "appendleft", "extend", "insert", "add", "update", "setdefault"),
@@ -101,6 +109,7 @@ def find_nondeterminism(
         scan.visit(inspect.getattr_static(cls, name, None), cls)
     while scan.pending:
         _FunctionScan(scan, *scan.pending.popleft()).run()
+    scan.find_set_iterations([cls for cls, _ in methods])
     return list(dict.fromkeys(scan.findings))
 
 
@@ -149,7 +158,7 @@ class _Scan:
         self.findings: list[str] = []
         self.pending: deque[tuple[FunctionType, type | None]] = deque()
         self._packages = packages
-        self._visited: set[tuple[FunctionType, type | None]] = set()
+        self._visited: dict[tuple[FunctionType, type | None], None] = {}
         self.classes: list[type] = []
         self._attributes: dict[str, None] = {}
 
@@ -189,6 +198,22 @@ class _Scan:
             if cls is not None
         )
 
+    def find_set_iterations(self, requests: Iterable[type]) -> None:
+        """Report the sets whose order the visited functions keep."""
+        is_set: dict[str, bool] = {"model_fields_set": True}
+        for cls in (base for each in (*self.classes, *requests) for base in each.__mro__):
+            for name, annotation in inspect.get_annotations(cls).items():
+                is_set[name] = is_set.get(name, True) and bool(
+                    _SET_ANNOTATION.match(str(annotation))
+                )
+        set_fields = [name for name in is_set if is_set[name]]
+        for function, _ in self._visited:
+            if self.is_user_code(function):
+                self.findings += [
+                    f"{_place(function, line)}: {text} {_SET_ORDER}"
+                    for line, text in find_set_iterations(function, set_fields)
+                ]
+
     def _visit_method(self, cls: type, name: str) -> None:
         for base in cls.__mro__:  # an override may call ``super()``
             if not issubclass(type(member := vars(base).get(name)), type | dict | list | tuple):
@@ -214,17 +239,27 @@ class _Scan:
                     self.visit(each)
         elif isinstance(value, type):
             self.add_class(value)
-            for name in _CONSTRUCTORS if self.is_user_code(value) else ():
+            validators = getattr(value, "__pydantic_decorators__", None)
+            names = [
+                *_CONSTRUCTORS,
+                *getattr(validators, "field_validators", ()),
+                *getattr(validators, "model_validators", ()),
+            ]
+            for name in names if self.is_user_code(value) else ():
                 self._visit_method(value, name)
         elif isinstance(value, FunctionType):
             if (value, owner) not in self._visited:
-                self._visited.add((value, owner))
+                self._visited[value, owner] = None
                 self.visit(vars(value).get("__wrapped__"), owner)
                 if self.is_user_code(value):
                     self.pending.append((value, owner))
         elif value is not None and not isinstance(value, ModuleType):
             self.add_class(type(value))
             self.visit(inspect.getattr_static(value, "__wrapped__", None), owner)
+
+
+def _place(function: FunctionType, line: int | None) -> str:
+    return f"{function.__code__.co_filename}, line {line}, in {function.__qualname__}"
 
 
 def _is_field(cls: type, name: str) -> bool:
@@ -253,6 +288,7 @@ class _FunctionScan:
         self._module: Any = None  # the last one that was imported
         # The text of each expression that is shared between calls, by its start in the source.
         self._shared: dict[object, str] = {}
+        self._loaded: dict[object, tuple[Any, str]] = {}  # likewise, what a call would call
 
     def run(self) -> None:
         """Scan the function and those that are nested in it."""
@@ -264,12 +300,11 @@ class _FunctionScan:
                 if each.opname not in _IGNORED_OPERATIONS:
                     self._position = each.positions or dis.Positions()
                     value, text = self._step(each.opname, each.argval, value, text)
+                    if text:
+                        self._loaded[self._position.lineno, self._position.col_offset] = value, text
 
     def _report(self, text: str, advice: str) -> None:
-        code = self._function.__code__
-        place = (
-            f"{code.co_filename}, line {self._position.lineno}, in {self._function.__qualname__}"
-        )
+        place = _place(self._function, self._position.lineno)
         self._scan.findings.append(f"{place}: {text} {advice}")
 
     def _step(self, operation: str, argument: Any, value: Any, text: str) -> tuple[Any, str]:
@@ -305,10 +340,15 @@ class _FunctionScan:
             self._report(self._shared[start], _SHARED)
         elif operation.startswith("CALL"):
             self._shared.pop(start, None)
-            name = text.rpartition(".")[2] if value is None else _qualified_name(value)
-            if argument == 0 and operation == "CALL" and name in _FORBIDDEN_WITHOUT_ARGUMENTS:
-                self._report(f"{text}()", _FORBIDDEN_WITHOUT_ARGUMENTS[name])
+            if operation == "CALL":
+                self._check_call(start, argument)
         return None, ""
+
+    def _check_call(self, start: object, argument_count: int) -> None:
+        value, text = self._loaded.pop(start, (None, ""))
+        name = text.rpartition(".")[2] if value is None else _qualified_name(value)
+        if advice := _FORBIDDEN_BY_ARGUMENT_COUNT.get((name, argument_count)):
+            self._report(f"{text}()", advice)
 
     def _load_attribute(self, owner: Any, text: str, name: str, start: Any) -> tuple[Any, str]:
         path = f"{text}.{name}".removeprefix(".")

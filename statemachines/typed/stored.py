@@ -109,8 +109,8 @@ def claim(value: object, path: str, owners: Owners) -> None:
     if key in owners:
         raise Mismatch(
             f"this {value.__class__.__name__} is also stored in {owners[key][1]}, and after a"
-            " restart they would be two objects: store a copy, or keep it in one place and refer to"
-            " it by its key"
+            " restart they would be two objects: store a copy (copy.deepcopy), or keep it in one"
+            " place and refer to it by its key"
         )
     owners[key] = value, path
 

@@ -8,6 +8,7 @@ import functools
 import hashlib
 import itertools
 import json
+import linecache
 import logging
 import os
 import pathlib
@@ -46,7 +47,7 @@ class LazyProxy:
         raise RuntimeError("working outside of a request")
 
 
-CLOCK, REQUEST = Clock(), LazyProxy()
+CLOCK, REQUEST, COLORS = Clock(), LazyProxy(), {"red", "green"}
 
 
 class Money(pydantic.BaseModel):
@@ -56,6 +57,15 @@ class Money(pydantic.BaseModel):
     @classmethod
     def check(cls, value):
         return abs(value)
+
+
+class Dated(pydantic.BaseModel):
+    day: str
+
+    @pydantic.field_validator("day")
+    @classmethod
+    def fill(cls, value):
+        return value or str(datetime.date.today())
 
 
 @dataclass(frozen=True)
@@ -73,6 +83,7 @@ class Order:
 class Shop(typed.State):
     orders: dict[str, Order] = field(default_factory=dict)
     ids: list[uuid.UUID] = field(default_factory=list)
+    tags: frozenset[str] = frozenset()
     cache: ClassVar[dict[str, int]] = {"a": 1}
 
     def touch(self):
@@ -90,6 +101,7 @@ def token():
 def machine_with(body, **options):
     source = "def apply(self, state, at):\n    " + body.replace("\n", "\n    ")
     namespace = dict(globals())
+    linecache.cache["shop.py"] = (len(source), None, f"{source}\n".splitlines(True), "shop.py")
     exec(compile(source, "shop.py", "exec"), namespace)
 
     @dataclass(frozen=True)
@@ -134,6 +146,17 @@ def machine_with(body, **options):
         ("state.touch()", "in Shop.touch"),
         ("state.orders['a'].age()", "in Order.age"),
         ("at.now.astimezone()", "host's time zone"),
+        ("DateTime.fromtimestamp(at.calendar // 10**6)", "host's time zone"),
+        ("datetime.date.fromtimestamp(int(at.time))", "host's time zone"),
+        ("Dated(day='')", "in Dated.fill"),
+        ("list(set(state.orders))", r"line 2, in apply: set.state.orders. is a set.*sorted"),
+        ("names = {o for o in state.orders}\nreturn ','.join(names)", "line 3.*names is a set"),
+        ("for key in state.orders.keys() - {'a'}: state.ids.append(key)", "is a set"),
+        ("for tag in state.tags: state.orders[tag] = Order()", "state.tags is a set"),
+        ("return [tag.upper() for tag in state.tags | {'a'}]", "is a set"),
+        ("return [*Money(cents=1).model_fields_set]", "is a set"),
+        ("set(state.orders).union('a').pop()", "is a set"),
+        ("return tuple(COLORS)", "COLORS is a set"),
         ("os.environ.get('X')", "os.environ depends on the host"),
         ("os.getenv('X')", "depends on the host"),
         ("open('x')", "open does I/O"),
@@ -172,6 +195,12 @@ def test_scan_names_the_line_and_the_replacement(body, finding):
         "prices = dict(PRICES); prices['tea'] = PRICES['tea'] + state.cache['a']; prices.clear()",
         "state.orders[WORD.pattern] = PRICES.get('a'); secrets.compare_digest('a', 'b')",
         "REQUEST.logger.info('a')",
+        "DateTime.fromtimestamp(at.time, UTC); DateTime.fromtimestamp(int(at.time), tz=UTC)",
+        "sorted(set(state.orders)); len(list(state.tags)); any(t for t in state.tags)",
+        "for key in state.orders.keys() - state.tags: del state.orders[key]",
+        "state.tags = frozenset(tag.lower() for tag in state.tags) | {*COLORS}",
+        "names = set(state.orders); names = sorted(names); state.ids.extend(names)",
+        "state.ids.append(state.tags); 'a' in COLORS; [each for each in state.ids]",
         "os.path.join('a', 'b'); pathlib.PurePosixPath('a').name; print(id(self))",
     ],
 )
@@ -299,3 +328,20 @@ def test_timer_migration_and_command_of_one_slot_get_different_uuids():
     first, second, third = (machine.state.ids for machine in fleet.machine.values())
     assert first == second == third
     assert len(set(first)) == len(first) > 8
+
+
+def test_query_and_command_can_return_the_whole_state():
+    @dataclass(frozen=True)
+    class Add(typed.Command[Shop, Shop]):
+        def apply(self, state, at):
+            state.orders["a"] = Order(1)
+            return state
+
+    @dataclass(frozen=True)
+    class Dump(typed.Query[Shop, Shop]):
+        def answer(self, state):
+            return state
+
+    with paxos.blocking.open_local({"m": lambda: typed.Machine(Shop, Add, Dump)}) as client:
+        shop = typed.BlockingClient(client, "m")
+        assert shop.submit(Add()) == shop.read(Dump()) == Shop({"a": Order(1)})
