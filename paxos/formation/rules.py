@@ -222,7 +222,7 @@ class CandidateRules(Survey):
             return Wait(
                 f"cluster {record.cluster} starts when every founder is a listed peer and has"
                 f" stored its ID ({format_url_errors(unbound_reasons)})."
-                f"{self._foreign_cluster_fix(record.founders)}"
+                f"{self._foreign_cluster_fix()}"
             )
         return Install(initial_member, record.founders)
 

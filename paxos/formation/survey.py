@@ -226,14 +226,13 @@ class Survey(ABC):
             return f"is in cluster {response.record.cluster}"
         return ""
 
-    def _foreign_cluster_fix(self, members: Iterable[Member]) -> str:
-        """Return advice if another cluster runs at a member's URL, as it does after a recovery."""
-        for member in members:
-            response = self._responses.get(address(member.url))
-            if response and response.record and self._is_foreign(response.record.cluster):
+    def _foreign_cluster_fix(self) -> str:
+        """Return advice if a peer is in another cluster, as it is after a recovery."""
+        for response in self._responses.values():
+            if response.record and self._is_foreign(response.record.cluster):
                 return (
-                    f" If cluster {response.record.cluster} is the one to keep, as after `paxos"
-                    " recover`, move this node's data directory aside and restart it."
+                    f" If cluster {response.record.cluster} at {response.url} is the one to keep,"
+                    " as after `paxos recover`, move this node's data directory aside and restart."
                 )
         return ""
 
@@ -251,7 +250,7 @@ class Survey(ABC):
         return Wait(
             f"cluster {record.cluster} has no quorum: {len(voters) - len(reasons)} of"
             f" {len(voters)} voters are running ({format_url_errors(reasons)})."
-            f"{self._foreign_cluster_fix(voters)} To keep this cluster, start the others"
+            f"{self._foreign_cluster_fix()} To keep this cluster, start the others"
             f" on their own directories, and give every node their current URLs as peers."
             f"{other_fix} If their data is lost for good, see `paxos recover --help`"
         )
