@@ -90,7 +90,8 @@ class Wait(typed.Watch[Ledger, int]):
         return 0
 
 def machine():
-    return typed.Machine(Ledger, Deposit, Mistaken, Ask, Wait)
+    # The scan would refuse some mistakes before they reach the checks that are tested here.
+    return typed.Machine(Ledger, Deposit, Mistaken, Ask, Wait, check_determinism=False)
 """
 
 RAISES = [
@@ -209,6 +210,7 @@ def exercise(app):
 
 @given(mistakes)
 @example({})
+@example({"apply": "object.__setattr__(s, 'hidden', 1)"})
 @example({"due": "return datetime(2030, 1, 1)"})
 @example({"pass_time": "s.money.clear(); sys.exit(1)"})
 def test_buggy_state_machine_is_rejected_at_creation_or_fails_only_one_call(mistakes):
