@@ -155,8 +155,6 @@ class NodeDirectory:
 
     def member_rules(self, now: float) -> MemberRules:
         """Return the rules of a node whose log is open."""
-        older_logs = self._find_logs()[:-1]
-        own_path = str(self._path / self._log_name)
         return MemberRules(
             self._placement,
             self.me,
@@ -164,7 +162,7 @@ class NodeDirectory:
             now,
             is_joining=self.is_joining,
             is_moving=self._home.is_moving,
-            returned_log=(older_logs[-1].incarnation, own_path) if older_logs else None,
+            find_returned_log=self._find_returned_log,
         )
 
     def check_unchanged(self) -> None:
@@ -330,15 +328,21 @@ class NodeDirectory:
 
     def _find_logs(self) -> list[NodeEntry]:
         """Return the entries whose logs are here. All but the last are returned predecessors."""
-        logs = [
-            e for e in self.file.entries if self._files.exists(f"{e.data}/{IDENTITY_FILE_NAME}")
-        ]
+        logs = list(filter(self._has_log, self.file.entries))
         if sum(each in self.file.nodes for each in logs) > 1:
             raise ConfigurationInvalid(
                 f"{self._path} has the logs of several nodes ({', '.join(e.data for e in logs)})."
                 f" Give each node a directory of its own, with its log and a copy of {FILE_NAME}"
             )
         return logs
+
+    def _has_log(self, entry: NodeEntry) -> bool:
+        return self._files.exists(f"{entry.data}/{IDENTITY_FILE_NAME}")
+
+    def _find_returned_log(self) -> tuple[int, str] | None:
+        """Return the incarnation of a predecessor whose log is here, and the open log's path."""
+        others = [e for e in self.file.entries if e.id != self.node and self._has_log(e)]
+        return (others[-1].incarnation, str(self._path / self._log_name)) if others else None
 
     def _assume_identity(self, node: NodeId) -> None:
         self.node, entry, placement = node, self.file.node(node), self._placement

@@ -7,6 +7,7 @@ odd number, and only while all of them are running.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 
 from paxos.core.config import Configuration, Member, Part
@@ -38,8 +39,8 @@ class MemberRules(Survey):
         is_joining: Whether the node has yet to get its vote. Only such a node promotes itself, so a
             restart cannot undo an operator's demotion.
         is_moving: Whether the cluster has yet to record the node's new address.
-        returned_log: The incarnation and directory of a predecessor's log that has come back. The
-            other arguments are those of ``Survey``.
+        find_returned_log: Returns the incarnation of a predecessor whose log has come back, and the
+            directory of this node's log. The other arguments are those of ``Survey``.
     """
 
     def __init__(
@@ -51,12 +52,12 @@ class MemberRules(Survey):
         *,
         is_joining: bool,
         is_moving: bool,
-        returned_log: tuple[int, str] | None = None,
+        find_returned_log: Callable[[], tuple[int, str] | None] = lambda: None,
     ) -> None:
         super().__init__(placement, me, boot, now)
         self._is_joining = is_joining
         self._is_moving = is_moving
-        self._returned_log = returned_log
+        self._find_returned_log = find_returned_log
         self._serving_since = float("inf")
         self._settled_member: Member | None = None  # this node's entry, once it has joined or moved
         self._next_audit = now
@@ -270,7 +271,7 @@ class MemberRules(Survey):
         return Done()
 
     def _returned_log_fix(self, latest: Configuration) -> str:
-        incarnation, path = self._returned_log or (0, "")
+        incarnation, path = self._find_returned_log() or (0, "")
         if not any(each.part and each.incarnation == incarnation for each in latest.members):
             return ""
         return f" One voter's log is next to this node's: move {path} away, and restart this node."

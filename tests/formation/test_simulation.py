@@ -23,3 +23,16 @@ def test_seed_sweep_reaches_full_coverage_without_a_violation() -> None:
     arguments = ["--profile", "formation", "--jobs", "1", "--seeds", "0:600"]
     done = CliRunner().invoke(simulate_command, arguments, standalone_mode=False)
     assert done.return_value == 0, done.output
+
+
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(3049, id="a listed peer that is no member is in the cluster to keep"),
+        pytest.param(4095, id="a voter's log comes back while its successor runs"),
+    ],
+)
+def test_printed_advice_heals_a_rare_state(seed: int) -> None:
+    arguments = ["--profile", "formation", "--jobs", "1", "--seeds", f"{seed}:{seed + 1}"]
+    done = CliRunner().invoke(simulate_command, arguments, standalone_mode=False)
+    assert done.return_value == 0, done.output
