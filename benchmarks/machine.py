@@ -19,10 +19,10 @@ def cpu_s(pid: int) -> float:
     return sum(map(int, fields[11:15])) / TICKS_PER_S
 
 
-def rss_mib(pid: int) -> float:
-    """Return a process's resident memory, including shared pages."""
+def rss_mib(pid: int, *, peak: bool = False) -> float:
+    """Return a process's resident memory, including shared pages, or its peak since the start."""
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
-        if line.startswith("VmRSS:"):
+        if line.startswith("VmHWM:" if peak else "VmRSS:"):
             return int(line.split()[1]) / 1024
     raise ClusterFailed(f"process {pid} has ended")
 

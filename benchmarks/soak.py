@@ -7,7 +7,7 @@ its clients are short-lived, and some of them crash. Afterwards, the idle cluste
 
 Memory and disk use rise until a snapshot compacts the log, so the run compares peaks. The exit
 status is 1 if a peak of the last quarter exceeds that of the third by more than ``GROWTH_MAX``. The
-first half fills the bounded buffers. A short run needs more ``--rounds-per-s`` to fill them.
+first three quarters fill the larger buffers. A short run needs more ``--rounds-per-s`` to fill them.
 """
 
 from __future__ import annotations
@@ -156,14 +156,14 @@ class Deployment:
             self.run([*IN_THIS_TREE, *crash])
 
     def sample(self, node: str) -> dict[str, float]:
-        """Return a node's current sizes, in MiB."""
+        """Return a node's peak memory and its current sizes, in MiB."""
         sizes = {}
         for path in (self.owned.directory / node).rglob("*"):
             with suppress(FileNotFoundError):  # compaction has just deleted it
                 sizes[path] = path.stat().st_size
         newest = max((path for path in sizes if path.suffix == ".snap"), default=None)
         return {
-            "memory": rss_mib(self.pids[node]),
+            "memory": rss_mib(self.pids[node], peak=True),  # a sample would miss most snapshots
             "snapshot": 0 if newest is None else sizes[newest] / MIB,
             "disk": sum(sizes.values()) / MIB,
         }
@@ -274,7 +274,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Run the benchmark, and return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.soak", description=__doc__)
     parser.add_argument("--minutes", type=_positive, default=60, help="duration of the load")
-    parser.add_argument("--rounds-per-s", type=_positive, default=1, help="rate of the load")
+    parser.add_argument("--rounds-per-s", type=_positive, default=1.5, help="rate of the load")
     parser.add_argument("--idle-s", type=_positive, default=180, help="duration of the idle part")
     parser.add_argument("--directory", type=Path, help="where to put the data, on a real disk")
     parser.add_argument("--json", type=Path, help="also write the result to this file")
