@@ -7,7 +7,7 @@ its clients are short-lived, and some of them crash. Afterwards, the idle cluste
 
 Memory and disk use rise until a snapshot compacts the log, so the run compares peaks. The exit
 status is 1 if a peak of the last quarter exceeds that of the third by more than ``GROWTH_MAX``. The
-first three quarters fill the larger buffers. A short run needs more ``--rounds-per-s`` to fill them.
+first three quarters fill the larger buffers. A short run needs more ``--rounds-per-s``.
 """
 
 from __future__ import annotations
