@@ -26,7 +26,15 @@ def start_with_a_key(hosts: Deployment, names: str = "abc") -> str:
     hosts.start(names, peers=names)
     cluster, _ = hosts.healthy(names)
     put(hosts, names[0], "kept")
+    # A write needs only a quorum, and some tests recover from a single directory.
+    hosts.until(lambda: have_applied_the_same_slots(hosts, names))
     return cluster
+
+
+def have_applied_the_same_slots(hosts: Deployment, names: str) -> bool:
+    statuses = [hosts.status(name) for name in names]
+    slots = {None if isinstance(each, str) else each["applied_through"] for each in statuses}
+    return len(slots) == 1 and None not in slots
 
 
 def put(hosts: Deployment, name: str, value: str) -> None:
@@ -243,8 +251,6 @@ def test_wrong_url_of_a_running_node_fails_the_checks_until_it_is_undone(hosts: 
 
 def test_recovery_accepts_a_copy_of_a_running_node(hosts: Deployment) -> None:
     cluster, root = start_with_a_key(hosts), hosts.root
-    assert get(hosts, "a") == "kept"
-    hosts.until(lambda: len({hosts.status(name)["applied_through"] for name in "abc"}) == 1)
     with hosts.paused("a"):
         copy = shutil.copytree(root / "a", root / "copy")
     words = ("--url", hosts.urls["d"], "--yes-lose-data", cluster)
