@@ -142,7 +142,10 @@ def migration_counts_calls() -> typed.Machine[Totals]:
 
 
 def migration_iterates_a_set() -> typed.Machine[Totals]:
-    return _second(lambda old, _: Totals({item: old.counts[item] for item in set(old.counts)}))
+    return _second(
+        lambda old, _: Totals({item: old.counts[item] for item in set(old.counts)}),
+        check_determinism=False,
+    )
 
 
 def state_changed_without_a_version() -> typed.Machine[Totals]:
