@@ -232,6 +232,7 @@ class Replica:
         self.acceptor = self.agreement.acceptor
         self.learner = self.agreement.learner
         self.proposer = self.agreement.proposer
+        self._batches = self.proposer.batches
         is_proposer = Role.PROPOSER in roles
         self.elector = Elector(me, configurations, timing, rng, is_proposer, now, is_acceptor)
         self.executor = Executor(machines, unpack, limits.sessions_max, limits.session_requests_max)
@@ -279,7 +280,7 @@ class Replica:
             on_replayed(self.executor, value, applied)
             self.snapshots.on_applied(slot)
         self.executor.versions.on_rehearse = self.activation.rehearsals.begin
-        self.proposer.record_applied_time(self.executor.moment, now)
+        self._batches.clock.on_applied(self.executor.moment, now)
 
     def _build_event_handlers(self) -> dict[type, Callable[[Any, Instant, list[Effect]], None]]:
         return {
@@ -598,7 +599,7 @@ class Replica:
         self, sender: Voter, m: HeartbeatAnswer, now: Instant, out: list[Effect]
     ) -> None:
         if self.elector.handle_heartbeat_response(sender, m, now):
-            self.proposer.read_clock(sender, m, now)
+            self._batches.clock.record_reading(sender, m.clock, now)
         if self.activation.on_progress(sender, m.decided_through):
             self._plan_activation(now)
         self._check_preempted(m.promised, m.leader, now, out)
@@ -690,14 +691,14 @@ class Replica:
 
     def _on_slots_decided(self, now: Instant, out: list[Effect]) -> None:
         """Update timers and respond to waiting clients after the decided prefix has grown."""
-        self.proposer.record_applied_time(self.executor.moment, now)
+        self._batches.clock.on_applied(self.executor.moment, now)
         phase, through = self.proposer.phase, self.learner.decided_through
         if phase is Phase.PREPARING and self.proposer.is_catching_up(through):
             self.elector.on_catch_up(True, now)
         elif phase is Phase.LEADING:
             self.elector.on_progress(now)
             self.proposer.schedule_watermark(through, now)
-            if self.activation.is_needed and self.proposer.is_activating:
+            if self.activation.is_needed and self._batches.is_activating:
                 self._plan_activation(now)
         if self._opened_sessions:
             out.extend([Reply(client, opened) for client, opened in self._opened_sessions])
@@ -972,7 +973,8 @@ class Replica:
                 self._request_settle(True, now, out)
                 out.extend(self.administration.transfer_leadership(now))
                 if (due := self.executor.next_batch_at) is not None:
-                    self.proposer.request_timer_batch(due, self.executor.time, now)
+                    is_idle = not self.proposer.in_flight
+                    self._batches.request_timer_batch(due, self.executor.time, is_idle, now)
                 if self.activation.is_needed:
                     self.activation.request_reports(now, out)
         elif self.proposer.is_watermark_due(now):

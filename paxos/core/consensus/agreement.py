@@ -189,8 +189,8 @@ class Agreement:
         through = self.learner.decided_through
         if not self.proposer.start_leading(through):
             return False
-        self.proposer.record_applied_time(applied, now)
-        self.proposer.start_clock(through, now)
+        self.proposer.batches.clock.on_applied(applied, now)
+        self.proposer.batches.start_clock(self.proposer.ballot, through, now)
         self.learner.count_at(self.proposer.ballot)
         return True
 
