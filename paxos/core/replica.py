@@ -600,6 +600,7 @@ class Replica:
     ) -> None:
         if self.elector.handle_heartbeat_response(sender, m, now):
             self._batches.clock.record_reading(sender, m.clock, now)
+        self.reads.barrier.allows_overlap = bool(self.elector.distant_peers)
         if self.activation.on_progress(sender, m.decided_through):
             self._plan_activation(now)
         self._check_preempted(m.promised, m.leader, now, out)

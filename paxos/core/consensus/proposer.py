@@ -88,6 +88,7 @@ class BallotState:
         announced_through: The last watermark (commit index) sent.
         announce_deadline: When to send the watermark in a heartbeat, unless an Accept carries it
             first.
+        decided_at: When the watermark last advanced.
         change: A membership change that takes the next free slot, ahead of ``pending``.
         requester: The name of the change's requester. If set, the change waits until all earlier
             slots are decided.
@@ -109,6 +110,7 @@ class BallotState:
     slot_awaiting_fsync: Slot = 0
     announced_through: Slot = 0
     announce_deadline: float = math.inf
+    decided_at: float = -math.inf
     change: Change | None = None
     requester: str = ""
 
@@ -513,13 +515,19 @@ class Proposer:
         return not covered_slots
 
     def schedule_watermark(self, decided_through: Slot, now: Instant) -> None:
-        """Schedule a heartbeat with the new watermark, in case no Accept carries it first."""
-        ballot_state = self._ballot_state
+        """Schedule a heartbeat with the new watermark, in case no Accept carries it first.
+
+        After a pause in the decisions, it is due at once, because no Accept is likely to follow.
+        """
+        ballot_state, delay_s = self._ballot_state, self._timing.notice_interval_s
+        if now.monotonic >= ballot_state.decided_at + delay_s:
+            delay_s = 0.0
+        ballot_state.decided_at = now.monotonic
         if (
             ballot_state.announced_through < decided_through
             and ballot_state.announce_deadline == math.inf
         ):
-            ballot_state.announce_deadline = now.monotonic + self._timing.notice_interval_s
+            ballot_state.announce_deadline = now.monotonic + delay_s
 
     def mark_watermark_sent(self, decided_through: Slot) -> None:
         """Record that heartbeats with this watermark were sent."""
@@ -701,7 +709,7 @@ class Proposer:
             return True
         if self.batches.takes_commands(ballot_state.pending):
             return not ballot_state.slot_awaiting_fsync and ballot_state.pending.is_batch_due(
-                now.monotonic
+                now.monotonic, len(ballot_state.in_flight), self._configurations.alpha
             )
         return self.batches.needs_batch(slot) or slot < self._configurations.latest_first
 

@@ -619,3 +619,12 @@ def test_released_timer_and_activation_methods_still_control_the_batches() -> No
     assert propose(proposer) == []
     assert proposer.set_pause(None)
     assert propose(proposer) == [(1, b"first")]
+
+
+def test_decision_after_a_pause_is_announced_at_once_and_the_next_one_is_delayed() -> None:
+    proposer = leading(make_proposer())
+    proposer.schedule_watermark(1, at(1.0))
+    assert proposer.next_deadline() == 1.0
+    proposer.mark_watermark_sent(1)
+    proposer.schedule_watermark(2, at(1.001))
+    assert proposer.next_deadline() == 1.001 + DEFAULT_TIMING.notice_interval_s

@@ -224,7 +224,8 @@ class ReadHandler:
         )
         may_request_barrier = leader == self._me.node or self._has_follower_reads
         if leader and may_request_barrier and not self.staleness.has_overdue_read(now):
-            out.extend(self.staleness.request_barrier(leader, self._acceptor.promised, now))
+            promised, overlap = self._acceptor.promised, self.barrier.allows_overlap
+            out.extend(self.staleness.request_barrier(leader, promised, now, overlap))
             return
         problem = self.staleness.describe_failure(leader, now, self._executor.applied_through)
         reason = f"n{self._me.node} {problem}".encode()
