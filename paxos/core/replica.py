@@ -30,6 +30,7 @@ from paxos.core.consensus.peer_log_positions import PeerLogTracker
 from paxos.core.consensus.proposer import Phase
 from paxos.core.consensus.records import Recovered
 from paxos.core.consensus.value import Value
+from paxos.core.consensus.vote_subscriptions import VoteSubscriptions
 from paxos.core.effects import Effect, Persist, Reply, Send
 from paxos.core.events import (
     AdminRequested,
@@ -43,6 +44,7 @@ from paxos.core.events import (
     PeerWentBack,
     ReadsRequested,
     Received,
+    ResultsSubscribed,
     SnapshotFetched,
     SnapshotNotSaved,
     SnapshotSaved,
@@ -83,12 +85,13 @@ from paxos.core.messages import (
     SnapshotOffer,
     SnapshotRequest,
     Status,
+    SubscribeVotes,
     Supports,
     TakeOver,
     TakeSnapshot,
 )
 from paxos.core.serving.administration import AdminHandler
-from paxos.core.serving.client_connections import ClientRouting
+from paxos.core.serving.client_connections import ClientRouting, ResultRouteTable
 from paxos.core.serving.divergence.result_diff import Difference
 from paxos.core.serving.executor import NO_SIZE_LIMIT, Executor, OnResults, Unpack
 from paxos.core.serving.reads.handler import ReadHandler
@@ -255,6 +258,7 @@ class Replica:
         # When peer_logs was last rewritten.
         self._peer_logs_rewrite_slot: Slot = recovered.compacted_through
         self._catch_up_tracker = CatchUpTracker(me, self.agreement, self.elector)
+        self._vote_subscriptions = VoteSubscriptions(me, self.agreement, self.elector, timing)
         self._clients = ClientRouting(limits)
         self.reads = ReadHandler(
             me,
@@ -285,7 +289,8 @@ class Replica:
     def _build_event_handlers(self) -> dict[type, Callable[[Any, Instant, list[Effect]], None]]:
         return {
             ReadsRequested: self.reads.on_reads,
-            WatchRequested: self.reads.on_watch,
+            ResultsSubscribed: self._on_results_subscribed,
+            WatchRequested: self._on_watch,
             WatchCancelled: self.reads.on_watch_cancelled,
             ClientProved: self._on_client_authenticated,
             ClientGone: self._on_client_disconnected,
@@ -324,6 +329,7 @@ class Replica:
             GaveResults: self.snapshots.on_results,
             Supports: self._on_supports,
             Rehearsed: self._on_rehearsed,
+            SubscribeVotes: self._vote_subscriptions.on_subscribe,
         }
 
     # --- public interface ---
@@ -676,19 +682,25 @@ class Replica:
         for slot, value in ready:
             applied = self.executor.apply(slot, value, self._configurations.at(slot).feature)
             self.snapshots.on_applied(slot)
-            for session, results in applied.results.items():
-                client = self._clients.sessions.owner(session)
-                if client is not None:
-                    self._unsent_results.setdefault((client, session), []).extend(results)
-            if applied.results_by_sender is not None:
-                for key, results in applied.results_by_sender.items():
-                    client = self._clients.sessions.owner(key)
-                    if client is not None:
-                        self._unsent_results.setdefault((client, key[0]), []).extend(results)
+            self._route_results(applied, self._clients.sessions)
+            # On a fast network, a second copy of the results costs more than it saves.
+            if self.elector.distant_peers and not self.proposer.leading:
+                self._route_results(applied, self._clients.subscriptions)
             for nonce, session in applied.opened:
                 client = self._clients.pending_sessions.owner(nonce)
                 if client is not None:
                     self._opened_sessions.append((client, SessionOpened(nonce, session)))
+
+    def _route_results(self, applied: Applied, routes: ResultRouteTable) -> None:
+        for session, results in applied.results.items():
+            client = routes.owner(session)
+            if client is not None:
+                self._unsent_results.setdefault((client, session), []).extend(results)
+        if applied.results_by_sender is not None:
+            for key, results in applied.results_by_sender.items():
+                client = routes.owner(key)
+                if client is not None:
+                    self._unsent_results.setdefault((client, key[0]), []).extend(results)
 
     def _on_slots_decided(self, now: Instant, out: list[Effect]) -> None:
         """Update timers and respond to waiting clients after the decided prefix has grown."""
@@ -824,6 +836,8 @@ class Replica:
         self._handle_decisions(self.agreement.on_watermark(m.ballot, m.decided_through), now, out)
         self._catch_up_tracker.on_peer_progress(sender, m.decided_through, now, out)
         self.reads.on_barrier_response(m, out)
+        if m.shared_through:
+            self._vote_subscriptions.subscribe(now, out)  # reads wait for slots in flight
 
     # --- membership ---
 
@@ -919,6 +933,22 @@ class Replica:
                 text = "the leader holds too much that waits for a slot"
                 out.append(Reply(client, Overloaded(session, first, 100, text)))
 
+    def _on_results_subscribed(
+        self, event: ResultsSubscribed, now: Instant, out: list[Effect]
+    ) -> None:
+        if not self._is_executor:
+            self._redirect([event.client], now, out)
+            return
+        # With ACLs, results are routed by the name of the submission's sender, as on the leader.
+        name = self._clients.name(event.client) if self.executor.acl.grants else ""
+        key = (event.session, name) if name else event.session
+        self._clients.subscriptions.add(event.client, key)
+        self._vote_subscriptions.subscribe(now, out)
+
+    def _on_watch(self, event: WatchRequested, now: Instant, out: list[Effect]) -> None:
+        self.reads.on_watch(event, now, out)
+        self._vote_subscriptions.subscribe(now, out)
+
     @property
     def _supports_acl(self) -> bool:
         """Whether the next slot's feature level supports sender names in the log."""
@@ -970,6 +1000,9 @@ class Replica:
             self.elector.schedule_next_heartbeat(now)
             self.activation.refresh()
             self._send_heartbeats(now, out, event.log_end)
+            self._vote_subscriptions.expire(now)
+            if self._clients.subscriptions or self._clients.watches_by_client:
+                self._vote_subscriptions.subscribe(now, out)
             if self.proposer.leading:
                 self._request_settle(True, now, out)
                 out.extend(self.administration.transfer_leadership(now))

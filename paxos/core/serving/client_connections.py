@@ -29,6 +29,9 @@ class ResultRouteTable:
         # Each client's keys, oldest first.
         self._keys_by_client: dict[ClientId, dict[Hashable, None]] = {}
 
+    def __bool__(self) -> bool:
+        return bool(self._owner)
+
     def add(self, client: ClientId, key: Hashable) -> None:
         """Route the results for ``key`` to ``client`` from now on."""
         previous = self._owner.get(key)
@@ -75,6 +78,7 @@ class ClientRouting:
         self.identities: dict[ClientId, ClientProved] = {}
         # By session ID, or by (ID, name) with ACLs.
         self.sessions = ResultRouteTable(limits.routes_max)
+        self.subscriptions = ResultRouteTable(limits.routes_max)  # the same keys, on a follower
         self.pending_sessions = ResultRouteTable(limits.routes_max)  # by nonce
         self._read_counts: dict[ClientId, int] = {}  # the number that wait for a slot or a barrier
         self.waiting: list[tuple[Slot, int, ClientId, Read]] = []  # a heap, by required slot
@@ -185,6 +189,7 @@ class ClientRouting:
         """Forget a client."""
         self.identities.pop(client, None)
         self.sessions.remove_client(client)
+        self.subscriptions.remove_client(client)
         self.pending_sessions.remove_client(client)
         if self._read_counts.pop(client, None) is not None:
             self.waiting = [entry for entry in self.waiting if entry[2] != client]

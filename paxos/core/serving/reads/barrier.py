@@ -5,7 +5,7 @@ A read may be served when both conditions hold (invariant 11):
 - *In a heartbeat round that began after the read arrived*, a phase-2 quorum has confirmed that it
   has promised nothing above the leader's ballot. A read never joins a round in progress.
 - This node has applied everything that could have completed before the read: all slots that phase 1
-  reported, and all slots that were decided here when the round began.
+  reported, and all slots that any node may have learned at this ballot when the round began.
 
 One round serves all reads that were waiting when it began, and several rounds may be in flight. The
 barrier uses no clock. It only returns the reads that may be served, and the slot that they require.
