@@ -21,6 +21,15 @@ from paxos.operations.status import NodeResponse, describe_divergence
 QUOTA_WARNING_RATIO = 0.8
 """The fraction of a state quota above which a warning is reported."""
 
+ENQUEUED_WARNING_S = 30.0
+"""How long a task may wait in an outbox before a warning. A new worker finds it within 10 s."""
+
+FOREIGN_PEER_REMEDY = (
+    "If the clusters are meant to be separate, correct the peer lists and URLs. Otherwise choose"
+    " the cluster to keep, and restart the other nodes on empty directories; their data is not"
+    " merged, so move it aside"
+)
+
 _EDGE_REMEDIES = {
     "unreachable": "check the link and the cluster; the edge reconnects automatically",
     "certificate": "check the edge's clock, or replace its certificate; no restart is needed",
@@ -196,17 +205,16 @@ def _diagnose_unreachable(response: NodeResponse, role: str) -> Diagnostic:
     label = url if node is None else f"{role or 'node'} {node}"
     reason = response.reason.removeprefix(f"{url}: ")
     if FOREIGN_CLUSTER_TEXT in reason:
-        remedy = (
-            "if the clusters are meant to be separate, correct the URLs. Otherwise choose the"
-            " cluster to keep, and restart the other nodes on empty directories; their data is not"
-            " merged, so move it aside"
-        )
-        return Diagnostic(f"the node at {url} is in another cluster: {reason}", remedy, True)
+        text = f"the node at {url} is in another cluster: {reason}"
+        return Diagnostic(text, FOREIGN_PEER_REMEDY, is_urgent=True)
+    if reason.startswith(WAITING_PREFIX):
+        cause, remedy, _ = split_remedy(reason.removeprefix(WAITING_PREFIX))
+        return Diagnostic(f"{label} is waiting: {cause}", remedy, role in ("voter", "witness"))
     text = (f"{label} is unreachable") + (f" at {url}" * (node is not None) if url else "")
     return Diagnostic(
         f"{text}: {reason}" if reason else text,
         ""
-        if node is None or reason.startswith(WAITING_PREFIX)
+        if node is None
         else (
             "start it as before, with its peer list (it replaces lost data itself) or with"
             f" `paxos serve --node {node}` (if its data is lost: `paxos member replace {node} --url"
@@ -223,6 +231,21 @@ def _check_nodes(responses: Sequence[NodeResponse]) -> Iterator[Diagnostic]:
             name = f"edge {edge['site']}".rstrip() if edge else f"node {response.document['node']}"
             for diagnostic in check_node(response.document):
                 yield diagnostic._replace(text=f"{name}: {diagnostic.text}")
+
+
+def _check_enqueued_tasks(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
+    for machine, kinds in (document.get("enqueued") or {}).items():
+        overdue = [
+            f"{each['tasks']} of kind {kind} for up to {each['oldest_s']:.0f} s"
+            for kind, each in kinds.items()
+            if each["oldest_s"] > ENQUEUED_WARNING_S
+        ]
+        if overdue:
+            yield Diagnostic(
+                f"tasks that {machine} has enqueued are waiting: {', '.join(overdue)}",
+                "run `paxos worker MODULE` for the module that defines them, and read its log if it"
+                ' is running. The cluster also needs a task log, such as "tasks": TaskLog()',
+            )
 
 
 def split_remedy(message: str) -> Diagnostic:
@@ -292,6 +315,7 @@ def check_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
                 "correct due() or pass_time() in a new version; the node's log has the details",
                 is_urgent=True,
             )
+        yield from _check_enqueued_tasks(document)
     for peer, reason in (document.get("troubles") or {}).items():
         # Skip peers that are merely unreachable; the status table already shows them.
         is_refused = reason.startswith(ROLLBACK_PREFIX) or reason.endswith(MISMATCH_SUFFIX)

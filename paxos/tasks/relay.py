@@ -16,15 +16,16 @@ from typing import Any, Final
 import trio
 
 from paxos.core.errors import PaxosError
-from paxos.core.state_machine import CommandFailed
+from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed
 from paxos.errors import RequestForbidden
 from paxos.tasks.attempt import logger
 from paxos.tasks.functions import TaskFunction
+from paxos.tasks.origin import Origin
 from statemachines.common.client import MachineClient, machine_names
 from statemachines.common.requests import RequestInvalid
 from statemachines.task_log.client import TaskLogClient
 from statemachines.typed.encoding import from_bytes
-from statemachines.typed.outbox import Entry, removal_command, watch_query
+from statemachines.typed.outbox import Entry, assignment_command, removal_command, watch_query
 from statemachines.typed.requests import NOT_KNOWN
 
 DISCOVERY_INTERVAL_S: Final = 10.0
@@ -41,7 +42,7 @@ class Relay:
         self, client: MachineClient, machine: str, functions: Iterable[TaskFunction[..., Any]]
     ) -> None:
         self._client = client
-        self._log = TaskLogClient(client, machine)
+        self._log, self._log_name = TaskLogClient(client, machine), machine
         self._functions = {each.kind: each for each in functions}
         self._known_machines = {machine, ""}
         self._warnings: dict[str, str] = {}
@@ -68,44 +69,65 @@ class Relay:
                 self._warn(source, error)
                 await trio.sleep(DISCOVERY_INTERVAL_S)
             except CommandFailed as error:
+                reason = str(getattr(error, "reason", error))
+                if reason.startswith(UNKNOWN_MACHINE_PREFIX):  # it may be added again
+                    self._known_machines.remove(source)
                 # A typed machine of an earlier release gets an outbox when it is upgraded.
-                if not str(getattr(error, "reason", error)).startswith(NOT_KNOWN):
+                if not reason.startswith(NOT_KNOWN):
                     return
                 await trio.sleep(DISCOVERY_INTERVAL_S)
             except PaxosError:
                 await trio.sleep(PAUSE_S[0])
             else:
-                if not rows or any(kind not in self._functions for kind, _ in rows):
+                if not rows or any(kind not in self._functions for kind, _, _ in rows):
                     return
-                if not sum([await self._relay(source, kind, entries) for kind, entries in rows]):
+                if not sum([await self._relay(source, *row) for row in rows]):
                     await trio.sleep(random.uniform(*PAUSE_S))
 
-    async def _relay(self, source: str, kind: str, entries: list[Entry]) -> int:
+    async def _relay(
+        self, source: str, kind: str, origin: Origin | None, entries: list[Entry]
+    ) -> int:
         """Move tasks of one kind, and return how many were new. After an error, they stay."""
         function, prefix = self._functions[kind], f"{kind}-{zlib.crc32(source.encode()):08x}"
+        subject = f"{source} ({kind})"
+        if origin is not None and not function._has_origin(origin):
+            self._warn(
+                subject,
+                f"they call {origin.module}.{kind}, but this worker has "
+                f"{function.__module__}.{kind}. Start a worker for {origin.module}. If the function"
+                f" has moved, give it @task(kind={kind!r})",
+            )
+            return 0
         try:
             tasks = {
-                each.number: function._enqueued_spec(f"{prefix}-{each.number}", each)
+                each.number: function._enqueued_spec(f"{prefix}-{each.number}", each, origin)
                 for each in entries
             }
+            assignment = assignment_command(kind, entries[0].number, self._log_name)
+            log_name = from_bytes((await self._client.execute(source, assignment))[1])
+            if log_name != self._log_name:
+                if log_name is not None:
+                    self._warn(subject, f"a worker of task log {log_name} must relay them")
+                return 0
             count = await self._log.relay(source, tasks)
             await self._client.execute(source, removal_command(kind, entries[-1].number))
         except (PaxosError, RequestInvalid, TypeError) as error:
-            self._warn(f"{source} ({kind})", error)
+            self._warn(subject, error)
             return 0
         return count
 
-    def _warn(self, subject: str, error: Exception) -> None:
+    def _warn(self, subject: str, error: Exception | str) -> None:
         if self._warnings.get(subject) != str(error):
             self._warnings[subject] = str(error)
             logger.warning("tasks that %s has enqueued, if any, are waiting: %s", subject, error)
 
 
-def _decode_rows(response: bytes) -> list[tuple[str, list[Entry]]]:
+def _decode_rows(response: bytes) -> list[tuple[str, Origin | None, list[Entry]]]:
     """Decode an outbox's response. That of a hand-written machine has no rows."""
     try:
         return [
-            (kind, [Entry(*each) for each in entries]) for kind, entries in from_bytes(response)
+            (kind, origin and Origin(*origin), [Entry(*each) for each in entries])
+            for kind, origin, entries in from_bytes(response)
         ]
     except (TypeError, ValueError):
         return []

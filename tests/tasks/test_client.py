@@ -19,7 +19,7 @@ import trio
 
 import paxos
 from paxos.blocking import Client
-from paxos.tasks import Schedule, TaskLog, TaskNotDone, TaskUnknown, current_task, task
+from paxos.tasks import Schedule, TaskLog, TaskNotDone, TaskUnknown, attempt, current_task, task
 from tests.tasks.sample_tasks import second_try
 
 
@@ -268,3 +268,31 @@ def test_api_misuse_raises_a_descriptive_error(
 ) -> None:
     with pytest.raises((TypeError, ValueError), match=text):
         mistake(client.tasks)
+
+
+def test_task_that_polls_an_unstarted_task_is_advised_to_wait(
+    client: Client, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(attempt, "POLL_WARNING_S", 0)
+
+    @task
+    def poll() -> None:
+        handle = client.tasks.submit(total, [])
+        for _ in range(4):
+            handle.status()
+
+    with client.tasks.worker(poll, total):
+        client.tasks.submit(poll).result()
+    assert caplog.text.count("call result()") == 1
+
+
+def test_failed_batch_tells_which_calls_were_submitted(client: Client) -> None:
+    client.tasks.submit(total.options(id="taken"), [], 1)
+    calls = [*(total.call([]) for _ in range(70)), total.options(id="taken").call([], 2)]
+    with pytest.raises(paxos.PaxosError, match=r"first 64 of 71 .* other content") as caught:
+        client.tasks.submit_many(calls)
+    error = caught.value
+    assert isinstance(error.__cause__, paxos.CommandFailed)
+    assert [each.status().id for each in error.handles] == [each.spec.id for each in calls[:64]]
+    client.tasks.submit_many(error.remaining[:-1])
+    assert len(client.tasks.list()) == 71

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import ModuleType
@@ -11,10 +12,14 @@ from types import ModuleType
 import pytest
 
 import paxos
+from paxos import typed
 from paxos.blocking import Client
-from paxos.client.sync.wrappers import SyncIterator
+from paxos.client.sync.wrappers import SyncIterator, run_sync
+from paxos.core.errors import MachineIncompatible
 from paxos.tasks import TaskLog
+from paxos.tasks.attempt import logger
 from paxos.tasks.handlers import collect_task_functions
+from statemachines.task_log.format import DONE
 
 Deploy = Callable[[str, str], ModuleType]
 
@@ -140,3 +145,109 @@ def test_module_stands_for_an_imported_task_only_if_it_exports_it_or_has_no_othe
     module = deploy("mail", "from sessions import cleanup\n" + source)
     assert [each.kind for each in collect_task_functions([module])] == kinds
     assert ("cleanup is only imported" in caplog.text) == ("cleanup" not in kinds)
+
+
+@pytest.mark.parametrize(
+    "source",
+    ["from app.tasks import send\n", "from app_tasks import send\n__all__ = ['send']\n"],
+    ids=["submodule", "exported"],
+)
+def test_module_that_defines_no_task_stands_for_all_that_it_imports(
+    deploy: Deploy, monkeypatch: pytest.MonkeyPatch, source: str
+) -> None:
+    deploy("sessions", CLEANUP % "")
+    tasks = deploy("app_tasks", "@task\ndef send() -> None: ...\n")
+    if "app.tasks" in source:
+        monkeypatch.setitem(sys.modules, "app.tasks", tasks)
+        tasks.send.__module__ = "app.tasks"
+    module = deploy("app", "from sessions import cleanup\n" + source)
+    assert [each.kind for each in collect_task_functions([module])] == ["cleanup", "send"]
+
+
+SHOP = """
+from paxos import typed
+%s
+@dataclass
+class Shop(typed.State):
+    def due(self) -> int | None: return None
+    def pass_time(self, at): %s
+@dataclass(frozen=True)
+class Order(typed.Command[Shop, None]):
+    def apply(self, shop, at): %s
+def machine(): return typed.Machine(Shop, Order)
+"""
+MAIL = "@task(attempts=7)\ndef mail(to: str, text: str = '') -> str:\n    return __name__\n"
+
+
+def redeploy_shop(deploy: Deploy, task: str, call: str, *, in_timer: bool = False) -> None:
+    """Start new code under the old code's schema, and compare their states after a command."""
+    machines = []
+    for source, statement in [(MAIL, "mail.enqueue('a', 'b')"), (task, call)]:
+        bodies = (statement, "pass") if in_timer else ("pass", statement)
+        machines.append(deploy("shop", SHOP % (source, *bodies)).machine())
+        schema = machines[0].common_schema(1, [machines[0].describe()], b"", True)
+        machines[-1].adopt(1, schema)
+        machines[-1].apply(typed.request_bytes(sys.modules["shop"].Order()), paxos.Stamp(1, 0, 1))
+    assert list(machines[0].snapshot()) == list(machines[1].snapshot())
+
+
+@pytest.mark.parametrize("in_timer", [False, True])
+@pytest.mark.parametrize(
+    ("task", "call", "text"),
+    [
+        (MAIL.replace("mail", "email"), "email.enqueue('a', 'b')", r"@task\(kind='mail'\)"),
+        (MAIL.replace("to:", "address:"), "mail.enqueue('a', 'b')", "parameter to of task mail"),
+    ],
+    ids=["function", "parameter"],
+)
+def test_node_refuses_code_that_renames_an_enqueued_task(
+    deploy: Deploy, task: str, call: str, text: str, in_timer: bool
+) -> None:
+    with pytest.raises(MachineIncompatible, match=text):
+        redeploy_shop(deploy, task, call, in_timer=in_timer)
+
+
+@pytest.mark.parametrize(
+    ("task", "call"),
+    [
+        ("from sessions import mail", "mail.enqueue('a', 'b')"),
+        (MAIL.replace("mail", "email").replace("7", "2, kind='mail'"), "email.enqueue('a', 'b')"),
+        (MAIL.replace("= ''", "= '', language: str = ''"), "mail.enqueue('a', 'b')"),
+        (MAIL.replace("to: str, text: str = ''", "text: str, to: str"), "mail.enqueue('b', 'a')"),
+    ],
+    ids=["moved", "kind kept", "parameter added", "parameters reordered"],
+)
+def test_refactored_task_is_enqueued_with_the_same_bytes(
+    deploy: Deploy, task: str, call: str
+) -> None:
+    deploy("sessions", MAIL)
+    redeploy_shop(deploy, task, call)
+
+
+def test_enqueued_task_is_left_to_its_own_function(
+    deploy: Deploy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shop = deploy("shop", SHOP % (MAIL, "pass", "mail.enqueue('a')"))
+    newsletter = deploy("newsletter", MAIL.replace("7", "1"))
+    warned = threading.Event()
+    monkeypatch.setattr(logger, "warning", lambda *args: "shop.mail" in str(args) and warned.set())
+    with paxos.blocking.open_local({"tasks": TaskLog, "shop": shop.machine}, 1) as client:
+        typed.BlockingClient(client, "shop").submit(shop.Order())
+        with client.tasks.worker(newsletter, name="a", concurrency=9):
+            assert warned.wait(10)
+            with client.tasks.worker(shop, name="b"):
+                log = client.tasks._wrapped.log
+                done = next(c for c in SyncIterator(log.watch(after=0)) if c.state == DONE)
+        assert client.tasks.handle(shop.mail, done.id).result() == "shop"
+        assert run_sync(log.get(done.id)).task.spec.attempts == 7
+
+
+def test_machine_refuses_to_enqueue_two_functions_of_one_kind(deploy: Deploy) -> None:
+    deploy("newsletter", MAIL)
+    source = SHOP % (
+        "import newsletter\n" + MAIL,
+        "newsletter.mail.enqueue('a')",
+        "mail.enqueue('a')",
+    )
+    with pytest.raises(TypeError, match=r"@task\(kind="):
+        deploy("shop", source).machine()

@@ -33,6 +33,10 @@ class Address:
 def label(address: Address) -> None: ...
 
 
+@task(after=["setup"])
+def report() -> None: ...
+
+
 @dataclass
 class Shop(typed.State):
     orders: int = 0
@@ -63,6 +67,8 @@ class Order(typed.Command[Shop, int]):
                 label.enqueue(Address())
             case "id":
                 mail.options(id="x").enqueue(1)
+            case "dependency":
+                report.enqueue()
             case "argument":
                 mail.enqueue("one")
             case "remind":
@@ -82,7 +88,7 @@ def client() -> Iterator[Client]:
 
 def waiting(shop: typed.Machine[Any]) -> list[int]:
     rows = typed.from_bytes(shop.watch(outbox.watch_query(("mail",))) or b"\x90")
-    return [typed.from_bytes(entry[1])["order"] for _, entries in rows for entry in entries]
+    return [typed.from_bytes(entry[1])["order"] for _, _, entries in rows for entry in entries]
 
 
 def apply(
@@ -102,6 +108,7 @@ def test_only_committed_commands_and_timers_create_tasks(client: Client) -> None
         ("invalid state", "Shop.orders"),
         ("record", "pass its ID"),
         ("id", "needs client.tasks.submit"),
+        ("dependency", "option after needs client.tasks.submit"),
         ("argument", "not int"),
     ]:
         with pytest.raises(paxos.CommandFailed, match=text):
@@ -116,8 +123,16 @@ def test_only_committed_commands_and_timers_create_tasks(client: Client) -> None
 
 
 def test_enqueue_outside_a_command_names_the_alternative() -> None:
-    with pytest.raises(typed.StateError, match=r"client\.tasks\.submit"):
+    with pytest.raises(typed.StateError, match=r"client\.tasks\.submit.*feature level 9"):
         mail.enqueue(1)
+
+
+def test_submission_to_a_cluster_without_a_task_log_names_the_fix() -> None:
+    with (
+        paxos.blocking.open_local({"shop": machine}, 1) as client,
+        pytest.raises(paxos.CommandFailed, match=r"add .* TaskLog"),
+    ):
+        client.tasks.submit(mail, 1)
 
 
 def test_scan_still_reports_a_task_that_a_command_calls_directly() -> None:
@@ -180,6 +195,23 @@ def test_relay_creates_each_number_once_even_if_its_id_is_taken() -> None:
     assert len(log.ids(kind="mail")) == 3
 
 
+def test_kind_stays_with_one_task_log_until_its_tasks_are_relayed() -> None:
+    def assign(number: int, task_log: str) -> str | None:
+        shop.restore(shop.snapshot())
+        command = outbox.assignment_command("mail", number, task_log)
+        return typed.from_bytes(shop.apply(command, Stamp(1, 0, 1)))
+
+    shop = machine()
+    for _ in range(2):
+        apply(shop, Order())
+    assert [assign(1, "a"), assign(1, "b")] == ["a", "a"]
+    shop.apply(outbox.removal_command("mail", 1), Stamp(1, 0, 1))
+    assert assign(2, "b") == "a"
+    shop.apply(outbox.removal_command("mail", 2), Stamp(1, 0, 1))
+    apply(shop, Order())
+    assert [assign(2, "b"), assign(3, "b")] == [None, "b"]
+
+
 def test_key_returns_the_first_result_and_refuses_another_command(client: Client) -> None:
     shop = typed.BlockingClient(client, "shop")
     with pytest.raises(paxos.CommandFailed, match="no"):
@@ -187,7 +219,7 @@ def test_key_returns_the_first_result_and_refuses_another_command(client: Client
     assert shop.submit(Order(tags={"a": 1, "b": 2}), key="k") == 1
     assert shop.submit(Order()) == 2
     assert typed.BlockingClient(client, "shop").submit(Order(tags={"b": 2, "a": 1}), key="k") == 1
-    with pytest.raises(typed.KeyReused):
+    with pytest.raises(typed.KeyReused, match="default_factory"):
         shop.submit(Order(tags={"a": 2, "b": 1}), key="k")
     for options in ({"key": ""}, {"key": 7}, {"key": "k", "key_ttl": 0}):
         with pytest.raises(ValueError, match="must be"):
@@ -222,6 +254,29 @@ def test_key_neither_hides_a_commands_permissions_nor_wraps_a_removal() -> None:
     assert [each.right for each in shop.command_needs(wrap(typed.request_bytes(Reset())))] == [
         "administer"
     ]
-    assert [each.right for each in shop.command_needs(removal)] == ["claim"]
-    with pytest.raises(paxos.CommandFailed):
-        shop.apply(wrap(removal), Stamp(1, 0, 1))
+    for command in (removal, outbox.assignment_command("mail", 1, "tasks")):
+        assert [each.right for each in shop.command_needs(command)] == ["claim"]
+        with pytest.raises(paxos.CommandFailed):
+            shop.apply(wrap(command), Stamp(1, 0, 1))
+
+
+@pytest.mark.parametrize("method", ["delay", "call"])
+def test_scan_advises_enqueue_for_another_method_of_a_task(method: str) -> None:
+    @dataclass(frozen=True)
+    class Submit(typed.Command[Shop, None]):
+        apply = {
+            "delay": lambda self, shop, at: mail.delay(1),
+            "call": lambda self, shop, at: mail.call(1),
+        }[method]
+
+    with pytest.warns(RuntimeWarning, match=r"use mail\.enqueue"):
+        assert len(typed.Machine(Shop, Submit).nondeterminism) == 1
+
+
+def test_status_reports_the_tasks_in_an_outbox(client: Client) -> None:
+    assert [each["enqueued"] for each in client.status().values()] == [{}]
+    for _ in range(2):
+        typed.BlockingClient(client, "shop").submit(Order())
+    (backlog,) = (each["enqueued"]["shop"]["mail"] for each in client.status().values())
+    assert backlog["tasks"] == 2
+    assert 0 <= backlog["oldest_s"] < 30
