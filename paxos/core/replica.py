@@ -684,12 +684,22 @@ class Replica:
             self.snapshots.on_applied(slot)
             self._route_results(applied, self._clients.sessions)
             # On a fast network, a second copy of the results costs more than it saves.
-            if self.elector.distant_peers and not self.proposer.leading:
+            if self.elector.distant_peers and self._answers_subscribers:
                 self._route_results(applied, self._clients.subscriptions)
             for nonce, session in applied.opened:
                 client = self._clients.pending_sessions.owner(nonce)
                 if client is not None:
                     self._opened_sessions.append((client, SessionOpened(nonce, session)))
+
+    @property
+    def _answers_subscribers(self) -> bool:
+        """Whether this node sends results in place of a distant leader.
+
+        It must be fit to lead, because its Python version may otherwise give results that most
+        replicas do not have.
+        """
+        through = self.learner.decided_through
+        return not self.proposer.leading and self.elector.may_lead(self._me, through)
 
     def _route_results(self, applied: Applied, routes: ResultRouteTable) -> None:
         for session, results in applied.results.items():

@@ -12,6 +12,7 @@ from paxos.core.consensus.records import DecidedRecord
 from paxos.core.events import (
     ClientGone,
     DiskFull,
+    PeerConnected,
     ReadsRequested,
     Received,
     ResultsSubscribed,
@@ -255,6 +256,15 @@ def test_results_and_denials_go_only_to_the_owner_of_the_session():
     cluster.submit(cluster.leader, READER, put(cluster.session, 2, b"forged"))
     cluster.settle()
     assert cluster.answered() == [READER, READER]
+
+
+def test_follower_with_a_less_common_python_version_sends_no_results():
+    cluster = Cluster()
+    for node in (cluster.leader, *cluster.others):
+        cluster.handle(cluster.follower, PeerConnected(cluster.identity[node], python="3.99"))
+    cluster.write()
+    cluster.settle()
+    assert cluster.answered() == [WRITER]
 
 
 @pytest.mark.parametrize(
