@@ -685,7 +685,9 @@ class Replica:
             self._route_results(applied, self._clients.sessions)
             # On a fast network, a second copy of the results costs more than it saves.
             if self.elector.distant_peers and self._answers_subscribers:
-                self._route_results(applied, self._clients.subscriptions)
+                # With an ACL, anonymous submissions own no session, and so have no subscriber.
+                has_acl = bool(self.executor.acl.grants)
+                self._route_results(applied, self._clients.subscriptions, only_named=has_acl)
             for nonce, session in applied.opened:
                 client = self._clients.pending_sessions.owner(nonce)
                 if client is not None:
@@ -701,8 +703,10 @@ class Replica:
         through = self.learner.decided_through
         return not self.proposer.leading and self.elector.may_lead(self._me, through)
 
-    def _route_results(self, applied: Applied, routes: ResultRouteTable) -> None:
-        for session, results in applied.results.items():
+    def _route_results(
+        self, applied: Applied, routes: ResultRouteTable, *, only_named: bool = False
+    ) -> None:
+        for session, results in () if only_named else applied.results.items():
             client = routes.owner(session)
             if client is not None:
                 self._unsent_results.setdefault((client, session), []).extend(results)
@@ -949,10 +953,9 @@ class Replica:
         if not self._is_executor:
             self._redirect([event.client], now, out)
             return
-        # With ACLs, results are routed by the name of the submission's sender, as on the leader.
-        name = self._clients.name(event.client) if self.executor.acl.grants else ""
-        key = (event.session, name) if name else event.session
-        self._clients.subscriptions.add(event.client, key)
+        # The ACL at each command's slot selects the key. It may differ from the current ACL.
+        for key in (event.session, (event.session, self._clients.name(event.client))):
+            self._clients.subscriptions.add(event.client, key)
         self._vote_subscriptions.subscribe(now, out)
 
     def _on_watch(self, event: WatchRequested, now: Instant, out: list[Effect]) -> None:

@@ -73,6 +73,18 @@ class Cluster(SteppedCluster):
         self.settle(lambda transit: transit.target != self.leader)
         assert self.answered() == [SUBSCRIBER]
 
+    def authenticate_clients(self):
+        for node in self.replicas:
+            for client, name in {WRITER: "anna", SUBSCRIBER: "anna", READER: "eve"}.items():
+                self.authenticate(node, client, name)
+
+    def enable_acl(self):
+        self.request += 1
+        grants = change("grant", [Grant("anna", ADMINISTER)])
+        self.submit(self.leader, WRITER, Submit(self.session, self.request, 0, ACCESS, (grants,)))
+        self.settle()
+        self.replies.clear()
+
     def answered(self, kind=Results):
         return [client for _, client, message in self.replies if isinstance(message, kind)]
 
@@ -238,12 +250,8 @@ def test_witness_redirects_a_subscriber():
 
 def test_results_and_denials_go_only_to_the_owner_of_the_session():
     cluster = Cluster()
-    for node in cluster.replicas:
-        for client, name in {WRITER: "anna", SUBSCRIBER: "anna", READER: "eve"}.items():
-            cluster.authenticate(node, client, name)
-    grants = change("grant", [Grant("anna", ADMINISTER)])
-    cluster.submit(cluster.leader, WRITER, Submit(cluster.session, 1, 0, ACCESS, (grants,)))
-    cluster.settle()
+    cluster.authenticate_clients()
+    cluster.enable_acl()
     cluster.session = cluster.open_session(cluster.leader, WRITER)
     anonymous = 14
     for client in (SUBSCRIBER, READER, anonymous):
@@ -265,6 +273,25 @@ def test_follower_with_a_less_common_python_version_sends_no_results():
     cluster.write()
     cluster.settle()
     assert cluster.answered() == [WRITER]
+
+
+def test_subscription_from_before_the_acl_gets_the_results_of_its_name():
+    cluster = Cluster()
+    cluster.authenticate_clients()
+    cluster.handle(cluster.follower, ResultsSubscribed(SUBSCRIBER, cluster.session))
+    cluster.enable_acl()
+    cluster.write_until_only_the_follower_knows()
+
+
+def test_subscription_from_before_the_acl_gets_no_rejection_of_another_client():
+    cluster = Cluster()
+    cluster.authenticate_clients()
+    cluster.handle(cluster.follower, ResultsSubscribed(READER, cluster.session))
+    cluster.enable_acl()
+    anonymous = 14
+    cluster.submit(cluster.leader, anonymous, put(cluster.session, 2, b"rejected"))
+    cluster.settle()
+    assert cluster.answered() == [anonymous]
 
 
 @pytest.mark.parametrize(
