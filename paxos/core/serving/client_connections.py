@@ -9,11 +9,14 @@ from __future__ import annotations
 import heapq
 from collections import Counter
 from collections.abc import Collection, Hashable, Mapping
+from typing import TypeVar
 
 from paxos.core.events import ClientProved
 from paxos.core.ids import ClientId, Slot
 from paxos.core.limits import Limits
 from paxos.core.messages import Read, Watch
+
+_ReadT = TypeVar("_ReadT", bound=Read)
 
 
 class ResultRouteTable:
@@ -132,6 +135,13 @@ class ClientRouting:
             self.release_read(client)
             ready.append((client, read))
         return ready
+
+    def take_waiting_reads(self, kind: type[_ReadT]) -> list[tuple[ClientId, _ReadT]]:
+        """Remove and return the reads of one type that wait for a slot. They stay admitted."""
+        taken = [(client, read) for _, _, client, read in self.waiting if isinstance(read, kind)]
+        self.waiting = [entry for entry in self.waiting if not isinstance(entry[3], kind)]
+        heapq.heapify(self.waiting)
+        return taken
 
     # --- watches ---
 

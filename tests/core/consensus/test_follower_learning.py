@@ -73,6 +73,10 @@ class Cluster(SteppedCluster):
         self.settle(lambda transit: transit.target != self.leader)
         assert self.answered() == [SUBSCRIBER]
 
+    def read_at(self, node, number, at_least=0):
+        fresh = FreshRead(number, Level.LINEARIZABLE, "r", b"", at_least, 0)
+        self.handle(node, ReadsRequested([(READER, fresh)]))
+
     def authenticate_clients(self):
         for node in self.replicas:
             for client, name in {WRITER: "anna", SUBSCRIBER: "anna", READER: "eve"}.items():
@@ -189,12 +193,38 @@ def test_read_waits_for_a_write_that_only_a_follower_has_acknowledged(voters, is
     if is_at_leader:
         cluster.handle(cluster.leader, ReadsRequested([(READER, read(1))]))
     else:
-        fresh = FreshRead(1, Level.LINEARIZABLE, "r", b"", 0, 0)
-        cluster.handle(cluster.others[0], ReadsRequested([(READER, fresh)]))
+        cluster.read_at(cluster.others[0], 1)
     cluster.settle(lambda transit: not isinstance(transit.message, Accepted | Decided))
     assert cluster.answered(ReadAnswer) == []
     cluster.run_with_delay(0.05)
     assert [m.data for _, _, m in cluster.replies if isinstance(m, ReadAnswer)] == [b"new"]
+
+
+def test_read_that_waits_for_a_slot_lost_in_a_failover_is_served_by_the_next_barrier():
+    cluster = Cluster()
+    cluster.write()
+    cluster.messages.clear()
+    cluster.read_at(cluster.follower, 1)
+    cluster.settle()
+    cluster.stop(cluster.leader)
+    cluster.run_with_delay(3.0)
+    assert cluster.answered(ReadAnswer) == []
+    cluster.read_at(cluster.follower, 2)
+    cluster.settle()
+    assert cluster.answered(ReadAnswer) == [READER, READER]
+
+
+def test_new_leaders_barrier_does_not_release_a_read_before_its_clients_last_slot():
+    cluster = Cluster()
+    unreached = cluster.decided(cluster.leader) + 100
+    cluster.read_at(cluster.follower, 1, at_least=unreached)
+    cluster.handle(cluster.follower, ReadsRequested([(READER, read(2, Level.SESSION, unreached))]))
+    cluster.settle()
+    cluster.stop(cluster.leader)
+    cluster.run_with_delay(3.0)
+    cluster.read_at(cluster.follower, 3)
+    cluster.settle()
+    assert [m.number for _, _, m in cluster.replies if isinstance(m, ReadAnswer)] == [3]
 
 
 def test_read_does_not_wait_for_a_slot_whose_vote_was_not_shared():

@@ -17,6 +17,7 @@ from collections.abc import Callable
 from paxos.core.acl import ACCESS
 from paxos.core.config import FEATURE_FOLLOWER_READS
 from paxos.core.consensus.agreement import Agreement
+from paxos.core.consensus.ballot import BALLOT_ZERO
 from paxos.core.consensus.elector import Elector
 from paxos.core.effects import Effect, Reply, Send
 from paxos.core.events import ReadsRequested, WatchCancelled, WatchRequested
@@ -98,6 +99,7 @@ class ReadHandler:
         self.barrier = ReadBarrier()
         self.staleness = StalenessTracker(elector.number, timing)
         self.backpressure = Backpressure()
+        self._barrier_ballot = BALLOT_ZERO  # of the last barrier response that released reads
         self._last_poll = (executor.acl.version, 0)  # the ACL and slot of the last watch poll
 
     # --- client requests ---
@@ -247,7 +249,13 @@ class ReadHandler:
     def on_barrier_response(self, m: BarrierAnswer, out: list[Effect]) -> None:
         """Serve the reads that waited for this response, once its slot is applied."""
         slot = max(m.decided_through, m.shared_through)
-        for client, read in self.staleness.on_response(m.number, slot):
+        reads = self.staleness.on_response(m.number, slot)
+        if reads and m.ballot != self._barrier_ballot:
+            # The previous leader's barrier may name a slot that was lost, and that an idle cluster
+            # does not fill. This barrier was requested later, so it is valid for those reads too.
+            self._barrier_ballot = m.ballot
+            reads += self._clients.take_waiting_reads(TimedRead)
+        for client, read in reads:
             self._clients.await_slot(max(slot, read.at_least), client, read)
         self.serve_ready_reads(out)
 
