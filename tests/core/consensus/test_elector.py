@@ -80,6 +80,15 @@ def test_peer_is_distant_until_one_heartbeat_on_its_connection_is_answered_quick
     assert is_distant_after(4.0, 0.002)
 
 
+def test_non_voting_member_is_never_distant() -> None:
+    members = (Member(*ME), Member(*SECOND), Member(*THIRD, Part.LEARNER))
+    elector = make_elector_for(Configuration(1, Quorums.majority((ME, SECOND)), members))
+    response = answer(send_heartbeat(elector, 1.0))
+    for peer in (SECOND, THIRD):
+        elector.handle_heartbeat_response(peer, response, at(1.05))
+    assert elector.distant_peers == {SECOND}
+
+
 def test_heartbeat_numbers_do_not_overlap_across_restarts() -> None:
     """A response to a heartbeat from before a restart must not confirm a read barrier."""
     assert abs(send_heartbeat(make_elector(1), 0.0) - send_heartbeat(make_elector(2), 0.0)) > 1000
