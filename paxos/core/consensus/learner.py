@@ -42,7 +42,7 @@ class Learner:
         self._votes: dict[Slot, set[Voter]] = {}  # for each slot in flight at that ballot
         self._values: dict[Slot, Value] = {}  # the value proposed for each of those slots
         self._observed_ballot = BALLOT_ZERO  # the highest ballot of another node with votes here
-        self._observed_votes: dict[Slot, set[Voter]] = {}  # for the undecided slots in the window
+        self._observed_votes: dict[Slot, set[Voter]] = {}  # for the slots in the alpha window
 
     @property
     def votes(self) -> Mapping[Slot, Set[Voter]]:
@@ -115,7 +115,6 @@ class Learner:
         """
         self._votes.pop(slot, None)
         self._values.pop(slot, None)
-        self._observed_votes.pop(slot, None)
         self._out_of_order_values[slot] = value
         return self._advance()
 
@@ -138,6 +137,7 @@ class Learner:
         next_slot = self.decided_through + 1
         while next_slot in self._out_of_order_values:
             ready.append((next_slot, self._out_of_order_values.pop(next_slot)))
+            self._observed_votes.pop(next_slot, None)
             next_slot += 1
         self.decided_through = next_slot - 1
         return ready

@@ -5,10 +5,12 @@ from __future__ import annotations
 import pytest
 
 from paxos.core.acl import ACCESS, ADMINISTER, Grant, change
-from paxos.core.config import FEATURE_FOLLOWER_LEARNING, Configuration, Member, Part
+from paxos.core.config import FEATURE_FOLLOWER_LEARNING, Configuration, Configurations, Member, Part
 from paxos.core.consensus.ballot import Ballot
+from paxos.core.consensus.learner import Learner
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.consensus.records import DecidedRecord
+from paxos.core.consensus.value import NOOP
 from paxos.core.events import (
     ClientGone,
     DiskFull,
@@ -153,6 +155,14 @@ def test_votes_that_arrive_before_the_accept_are_kept():
     cluster.deliver(lambda transit: isinstance(transit.message, Accepted))
     cluster.deliver(lambda transit: isinstance(transit.message, Accept))
     assert cluster.answered() == [SUBSCRIBER]
+
+
+def test_votes_for_a_slot_decided_above_a_gap_are_discarded_when_the_gap_closes():
+    learner = Learner(Configurations(Configuration(1, Quorums.majority(VOTERS)), 16))
+    learner.decide(2, NOOP)
+    learner.observe_vote(VOTERS[0], Accepted(Ballot(1, 1), 2, 0), 0)
+    learner.decide(1, NOOP)
+    assert learner._observed_votes == {}
 
 
 def test_only_the_votes_that_a_subscriber_needs_are_shared():
