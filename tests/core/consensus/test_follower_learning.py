@@ -237,6 +237,20 @@ def test_new_leaders_barrier_does_not_release_a_read_before_its_clients_last_slo
     assert [m.number for _, _, m in cluster.replies if isinstance(m, ReadAnswer)] == [3]
 
 
+def test_read_waits_while_full_disks_keep_the_leader_from_deciding_an_acknowledged_write():
+    cluster = Cluster()
+    cluster.write_until_only_the_follower_knows()
+    for node in cluster.replicas:
+        cluster.handle(node, DiskFull(True))
+    cluster.handle(cluster.leader, ReadsRequested([(READER, read(1))]))
+    cluster.run_with_delay(1.0)
+    assert cluster.answered(ReadAnswer) == []
+    for node in cluster.replicas:
+        cluster.handle(node, DiskFull(False))
+    cluster.run_with_delay(3.0)
+    assert [m.data for _, _, m in cluster.replies if isinstance(m, ReadAnswer)] == [b"new"]
+
+
 def test_read_does_not_wait_for_a_slot_whose_vote_was_not_shared():
     cluster = Cluster()
     cluster.handle(cluster.follower, ClientGone(SUBSCRIBER))
