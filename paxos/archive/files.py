@@ -20,6 +20,7 @@ from paxos.archive.format import (
 )
 from paxos.archive.store import open_store
 from paxos.codec.snapshot import read_stream
+from paxos.core.consensus.replicated_clock import Moment
 from paxos.core.ids import Slot
 from paxos.core.snapshot import Snapshot
 
@@ -86,14 +87,16 @@ class ClusterArchive:
         """Open a snapshot, which is verified while its parts are read."""
         return read_stream(lambda: self._read(file)[1])
 
-    def expire(self, snapshots: Iterable[FileInfo], cutoff: int) -> None:
-        """Delete the files that no state at or after the replicated time ``cutoff`` needs.
+    def expire(self, snapshots: Iterable[FileInfo], cutoff: Moment) -> None:
+        """Delete the files that no state at or after ``cutoff`` needs.
 
-        Replicated time never runs faster than real time, whatever the wall clocks do. The newest
-        snapshot before the cutoff is kept with everything after it. It is verified first, because
-        the files before it are the only other way to those states.
+        The newest snapshot before the cutoff is kept with everything after it. It must be that old
+        by both replicated time and the calendar, so neither a monotonic clock nor the wall clocks
+        can expire it by jumping. It is verified first, because the files before it are the only
+        other way to those states.
         """
-        base = max((each for each in snapshots if 0 < each.tag <= cutoff), default=None)
+        old = (s for s in snapshots if 0 < s.tag <= cutoff.time and s.latest <= cutoff.calendar)
+        base = max(old, default=None)
         if base is None:
             return
         end = log_key_prefix(base.last + 1)

@@ -111,8 +111,8 @@ class History:
     """The stored history of a cluster. Create one with ``paxos.open_history``.
 
     ``since`` and ``until`` are inclusive. Each is a slot, a ``datetime`` with a time zone, or the
-    text of either, and defaults to the beginning or the end. Every call replays the log from the
-    nearest snapshot, and blocks.
+    text of either, and defaults to the beginning or the end. A time in ``since`` may precede the
+    beginning. Every call replays the log from the nearest snapshot, and blocks.
 
     Every method raises ``HistoryUnavailable`` if a time cannot be reached, a file is corrupt, or
     the code does not reproduce the cluster's results.

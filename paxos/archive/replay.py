@@ -11,6 +11,7 @@ from paxos.archive.errors import HistoryCorrupt, HistoryDiffers, HistoryUnavaila
 from paxos.archive.format import Entry
 from paxos.archive.timeline import Timeline
 from paxos.codec.snapshot import SnapshotInvalid
+from paxos.core.consensus.value import Value
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Slot
 from paxos.core.serving.executor import Executor
@@ -49,7 +50,7 @@ class Replay:
     ) -> None:
         self._timeline = timeline
         self._configurations = timeline.source.cluster.configurations()
-        self._checksum = -1  # of the last value that was applied
+        self._last_value: Value | None = None
         self._pieces: list[bytes] = []
         limits = timeline.source.cluster.limits
         snapshots = (each for each in timeline.files if each.is_snapshot and each.last <= start)
@@ -93,7 +94,7 @@ class Replay:
             for header, entries in self._timeline.read(executor.applied_through, through):
                 done = executor.applied_through + 1 - entries[0].slot
                 previous = value_checksum(entries[done - 1].value) if done else header.previous
-                if previous != self._checksum and -1 not in (previous, self._checksum):
+                if self._last_value and previous not in (-1, value_checksum(self._last_value)):
                     raise HistoryCorrupt(
                         f"{header.name} continues another history than the file before it, so two"
                         " copies of the cluster have written to the archive\nThe last time that"
@@ -102,7 +103,6 @@ class Replay:
                 for entry in entries[done : through + 1 - entries[0].slot]:
                     self._apply(entry, header.state_digest if entry is entries[-1] else "")
                     yield entry
-                self._checksum = value_checksum(entries[-1].value)
 
     def _apply(self, entry: Entry, state_digest: str) -> None:
         executor, (slot, value, digest) = self.executor, entry
@@ -119,7 +119,7 @@ class Replay:
                 f"this code does not reproduce the {'state' if is_equal else 'results'} that the"
                 f" cluster had at {describe_point(slot, entry.time)}\n{_CODE_HINT}"
             )
-        self.time = entry.time or self.time
+        self._last_value, self.time = value, entry.time or self.time
         if digest or recorded:
             self.verified_through = slot
 

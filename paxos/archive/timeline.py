@@ -21,6 +21,9 @@ from paxos.input.quantities import QuantityInvalid, parse_timestamp, timestamp_t
 Point = int | datetime | str
 """A slot, a time with a time zone, or the text of either."""
 
+CLOCK_CORRECTION_US_MAX = 5_000_000
+"""A busy cluster often corrects its calendar by less. A time then means its first occurrence."""
+
 DOWNLOADS_IN_FLIGHT_MAX = 8
 """Log files are small, so a replay would otherwise spend its time waiting for requests."""
 
@@ -102,22 +105,24 @@ class Timeline:
                 points.append((file.last, file.latest))
             else:
                 points.append((file.first or file.last, file.earliest))
-        before, before_time = max((each for each in points if each[1] <= time), default=(0, 0))
-        after = min((slot for slot, at in points if at > time), default=0)
+        later = min((slot for slot, at in points if at > time), default=self.last + 1)
+        earlier = max((slot for slot, at in points if at <= time), default=0)
+        repeated = [at for slot, at in points if later <= slot <= earlier]
         text = timestamp_text(time)
-        if 0 < after < before:
+        if repeated and max(repeated) - min(repeated) > CLOCK_CORRECTION_US_MAX:
             raise HistoryUnavailable(
-                f"{text} is ambiguous, because the cluster's clock was set back: slot {after} is"
-                f" later, and slot {before} is not. Give a slot instead; `paxos inspect --since"
-                f" {after} --until {before}` lists the commands"
+                f"{text} is ambiguous, because the cluster's clock was set back: slot {later} is"
+                f" later, and slot {earlier} is not. Give a slot instead; `paxos inspect --since"
+                f" {later} --until {earlier}` lists the commands"
             )
+        before, before_time = max((each for each in points if each[0] < later), default=(0, 0))
         if not before:
             raise self.unreachable(0, f"it begins after {text}")
         if before_time == time:
             return before
-        if not after:
-            raise self.unreachable(self.last + 1, f"it ends before {text}")
-        return after - 1
+        if later > self.last:
+            raise self.unreachable(later, f"it ends before {text}")
+        return later - 1
 
     def read(self, after: Slot, through: Slot) -> Iterator[tuple[Header, list[Entry]]]:
         """Yield log files that continue from ``after`` to ``through``. They may overlap."""

@@ -12,6 +12,7 @@ logged, shown in the status, and retried.
 from __future__ import annotations
 
 import time
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -25,7 +26,8 @@ from paxos.archive.coverage import restorable_ranges
 from paxos.archive.files import ClusterArchive
 from paxos.archive.format import FileInfo, describe_entries, describe_snapshot, encode_entries
 from paxos.archive.settings import ArchiveSettings
-from paxos.cluster import ClusterFile, dump
+from paxos.cluster import ClusterFile, ClusterFileInvalid, dump, parse
+from paxos.core.consensus.replicated_clock import Moment
 from paxos.core.errors import PaxosError
 from paxos.core.messages import SnapshotName
 from paxos.exception_groups import unwrap_groups
@@ -46,6 +48,9 @@ POLL_INTERVAL_S, RETRY_INTERVAL_S = 0.2, 1.0
 CHECK_INTERVAL_S = 60.0
 """How often a node checks that the newest snapshot and the log after it are all there."""
 
+LISTING_TIME_FRACTION = 0.1
+"""The largest share of the time that those checks take."""
+
 STOP_TIMEOUT_S = 1.0
 """How long a node that stops waits for its last upload."""
 
@@ -54,6 +59,9 @@ REPLAY_BYTES_MIN, FILE_COST_BYTES = 64 * 1024 * 1024, 64 * 1024
 
 Each file costs its size, plus a fixed amount for its request.
 """
+
+GAPS_REPORTED_MAX = 8
+"""The status has only the latest gaps. ``paxos inspect`` shows all."""
 
 CONFLICT_HINT = (
     "A copy of this cluster may be running, or its data was rolled back. Stop any copy, and restart"
@@ -99,13 +107,19 @@ class Uploader:
         # The URL of a proxy may contain a password.
         text = dump(replace(cluster, serving=replace(cluster.serving, connect_proxy="")))
         self._cluster_file = "".join(line for line in text.splitlines(True) if line[0] not in "#\n")
+        try:
+            parse(self._cluster_file, cluster.path)
+        except ClusterFileInvalid as error:  # possible if a program has built the settings
+            raise ClusterFileInvalid(f"an archive could not be restored: {error}") from error
         self._log = logger(node=node.id)
         self._backlog = Backlog()
         self.errors: dict[str, str] = {}
         self._has_conflict = self._has_compared = self._has_uploaded = False
-        self._next_check_at = self._next_digest_at = self._next_request_at = 0.0
+        self._next_check_at = self._next_list_at = self._next_digest_at = self._next_request_at = (
+            0.0
+        )
         self._snapshot_slot = 0  # of the newest snapshot in the archive
-        self._missed_times: list[str] = []
+        self._gaps: deque[list[str]] = deque(maxlen=GAPS_REPORTED_MAX)
         self.capture(trio.current_time())
 
     def capture(self, now: float) -> None:
@@ -119,7 +133,7 @@ class Uploader:
             "retention_s": self._settings.retention_us // 1_000_000,
             "lag_s": round(max(0.0, self._backlog.lag(now)), 3),
             "error": next(filter(None, self.errors.values()), ""),
-            "missed": self._missed_times or None,
+            "gaps": list(self._gaps),
         }
 
     async def repeat(self, task: str, step: Callable[[], Awaitable[None]]) -> None:
@@ -172,7 +186,8 @@ class Uploader:
     def _state_digest(self, file: FileInfo) -> str:
         """Return the digest of a small state, as often as the results record's budget allows."""
         executor, now = self._replica.executor, trio.current_time()
-        if file.last != executor.applied_through or now < self._next_digest_at:
+        is_large = (name := self._replica.snapshots.latest) and name.size > STATE_BYTES_MAX
+        if is_large or file.last != executor.applied_through or now < self._next_digest_at:
             return ""
         started_at = time.perf_counter()
         digest = executor.digest(STATE_BYTES_MAX)
@@ -187,12 +202,17 @@ class Uploader:
         is_urgent = (
             backlog.missed_since is not None or executor.versions.changed_at > self._snapshot_slot
         )
-        if not self._has_compared or (now < self._next_check_at and not is_urgent):
+        if not self._has_compared or now < (
+            self._next_list_at if is_urgent else self._next_check_at
+        ):
             return
         needed = backlog.after  # before the listing, which then includes every upload through it
         snapshots = await _in_thread(self._archive.list_snapshots)
         base = snapshots[-1] if snapshots else FileInfo(0, 0, 0, 0, 0)
         log = await _in_thread(self._archive.list_log, base.last)
+        # A check may repeat while it waits for a snapshot. A long listing then slows it down.
+        pause_s = min(CHECK_INTERVAL_S, (trio.current_time() - now) / LISTING_TIME_FRACTION)
+        self._next_list_at = self._next_check_at = now + pause_s
         reach = restorable_ranges([base, *log])[0]
         self._snapshot_slot = base.last
         is_broken = reach.last < needed
@@ -207,11 +227,11 @@ class Uploader:
             if is_broken or self._is_snapshot_due(base, log):
                 file = await self._upload_snapshot(base)
                 if file and is_broken and reach.until and file.last > reach.last:
-                    self._missed_times = [timestamp_text(t) for t in (reach.until, file.latest)]
-                    self._log.warning("the archive has a gap", between=self._missed_times)
+                    self._gaps.append([timestamp_text(t) for t in (reach.until, file.latest)])
+                    self._log.warning("the archive has a gap", between=self._gaps[-1])
                 return  # to check the result
             self._has_uploaded = False
-            cutoff = executor.time - self._settings.retention_us
+            cutoff = Moment(*(each - self._settings.retention_us for each in executor.moment))
             await _in_thread(self._archive.expire, snapshots, cutoff)
         self._next_check_at = now + CHECK_INTERVAL_S
 

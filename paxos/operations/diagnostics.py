@@ -312,8 +312,7 @@ def check_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
         yield Diagnostic(
             f"archiving fails: {archive['error']}", "writes continue; see docs/backup.md"
         )
-    if archive.get("missed"):
-        since, until = archive["missed"]
+    for since, until in archive.get("gaps", ()):
         yield Diagnostic(f"the archive cannot restore the times between {since} and {until}")
     if document["disk_full"]:
         yield Diagnostic(
