@@ -1,6 +1,7 @@
 """Accounts with two accidents to undo; see docs/backup.md.
 
-Run it against a cluster that serves ``--machine bank=accounts:machine``, with ``PAXOS_PEERS`` set.
+It uses the cluster in ``PAXOS_PEERS``, which must serve ``--machine bank=accounts:machine``.
+Without that variable, it uses one in memory.
 """
 
 import os
@@ -39,7 +40,12 @@ def machine() -> typed.Machine[Bank]:
 
 
 if __name__ == "__main__":
-    with paxos.blocking.open_client(os.environ["PAXOS_PEERS"].split(","), timeout=60) as client:
+    peers = os.environ.get("PAXOS_PEERS")
+    with (
+        paxos.blocking.open_client(peers.split(","), timeout=60)
+        if peers
+        else paxos.blocking.open_local({"bank": machine})
+    ) as client:
         bank = typed.BlockingClient(client, "bank")
         for command in (Add("ann", 42), Add("bob", 5), Add("bob", -8), Add("bob", 10)):
             bank.submit(command)

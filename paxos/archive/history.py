@@ -206,7 +206,7 @@ class History:
         return replay, replay.executor, last
 
     def _replay_through(self, slot: Slot, machine: str | None) -> Replay:
-        names = {**self._timeline.source.cluster.machines, **self._factories}
+        names = dict.fromkeys([*self._timeline.source.cluster.machines, *self._factories])
         if machine is not None and machine not in names:
             raise MachineInvalid(f"no state machine is named {machine!r}; use: {', '.join(names)}")
         replay = Replay(self._timeline, self._make_machines, slot, _ObservedExecutor)

@@ -79,7 +79,8 @@ class S3Store:
         while len(start) < CHUNK_BYTES and (chunk := next(rest, None)) is not None:
             start += chunk
         # An iterator always becomes a multipart upload, which takes three requests.
-        body = bytes(start) if len(start) < CHUNK_BYTES else chain([bytes(start)], rest)
+        is_small = len(start) < CHUNK_BYTES
+        body: bytes | Iterator[bytes] = bytes(start) if is_small else chain([bytes(start)], rest)
         with self._translate_errors():
             self._client.put(key, body, chunk_size=CHUNK_BYTES, max_concurrency=PARTS_IN_FLIGHT_MAX)
 

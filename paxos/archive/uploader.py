@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 
@@ -39,6 +39,8 @@ from paxos.runtime.snapshots.store import WRITE_CHUNK_BYTES, open_stored_snapsho
 if TYPE_CHECKING:
     from paxos.runtime.node import Node
     from paxos.storage.base import Storage
+
+T = TypeVar("T")
 
 LEADER_DELAY_S, FOLLOWER_DELAY_S = 1.0, 3.0
 """How long a slot waits for its upload. The difference is the time for the leader's request."""
@@ -68,7 +70,9 @@ CONFLICT_HINT = (
     " the nodes with another archive"
 )
 
-_in_thread = partial(trio.to_thread.run_sync, abandon_on_cancel=True)
+
+async def _in_thread(function: Callable[..., T], *arguments: object) -> T:
+    return await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)
 
 
 @asynccontextmanager

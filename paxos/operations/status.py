@@ -178,8 +178,11 @@ def _first_difference(nodes: Sequence[dict[str, Any]], slot: Slot) -> str:
 
 def archive_summary(nodes: Sequence[Mapping[str, Any]]) -> dict[str, Any] | None:
     """Return the leader's view of the archive, which is the most recent, or else the worst."""
-    views = [(each["role"] == "leader", each["archive"]) for each in nodes if each.get("archive")]
-    return max(views, key=lambda each: (each[0], each[1]["lag_s"]), default=(False, None))[1]
+    ordered = sorted(
+        (each for each in nodes if each.get("archive")),
+        key=lambda each: (each["role"] == "leader", each["archive"]["lag_s"]),
+    )
+    return dict(ordered[-1]["archive"]) if ordered else None
 
 
 def describe_archive(archive: Mapping[str, Any]) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import dataclasses
+import math
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -37,7 +38,7 @@ from paxos.core.state_machine import StateMachine
 from paxos.input.quantities import timestamp_text
 from paxos.operations.bootstrap import require_empty_directory, skip_numbers
 
-_EXIT_BY_ERROR = {
+_EXIT_BY_ERROR: dict[type[HistoryUnavailable], Exit] = {
     HistoryCorrupt: Exit.CORRUPT,
     HistoryDiffers: Exit.DIVERGED,
     ArchiveUnreachable: Exit.UNREACHABLE,
@@ -107,7 +108,10 @@ def print_history(
             print_json(_to_json(value))
         elif since is not None or until is not None:
             for command in history.commands(since, until):
-                print_json(_command_fields(command)) if as_json else print_line(str(command))
+                if as_json:
+                    print_json(_command_fields(command))
+                else:
+                    print_line(str(command))
         elif as_json:
             ranges = [
                 each._asdict()
@@ -117,7 +121,7 @@ def print_history(
             print_json({"cluster_id": timeline.source.cluster.cluster, "ranges": ranges})
         else:
             print_line(f"{timeline.source.location} can restore:")
-            for line in history.ranges or ["nothing"]:
+            for line in list(map(str, history.ranges)) or ["nothing"]:
                 print_line(f"  {line}")
         _warn_of_skipped_files(timeline)
 
@@ -137,7 +141,7 @@ def _to_json(value: Any) -> Any:
         return value.name
     if value is None or isinstance(value, str | int):
         return value
-    if isinstance(value, float) and value - value == 0:  # JSON has no NaN or infinity
+    if isinstance(value, float) and math.isfinite(value):  # JSON has no NaN or infinity
         return value
     if isinstance(value, bytes):
         return {"$base64": base64.b64encode(value).decode()}

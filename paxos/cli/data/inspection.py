@@ -17,6 +17,7 @@ from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import json_option, machines_option
 from paxos.cli.output import format_bytes, print_json, print_line, print_table
 from paxos.core.messages import SnapshotName
+from paxos.operations.backups import is_backup
 from paxos.storage.base import SLOT_UNBOUNDED, Damage, DataDamaged, StorageError
 from paxos.storage.directory import find_logs
 from paxos.storage.inspection import Inspection
@@ -127,7 +128,7 @@ def _is_archive_or_backup(source: str) -> bool:
     path = Path(source.partition("?")[0])
     patterns = ("log", "snapshots", "*/log", "*/snapshots")
     has_archive_files = any(each.is_dir() for pattern in patterns for each in path.glob(pattern))
-    return "://" in source or path.is_file() or (has_archive_files and not find_logs(path))
+    return "://" in source or is_backup(path) or (has_archive_files and not find_logs(path))
 
 
 def inspection_document(directory: Path, report: Inspection) -> dict[str, Any]:
