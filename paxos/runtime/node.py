@@ -1106,7 +1106,7 @@ class Node(StepOrder):
 
     def _enqueued_tasks(self) -> dict[str, Any]:
         time, calendar = self._replica.executor.moment
-        time += max(0, self._now.wall - calendar)  # replicated time stands still between batches
+        time += max(0, self._now.wall - calendar)  # only a batch advances replicated time
         return {
             name: backlog
             for name, machine in self._machines_with_outbox.items()

@@ -114,7 +114,7 @@ def test_lock_falls_back_to_flock_without_ofd_locks(
     acquire_lock(tmp_path).release()
 
 
-@pytest.mark.skipif(not hasattr(fcntl, "F_OFD_GETLK"), reason="needs OFD locks")
+@pytest.mark.skipif(not hasattr(fcntl, "F_OFD_GETLK"), reason="only OFD locks can be queried")
 def test_copy_of_a_locked_directory_has_no_holder(tmp_path: Path) -> None:
     original = tmp_path / "original"
     original.mkdir()
