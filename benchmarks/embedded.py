@@ -35,7 +35,8 @@ DURABILITY = (
 )
 
 
-async def _ask(processes: ReplicaProcesses, node: int, **request: float) -> dict[str, float]:
+async def ask(processes: ReplicaProcesses, node: int, **request: float) -> dict[str, float]:
+    """Send a request to a worker, and return its response."""
     with trio.fail_after(TIMEOUT_S + request.get("seconds", 0)):
         answer = await processes.send_request(node, request)
     if answer is None:
@@ -43,11 +44,12 @@ async def _ask(processes: ReplicaProcesses, node: int, **request: float) -> dict
     return answer
 
 
-async def _leader(processes: ReplicaProcesses) -> int:
+async def find_leader(processes: ReplicaProcesses) -> int:
+    """Wait until a worker leads, and return its node ID."""
     with trio.fail_after(TIMEOUT_S):
         while True:
             for node in NODES:
-                if (await _ask(processes, node))["leads"]:
+                if (await ask(processes, node))["leads"]:
                     return node
             await trio.sleep(0.1)
 
@@ -67,7 +69,7 @@ async def measure(system: str, directory: Path, seconds: float) -> Results:
     async with replica_processes(command, directory, accepts_requests=True) as processes:
         await processes.start_all(NODES)
         for count in EMBEDDED_LEVELS:
-            load = partial(_ask, processes, await _leader(processes), in_flight=count)
+            load = partial(ask, processes, await find_leader(processes), in_flight=count)
             await load(seconds=min(WARM_UP_S, seconds))
             rates[embedded_rate(count)] = (await load(seconds=seconds))["writes_per_s"]
     return rates

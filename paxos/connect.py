@@ -77,8 +77,9 @@ async def open_client(
             replica if its replica is unresponsive for this long. Set it above the longest stall
             that a slow disk can cause.
         near: Enables follower reads. This replica, typically at the caller's site, serves reads and
-            watches while it is reachable. Pass its URL or, with a cluster file, its node ID. By
-            default, the leader serves linearizable reads.
+            watches while it is reachable, and returns the results of commands sooner than a distant
+            leader. Pass its URL or, with a cluster file, its node ID. By default, the leader serves
+            linearizable reads.
         transport_for: Returns the transport for a URL.
         rng: The only source of randomness. None uses a generator seeded by the operating system.
         tls: The certificate for mutual TLS; see ``TlsOptions``. With a cluster file, passing

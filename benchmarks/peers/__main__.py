@@ -7,8 +7,8 @@ import signal
 import sys
 from pathlib import Path
 
-from benchmarks.peers import network, page
-from benchmarks.peers.figures import DELAY
+from benchmarks.peers import network, page, wide_area
+from benchmarks.peers.figures import DELAY, WIDE_AREA
 from benchmarks.peers.run import SYSTEMS, measure
 
 
@@ -24,23 +24,31 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=1.5, help="per measurement")
     parser.add_argument("--directory", type=Path, help="where to put the data; not a tmpfs")
     parser.add_argument("--page", action="store_true", help=f"update {page.PAGE_NAME}")
+    parser.add_argument(
+        "--wide-area", action="store_true", help="measure three distant sites instead"
+    )
     options = parser.parse_args()
     if sys.platform != "linux":
         parser.error("this benchmark measures CPU use per process, which needs Linux")
-    unknown = set(options.systems) - SYSTEMS.keys()
+    known = wide_area.SYSTEMS if options.wide_area else SYSTEMS
+    unknown = set(options.systems) - known.keys()
     if unknown:
         parser.error(f"unknown: {', '.join(unknown)}")
     reason = network.unavailable()
-    delayed = None if reason else network.Network().delayed
-    record = measure(
-        options.systems or [*SYSTEMS], options.rounds, options.seconds, options.directory, delayed
-    )
-    if reason:
-        record["failures"][DELAY] = [f"not measured: {reason}"]
-    print(page.section(record))
-    print(f"\nTargets: {page.missed(record['samples'])}")
+    arguments = (options.systems or [*known], options.rounds, options.seconds, options.directory)
+    if options.wide_area:
+        if reason:
+            parser.error(f"--wide-area needs to delay packets: {reason}")
+        record = wide_area.measure(*arguments, network.Network())
+        print(page.wide_area_section(record))
+    else:
+        record = measure(*arguments, None if reason else network.Network().delayed)
+        if reason:
+            record["failures"][DELAY] = [f"not measured: {reason}"]
+        print(page.section(record))
+        print(f"\nTargets: {page.missed(record['samples'])}")
     if options.page:
-        page.write("peers", record)
+        page.write(WIDE_AREA if options.wide_area else "peers", record)
     if record["failures"]:
         sys.exit(1)
 

@@ -68,6 +68,35 @@ MEMORY = "memory of the largest replica after 100,000 writes, MiB"
 RESTART = "restart of a replica with 100,000 entries, s"
 ROWS = (*RATES, SEQUENTIAL_P50, CONCURRENT_P99, CPU, PAUSE, MEMORY, RESTART)
 
+
+class SiteLoad(NamedTuple):
+    """A closed loop by a client at the leader's or a follower's site."""
+
+    delay_ms: int
+    operation: str
+    site: str
+    in_flight: int
+
+    @property
+    def row(self) -> str:
+        """The name of the row with this load's median latency."""
+        return "{} ms apart: {} at the {}, {} in flight".format(*self)
+
+    @property
+    def peers(self) -> Sequence[str]:
+        """The systems to compare with. Only etcd's reads are linearizable too."""
+        return PEERS if self.operation == "write" else ("etcd",)
+
+
+WIDE_AREA = "peers.wide_area"
+WIDE_AREA_DELAYS_MS = (1, 25)
+WIDE_AREA_LOADS = tuple(
+    SiteLoad(delay_ms, operation, site, in_flight)
+    for delay_ms in WIDE_AREA_DELAYS_MS
+    for operation, in_flight in (("write", 1), ("write", 16), ("read", 16))
+    for site in ("leader", "follower")
+)
+
 Samples = dict[str, dict[str, list[float]]]
 """The result of each round, by system and row."""
 

@@ -39,6 +39,12 @@ TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
 DETOUR = "priority 1 iif lo table 1"
 """Matches the packets that processes send, but not those that the relay writes back."""
 
+EPHEMERAL_PORTS = Path("/proc/sys/net/ipv4/ip_local_port_range")
+"""A setting of the network namespace, not of the machine."""
+
+CLIENT_PORTS = (61_000, 65_000)
+"""The source ports of the clients at one site. They are above the default ephemeral ports."""
+
 
 class Network:
     """Moves this process and its future children into a new network namespace.
@@ -47,6 +53,7 @@ class Network:
     """
 
     def __init__(self) -> None:
+        self._delay_s = multiprocessing.RawValue(ctypes.c_double)  # shared with the relay
         user, group = os.getuid(), os.getgid()
         if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWUSER | CLONE_NEWNET):
             raise OSError(f"cannot create a network namespace: {os.strerror(ctypes.get_errno())}")
@@ -68,8 +75,33 @@ class Network:
         _ip("rule delete priority 0")
 
     @contextmanager
-    def delayed(self) -> Iterator[None]:
-        """Delay every packet by ``DELAY_MS`` inside the context."""
+    def clients_beside(self, port: int) -> Iterator[None]:
+        """Exempt the connections to ``port`` that are opened inside the context from the delay."""
+        first, last = CLIENT_PORTS
+        rules = [
+            f"priority 0 {client} {first}-{last} {server} {port} table local"
+            for client, server in (("sport", "dport"), ("dport", "sport"))
+        ]
+        # The servers' connections are already open, so they keep their ports outside this range.
+        before = EPHEMERAL_PORTS.read_text()
+        EPHEMERAL_PORTS.write_text(f"{first} {last}")
+        for rule in rules:
+            _ip(f"rule add {rule}")
+        try:
+            yield
+        finally:
+            EPHEMERAL_PORTS.write_text(before)
+            for rule in rules:
+                _ip(f"rule delete {rule}")
+
+    def set_delay(self, delay_ms: int) -> None:
+        """Change the delay inside ``delayed``."""
+        self._delay_s.value = delay_ms / 1000
+
+    @contextmanager
+    def delayed(self, delay_ms: int = DELAY_MS) -> Iterator[None]:
+        """Delay every packet inside the context."""
+        self.set_delay(delay_ms)
         relay = multiprocessing.get_context("fork").Process(target=self._relay, daemon=True)
         relay.start()
         try:
@@ -90,7 +122,7 @@ class Network:
             # Unlike poll and epoll, select does not round its timeout up to a millisecond.
             if select.select([self._device], [], [], wait_s)[0]:
                 packet = os.read(self._device, PACKET_BYTES)
-                held.append((time.monotonic() + DELAY_MS / 1000, packet))
+                held.append((time.monotonic() + self._delay_s.value, packet))
             while held and held[0][0] <= time.monotonic():
                 os.write(self._device, held.popleft()[1])
 

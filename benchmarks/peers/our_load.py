@@ -2,6 +2,8 @@
 
 It has the same arguments, behavior and reports as ``load/loop.go``, which loads the peers:
 ``python -m benchmarks.peers.our_load write 64 8 tcp://HOST:PORT,...``
+
+With ``--near`` as the first argument, each client names its first URL as its nearby replica.
 """
 
 from __future__ import annotations
@@ -125,4 +127,7 @@ async def main(arguments: list[str], open_client: Callable[..., Any] = paxos.ope
 
 
 if __name__ == "__main__":
-    trio.run(main, sys.argv[1:])
+    if sys.argv[1] == "--near":
+        trio.run(main, sys.argv[2:], lambda urls: paxos.open_client(urls, near=urls[0]))
+    else:
+        trio.run(main, sys.argv[1:])

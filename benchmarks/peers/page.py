@@ -7,8 +7,10 @@ records again without measuring.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from benchmarks.peers.figures import (
     EMBEDDED_LEVELS,
@@ -23,8 +25,12 @@ from benchmarks.peers.figures import (
     ROWS,
     SEQUENTIAL_P50,
     TARGETS,
+    WIDE_AREA,
+    WIDE_AREA_DELAYS_MS,
+    WIDE_AREA_LOADS,
     Record,
     Samples,
+    SiteLoad,
     Target,
     embedded_rate,
     figure,
@@ -34,11 +40,15 @@ from benchmarks.peers.figures import (
     ratio,
 )
 
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
+
 ROOT = Path(__file__).resolve().parents[2]
 RECORDS_NAME = "benchmarks/results"
 PAGE_NAME = "docs/performance.md"
 README_NAME = "README.md"
 PLOT_NAME = "docs/plots/throughput.svg"
+WIDE_AREA_PLOT_NAME = "docs/plots/wide-area.svg"
 
 BEGIN = "<!-- measured by benchmarks.{} from here on -->"
 END = "<!-- measured by benchmarks.{} up to here -->"
@@ -48,6 +58,12 @@ HEADLINES = {
     SEQUENTIAL_P50: "ms for one write at a time",
     PAUSE: "s failover time after the leader is killed",
     MEMORY: "MiB of memory per replica after 100,000 writes",
+}
+
+WIDE_AREA_HEADLINES = {
+    SiteLoad(
+        25, "write", "follower", 1
+    ).row: "ms for one write at a follower, with sites 25 ms apart"
 }
 
 COLORS = {OURS: "#0072b2", "etcd": "#d55e00", "ZooKeeper": "#e69f00", "NATS": "#009e73"}
@@ -95,10 +111,26 @@ def embedded_section(record: Record) -> str:
     return f"{measured_on(record)}\n\n{table(heads, cells)}"
 
 
-def headlines(record: Record) -> str:
+def wide_area_section(record: Record) -> str:
+    """Return the table of the wide-area case with its conditions and plot."""
+    samples = record["samples"]
+    cells = [
+        [
+            load.row,
+            *(number(figure(samples, each, load.row)) for each in COLORS),
+            times(ratio(samples, load.row, load.peers)),
+        ]
+        for load in WIDE_AREA_LOADS
+    ]
+    latencies = table(["p50 ms", *COLORS, "ratio to the best peer"], cells)
+    plot = WIDE_AREA_PLOT_NAME.removeprefix("docs/")
+    return f"{measured_on(record)}\n\n{latencies}\n\n![Latency of one write at each site]({plot})"
+
+
+def headlines(record: Record, rows: Mapping[str, str] = HEADLINES) -> str:
     """Return the README's list of headline figures."""
     lines = []
-    for row, what in HEADLINES.items():
+    for row, what in rows.items():
         ours, *peers = ((name, number(figure(record["samples"], name, row))) for name in COLORS)
         lines.append(f"- {ours[1]} {what} ({', '.join(map(' '.join, peers))})")
     return "\n".join(lines)
@@ -167,8 +199,9 @@ def times(value: float | None) -> str:
     return "" if value is None else f"{value:.2f}"
 
 
-def draw(samples: Samples, path: Path) -> None:
-    """Plot throughput against writes in flight as SVG. The output is deterministic."""
+@contextmanager
+def _plot(path: Path) -> Iterator[Figure]:
+    """Yield a figure, and save it as SVG. The output is deterministic."""
     import matplotlib as mpl  # takes a second to load
     from matplotlib.figure import Figure
 
@@ -176,6 +209,14 @@ def draw(samples: Samples, path: Path) -> None:
         mpl.rcdefaults()  # ignore the user's matplotlibrc
         mpl.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": PLOT_NAME, "font.size": 9})
         image = Figure(figsize=(6.4, 3.8), layout="constrained")
+        yield image
+        path.parent.mkdir(parents=True, exist_ok=True)
+        image.savefig(path, format="svg", metadata={"Date": None, "Creator": None})
+
+
+def draw(samples: Samples, path: Path) -> None:
+    """Plot throughput against writes in flight."""
+    with _plot(path) as image:
         axes = image.subplots()
         for name, color in COLORS.items():
             rates = {level: figure(samples, name, rate("write", level)) for level in LEVELS}
@@ -188,14 +229,34 @@ def draw(samples: Samples, path: Path) -> None:
         axes.set_ylabel("durable writes/s")
         axes.grid(color="#dddddd", linewidth=0.5)
         axes.legend(frameon=False)
-        path.parent.mkdir(parents=True, exist_ok=True)
-        image.savefig(path, format="svg", metadata={"Date": None, "Creator": None})
+
+
+def draw_wide_area(samples: Samples, path: Path) -> None:
+    """Plot the latency of one write at each site, with a panel per delay."""
+    sites = ("leader", "follower")
+    with _plot(path) as image:
+        panels = image.subplots(1, len(WIDE_AREA_DELAYS_MS))
+        for axes, delay_ms in zip(panels, WIDE_AREA_DELAYS_MS, strict=True):
+            rows = [SiteLoad(delay_ms, "write", site, 1).row for site in sites]
+            for index, (name, color) in enumerate(COLORS.items()):
+                heights = [figure(samples, name, row) or 0.0 for row in rows]
+                positions = [site + 0.2 * index - 0.3 for site in range(len(sites))]
+                axes.bar(positions, heights, 0.2, color=color, label=name)
+            axes.set_xticks(range(len(sites)), [f"at the {site}" for site in sites])
+            axes.set_title(f"sites {delay_ms} ms apart")
+        panels[0].set_ylabel("one write, p50 ms")
+        panels[0].legend(frameon=False)
 
 
 def parts(benchmark: str, record: Record) -> dict[str, str]:
-    """Return the generated text of ``peers`` or ``embedded``, by the page that contains it."""
+    """Return the generated text of a benchmark, by the page that contains it."""
     if benchmark == "embedded":
         return {PAGE_NAME: embedded_section(record)}
+    if benchmark == WIDE_AREA:
+        return {
+            PAGE_NAME: wide_area_section(record),
+            README_NAME: headlines(record, WIDE_AREA_HEADLINES),
+        }
     return {PAGE_NAME: section(record), README_NAME: headlines(record)}
 
 
@@ -222,6 +283,8 @@ def write(benchmark: str, record: Record, root: Path = ROOT) -> None:
         (root / name).write_text(text, encoding="utf-8")
     if benchmark == "peers":
         draw(record["samples"], root / PLOT_NAME)
+    elif benchmark == WIDE_AREA:
+        draw_wide_area(record["samples"], root / WIDE_AREA_PLOT_NAME)
 
 
 def read_records(root: Path = ROOT) -> dict[str, Record]:

@@ -129,6 +129,10 @@ class Servers:
 
         self._owned.wait_for(has_caught_up, f"catch-up of node {node}", step_s=0.01)
 
+    def port(self, node: int) -> int:
+        """Return the port on which a node serves clients."""
+        return int(self._store.endpoints[node].rpartition(":")[2])
+
     def cpu_s(self) -> float:
         """Return the CPU seconds that the servers have used so far."""
         return sum(cpu_s(process.pid) for process in self._processes.values())
@@ -139,7 +143,7 @@ class Servers:
 
     @contextmanager
     def load(
-        self, operation: str, number: int, connections: int = CONNECTIONS
+        self, operation: str, number: int, connections: int = CONNECTIONS, node: int | None = None
     ) -> Iterator[Callable[[], Report]]:
         """Run a load generator inside the context, and yield a function that fetches its report.
 
@@ -148,9 +152,10 @@ class Servers:
                 open loop of writes by clients that know all nodes.
             number: Operations in flight, or writes per second for ``arrive``.
             connections: The maximum number of clients. Each has its own connection.
+            node: The node that a closed loop connects to instead of the leader.
         """
         nodes = self._store.endpoints
-        known = nodes if operation == "arrive" else [nodes[self.leader()]]
+        known = nodes if operation == "arrive" else [nodes[self.leader() if node is None else node]]
         with running_on(self._load_cores):
             arguments = [operation, str(number), str(min(number, connections)), ",".join(known)]
             process = self._owned.talk([*self._store.load(), *arguments])

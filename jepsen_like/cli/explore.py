@@ -79,6 +79,11 @@ def _parse_node_ids(_: click.Context, __: click.Parameter, text: str | None) -> 
     help="Let leaders propose a membership change to these voters, such as 2,3,4.",
 )
 @click.option(
+    "--reads",
+    is_flag=True,
+    help="Let followers learn from votes, and check that no read barrier misses an applied slot.",
+)
+@click.option(
     "--time",
     "seconds",
     type=Duration(min=0),
@@ -103,6 +108,7 @@ def explore_command(
     crashes: int,
     quorums: tuple[int, int] | None,
     change_to: tuple[int, ...],
+    reads: bool,
     seconds: float,
     megabytes: int,
 ) -> int:
@@ -120,7 +126,7 @@ def explore_command(
             f"a membership change takes effect {alpha} slots (--alpha) after its own slot, so"
             f" --change-to needs --slots {alpha + 1} or more, or a lower --alpha"
         )
-    bounds = Bounds(voters, proposers, ballots, slots, crashes, alpha, quorums, change_to)
+    bounds = Bounds(voters, proposers, ballots, slots, crashes, alpha, quorums, change_to, reads)
     click.echo(f"bounds: {bounds}")
     started_at = time.process_time()
     result = search(bounds, seconds, megabytes * MEGABYTE)

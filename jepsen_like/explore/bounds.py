@@ -34,6 +34,7 @@ class Bounds:
         alpha: The maximum number of slots in flight.
         quorums: The sizes of the phase-1 and phase-2 quorums at bootstrap, or None for majorities.
         next_voters: The voters of a second configuration, which any leader may propose.
+        reads: Whether followers learn from votes, and read barriers are checked.
     """
 
     voters: int = 3
@@ -44,6 +45,7 @@ class Bounds:
     alpha: int = 2
     quorums: tuple[int, int] | None = None
     next_voters: tuple[NodeId, ...] = ()
+    reads: bool = False
 
     def __str__(self) -> str:
         quorums = self.initial_configuration.quorums
@@ -53,6 +55,7 @@ class Bounds:
             f"voters {self.voters}, quorums {quorums.phase1} and {quorums.phase2},"
             f" proposers {self.proposers}, ballots {self.ballots}, slots {self.slots},"
             f" alpha {self.alpha}, crashes {self.crashes}{change}"
+            f"{', reads' if self.reads else ''}"
         )
 
     @cached_property

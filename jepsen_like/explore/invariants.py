@@ -1,4 +1,4 @@
-"""Invariants 1 to 5, 7, 8 and 10, evaluated with the simulator's checkers.
+"""Invariants 1 to 5, 7, 8, 10 and 11, evaluated with the simulator's checkers.
 
 Those checkers accumulate a history as they observe a run. Here their state is derived from the log
 of a node, or from the facts of a cluster state, so that checking adds no states to the search.
@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from jepsen_like.explore.bounds import Bounds
+from jepsen_like.explore.reads import Applied, Promised, ReadFact, check_reads, current_barrier
 from jepsen_like.sim.coverage import CoverageCounters
 from jepsen_like.sim.invariants import ObservedNodeState, require, votes
 from jepsen_like.sim.invariants.ledger import ConsensusLedger
@@ -45,7 +46,8 @@ class Fact(NamedTuple):
         sender: The node. None for a decision or a ``Decided`` message, where it is irrelevant.
         to: The recipient, if the node sent a message. Otherwise None.
         content: The message. Without a recipient, it is an entry for the ledger: a proposal
-            (``Accept``), a durable vote (``AcceptedRecord``) or a decision (``DecidedRecord``).
+            (``Accept``), a durable vote (``AcceptedRecord``), a decision (``DecidedRecord``) or a
+            ``ReadFact``.
     """
 
     sender: Voter | None
@@ -53,7 +55,7 @@ class Fact(NamedTuple):
     content: Any
 
 
-def check_global_invariants(facts: Iterable[Fact], bounds: Bounds, acting_node: Voter) -> None:
+def check_global_invariants(facts: Sequence[Fact], bounds: Bounds, acting_node: Voter) -> None:
     """Check the proposals, votes and decisions of all nodes. ``acting_node`` took the last step."""
 
     def order(fact: Fact) -> tuple[object, ...]:
@@ -66,7 +68,9 @@ def check_global_invariants(facts: Iterable[Fact], bounds: Bounds, acting_node: 
         ConfigurationTimeline(bounds.initial_configuration, bounds.alpha, _COVERAGE_COUNTERS),
         _COVERAGE_COUNTERS,
     )
-    for sender, _, entry in sorted(facts, key=order):
+    for sender, _, entry in sorted(
+        (f for f in facts if not isinstance(f.content, ReadFact)), key=order
+    ):
         node = sender or acting_node
         if isinstance(entry, Accept):
             ledger.on_proposal(node.node, entry)
@@ -74,6 +78,9 @@ def check_global_invariants(facts: Iterable[Fact], bounds: Bounds, acting_node: 
             ledger.on_accepted(node, entry)
         else:
             ledger.check_decided(node.node, entry.slot, entry.value)
+    check_reads(
+        [(f.sender, f.content) for f in facts if isinstance(f.content, ReadFact)], bounds.nodes
+    )
 
 
 class StepChecker:
@@ -92,6 +99,7 @@ class StepChecker:
         self._me = me
         self._agreement = agreement
         self._facts: list[Fact] = []
+        self._read_facts: list[Fact] = []
         self._prev_decided_through = self._last_applied_slot = agreement.learner.decided_through
         self._history = ObservedNodeState(me, promised=agreement.acceptor.promised)
         for record in log[:durable_record_count]:
@@ -114,6 +122,8 @@ class StepChecker:
     def on_sync(self, record: Record) -> None:
         """Note that a record has become durable."""
         self._record_durable(record)
+        if isinstance(record, PromisedRecord | AcceptedRecord):
+            self._read_facts.append(Fact(self._me, None, Promised(record.ballot)))
         if isinstance(record, AcceptedRecord):
             self._add_entry(record)
 
@@ -144,6 +154,7 @@ class StepChecker:
                 self._last_applied_slot,
             )
             self._last_applied_slot = slot
+            self._read_facts.append(Fact(None, None, Applied(slot)))
             self._add_entry(DecidedRecord(slot, value))
 
     def finish(self, bounds: Bounds) -> list[Fact]:
@@ -168,7 +179,11 @@ class StepChecker:
                 timeline.on_chosen(slot, decided[slot])
             timeline.check_node(self._me, through, self._agreement.configurations)
         self._check_proposals(through + bounds.alpha)
-        return self._facts
+        if not bounds.reads:
+            return self._facts
+        if self._agreement.proposer.leading:
+            self._read_facts.append(Fact(self._me, None, current_barrier(self._agreement)))
+        return self._facts + self._read_facts
 
     def _check_proposals(self, window_end: Slot) -> None:
         agreement, proposer = self._agreement, self._agreement.proposer

@@ -87,6 +87,8 @@ class Node:
         self.agreement = Agreement(
             self.me, True, configurations, recovered, LIMITS, TIMING, self._drop_counts
         )
+        if bounds.reads:
+            self.agreement.vote_subscribers = frozenset(bounds.nodes)
         return self.agreement.recover_decisions(recovered.held)
 
     def actions(self, bounds: Bounds) -> list[Action]:

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from jepsen_like.explore.bounds import Bounds
 from jepsen_like.explore.invariants import Fact
+from jepsen_like.explore.reads import ReadFact
 from jepsen_like.explore.space import Bitset, Move, State, StateSpace, iter_bits
 from jepsen_like.sim.invariants import Violation
 from paxos.core.consensus.records import AcceptedRecord, DecidedRecord
@@ -156,6 +157,8 @@ def _describe_fact(fact: Fact) -> str:
     content = fact.content
     if fact.to is not None:
         return f"sends {content} to {fact.to}"
+    if isinstance(content, ReadFact):
+        return str(content)
     entry = f"{content.value} in slot {content.slot}"
     if isinstance(content, DecidedRecord):
         return f"decides {entry}"

@@ -12,6 +12,7 @@ from jepsen_like.sim.client_link import ClientLink
 from jepsen_like.sim.frame_corruption import FrameCorruptor
 from jepsen_like.sim.node import SimNode
 from jepsen_like.sim.plan import ADDED_NODES_MAX
+from jepsen_like.sim.result_subscriber import ResultSubscriber
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.world import World
 from paxos.core.client.events import (
@@ -23,12 +24,13 @@ from paxos.core.client.events import (
     DeadlinePassed,
     Disconnected,
     Ended,
+    FollowerAnswered,
     Outcome,
     Transmit,
 )
 from paxos.core.client.protocol import Client, ClientOptions
 from paxos.core.ids import Slot
-from paxos.core.messages import ClientAnswer, Level, Redirect
+from paxos.core.messages import ClientAnswer, Level, Redirect, Results, SessionOpened
 
 CONNECT_FAILURE_DELAY_S = 0.001
 """Delay before a connection attempt to an unknown endpoint fails."""
@@ -44,6 +46,7 @@ class ClientDriver:
         number: The client's number.
         nodes: All nodes, by endpoint.
         corruptor: Corrupts frames, or None.
+        subscribes: Whether it also gets its results from a follower.
 
     Attributes:
         link: The current connection or connection attempt.
@@ -59,6 +62,7 @@ class ClientDriver:
         number: int,
         nodes: Mapping[str, SimNode],
         corruptor: FrameCorruptor | None = None,
+        subscribes: bool = False,
     ) -> None:
         self.number = number
         self.name = ""
@@ -85,6 +89,11 @@ class ClientDriver:
             silence_timeout_max_s=5 * timeout,
         )
         self._client = Client(order, rng, options)
+        self._subscriber = (
+            ResultSubscriber(world, number, nodes, self._on_follower_results)
+            if subscribes
+            else None
+        )
         self._callbacks: dict[int, OutcomeCallback] = {}
         self._wake_at = float("inf")
         self._wake_generation = 0
@@ -156,7 +165,12 @@ class ClientDriver:
         url = None
         if isinstance(message, Redirect) and message.leader:
             url = f"n{message.leader}"
+        elif self._subscriber is not None and isinstance(message, Results | SessionOpened):
+            self._subscriber.update(message.session, self.name)
         self._handle(Answered(message, url))
+
+    def _on_follower_results(self, results: Results) -> None:
+        self._handle(FollowerAnswered(results))
 
     # --- effects ---
 

@@ -139,6 +139,10 @@ COVERAGE_POINTS = (
         "the response must reflect all writes completed before the read arrived",
     ),
     CoveragePoint(
+        "follower knew a decision before the leader",
+        "a read barrier must cover the slots that the leader does not know are decided",
+    ),
+    CoveragePoint(
         "read was answered by a state of a known age",
         "a local read must not be staler than its reported age",
     ),

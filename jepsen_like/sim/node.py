@@ -43,6 +43,7 @@ from paxos.core.events import (
     PeerDisconnected,
     ReadsRequested,
     Received,
+    ResultsSubscribed,
     SnapshotSaved,
     Submission,
     Submitted,
@@ -59,6 +60,7 @@ from paxos.core.messages import (
     Read,
     Reconfigure,
     Submit,
+    SubscribeResults,
     TakeSnapshot,
     TransferLeader,
     Watch,
@@ -414,6 +416,8 @@ class SimNode(SimHost):
             self._submissions.append(codec.read_submission(client, codec.encode(message)))
         elif isinstance(message, Read):
             self._reads.append((client, message))
+        elif isinstance(message, SubscribeResults):
+            self._inbox.append(ResultsSubscribed(client, message.session))
         elif isinstance(message, Watch):
             self._inbox.append(WatchRequested(client, message))
         elif isinstance(message, CancelWatch):

@@ -174,6 +174,7 @@ class Plan:
         task_log: Whether clients run only the task log workload.
         locks: Whether clients run only the lock workload.
         reader: Whether an extra read-only client reads from any replica.
+        subscribers: The number of clients that also get their results from a follower.
         rights: Whether clients authenticate and run only the ACL workload.
         versions: Whether nodes run a typed state machine whose code changes during the run.
         kv: Whether all clients but the first send etcd's requests to a configuration store.
@@ -224,6 +225,7 @@ class Plan:
     task_log: bool = False
     locks: bool = False
     reader: bool = False
+    subscribers: int = 0
     rights: bool = False
     versions: bool = False
     kv: bool = False
@@ -328,6 +330,7 @@ def _generate_common_plan(seed: int) -> Plan:
     ):
         plan = replace(plan, faults=(*plan.faults, *ROLLBACK_FAULTS))
     plan = replace(plan, reader=rng.random() < READER_PROBABILITY)
+    plan = replace(plan, subscribers=rng.choice((0, 1, plan.clients)))
     return _tune_for_corruption(plan) if plan.faults[:1] == CORRUPTION_FAULTS else plan
 
 

@@ -287,6 +287,7 @@ def _simplifications(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
             p, clients=min(client_count, p.clients), watchers=min(client_count, p.watchers)
         )
     yield lambda p: replace(p, reader=False)
+    yield lambda p: replace(p, subscribers=0)
     yield lambda p: replace(p, kv=False)
     yield lambda p: replace(p, keys=1)
     yield lambda p: replace(p, burst=1)

@@ -176,7 +176,13 @@ class Simulation:
         self._invariants = self._cluster.invariants
         self._nodes = self._cluster.nodes
         drivers = [
-            ClientDriver(world, number, self._cluster.endpoints, self._cluster.corruptor)
+            ClientDriver(
+                world,
+                number,
+                self._cluster.endpoints,
+                self._cluster.corruptor,
+                number <= plan.subscribers,
+            )
             for number in range(1, plan.clients + plan.reader + 1)
         ]
         # Traced runs also record the history, which reports display.

@@ -38,6 +38,7 @@ from paxos.client.pending_call import Callback as Callback
 from paxos.client.platforms import check_platform
 from paxos.client.reachability import ReachabilityTracker
 from paxos.client.recipes import RecipesMixin
+from paxos.client.result_subscription import DISTANT_HANDSHAKE_S, ResultSubscription
 from paxos.client.undoable import execute_or_undo
 from paxos.clocks import read_suspended_us
 from paxos.core.acl import NOT_ALLOWED
@@ -53,6 +54,7 @@ from paxos.core.client.events import (
     Done,
     Ended,
     Failed,
+    FollowerAnswered,
     Outcome,
     ReadsAnswered,
     Refused,
@@ -69,6 +71,8 @@ from paxos.core.messages import (
     Overloaded,
     ReadAnswer,
     Redirect,
+    Results,
+    SessionOpened,
     Status,
     StatusAnswer,
 )
@@ -84,6 +88,7 @@ from paxos.exception_groups import unwrap_groups
 from paxos.net import handshake
 from paxos.net.handshake import Hello, Kind
 from paxos.net.poller import Poller
+from paxos.net.shared_settings import DISTANT_PEERS_FLAG
 from paxos.net.status import MEMBERSHIP_UPDATE_ID, parse_members
 from paxos.net.urls import deduplicate_urls, normalize_url, redact_url
 from paxos.transport import Channel, ChannelClosed, Transport, TransportError
@@ -236,6 +241,7 @@ class Client(RecipesMixin, AdminMixin):
         )
         self._leases: Leases | None = None
         self._read_client: Client | None = None  # a second client for follower reads and watches
+        self._subscription = ResultSubscription(transport_for, poller)
         self._local_reader: LocalReader | None = None
         self._allows_follower_reads = False  # any replica may serve linearizable reads
         self._measures_staleness = False  # reads use max_age, so measure system suspend time
@@ -850,10 +856,15 @@ class Client(RecipesMixin, AdminMixin):
             connection, threads = self._connection, self._thread_bridge
             if threads is not None:
                 threads.begin_iteration()
-            if connection is not None and connection.channel in ready:
+            has_responses = self._subscription.channel in ready
+            if has_responses:
+                for results in self._subscription.receive():
+                    self._handle(FollowerAnswered(results))
+            if connection is self._connection and connection and connection.channel in ready:
+                has_responses = True
                 self._receive(connection)
-                if threads is None:
-                    await self._yield_to_callers()
+            if has_responses and threads is None:
+                await self._yield_to_callers()
             if threads is not None:
                 threads.start_queued()
             now = self._now()
@@ -1001,6 +1012,7 @@ class Client(RecipesMixin, AdminMixin):
                 if isinstance(channel, EmbeddedNodeChannel):
                     self._wake = channel.host(self._run_once_embedded)
                 hello = Hello(self._cluster, Kind.CLIENT, feature=FEATURE)
+                connection.hello_sent_at = self._now()
                 channel.send_nowait([handshake.encode(hello)])
             except (TransportError, ChannelClosed) as error:
                 self._on_connection_lost(connection, str(error))
@@ -1010,6 +1022,7 @@ class Client(RecipesMixin, AdminMixin):
 
     def _disconnect(self) -> None:
         connection, self._connection = self._connection, None
+        self._subscription.close()  # its follower may be the next leader
         if connection is not None:
             connection.dial_scope.cancel()
             if connection.channel is not None:
@@ -1056,6 +1069,11 @@ class Client(RecipesMixin, AdminMixin):
         # session or requests.
         self._cluster = hello_response.cluster
         connection.is_established = True
+        has_distant_peers = DISTANT_PEERS_FLAG in hello_response.settings
+        is_distant = self._now() - connection.hello_sent_at >= DISTANT_HANDSHAKE_S
+        # With a nearby replica, either sign is enough: the leader may not have measured it yet.
+        signs_needed = 2 if self._read_client is None else 1
+        connection.is_wide_area = has_distant_peers + is_distant >= signs_needed
         self._proxy_urls = {
             node: url for node, url in self._proxy_urls.items() if url != connection.endpoint
         }
@@ -1090,6 +1108,11 @@ class Client(RecipesMixin, AdminMixin):
             }
         self._member_urls = (*untried_urls, *members.values())
         self._core.update_endpoints(self._member_urls)
+        if connection.is_wide_area:
+            urls: Sequence[str] = [url for url in self.urls if url in connection.members.values()]
+            if self._read_client is not None:
+                urls = self._read_client.endpoints[:1]
+            connection.follower_urls = [url for url in urls if url != connection.endpoint]
 
     def _on_responses(self, connection: _Connection, messages: Sequence[ClientAnswer]) -> None:
         """Handle consecutive responses. Either all of them are read responses, or none is."""
@@ -1109,6 +1132,10 @@ class Client(RecipesMixin, AdminMixin):
             leader_url = None
             if isinstance(message, Redirect):
                 leader_url = connection.members.get(message.leader)
+            elif connection.follower_urls and isinstance(message, Results | SessionOpened):
+                assert self._nursery is not None
+                urls = connection.follower_urls
+                self._subscription.update(urls, self._cluster, message.session, self._nursery)
             self._handle(Answered(message, leader_url))
 
     def _record_response(self, url: str, message: ClientAnswer) -> None:
@@ -1133,7 +1160,17 @@ class Client(RecipesMixin, AdminMixin):
 class _Connection:
     """The state of a connection to one replica, from the first attempt until it closes."""
 
-    __slots__ = ("channel", "dial_scope", "endpoint", "is_established", "members", "outgoing")
+    __slots__ = (
+        "channel",
+        "dial_scope",
+        "endpoint",
+        "follower_urls",
+        "hello_sent_at",
+        "is_established",
+        "is_wide_area",
+        "members",
+        "outgoing",
+    )
 
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint
@@ -1143,6 +1180,11 @@ class _Connection:
         self.members: Mapping[NodeId, str] = {}
         """Member URLs by node ID, as reported by the replica."""
         self.outgoing: list[bytes] = []
+        self.hello_sent_at = 0.0
+        self.is_wide_area = False
+        """Whether a follower could answer writes sooner than this replica, if it leads."""
+        self.follower_urls: Sequence[str] = ()
+        """Where to subscribe to results if this replica leads, in order of preference."""
 
 
 def _is_read_response(message: ClientAnswer) -> bool:

@@ -100,6 +100,8 @@ from paxos.core.messages import (
     StatusAnswer,
     StatusRequest,
     Submit,
+    SubscribeResults,
+    SubscribeVotes,
     Support,
     Supports,
     TakeOver,
@@ -234,9 +236,9 @@ _PEER_MESSAGE_SPECS: dict[int, CodecSpec] = {
     0x1E: (Settle, (check_integer,)),
     0x1F: (Settled, (check_integer,)),
     0x30: (BarrierRequest, (check_integer, check_ballot)),
-    0x31: (BarrierAnswer, (check_integer, check_ballot, check_integer)),
     0x32: (GaveResults, (check_positive, check_bytes, check_integer, check_bytes)),
     0x34: (Rehearsed, (check_text, check_integer, check_integer, check_integer, check_bytes)),
+    0x35: (SubscribeVotes, ()),
     **_SNAPSHOT_MESSAGE_SPECS,
 }
 
@@ -249,6 +251,7 @@ _REQUEST_SPECS: dict[int, CodecSpec] = {
     0x08: (TransferLeader, (check_integer, check_integer)),
     0x09: (TakeSnapshot, (check_integer,)),
     0x0C: (FindRequest, (check_integer, check_integer, check_integer)),
+    0x0E: (SubscribeResults, (check_integer,)),
 }
 
 
@@ -358,6 +361,19 @@ def _decode_decided(payload: bytes) -> Decided:
             f"{len(items)} slots starting at {first} exceed the maximum slot number"
         )
     return Decided(first, tuple(map(check_value, items)), check_integer(decided_through))
+
+
+def _encode_barrier_response(m: BarrierAnswer) -> bytes:
+    tail = (m.shared_through,) if m.shared_through else ()
+    return b"\x31" + packer.pack((m.number, m.ballot, m.decided_through, *tail))
+
+
+def _decode_barrier_response(payload: bytes) -> BarrierAnswer:
+    number, ballot, decided_through, *tail = read_fields(payload)
+    (shared_through,) = map(check_positive, tail) if tail else (0,)
+    return BarrierAnswer(
+        check_integer(number), check_ballot(ballot), check_integer(decided_through), shared_through
+    )
 
 
 def _encode_supports(m: Supports) -> bytes:
@@ -499,6 +515,7 @@ _MESSAGE_ENCODERS: dict[type[Message], Callable[[Any], bytes]] = {
     Heartbeat: _encode_heartbeat,
     HeartbeatAnswer: _encode_heartbeat_response,
     Decided: _encode_decided,
+    BarrierAnswer: _encode_barrier_response,
     Supports: _encode_supports,
     SnapshotRequest: _encode_snapshot_request,
     SnapshotChunk: _encode_snapshot_chunk,
@@ -537,6 +554,7 @@ _PEER_DECODERS: dict[int, Callable[[bytes], PeerMessage]] = {
     0x16: _decode_heartbeat,
     0x17: _decode_heartbeat_response,
     0x19: _decode_decided,
+    0x31: _decode_barrier_response,
     0x33: _decode_supports,
     0x1C: _decode_snapshot_request,
     0x1D: _decode_snapshot_chunk,

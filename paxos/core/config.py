@@ -95,6 +95,8 @@ FEATURE_SESSION_CLEANUP = 9
 """The feature level at which clients close their sessions, and large cached results expire."""
 FEATURE_OBJECT_STATE = 9
 """The feature level at which a ``typed.State`` holds ordinary objects instead of proxies."""
+FEATURE_FOLLOWER_LEARNING = 9
+"""The feature level at which followers learn decisions from votes, and send results to clients."""
 FEATURE = 9
 """The highest feature level that this release supports."""
 

@@ -91,6 +91,17 @@ class Submitted:
 
 
 @dataclass(slots=True)
+class ResultsSubscribed:
+    """A client asked for the results of a session whose commands it sends to the leader."""
+
+    client: ClientId
+    session: SessionId
+
+    def __str__(self) -> str:
+        return f"c{self.client} subscribes to s{self.session}"
+
+
+@dataclass(slots=True)
 class ReadsRequested:
     """All reads received in one event loop iteration, so that they can share a barrier round."""
 
@@ -261,6 +272,7 @@ class SnapshotSpoilt:
 Event = (
     Received
     | Submitted
+    | ResultsSubscribed
     | ReadsRequested
     | WatchRequested
     | WatchCancelled

@@ -108,7 +108,7 @@ class Timing:
             random jitter of up to the same duration. Set it well above the slowest fsync and round
             trip.
         resend_interval_s: An unanswered Prepare or Accept is resent after this long.
-        notice_interval_s: How long the leader waits for an Accept to carry a decision to the
+        notice_interval_s: How long a busy leader waits for an Accept to carry a decision to the
             followers, before it sends a heartbeat instead. Also the longest time that it defers an
             Accept for a voter outside its quorum.
     """

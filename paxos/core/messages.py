@@ -10,12 +10,12 @@ Between replicas:
 - Settle -> Settled
 - BarrierRequest -> BarrierAnswer
 - Supports -> Supports, if it wants an answer
-- TakeOver, GaveResults and Rehearsed, which have no response
+- TakeOver, GaveResults, Rehearsed and SubscribeVotes, which have no response
 
 Between a client and a replica:
 
 - OpenSession -> SessionOpened
-- Submit, UrgentSubmit -> Results
+- Submit, UrgentSubmit or SubscribeResults -> Results
 - Read or Watch -> ReadAnswer
 - FreshRead -> FreshAnswer
 - StatusRequest or FindRequest -> StatusAnswer
@@ -113,7 +113,7 @@ class Accept:
 
 @dataclass(slots=True)
 class Accepted:
-    """Phase 2b. It is sent only to the ballot's proposer."""
+    """Phase 2b. It is sent to the ballot's proposer, and to followers that have subscribed."""
 
     ballot: Ballot
     slot: Slot
@@ -121,6 +121,14 @@ class Accepted:
 
     def __str__(self) -> str:
         return f"Accepted({self.ballot} {self.slot} decided={self.decided_through})"
+
+
+@dataclass(slots=True)
+class SubscribeVotes:
+    """Asks a voter to send its votes to the sender too, for the next election timeout."""
+
+    def __str__(self) -> str:
+        return "SubscribeVotes()"
 
 
 @dataclass(slots=True)
@@ -374,14 +382,20 @@ class BarrierAnswer:
     """The response to BarrierRequest ``number``. Reads must reflect ``decided_through``.
 
     As in Accept, ``decided_through`` is also the watermark of the leader of ``ballot``.
+
+    Attributes:
+        shared_through: If not 0, reads must also reflect this higher slot, which a follower may
+            have learned before the leader. It is not a watermark.
     """
 
     number: int
     ballot: Ballot
     decided_through: Slot
+    shared_through: Slot = 0
 
     def __str__(self) -> str:
-        return f"BarrierAnswer(#{self.number} {self.ballot} decided={self.decided_through})"
+        shared = f" shared={self.shared_through}" if self.shared_through else ""
+        return f"BarrierAnswer(#{self.number} {self.ballot} decided={self.decided_through}{shared})"
 
 
 @dataclass(slots=True)
@@ -466,6 +480,7 @@ PeerMessage = (
     | GaveResults
     | Supports
     | Rehearsed
+    | SubscribeVotes
 )
 
 # --- between a client and a replica -------------------------------------------------------------
@@ -529,6 +544,16 @@ class Submit:
 @dataclass(slots=True)
 class UrgentSubmit(Submit):
     """A Submit that may overtake the earlier ones of its connection. The log has a plain Submit."""
+
+
+@dataclass(slots=True)
+class SubscribeResults:
+    """Asks a follower for the results of ``session``, whose commands go to the leader."""
+
+    session: SessionId
+
+    def __str__(self) -> str:
+        return f"SubscribeResults(s{self.session})"
 
 
 @dataclass(slots=True)
@@ -714,6 +739,7 @@ ClientMessage = (
     OpenSession
     | Submit
     | UrgentSubmit
+    | SubscribeResults
     | Read
     | FreshRead
     | Watch

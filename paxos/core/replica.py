@@ -30,6 +30,7 @@ from paxos.core.consensus.peer_log_positions import PeerLogTracker
 from paxos.core.consensus.proposer import Phase
 from paxos.core.consensus.records import Recovered
 from paxos.core.consensus.value import Value
+from paxos.core.consensus.vote_subscriptions import VoteSubscriptions
 from paxos.core.effects import Effect, Persist, Reply, Send
 from paxos.core.events import (
     AdminRequested,
@@ -43,6 +44,7 @@ from paxos.core.events import (
     PeerWentBack,
     ReadsRequested,
     Received,
+    ResultsSubscribed,
     SnapshotFetched,
     SnapshotNotSaved,
     SnapshotSaved,
@@ -83,12 +85,13 @@ from paxos.core.messages import (
     SnapshotOffer,
     SnapshotRequest,
     Status,
+    SubscribeVotes,
     Supports,
     TakeOver,
     TakeSnapshot,
 )
 from paxos.core.serving.administration import AdminHandler
-from paxos.core.serving.client_connections import ClientRouting
+from paxos.core.serving.client_connections import ClientRouting, ResultRouteTable
 from paxos.core.serving.divergence.result_diff import Difference
 from paxos.core.serving.executor import NO_SIZE_LIMIT, Executor, OnResults, Unpack
 from paxos.core.serving.reads.handler import ReadHandler
@@ -232,6 +235,7 @@ class Replica:
         self.acceptor = self.agreement.acceptor
         self.learner = self.agreement.learner
         self.proposer = self.agreement.proposer
+        self._batches = self.proposer.batches
         is_proposer = Role.PROPOSER in roles
         self.elector = Elector(me, configurations, timing, rng, is_proposer, now, is_acceptor)
         self.executor = Executor(machines, unpack, limits.sessions_max, limits.session_requests_max)
@@ -254,6 +258,7 @@ class Replica:
         # When peer_logs was last rewritten.
         self._peer_logs_rewrite_slot: Slot = recovered.compacted_through
         self._catch_up_tracker = CatchUpTracker(me, self.agreement, self.elector)
+        self._vote_subscriptions = VoteSubscriptions(me, self.agreement, self.elector, timing)
         self._clients = ClientRouting(limits)
         self.reads = ReadHandler(
             me,
@@ -279,12 +284,13 @@ class Replica:
             on_replayed(self.executor, value, applied)
             self.snapshots.on_applied(slot)
         self.executor.versions.on_rehearse = self.activation.rehearsals.begin
-        self.proposer.record_applied_time(self.executor.moment, now)
+        self._batches.clock.on_applied(self.executor.moment, now)
 
     def _build_event_handlers(self) -> dict[type, Callable[[Any, Instant, list[Effect]], None]]:
         return {
             ReadsRequested: self.reads.on_reads,
-            WatchRequested: self.reads.on_watch,
+            ResultsSubscribed: self._on_results_subscribed,
+            WatchRequested: self._on_watch,
             WatchCancelled: self.reads.on_watch_cancelled,
             ClientProved: self._on_client_authenticated,
             ClientGone: self._on_client_disconnected,
@@ -323,6 +329,7 @@ class Replica:
             GaveResults: self.snapshots.on_results,
             Supports: self._on_supports,
             Rehearsed: self._on_rehearsed,
+            SubscribeVotes: self._vote_subscriptions.on_subscribe,
         }
 
     # --- public interface ---
@@ -598,7 +605,8 @@ class Replica:
         self, sender: Voter, m: HeartbeatAnswer, now: Instant, out: list[Effect]
     ) -> None:
         if self.elector.handle_heartbeat_response(sender, m, now):
-            self.proposer.read_clock(sender, m, now)
+            self._batches.clock.record_reading(sender, m.clock, now)
+        self.reads.barrier.allows_overlap = bool(self.elector.distant_peers)
         if self.activation.on_progress(sender, m.decided_through):
             self._plan_activation(now)
         self._check_preempted(m.promised, m.leader, now, out)
@@ -674,30 +682,50 @@ class Replica:
         for slot, value in ready:
             applied = self.executor.apply(slot, value, self._configurations.at(slot).feature)
             self.snapshots.on_applied(slot)
-            for session, results in applied.results.items():
-                client = self._clients.sessions.owner(session)
-                if client is not None:
-                    self._unsent_results.setdefault((client, session), []).extend(results)
-            if applied.results_by_sender is not None:
-                for key, results in applied.results_by_sender.items():
-                    client = self._clients.sessions.owner(key)
-                    if client is not None:
-                        self._unsent_results.setdefault((client, key[0]), []).extend(results)
+            self._route_results(applied, self._clients.sessions)
+            # On a fast network, a second copy of the results costs more than it saves.
+            if self.elector.distant_peers and self._answers_subscribers:
+                # With an ACL, anonymous submissions own no session, and so have no subscriber.
+                has_acl = bool(self.executor.acl.grants)
+                self._route_results(applied, self._clients.subscriptions, only_named=has_acl)
             for nonce, session in applied.opened:
                 client = self._clients.pending_sessions.owner(nonce)
                 if client is not None:
                     self._opened_sessions.append((client, SessionOpened(nonce, session)))
 
+    @property
+    def _answers_subscribers(self) -> bool:
+        """Whether this node sends results in place of a distant leader.
+
+        It must be fit to lead, because its Python version may otherwise give results that most
+        replicas do not have.
+        """
+        through = self.learner.decided_through
+        return not self.proposer.leading and self.elector.may_lead(self._me, through)
+
+    def _route_results(
+        self, applied: Applied, routes: ResultRouteTable, *, only_named: bool = False
+    ) -> None:
+        for session, results in () if only_named else applied.results.items():
+            client = routes.owner(session)
+            if client is not None:
+                self._unsent_results.setdefault((client, session), []).extend(results)
+        if applied.results_by_sender is not None:
+            for key, results in applied.results_by_sender.items():
+                client = routes.owner(key)
+                if client is not None:
+                    self._unsent_results.setdefault((client, key[0]), []).extend(results)
+
     def _on_slots_decided(self, now: Instant, out: list[Effect]) -> None:
         """Update timers and respond to waiting clients after the decided prefix has grown."""
-        self.proposer.record_applied_time(self.executor.moment, now)
+        self._batches.clock.on_applied(self.executor.moment, now)
         phase, through = self.proposer.phase, self.learner.decided_through
         if phase is Phase.PREPARING and self.proposer.is_catching_up(through):
             self.elector.on_catch_up(True, now)
         elif phase is Phase.LEADING:
             self.elector.on_progress(now)
             self.proposer.schedule_watermark(through, now)
-            if self.activation.is_needed and self.proposer.is_activating:
+            if self.activation.is_needed and self._batches.is_activating:
                 self._plan_activation(now)
         if self._opened_sessions:
             out.extend([Reply(client, opened) for client, opened in self._opened_sessions])
@@ -822,6 +850,8 @@ class Replica:
         self._handle_decisions(self.agreement.on_watermark(m.ballot, m.decided_through), now, out)
         self._catch_up_tracker.on_peer_progress(sender, m.decided_through, now, out)
         self.reads.on_barrier_response(m, out)
+        if m.shared_through:
+            self._vote_subscriptions.subscribe(now, out)  # reads wait for slots in flight
 
     # --- membership ---
 
@@ -917,6 +947,21 @@ class Replica:
                 text = "the leader holds too much that waits for a slot"
                 out.append(Reply(client, Overloaded(session, first, 100, text)))
 
+    def _on_results_subscribed(
+        self, event: ResultsSubscribed, now: Instant, out: list[Effect]
+    ) -> None:
+        if not self._is_executor:
+            self._redirect([event.client], now, out)
+            return
+        # The ACL at each command's slot selects the key. It may differ from the current ACL.
+        for key in (event.session, (event.session, self._clients.name(event.client))):
+            self._clients.subscriptions.add(event.client, key)
+        self._vote_subscriptions.subscribe(now, out)
+
+    def _on_watch(self, event: WatchRequested, now: Instant, out: list[Effect]) -> None:
+        self.reads.on_watch(event, now, out)
+        self._vote_subscriptions.subscribe(now, out)
+
     @property
     def _supports_acl(self) -> bool:
         """Whether the next slot's feature level supports sender names in the log."""
@@ -968,11 +1013,15 @@ class Replica:
             self.elector.schedule_next_heartbeat(now)
             self.activation.refresh()
             self._send_heartbeats(now, out, event.log_end)
+            self._vote_subscriptions.expire(now)
+            if self._clients.subscriptions or self._clients.watches_by_client:
+                self._vote_subscriptions.subscribe(now, out)
             if self.proposer.leading:
                 self._request_settle(True, now, out)
                 out.extend(self.administration.transfer_leadership(now))
                 if (due := self.executor.next_batch_at) is not None:
-                    self.proposer.request_timer_batch(due, self.executor.time, now)
+                    is_idle = not self.proposer.in_flight
+                    self._batches.request_timer_batch(due, self.executor.time, is_idle, now)
                 if self.activation.is_needed:
                     self.activation.request_reports(now, out)
         elif self.proposer.is_watermark_due(now):

@@ -16,6 +16,9 @@ from paxos.core.limits import Limits
 
 PYTHON_VERSION_KEY = "python"
 
+DISTANT_PEERS_FLAG = "distant_peers=1"
+"""Follows the settings in a ``Welcome`` to a client, if the node has a distant peer."""
+
 MUST_MATCH_KEYS = ("alpha", "sessions_max", "session_requests_max")
 """If these differed, nodes would decide under different rules or return different results."""
 

@@ -26,7 +26,12 @@ from paxos.core.messages import LogEnd
 from paxos.net import handshake
 from paxos.net.connection_quota import ConnectionQuota
 from paxos.net.handshake import Hello, Kind, Rejected, Welcome
-from paxos.net.shared_settings import SettingMismatch, find_fatal_mismatches, find_mismatches
+from paxos.net.shared_settings import (
+    DISTANT_PEERS_FLAG,
+    SettingMismatch,
+    find_fatal_mismatches,
+    find_mismatches,
+)
 from paxos.runtime.receive_budget import ReceiveBudget
 from paxos.transport import BufferingChannel, ChannelClosed
 
@@ -285,6 +290,7 @@ class HandshakeHandler:
             a frame within this time.
         get_peer_last_batch: Returns the last known end of a peer's log.
         is_batch_missing: Returns whether this node's log lacks a batch that a peer has seen in it.
+        has_distant_peers: Returns whether one of this node's peers is distant.
         admit_client: Registers a connection as a client.
         admit_peer: Registers a connection as a peer, given its voter, boot ID and settings.
         drop: Closes a connection for a reason.
@@ -311,6 +317,7 @@ class HandshakeHandler:
         duplicate_window_s: float,
         get_peer_last_batch: Callable[[Voter], LogEnd],
         is_batch_missing: Callable[[LogEnd], bool],
+        has_distant_peers: Callable[[], bool],
         admit_client: Callable[[Connection], None],
         admit_peer: Callable[[Connection, Voter, int, str], None],
         drop: Callable[[Connection, str], None],
@@ -328,6 +335,7 @@ class HandshakeHandler:
         self._duplicate_window_s = duplicate_window_s
         self._get_peer_last_batch = get_peer_last_batch
         self._is_batch_missing = is_batch_missing
+        self._has_distant_peers = has_distant_peers
         self._admit_client = admit_client
         self._admit_peer = admit_peer
         self._drop_connection = drop
@@ -406,6 +414,8 @@ class HandshakeHandler:
             if self._is_batch_missing(hello.receiver_log_end):
                 return self._report_rollback(connection, peer, hello.receiver_log_end)
             welcome = replace(welcome, receiver_log_end=self._get_peer_last_batch(peer))
+        elif self._has_distant_peers():
+            welcome = replace(welcome, settings=f"{welcome.settings} {DISTANT_PEERS_FLAG}")
         try:
             connection.channel.send_nowait(
                 [handshake.encode(handshake.build_welcome(hello, welcome))]

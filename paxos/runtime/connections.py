@@ -254,6 +254,7 @@ class ConnectionManager:
         get_peer_last_batch: Returns the last known end of a peer's log, which the handshake sends
             to that peer for rollback detection.
         is_batch_missing: Returns whether this node's log lacks a batch that a peer has seen in it.
+        has_distant_peers: Returns whether a peer is distant, which the handshake tells clients.
         is_client_waiting: Returns whether a client has a request that may wait indefinitely.
         handle_probe: Returns the answer to a probe, or None if this node answers none.
     """
@@ -273,6 +274,7 @@ class ConnectionManager:
         settings: str = "",
         get_peer_last_batch: Callable[[Voter], LogEnd] = lambda _: NO_LOG_END,
         is_batch_missing: Callable[[LogEnd], bool] = lambda _: False,
+        has_distant_peers: Callable[[], bool] = bool,
         is_client_waiting: Callable[[ClientId], bool] = lambda _: False,
         handle_probe: Callable[[bytes], bytes | None] = lambda _: None,
     ) -> None:
@@ -331,6 +333,7 @@ class ConnectionManager:
             duplicate_window_s=election_timeout_s,
             get_peer_last_batch=get_peer_last_batch,
             is_batch_missing=is_batch_missing,
+            has_distant_peers=has_distant_peers,
             admit_client=self._admit_client,
             admit_peer=self._admit_peer,
             drop=self._drop_connection,

@@ -43,6 +43,7 @@ from paxos.core.events import (
     PeerWentBack,
     ReadsRequested,
     Received,
+    ResultsSubscribed,
     Submission,
     Submitted,
     WatchCancelled,
@@ -60,11 +61,13 @@ from paxos.core.messages import (
     Read,
     ReadAnswer,
     Reconfigure,
+    Results,
     SnapshotChunk,
     SnapshotRequest,
     Status,
     StatusAnswer,
     StatusRequest,
+    SubscribeResults,
     TakeSnapshot,
     TransferLeader,
     Watch,
@@ -372,6 +375,7 @@ class Node(StepOrder):
             settings=encode_settings(setup.configurations.alpha, setup.limits),
             get_peer_last_batch=self._get_peer_last_batch,
             is_batch_missing=self._is_batch_missing,
+            has_distant_peers=lambda: bool(self._replica.elector.distant_peers),
             is_client_waiting=self._is_client_waiting,
             handle_probe=self._answer_probe,
         )
@@ -837,7 +841,8 @@ class Node(StepOrder):
     def _buffer_response(self, client: ClientId, message: Message) -> None:
         if client not in self._clients:
             return
-        self._request_stats.on_response(client, message, self._now.monotonic)
+        if self._replica.proposer.leading or type(message) is not Results:  # count a command once
+            self._request_stats.on_response(client, message, self._now.monotonic)
         if client in self._large_responses.queues or payload_bytes(message) > LARGE_RESPONSE_BYTES:
             self._large_responses.add(client, message)
         else:
@@ -962,6 +967,8 @@ class Node(StepOrder):
                 self._handle(WatchRequested(client, message))
             elif isinstance(message, CancelWatch):
                 self._handle(WatchCancelled(client, message.number))
+            elif isinstance(message, SubscribeResults):
+                self._handle(ResultsSubscribed(client, message.session))
             elif isinstance(message, StatusRequest):
                 if effects := self._execute(self._now, False):  # or applied_through seems to lag
                     self._respond(effects)

@@ -13,8 +13,10 @@ from benchmarks.peers.figures import (
     PYSYNCOBJ,
     RATES,
     TARGETS,
+    WIDE_AREA,
     Record,
     Samples,
+    SiteLoad,
     Target,
     embedded_rate,
     is_met,
@@ -75,6 +77,23 @@ def test_embedded_table_uses_the_faster_pysyncobj_mode_and_keeps_the_main_table(
     assert f"| {many} | 600 | 400 | 200 | 1.50 |" in text
     assert page.section(page.read_records()["peers"]) in text
     assert page.read_records(tmp_path) == {"embedded": record}
+
+
+@pytest.mark.slow
+def test_wide_area_page_compares_writes_with_every_peer_and_reads_with_etcd(tmp_path: Path) -> None:
+    write, read = SiteLoad(25, "write", "follower", 1).row, SiteLoad(25, "read", "leader", 16).row
+    (tmp_path / "docs").mkdir()
+    for name in (page.PAGE_NAME, page.README_NAME):
+        (tmp_path / name).write_bytes((page.ROOT / name).read_bytes())
+    samples = {name: {write: [100.0], read: [1.0]} for name in ("ZooKeeper", "NATS")}
+    samples["etcd"] = {write: [110.0], read: [80.0]}
+    samples["multipaxos"] = {write: [50.0], read: [60.0]}
+    page.write(WIDE_AREA, run_record(samples), tmp_path)
+    text = (tmp_path / page.PAGE_NAME).read_text(encoding="utf-8")
+    assert f"| {write} | 50 | 110 | 100 | 100 | 0.50 |" in text
+    assert f"| {read} | 60 | 80 | 1 | 1 | 0.75 |" in text
+    assert "- 50 ms for one write at a follower" in (tmp_path / page.README_NAME).read_text("utf-8")
+    assert "<svg" in (tmp_path / page.WIDE_AREA_PLOT_NAME).read_text(encoding="utf-8")
 
 
 @pytest.mark.slow

@@ -68,6 +68,8 @@ from paxos.core.messages import (
     StatusAnswer,
     StatusRequest,
     Submit,
+    SubscribeResults,
+    SubscribeVotes,
     Support,
     Supports,
     TakeOver,
@@ -196,6 +198,13 @@ MESSAGES_8: tuple[Message, ...] = (
     UrgentSubmit(7, 3, 1, "config", (b"renew",)),
 )
 """The messages of feature level 8."""
+
+MESSAGES_9: tuple[Message, ...] = (
+    SubscribeResults(17),
+    SubscribeVotes(),
+    BarrierAnswer(300, _BALLOT, 41, 43),
+)
+"""The messages and fields of feature level 9."""
 
 RECORDS_3: tuple[Record, ...] = (PeerLogRecord(Voter(3, 103), _LOG_END),)
 """Records of format 3."""
@@ -371,7 +380,9 @@ messages: st.SearchStrategy[Message] = st.one_of(
     st.builds(Settled, numbers),
     st.builds(TakeOver, ballots),
     st.builds(BarrierRequest, numbers, ballots),
-    st.builds(BarrierAnswer, numbers, ballots, numbers),
+    st.builds(BarrierAnswer, numbers, ballots, numbers, numbers),
+    st.builds(SubscribeResults, numbers),
+    st.builds(SubscribeVotes),
     st.builds(Reconfigure, numbers, configurations()),
     st.builds(TransferLeader, numbers, numbers),
     st.builds(TakeSnapshot, numbers),

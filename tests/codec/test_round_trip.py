@@ -38,6 +38,7 @@ from tests.codec.examples import (
     MESSAGES_4,
     MESSAGES_6,
     MESSAGES_8,
+    MESSAGES_9,
     MESSAGES_FOLLOWER_READS,
     RECORD_TYPES,
     RECORDS,
@@ -125,6 +126,7 @@ def test_dispatch_tables_cover_every_type_once() -> None:
             *MESSAGES_4,
             *MESSAGES_6,
             *MESSAGES_8,
+            *MESSAGES_9,
         )
     }
     assert len(set(tags.values())) == len(MESSAGE_TYPES)

@@ -31,6 +31,8 @@ from paxos.core.messages import (
     Heartbeat,
     Message,
     Rehearsed,
+    SubscribeResults,
+    SubscribeVotes,
     Supports,
 )
 from tests.codec import examples
@@ -62,6 +64,8 @@ LATER = (
     GaveResults,
     Supports,
     Rehearsed,
+    SubscribeResults,
+    SubscribeVotes,
 )
 """Messages of later feature levels. They are never sent at a lower level, or to an older peer."""
 

@@ -1,4 +1,5 @@
-// ZooKeeper. Only a sync in front makes a read linearizable.
+// ZooKeeper. Its most consistent read follows a sync. That is not linearizable, because the leader
+// answers a sync without asking the others whether it still leads.
 package main
 
 import (

@@ -350,13 +350,16 @@ class InvariantMonitor:
         largest = max(len(submission.payload) for submission in event.submissions)
         facts.largest_submission_bytes = max(facts.largest_submission_bytes, largest)
 
-    def _on_reads(self, facts: ObservedNodeState, event: ReadsRequested, _: Replica) -> None:
+    def _on_reads(self, facts: ObservedNodeState, event: ReadsRequested, replica: Replica) -> None:
         for client, read in event.reads:
             facts.reads.setdefault(client, {})[read.number] = read
             if isinstance(read, FreshRead):
                 self.staleness.on_read(facts, client, read)
             elif read.level is Level.LINEARIZABLE:
                 self._read_index_checker.on_read(facts, client, read)
+        applied = max(each.applied_through for each in self.facts.values())
+        if replica.learner.decided_through < applied <= replica.agreement.barrier_slot:
+            self.coverage.hit("follower knew a decision before the leader")
 
     @staticmethod
     def _on_watch(facts: ObservedNodeState, event: WatchRequested, _: Replica) -> None:

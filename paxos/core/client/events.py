@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from paxos.core.config import FEATURE
 from paxos.core.ids import RequestName, Slot
-from paxos.core.messages import ClientAnswer, ClientMessage, ReadAnswer
+from paxos.core.messages import ClientAnswer, ClientMessage, ReadAnswer, Results
 
 if TYPE_CHECKING:
     pass
@@ -64,6 +64,16 @@ class ReadsAnswered:
 
 
 @dataclass(slots=True)
+class FollowerAnswered:
+    """A follower sent results on a second connection, in response to ``SubscribeResults``."""
+
+    message: Results
+
+    def __str__(self) -> str:
+        return f"<- follower {self.message}"
+
+
+@dataclass(slots=True)
 class DeadlinePassed:
     """The time returned by ``Client.next_deadline()`` has passed."""
 
@@ -71,7 +81,9 @@ class DeadlinePassed:
         return "deadline"
 
 
-ClientEvent = Connected | Disconnected | Answered | ReadsAnswered | DeadlinePassed
+ClientEvent = (
+    Connected | Disconnected | Answered | ReadsAnswered | FollowerAnswered | DeadlinePassed
+)
 
 
 # --- outcomes ---

@@ -36,6 +36,7 @@ from paxos.core.client.events import (
     Done,
     Ended,
     Failed,
+    FollowerAnswered,
     Outcome,
     ReadsAnswered,
     Refused,
@@ -62,6 +63,7 @@ from paxos.core.messages import (
     Read,
     ReadAnswer,
     Redirect,
+    Result,
     Results,
     SessionOpened,
     SnapshotChunk,
@@ -587,6 +589,11 @@ class Client:
                 self._consecutive_failures = 0
                 for message in messages:
                     self._handle_read_response(message, now, out)
+            case FollowerAnswered(message=results):
+                # A rejection concerns one attempt, and only the leader's connection tells which.
+                if (session := self._sessions.get(results.session)) is not None:
+                    applied = [r for r in results.results if r.status in _OUTCOMES_BY_STATUS]
+                    self._end_requests(session, applied, out)
             case Connected(endpoint=endpoint, feature=feature):
                 self._replica_feature_level = feature
                 self._handle_connected(endpoint, now)
@@ -629,12 +636,16 @@ class Client:
 
     def _handle_results(self, message: Results, now: float, out: list[ClientEffect]) -> None:
         session = self._sessions.get(message.session)
-        if session is None:
-            return
-        self._reset_retry_state()
+        if session is not None:
+            self._reset_retry_state()
+            self._end_requests(session, message.results, out)
+
+    def _end_requests(
+        self, session: _Session, results: Sequence[Result], out: list[ClientEffect]
+    ) -> None:
         sent, outstanding_requests = session.sent, self._outstanding_requests
         expired: dict[int, _Request] = {}
-        for number, status, slot, data in message.results:
+        for number, status, slot, data in results:
             request = sent.get(number)
             if request is None:
                 continue  # Already ended: a duplicate response, or one after the deadline.
@@ -644,7 +655,7 @@ class Client:
                 out.append(Ended(token, _OUTCOMES_BY_STATUS[status](slot, data)))
             elif request.frame or request.maybe_applied:
                 self._handle_rejected(request, status, _decode_text(data), expired, out)
-        self._seen_through = max([self._seen_through, *[slot for _, _, slot, _ in message.results]])
+        self._seen_through = max([self._seen_through, *[slot for _, _, slot, _ in results]])
         if expired:
             self._unsent_requests = expired | self._unsent_requests
         self._drop_expired_session(session)

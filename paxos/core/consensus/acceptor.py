@@ -15,6 +15,8 @@ Invariants:
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.records import (
     AcceptedRecord,
@@ -27,7 +29,7 @@ from paxos.core.consensus.records import (
 )
 from paxos.core.consensus.value import Value
 from paxos.core.effects import Effect, Persist, Send
-from paxos.core.ids import Slot
+from paxos.core.ids import NodeId, Slot
 from paxos.core.messages import Accept, Accepted, Compacted, Nack, Prepare, Promise, Report
 
 CONFIG_CHANGE_BYTES_MAX = 96 * 1024
@@ -108,9 +110,11 @@ class Acceptor:
         return [Persist(records, tuple(Send(ballot.node, promise) for promise in promises))]
 
     def handle_accept(
-        self, accept: Accept, decided_through: Slot, leader: Ballot
+        self, accept: Accept, decided_through: Slot, leader: Ballot, learners: Iterable[NodeId] = ()
     ) -> list[Effect] | None:
         """Accept ``accept.value`` unless a higher ballot was promised or the slot is compacted.
+
+        The vote goes to the proposer and to ``learners``.
 
         Returns:
             The effects, or None if the Accept has a different value for the same ballot or for a
@@ -124,7 +128,10 @@ class Acceptor:
             return [Send(ballot.node, compacted)]
         if ballot < self._promised:
             return [Send(ballot.node, Nack(ballot, self._promised, leader, decided_through))]
-        then = (Send(ballot.node, Accepted(ballot, slot, decided_through)),)
+        vote = Accepted(ballot, slot, decided_through)
+        then: tuple[Send, ...] = (Send(ballot.node, vote),)
+        for node in learners:
+            then = (*then, Send(node, vote))
         entry = self._entries.get(slot)
         if entry is None:
             self._entries[slot] = Held(ballot, value, False)
@@ -166,6 +173,10 @@ class Acceptor:
         ]
         self._pending_watermarks = (*other_watermarks, WatermarkRecord(ballot, through))
         self._watermark = (ballot, through)
+
+    def watermark(self, ballot: Ballot) -> Slot:
+        """Return the latest queued watermark if it is one of ``ballot``, otherwise 0."""
+        return self._watermark[1] if self._watermark[0] == ballot else 0
 
     def flush_watermark(self) -> tuple[WatermarkRecord, ...]:
         """Remove and return the watermarks that are not written yet.

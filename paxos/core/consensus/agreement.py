@@ -53,7 +53,7 @@ from paxos.core.consensus.records import DecidedRecord, Held, Recovered
 from paxos.core.consensus.replicated_clock import Moment
 from paxos.core.consensus.value import Value
 from paxos.core.effects import Compact, Effect, Persist, Send
-from paxos.core.ids import Instant, Slot, Voter
+from paxos.core.ids import Instant, NodeId, Slot, Voter
 from paxos.core.limits import Limits, Timing
 from paxos.core.messages import (
     Accept,
@@ -102,6 +102,8 @@ class Agreement:
         configurations: The constructor argument.
         disk_full: Set by the caller. While it is true, the node neither votes nor learns decisions,
             because both need records. Peers retransmit later.
+        vote_subscribers: Set by the caller. The followers that learn decisions from the votes,
+            possibly including this node. Any set is safe.
     """
 
     def __init__(
@@ -122,6 +124,8 @@ class Agreement:
         self.learner = Learner(configurations)
         self.proposer = Proposer(me, configurations, recovered.issued, limits, timing)
         self.disk_full = False
+        self.vote_subscribers: frozenset[Voter] = frozenset()
+        self._last_shared_vote = (BALLOT_ZERO, 0)  # as a proposer: the highest ballot and slot
 
     # --- voting ---
 
@@ -145,13 +149,33 @@ class Agreement:
             # The proposer cannot know the voters of this slot, because they may still change.
             self._drop_counts["beyond the window"] += 1
             return False
-        effects = self.acceptor.handle_accept(m, self.learner.decided_through, leader)
+        learners = self._share_vote(sender, m) if self.vote_subscribers else ()
+        effects = self.acceptor.handle_accept(m, self.learner.decided_through, leader, learners)
         if effects is None:
             self._drop_counts["contradicts what is known"] += 1
             return False
         if sender != self._me or type(effects[0]) is not Send:  # send no rejection to itself
             out.extend(effects)
         return True
+
+    def _share_vote(self, proposer: Voter, m: Accept) -> Sequence[NodeId]:
+        """Return the subscribers that need this node's vote, and extend the read barrier.
+
+        Votes for a membership change are not shared. A follower that learned of the change first
+        could be elected by the new voters alone, while the old ones still confirm the leader's
+        reads.
+        """
+        configuration = self.configurations.at(m.slot)
+        learners = [
+            voter.node
+            for voter in configuration.voters
+            if voter in self.vote_subscribers and voter != proposer and m.value.change is None
+            if self._me in (proposer, voter)
+            or not configuration.quorums.is_phase2({proposer, voter})
+        ]
+        if learners and proposer == self._me:
+            self._last_shared_vote = max(self._last_shared_vote, (m.ballot, m.slot))
+        return learners
 
     def _may_vote(self, sender: Voter, ballot: Ballot) -> bool:
         """Whether to vote on a request at ``ballot``.
@@ -189,8 +213,8 @@ class Agreement:
         through = self.learner.decided_through
         if not self.proposer.start_leading(through):
             return False
-        self.proposer.record_applied_time(applied, now)
-        self.proposer.start_clock(through, now)
+        self.proposer.batches.clock.on_applied(applied, now)
+        self.proposer.batches.start_clock(self.proposer.ballot, through, now)
         self.learner.count_at(self.proposer.ballot)
         return True
 
@@ -231,7 +255,10 @@ class Agreement:
         return self._learn([(each.slot, each.value) for each in decided]) if decided else None
 
     def on_accepted(self, sender: Voter, m: Accepted) -> Decisions | None:
-        """Count a vote for one of this node's proposals."""
+        """Count a vote, for one of this node's proposals or for another node's."""
+        if m.ballot.node != self._me.node:
+            through = self.learner.observe_vote(sender, m, self.acceptor.watermark(m.ballot))
+            return self.on_watermark(m.ballot, through)
         if sender == self._me:
             self.proposer.mark_durable(m.ballot, m.slot)
         if self.disk_full:
@@ -279,8 +306,7 @@ class Agreement:
         Args:
             decided: The slots and their values.
             ballot: The ballot that decided them, if a watermark of that ballot will follow.
-            watermark: The watermark sent by that ballot's leader, or None if this node is the
-                leader.
+            watermark: That ballot's watermark, or None if this node is the leader.
         """
         ready: list[tuple[Slot, Value]] = []
         writes: list[Effect] = []
@@ -316,6 +342,16 @@ class Agreement:
                 self.configurations.decide(slot, value.change)
 
     # --- reporting decisions to peers ---
+
+    @property
+    def barrier_slot(self) -> Slot:
+        """The highest slot that any node may have learned at this leader's ballot.
+
+        A follower can learn a slot before the leader does, but only with the leader's vote. A
+        linearizable read must therefore wait for every slot whose vote the leader has shared.
+        """
+        ballot, slot = self._last_shared_vote
+        return max(self.learner.decided_through, slot if ballot == self.proposer.ballot else 0)
 
     def decided_values_after(self, after: Slot) -> tuple[Value, ...]:
         """Return the consecutive decided values above ``after`` that are still in the log."""

@@ -59,6 +59,13 @@ PRIORITY_DELAY_FACTOR = 4
 That voter must stay connected for the whole time.
 """
 
+DISTANT_ROUND_TRIP_S = 0.001
+"""A voter is distant if no heartbeat on its connection was answered faster than this.
+
+Waiting for such a peer costs more than the extra messages that avoid the wait. Nothing waits for a
+non-voting member. Load cannot make a near peer distant, because one fast response is enough.
+"""
+
 
 class ElectionAction(Enum):
     """The action that the elector recommends."""
@@ -129,6 +136,9 @@ class Elector:
         # Each voter's last response time; never expires.
         self._responded_at: dict[Voter, float] = {}
         self._response_counts: dict[int, int] = {}  # the response count of each recent broadcast
+        self._near_peers: set[Voter] = set()
+        self.distant_peers: set[Voter] = set()
+        """The connected voters that are distant. Treat it as read-only."""
         self._highest_promised = BALLOT_ZERO
         self._leader = BALLOT_ZERO  # the ballot of the last known connected leader
         self._leader_seen_at = -math.inf
@@ -354,6 +364,12 @@ class Elector:
             self._response_counts[response.number] = response_count + 1
         self._responses[sender] = PeerResponse(sent.monotonic, response, rank)
         self._responded_at[sender] = now.monotonic
+        if now.monotonic - sent.monotonic < DISTANT_ROUND_TRIP_S:
+            self._near_peers.add(sender)
+        if sender in self._near_peers or sender not in self._configurations.latest.quorums.voters:
+            self.distant_peers.discard(sender)
+        else:
+            self.distant_peers.add(sender)
         is_newer = previous is None or previous.message.number < response.number
         return is_newer and now.elapsed - sent.elapsed <= self._timing.election_timeout_s * 1e6
 
@@ -368,6 +384,8 @@ class Elector:
     def handle_disconnected(self, peer: Voter, now: Instant) -> None:
         """Handle a closed connection. If it was the leader's, poll the other nodes at once."""
         self._python_versions.pop(peer, None)
+        self._near_peers.discard(peer)
+        self.distant_peers.discard(peer)
         previous = self._responses.get(peer)
         if previous is not None:
             previous.rank = _NO_RANK

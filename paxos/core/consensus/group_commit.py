@@ -39,11 +39,12 @@ class GroupCommit:
 
     Attributes:
         deadline: When the waiting batch is due. Infinite if no batch is waiting.
+        slot_latency_s: How long the latest batch took to be decided.
     """
 
     def __init__(self) -> None:
         self.deadline = math.inf
-        self._slot_latency_s = 0.0  # how long the latest batch took to be decided
+        self.slot_latency_s = 0.0
         # The latest decisions, with their connections. Few slots fit into ``BUSY_WINDOW_S``.
         self._recent_decisions: deque[tuple[float, Collection[ClientId]]] = deque(maxlen=4)
         self._expected_clients: set[ClientId] = set()
@@ -67,19 +68,19 @@ class GroupCommit:
         self.deadline = math.inf
         if now >= self._arrival_deadline:
             self._expected_clients.clear()
-        if now >= self._paused_until and self._slot_latency_s < WAIT_MAX_S:
+        if now >= self._paused_until and self.slot_latency_s < WAIT_MAX_S:
             for decided_at, recent_clients in self._recent_decisions:
                 if now < decided_at + BUSY_WINDOW_S:
                     self._expected_clients |= {*clients}.intersection(recent_clients)
             self._expected_clients.difference_update(queued_clients)
-            self._arrival_deadline = now + 2 * self._slot_latency_s + WAIT_MAX_S
+            self._arrival_deadline = now + 2 * self.slot_latency_s + WAIT_MAX_S
 
     def on_decided(self, clients: Collection[ClientId], built_at: float, now: float) -> None:
         """Record that a batch of these connections was decided."""
-        self._slot_latency_s = now - built_at
+        self.slot_latency_s = now - built_at
         self._recent_decisions.append((now, clients))
         self._arrival_deadline = now + WAIT_MAX_S
-        if self._slot_latency_s >= WAIT_MAX_S:
+        if self.slot_latency_s >= WAIT_MAX_S:
             self._expected_clients.clear()
 
     def on_submitted(self, client: ClientId) -> None:
@@ -99,7 +100,7 @@ class GroupCommit:
             return False
         if self.deadline == math.inf:
             self.deadline, self._received_submission = (
-                now + min(WAIT_MAX_S, 2 * self._slot_latency_s),
+                now + min(WAIT_MAX_S, 2 * self.slot_latency_s),
                 False,
             )
         return now < self.deadline

@@ -7,7 +7,7 @@ or on failure detection.
 Invariants:
 
 - A slot is decided by a phase-2 quorum of its own configuration (invariant 8). Accepted votes are
-  counted only here, as sets of voters, and only for slots registered with ``open``.
+  counted only here, as sets of voters for one ballot.
 - There is no gap at or below ``decided_through`` (invariant 5).
 """
 
@@ -41,6 +41,8 @@ class Learner:
         self._ballot = BALLOT_ZERO  # the ballot this node proposes at, if any
         self._votes: dict[Slot, set[Voter]] = {}  # for each slot in flight at that ballot
         self._values: dict[Slot, Value] = {}  # the value proposed for each of those slots
+        self._observed_ballot = BALLOT_ZERO  # the highest ballot of another node with votes here
+        self._observed_votes: dict[Slot, set[Voter]] = {}  # for the slots in the alpha window
 
     @property
     def votes(self) -> Mapping[Slot, Set[Voter]]:
@@ -82,6 +84,28 @@ class Learner:
             return None
         return self._values[accepted.slot]
 
+    def observe_vote(self, sender: Voter, accepted: Accepted, watermark: Slot) -> Slot:
+        """Count a vote for another node's proposal, and extend that ballot's ``watermark``.
+
+        Returns:
+            The slot up to which every proposal of the ballot is known to be chosen. Each slot above
+                ``watermark`` needs a phase-2 quorum that includes the proposer's vote.
+        """
+        ballot, slot = accepted.ballot, accepted.slot
+        if ballot > self._observed_ballot:
+            self._observed_ballot, self._observed_votes = ballot, {}
+        # The voters of a slot beyond the alpha window are not known yet.
+        is_in_window = 0 < slot - self.decided_through <= self._configurations.alpha
+        if ballot == self._observed_ballot and is_in_window:
+            self._observed_votes.setdefault(slot, set()).add(sender)
+            while (
+                (votes := self._observed_votes.get(watermark + 1))
+                and any(voter.node == ballot.node for voter in votes)
+                and self._configurations.at(watermark + 1).quorums.is_phase2(votes)
+            ):
+                watermark += 1
+        return watermark
+
     def decide(self, slot: Slot, value: Value) -> list[tuple[Slot, Value]]:
         """Record a decided value.
 
@@ -102,7 +126,7 @@ class Learner:
         """
         ensure(through >= self.decided_through, "a snapshot older than what is decided here")
         self.decided_through = through
-        for table in (self._out_of_order_values, self._votes, self._values):
+        for table in (self._out_of_order_values, self._votes, self._values, self._observed_votes):
             for slot in [slot for slot in table if slot <= through]:
                 del table[slot]
         return self._advance()
@@ -113,6 +137,7 @@ class Learner:
         next_slot = self.decided_through + 1
         while next_slot in self._out_of_order_values:
             ready.append((next_slot, self._out_of_order_values.pop(next_slot)))
+            self._observed_votes.pop(next_slot, None)
             next_slot += 1
         self.decided_through = next_slot - 1
         return ready

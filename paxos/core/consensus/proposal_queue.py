@@ -13,6 +13,10 @@ The urgent submissions of a heavy writer, such as lease renewals, are the except
 They are queued as if they came from another connection, which is then a light writer.
 
 A small batch may also wait briefly for more submissions; see ``paxos.core.consensus.group_commit``.
+
+A distant quorum could have more slots in flight than the alpha window allows. A full window would
+delay new submissions by up to a round trip. So once half of it is in use, batches are *paced*: they
+are spaced such that the other half lasts for a whole round trip.
 """
 
 from __future__ import annotations
@@ -83,6 +87,8 @@ class ProposalQueue:
         self._shared_slot_bytes = FAIR_SHARE_BYTES  # the current size limit of the shared slot
         self._baseline_latency_s = math.inf  # the latency of a small slot
         self._group_commit = GroupCommit()
+        self._last_built_at = -math.inf
+        self._pacing_deadline = math.inf  # when a paced batch is due
         self._decided_batches: list[Batch] = []  # not yet reported to ``_group_commit``
 
     def __bool__(self) -> bool:
@@ -123,7 +129,7 @@ class ProposalQueue:
     @property
     def deadline(self) -> float:
         """When a batch that waits for more submissions is due, in monotonic seconds."""
-        return self._group_commit.deadline
+        return min(self._group_commit.deadline, self._pacing_deadline)
 
     def tick(self, now: float) -> None:
         """Record the current time. Call it after ``on_decided``, and at the ``deadline``."""
@@ -133,12 +139,19 @@ class ProposalQueue:
             self._decided_batches.clear()
         if now >= self._group_commit.deadline:
             self._group_commit.expire(now)
+        if now >= self._pacing_deadline:
+            self._pacing_deadline = math.inf
 
-    def is_batch_due(self, now: float) -> bool:
-        """Whether the next batch may be built now."""
+    def is_batch_due(self, now: float, in_flight: int = 0, alpha: int = 1) -> bool:
+        """Whether the next batch may be built now, with ``in_flight`` of ``alpha`` slots in use."""
         if self._unmeasured_batch is not None:
             self._resize_shared_slot(self._unmeasured_batch, now)
             self._unmeasured_batch = None
+        if 2 * in_flight > alpha and self.waiting_bytes < self._batch_bytes_max:
+            due = self._last_built_at + 2 * self._group_commit.slot_latency_s / alpha
+            if now < due:
+                self._pacing_deadline = due
+                return False
         if self.waiting_bytes < FAIR_SHARE_BYTES and self._group_commit.should_wait(now):
             return False
         if self._heavy_batch is None or now >= self._light_writer_expiry:
@@ -147,6 +160,7 @@ class ProposalQueue:
 
     def take(self, now: float) -> Batch:
         """Build the next batch. The queue must not be empty."""
+        self._last_built_at, self._pacing_deadline = now, math.inf
         heavy_writers: list[ClientId] = []
         light_writers: list[ClientId] = []
         for client in self._client_queues:

@@ -1,7 +1,8 @@
 """The Paxos proposer, which wins a ballot in phase 1 and assigns values to slots in phase 2.
 
 It tracks issued ballots, phase-1 reports, queued submissions and proposals in flight. Promises are
-counted only here, as sets of voters. Accepted votes are counted by the learner.
+counted only here, as sets of voters. Accepted votes are counted by the learner. The contents of a
+new batch come from ``batch_builder``.
 
 Invariants:
 
@@ -22,22 +23,17 @@ from dataclasses import dataclass, field
 from enum import Enum
 from operator import attrgetter
 
-from paxos.core.config import (
-    FEATURE_CALENDAR,
-    FEATURE_CHAINED_TIME,
-    Change,
-    Configuration,
-    Configurations,
-)
+from paxos.core.config import Change, Configuration, Configurations
+from paxos.core.consensus import _proposer_compat
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
+from paxos.core.consensus.batch_builder import BatchBuilder
 from paxos.core.consensus.proposal_queue import Batch, ProposalQueue
 from paxos.core.consensus.records import IssuedRecord
-from paxos.core.consensus.replicated_clock import Moment, ReplicatedClock
 from paxos.core.consensus.value import NOOP, Value
 from paxos.core.effects import Effect, Persist, Send
 from paxos.core.ids import ClientId, Instant, Slot, Voter
 from paxos.core.limits import Limits, Timing
-from paxos.core.messages import Accept, HeartbeatAnswer, Prepare, Promise, Report
+from paxos.core.messages import Accept, Prepare, Promise, Report
 
 
 class Phase(Enum):
@@ -92,14 +88,10 @@ class BallotState:
         announced_through: The last watermark (commit index) sent.
         announce_deadline: When to send the watermark in a heartbeat, unless an Accept carries it
             first.
+        decided_at: When the watermark last advanced.
         change: A membership change that takes the next free slot, ahead of ``pending``.
         requester: The name of the change's requester. If set, the change waits until all earlier
             slots are decided.
-        is_timer_due: Whether a state machine timer has expired, which requires a batch, even an
-            empty one.
-        preamble: The activation entries that each new batch of a new cluster starts with.
-        pause: While it is set, commands and timers wait. It is a slot, and the entries that the
-            batch in that slot consists of, if any.
     """
 
     pending: ProposalQueue
@@ -118,11 +110,9 @@ class BallotState:
     slot_awaiting_fsync: Slot = 0
     announced_through: Slot = 0
     announce_deadline: float = math.inf
+    decided_at: float = -math.inf
     change: Change | None = None
     requester: str = ""
-    is_timer_due: bool = False
-    preamble: bytes = b""
-    pause: tuple[Slot, bytes] | None = None
 
 
 class Proposer:
@@ -138,6 +128,7 @@ class Proposer:
     Attributes:
         phase: The state of the current ballot. Treat it as read-only.
         ballot: The current ballot, or the previous one while idle.
+        batches: Builds the values for slots in which any value is safe.
     """
 
     def __init__(
@@ -157,7 +148,7 @@ class Proposer:
         self.ballot = BALLOT_ZERO
         self._ballot_state = self._new_ballot_state()
         self._is_persisting_ballot = False  # whether the last issued ballot is not yet durable
-        self._clock = ReplicatedClock()
+        self.batches = BatchBuilder(me, configurations)
 
     def _new_ballot_state(self) -> BallotState:
         return BallotState(ProposalQueue(self._limits.batch_bytes_max))
@@ -303,7 +294,7 @@ class Proposer:
         waited_us = now.elapsed - ballot_state.started_at.elapsed
         if waited_us <= self._timing.election_timeout_s * 1e6:
             # An older clock reading may have been queued during a process pause or a suspend.
-            self._clock.record_reading(sender, promise.clock, now)
+            self.batches.clock.record_reading(sender, promise.clock, now)
         self.record_compacted(max(part.compacted_through for part in parts))
         unknown = tuple(dict.fromkeys(each for part in parts for each in part.unknown))
         if unknown:
@@ -380,6 +371,7 @@ class Proposer:
         """Abandon the current ballot. Nothing is ever sent at that ballot again."""
         self._set_phase(Phase.IDLE)
         self._ballot_state = self._new_ballot_state()
+        self.batches.reset()
 
     # --- phase 2 ---
 
@@ -418,38 +410,10 @@ class Proposer:
         self._ballot_state.change = change
         self._ballot_state.requester = "" if change is None else changer
 
-    def request_timer_batch(self, due: int, latest_stamp: int, now: Instant) -> None:
-        """Request a batch if replicated time has reached ``due`` and nothing is in flight.
-
-        Any batch advances the time in the log and so fires the timers. If no commands are queued,
-        an empty batch is proposed.
-        """
-        ballot_state = self._ballot_state
-        ballot_state.is_timer_due = (
-            not ballot_state.in_flight and self._clock.time(latest_stamp, now) >= due
-        )
-
-    @property
-    def is_activating(self) -> bool:
-        """Whether there is a preamble or a pause. Each applied slot may then change it."""
-        return bool(self._ballot_state.preamble) or self._ballot_state.pause is not None
-
     @property
     def highest_reported(self) -> Slot:
         """The last slot whose value may come from another ballot."""
         return self._ballot_state.highest_reported
-
-    def set_pause(self, pause: tuple[Slot, bytes] | None) -> bool:
-        """Pause or resume new batches (``BallotState.pause``). Return whether that is a change."""
-        before, self._ballot_state.pause = self._ballot_state.pause, pause
-        return pause != before
-
-    def set_preamble(self, entries: bytes, is_urgent: bool) -> None:
-        """Start each new batch with ``entries``. If urgent, do not wait for a command."""
-        ballot_state = self._ballot_state
-        ballot_state.preamble = entries
-        if entries and is_urgent and not ballot_state.in_flight:
-            ballot_state.is_timer_due = True
 
     def propose(self, decided_through: Slot, latest_stamp: int, now: Instant) -> list[Accept]:
         """Assign values to slots, as far as the alpha window and the promises allow.
@@ -476,7 +440,7 @@ class Proposer:
             report = ballot_state.reports.get(slot)
             if report is not None and report.ballot is None:
                 del ballot_state.reports[slot]
-                self._clock.on_recovered_value(report.value, latest_stamp, now)
+                self.batches.clock.on_recovered_value(report.value, latest_stamp, now)
                 ballot_state.next_slot += 1  # already decided
                 continue
             is_reported = report is not None or slot < ballot_state.highest_reported
@@ -494,7 +458,7 @@ class Proposer:
             batch = None
             if report is not None:
                 value = ballot_state.reports.pop(slot).value
-                self._clock.on_recovered_value(value, latest_stamp, now)
+                self.batches.clock.on_recovered_value(value, latest_stamp, now)
             elif is_reported:
                 value = NOOP
             else:
@@ -512,7 +476,7 @@ class Proposer:
         for slot in sorted(slot for slot in ballot_state.reports if slot <= decided_through):
             report = ballot_state.reports.pop(slot)
             if slot >= ballot_state.next_slot and report.ballot is None:
-                self._clock.on_recovered_value(report.value, 0, now)
+                self.batches.clock.on_recovered_value(report.value, 0, now)
         ballot_state.next_slot = decided_through + 1
 
     def mark_durable(self, ballot: Ballot, slot: Slot) -> None:
@@ -551,31 +515,24 @@ class Proposer:
         return not covered_slots
 
     def schedule_watermark(self, decided_through: Slot, now: Instant) -> None:
-        """Schedule a heartbeat with the new watermark, in case no Accept carries it first."""
-        ballot_state = self._ballot_state
+        """Schedule a heartbeat with the new watermark, in case no Accept carries it first.
+
+        After a pause in the decisions, it is due at once, because no Accept is likely to follow.
+        """
+        ballot_state, delay_s = self._ballot_state, self._timing.notice_interval_s
+        if now.monotonic >= ballot_state.decided_at + delay_s:
+            delay_s = 0.0
+        ballot_state.decided_at = now.monotonic
         if (
             ballot_state.announced_through < decided_through
             and ballot_state.announce_deadline == math.inf
         ):
-            ballot_state.announce_deadline = now.monotonic + self._timing.notice_interval_s
+            ballot_state.announce_deadline = now.monotonic + delay_s
 
     def mark_watermark_sent(self, decided_through: Slot) -> None:
         """Record that heartbeats with this watermark were sent."""
         self._ballot_state.announced_through = decided_through
         self._ballot_state.announce_deadline = math.inf
-
-    def read_clock(self, sender: Voter, answer: HeartbeatAnswer, now: Instant) -> None:
-        """Record the wall clock from a heartbeat response, whether or not this node leads."""
-        self._clock.record_reading(sender, answer.clock, now)
-
-    def record_applied_time(self, moment: Moment, now: Instant) -> None:
-        """Record the latest timestamp that this node has applied."""
-        self._clock.on_applied(moment, now)
-
-    def start_clock(self, decided_through: Slot, now: Instant) -> None:
-        """Initialize the replicated clock when this node starts leading."""
-        self._clock.record_reading(self._me, now.wall, now)
-        self._clock.start_leading(frozenset(self._voters(decided_through)), self.ballot)
 
     # --- retransmission and timers ---
 
@@ -750,17 +707,11 @@ class Proposer:
         ballot_state = self._ballot_state
         if ballot_state.change is not None:
             return True
-        if ballot_state.pause is not None:
-            return bool(self._activation_entries(slot)) or slot < self._configurations.latest_first
-        if ballot_state.pending.waiting_bytes:
+        if self.batches.takes_commands(ballot_state.pending):
             return not ballot_state.slot_awaiting_fsync and ballot_state.pending.is_batch_due(
-                now.monotonic
+                now.monotonic, len(ballot_state.in_flight), self._configurations.alpha
             )
-        return ballot_state.is_timer_due or slot < self._configurations.latest_first
-
-    def _activation_entries(self, slot: Slot) -> bytes:
-        pause = self._ballot_state.pause
-        return pause[1] if pause is not None and pause[0] == slot else b""
+        return self.batches.needs_batch(slot) or slot < self._configurations.latest_first
 
     def _new_value(
         self, slot: Slot, decided_through: Slot, latest_stamp: int, now: Instant
@@ -771,46 +722,33 @@ class Proposer:
             change, ballot_state.change = ballot_state.change, None
             requester, ballot_state.requester = ballot_state.requester.encode(), ""
             return Value(None, requester, change), None
-        if ballot_state.pause is None:
-            commands, needs_batch = (
-                ballot_state.preamble,
-                ballot_state.pending.waiting_bytes or ballot_state.is_timer_due,
-            )
-        else:
-            commands = self._activation_entries(slot)
-            needs_batch = bool(commands)
-        if not needs_batch:
+        if not (
+            self.batches.takes_commands(ballot_state.pending) or self.batches.needs_batch(slot)
+        ):
             return NOOP, None
-        ballot_state.is_timer_due = False
         if self._me in configuration.quorums.voters:
             ballot_state.slot_awaiting_fsync = slot
-            self._clock.record_reading(self._me, now.wall, now)
-        batch = None
-        if ballot_state.pending.waiting_bytes and ballot_state.pause is None:
-            batch = ballot_state.pending.take(now.monotonic)
-            commands += b"".join(batch.submissions)
-        voters = configuration.quorums.voters
-        if configuration.feature < FEATURE_CALENDAR:
-            return Value(self._clock.stamp(voters, latest_stamp, now), commands), batch
-        base_timestamp = None
-        if slot > decided_through + 1 and configuration.feature >= FEATURE_CHAINED_TIME:
-            base_timestamp = max(self._clock.last.time, latest_stamp)
-        time, calendar = self._clock.next_timestamp(voters, latest_stamp, now)
-        return Value(time, commands, None, calendar, base_timestamp), batch
+        is_pipelined = slot > decided_through + 1
+        return self.batches.build(slot, ballot_state.pending, is_pipelined, latest_stamp, now)
 
     # Names from earlier releases.
     confirms = can_confirm_reads
     is_outbid_by = is_preempted_by
     note_compacted = record_compacted
-    note_time = record_applied_time
     notice_due = is_watermark_due
     only_read = enter_read_only
     owe_notice = schedule_watermark
-    pass_time = request_timer_batch
     reach_out = request_promises
     seek = set_pending_configuration
     told = mark_watermark_sent
     written = mark_durable
+    is_activating = property(_proposer_compat.is_activating)
+    note_time = record_applied_time = _proposer_compat.record_applied_time
+    pass_time = request_timer_batch = _proposer_compat.request_timer_batch
+    read_clock = _proposer_compat.read_clock
+    set_pause = _proposer_compat.set_pause
+    set_preamble = _proposer_compat.set_preamble
+    start_clock = _proposer_compat.start_clock
 
 
 def covers_next_slot(part: Promise, covered: Slot) -> bool:

@@ -5,6 +5,7 @@ reads its votes together. This module only delays messages, as the network may, 
 safety. These rules keep the delay from costing latency:
 
 - The quorum is the set of voters that decided the latest slot.
+- Nothing is deferred while a follower subscribes to votes, because its clients are waiting.
 - Accepts are deferred only while slots are decided within ``HEDGE_DELAY_S``. When a slot takes
   longer, the deferred Accepts are sent. With a distant quorum or slow disks, nothing is deferred.
 - Under load, a batch leaves together with a new Accept, so a faster voter can join the quorum.
@@ -44,6 +45,7 @@ class ThriftyRouter:
     """
 
     def __init__(self, agreement: Agreement, timing: Timing) -> None:
+        self._agreement = agreement
         self._proposer = agreement.proposer
         self._votes = agreement.learner.votes  # of the slots in flight
         self._configurations = agreement.configurations
@@ -113,7 +115,8 @@ class ThriftyRouter:
         longest_backlog = max(map(len, self._deferred_accepts.values()), default=0)
         if longest_backlog >= DEFERRED_ACCEPTS_MAX or now + HEDGE_DELAY_S >= self._send_deadline:
             return None  # send the batch, and let all voters race for this slot
-        if not self._configurations.at(accept.slot).quorums.is_phase2(self._preferred_quorum):
+        quorums = self._configurations.at(accept.slot).quorums
+        if self._agreement.vote_subscribers or not quorums.is_phase2(self._preferred_quorum):
             return None
         return {voter.node for voter in self._preferred_quorum}
 

@@ -9,11 +9,14 @@ from __future__ import annotations
 import heapq
 from collections import Counter
 from collections.abc import Collection, Hashable, Mapping
+from typing import TypeVar
 
 from paxos.core.events import ClientProved
 from paxos.core.ids import ClientId, Slot
 from paxos.core.limits import Limits
 from paxos.core.messages import Read, Watch
+
+_ReadT = TypeVar("_ReadT", bound=Read)
 
 
 class ResultRouteTable:
@@ -28,6 +31,9 @@ class ResultRouteTable:
         self._owner: dict[Hashable, ClientId] = {}
         # Each client's keys, oldest first.
         self._keys_by_client: dict[ClientId, dict[Hashable, None]] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._owner)
 
     def add(self, client: ClientId, key: Hashable) -> None:
         """Route the results for ``key`` to ``client`` from now on."""
@@ -75,6 +81,7 @@ class ClientRouting:
         self.identities: dict[ClientId, ClientProved] = {}
         # By session ID, or by (ID, name) with ACLs.
         self.sessions = ResultRouteTable(limits.routes_max)
+        self.subscriptions = ResultRouteTable(limits.routes_max)  # the same keys, on a follower
         self.pending_sessions = ResultRouteTable(limits.routes_max)  # by nonce
         self._read_counts: dict[ClientId, int] = {}  # the number that wait for a slot or a barrier
         self.waiting: list[tuple[Slot, int, ClientId, Read]] = []  # a heap, by required slot
@@ -128,6 +135,13 @@ class ClientRouting:
             self.release_read(client)
             ready.append((client, read))
         return ready
+
+    def take_waiting_reads(self, kind: type[_ReadT]) -> list[tuple[ClientId, _ReadT]]:
+        """Remove and return the reads of one type that wait for a slot. They stay admitted."""
+        taken = [(client, read) for _, _, client, read in self.waiting if isinstance(read, kind)]
+        self.waiting = [entry for entry in self.waiting if not isinstance(entry[3], kind)]
+        heapq.heapify(self.waiting)
+        return taken
 
     # --- watches ---
 
@@ -185,6 +199,7 @@ class ClientRouting:
         """Forget a client."""
         self.identities.pop(client, None)
         self.sessions.remove_client(client)
+        self.subscriptions.remove_client(client)
         self.pending_sessions.remove_client(client)
         if self._read_counts.pop(client, None) is not None:
             self.waiting = [entry for entry in self.waiting if entry[2] != client]

@@ -143,7 +143,7 @@ class VersionActivator:
         has_work = (
             self._needs_roster
             or self._unstarted_machines()
-            or self._agreement.proposer.is_activating
+            or self._agreement.proposer.batches.is_activating
         )
         self.is_needed = bool(self._supported_versions or has_work)
 
@@ -304,8 +304,9 @@ class VersionActivator:
         is_urgent = len(reports) == len(peers) and any(
             each.machine != ROSTER_NAME for each in first
         )
-        proposer.set_preamble(b"".join(map(encode_batch_item, first)), is_urgent)
-        if proposer.set_pause(None if entries is None else (applied + 1, entries)):
+        preamble = b"".join(map(encode_batch_item, first))
+        proposer.batches.set_preamble(preamble, is_urgent and not proposer.in_flight)
+        if proposer.batches.set_pause(None if entries is None else (applied + 1, entries)):
             self._propose_at = now.monotonic
 
     def _first_batch_entries(self, reports: list[_SupportReport]) -> list[Activate]:

@@ -65,6 +65,30 @@ def test_heartbeat_goes_to_every_other_voter_with_a_new_number() -> None:
     assert send_heartbeat(elector, 0.1) == number + 1
 
 
+def test_peer_is_distant_until_one_heartbeat_on_its_connection_is_answered_quickly() -> None:
+    elector = make_elector()
+
+    def is_distant_after(sent_at: float, round_trip_s: float) -> bool:
+        response = answer(send_heartbeat(elector, sent_at))
+        elector.handle_heartbeat_response(SECOND, response, at(sent_at + round_trip_s))
+        return SECOND in elector.distant_peers
+
+    assert is_distant_after(1.0, 0.002)
+    assert not is_distant_after(2.0, 0.0005)
+    assert not is_distant_after(3.0, 0.002)
+    elector.handle_disconnected(SECOND, at(3.5))
+    assert is_distant_after(4.0, 0.002)
+
+
+def test_non_voting_member_is_never_distant() -> None:
+    members = (Member(*ME), Member(*SECOND), Member(*THIRD, Part.LEARNER))
+    elector = make_elector_for(Configuration(1, Quorums.majority((ME, SECOND)), members))
+    response = answer(send_heartbeat(elector, 1.0))
+    for peer in (SECOND, THIRD):
+        elector.handle_heartbeat_response(peer, response, at(1.05))
+    assert elector.distant_peers == {SECOND}
+
+
 def test_heartbeat_numbers_do_not_overlap_across_restarts() -> None:
     """A response to a heartbeat from before a restart must not confirm a read barrier."""
     assert abs(send_heartbeat(make_elector(1), 0.0) - send_heartbeat(make_elector(2), 0.0)) > 1000

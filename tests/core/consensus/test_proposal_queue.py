@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 import pytest
 
 from paxos.core.consensus.proposal_queue import FAIR_SHARE_BYTES, WRITER_CLASS_TTL_S, ProposalQueue
@@ -137,3 +139,21 @@ def test_disconnect_removes_all_queue_state_of_the_connection() -> None:
     submissions.on_decided(batch)
     assert not submissions._outstanding_bytes
     assert not submissions._heavy_writers
+
+
+def test_small_batches_are_paced_while_more_than_half_of_the_window_is_in_use() -> None:
+    queue = ProposalQueue(100)
+    queue.add(1, b"a")
+    queue.on_decided(queue.take(0.0))
+    queue.tick(1.0)  # slots take one second
+    queue.add(1, b"b")
+    queue.take(1.0)
+    queue.add(1, b"c")
+    assert queue.is_batch_due(1.0, in_flight=4, alpha=8)
+    assert not queue.is_batch_due(1.0, in_flight=5, alpha=8)
+    assert queue.deadline == 1.25
+    queue.tick(1.25)
+    assert queue.deadline == math.inf
+    assert queue.is_batch_due(1.25, in_flight=5, alpha=8)
+    queue.add(1, bytes(100))
+    assert queue.is_batch_due(1.0, in_flight=5, alpha=8)  # a full batch gains nothing by waiting

@@ -608,3 +608,23 @@ def test_timestamp_after_skipped_slots_continues_from_the_last_decided_one() -> 
     proposer.submit(7, b"a")
     (accept,) = proposer.propose(2, 0, at(31.0))
     assert accept.value.stamp == 6_000_000
+
+
+def test_released_timer_and_activation_methods_still_control_the_batches() -> None:
+    proposer = leading(make_proposer(feature=FEATURE_CALENDAR))
+    proposer.set_preamble(b"first", False)
+    assert proposer.is_activating
+    proposer.pass_time(0, 0, at(0.0))
+    assert proposer.set_pause((9, b""))
+    assert propose(proposer) == []
+    assert proposer.set_pause(None)
+    assert propose(proposer) == [(1, b"first")]
+
+
+def test_decision_after_a_pause_is_announced_at_once_and_the_next_one_is_delayed() -> None:
+    proposer = leading(make_proposer())
+    proposer.schedule_watermark(1, at(1.0))
+    assert proposer.next_deadline() == 1.0
+    proposer.mark_watermark_sent(1)
+    proposer.schedule_watermark(2, at(1.001))
+    assert proposer.next_deadline() == 1.001 + DEFAULT_TIMING.notice_interval_s

@@ -28,6 +28,8 @@ def explore(monkeypatch, capsys):
     "options",
     [
         "--proposers 1 --ballots 1",
+        "--proposers 1 --ballots 1 --reads",
+        pytest.param("--voters 2 --quorums 1 2 --reads", marks=pytest.mark.slow),
         pytest.param("--voters 2 --quorums 1 2", marks=pytest.mark.slow),
         pytest.param("--proposers 1 --ballots 1 --crashes 1", marks=pytest.mark.slow),
         "--voters 1 --proposers 1 --ballots 1 --change-to 2 --alpha 1 --slots 2",

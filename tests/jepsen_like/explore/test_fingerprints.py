@@ -46,9 +46,9 @@ def test_rebuilt_nodes_keep_internal_references_and_share_no_mutable_state():
 def test_fingerprint_covers_a_field_that_is_added_to_the_core():
     table, node = FingerprintTable(), Node(voter(1), 0, Bounds())
     before = table.fingerprint(node)
-    node.agreement.proposer._clock.added = [7]
+    node.agreement.proposer.batches.clock.added = [7]
     assert table.fingerprint(node) != before
-    assert table.rebuild(table.fingerprint(node)).agreement.proposer._clock.added == [7]
+    assert table.rebuild(table.fingerprint(node)).agreement.proposer.batches.clock.added == [7]
 
 
 @pytest.mark.parametrize(

@@ -27,9 +27,12 @@ FOUND = {
     "B17": ("--quorums 1 2", 8),
     "B19": (ONE_BALLOT, 3),
     "B24": ("--voters 1 --proposers 1", 4),
+    "B25": (f"{ONE_BALLOT} --crashes 1 --reads", 8),
     "C1": (f"{ONE_BALLOT} --slots 2", 5),
     "C2": ("", 1),
     "C10": (ONE_BALLOT, 8),
+    "E2": ("--voters 1 --reads", 11),
+    "E22": (f"{ONE_BALLOT} --reads", 11),
     "G5": (ONE_CHANGE, 8),
     "G15": (ONE_CHANGE, 8),
 }

@@ -5,21 +5,26 @@ A read may be served when both conditions hold (invariant 11):
 - *In a heartbeat round that began after the read arrived*, a phase-2 quorum has confirmed that it
   has promised nothing above the leader's ballot. A read never joins a round in progress.
 - This node has applied everything that could have completed before the read: all slots that phase 1
-  reported, and all slots that were decided here when the round began.
+  reported, and all slots that any node may have learned at this ballot when the round began.
 
-One round serves all reads that were waiting when it began. The barrier uses no clock. It only
-returns the reads that may be served, and the slot that they require.
+One round serves all reads that were waiting when it began, and several rounds may be in flight. The
+barrier uses no clock. It only returns the reads that may be served, and the slot that they require.
 
 See Ongaro's dissertation, section 6.4.
 """
 
 from __future__ import annotations
 
+from collections import deque
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from paxos.core.config import Configuration
 from paxos.core.ids import ClientId, NodeId, Slot, Voter
 from paxos.core.messages import Read
+
+ROUNDS_MAX = 64
+"""The maximum number of rounds in flight. Further reads share the next round."""
 
 PendingRead = tuple[ClientId, Read]
 
@@ -31,36 +36,47 @@ class RemoteBarrierRequest(NamedTuple):
     number: int
 
 
+@dataclass(slots=True)
+class _Round:
+    """A round in flight. It began with heartbeat ``number``."""
+
+    number: int
+    required_slot: Slot
+    reads: list[PendingRead]
+    requests: dict[NodeId, RemoteBarrierRequest]
+    confirmed_voters: set[Voter] = field(default_factory=set)
+
+
 class ReadBarrier:
-    """The reads that are waiting for a quorum to confirm this node's leadership."""
+    """The reads that are waiting for a quorum to confirm this node's leadership.
+
+    Attributes:
+        allows_overlap: Whether a round may begin while others are in flight. On a fast network, it
+            is cheaper to let the reads wait and share the next round.
+    """
 
     def __init__(self) -> None:
-        self._queued_reads: list[PendingRead] = []  # arrived after the current round began
-        self._round_heartbeat_number: int | None = (
-            None  # the number of the heartbeat that began the round
-        )
-        self._round_reads: list[PendingRead] = []  # served by the current round
-        # Barrier requests from replicas, for the next round and the current round. One per node is
-        # enough, because the response to a later request also serves the earlier ones.
+        self.allows_overlap = False
+        self._rounds: deque[_Round] = deque()  # oldest first
+        self._queued_reads: list[PendingRead] = []  # arrived after the last round began
+        # Barrier requests from replicas. One per node and round is enough, because the response to
+        # a later request also serves the earlier ones.
         self._queued_requests: dict[NodeId, RemoteBarrierRequest] = {}
-        self._round_requests: dict[NodeId, RemoteBarrierRequest] = {}
-        self._required_slot: Slot = 0  # the slot that the current round's reads must reflect
-        self._confirmed_voters: set[Voter] = set()
 
     def __len__(self) -> int:
-        reads = len(self._queued_reads) + len(self._round_reads)
-        return reads + len(self._queued_requests) + len(self._round_requests)
+        in_flight = sum(len(each.reads) + len(each.requests) for each in self._rounds)
+        return in_flight + len(self._queued_reads) + len(self._queued_requests)
 
     @property
     def is_round_active(self) -> bool:
-        """Whether a round is in progress."""
-        return self._round_heartbeat_number is not None
+        """Whether a round is in flight."""
+        return bool(self._rounds)
 
     @property
     def needs_round(self) -> bool:
-        """Whether reads are waiting and no round is in progress."""
-        return self._round_heartbeat_number is None and bool(
-            self._queued_reads or self._queued_requests
+        """Whether reads are waiting and another round may begin."""
+        return bool(self._queued_reads or self._queued_requests) and len(self._rounds) < (
+            ROUNDS_MAX if self.allows_overlap else 1
         )
 
     def add(self, reader: PendingRead) -> None:
@@ -73,10 +89,10 @@ class ReadBarrier:
 
     def begin(self, number: int, required_slot: Slot) -> None:
         """Begin a round. ``number`` must identify a heartbeat that has not been sent yet."""
-        self._round_heartbeat_number, self._required_slot = number, required_slot
-        self._round_reads, self._queued_reads = self._queued_reads, []
-        self._round_requests, self._queued_requests = self._queued_requests, {}
-        self._confirmed_voters = set()
+        self._rounds.append(
+            _Round(number, required_slot, self._queued_reads, self._queued_requests)
+        )
+        self._queued_reads, self._queued_requests = [], {}
 
     def confirm(
         self, voter: Voter, number: int, live: tuple[Configuration, ...]
@@ -87,29 +103,29 @@ class ReadBarrier:
             The slot that must be applied first, and the reads and barrier requests that are now
                 confirmed. The list is empty until there is a quorum.
         """
-        if self._round_heartbeat_number is None or number < self._round_heartbeat_number:
-            return 0, []
-        self._confirmed_voters.add(voter)
-        if not all(c.quorums.is_phase2(self._confirmed_voters) for c in live):
-            return 0, []
-        confirmed_reads: list[PendingRead | RemoteBarrierRequest] = [
-            *self._round_reads,
-            *self._round_requests.values(),
-        ]
-        self._round_reads, self._round_requests, self._round_heartbeat_number = [], {}, None
-        return self._required_slot, confirmed_reads
+        rounds, required_slot = self._rounds, 0
+        for each in rounds:
+            if each.number <= number:
+                each.confirmed_voters.add(voter)
+        confirmed_reads: list[PendingRead | RemoteBarrierRequest] = []
+        while rounds and all(c.quorums.is_phase2(rounds[0].confirmed_voters) for c in live):
+            oldest = rounds.popleft()
+            required_slot = oldest.required_slot
+            confirmed_reads += [*oldest.reads, *oldest.requests.values()]
+        return required_slot, confirmed_reads
 
     def forget(self, client: ClientId) -> None:
         """Drop the reads of a disconnected client."""
         self._queued_reads = [reader for reader in self._queued_reads if reader[0] != client]
-        self._round_reads = [reader for reader in self._round_reads if reader[0] != client]
+        for each in self._rounds:
+            each.reads = [reader for reader in each.reads if reader[0] != client]
 
     def abandon(self) -> list[PendingRead]:
         """Reset after losing leadership, and return all waiting reads.
 
         Barrier requests are dropped. Their senders retry with the next leader.
         """
-        pending_reads = self._round_reads + self._queued_reads
-        self._queued_requests, self._round_requests = {}, {}
-        self._queued_reads, self._round_reads, self._round_heartbeat_number = [], [], None
+        pending_reads = [read for each in self._rounds for read in each.reads] + self._queued_reads
+        self._rounds.clear()
+        self._queued_reads, self._queued_requests = [], {}
         return pending_reads

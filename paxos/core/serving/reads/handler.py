@@ -17,10 +17,11 @@ from collections.abc import Callable
 from paxos.core.acl import ACCESS
 from paxos.core.config import FEATURE_FOLLOWER_READS
 from paxos.core.consensus.agreement import Agreement
+from paxos.core.consensus.ballot import BALLOT_ZERO
 from paxos.core.consensus.elector import Elector
 from paxos.core.effects import Effect, Reply, Send
 from paxos.core.events import ReadsRequested, WatchCancelled, WatchRequested
-from paxos.core.ids import ClientId, Instant, Voter
+from paxos.core.ids import ClientId, Instant, Slot, Voter
 from paxos.core.limits import Timing
 from paxos.core.messages import (
     BarrierAnswer,
@@ -83,6 +84,7 @@ class ReadHandler:
         redirect: Callable[[list[ClientId], Instant, list[Effect]], None],
     ) -> None:
         self._me = me
+        self._agreement = agreement
         self._configurations = agreement.configurations
         self._acceptor = agreement.acceptor
         self._learner = agreement.learner
@@ -97,6 +99,7 @@ class ReadHandler:
         self.barrier = ReadBarrier()
         self.staleness = StalenessTracker(elector.number, timing)
         self.backpressure = Backpressure()
+        self._barrier_ballot = BALLOT_ZERO  # of the last barrier response that released reads
         self._last_poll = (executor.acl.version, 0)  # the ACL and slot of the last watch poll
 
     # --- client requests ---
@@ -167,7 +170,7 @@ class ReadHandler:
             self._send_heartbeats(now, out)
         else:
             out.extend(heartbeats)
-        self.barrier.begin(self._elector.number, through)
+        self.barrier.begin(self._elector.number, self._agreement.barrier_slot)
         self.confirm(self._me, self._elector.number, now, out)
 
     def confirm(self, voter: Voter, number: int, now: Instant, out: list[Effect]) -> None:
@@ -179,8 +182,7 @@ class ReadHandler:
         self._elector.on_reads_confirmed(now)
         for each in confirmed_reads:
             if isinstance(each, RemoteBarrierRequest):
-                response = BarrierAnswer(each.number, self._proposer.ballot, required_slot)
-                out.append(Send(each.node, response))
+                out.append(self._barrier_response(each, required_slot))
             else:
                 self._clients.await_slot(required_slot, *each)
         self.serve_ready_reads(out)
@@ -193,7 +195,10 @@ class ReadHandler:
         The caller must have checked that this node can confirm reads, and that ``m.promised`` does
         not preempt its ballot.
         """
-        through = self._learner.decided_through
+        request, through = (
+            RemoteBarrierRequest(sender.node, m.number),
+            self._learner.decided_through,
+        )
         if self._proposer.may_read(through) and all(
             # The sender read its promised ballot after it recorded the request time, so that
             # promise confirms this node's leadership for this request. It does not do so for other
@@ -201,9 +206,14 @@ class ReadHandler:
             configuration.quorums.is_phase2({self._me, sender})
             for configuration in self._configurations.live(through)
         ):
-            out.append(Send(sender.node, BarrierAnswer(m.number, self._proposer.ballot, through)))
+            out.append(self._barrier_response(request, self._agreement.barrier_slot))
         else:
-            self.barrier.add_remote_request(RemoteBarrierRequest(sender.node, m.number))
+            self.barrier.add_remote_request(request)
+
+    def _barrier_response(self, request: RemoteBarrierRequest, slot: Slot) -> Send:
+        ballot, through = self._proposer.ballot, self._learner.decided_through
+        slots = (slot,) if slot <= through else (through, slot)
+        return Send(request.node, BarrierAnswer(request.number, ballot, *slots))
 
     def abandon(self) -> list[ClientId]:
         """Reset the barrier after losing leadership, and return the clients to redirect."""
@@ -224,7 +234,8 @@ class ReadHandler:
         )
         may_request_barrier = leader == self._me.node or self._has_follower_reads
         if leader and may_request_barrier and not self.staleness.has_overdue_read(now):
-            out.extend(self.staleness.request_barrier(leader, self._acceptor.promised, now))
+            promised, overlap = self._acceptor.promised, self.barrier.allows_overlap
+            out.extend(self.staleness.request_barrier(leader, promised, now, overlap))
             return
         problem = self.staleness.describe_failure(leader, now, self._executor.applied_through)
         reason = f"n{self._me.node} {problem}".encode()
@@ -237,8 +248,15 @@ class ReadHandler:
 
     def on_barrier_response(self, m: BarrierAnswer, out: list[Effect]) -> None:
         """Serve the reads that waited for this response, once its slot is applied."""
-        for client, read in self.staleness.on_response(m.number, m.decided_through):
-            self._clients.await_slot(max(m.decided_through, read.at_least), client, read)
+        slot = max(m.decided_through, m.shared_through)
+        reads = self.staleness.on_response(m.number, slot)
+        if reads and m.ballot != self._barrier_ballot:
+            # The previous leader's barrier may name a slot that was lost, and that an idle cluster
+            # does not fill. This barrier was requested later, so it is valid for those reads too.
+            self._barrier_ballot = m.ballot
+            reads += self._clients.take_waiting_reads(TimedRead)
+        for client, read in reads:
+            self._clients.await_slot(max(slot, read.at_least), client, read)
         self.serve_ready_reads(out)
 
     @property

@@ -23,7 +23,7 @@ from paxos.core.ids import ClientId, Instant, NodeId, Slot
 from paxos.core.limits import DEFAULT_TIMING, Timing
 from paxos.core.messages import BarrierRequest, FreshRead
 
-BARRIER_REQUESTS_MAX = 16
+BARRIER_REQUESTS_MAX = 64
 """The maximum number of unanswered barrier requests to track.
 
 A request is retried with a new number after ``Timing.resend_interval_s``. If a round trip takes
@@ -118,16 +118,29 @@ class StalenessTracker:
         """Queue a read for the response to the next barrier request."""
         self._pending_reads.append((self._request_number + 1, client, read))
 
-    def request_barrier(self, leader: NodeId, promised: Ballot, now: Instant) -> list[Send]:
+    def request_barrier(
+        self, leader: NodeId, promised: Ballot, now: Instant, allows_overlap: bool = False
+    ) -> list[Send]:
         """Request a barrier, unless a recent request to the same leader is still in flight.
 
         Args:
             leader: The node to send the request to.
             promised: This node's promised ballot as of ``now``.
             now: This node's clocks.
+            allows_overlap: Whether a new read gets its request although others are in flight.
         """
+        overlaps = (
+            allows_overlap
+            and len(self._request_times) < BARRIER_REQUESTS_MAX
+            and any(first > self._request_number for first, _, _ in self._pending_reads[-1:])
+        )
         was_requested_recently = now.monotonic - self._requested_at < self._resend_interval_s
-        if self._request_times and was_requested_recently and leader == self._leader:
+        if (
+            self._request_times
+            and was_requested_recently
+            and leader == self._leader
+            and not overlaps
+        ):
             return []
         if len(self._request_times) == BARRIER_REQUESTS_MAX:
             del self._request_times[next(iter(self._request_times))]

@@ -6,7 +6,7 @@ from paxos.core.config import Configuration
 from paxos.core.consensus.quorum import Quorums
 from paxos.core.ids import Voter
 from paxos.core.messages import Level, Read
-from paxos.core.serving.reads.barrier import ReadBarrier
+from paxos.core.serving.reads.barrier import ROUNDS_MAX, ReadBarrier
 
 VOTERS = tuple(Voter(node, 1) for node in (1, 2, 3))
 LIVE = (Configuration(1, Quorums.majority(VOTERS)),)
@@ -91,3 +91,25 @@ def test_abandon_returns_pending_reads_and_resets_the_barrier() -> None:
     assert numbers(barrier.abandon()) == [1, 2]
     assert not barrier.needs_round
     assert barrier.confirm(VOTERS[0], 9, LIVE) == (0, [])
+
+
+def test_overlapping_rounds_are_confirmed_only_by_heartbeats_sent_after_they_began() -> None:
+    barrier = ReadBarrier()
+    barrier.allows_overlap = True
+    for number in (1, 2, 3):
+        barrier.add(reader(number))
+        assert barrier.needs_round
+        barrier.begin(number, required_slot=10 + number)
+        barrier.confirm(VOTERS[0], number, LIVE)
+    required, readers = barrier.confirm(VOTERS[1], 2, LIVE)
+    assert (required, numbers(readers)) == (12, [1, 2])
+    assert numbers(barrier.abandon()) == [3]
+
+
+def test_rounds_in_flight_are_limited() -> None:
+    barrier = ReadBarrier()
+    barrier.allows_overlap = True
+    for number in range(ROUNDS_MAX):
+        barrier.begin(number, 0)
+    barrier.add(reader(1))
+    assert not barrier.needs_round

@@ -354,6 +354,15 @@ def test_lagging_replica_keeps_its_oldest_and_newest_barrier() -> None:
     )
 
 
+def test_each_new_read_gets_an_overlapping_barrier_request_up_to_the_limit() -> None:
+    ages, now = StalenessTracker(0), Instant(1.0, 0)
+    for number in range(BARRIER_REQUESTS_MAX + 1):
+        ages.wait(5, pending_read(number))
+        assert len(ages.request_barrier(1, B, now, True)) == (number < BARRIER_REQUESTS_MAX)
+        assert ages.request_barrier(1, B, now, True) == []
+    assert [read.number for _, read in ages.on_response(2, 0)] == [0, 1]
+
+
 def test_outstanding_barrier_requests_are_limited() -> None:
     ages = StalenessTracker(0)
     ages.wait(5, pending_read(1))

@@ -1,0 +1,64 @@
+"""Vote subscriptions: which followers get the votes, so that they learn decisions themselves.
+
+A follower subscribes while its clients wait for decisions, and only if a peer is distant. On a fast
+network, the extra messages would cost more than the wait for the leader's watermark. Subscriptions
+are soft state: they are renewed with each heartbeat, and expire after an election timeout. They
+affect only latency, because ``Agreement`` is safe with any set of subscribers.
+"""
+
+from __future__ import annotations
+
+import math
+
+from paxos.core.config import FEATURE_FOLLOWER_LEARNING
+from paxos.core.consensus.agreement import Agreement
+from paxos.core.consensus.elector import Elector
+from paxos.core.effects import Effect, Send
+from paxos.core.ids import Instant, Voter
+from paxos.core.limits import Timing
+from paxos.core.messages import SubscribeVotes
+
+
+class VoteSubscriptions:
+    """Maintains ``Agreement.vote_subscribers`` on one node.
+
+    Args:
+        me: This node.
+        agreement: Sends the votes.
+        elector: Knows whether a peer is distant.
+        timing: Timeouts and intervals.
+    """
+
+    def __init__(self, me: Voter, agreement: Agreement, elector: Elector, timing: Timing) -> None:
+        self._me = me
+        self._agreement = agreement
+        self._elector = elector
+        self._timing = timing
+        self._renewed_at: dict[Voter, float] = {}
+
+    def subscribe(self, now: Instant, out: list[Effect]) -> None:
+        """Ask the voters for their votes, if that is useful and was not done just now."""
+        agreement, latest = self._agreement, self._agreement.configurations.latest
+        age_s = now.monotonic - self._renewed_at.get(self._me, -math.inf)
+        if (
+            self._elector.distant_peers
+            and 2 * age_s >= self._timing.heartbeat_interval_s
+            and latest.feature >= FEATURE_FOLLOWER_LEARNING
+            and self._me in latest.full_voters
+            and not (agreement.proposer.leading or agreement.disk_full)
+        ):
+            # This node subscribes to its own votes too.
+            out.extend(Send(voter.node, SubscribeVotes()) for voter in latest.voters)
+
+    def on_subscribe(
+        self, sender: Voter, m: SubscribeVotes, now: Instant, out: list[Effect]
+    ) -> None:
+        """Add or renew a subscription."""
+        self._renewed_at[sender] = now.monotonic
+        self.expire(now)
+
+    def expire(self, now: Instant) -> None:
+        """Drop the subscriptions that were not renewed."""
+        oldest = now.monotonic - self._timing.election_timeout_s
+        self._renewed_at = {voter: at for voter, at in self._renewed_at.items() if at > oldest}
+        self._agreement.vote_subscribers = frozenset(self._renewed_at)
