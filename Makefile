@@ -161,5 +161,5 @@ $(VENV)/.docs: $(VENV)/.dev
 	@touch $@
 
 $(VENV)/.dev: $(VENV)/.runtime
-	$(PIP) install --editable '.[test,dev,etcd,formats,schemas,secure]'
+	$(PIP) install --editable '.[test,dev,etcd,formats,s3,schemas,secure]'
 	@touch $@

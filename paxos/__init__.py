@@ -19,6 +19,8 @@ from paxos import _compat  # noqa: F401 - makes the import paths of earlier rele
 
 if TYPE_CHECKING:
     from paxos import blocking, tasks, typed
+    from paxos.archive.errors import HistoryUnavailable
+    from paxos.archive.history import History, LoggedCommand, open_history
     from paxos.client.access import Access
     from paxos.client.admin.requests import AdminRefused
     from paxos.client.client import Answer, Client
@@ -95,8 +97,11 @@ _MODULE_BY_EXPORT = {
     "Failed": "paxos.core.client.events",
     "Grant": "paxos.core.acl",
     "Guarded": "paxos.core.state_machine",
+    "History": "paxos.archive.history",
+    "HistoryUnavailable": "paxos.archive.errors",
     "InvariantBroken": "paxos.core.errors",
     "LeaseLost": "statemachines.common.errors",
+    "LoggedCommand": "paxos.archive.history",
     "MachineIncompatible": "paxos.core.errors",
     "MachineInvalid": "paxos.service",
     "Need": "paxos.core.state_machine",
@@ -132,6 +137,7 @@ _MODULE_BY_EXPORT = {
     "node_status": "paxos.service",
     "open_client": "paxos.service",
     "open_edge": "paxos.edge.site",
+    "open_history": "paxos.archive.history",
     "open_local": "paxos.service",
     "open_node": "paxos.embedding",
     "serve": "paxos.service",
@@ -159,8 +165,11 @@ __all__ = [
     "Failed",
     "Grant",
     "Guarded",
+    "History",
+    "HistoryUnavailable",
     "InvariantBroken",
     "LeaseLost",
+    "LoggedCommand",
     "MachineIncompatible",
     "MachineInvalid",
     "NoQuorum",
@@ -196,6 +205,7 @@ __all__ = [
     "node_status",
     "open_client",
     "open_edge",
+    "open_history",
     "open_local",
     "open_node",
     "serve",

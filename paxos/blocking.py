@@ -97,6 +97,7 @@ def open_node(
     peers: str | Sequence[str] | None = None,
     listen: str | None = None,
     http: str | None = None,
+    archive: str | os.PathLike[str] | None = None,
     machines: Mapping[str, StateMachine] | None = None,
     exit_on_failure: bool = False,
     **tls: Unpack[TlsOptions],
@@ -118,5 +119,6 @@ def open_node(
         peers=peers,
         listen=listen,
         http=http,
+        archive=archive,
         **tls,
     )

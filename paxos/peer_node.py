@@ -90,6 +90,7 @@ async def open_node(
         rng=rng or Random(secrets.randbits(128)),
         wall_clock_us=wall_clock_us,
         url=settings.listen,
+        archive=settings.archive,
     )
     async with AsyncExitStack() as stack:
         while True:

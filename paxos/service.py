@@ -10,7 +10,8 @@ import gc
 import os
 import secrets
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -18,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 import transports
 from paxos import cluster as cluster_file
+from paxos.archive.settings import ArchiveSettings, read_archive_setting
 from paxos.client import client as trio_client
 from paxos.client.admin import discovery
 from paxos.client.entry_points import async_entry_point
@@ -101,6 +103,7 @@ async def open_node(
     prepare: Callable[[node_runtime.Node], None] = lambda _: None,
     on_loaded: Callable[[], None] = lambda: None,
     why_waiting: Callable[[], str] = lambda: "",
+    archive: ArchiveSettings | None = None,
 ) -> AsyncIterator[node_runtime.Node]:
     """Run a node in this process for the duration of the context.
 
@@ -122,6 +125,7 @@ async def open_node(
         prepare: Called with the node before it starts listening.
         on_loaded: Called once the log is loaded, before any state machine is changed.
         why_waiting: Returns why the node has not joined its cluster yet, for ``/readyz``.
+        archive: Where to archive the log, if at all.
 
     Raises:
         ConfigurationInvalid: The cluster file or a state machine is invalid, or a state machine
@@ -183,9 +187,25 @@ async def open_node(
     )
     async with (
         node_runtime.run_node(setup) as replica,
+        _run_archiver(archive, cluster, machines, replica, storage),
         _serve_monitoring(replica, cluster, machines, transport_for, why_waiting),
     ):
         yield replica
+
+
+def _run_archiver(
+    archive: ArchiveSettings | None,
+    cluster: ClusterFile,
+    machines: Mapping[str, StateMachine],
+    replica: node_runtime.Node,
+    storage: Storage,
+) -> AbstractAsyncContextManager[None]:
+    if archive is None or replica.part is Part.WITNESS:
+        return nullcontext()
+    from paxos.archive.uploader import run_uploader  # lazy, like the runtime
+
+    classes = {name: cluster.machines.get(name, "") for name in machines}
+    return run_uploader(archive, replace(cluster, machines=classes), replica, storage)
 
 
 @asynccontextmanager
@@ -230,6 +250,8 @@ async def serve(
     node: NodeId,
     ready: Callable[[node_runtime.Node], None],
     url: str | None = None,
+    *,
+    archive: str | os.PathLike[str] | None = None,
 ) -> Removal:
     """Run a node as this process's main task, until it is cancelled or removed from the cluster.
 
@@ -238,6 +260,7 @@ async def serve(
         node: The ID of the node to run.
         ready: Called once the node accepts client requests.
         url: Overrides the listen address in the cluster file.
+        archive: See ``paxos.open_node``.
 
     Returns:
         The node's removal, once a leader has confirmed that the node is safe to stop.
@@ -247,7 +270,8 @@ async def serve(
         InvariantBroken: The node detected a violation of its own invariants and stopped.
     """
     tune_gc()
-    async with open_node(cluster, node, url=url) as replica:
+    settings = read_archive_setting(archive, cluster.data_directory(node))
+    async with open_node(cluster, node, url=url, archive=settings) as replica:
         dedicate_process(replica, ready)
         try:
             return await replica.released()

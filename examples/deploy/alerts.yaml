@@ -89,6 +89,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Snapshots are failing on {{ $labels.instance }}, so its log keeps growing. Run `paxos status` to see the cause."
+      - alert: PaxosArchiveBehind
+        expr: paxos_archive_lag_seconds > 60
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive lacks recent writes of {{ $labels.instance }}. Run `paxos status` to see the cause."
       - alert: PaxosCertificateEnds
         expr: paxos_certificate_end_timestamp_seconds - time() < 30 * 86400
         labels: {severity: warning}

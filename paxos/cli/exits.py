@@ -46,14 +46,15 @@ class CommandError(click.ClickException):
         exit_status: The process's exit status.
         message: One sentence that names the cause.
         hint: The suggested fix, printed on a separate line.
+        more_hints: Further lines.
     """
 
-    def __init__(self, exit_status: Exit, message: str, hint: str = "") -> None:
+    def __init__(self, exit_status: Exit, message: str, hint: str = "", *more_hints: str) -> None:
         super().__init__(message)
         # click reads this from the instance, but annotates it as a class variable.
         self.exit_code = exit_status  # type: ignore[misc]
-        self.hint = hint
+        self.hint, self._more_hints = hint, more_hints
 
     def show(self, file: IO[Any] | None = None) -> None:
         """Print the message, and the hint below it."""
-        warn(self.message, hint=self.hint)
+        warn(self.message, "", self.hint, *self._more_hints)

@@ -158,12 +158,13 @@ def format_bytes(count: int | None) -> str:
     raise AssertionError("the last unit ends the loop")
 
 
-def warn(text: str, style: str = "", hint: str = "") -> None:
-    """Print a message to standard error, followed by an optional hint."""
+def warn(text: str, style: str = "", hint: str = "", *more_hints: str) -> None:
+    """Print a message to standard error, followed by optional hints."""
     for line in _wrap("paxos:", text):
         print_line(line, err=True, style=style)
-    for line in _wrap(_INDENT, hint) if hint else ():
-        print_line(line, err=True)
+    for each in filter(None, (hint, *more_hints)):
+        for line in _wrap(_INDENT, each):
+            print_line(line, err=True)
 
 
 def _wrap(prefix: str, text: str) -> list[str]:

@@ -204,7 +204,10 @@ COMMAND_GROUPS = {
     },
     "Backup and recovery": {
         "backup": ("paxos.cli.data.backup:backup", "Back up the replicated state to a file."),
-        "restore": ("paxos.cli.data.backup:restore", "Bootstrap a new cluster from a backup."),
+        "restore": (
+            "paxos.cli.data.backup:restore",
+            "Bootstrap a new cluster from an archive or a backup file.",
+        ),
         "recover": (
             "paxos.cli.data.recover:recover",
             "Bootstrap a new cluster after permanent loss of quorum.",
@@ -215,7 +218,7 @@ COMMAND_GROUPS = {
         ),
         "inspect": (
             "paxos.cli.data.inspection:inspect",
-            "Summarize and validate a node's write-ahead log (WAL).",
+            "Look inside a data directory, an archive or a backup file.",
         ),
         "scrub": ("paxos.cli.data.scrub:scrub", "Check a node's log and snapshots for corruption."),
     },

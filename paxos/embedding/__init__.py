@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, Unpack
 import transports
 from paxos import cluster as cluster_file
 from paxos import peer_node, service
+from paxos.archive.settings import ArchiveSettings, read_archive_setting
 from paxos.client.entry_points import async_entry_point
 from paxos.cluster import ClusterFile, NodeEntry
 from paxos.connect import in_trio
@@ -52,6 +53,7 @@ async def open_node(
     peers: str | Sequence[str] | None = None,
     listen: str | None = None,
     http: str | None = None,
+    archive: str | os.PathLike[str] | None = None,
     machines: Mapping[str, StateMachine] | None = None,
     storage: Storage | None = None,
     transport_for: service.TransportFor = transports.transport_for,
@@ -86,6 +88,8 @@ async def open_node(
             durable cluster of one.
         listen: The URL to listen on, if it differs from ``url``, like ``tcp://0.0.0.0:7001``.
         http: ``host:port`` for ``/healthz``, ``/readyz``, ``/metrics`` and the dashboard.
+        archive: An ``s3://`` URL or a directory for continuous backup, the same on every node. None
+            reads ``PAXOS_ARCHIVE``, unless the cluster is in memory. Empty turns it off.
         machines: State machines by name. They must be new instances, because the log is replayed
             into them. None creates them from the ``module:Class`` entries in the cluster file.
         storage: Overrides the storage in the cluster file. It is closed on exit.
@@ -106,7 +110,7 @@ async def open_node(
         TimeoutError: The node did not stop within ``STOP_TIMEOUT_S`` (asyncio only).
     """
     source = _resolve_node_source(
-        cluster, node, url, data=data, peers=peers, listen=listen, http=http, **tls
+        cluster, node, url, data=data, peers=peers, listen=listen, http=http, archive=archive, **tls
     )
     options: dict[str, Any] = {"machines": machines, "wall_clock_us": wall_clock_us}
     if storage is not None:
@@ -167,31 +171,36 @@ def _abort_on_signal(source: _ClusterFileNode | NodeSettings) -> Iterator[dict[s
 
 
 class _ClusterFileNode(NamedTuple):
-    """A node of a cluster file, and the URL that overrides its listen address."""
+    """A node of a cluster file, the URL that overrides its listen address, and its archive."""
 
     file: ClusterFile
     node: NodeId
     url: str | None
+    archive: ArchiveSettings | None
 
 
 def _resolve_node_source(
     cluster: ClusterFile | str | os.PathLike[str] | None,
     node: NodeId | None,
     url: str | None,
+    archive: str | os.PathLike[str] | None = None,
     **peer_options: Any,
 ) -> _ClusterFileNode | NodeSettings:
     """Validate the arguments of either way to start a node."""
     if node is None:
         if not isinstance(cluster, str | None) or (cluster or "").endswith(".toml"):
             raise ConfigurationInvalid("a cluster file needs a node ID: open_node(file, 1)")
-        return read_settings(url=url, cluster=cluster, **peer_options)
+        return read_settings(url=url, cluster=cluster, archive=archive, **peer_options)
     if cluster is None or any(value is not None for value in peer_options.values()):
         raise ConfigurationInvalid(
             "pass either data, url and peers, or a cluster file and a node ID. With a peer list,"
             " the cluster assigns the node ID"
         )
     file = cluster if isinstance(cluster, ClusterFile) else cluster_file.load(Path(cluster))
-    return _ClusterFileNode(file, node, url)
+    if archive is None and file.storage == "memory":
+        archive = ""  # a test must not write to the archive that its environment names
+    settings = read_archive_setting(archive, file.data_directory(node))
+    return _ClusterFileNode(file, node, url, settings)
 
 
 def _check_usable_from_thread(source: _ClusterFileNode | NodeSettings) -> None:
@@ -208,9 +217,9 @@ async def _open_from_source(
         async with peer_node.open_node(source, transport_for=transport_for, **options) as handle:
             yield handle.node, handle.file
     else:
-        file, node, url = source
+        file, node, url, archive = source
         async with service.open_node(
-            file, node, transport_for=transport_for, url=url, **options
+            file, node, transport_for=transport_for, url=url, archive=archive, **options
         ) as replica:
             yield replica, file
 

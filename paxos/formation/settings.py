@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Unpack
 from urllib.parse import urlsplit
 
+from paxos.archive.settings import ArchiveSettings, read_archive_setting
 from paxos.cluster import FOUNDERS_MAX
 from paxos.cluster.reader import check_cluster_id, check_http_address, check_url
 from paxos.core.errors import ConfigurationInvalid
@@ -31,6 +32,7 @@ class NodeSettings:
         http: ``host:port`` of the monitoring endpoints, or empty to use the file's.
         classes: Additional state machines, as ``module:Class`` by name.
         tls: The node's certificates, or None to use the file's.
+        archive: Where to archive the log, if at all.
     """
 
     data: Path
@@ -39,6 +41,7 @@ class NodeSettings:
     http: str = ""
     classes: Mapping[str, str] = field(default_factory=dict)
     tls: TlsSettings | None = None
+    archive: ArchiveSettings | None = None
 
 
 def read_settings(
@@ -49,6 +52,7 @@ def read_settings(
     listen: str | None = None,
     cluster: str | None = None,
     http: str | None = None,
+    archive: str | os.PathLike[str] | None = None,
     **tls: Unpack[TlsOptions],
 ) -> NodeSettings:
     """Validate the arguments. Each defaults to its variable, such as ``PAXOS_DATA`` for ``data``.
@@ -87,6 +91,7 @@ def read_settings(
         listen,
         _validate_setting("http", _value_or_env("http", http), check_http_address),
         tls=read_options(tls),
+        archive=read_archive_setting(archive, Path(directory)),
     )
 
 

@@ -56,6 +56,7 @@ GAUGES = {
     "paxos_snapshot_failed": "1 if the last snapshot could not be saved or downloaded.",
     "paxos_differing_nodes": "Number of nodes whose results diverged from this node's.",
     "paxos_certificate_end_timestamp_seconds": "Expiry time of the node's TLS certificate, if any.",
+    "paxos_archive_lag_seconds": "Age of the oldest write that the archive, if any, may lack.",
 }
 """The help text of each gauge.
 
@@ -242,6 +243,8 @@ def _node_gauges(metrics: NodeMetrics) -> dict[str, float]:
     }
     if runtime.initial_role is not Part.WITNESS:
         gauges["paxos_applied_slot"] = replica.applied_through
+    if runtime.archive is not None:
+        gauges["paxos_archive_lag_seconds"] = runtime.archive["lag_s"]
     if runtime.url in listener_credentials:
         gauges["paxos_certificate_end_timestamp_seconds"] = listener_credentials[
             runtime.url

@@ -120,6 +120,14 @@ class Backup:
 # --- reading ------------------------------------------------------------------------------------
 
 
+def is_backup(path: Path) -> bool:
+    """Return whether a path is a readable file that begins like a backup."""
+    if not (path.is_file() and os.access(path, os.R_OK)):
+        return False
+    with path.open("rb") as file:
+        return file.read(len(_MAGIC)) == _MAGIC
+
+
 def open_backup(path: Path) -> Backup:
     """Read a backup's metadata without reading its state.
 

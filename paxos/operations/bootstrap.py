@@ -18,7 +18,7 @@ from __future__ import annotations
 import secrets
 import shutil
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain, groupby
 from operator import attrgetter
@@ -66,6 +66,7 @@ class BootstrapPlan:
         storage: The storage back end.
         acl: Receives the old cluster's ACL.
         http: ``host:port`` of the monitoring endpoints, empty for none, or None to inherit them.
+        has_skipped_numbers: Whether the caller has called ``skip_numbers`` on its state machines.
     """
 
     directory: Path
@@ -74,6 +75,7 @@ class BootstrapPlan:
     storage: StorageKind
     acl: AccessControlList = field(default_factory=AccessControlList)
     http: str | None = None
+    has_skipped_numbers: bool = False
 
 
 def bootstrap_from_snapshot(
@@ -96,10 +98,7 @@ def bootstrap_from_snapshot(
         OSError: The directory or a file could not be written.
     """
     directory = plan.directory
-    if not is_empty_or_absent(directory):
-        raise DirectoryTaken(
-            f"{directory} is not an empty directory", "Choose one that is empty or does not exist."
-        )
+    require_empty_directory(directory)
     nodes = tuple(
         NodeEntry(node, url, f"node-{node}", secrets.randbelow(2**62) + 1)
         for node, url in enumerate(plan.urls, 1)
@@ -126,7 +125,7 @@ def bootstrap_from_snapshot(
     directory.mkdir(parents=True, exist_ok=True)
     state_path = directory / STATE_FILE_NAME
     try:
-        size = _write_state(cluster, state, state_path, plan.acl)
+        size = _write_state(cluster, state, state_path, plan)
         for entry in cluster.nodes:
             cluster_file.create_data_directory(cluster, entry.id)
             _install_snapshot(cluster, entry.id, _open_snapshot(state_path, size))
@@ -146,6 +145,21 @@ def bootstrap_from_snapshot(
     return cluster
 
 
+def require_empty_directory(directory: Path) -> None:
+    """Raise ``DirectoryTaken`` unless a new cluster can be created in the directory."""
+    if not is_empty_or_absent(directory):
+        raise DirectoryTaken(
+            f"{directory} is not an empty directory", "Choose one that is empty or does not exist."
+        )
+
+
+def skip_numbers(machines: Mapping[str, StateMachine]) -> None:
+    """Make state machines skip every number that the old cluster may have issued."""
+    for name, machine in machines.items():
+        if isinstance(machine, Numbered):
+            hooks.skip_numbers(name, machine, time.time_ns() // 1000)
+
+
 def _assign_http_addresses(
     nodes: Sequence[NodeEntry], plan: BootstrapPlan
 ) -> tuple[NodeEntry, ...]:
@@ -163,7 +177,7 @@ def _assign_http_addresses(
     return tuple(entries)
 
 
-def _write_state(cluster: ClusterFile, state: Snapshot, path: Path, acl: AccessControlList) -> int:
+def _write_state(cluster: ClusterFile, state: Snapshot, path: Path, plan: BootstrapPlan) -> int:
     """Write the initial snapshot to a file, and return its size.
 
     Every node needs the snapshot, but the parts of ``state`` can be read only once.
@@ -172,18 +186,18 @@ def _write_state(cluster: ClusterFile, state: Snapshot, path: Path, acl: AccessC
     head = state.head._replace(governing=(initial,))
     size = 0
     with create_private_file(path) as file:
-        for chunk in encode(Snapshot(head, lambda: _initial_parts(cluster, state, acl))):
+        for chunk in encode(Snapshot(head, lambda: _initial_parts(cluster, state, plan))):
             size += file.write(chunk)
     return size
 
 
 def _initial_parts(
-    cluster: ClusterFile, state: Snapshot, acl: AccessControlList
+    cluster: ClusterFile, state: Snapshot, plan: BootstrapPlan
 ) -> Iterator[SnapshotPart]:
     """Yield the parts of the initial snapshot. Newly added state machines start empty."""
     machines = load_machines(cluster.machines)
     remaining, versions = sorted(machines), VersionRegistry(machines)
-    old_parts = _strip_sessions(state, acl, cluster.tls is not None)
+    old_parts = _strip_sessions(state, plan.acl, cluster.tls is not None)
     for section, parts in groupby(
         _register_machine_names(old_parts, machines), key=attrgetter("section")
     ):
@@ -200,7 +214,7 @@ def _initial_parts(
         elif remaining and remaining[0] == section:
             if state.head.results_digest:  # before the first batch, no version is in force
                 versions.adopt(section, state.head.through)
-            yield from _skip_issued_numbers(section, machines[remaining.pop(0)], parts)
+            yield from _skip_issued_numbers(section, machines[remaining.pop(0)], parts, plan)
         else:
             yield from parts
     for name in remaining:
@@ -242,13 +256,13 @@ def _new_machine_parts(name: str, machine: StateMachine) -> Iterator[SnapshotPar
 
 
 def _skip_issued_numbers(
-    name: str, machine: StateMachine, parts: Iterator[SnapshotPart]
+    name: str, machine: StateMachine, parts: Iterator[SnapshotPart], plan: BootstrapPlan
 ) -> Iterator[SnapshotPart]:
     """Return a restored state machine's parts, skipping numbers that it may have issued."""
-    if not isinstance(machine, Numbered):
+    if plan.has_skipped_numbers or not isinstance(machine, Numbered):
         return parts
     hooks.restore(name, machine, (part.chunk for part in parts))
-    hooks.skip_numbers(name, machine, time.time_ns() // 1000)
+    skip_numbers({name: machine})
     return _snapshot_parts(name, machine)
 
 

@@ -24,6 +24,9 @@ QUOTA_WARNING_RATIO = 0.8
 ENQUEUED_WARNING_S = 30.0
 """How long a task may wait in an outbox before a warning. A new worker finds it within 10 s."""
 
+ARCHIVE_LAG_URGENT_S = 60.0
+"""A longer lag of the archive is an outage, not a slow request."""
+
 FOREIGN_PEER_REMEDY = (
     "If the clusters are meant to be separate, correct the peer lists and URLs. Otherwise choose"
     " the cluster to keep, and restart the other nodes on empty directories; their data is not"
@@ -61,6 +64,7 @@ def diagnose(document: Mapping[str, Any], responses: Sequence[NodeResponse]) -> 
         *_check_cluster(document, responses),
         *_check_limits(document),
         *_check_versions(document),
+        *_check_archive(document),
         *_check_nodes(responses),
     ]
     return sorted(diagnostics, key=lambda each: not each.is_urgent)
@@ -200,6 +204,27 @@ def _check_versions(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
             )
 
 
+def _check_archive(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
+    """Report an archive that lags, and nodes whose settings for it differ."""
+    archive = document.get("archive")
+    if not archive:
+        return
+    if archive["lag_s"] > ARCHIVE_LAG_URGENT_S:
+        yield Diagnostic(
+            f"the archive lacks the writes of the last {archive['lag_s']:.0f} s",
+            "fix the cause that the nodes report; until then, use `paxos backup`",
+            is_urgent=True,
+        )
+    for node in document["nodes"]:
+        own = node["archive"] or {}
+        is_equal = all(own.get(key) == archive[key] for key in ("location", "retention_s"))
+        if node["reachable"] and node["part"] != "witness" and not is_equal:
+            yield Diagnostic(
+                f"node {node['node']} has {'another' if own else 'no'} archive setting",
+                "restart it with the same PAXOS_ARCHIVE as the other nodes",
+            )
+
+
 def _diagnose_unreachable(response: NodeResponse, role: str) -> Diagnostic:
     node, url = response.node, response.url
     label = url if node is None else f"{role or 'node'} {node}"
@@ -282,6 +307,13 @@ def check_node(document: Mapping[str, Any]) -> Iterator[Diagnostic]:
         # With a leader, the wait is a step of joining or moving, and needs no action.
         reason = formation["waiting"]
         yield Diagnostic(reason) if document["leader"] else split_remedy(reason)
+    archive = document.get("archive") or {}
+    if archive.get("error"):
+        yield Diagnostic(
+            f"archiving fails: {archive['error']}", "writes continue; see docs/backup.md"
+        )
+    for since, until in archive.get("gaps", ()):
+        yield Diagnostic(f"the archive cannot restore the times between {since} and {until}")
     if document["disk_full"]:
         yield Diagnostic(
             "its disk is full, so it accepts no writes",

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from paxos.client.admin.discovery import StatusResult, latest_configuration
 from paxos.core.config import Member
 from paxos.core.ids import NodeId, Slot
+from paxos.input.quantities import duration_text
 from paxos.net.handshake import FOREIGN_CLUSTER_TEXT
 from paxos.net.urls import normalize_url
 from paxos.runtime.command_errors import difference_text
@@ -49,6 +50,7 @@ NODE_STATUS_FIELDS = (
     "timer_errors",
     "enqueued",
     "formation",
+    "archive",
 )
 """The fields reported for each node, besides its ID, URL and reachability.
 
@@ -174,6 +176,21 @@ def _first_difference(nodes: Sequence[dict[str, Any]], slot: Slot) -> str:
     return ""
 
 
+def archive_summary(nodes: Sequence[Mapping[str, Any]]) -> dict[str, Any] | None:
+    """Return the leader's view of the archive, which is the most recent, or else the worst."""
+    ordered = sorted(
+        (each for each in nodes if each.get("archive")),
+        key=lambda each: (each["role"] == "leader", each["archive"]["lag_s"]),
+    )
+    return dict(ordered[-1]["archive"]) if ordered else None
+
+
+def describe_archive(archive: Mapping[str, Any]) -> str:
+    """Return the location, lag and retention of an archive."""
+    retention = duration_text(archive["retention_s"] * 1_000_000)
+    return f"{archive['location']}, lag {archive['lag_s']:.1f} s, retention {retention}"
+
+
 def cluster_document(cluster: str | None, responses: Sequence[NodeResponse]) -> dict[str, Any]:
     """Combine the nodes' responses into the cluster status document.
 
@@ -192,6 +209,7 @@ def cluster_document(cluster: str | None, responses: Sequence[NodeResponse]) -> 
         "cluster_id": cluster,
         "configuration": max(configurations, key=lambda each: int(each["version"]), default=None),
         "nodes": [_node_fields(response, decided) for response in responses],
+        "archive": archive_summary(documents),
     }
 
 

@@ -90,6 +90,7 @@ from paxos.net.status import MEMBERSHIP_UPDATE_ID, members_document, status_docu
 from paxos.replay.recorder import RecordingConfig, ResultsRecorder
 from paxos.replay.startup import ReplayObserver
 from paxos.runtime import admission
+from paxos.runtime.archiver import Archiver
 from paxos.runtime.command_errors import CommandErrorLogger, difference_fields, difference_text
 from paxos.runtime.connections import (
     ClientDown,
@@ -338,6 +339,8 @@ class Node(StepOrder):
         self._supervisor: Supervisor | None = None
         self.edge_status: Callable[[], Mapping[str, Any] | None] = lambda: None
         """Returns the ``edge`` field of the status. An edge replaces it."""
+        self.archiver: Archiver | None = None
+        """Copies the applied slots to an archive, if the node has one."""
         # Events from background tasks, for the next iteration.
         self._queued_events: deque[Event] = deque()
         self._disk_full_reported = False
@@ -510,6 +513,11 @@ class Node(StepOrder):
         This is cheap, because it does not compute the state digest.
         """
         return NodeMetrics(self._status(), self._runtime_status())
+
+    @property
+    def replica(self) -> Replica:
+        """The node's replica, for its archiver. Use it only between event loop iterations."""
+        return self._replica
 
     def set_staleness_tracker(self, staleness: StalenessTracker) -> None:
         """Set the staleness tracker for bounded-staleness reads. Used by an edge's node."""
@@ -733,6 +741,8 @@ class Node(StepOrder):
             self._disk_space.check()
         if self._results_recorder is not None:
             self._results_recorder.tick(self._replica, self._now.monotonic)
+        if self.archiver is not None:
+            self.archiver.capture(self._now.monotonic)
         if self._corruption_reports:
             self._check_repaired()
         if self._replica.learner.decided_through != decided_through:
@@ -1109,6 +1119,7 @@ class Node(StepOrder):
             formation=self._supervisor.status() if self._supervisor else None,
             timer_errors=self._replica.executor.timer_errors(),
             enqueued=self._enqueued_tasks(),
+            archive=self.archiver.status(self._now.monotonic) if self.archiver else None,
         )
 
     def _enqueued_tasks(self) -> dict[str, Any]:

@@ -63,6 +63,7 @@ class RuntimeStatus:
         timer_errors: The cause for each state machine whose timer is failing.
         enqueued: The tasks in each typed machine's outbox, by kind.
         formation: For a node with a peer list, what it waits for and its conflicts.
+        archive: For a node with an archive, its location, lag and error.
     """
 
     cluster: str
@@ -94,6 +95,7 @@ class RuntimeStatus:
     timer_errors: Mapping[str, str] = field(default_factory=dict)
     formation: Mapping[str, Any] | None = None
     enqueued: Mapping[str, Any] = field(default_factory=dict)
+    archive: Mapping[str, Any] | None = None
 
 
 def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus) -> dict[str, Any]:
@@ -134,6 +136,7 @@ def status_fields(replica: ReplicaStatus, digest: bytes, runtime: RuntimeStatus)
         "is_edge": runtime.is_edge,
         "edge": runtime.edge,
         "formation": runtime.formation,
+        "archive": runtime.archive,
         "certificate": _certificate_fields(runtime.url),
         "cpu_s": time.process_time(),
         "clock": time.time(),

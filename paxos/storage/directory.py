@@ -67,6 +67,14 @@ def decode_identity(data: bytes, source: Path) -> Identity:
     return Identity(match[1].decode(), int(match[2]), int(match[3]))
 
 
+def find_logs(path: Path) -> list[Path]:
+    """Return the path if it is a data directory, or else the data directories ``node-N`` in it."""
+    if (path / IDENTITY_FILE_NAME).exists():
+        return [path]
+    logs = (each.parent for each in path.glob(f"node-*/{IDENTITY_FILE_NAME}"))
+    return sorted(log for log in logs if not log.suffix)
+
+
 def read_identity(disk: ReadableDisk, directory: Path) -> Identity:
     """Return the identity of a data directory.
 

@@ -33,6 +33,7 @@ HEALTHY = {
     "paxos_differing_nodes": "0+0",
     "paxos_damaged_places": "0+0",
     "paxos_snapshot_failed": "0+0",
+    "paxos_archive_lag_seconds": "3+0",
     "paxos_certificate_end_timestamp_seconds": f"{90 * DAY_S}+0",
     "paxos_pending_bytes": "1000+0",
 }
@@ -65,6 +66,7 @@ FAULTS = {
     "divergence": ("a", {"paxos_differing_nodes": "2+0"}, ["StatesDiffer"]),
     "corruption": ("a", {"paxos_damaged_places": "1+0"}, ["DataDamaged"]),
     "snapshots": ("a", {"paxos_snapshot_failed": "1+0"}, ["SnapshotsFail"]),
+    "archive": ("abc", {"paxos_archive_lag_seconds": "0+60"}, ["ArchiveBehind"]),
     "certificate": (
         "a",
         {"paxos_certificate_end_timestamp_seconds": f"{29 * DAY_S}+0"},

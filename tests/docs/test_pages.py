@@ -64,6 +64,28 @@ def test_page_commands_produce_the_documented_output(page: Path, tmp_path: Path)
     run_page(page.read_text(encoding="utf-8"), tmp_path, from_nothing=from_nothing)
 
 
+@pytest.mark.nightly
+@pytest.mark.processes
+def test_backup_page_finds_and_undoes_an_overdraft_from_an_installed_wheel(tmp_path: Path) -> None:
+    if "CI" not in os.environ and not is_index_reachable(tmp_path / "downloaded"):
+        pytest.skip("this test installs the package, and no package index answers")
+    install = in_console(
+        "$ python3 -m venv ../venv && . ../venv/bin/activate",
+        "$ pip wheel --quiet --no-deps --wheel-dir ../dist .",
+        "$ pip install --quiet ../dist/*.whl",
+        "$ mkdir ../work && cp -r examples ../work && cd ../work",
+    )
+    undo = in_console(
+        "$ export OLD=$(sed -n 's/^cluster = \"\\(.*\\)\"/\\1/p' a.old/cluster.toml)",
+        "$ export BAD=$(paxos inspect archive/$OLD --since 1 | awk '/-> -3/ {print $2}')",
+        "$ paxos restore archive/$OLD undone --replicas 1 --until $((BAD - 1))",
+        "$ paxos inspect undone --state bank",
+        '{"money":{"ann":42,"bob":5}}',
+    )
+    page = (ROOT / "docs" / "backup.md").read_text(encoding="utf-8")
+    run_page(f"{install}\n{page}\n{undo}", tmp_path, from_nothing=True)
+
+
 def in_console(*lines: str) -> str:
     """Return a page with one console block."""
     return "\n".join(["```console", *lines, "```", ""])

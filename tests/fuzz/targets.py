@@ -21,12 +21,16 @@ from msgpack import packb, unpackb
 from jepsen_like.formats import read_file
 from jepsen_like.history import HistoryError
 from paxos import codec
+from paxos.archive import format as archive_format
+from paxos.archive.errors import HistoryCorrupt
+from paxos.archive.settings import parse_archive
 from paxos.cli.config.import_formats import FORMATS, read_entries
 from paxos.cli.config.transaction_document import parse_transaction
 from paxos.cli.task.document import parse_tasks
 from paxos.cluster import ClusterFileInvalid, dump, parse
 from paxos.codec import snapshot as snapshot_format
 from paxos.core.config import FEATURE, Governing
+from paxos.core.consensus.value import NOOP, Value
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.snapshot import Snapshot, SnapshotHead, SnapshotPart
 from paxos.core.state_machine import CommandFailed, Stamp, StateMachine
@@ -266,6 +270,25 @@ def _one_backup() -> bytes:
     return whole + hashlib.blake2b(whole, digest_size=16).digest()
 
 
+_ARCHIVE_ENTRIES = [
+    archive_format.Entry(7, Value(NOW_US, b"commands", None, NOW_US, NOW_US - 1), b"\1" * 8),
+    archive_format.Entry(8, NOOP),
+]
+_ARCHIVE_FILE = archive_format.describe_entries(_ARCHIVE_ENTRIES)
+
+
+def _archive_file(data: bytes) -> None:
+    checksum = hashlib.blake2b(data, digest_size=archive_format.CHECKSUM_BYTES).digest()
+    _, body = archive_format.decode_file("name", iter([data, checksum]))
+    archive_format.decode_entries(_ARCHIVE_FILE, b"".join(body))
+
+
+def _one_archive_file() -> bytes:
+    body = [archive_format.encode_entries(_ARCHIVE_ENTRIES)]
+    chunks = archive_format.encode_file(archive_format.Header("name", "", 5, "ab"), body)
+    return b"".join(chunks)[: -archive_format.CHECKSUM_BYTES]
+
+
 def _one_state(machine: StateMachine, *commands: bytes) -> list[bytes]:
     for command in commands:
         machine.apply(command, Stamp(1, 0, NOW_US))
@@ -370,6 +393,11 @@ TARGETS: dict[str, Target] = {
     "snapshots": Target(_written_snapshot, (snapshot_format.SnapshotInvalid,), [_one_snapshot()]),
     "snapshot records": Target(_snapshot, (snapshot_format.SnapshotInvalid,), [_some_records()]),
     "backups": Target(_in_a_file(verify_backup, "backup"), (BackupInvalid,), [_one_backup()]),
+    "archive files": Target(_archive_file, (HistoryCorrupt,), [_one_archive_file()]),
+    "archive keys": _text_target(archive_format.parse_key, (), _ARCHIVE_FILE.key),
+    "archive settings": _text_target(
+        parse_archive, (ConfigurationInvalid,), "s3://bucket/shop?retention=30d", "/mnt/archive"
+    ),
     "outboxes": Target(
         _outbox,
         (task_outbox._ParseError,),

@@ -27,7 +27,7 @@ from paxos.net.handshake import FOREIGN_CLUSTER_TEXT, WAITING_PREFIX
 from paxos.operations import preflight
 from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose
 from paxos.operations.preflight import PreflightResult
-from paxos.operations.status import NodeResponse, cluster_document
+from paxos.operations.status import NodeResponse, cluster_document, describe_archive
 from paxos.security.settings import CredentialsInvalid
 
 EXAMPLES = [
@@ -129,6 +129,7 @@ async def _check_cluster(target: Target, responses: list[NodeResponse]) -> list[
     return [
         PreflightResult("replicas", summary, tuple(diagnostics)),
         *_check_cluster_id(documents),
+        *_check_archive(document),
         preflight.check_python_versions(documents),
         preflight.check_clocks(await _clock_offsets(target, responses)),
     ]
@@ -143,6 +144,18 @@ def _check_cluster_id(documents: Sequence[dict[str, Any]]) -> Iterator[Preflight
             f" they lose their disks. In production, set PAXOS_CLUSTER={documents[0]['cluster_id']}"
         )
         yield PreflightResult("cluster ID", "set on every node" if all(pinned) else advice, ())
+
+
+def _check_archive(document: dict[str, Any]) -> Iterator[PreflightResult]:
+    """Show the archive. A cluster may rely on ``paxos backup``, so having none does not fail."""
+    if document["archive"]:
+        yield PreflightResult("archive", describe_archive(document["archive"]))
+    elif not any(node["is_edge"] for node in document["nodes"]):
+        warn(
+            "this cluster has no archive, so a wrong command destroys data on every replica",
+            hint="Set PAXOS_ARCHIVE on every node; see docs/backup.md.",
+        )
+        yield PreflightResult("archive", "none")
 
 
 async def _clock_offsets(target: Target, responses: Sequence[NodeResponse]) -> dict[int, float]:

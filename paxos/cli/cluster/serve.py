@@ -123,6 +123,12 @@ def log_options(command: F) -> F:
     help="Address of the HTTP monitoring endpoints, such as 0.0.0.0:9101. Default: $PAXOS_HTTP.",
 )
 @click.option(
+    "--archive",
+    metavar="URL",
+    help="Back up continuously to s3://BUCKET/PATH or a directory, the same on every node. Append "
+    "?retention=30d to keep more than 7 days. Default: $PAXOS_ARCHIVE.",
+)
+@click.option(
     "--tls-cert",
     metavar="FILE",
     help="The certificate for mutual TLS, or a bundle from `paxos cert init --shared`. Default: "
@@ -154,6 +160,7 @@ def log_options(command: F) -> F:
 def serve(
     *,
     url: str | None,
+    archive: str | None,
     machines: dict[str, str],
     config_file: Path | None,
     node: int | None,
@@ -185,13 +192,13 @@ def serve(
     with status 5. With any other corruption, it starts and repairs its log from its peers.
     """
     if node is None:
-        run = _runner_from_peers(config_file, url, machines, peer_options)
+        run = _runner_from_peers(config_file, url, machines, {**peer_options, "archive": archive})
         corruption_hint = data_loss_hint = ""
     else:
         if machines or any(peer_options.values()):
             option = next((name for name, value in peer_options.items() if value), "machine")
             raise click.UsageError(f"give --node or --{option.replace('_', '-')}, not both")
-        run = _runner_from_file(config_file, node, url)
+        run = _runner_from_file(config_file, node, url, archive)
         replace_command = f"paxos member replace {node} --url URL NEW_DIR"
         corruption_hint = (
             "`paxos inspect DATA_DIR` shows the remaining data. Replace the node:"
@@ -228,7 +235,9 @@ def _runner_from_peers(
     return partial(peer_node.serve, dataclasses.replace(settings, classes=machines), _print_ready)
 
 
-def _runner_from_file(config_file: Path | None, node: int, url: str | None) -> NodeRunner:
+def _runner_from_file(
+    config_file: Path | None, node: int, url: str | None, archive: str | None
+) -> NodeRunner:
     config_path = config_file or os.environ.get(CONFIG_ENV_VAR)
     if not config_path:
         raise click.UsageError(
@@ -239,7 +248,7 @@ def _runner_from_file(config_file: Path | None, node: int, url: str | None) -> N
     configure_tls_and_proxy(cluster, node)
 
     async def run() -> tuple[int, Removal]:
-        return node, await service.serve(cluster, node, _print_ready, url)
+        return node, await service.serve(cluster, node, _print_ready, url, archive=archive)
 
     return run
 

@@ -36,7 +36,7 @@ from paxos.net.handshake import WAITING_PREFIX
 from paxos.net.urls import format_url_errors
 from paxos.operations.diagnostics import Diagnostic, check_divergence, diagnose, split_remedy
 from paxos.operations.machine_versions import ON_HOLD_MESSAGE, machine_versions
-from paxos.operations.status import cluster_document
+from paxos.operations.status import cluster_document, describe_archive
 from paxos.security.credentials import expiry_warning
 
 COLUMNS = (
@@ -64,7 +64,8 @@ EXAMPLES = [
     "--check",
     is_flag=True,
     help="Exit with status 1 if there is no leader, a voter is down, a peer is in another cluster, "
-    "a disk or quota is full, or an edge cannot follow its cluster or upload.",
+    "a disk or quota is full, the archive lags by a minute, or an edge cannot follow its cluster "
+    "or upload.",
 )
 def status(target: Target, check: bool) -> None:
     """Show each replica's role, lag, digest and disk usage.
@@ -132,6 +133,8 @@ def _print_text(document: dict[str, Any], diagnostics: Sequence[Diagnostic]) -> 
     print_table(COLUMNS, rows, f"cluster {document['cluster_id']}", OPTIONAL_COLUMNS)
     for machine in machine_versions(document):
         print_line(str(machine))
+    if document["archive"]:
+        print_line(f"archive: {describe_archive(document['archive'])}")
     if (document["configuration"] or {}).get("holds_versions"):
         print_line(ON_HOLD_MESSAGE)
 

@@ -1,4 +1,4 @@
-"""``paxos backup`` and ``paxos restore``: single-file backups of a cluster's replicated state."""
+"""``paxos backup``, which writes a single file, and ``paxos restore``."""
 
 from __future__ import annotations
 
@@ -152,8 +152,14 @@ def show_progress(label: str, as_json: bool) -> Iterator[Callable[[int, int], No
         ),
     ],
 )
-@click.argument("file", metavar="FILE", type=click.Path(dir_okay=False, path_type=Path))
+@click.argument("source", metavar="SOURCE", type=click.Path())
 @new_cluster_options
+@click.option(
+    "--until",
+    metavar="TIME",
+    help="Restore an archive to this time, such as 2026-11-21T14:02:59+01:00, or through this "
+    "slot. Default: its end.",
+)
 @click.option(
     "--like",
     type=click.Path(dir_okay=False, path_type=Path),
@@ -161,11 +167,15 @@ def show_progress(label: str, as_json: bool) -> Iterator[Callable[[int, int], No
     help="Take state machines and limits from this cluster.toml instead of the one in the backup.",
 )
 @json_option
-def restore(spec: ClusterSpec, *, file: Path, like: Path | None, as_json: bool) -> None:
-    """Bootstrap a new cluster from a backup.
+def restore(
+    spec: ClusterSpec, *, source: str, until: str | None, like: Path | None, as_json: bool
+) -> None:
+    """Bootstrap a new cluster from an archive or a backup file.
 
-    Creates the cluster in DIR from the backup FILE. The new cluster has its own ID and data
-    directories, so it rejects nodes and clients of the old cluster.
+    Creates the cluster in DIR. SOURCE is the value of PAXOS_ARCHIVE, or a file from `paxos backup`.
+    The new cluster has its own ID and data directories, so it rejects nodes and clients of the old
+    cluster. If a file that is needed is corrupt or missing, the command creates nothing, names the
+    last time that can be restored, and exits with status 5.
 
     Revision numbers, slot numbers and timestamps resume from their values in the backup. Writes
     acknowledged after the backup are lost. Requests still in flight to the old cluster end with an
@@ -173,6 +183,18 @@ def restore(spec: ClusterSpec, *, file: Path, like: Path | None, as_json: bool) 
     """
     from paxos import cluster as cluster_file
 
+    file = Path(source)
+    if not file.is_file():
+        from paxos.cli.data.history import restore_archive  # lazy: it imports the executor
+
+        with show_progress("replaying", as_json) as progress:
+            new_cluster, slot, time = restore_archive(spec, source, until, like, progress)
+        if not as_json:
+            print_line(f"restored the state of {time} (slot {slot})")
+        print_new_cluster(new_cluster, slot, as_json, time=time)
+        return
+    if until is not None:
+        raise click.UsageError(f"{file} is a backup of one moment; --until needs an archive")
     with translate_corruption_errors(file), translate_admin_errors():
         verified_backup, _ = verify_backup(file)
         text = open_backup(file).head.cluster_file

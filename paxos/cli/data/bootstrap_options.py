@@ -64,13 +64,18 @@ class ClusterSpec:
         return BootstrapPlan(self.directory, urls, template, storage, http=self.http)
 
     def create(
-        self, state: Snapshot, template: ClusterFile, progress: ProgressCallback
+        self,
+        state: Snapshot,
+        template: ClusterFile,
+        progress: ProgressCallback | None,
+        *,
+        has_skipped_numbers: bool = False,
     ) -> BootstrapResult:
         """Bootstrap the cluster. It raises the errors of ``bootstrap_from_snapshot``."""
         from paxos.operations.bootstrap import bootstrap_from_snapshot
         from paxos.operations.host_bundles import split_by_host
 
-        plan = self.bootstrap_plan(template)
+        plan = replace(self.bootstrap_plan(template), has_skipped_numbers=has_skipped_numbers)
         file = bootstrap_from_snapshot(state, plan, progress)
         return BootstrapResult(
             file, plan.acl, split_by_host(file) if self.has_host_directories else {}
@@ -152,7 +157,9 @@ def new_cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return with_spec
 
 
-def print_new_cluster(cluster: BootstrapResult, last_slot: int, as_json: bool) -> None:
+def print_new_cluster(
+    cluster: BootstrapResult, last_slot: int, as_json: bool, **more_fields: str
+) -> None:
     """Print the new cluster, the commands that start its nodes, and the restored grants."""
     file, acl = cluster.file, cluster.acl
     if as_json:
@@ -167,7 +174,8 @@ def print_new_cluster(cluster: BootstrapResult, last_slot: int, as_json: bool) -
         ]
         fields = {"cluster_id": file.cluster, "config": str(file.path), "through": last_slot}
         grants = [str(each) for each in sorted(acl.grants)] if file.tls is not None else []
-        print_json(fields | {"nodes": nodes} | ({"rights": grants} if acl.grants else {}))
+        rights = {"rights": grants} if acl.grants else {}
+        print_json(fields | more_fields | {"nodes": nodes} | rights)
         return
     print_line(
         f"created cluster {file.cluster} in {file.path}; it continues after slot {last_slot}"

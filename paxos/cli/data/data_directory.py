@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from paxos.storage.directory import IDENTITY_FILE_NAME
+from paxos.storage.directory import find_logs
 
 
 class DataDirectory(click.Path):
@@ -16,12 +16,8 @@ class DataDirectory(click.Path):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Path:
         """Return the directory that contains the log."""
         path = Path(str(super().convert(value, param, ctx)))
-        logs = sorted(
-            each.parent
-            for each in path.glob(f"node-*/{IDENTITY_FILE_NAME}")
-            if not each.parent.suffix
-        )
-        if not logs or (path / IDENTITY_FILE_NAME).exists():
+        logs = find_logs(path)
+        if not logs:
             return path
         if len(logs) > 1:
             self.fail(f"{path} holds several nodes; name one, such as {logs[0]}", param, ctx)

@@ -17,7 +17,9 @@ from paxos.cli.help_examples import CommandWithExamples
 from paxos.cli.options import json_option, machines_option
 from paxos.cli.output import format_bytes, print_json, print_line, print_table
 from paxos.core.messages import SnapshotName
+from paxos.operations.backups import is_backup
 from paxos.storage.base import SLOT_UNBOUNDED, Damage, DataDamaged, StorageError
+from paxos.storage.directory import find_logs
 from paxos.storage.inspection import Inspection
 from paxos.storage.inspection import inspect as inspect_directory
 
@@ -47,7 +49,12 @@ EXAMPLES = [
 
 
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
-@click.argument("directory", metavar="DATA_DIR", type=DataDirectory())
+@click.argument("source", metavar="SOURCE", type=click.Path())
+@click.option("--since", metavar="TIME", help="Print the commands from this time or slot on.")
+@click.option("--until", metavar="TIME", help="Print the commands up to this time or slot.")
+@click.option(
+    "--state", metavar="NAME", help="Instead, print this state machine's state at --until, as JSON."
+)
 @click.option(
     "--replay",
     "cluster_file",
@@ -56,22 +63,40 @@ EXAMPLES = [
     help="Instead, replay the log through the state machines of this cluster file, and compare the "
     "results with those that the node recorded.",
 )
-@machines_option("Replay through this state machine, with or without --replay. Repeatable.")
+@machines_option("Replay through this state machine. On its own, it implies --replay. Repeatable.")
 @json_option
 def inspect(
-    directory: Path, cluster_file: Path | None, machines: dict[str, str], as_json: bool
+    source: str,
+    since: str | None,
+    until: str | None,
+    state: str | None,
+    cluster_file: Path | None,
+    machines: dict[str, str],
+    as_json: bool,
 ) -> None:
-    """Summarize and validate a node's write-ahead log (WAL).
+    """Look inside a data directory, an archive or a backup file.
 
-    The command only reads DATA_DIR, so it is safe while the node runs, although the latest write
-    may then appear incomplete. An incomplete final write (a torn write) is not corruption, because
-    it was never acknowledged.
+    With --since or --until, the command prints each command with its slot, time, caller and
+    outcome. With --state, it prints a state. A time is written like 2026-11-21T14:02:59+01:00.
+
+    Otherwise, it prints the times that an archive can restore, or validates the write-ahead log
+    (WAL) of a data directory. It only reads, so it is safe while the node runs, although the latest
+    write may then appear incomplete. An incomplete final write (a torn write) is not corruption,
+    because it was never acknowledged.
 
     If the log is corrupt, the command lists the affected slots and exits with status 5.
 
     With --replay, it names the first command whose result differs and exits with status 7. If no
     command can be checked, it exits with status 1.
     """
+    if (since, until, state) != (None, None, None) or _is_archive_or_backup(source):
+        from paxos.cli.data.history import print_history  # lazy: it imports the executor
+
+        if cluster_file is not None:
+            raise click.UsageError("--replay needs a data directory, and no time or --state")
+        print_history(source, since, until, state, machines, as_json)
+        return
+    directory = DataDirectory().convert(source, None, click.get_current_context())
     if cluster_file is not None or machines:
         from paxos.cli.data.replay_check import check_replay  # lazy: it imports the executor
 
@@ -97,6 +122,13 @@ def inspect(
                 "again."
             )
         raise CommandError(Exit.CORRUPT, f"{directory}: the log is corrupt", hint)
+
+
+def _is_archive_or_backup(source: str) -> bool:
+    path = Path(source.partition("?")[0])
+    patterns = ("log", "snapshots", "*/log", "*/snapshots")
+    has_archive_files = any(each.is_dir() for pattern in patterns for each in path.glob(pattern))
+    return "://" in source or is_backup(path) or (has_archive_files and not find_logs(path))
 
 
 def inspection_document(directory: Path, report: Inspection) -> dict[str, Any]:

@@ -30,6 +30,7 @@ def test_doctor_reports_an_unreachable_voter_and_exits_1(tmp_path: Path) -> None
         assert seen.exit_code == 1
         assert "replicas: voter 3 is unreachable" in seen.stderr
         assert "2 of 3 responded" in seen.stdout
+        assert "has no archive" in seen.stderr and "PAXOS_ARCHIVE" in seen.stderr
         assert "2 within 0.0 s of this one" in seen.stdout
 
 

@@ -55,6 +55,7 @@ def test_status_has_the_documented_fields() -> None:
         "timer_errors": None,
         "enqueued": None,
         "formation": None,
+        "archive": None,
         "is_edge": None,
         "edge": None,
     }

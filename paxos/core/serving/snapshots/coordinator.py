@@ -203,6 +203,15 @@ class SnapshotCoordinator:
             out.append(SaveSnapshot(self._captured_snapshot))
             self._captured_snapshot = None
 
+    def request_snapshot(self) -> None:
+        """Take a snapshot at the next event, unless one is being saved or none is possible."""
+        through = self._executor.applied_through
+        self._needs_snapshot |= bool(
+            through
+            and self._has_membership_feature(through)
+            and not self._compaction.in_flight_snapshot_slot
+        )
+
     def on_take_snapshot(self, client: ClientId, request: TakeSnapshot, out: list[Effect]) -> None:
         """Handle an administrator's request for a snapshot."""
         latest, through = self._compaction.latest, self._executor.applied_through

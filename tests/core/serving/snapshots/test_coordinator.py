@@ -198,12 +198,25 @@ def test_all_nodes_snapshot_at_the_same_slots_and_then_compact() -> None:
         assert replica.status(world.now).snapshot_through == 20
 
 
+def test_requested_snapshot_is_taken_once_on_that_node() -> None:
+    world = SnapshotCluster()
+    world.put(3)
+    world.run(0.5)
+    coordinator = world.replicas[2].snapshots
+    coordinator.request_snapshot()
+    world.run(0.5)
+    assert [len(world.run_effects(node, SaveSnapshot)) for node in (1, 2, 3)] == [0, 1, 0]
+    assert coordinator.latest is not None
+    assert coordinator.latest.through == world.replicas[2].executor.applied_through
+
+
 def test_no_snapshots_are_taken_at_feature_level_1() -> None:
     voters = [Voter(n, 100 + n) for n in (1, 2, 3)]
     world = SnapshotCluster(
         founding=Configuration(1, Quorums.majority(voters), feature=FEATURE_BASELINE)
     )
     world.put(25)
+    world.replicas[world.leader].snapshots.request_snapshot()
     world.send_admin(world.leader, TakeSnapshot(5))
     assert not world.seen
     (answer,) = world.admin_responses()

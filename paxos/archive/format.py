@@ -1,0 +1,193 @@
+"""The names and contents of archive files; see "The archive" in docs/storage.md.
+
+A name holds the file's slots and times, so a listing alone shows what can be restored. A file
+repeats its name and its cluster's ID, so one that was renamed or copied in is detected.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import struct
+from collections.abc import Iterable, Iterator, Sequence
+from hashlib import blake2b
+from itertools import chain
+from typing import NamedTuple
+
+from paxos import codec
+from paxos.archive.errors import HistoryCorrupt
+from paxos.core.consensus.records import DecidedRecord
+from paxos.core.consensus.value import Value
+from paxos.core.ids import Slot
+from paxos.core.snapshot import SnapshotHead
+from paxos.replay.record import value_checksum
+
+MAGIC = b"paxos archive format 1\n"
+CHECKSUM_BYTES = 16
+
+_ENTRY_STRUCT = struct.Struct(">BI")  # the lengths of the results digest and of the record
+_NAME_PATTERN = re.compile(r".*/(\d{20})" + r"-(\d{1,20})" * 4 + r"\.[a-z]+", re.ASCII)
+
+
+class Entry(NamedTuple):
+    """A decided slot, and the start of the results digest after it, or b"" if that is unknown."""
+
+    slot: Slot
+    value: Value
+    results_digest: bytes = b""
+
+    @property
+    def time(self) -> int:
+        """The batch's calendar time in microseconds. 0 for a no-op or a membership change."""
+        return self.value.calendar or self.value.stamp or 0
+
+
+class FileInfo(NamedTuple):
+    """What the name of a file says about it.
+
+    Attributes:
+        last: Its last slot.
+        first: Its first slot, or 0 for a snapshot.
+        earliest: The lowest calendar time in it, in microseconds, or 0 if it has none.
+        latest: The highest one.
+        tag: For a log file, the checksum of its last value. For a snapshot, its replicated time, or
+            0 below feature level 3, where that follows the wall clocks.
+        size: Its size in bytes. It comes from the listing, and is not part of the name.
+    """
+
+    last: Slot
+    first: Slot
+    earliest: int
+    latest: int
+    tag: int
+    size: int = 0
+
+    @property
+    def is_snapshot(self) -> bool:
+        """Whether the file is a snapshot."""
+        return not self.first
+
+    @property
+    def key(self) -> str:
+        """The file's path in its cluster's directory."""
+        rest = f"-{self.first}-{self.earliest}-{self.latest}-{self.tag}"
+        if self.is_snapshot:
+            return f"snapshots/{self.last:020}{rest}.snapshot"
+        return f"{log_key_prefix(self.last)}{rest}.log"
+
+
+class Header(NamedTuple):
+    """The second line of a file.
+
+    Attributes:
+        name: The cluster ID and the file's key, joined by a slash.
+        cluster_file: The settings of the node that wrote it, as the text of a ``cluster.toml``.
+        previous: The checksum of the value before the first one, or -1 if it is unknown.
+        state_digest: The digest of the state after the last slot in hex, or "" if it is unknown.
+    """
+
+    name: str
+    cluster_file: str
+    previous: int = -1
+    state_digest: str = ""
+
+
+def log_key_prefix(last: Slot) -> str:
+    """Return the start of a log file's key. Keys sort by slot, and directories stay small."""
+    return f"log/{last // 10**6:014}/{last // 1000 % 1000:03}/{last:020}"
+
+
+def parse_key(key: str, size: int = 0) -> FileInfo | None:
+    """Return what a key says, or None if no node would have written it."""
+    match = _NAME_PATTERN.fullmatch(key)
+    file = match and FileInfo._make((*map(int, match.groups()), size))
+    return file if file and file.key == key and file.first <= file.last else None
+
+
+def describe_entries(entries: Sequence[Entry]) -> FileInfo:
+    """Return the name of the log file for consecutive entries."""
+    times = [time for entry in entries if (time := entry.time)] or [0]
+    last = entries[-1]
+    return FileInfo(last.slot, entries[0].slot, min(times), max(times), value_checksum(last.value))
+
+
+def describe_snapshot(head: SnapshotHead) -> FileInfo:
+    """Return the name of a snapshot's file."""
+    time = head.calendar or head.time
+    return FileInfo(head.through, 0, time, time, 0 if head.calendar is None else head.time)
+
+
+def encode_file(header: Header, body: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the contents of a file."""
+    checksum = blake2b(digest_size=CHECKSUM_BYTES)
+    for chunk in chain([MAGIC + json.dumps(header._asdict()).encode() + b"\n"], body):
+        checksum.update(chunk)
+        yield chunk
+    yield checksum.digest()
+
+
+def decode_file(name: str, chunks: Iterator[bytes]) -> tuple[Header, Iterator[bytes]]:
+    """Return a file's header and body. Neither is verified until the body is read to its end.
+
+    Args:
+        name: The ``Header.name`` that the file must have.
+        chunks: Its contents. The first chunk must include the header.
+
+    Raises:
+        HistoryCorrupt: The file is invalid. Reading the body raises this too.
+    """
+    start = next(chunks, b"")
+    if not start.startswith(MAGIC):
+        raise HistoryCorrupt("it is corrupt, or in the format of a later release")
+    line, _, rest = start[len(MAGIC) :].partition(b"\n")
+    try:
+        header = Header(**json.loads(line))
+    except (TypeError, ValueError, RecursionError) as error:
+        raise HistoryCorrupt("its header is corrupt or truncated") from error
+    if header.name != name or tuple(map(type, header)) != (str, str, int, str):
+        raise HistoryCorrupt("its header is corrupt, or belongs to another file or cluster")
+
+    def body() -> Iterator[bytes]:
+        checksum, tail = blake2b(MAGIC + line + b"\n", digest_size=CHECKSUM_BYTES), b""
+        for chunk in chain([rest], chunks):
+            data = tail + chunk
+            data, tail = data[:-CHECKSUM_BYTES], data[-CHECKSUM_BYTES:]
+            checksum.update(data)
+            yield data
+        if tail != checksum.digest():
+            raise HistoryCorrupt("it is corrupt or truncated: its checksum does not match")
+
+    return header, body()
+
+
+def encode_entries(entries: Iterable[Entry]) -> bytes:
+    """Return the body of a log file."""
+    pieces: list[bytes] = []
+    for slot, value, digest in entries:
+        record = codec.encode_record(DecidedRecord(slot, value))
+        pieces += (_ENTRY_STRUCT.pack(len(digest), len(record)), digest, record)
+    return b"".join(pieces)
+
+
+def decode_entries(file: FileInfo, body: bytes) -> list[Entry]:
+    """Decode the body of a log file.
+
+    Raises:
+        HistoryCorrupt: It is malformed, or does not hold the slots that its name says.
+    """
+    entries: list[Entry] = []
+    offset = 0
+    while offset < len(body):
+        try:
+            digest_size, record_size = _ENTRY_STRUCT.unpack_from(body, offset)
+            start = offset + _ENTRY_STRUCT.size + digest_size
+            offset = start + record_size
+            record = codec.decode_record(body[start:offset])
+        except (struct.error, codec.ProtocolError) as error:
+            raise HistoryCorrupt(f"an entry is malformed: {error}") from error
+        if not isinstance(record, DecidedRecord) or record.slot != file.first + len(entries):
+            raise HistoryCorrupt(f"it lacks slot {file.first + len(entries)}")
+        entries.append(Entry(record.slot, record.value, body[start - digest_size : start]))
+    if not entries or offset != len(body) or describe_entries(entries) != file._replace(size=0):
+        raise HistoryCorrupt("its entries do not match its name")
+    return entries

@@ -1,0 +1,274 @@
+"""``paxos.open_history``: the past states and commands of a cluster, without a running node."""
+
+from __future__ import annotations
+
+import os
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+from paxos.archive.coverage import RestorableRange, restorable_ranges
+from paxos.archive.errors import HistoryUnavailable
+from paxos.archive.replay import Replay
+from paxos.archive.sources import open_source
+from paxos.archive.timeline import Point, Timeline
+from paxos.cluster.machines import MachineInvalid, check_machine, load_machines
+from paxos.core.acl import plain
+from paxos.core.consensus.value import Value
+from paxos.core.ids import RequestNumber, SessionId, Slot
+from paxos.core.messages import Result, Status, Submit
+from paxos.core.serving.executor import Executor
+from paxos.core.serving.results import Applied
+from paxos.core.state_machine import StateMachine
+from paxos.logging.format_bytes import format_bytes
+from statemachines import typed
+from statemachines.edge_config.json_client import plain as decode_value
+from statemachines.edge_config.machine import EdgeConfig
+from statemachines.edge_config.mvcc import CONTENT_TYPE, VALUE, decode_version
+from statemachines.typed.idempotency import KEYED_COMMAND, KeyedCommand
+from statemachines.typed.rejections import ERROR_CLASS_SEPARATOR
+from statemachines.typed.requests import decode_request, decode_request_result, parse
+
+_EPOCH = datetime.fromtimestamp(0, UTC)
+
+
+@dataclass(frozen=True, slots=True)
+class LoggedCommand:
+    """A command that the cluster applied. A retry of it is not listed again.
+
+    Attributes:
+        slot: The slot of its batch.
+        time: The time of its batch, in UTC.
+        machine: The name of its state machine.
+        caller: The name in its client's certificate. It is recorded only in a cluster with ACLs.
+        command: An instance of your command class, or the bytes for an untyped state machine. It
+            is None if ``History.find`` has found a timer or a migration instead.
+        result: What it returned, in the same form, or None if it failed.
+        error: Why it failed, or None.
+    """
+
+    slot: Slot
+    time: datetime
+    machine: str
+    caller: str = ""
+    command: Any = None
+    result: Any = None
+    error: str | None = None
+
+    def __str__(self) -> str:
+        command = "a timer or migration" if self.command is None else format_value(self.command)
+        outcome = f"-> {format_value(self.result)}" if self.error is None else self.error
+        return (
+            f"slot {self.slot} {self.time:%Y-%m-%dT%H:%M:%S.%fZ} {self.caller or '-'}"
+            f" {self.machine}: {command} {'failed: ' * (self.error is not None)}{outcome}"
+        )
+
+
+def format_value(value: object) -> str:
+    """Return a command or a result as text."""
+    return format_bytes(value) if isinstance(value, bytes) else repr(value)
+
+
+class _ObservedExecutor(Executor):
+    """An executor that reports each command, while the state is still the one after it."""
+
+    stepped_machine = ""
+    """The state machine that gets its commands one by one, even if it has ``apply_all``."""
+    on_batch: Callable[[], None] | None = None
+    """Called after a slot's timers, and before its commands."""
+    on_command: Callable[[str, str, bytes, Result], None] | None = None
+    """Called with the state machine, the sender, the command and its result."""
+
+    def _apply_batch(self, slot: Slot, value: Value) -> Applied:
+        self._reported: set[tuple[SessionId, RequestNumber]] = set()
+        if self.on_batch is not None:
+            self.on_batch()
+        return super()._apply_batch(slot, value)
+
+    def _apply_submit(self, submit: Submit, position: int, applied: Applied, name: str) -> int:
+        if submit.machine == self.stepped_machine and len(submit.commands) > 1:
+            for request, command in enumerate(submit.commands, submit.first):
+                single = replace(submit, first=request, commands=(command,))
+                position = self._apply_submit(single, position, applied, name)
+            return position
+        results = applied.results_for(submit.session, name)
+        count = len(results)
+        position = super()._apply_submit(submit, position, applied, name)
+        for result in results[count:]:
+            key = (submit.session, result.request)
+            is_new = result.slot == self.applied_through and key not in self._reported
+            if self.on_command and is_new and result.status in (Status.DONE, Status.FAILED):
+                self._reported.add(key)
+                command = submit.commands[result.request - submit.first]
+                self.on_command(submit.machine, name, command, result)
+        return position
+
+
+class History:
+    """The stored history of a cluster. Create one with ``paxos.open_history``.
+
+    ``since`` and ``until`` are inclusive. Each is a slot, a ``datetime`` with a time zone, or the
+    text of either, and defaults to the beginning or the end. A time in ``since`` may precede the
+    beginning. Every call replays the log from the nearest snapshot, and blocks.
+
+    Every method raises ``HistoryUnavailable`` if a time cannot be reached, a file is corrupt, or
+    the code does not reproduce the cluster's results.
+    """
+
+    def __init__(
+        self, timeline: Timeline, factories: Mapping[str, Callable[[], StateMachine]]
+    ) -> None:
+        self._timeline = timeline
+        self._factories = factories
+
+    @property
+    def ranges(self) -> list[RestorableRange]:
+        """The slots and times that can be restored, if their files are intact."""
+        return restorable_ranges(self._timeline.files)
+
+    def state(self, machine: str, until: Point | None = None) -> Any:
+        """Return a copy of a state machine's state.
+
+        That is your state class for a typed state machine, a dictionary of keys and values for a
+        configuration store, and the instance itself for any other.
+        """
+        replay = self._replay_through(self._timeline.resolve(until), machine)
+        return _view(replay.machines[machine])
+
+    def commands(
+        self, since: Point | None = None, until: Point | None = None
+    ) -> Iterator[LoggedCommand]:
+        """Yield the commands in the order in which they were applied, including failed ones."""
+        replay, executor, last = self._start(since, until)
+        commands: list[LoggedCommand] = []
+        executor.on_command = lambda *arguments: commands.append(_describe(replay, *arguments))
+        for _ in replay.advance(last):
+            yield from commands
+            commands.clear()
+
+    def find(
+        self,
+        machine: str,
+        predicate: Callable[[Any], object],
+        since: Point | None = None,
+        until: Point | None = None,
+    ) -> LoggedCommand | None:
+        """Return the first command after which ``predicate(state)`` is true, or None.
+
+        The predicate runs after every command of ``machine``, so it finds a violation that a later
+        command repairs. It must not change the state or keep a part of it.
+
+        Raises:
+            HistoryUnavailable: Also if the predicate is already true before the first command.
+        """
+        replay, executor, last = self._start(since, until, machine)
+        instance = replay.machines[machine]
+        found: list[LoggedCommand] = []
+
+        def holds() -> bool:
+            if isinstance(instance, typed.Machine):  # unlike ``state``, this copies nothing
+                return instance._store.read(lambda state: bool(predicate(state)))
+            return bool(predicate(_view(instance)))
+
+        def on_batch() -> None:
+            if not found and holds():
+                found.append(LoggedCommand(executor.applied_through, _now(executor), machine))
+
+        def on_command(name: str, sender: str, command: bytes, result: Result) -> None:
+            if not found and name == machine and holds():
+                found.append(_describe(replay, name, sender, command, result))
+
+        if holds():
+            raise HistoryUnavailable(
+                f"the predicate is already true at {replay.position}, before the first command of"
+                " the range; use another `since`, or a narrower predicate"
+            )
+        executor.stepped_machine, executor.on_batch = machine, on_batch
+        executor.on_command = on_command
+        for entry in replay.advance(last):
+            if executor.versions.changed_at == entry.slot:
+                on_batch()
+            if found:
+                return found[0]
+        return None
+
+    def _start(
+        self, since: Point | None, until: Point | None, machine: str | None = None
+    ) -> tuple[Replay, _ObservedExecutor, Slot]:
+        first, last = self._timeline.resolve(since, is_start=True), self._timeline.resolve(until)
+        if since is not None and first > last + 1:
+            raise HistoryUnavailable(f"the range begins at {since}, after its end at {until}")
+        replay = self._replay_through(first - 1, machine)
+        assert isinstance(replay.executor, _ObservedExecutor)
+        return replay, replay.executor, last
+
+    def _replay_through(self, slot: Slot, machine: str | None) -> Replay:
+        names = dict.fromkeys([*self._timeline.source.cluster.machines, *self._factories])
+        if machine is not None and machine not in names:
+            raise MachineInvalid(f"no state machine is named {machine!r}; use: {', '.join(names)}")
+        replay = Replay(self._timeline, self._make_machines, slot, _ObservedExecutor)
+        deque(replay.advance(slot), maxlen=0)
+        return replay
+
+    def _make_machines(self) -> dict[str, StateMachine]:
+        machines = {name: factory() for name, factory in self._factories.items()}
+        for name, machine in machines.items():
+            check_machine(name, machine)
+        classes = self._timeline.source.cluster.machines
+        return machines | load_machines({n: c for n, c in classes.items() if n not in machines})
+
+
+def open_history(
+    source: str | os.PathLike[str],
+    machines: Mapping[str, Callable[[], StateMachine]] | None = None,
+) -> History:
+    """Open an archive, a backup file or a copy of a data directory. It is only read.
+
+    Args:
+        source: An ``s3://`` URL or a path.
+        machines: State machine factories, such as classes, by name. The others are created from the
+            ``module:Class`` entries of the cluster's settings.
+
+    Raises:
+        HistoryUnavailable: The source is empty or unreachable, or holds several clusters.
+        MachineInvalid: A state machine is an instance instead of a factory.
+    """
+    for name, factory in (machines or {}).items():
+        if not callable(factory):
+            raise MachineInvalid(
+                f"state machine {name!r} is an instance, but each replay needs a new one: pass the"
+                " class or function that creates it"
+            )
+    return History(Timeline(open_source(source)), machines or {})
+
+
+def _view(machine: StateMachine) -> Any:
+    if isinstance(machine, EdgeConfig):
+        versions = ((key, decode_version(each)) for key, each in machine._store.latest.items())
+        return {
+            key: decode_value(value, version[CONTENT_TYPE])
+            for key, version in versions
+            if (value := version[VALUE]) is not None
+        }
+    return machine.state if isinstance(machine, typed.Machine) else machine
+
+
+def _now(executor: Executor) -> datetime:
+    return _EPOCH + timedelta(microseconds=executor.moment.calendar)
+
+
+def _describe(replay: Replay, name: str, sender: str, data: bytes, result: Result) -> LoggedCommand:
+    text = result.data.decode(errors="backslashreplace").partition(ERROR_CLASS_SEPARATOR)[0]
+    command, outcome = data, None if result.status else result.data
+    machine = replay.machines.get(name)
+    if isinstance(machine, typed.Machine):
+        with suppress(Exception):  # a command that is unknown or internal stays as bytes
+            kind, fields, _ = parse(data)
+            request = KeyedCommand.parse(fields).command if kind == KEYED_COMMAND else data
+            command = decoded = decode_request(request, machine._commands)
+            outcome = None if result.status else decode_request_result(decoded, result.data)
+    time, error = _now(replay.executor), text if result.status else None
+    return LoggedCommand(result.slot, time, name, plain(sender), command, outcome, error)

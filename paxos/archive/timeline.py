@@ -1,0 +1,144 @@
+"""The mapping from times to slots, and the reading of slots, in a source that may have gaps.
+
+A time means the state before the first batch that is later. A time that cannot be mapped with
+certainty is an error, never the nearest slot.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
+from itertools import islice
+
+from paxos.archive.coverage import describe_point, log_chain, restorable_ranges
+from paxos.archive.errors import HistoryCorrupt, HistoryUnavailable
+from paxos.archive.format import Entry, FileInfo, Header
+from paxos.archive.sources import Source
+from paxos.core.ids import Slot
+from paxos.input.quantities import QuantityInvalid, parse_timestamp, timestamp_text
+
+Point = int | datetime | str
+"""A slot, a time with a time zone, or the text of either."""
+
+CLOCK_CORRECTION_US_MAX = 5_000_000
+"""A busy cluster often corrects its calendar by less. A time then means its first occurrence."""
+
+DOWNLOADS_IN_FLIGHT_MAX = 8
+"""Log files are small, so a replay would otherwise spend its time waiting for requests."""
+
+
+class Timeline:
+    """The usable files of a source.
+
+    Attributes:
+        source: The source.
+        files: Its files, except those that have turned out to be corrupt.
+        last: The last slot that any of its files claims to have.
+        skipped: For each corrupt file, its name and what is wrong with it.
+    """
+
+    def __init__(self, source: Source) -> None:
+        self.source = source
+        self.files = list(source.files)
+        self.last = max((file.last for file in self.files), default=0)
+        self.skipped: list[str] = []
+
+    def skip(self, file: FileInfo, error: Exception) -> None:
+        """Stop using a corrupt file. Other files may still cover its slots."""
+        self.files.remove(file)
+        self.skipped.append(f"{file.key}: {error}")
+
+    def unreachable(self, slot: Slot, reason: str) -> HistoryUnavailable:
+        """Return the error for ``slot``, which names the nearest points that can be restored."""
+        ranges = restorable_ranges(self.files)
+        lines = [f"{self.source.location}: {reason}", *self.skipped]
+        if before := [each for each in ranges if each.last < slot]:
+            point = describe_point(before[-1].last, before[-1].until)
+            lines.append(f"The last time before that which can be restored is {point}.")
+        if after := [each for each in ranges if each.first >= slot]:
+            point = describe_point(after[0].first, after[0].since)
+            lines.append(f"The first time after that which can be restored is {point}.")
+        is_corrupt = self.skipped or (before and slot <= self.last)
+        return (HistoryCorrupt if is_corrupt else HistoryUnavailable)("\n".join(lines))
+
+    def resolve(self, point: Point | None, *, is_start: bool = False) -> Slot:
+        """Return the last slot at or before a point, or for a start, the first at or after it.
+
+        Args:
+            point: None means the end, or for a start, the first slot that can be replayed.
+            is_start: Whether the point begins a range.
+        """
+        ranges = restorable_ranges(self.files) if is_start else []
+        first = ranges[0].first + all(file.first != 1 for file in self.files) if ranges else 1
+        if point is None:
+            return first if is_start else self._check_slot(self.last)
+        text = point.isoformat() if isinstance(point, datetime) else str(point)
+        if text.isascii() and text.isdigit() and len(text) <= 20:
+            return self._check_slot(int(text))
+        try:
+            if (time := parse_timestamp(text)) < 0:
+                raise QuantityInvalid(f"{text!r} is in the future")
+        except QuantityInvalid as error:
+            reason = error if "time zone" in str(error) else f"{text!r} is not a time or a slot"
+            raise HistoryUnavailable(f"{reason}, as in 2026-11-21T14:02:59+01:00") from None
+        if ranges and time <= ranges[0].since:
+            return first
+        return self._slot_at(time - 1) + 1 if is_start else self._slot_at(time)
+
+    def _check_slot(self, slot: Slot) -> Slot:
+        if not 1 <= slot <= self.last:
+            raise self.unreachable(slot, f"there is no slot {slot}")
+        return slot
+
+    def _slot_at(self, time: int) -> Slot:
+        points: list[tuple[Slot, int]] = []
+        for file in [each for each in self.files if each.latest]:
+            if file.earliest <= time < file.latest:
+                try:
+                    entries = self.source.read_log(file)[1]
+                except HistoryCorrupt as error:
+                    self.skip(file, error)
+                else:
+                    points += [(entry.slot, entry.time) for entry in entries if entry.time]
+            elif file.latest <= time:
+                points.append((file.last, file.latest))
+            else:
+                points.append((file.first or file.last, file.earliest))
+        later = min((slot for slot, at in points if at > time), default=self.last + 1)
+        earlier = max((slot for slot, at in points if at <= time), default=0)
+        repeated = [at for slot, at in points if later <= slot <= earlier]
+        text = timestamp_text(time)
+        if repeated and max(repeated) - min(repeated) > CLOCK_CORRECTION_US_MAX:
+            raise HistoryUnavailable(
+                f"{text} is ambiguous, because the cluster's clock was set back: slot {later} is"
+                f" later, and slot {earlier} is not. Give a slot instead; `paxos inspect --since"
+                f" {later} --until {earlier}` lists the commands"
+            )
+        before, before_time = max((each for each in points if each[0] < later), default=(0, 0))
+        if not before:
+            raise self.unreachable(0, f"it begins after {text}")
+        if before_time == time:
+            return before
+        if later > self.last:
+            raise self.unreachable(later, f"it ends before {text}")
+        return later - 1
+
+    def read(self, after: Slot, through: Slot) -> Iterator[tuple[Header, list[Entry]]]:
+        """Yield log files that continue from ``after`` to ``through``. They may overlap."""
+        with ThreadPoolExecutor(DOWNLOADS_IN_FLIGHT_MAX) as pool:
+            chain = log_chain(self.files, after, through)
+            while files := list(islice(chain, DOWNLOADS_IN_FLIGHT_MAX)):
+                for file, download in [(f, pool.submit(self.source.read_log, f)) for f in files]:
+                    try:
+                        contents = download.result()
+                    except HistoryCorrupt as error:
+                        self.skip(file, error)
+                        chain = log_chain(self.files, after, through)
+                        break
+                    yield contents
+                    after = file.last
+        if after < through:
+            raise self.unreachable(
+                after + 1, f"slot {through} cannot be restored, because slot {after + 1} is missing"
+            )

@@ -1,0 +1,159 @@
+"""``paxos restore`` and ``paxos inspect`` on a history: their output and exit statuses."""
+
+from __future__ import annotations
+
+import base64
+import dataclasses
+import math
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from datetime import date, time
+from enum import Enum
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import click
+
+from paxos.archive.errors import (
+    ArchiveUnreachable,
+    HistoryCorrupt,
+    HistoryDiffers,
+    HistoryUnavailable,
+)
+from paxos.archive.history import History, LoggedCommand
+from paxos.archive.replay import Replay
+from paxos.archive.sources import open_archive, open_source
+from paxos.archive.timeline import Timeline
+from paxos.cli.admin_common import translate_admin_errors
+from paxos.cli.data.backup import translate_corruption_errors
+from paxos.cli.data.bootstrap_options import BootstrapResult, ClusterSpec
+from paxos.cli.exits import CommandError, Exit
+from paxos.cli.options import read_cluster_file
+from paxos.cli.output import print_json, print_line, warn
+from paxos.cluster.machines import load_machines
+from paxos.core.ids import Slot
+from paxos.core.state_machine import StateMachine
+from paxos.input.quantities import timestamp_text
+from paxos.operations.bootstrap import require_empty_directory, skip_numbers
+
+_EXIT_BY_ERROR: dict[type[HistoryUnavailable], Exit] = {
+    HistoryCorrupt: Exit.CORRUPT,
+    HistoryDiffers: Exit.DIVERGED,
+    ArchiveUnreachable: Exit.UNREACHABLE,
+}
+
+
+@contextmanager
+def _translate_errors(source: str) -> Iterator[None]:
+    try:
+        with translate_corruption_errors(Path(source)), translate_admin_errors():
+            yield
+    except HistoryUnavailable as error:
+        raise CommandError(
+            _EXIT_BY_ERROR.get(type(error), Exit.USAGE), *str(error).split("\n")
+        ) from error
+
+
+def _warn_of_skipped_files(timeline: Timeline) -> None:
+    for line in timeline.skipped:
+        warn(f"other files were used instead of {line}")
+
+
+def restore_archive(
+    spec: ClusterSpec,
+    source: str,
+    until: str | None,
+    like: Path | None,
+    progress: Callable[[int, int], None],
+) -> tuple[BootstrapResult, Slot, str]:
+    """Create a cluster from an archive. Return it, and the slot and time of its state."""
+    with _translate_errors(source):
+        require_empty_directory(spec.directory)  # before a replay that may take minutes
+        timeline = Timeline(open_archive(source))
+        template = spec.with_machines(read_cluster_file(like) if like else timeline.source.cluster)
+        slot = timeline.resolve(until)
+        replay = Replay(timeline, partial(load_machines, template.machines), slot)
+        start = replay.executor.applied_through
+        for entry in replay.advance(slot):
+            if entry.slot % 64 == 0 or entry.slot == slot:
+                progress(entry.slot - start, slot - start)
+        _warn_of_skipped_files(timeline)
+        if replay.verified_through < slot:
+            warn(f"the archive has no results to check after slot {replay.verified_through}")
+        skip_numbers(replay.executor.versions.running)
+        cluster = spec.create(replay.snapshot(), template, None, has_skipped_numbers=True)
+    return cluster, slot, timestamp_text(replay.time)
+
+
+def print_history(
+    source: str,
+    since: str | None,
+    until: str | None,
+    state: str | None,
+    classes: Mapping[str, str],
+    as_json: bool,
+) -> None:
+    """Print a state, the commands in a range, or else the ranges that can be restored."""
+    if state is not None and since is not None:
+        raise click.UsageError("a state has one time: give --until instead of --since")
+    with _translate_errors(source):
+        timeline = Timeline(open_source(source))
+        history = History(timeline, {name: partial(_load, name, classes) for name in classes})
+        if state is not None:
+            value = history.state(state, until)
+            if isinstance(value, StateMachine):
+                raise click.UsageError(f"{state} has no JSON form; use paxos.open_history")
+            print_json(_to_json(value))
+        elif since is not None or until is not None:
+            for command in history.commands(since, until):
+                if as_json:
+                    print_json(_command_fields(command))
+                else:
+                    print_line(str(command))
+        elif as_json:
+            ranges = [
+                each._asdict()
+                | {"since": timestamp_text(each.since), "until": timestamp_text(each.until)}
+                for each in history.ranges
+            ]
+            print_json({"cluster_id": timeline.source.cluster.cluster, "ranges": ranges})
+        else:
+            print_line(f"{timeline.source.location} can restore:")
+            for line in list(map(str, history.ranges)) or ["nothing"]:
+                print_line(f"  {line}")
+        _warn_of_skipped_files(timeline)
+
+
+def _load(name: str, classes: Mapping[str, str]) -> StateMachine:
+    return load_machines({name: classes[name]})[name]
+
+
+def _command_fields(logged: LoggedCommand) -> dict[str, Any]:
+    name = None if isinstance(logged.command, bytes) else type(logged.command).__name__
+    return {**_to_json(logged), "name": name}
+
+
+def _to_json(value: Any) -> Any:
+    """Return a value of a typed state machine as JSON data. The conversion is one way."""
+    if isinstance(value, Enum):
+        return value.name
+    if value is None or isinstance(value, str | int):
+        return value
+    if isinstance(value, float) and math.isfinite(value):  # JSON has no NaN or infinity
+        return value
+    if isinstance(value, bytes):
+        return {"$base64": base64.b64encode(value).decode()}
+    if dataclasses.is_dataclass(value):
+        return {f.name: _to_json(getattr(value, f.name)) for f in dataclasses.fields(value)}
+    if hasattr(type(value), "model_fields"):  # a pydantic model
+        return _to_json(dict(value))
+    if isinstance(value, Mapping):
+        pairs = [(_to_json(key), _to_json(item)) for key, item in value.items()]
+        return dict(pairs) if all(isinstance(key, str) for key, _ in pairs) else pairs
+    if isinstance(value, set | frozenset):
+        return sorted(map(_to_json, value), key=repr)
+    if isinstance(value, list | tuple | deque):
+        return [_to_json(item) for item in value]
+    return value.isoformat() if isinstance(value, date | time) else str(value)

@@ -1,0 +1,280 @@
+"""Nodes keep their archive complete, and no failure of it reaches them."""
+
+from __future__ import annotations
+
+import shutil
+import socket
+import threading
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+import paxos
+from paxos import cluster
+from paxos.archive import backlog, settings, store, uploader
+from paxos.archive.store import DirectoryStore
+from paxos.monitoring.metrics import PrometheusCollector
+from paxos.operations.diagnostics import diagnose
+from paxos.operations.status import NodeResponse, cluster_document
+from tests.archive import bank
+from tests.archive.clusters import (
+    add,
+    add_files,
+    archived,
+    create,
+    files_of,
+    restore,
+    restored_money,
+    running,
+    status,
+    until,
+)
+from tests.archive.s3_server import point_at
+
+
+def money(source, until=None):
+    return paxos.open_history(source).state("bank", until).money
+
+
+def findings(*nodes):
+    responses = [NodeResponse(node.url, node.id, node.status(), "") for node in nodes]
+    return diagnose(cluster_document(None, responses), responses)
+
+
+async def test_archive_has_no_gap_after_failovers_and_restarts(tmp_path):
+    made, archive = create(tmp_path / "c", 3, snapshot_entries=5, kept_entries=1), tmp_path / "a"
+    slots = []
+    for nodes in ((1, 2), (2, 3), (3, 1), (1, 2, 3)):
+        async with running(made, archive, nodes=nodes) as (node, *_):
+            slots += [await add(node, "ann", 1) for _ in range(8)]
+    (only,) = paxos.open_history(archive).ranges
+    assert only.first == 1
+    assert [money(archive, slot)["ann"] for slot in slots] == list(range(1, 33))
+
+
+async def test_followers_upload_when_the_leader_has_no_archive(tmp_path):
+    made, archive = create(tmp_path / "c", 3), tmp_path / "a"
+    async with running(made, archive) as nodes:
+        await add(nodes[0], "ann", 1)
+        leader = await nodes[0].wait_leader()
+        nodes[leader - 1].archiver._has_conflict = True  # ends its tasks
+        follower = nodes[leader % 3]
+        await add_files(follower, [2, 3])
+        assert money(archive) == {"ann": 6}
+
+
+async def test_two_uploaders_at_once_leave_every_slot_restorable(tmp_path, monkeypatch):
+    monkeypatch.setattr(uploader, "LEADER_DELAY_S", 0)
+    monkeypatch.setattr(uploader, "FOLLOWER_DELAY_S", 0)
+    monkeypatch.setattr(uploader.ClusterArchive, "list_log", lambda *_: [])  # all nodes upload
+    monkeypatch.setattr(uploader.Uploader, "maintain", staticmethod(trio.sleep_forever))
+    made, archive = create(tmp_path / "c", 3), tmp_path / "a"
+    async with running(made, archive) as nodes:
+        slots = [await add(nodes[0], "ann", 1) for _ in range(40)]
+    monkeypatch.undo()
+    assert [money(archive, slot)["ann"] for slot in slots] == list(range(1, 41))
+
+
+async def test_existing_cluster_starts_its_archive_with_a_snapshot(tmp_path):
+    made, archive = create(tmp_path / "c", snapshot_entries=4, kept_entries=1), tmp_path / "a"
+    async with running(made, "") as (node,):
+        for _ in range(10):
+            await add(node, "ann", 1)
+        await until(lambda: node.status()["compacted_through"])
+    async with running(made, archive) as (node,):
+        await add_files(node, [5])
+        assert status(node)["gaps"] == []
+    assert money(archive) == {"ann": 15}
+
+
+async def test_idle_cluster_uploads_nothing_more(tmp_path, monkeypatch):
+    checks = []
+    expire = uploader.ClusterArchive.expire
+    monkeypatch.setattr(uploader.ClusterArchive, "expire", lambda *a: checks.append(expire(*a)))
+    async with running(create(tmp_path / "c"), tmp_path / "a") as (node,):
+        await add_files(node, [1])
+        before, count = set((tmp_path / "a").rglob("*")), len(checks)
+        await until(lambda: len(checks) > count + 5)
+        assert set((tmp_path / "a").rglob("*")) == before
+
+
+@pytest.mark.parametrize("has_room", [True, False])
+async def test_outage_leaves_a_gap_only_if_the_backlog_overflows(tmp_path, monkeypatch, has_room):
+    if not has_room:
+        monkeypatch.setattr(backlog, "BACKLOG_BYTES_MAX", 2000)
+    made, archive = create(tmp_path / "c"), tmp_path / "a"
+    async with running(made, archive) as (node,):
+        (before,) = await add_files(node, [1])
+        with monkeypatch.context() as outage:
+            outage.setattr(store, "FREE_BYTES_MIN", 2**80)
+            during = [await add(node, "ann", 1) for _ in range(20)]
+            await until(lambda: "1 GiB" in status(node)["error"] and status(node)["lag_s"])
+            assert any("less than 1 GiB free" in each.text for each in findings(node))
+        await archived(node)
+        await add_files(node, [1])
+        gaps, texts = status(node)["gaps"], [each.text for each in findings(node)]
+    assert (money(archive, before), money(archive)) == ({"ann": 1}, {"ann": 22})
+    assert not list(archive.rglob("*.tmp"))
+    if has_room:
+        assert (gaps, money(archive, during[3])) == ([], {"ann": 5})
+        return
+    since, resumed = gaps[0]
+    assert any(since in text and resumed in text for text in texts)
+    with pytest.raises(paxos.HistoryUnavailable, match=f"{since}.*\n.*{resumed}"):
+        money(archive, during[0])
+
+
+async def test_archive_that_was_emptied_gets_a_new_snapshot(tmp_path):
+    made, archive = create(tmp_path / "c"), tmp_path / "a"
+    async with running(made, archive) as (node,):
+        await add_files(node, [1, 2])
+        archive.rename(tmp_path / "gone")
+        await until(files_of(made, archive).list_snapshots)
+    assert money(archive) == {"ann": 3}
+
+
+async def test_hung_directory_delays_neither_writes_nor_the_stop(tmp_path, monkeypatch):
+    monkeypatch.setattr(uploader, "STOP_TIMEOUT_S", 0.1)
+    entered, release = threading.Event(), threading.Event()
+    monkeypatch.setattr(DirectoryStore, "write", lambda *_: (entered.set(), release.wait()))
+    try:
+        with trio.fail_after(60):
+            async with running(create(tmp_path / "c"), tmp_path / "a") as (node,):
+                await add(node, "ann", 1)
+                await until(entered.is_set)
+                await add(node, "ann", 1)
+                await until(lambda: status(node)["lag_s"] > 0.1)
+    finally:
+        release.set()
+
+
+async def test_s3_server_that_never_responds_does_not_block_the_node(tmp_path, monkeypatch):
+    monkeypatch.setattr(uploader, "STOP_TIMEOUT_S", 0.1)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        point_at(monkeypatch, server.getsockname()[1])
+        async with running(create(tmp_path / "c"), "s3://bucket/shop") as (node,):
+            connection, _ = await trio.to_thread.run_sync(server.accept)
+            with connection:
+                await add(node, "ann", 1)
+                assert not status(node)["error"], "the write must not wait for the request to fail"
+
+
+async def test_unexpected_error_is_reported_and_does_not_stop_the_node(tmp_path, monkeypatch):
+    monkeypatch.setattr(DirectoryStore, "keys", lambda *_: 1 / 0)
+    async with running(create(tmp_path / "c"), tmp_path / "a") as (node,):
+        await until(lambda: "ZeroDivisionError" in status(node)["error"])
+        await add(node, "ann", 1)
+
+
+@pytest.mark.parametrize("writes", [0, 10])
+async def test_rolled_back_copy_does_not_write_into_the_archive(tmp_path, writes):
+    made, archive = create(tmp_path / "c"), tmp_path / "a"
+    async with running(made, archive) as (node,):
+        await add_files(node, [1])
+    shutil.copytree(tmp_path / "c", tmp_path / "copy")
+    async with running(made, archive) as (node,):
+        await add_files(node, [2, 2, 2])
+    before = set(archive.rglob("*"))
+    async with running(cluster.load(tmp_path / "copy/cluster.toml"), archive) as (node,):
+        for _ in range(writes):
+            await add(node, "ann", 100)
+        cause = "another history" if writes else "slots that this leader lacks"
+        await until(lambda: cause in status(node)["error"] and status(node)["lag_s"])
+    assert set(archive.rglob("*")) == before
+    assert money(archive) == {"ann": 7}
+
+
+async def test_restored_cluster_archives_beside_the_old_one(tmp_path):
+    made, archive = create(tmp_path / "c"), tmp_path / "a"
+    async with running(made, archive) as (node,):
+        first, _ = await add_files(node, [1, 2])
+    old = archive / made.cluster
+    before = {path: path.read_bytes() for path in old.rglob("*.log")}
+    assert restored_money(archive, tmp_path / "r", "--until", str(first)) == {"ann": 1}
+    new = cluster.load(tmp_path / "r/cluster.toml")
+    async with running(new, archive) as (node,):
+        await add_files(node, [10])
+    assert new.cluster != made.cluster
+    assert {path: path.read_bytes() for path in old.rglob("*.log")} == before
+    assert (money(old), money(archive / new.cluster)) == ({"ann": 3}, {"ann": 11})
+    result = restore(archive, tmp_path / "again")
+    assert result.exit_code == 2
+    assert str(old) in result.stderr and str(archive / new.cluster) in result.stderr
+
+
+async def test_restore_crosses_a_version_switch_or_names_the_version(tmp_path):
+    made, archive = create(tmp_path / "c"), tmp_path / "a"
+    async with running(made, archive) as (node,):
+        (early,) = await add_files(node, [1])
+    async with running(made, archive, bank.both_versions) as (node,):
+        await until(files_of(made, archive).list_snapshots)
+        await add_files(node, [5])
+    new_code = ("--machine", "bank=tests.archive.bank:only_version_2")
+    assert restored_money(archive, tmp_path / "new", *new_code) == {"ann": 105}
+    result = restore(archive, tmp_path / "r", "--until", str(early), *new_code)
+    assert result.exit_code == 7 and "needs version 1" in result.stderr
+    result = restore(archive, tmp_path / "r")
+    assert result.exit_code == 7 and "version 2 is in force" in result.stderr
+    history = paxos.open_history(archive, {"bank": bank.both_versions})
+    assert [each.result for each in history.commands()] == [1, 105]
+    migration = history.find("bank", lambda state: state.money.get("ann") == 100)
+    assert migration is not None and migration.command is None
+
+
+async def test_retention_ignores_a_wall_clock_that_jumps_ahead(tmp_path, monkeypatch):
+    monkeypatch.setattr(uploader, "REPLAY_BYTES_MIN", 1)
+    made, archive, now = create(tmp_path / "c"), tmp_path / "a", SimpleNamespace(us=2 * 10**15)
+    checks = []
+    expire = uploader.ClusterArchive.expire
+    monkeypatch.setattr(uploader.ClusterArchive, "expire", lambda *a: checks.append(expire(*a)))
+    async with running(made, archive, wall_clock_us=lambda: now.us) as (node,):
+        (first,) = await add_files(node, [1])
+        for _ in range(3):
+            now.us += 400 * 86_400 * 10**6
+            slot = (await add_files(node, [1]))[0]
+            snapshots = files_of(made, archive).list_snapshots
+            await until(lambda: any(each.last >= slot for each in snapshots()))  # noqa: B023
+        checks.clear()
+        await until(lambda: len(checks) > 1)
+    assert snapshots()[-1].latest > snapshots()[0].latest + 86_400 * 10**6
+    assert money(archive, first) == {"ann": 1}
+
+
+async def test_retention_expires_old_files_and_keeps_the_rest_restorable(tmp_path, monkeypatch):
+    monkeypatch.setattr(settings, "RETENTION_US_MIN", 1)
+    made, archive = create(tmp_path / "c"), tmp_path / "a"
+    async with running(made, f"{archive}?retention=200ms") as (node,):
+        total = len(await add_files(node, [1]))
+        with trio.fail_after(60):
+            while any(each.first == 1 for each in files_of(made, archive).list_log()):
+                total += len(await add_files(node, [1]))
+    assert money(archive) == {"ann": total}
+
+
+async def test_status_and_metrics_show_the_lag_and_unequal_settings(tmp_path):
+    made, archive = create(tmp_path / "c", 3), tmp_path / "a"
+    async with (
+        running(made, archive, nodes=(1, 2)) as (one, two),
+        running(made, "", nodes=(3,)) as (three,),
+    ):
+        await add_files(one, [1])
+        assert "node 3 has no archive setting" in [each.text for each in findings(one, two, three)]
+        assert b"paxos_archive_lag_seconds" in PrometheusCollector(None).text(one.metrics())
+        assert b"paxos_archive_lag_seconds" not in PrometheusCollector(None).text(three.metrics())
+        one.archiver._backlog.missed_since = trio.current_time() - 100
+        assert any(each.is_urgent and "archive lacks" in each.text for each in findings(one))
+
+
+async def test_cluster_in_memory_ignores_the_archive_of_its_environment(tmp_path, monkeypatch):
+    monkeypatch.setenv("PAXOS_ARCHIVE", str(tmp_path / "a"))
+    async with paxos.open_node(paxos.memory_cluster(1), 1, machines={"b": bank.machine()}) as node:
+        assert node.status()["archive"] is None
+    async with running(create(tmp_path / "c"), None) as (node,):
+        assert node.status()["archive"]["location"] == str(tmp_path / "a")
+
+
+async def test_settings_that_could_not_be_restored_are_refused_at_the_start(tmp_path):
+    with pytest.raises(paxos.ClusterFileInvalid, match=r"could not be restored.*kept_entries"):
+        async with running(create(tmp_path / "c", kept_entries=0), tmp_path / "a"):
+            pass
