@@ -99,7 +99,7 @@ def _diagnose_addresses(cluster: ClusterFile, hosts: Mapping[int, str]) -> Itera
     if any(urlsplit(entry.url).scheme not in ENCRYPTED for entry in cluster.nodes):
         yield Diagnostic(
             "connections between hosts are not encrypted or authenticated",
-            "enable mutual TLS; docs/security.md also covers running clusters",
+            "enable mutual TLS; see docs/security.md",
         )
 
 

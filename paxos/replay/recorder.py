@@ -192,7 +192,7 @@ class ResultsRecorder:
                 "the log replays to different results or a different state than were recorded",
                 slot=self._diverged_slot,
                 hint=f"`paxos inspect {self._writer.path.parent} --replay CLUSTER_FILE` names the"
-                " command; see docs/replay-check.md",
+                " command; see docs/evolution.md",
             )
         trusted = self._compute_trusted_slots(replica, now)
         if self._has_flushed and not self._writer.buffer and trusted == self._trusted_slots:

@@ -119,7 +119,7 @@ def _raise_if_diverged(history: History, comparison: ReplayComparison) -> None:
             " not changed,"
             " it is not deterministic, or a query or watch changes the state, which the log does"
             " not record. If the recorded results are wrong and this code is right, delete"
-            f" {history.directory / RESULTS_GLOB}; see docs/replay-check.md"
+            f" {history.directory / RESULTS_GLOB}; see docs/evolution.md"
         )
 
 

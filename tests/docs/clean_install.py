@@ -14,7 +14,7 @@ from pathlib import Path
 
 from tests.docs.pages import ROOT, Command
 
-CLEAN_INSTALL_PAGES = ("README.md", "docs/install.md", "docs/tutorial.md")
+CLEAN_INSTALL_PAGES = ("README.md", "docs/quickstart.md", "docs/tutorial.md")
 PACKAGE = "multipaxos"
 
 _INDEX_VARIABLE_PREFIXES = ("PIP_", "SSL_", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "ALL_PROXY")

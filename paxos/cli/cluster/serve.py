@@ -301,7 +301,7 @@ def warn_if_exposed(url: str) -> None:
             " a node",
             url=url,
             advice="use `paxos cert init --shared` or `paxos init --secure` for a new cluster, or "
-            "`paxos cert init` to add certificates to this one; see docs/security.md",
+            "`paxos cert init` to add certificates to this one; see docs/cluster-files.md",
         )
 
 
