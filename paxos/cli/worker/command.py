@@ -79,15 +79,15 @@ EXAMPLES = [
     ),
     (
         "convert each task's payload to upper case",
-        "paxos worker --node cloud-1 --exec 'tr a-z A-Z'",
+        "paxos worker --name cloud-1 --exec 'tr a-z A-Z'",
     ),
     (
         "run a shell pipeline with a time limit",
-        """paxos worker --node cloud-1 --exec 'sh -c "sort | uniq -c"' --time-limit 30s""",
+        """paxos worker --name cloud-1 --exec 'sh -c "sort | uniq -c"' --time-limit 30s""",
     ),
     (
         "an edge node with a GPU that runs four tasks at a time",
-        "paxos worker --node edge-1 --kind edge --label gpu=yes --capacity 4 --exec ./detect",
+        "paxos worker --name edge-1 --kind edge --label gpu=yes --concurrency 4 --exec ./detect",
     ),
 ]
 
@@ -122,7 +122,11 @@ def _parse_command(_ctx: click.Context, _param: click.Parameter, text: str | Non
 @click.command(cls=CommandWithExamples, examples=EXAMPLES)
 @click.argument("modules", metavar="[MODULE]...", nargs=-1)
 @click.option(
-    "--node", metavar="NODE", help="Unique name of this worker node. Optional with MODULE."
+    "--name",
+    "--node",
+    "node",
+    metavar="NAME",
+    help="Unique name of this worker. Optional with MODULE.",
 )
 @click.option(
     "--processes",
@@ -173,12 +177,15 @@ def _parse_command(_ctx: click.Context, _param: click.Parameter, text: str | Non
     help="The kind of node.",
 )
 @click.option(
+    "--concurrency",
     "--capacity",
+    "capacity",
     callback=amount_callback,
     default="1",
     show_default="1, or --processes",
     metavar="AMOUNT",
-    help="Limit on the sum of the --demand values of the tasks that run at once.",
+    help=f"How many tasks run at once (with --exec, at most {SLOTS}). A task that was submitted"
+    " with --demand N counts as N tasks.",
 )
 @click.option(
     "--label",
@@ -278,7 +285,9 @@ def worker(
     """  # noqa: D301 - click needs a literal backspace to keep the list unwrapped
     _check_modules_or_exec(modules, command)
     if node is None and (command or outbox is not None):
-        raise click.UsageError("a worker with --exec or --outbox needs --node, a unique name")
+        raise click.UsageError("a worker with --exec or --outbox needs a unique --name")
+    if fields["capacity"] == 0:
+        raise click.UsageError("--concurrency must be greater than 0")
     if time_limit == 0:
         raise click.UsageError("--time-limit must be greater than 0")
     limits = ProgramLimits(time_limit / MICRO, output_limit)
@@ -290,7 +299,7 @@ def worker(
     if processes:
         if command:
             raise click.UsageError(
-                "--processes applies only to a MODULE; with --exec, use --capacity"
+                "--processes applies only to a MODULE; with --exec, use --concurrency"
             )
         if click.get_current_context().get_parameter_source("capacity") is ParameterSource.DEFAULT:
             fields["capacity"] = processes * MICRO

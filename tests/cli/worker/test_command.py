@@ -32,7 +32,7 @@ def node() -> str:
 def shell(cluster: Replicas, directory: Path, node: str, *options: str) -> Iterator[Worker]:
     """Run a worker whose tasks are shell scripts, and which alone takes those of ``submit``."""
     with worker(
-        *(cluster, directory, node, "--label", f"only={node}", "--capacity", "4"),
+        *(cluster, directory, node, "--label", f"only={node}", "--concurrency", "4"),
         *("--exec", "sh", *options),
     ) as running:
         yield running
@@ -249,19 +249,20 @@ def submit_anywhere(cluster: Replicas, script: str) -> str:
 @pytest.mark.parametrize(
     ("arguments", "culprit"),
     [
-        (["--exec", "sh"], "--node"),
-        (["--node", "n"], "--exec"),
-        (["--node", "n", "--exec", ""], "names no program"),
-        (["--node", "n", "--exec", "'"], "cannot be read"),
-        (["--node", "n", "--exec", "/no/such/program x"], "program '/no/such/program' not found"),
-        (["--node", "a b", "--exec", "sh"], "without spaces"),
+        (["--exec", "sh"], "--name"),
+        (["--name", "n"], "--exec"),
+        (["--name", "n", "--exec", ""], "names no program"),
+        (["--name", "n", "--exec", "'"], "cannot be read"),
+        (["--name", "n", "--exec", "/no/such/program x"], "program '/no/such/program' not found"),
+        (["--name", "a b", "--exec", "sh"], "without spaces"),
         (["--node", "n", "--exec", "sh", "--lease", "-1s"], "'-1s' is not a duration"),
         (["--node", "n", "--exec", "sh", "--lease", "0"], "the lease"),
         (
             ["--node", "n", "--exec", "sh", "--time-limit", "0"],
             "--time-limit must be greater than 0",
         ),
-        (["--node", "n", "--exec", "sh", "--capacity", "0"], "the capacity"),
+        (["--node", "n", "--exec", "sh", "--capacity", "0"], "--concurrency must be"),
+        (["--name", "n", "--exec", "sh", "--concurrency", "0"], "--concurrency must be"),
         (["--node", "n", "--exec", "sh", "--speed", "0"], "the speed"),
         (["--node", "n", "--exec", "sh", "--energy", "1,2"], "'1,2' is not A,B,C"),
         (["--node", "n", "--exec", "sh", "--energy", "1,2,x"], "'x' is not an amount"),
@@ -386,7 +387,7 @@ def test_module_worker_runs_a_task_submitted_before_it_started(
         (("json",), "@task"),
         (("json", "--time-limit", "1s"), "only to --exec"),
         (("--exec", "sleep", "1"), "quotes"),
-        (("json", "--outbox", "out"), "needs --node"),
+        (("json", "--outbox", "out"), "needs a unique --name"),
     ],
 )
 def test_invalid_worker_arguments_error_suggests_a_fix(
