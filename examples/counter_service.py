@@ -19,8 +19,10 @@ class Add(typed.Command[Counter, int]):  # changes a Counter and returns an int
         return state.total
 
 
+machines = {"counter": lambda: typed.Machine(Counter, Add)}
+
 # The directory, the URL and the peers come from PAXOS_DATA, PAXOS_URL and PAXOS_PEERS.
-with paxos.blocking.open_node(machines={"counter": typed.Machine(Counter, Add)}) as node:
+with paxos.blocking.open_node(machines=machines, builtins=True) as node:  # with locks and tasks
     counter = typed.BlockingClient(node.client, "counter")
     while True:
         print("total:", counter.submit(Add(1)), flush=True)  # on a majority of the disks

@@ -4,7 +4,6 @@ import trio
 from distributed import Client, LocalCluster
 
 import paxos
-from paxos import TaskLog
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.requests import micro, node_spec
 from statemachines.worker.handlers import Job, in_executor
@@ -23,7 +22,7 @@ def count_primes(job: Job) -> bytes:  # runs in a Dask worker process
 
 
 async def main(dask: Client) -> None:
-    async with paxos.open_local({"tasks": TaskLog}, replicas=3) as client:
+    async with paxos.open_local(replicas=3) as client:
         log = TaskLogClient(client)
         node = node_spec("dask-1", "cloud", capacity=micro("4"), lease=micro("10"))
         with dask.get_executor() as executor:

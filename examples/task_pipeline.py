@@ -3,7 +3,6 @@
 import trio
 
 import paxos
-from paxos import TaskLog
 from statemachines.task_log.client import TaskLogClient
 from statemachines.task_log.requests import micro, node_spec
 from statemachines.worker.handlers import Handler, Work
@@ -33,7 +32,7 @@ def handlers(node: str) -> dict[str, Handler]:
 
 
 async def main() -> None:
-    async with paxos.open_local({"tasks": TaskLog}) as client, trio.open_nursery() as nursery:
+    async with paxos.open_local() as client, trio.open_nursery() as nursery:
         log = TaskLogClient(client)
         for name in ("edge-1", "cloud-1"):
             node = node_spec(name, "edge" if name == "edge-1" else "cloud", lease=micro("10"))

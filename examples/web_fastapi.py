@@ -1,6 +1,5 @@
 """A FastAPI application whose settings live in a cluster: uvicorn web_fastapi:app"""
 
-import os
 from contextlib import asynccontextmanager
 from typing import Annotated, Any
 
@@ -11,7 +10,7 @@ import paxos
 
 @asynccontextmanager
 async def lifespan(app: FastAPI):
-    async with paxos.open_client(os.environ["PAXOS_CONFIG"]) as client:
+    async with paxos.open_client() as client:
         app.state.config = client.config
         yield
 

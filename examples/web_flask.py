@@ -1,6 +1,5 @@
 """A Flask application whose settings live in a cluster: flask --app web_flask run"""
 
-import os
 from typing import Any
 
 from flask import Flask, abort, request
@@ -10,7 +9,7 @@ import paxos
 
 def create_app() -> Flask:
     # All threads share one client. Forked workers reconnect automatically.
-    config = paxos.blocking.open_client(os.environ["PAXOS_CONFIG"]).config
+    config = paxos.blocking.open_client().config
     app = Flask(__name__)
 
     @app.get("/settings/<path:key>")

@@ -2,9 +2,9 @@
 
 Example::
 
-    async with paxos.open_node("cluster.toml", 1, machines={"counter": Counter()}):
-        async with paxos.open_client("cluster.toml") as client:
-            done = await client.submit("counter", b"+1")
+    # The directory, the URL and the peers come from PAXOS_DATA, PAXOS_URL and PAXOS_PEERS.
+    async with paxos.open_node(machines={"counter": Counter}, builtins=True) as node:
+        done = await node.client.submit("counter", b"+1")
 
 The names in ``__all__`` are public. They are imported on first use, so that importing
 ``paxos.core`` does not load trio, msgpack or any networking code.

@@ -2,7 +2,7 @@
 
 Example::
 
-    with paxos.blocking.open_client("cluster.toml") as client:
+    with paxos.blocking.open_client() as client:  # reads PAXOS_PEERS
         client.config.put("site-7/fps", 25)
 
 The client runs in a background thread. A forked child reconnects automatically, and an unclosed
@@ -12,15 +12,18 @@ client does not keep the program from exiting.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Unpack
 
 from paxos import service
 from paxos.client.sync.client import Client, Config
+from paxos.cluster.machines import MachineFactory
+from paxos.connect import target_from_environment
 from paxos.core.ids import NodeId
 from paxos.core.state_machine import StateMachine
 from paxos.security.options import TlsOptions
+from paxos.service import StartOptions
 
 if TYPE_CHECKING:
     from paxos.cluster import ClusterFile
@@ -30,7 +33,7 @@ __all__ = ["Client", "Config", "open_client", "open_local", "open_node"]
 
 
 def open_client(
-    target: service.Target,
+    target: service.Target | None = None,
     *,
     cluster: str = "",
     timeout: float = service.TIMEOUT_S,
@@ -43,7 +46,7 @@ def open_client(
     The client is thread-safe. In a forked child, it reconnects automatically.
 
     Args:
-        target: A cluster file, its path, or replica URLs. The first URL is tried first.
+        target: Replica URLs, a cluster file or its path; see ``paxos.open_client`` for the default.
         cluster: The expected cluster ID, if ``target`` has none. Empty accepts any cluster.
         timeout: The default request timeout, in seconds.
         watch_silence: See ``paxos.open_client``.
@@ -54,6 +57,8 @@ def open_client(
         ConfigurationInvalid: The cluster file is invalid.
         TransportError: A URL is invalid.
     """
+    if target is None:
+        target, cluster = target_from_environment(cluster)
     client_factory = partial(
         service.open_client,
         service.load_target_for_thread(target),
@@ -67,9 +72,10 @@ def open_client(
 
 
 def open_local(
-    machines: Mapping[str, Callable[[], StateMachine]],
+    machines: Mapping[str, MachineFactory] | None = None,
     replicas: int = 3,
     *,
+    builtins: bool = False,
     timeout: float = service.TIMEOUT_S,
 ) -> Client:
     """Run an in-memory cluster in this process, and return a blocking client for it.
@@ -79,13 +85,16 @@ def open_local(
 
     Args:
         machines: State machine factories, such as classes, by name. Each is called once per node.
+            None runs only the built-in ones.
         replicas: The number of nodes.
+        builtins: Also run the built-in state machines; see ``paxos.open_node``.
         timeout: The default request timeout, in seconds.
 
     Raises:
         MachineInvalid: As for ``paxos.open_local``.
     """
-    return Client(partial(service.open_local, machines, replicas, timeout=timeout), reopens=False)
+    factory = partial(service.open_local, machines, replicas, builtins=builtins, timeout=timeout)
+    return Client(factory, reopens=False)
 
 
 def open_node(
@@ -98,27 +107,21 @@ def open_node(
     listen: str | None = None,
     http: str | None = None,
     archive: str | os.PathLike[str] | None = None,
-    machines: Mapping[str, StateMachine] | None = None,
+    machines: Mapping[str, MachineFactory | StateMachine] | None = None,
+    builtins: bool = False,
     exit_on_failure: bool = False,
     **tls: Unpack[TlsOptions],
 ) -> BlockingNode:
     """Run a node in a background thread. Use the result in ``with``, or call its ``close``.
 
-    The arguments and errors are those of ``paxos.open_node``. If the node fails, every later call
-    on it raises the error, and so does leaving the ``with`` block.
+    The arguments and errors are those of ``paxos.open_node``, without ``storage``,
+    ``transport_for``, ``rng`` and ``wall_clock_us``. If the node fails, every later call on it
+    raises the error, and so does leaving the ``with`` block.
     """
     from paxos import embedding  # lazy: programs with only a client do not need it
 
-    return embedding.open_blocking(
-        cluster,
-        node,
-        machines=machines,
-        url=url,
-        exit_on_failure=exit_on_failure,
-        data=data,
-        peers=peers,
-        listen=listen,
-        http=http,
-        archive=archive,
-        **tls,
+    source = embedding.resolve_node_source(
+        cluster, node, url, data=data, peers=peers, listen=listen, http=http, archive=archive, **tls
     )
+    options = StartOptions(machines=machines, builtins=builtins, exit_on_failure=exit_on_failure)
+    return embedding.run_in_thread(source, options)

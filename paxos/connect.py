@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Unpack
 import transports
 from paxos import cluster as cluster_file
 from paxos.client import client as trio_client
-from paxos.client.admin import discovery as survey
+from paxos.client.admin import discovery
 from paxos.client.admin import requests as admin
 from paxos.client.admin.methods import ADMIN_TIMEOUT_S
 from paxos.client.entry_points import async_entry_point
@@ -52,7 +52,7 @@ Target = ClusterFile | str | os.PathLike[str] | Sequence[str]
 
 @async_entry_point
 async def open_client(
-    target: Target,
+    target: Target | None = None,
     *,
     cluster: str = "",
     timeout: float = TIMEOUT_S,  # noqa: ASYNC109 - applies to each request, not to this call
@@ -70,7 +70,9 @@ async def open_client(
     This works in trio and asyncio. In asyncio, the client runs in a background thread.
 
     Args:
-        target: A cluster file, its path, or replica URLs. The first URL is tried first.
+        target: Replica URLs, a cluster file or its path. The first URL is tried first. None uses
+            the file in ``PAXOS_CONFIG``, or else ``PAXOS_PEERS``, ``PAXOS_URL`` and
+            ``PAXOS_CLUSTER``.
         cluster: The expected cluster ID, if ``target`` has none. Empty accepts any cluster.
         timeout: The default request timeout, in seconds.
         watch_silence: The idle timeout of watches, in seconds; 5 if None. A watch moves to another
@@ -90,6 +92,8 @@ async def open_client(
         TransportError: A URL is invalid.
     """
     check_seconds(timeout, "timeout")
+    if target is None:
+        target, cluster = target_from_environment(cluster)
     if not in_trio():
         client_factory = partial(
             open_client,
@@ -134,6 +138,23 @@ async def open_client(
         yield client
 
 
+def target_from_environment(cluster: str) -> tuple[Target, str]:
+    """Return the default target of a client, and ``cluster`` or else the default cluster ID.
+
+    Raises:
+        ConfigurationInvalid: No variable names a cluster.
+    """
+    if path := os.environ.get("PAXOS_CONFIG"):
+        return Path(path), cluster
+    listed = f"{os.environ.get('PAXOS_PEERS', '')},{os.environ.get('PAXOS_URL', '')}"
+    if not (urls := listed.replace(",", " ").split()):
+        raise ConfigurationInvalid(
+            "no cluster specified: pass the URLs of the replicas, like tcp://127.0.0.1:7001, or set"
+            " PAXOS_PEERS to them"
+        )
+    return urls, cluster or os.environ.get("PAXOS_CLUSTER", "").strip()
+
+
 def transports_for(
     target: ClusterFile | Sequence[str], factory: TransportFor, node: NodeId | None = None
 ) -> TransportFor:
@@ -145,7 +166,7 @@ def transports_for(
     Args:
         target: The cluster file, or URLs.
         factory: The caller's factory. A custom factory takes precedence over the file's settings,
-            and so does a certificate that was set with ``transports.show``.
+            and so does a certificate that was set with ``transports.set_default_credentials``.
         node: The node whose certificate is presented. None selects the client certificate.
     """
     is_default_factory = factory is transports.transport_for
@@ -255,7 +276,7 @@ async def node_status(
     Raises:
         NoReplicaReachable: The node did not respond. See the exception's ``reason``.
     """
-    return await survey.node_status(
+    return await discovery.node_status(
         url, transports_for([url], transport_for), cluster=cluster, timeout_s=timeout
     )
 

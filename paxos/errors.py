@@ -1,6 +1,6 @@
 """Request errors, in three categories that callers must handle differently.
 
-A *failed* command was applied, and the state machine rejected it. A *refused* command was not
+A *failed* command reached the state machine, which rejected it. A *refused* command was not
 applied and never will be. A command with an *unknown* outcome may or may not be applied.
 """
 
@@ -8,10 +8,23 @@ from __future__ import annotations
 
 from paxos.core.errors import PaxosError
 from paxos.core.ids import Slot
-from paxos.core.state_machine import CRASH_PREFIX, CommandFailed
+from paxos.core.state_machine import CRASH_PREFIX, UNKNOWN_MACHINE_PREFIX, CommandFailed
 
 RESULT_TOO_LARGE_PREFIX = "result too large to send: "
 """The prefix of the error that a replica sends for an oversized result. Clients match on it."""
+
+_APPLIED_PREFIX = f"{RESULT_TOO_LARGE_PREFIX}the command WAS applied"
+
+_BUILTINS_HINT = (
+    "Locks, client.config and tasks need the built-in state machines: pass builtins=True to"
+    " open_node on every replica, or to open_local"
+)
+_HINTS = {
+    f"{UNKNOWN_MACHINE_PREFIX} 'config'": _BUILTINS_HINT,
+    f"{UNKNOWN_MACHINE_PREFIX} 'tasks'": _BUILTINS_HINT,
+    f"{UNKNOWN_MACHINE_PREFIX} '.access'": "ACLs need a cluster with mutual TLS",
+}
+"""Fixes that the client adds to an error, because the text from a replica is replicated state."""
 
 
 class RequestFailed(CommandFailed):
@@ -62,18 +75,25 @@ class RequestForbidden(RequestFailed):
 class ResultTooLarge(RequestFailed):
     """The request succeeded, but its result does not fit a frame (8 MiB) and was not sent.
 
-    If the request was a command, it **was applied** at ``slot``: do not repeat it. If it was a read
-    or a watch, nothing was changed.
+    If the request was a command, it **was applied** at ``slot``, and ``applied`` is true: do not
+    repeat it. If it was a read or a watch, nothing was changed.
     """
+
+    def __init__(self, reason: str, slot: Slot) -> None:
+        super().__init__(reason, slot)
+        self.applied = reason.startswith(_APPLIED_PREFIX)
 
 
 def decode_request_error(text: str, slot: Slot) -> RequestFailed:
     """Return the exception for the text of a failed request, as a replica sent it."""
     if text.startswith(CRASH_PREFIX):
         return CommandCrashed(text.removeprefix(CRASH_PREFIX), slot)
-    return (ResultTooLarge if text.startswith(RESULT_TOO_LARGE_PREFIX) else RequestFailed)(
-        text, slot
-    )
+    if text.startswith(RESULT_TOO_LARGE_PREFIX):
+        return ResultTooLarge(text, slot)
+    error = RequestFailed(text, slot)
+    if hint := _HINTS.get(text.partition(";")[0]):
+        error.args = (f"{text}. {hint}",)
+    return error
 
 
 def encode_request_error(error: RequestFailed) -> str:

@@ -6,25 +6,23 @@ with a cluster file, plus a task that watches over its place. The rules are in `
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from random import Random, SystemRandom
+from random import SystemRandom
 from typing import Any, NamedTuple
 
 import trio
 
-import transports
 from paxos import service
 from paxos.cluster import FILE_NAME, ClusterFile
-from paxos.cluster.machines import DEFAULT_MACHINES, MachineInvalid, check_machine, load_machines
+from paxos.cluster.machines import DEFAULT_MACHINES, MachineInvalid, make_machine
 from paxos.connect import TransportFor, transports_for
 from paxos.core.config import Configuration
+from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import Voter
-from paxos.core.state_machine import StateMachine
 from paxos.directory_pin import DirectoryPin
 from paxos.exception_groups import unwrap_groups
 from paxos.formation import probes
@@ -63,13 +61,9 @@ class RunningNode(NamedTuple):
 
 
 @asynccontextmanager
-async def open_node(
+async def run_from_peers(
     settings: NodeSettings,
-    *,
-    machines: Mapping[str, StateMachine] | None = None,
-    transport_for: TransportFor = transports.transport_for,
-    rng: Random | None = None,
-    wall_clock_us: Callable[[], int] | None = None,
+    options: service.StartOptions,
     on_wait: Callable[[str], None] = lambda _: None,
 ) -> AsyncIterator[RunningNode]:
     """Run a node for the duration of the context. A new node is yielded once it has caught up.
@@ -78,23 +72,19 @@ async def open_node(
 
     Raises:
         RestartNeeded: The node must be opened again, with new state machines.
-        ConfigurationInvalid, StorageError, TransportError: As for ``service.open_node``.
+        ConfigurationInvalid, StorageError, TransportError: As for ``service.run_from_file``.
     """
-    if machines is not None and not machines:
-        raise MachineInvalid("no state machine was given: pass one, or omit machines")
-    for name, machine in (machines or {}).items():
-        check_machine(name, machine)
-    open_log = partial(
-        service.open_node,
-        transport_for=transport_for,
-        rng=rng or Random(secrets.randbits(128)),
-        wall_clock_us=wall_clock_us,
-        url=settings.listen,
-        archive=settings.archive,
-    )
+    if options.storage is not None:
+        raise ConfigurationInvalid("storage needs a cluster file and a node ID; omit it")
+    if options.machines is not None:
+        if not (options.machines or options.builtins):
+            raise MachineInvalid("no state machine was given: pass one, or omit machines")
+        # First, so that an invalid argument creates no directory.
+        machines = {name: make_machine(name, each) for name, each in options.machines.items()}
+        options = replace(options, machines=machines)
     async with AsyncExitStack() as stack:
         while True:
-            context = _open_directory(settings, machines, transport_for, open_log, on_wait)
+            context = _open_directory(settings, options, on_wait)
             try:
                 running = await stack.enter_async_context(context)
                 break
@@ -115,30 +105,26 @@ def _directory_lost(directory: Path) -> StorageFailed:
 
 @asynccontextmanager
 async def _open_directory(
-    settings: NodeSettings,
-    machines: Mapping[str, StateMachine] | None,
-    transport_for: TransportFor,
-    open_log: Callable[..., Any],
-    on_wait: Callable[[str], None],
+    settings: NodeSettings, options: service.StartOptions, on_wait: Callable[[str], None]
 ) -> AsyncIterator[RunningNode]:
     defaults = ClusterFile(settings.data / FILE_NAME, "", (), DEFAULT_MACHINES, tls=settings.tls)
     with open_locked_directory(settings.data) as files, unwrap_groups():
         # Never the caller's generator: with a fixed seed, a wiped node would repeat its
         # incarnation, and vote again without its promises.
         directory = NodeDirectory(files, settings.placement, defaults, SystemRandom())
-        if machines is None:
-            classes = {**directory.file.machines, **settings.classes}
-            machines = load_machines(classes)
-        else:
-            recorded = directory.file.machines if directory.file.nodes else {}
-            classes = {name: recorded.get(name, "") for name in machines}
+        recorded = {**directory.file.machines, **settings.classes}
+        if options.machines is not None and not directory.file.nodes:
+            recorded = {}  # these are only the defaults of a new directory
+        classes = options.classes(recorded)
+        # Now, so that a class that cannot be loaded fails before the node waits for its peers.
+        options = replace(options, machines=options.make_machines(recorded))
         if directory.node is None:
             directory.file = replace(directory.file, machines=classes)
-        member = _MemberSupervisor(settings, directory, classes, transport_for, on_wait)
+        member = _MemberSupervisor(settings, directory, classes, options, on_wait)
         node = None
         try:
             async with AsyncExitStack() as stack:
-                node = await member.start(stack, partial(open_log, machines=machines))
+                node = await member.start(stack)
                 async with trio.open_nursery() as nursery:
                     await nursery.start(node.lifecycle.guard, member.maintain_membership)
                     yield RunningNode(node, member.file, member.removed)
@@ -159,13 +145,13 @@ class _MemberSupervisor:
         settings: NodeSettings,
         directory: NodeDirectory,
         classes: Mapping[str, str],
-        transport_for: TransportFor,
+        options: service.StartOptions,
         on_wait: Callable[[str], None],
     ) -> None:
         self._settings = settings
         self._directory = directory
         self._classes = classes
-        self._base_transport_factory = transport_for
+        self._options = options
         self._on_wait = on_wait
         self._log = logger()
         # These three are set once the log is open.
@@ -187,11 +173,11 @@ class _MemberSupervisor:
 
     def _transport_factory(self) -> TransportFor:
         """Return the transports, with the node's certificate. A candidate has the node ID 0."""
-        return transports_for(self.file, self._base_transport_factory, self._directory.node or 0)
+        return transports_for(self.file, self._options.transport_for, self._directory.node or 0)
 
     # --- before the log is open -------------------------------------------------------------------
 
-    async def start(self, stack: AsyncExitStack, open_log: Callable[..., Any]) -> Node:
+    async def start(self, stack: AsyncExitStack) -> Node:
         """Open the node's log, after getting a new one if it is absent or corrupt."""
         directory = self._directory
         if directory.file.requires_tls and self._settings.tls is None:
@@ -199,15 +185,19 @@ class _MemberSupervisor:
         while True:
             if not directory.may_open:
                 await self._wait_for_log()
-            node_context = open_log(
-                self.file,
+            assert directory.node is not None
+            node_context = service.run_from_file(
+                replace(self.file, machines=self._classes),
                 directory.node,
+                self._options,
+                url=self._settings.listen,
+                archive=self._settings.archive,
                 prepare=self._supervise,
                 on_loaded=lambda: setattr(self, "has_started", True),
                 why_waiting=self._not_ready_reason,
             )
             try:
-                node: Node = await stack.enter_async_context(node_context)
+                node = await stack.enter_async_context(node_context)
             except DataDamaged as error:
                 # Only corruption leads here. A release that cannot read or replay a sound log must
                 # not replace every node in turn.
@@ -396,7 +386,7 @@ async def serve(settings: NodeSettings, ready: Callable[[Node], None]) -> tuple[
         while True:
             service.tune_gc()
             try:
-                async with open_node(settings) as handle:
+                async with run_from_peers(settings, service.StartOptions()) as handle:
                     service.dedicate_process(handle.node, ready)
                     await handle.removed.wait()
                     return handle.node.id, await handle.node.released()

@@ -11,11 +11,11 @@ import os
 import secrets
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import transports
 from paxos import cluster as cluster_file
@@ -24,7 +24,17 @@ from paxos.client import client as trio_client
 from paxos.client.admin import discovery
 from paxos.client.entry_points import async_entry_point
 from paxos.cluster import ClusterFile, NodeEntry
-from paxos.cluster.machines import MachineInvalid, check_machine, load_machines
+from paxos.cluster.machines import (
+    DEFAULT_MACHINES,
+    MachineFactory,
+    MachineInvalid,
+    call_factory,
+    check_builtins,
+    check_distinct,
+    check_machine,
+    load_machines,
+    make_machine,
+)
 from paxos.cluster.storage import open_storage
 from paxos.connect import (
     TIMEOUT_S,
@@ -89,12 +99,51 @@ They are high because reference counting frees almost all of a node's garbage.
 # --- nodes --------------------------------------------------------------------------------------
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StartOptions:
+    """The arguments of ``paxos.open_node`` that do not say which node to run."""
+
+    machines: Mapping[str, MachineFactory | StateMachine] | None = None
+    builtins: bool = False
+    storage: Storage | None = None
+    transport_for: TransportFor = transports.transport_for
+    rng: Random | None = None
+    wall_clock_us: Callable[[], int] | None = None
+    exit_on_failure: bool = False
+
+    def classes(self, recorded: Mapping[str, str]) -> dict[str, str]:
+        """Return the ``module:Class`` of each state machine to run, or "" if it has none.
+
+        ``recorded`` is the ``[machines]`` table of the cluster file.
+        """
+        names = recorded if self.machines is None else self.machines
+        classes = {name: recorded.get(name, "") for name in names}
+        for name, location in DEFAULT_MACHINES.items():
+            if self.builtins and name not in classes:
+                # The cluster may run a subclass, whose log the default class would misread.
+                classes[name] = recorded.get(name) or location
+        return classes
+
+    def make_machines(self, recorded: Mapping[str, str]) -> dict[str, StateMachine]:
+        """Create the state machines that ``classes`` names.
+
+        Raises:
+            MachineInvalid: One of them cannot be created.
+        """
+        machines = {name: make_machine(name, each) for name, each in (self.machines or {}).items()}
+        classes = self.classes(recorded)
+        machines |= load_machines({name: classes[name] for name in classes if name not in machines})
+        if self.builtins:
+            check_builtins(machines)
+        return machines
+
+
 @asynccontextmanager
 async def open_node(
     cluster: ClusterFile | str | os.PathLike[str],
     node: NodeId,
     *,
-    machines: Mapping[str, StateMachine] | None = None,
+    machines: Mapping[str, MachineFactory | StateMachine] | None = None,
     storage: Storage | None = None,
     transport_for: TransportFor = transports.transport_for,
     rng: Random | None = None,
@@ -105,27 +154,52 @@ async def open_node(
     why_waiting: Callable[[], str] = lambda: "",
     archive: ArchiveSettings | None = None,
 ) -> AsyncIterator[node_runtime.Node]:
-    """Run a node in this process for the duration of the context.
+    """Call ``run_from_file`` with separate arguments, as programs of earlier releases do."""
+    options = StartOptions(
+        machines=machines,
+        storage=storage,
+        transport_for=transport_for,
+        rng=rng,
+        wall_clock_us=wall_clock_us,
+    )
+    async with run_from_file(
+        cluster,
+        node,
+        options,
+        url=url,
+        archive=archive,
+        prepare=prepare,
+        on_loaded=on_loaded,
+        why_waiting=why_waiting,
+    ) as replica:
+        yield replica
 
-    On entry, the node has recovered from its write-ahead log and accepts requests. On exit, it
-    stops and releases its resources. Acknowledged commands survive both a normal exit and a crash.
+
+@asynccontextmanager
+async def run_from_file(
+    cluster: ClusterFile | str | os.PathLike[str],
+    node: NodeId,
+    options: StartOptions,
+    *,
+    url: str | None = None,
+    archive: ArchiveSettings | None = None,
+    prepare: Callable[[node_runtime.Node], None] = lambda _: None,
+    on_loaded: Callable[[], None] = lambda: None,
+    why_waiting: Callable[[], str] = lambda: "",
+) -> AsyncIterator[node_runtime.Node]:
+    """Run a node of a cluster file in this trio run, without a client; see ``paxos.open_node``.
 
     Args:
         cluster: The cluster file or its path.
         node: The ID of the node to run.
-        machines: State machines by name. They must be new instances, because the log is replayed
-            into them. None creates them from the ``module:Class`` entries in the cluster file.
-        storage: Overrides the storage in the cluster file. It is closed on exit.
-        transport_for: Returns the transport for a URL.
-        rng: The only source of randomness. None uses a generator seeded by the operating system.
-        wall_clock_us: Returns the Unix time in microseconds. None uses the system clock.
+        options: The node's state machines and dependencies.
         url: Overrides the listen address. Use it after an initial member has moved, because the
             cluster file keeps that member's original address. In a secure cluster, ``tcp://`` and
             ``ws://`` also use TLS.
+        archive: Where to archive the log, if at all.
         prepare: Called with the node before it starts listening.
         on_loaded: Called once the log is loaded, before any state machine is changed.
         why_waiting: Returns why the node has not joined its cluster yet, for ``/readyz``.
-        archive: Where to archive the log, if at all.
 
     Raises:
         ConfigurationInvalid: The cluster file or a state machine is invalid, or a state machine
@@ -146,15 +220,14 @@ async def open_node(
         cluster = cluster_file.load(cluster)
     role = Part[cluster.node(node).part.upper()]
     url = cluster.listens(node, url)
-    if machines is None:
-        # A witness runs no state machines, so their code need not be installed on its host.
-        machines = {} if role is Part.WITNESS else load_machines(cluster.machines)
-    for name, machine in machines.items():
-        check_machine(name, machine)
-    recording = None
+    if role is Part.WITNESS and options.machines is None:
+        machines = {}  # a witness runs none, so their code need not be installed on its host
+    else:
+        machines = options.make_machines(cluster.machines)
+    storage, recording = options.storage, None
     if storage is None:
         storage, recording = await open_validated_storage(cluster, node, machines)
-    transport_for = transports_for(cluster, transport_for, node)
+    transport_for = transports_for(cluster, options.transport_for, node)
     directory = cluster.data_directory(node)
     members = {entry.id: Member(entry.url, entry.incarnation) for entry in cluster.entries}
     handle_probe = partial(probes.build_probe_response, record_from_file(cluster), *members[node])
@@ -172,12 +245,12 @@ async def open_node(
         machines=machines,
         storage=storage,
         transport_for=transport_for,
-        rng=rng or Random(secrets.randbits(128)),
+        rng=options.rng or Random(secrets.randbits(128)),
         limits=cluster.limits,
         timing=cluster.timing,
         options=cluster.serving,
         part=role,
-        wall_clock_us=wall_clock_us or node_runtime.read_wall_clock_us,
+        wall_clock_us=options.wall_clock_us or node_runtime.read_wall_clock_us,
         recorder=FlightRecorder(directory) if directory.is_dir() else None,
         recording=recording,
         prepare=after_replay,
@@ -187,7 +260,7 @@ async def open_node(
     )
     async with (
         node_runtime.run_node(setup) as replica,
-        _run_archiver(archive, cluster, machines, replica, storage),
+        _run_archiver(archive, cluster, options.classes(cluster.machines), replica, storage),
         _serve_monitoring(replica, cluster, machines, transport_for, why_waiting),
     ):
         yield replica
@@ -196,7 +269,7 @@ async def open_node(
 def _run_archiver(
     archive: ArchiveSettings | None,
     cluster: ClusterFile,
-    machines: Mapping[str, StateMachine],
+    classes: Mapping[str, str],
     replica: node_runtime.Node,
     storage: Storage,
 ) -> AbstractAsyncContextManager[None]:
@@ -204,7 +277,6 @@ def _run_archiver(
         return nullcontext()
     from paxos.archive.uploader import run_uploader  # lazy, like the runtime
 
-    classes = {name: cluster.machines.get(name, "") for name in machines}
     return run_uploader(archive, replace(cluster, machines=classes), replica, storage)
 
 
@@ -271,7 +343,7 @@ async def serve(
     """
     tune_gc()
     settings = read_archive_setting(archive, cluster.data_directory(node))
-    async with open_node(cluster, node, url=url, archive=settings) as replica:
+    async with run_from_file(cluster, node, StartOptions(), url=url, archive=settings) as replica:
         dedicate_process(replica, ready)
         try:
             return await replica.released()
@@ -320,9 +392,10 @@ def memory_cluster(replicas: int = 3, name: str | None = None) -> ClusterFile:
 
 @async_entry_point
 async def open_local(
-    machines: Mapping[str, Callable[[], StateMachine]],
+    machines: Mapping[str, MachineFactory] | None = None,
     replicas: int = 3,
     *,
+    builtins: bool = False,
     timeout: float = TIMEOUT_S,  # noqa: ASYNC109 - applies to each request, not to this call
 ) -> AsyncIterator[trio_client.Client]:
     """Run an in-memory cluster in this process, and yield a client for it.
@@ -331,7 +404,9 @@ async def open_local(
 
     Args:
         machines: State machine factories, such as classes, by name. Each is called once per node.
+            None runs only the built-in ones.
         replicas: The number of nodes.
+        builtins: Also run the built-in state machines; see ``paxos.open_node``.
         timeout: The default request timeout, in seconds.
 
     Raises:
@@ -339,40 +414,22 @@ async def open_local(
             same instance twice. Or a typed state machine is evidently not deterministic.
     """
     if not in_trio():
-        async with open_in_asyncio(
-            partial(open_local, machines, replicas, timeout=timeout)
-        ) as client:
+        reopen = partial(open_local, machines, replicas, builtins=builtins, timeout=timeout)
+        async with open_in_asyncio(reopen) as client:
             yield client
         return
     cluster = memory_cluster(replicas)
-    instances = [_make_machines(machines) for _ in cluster.urls]
-    for name, machine in instances[0].items():
-        if any(machine is others[name] for others in instances[1:]):
-            raise MachineInvalid(
-                f"state machine {name!r}: its factory returns the same instance each time, and"
-                " every replica needs its own"
-            )
-    for node_machines in instances:
-        for machine in node_machines.values():
-            getattr(machine, "_repeat_commands", lambda: None)()  # see ``typed.Machine``
+    factories = machines or {}
+    instances = [{n: call_factory(n, each) for n, each in factories.items()} for _ in cluster.urls]
+    for name in factories:
+        check_distinct(name, *(each[name] for each in instances))
     async with AsyncExitStack() as stack:
         for node, node_machines in zip(cluster.urls, instances, strict=True):
-            await stack.enter_async_context(open_node(cluster, node, machines=node_machines))
+            for machine in node_machines.values():
+                getattr(machine, "_repeat_commands", lambda: None)()  # see ``typed.Machine``
+            options = StartOptions(machines=node_machines, builtins=builtins or machines is None)
+            await stack.enter_async_context(run_from_file(cluster, node, options))
         yield await stack.enter_async_context(open_client(cluster, timeout=timeout))
-
-
-def _make_machines(machines: Mapping[str, Any]) -> dict[str, StateMachine]:
-    for name, factory in machines.items():
-        if not callable(factory):
-            kind = type(factory).__name__
-            raise MachineInvalid(
-                f"state machine {name!r} is an instance of {kind}, but a factory is required,"
-                f" because each replica needs its own: pass {kind} or lambda: {kind}(...)"
-            )
-    node_machines = {name: factory() for name, factory in machines.items()}
-    for name, machine in node_machines.items():
-        check_machine(name, machine)
-    return node_machines
 
 
 # Names from earlier releases.

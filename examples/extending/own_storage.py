@@ -187,7 +187,7 @@ async def main() -> None:
     store = Store(file.identity(1))
     for _ in range(2):  # the second start recovers the counter from the store
         storage = StoreLog(store, file.identity(1))
-        machines = {"config": EdgeConfig()}
+        machines = {"config": EdgeConfig}
         async with paxos.open_node(file, 1, machines=machines, storage=storage) as node:
             print(await node.client.counter("starts").add(1))
 

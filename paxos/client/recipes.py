@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Protocol, overload
 from statemachines.recipes import DEFAULT_TTL_S
 
 if TYPE_CHECKING:
+    from paxos.client.access import Access, AccessBackend
     from paxos.core.ids import Slot
     from paxos.fleet.fleet import Fleet
     from paxos.fleet.rollouts import Rollouts
@@ -49,6 +50,13 @@ class RecipesMixin:
         from paxos.tasks import TaskQueue
 
         return TaskQueue(self)
+
+    @property
+    def access(self: AccessBackend) -> Access:
+        """The cluster's access control list (ACL)."""
+        from paxos.client.access import Access
+
+        return Access(self)
 
     @property
     def checked_config(self: RecipeClient) -> ValidatingConfig:

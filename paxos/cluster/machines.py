@@ -1,9 +1,11 @@
-"""Loading the state machines that a cluster file names as ``module:Class``."""
+"""Creating state machines from factories, or from a cluster file's ``module:Class`` entries."""
 
 from __future__ import annotations
 
 import importlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from pkgutil import resolve_name
+from typing import cast
 
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.state_machine import StateMachine
@@ -14,9 +16,64 @@ DEFAULT_MACHINES: Mapping[str, str] = {
 }
 """The state machines of a new cluster, by their ``--machine`` name."""
 
+MachineFactory = Callable[[], StateMachine]
+"""A class or function that returns a new state machine on each call."""
+
 
 class MachineInvalid(ConfigurationInvalid):
     """A state machine cannot be loaded. The message gives its name, its class and the problem."""
+
+
+def make_machine(name: str, source: MachineFactory | StateMachine) -> StateMachine:
+    """Return a new state machine from a factory, or validate and return an instance.
+
+    Raises:
+        MachineInvalid: The result is not a state machine, or the factory reuses an instance.
+    """
+    if isinstance(source, type) or (callable(source) and not hasattr(source, "apply")):
+        # A node that is opened again would replay its log on top of a reused instance's state.
+        first, machine = call_factory(name, source), call_factory(name, source)
+        check_distinct(name, first, machine)
+    else:
+        machine = cast(StateMachine, source)
+        check_machine(name, machine)
+    return machine
+
+
+def call_factory(name: str, factory: MachineFactory | StateMachine) -> StateMachine:
+    """Call a factory once, and validate its result.
+
+    Raises:
+        MachineInvalid: It is not callable, or does not return a state machine.
+    """
+    if not callable(factory):
+        kind = type(factory).__name__
+        raise MachineInvalid(
+            f"state machine {name!r} is an instance of {kind}, but a factory is required,"
+            f" because each replica needs its own: pass lambda: {kind}(...)"
+        )
+    machine = factory()
+    check_machine(name, machine)
+    return machine
+
+
+def check_distinct(name: str, *machines: StateMachine) -> None:
+    """Raise ``MachineInvalid`` if the results of a factory include the same instance twice."""
+    if len(set(map(id, machines))) < len(machines):
+        raise MachineInvalid(
+            f"state machine {name!r}: its factory returns the same instance each time, and"
+            " every replica needs its own: create the state machine inside the factory"
+        )
+
+
+def check_builtins(machines: Mapping[str, StateMachine]) -> None:
+    """Raise ``MachineInvalid`` if another state machine has the name of a built-in one."""
+    for name, location in DEFAULT_MACHINES.items():
+        if not isinstance(machines[name], resolve_name(location)):
+            raise MachineInvalid(
+                f"builtins=True needs the name {name!r}, but one of your state machines has it."
+                " In a new cluster, rename yours. In an existing one, omit builtins=True"
+            )
 
 
 def load_machines(machines: Mapping[str, str]) -> dict[str, StateMachine]:

@@ -143,6 +143,9 @@ class CommandFailed(PaxosError):
     only its class name is reported.
     """
 
+    applied = False
+    """True only if the command succeeded and its result was not sent; see ``ResultTooLarge``."""
+
 
 @runtime_checkable
 class StateMachine(Protocol):

@@ -11,13 +11,19 @@ import logging
 import os
 import sys
 import traceback
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncExitStack,
+    asynccontextmanager,
+    nullcontext,
+)
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, Unpack
+from typing import TYPE_CHECKING, NamedTuple, NoReturn, Unpack
 
 import transports
 from paxos import cluster as cluster_file
@@ -25,6 +31,7 @@ from paxos import peer_node, service
 from paxos.archive.settings import ArchiveSettings, read_archive_setting
 from paxos.client.entry_points import async_entry_point
 from paxos.cluster import ClusterFile, NodeEntry
+from paxos.cluster.machines import MachineFactory
 from paxos.connect import in_trio
 from paxos.core.config import Part
 from paxos.core.errors import ConfigurationInvalid
@@ -37,6 +44,7 @@ from paxos.formation.settings import NodeSettings, read_settings
 from paxos.logging.setup import logger
 from paxos.runtime.node import Node
 from paxos.security.options import TlsOptions
+from paxos.service import StartOptions
 from paxos.storage.base import Storage
 
 if TYPE_CHECKING:
@@ -54,7 +62,8 @@ async def open_node(
     listen: str | None = None,
     http: str | None = None,
     archive: str | os.PathLike[str] | None = None,
-    machines: Mapping[str, StateMachine] | None = None,
+    machines: Mapping[str, MachineFactory | StateMachine] | None = None,
+    builtins: bool = False,
     storage: Storage | None = None,
     transport_for: service.TransportFor = transports.transport_for,
     rng: Random | None = None,
@@ -90,8 +99,12 @@ async def open_node(
         http: ``host:port`` for ``/healthz``, ``/readyz``, ``/metrics`` and the dashboard.
         archive: An ``s3://`` URL or a directory for continuous backup, the same on every node. None
             reads ``PAXOS_ARCHIVE``, unless the cluster is in memory. Empty turns it off.
-        machines: State machines by name. They must be new instances, because the log is replayed
-            into them. None creates them from the ``module:Class`` entries in the cluster file.
+        machines: State machine factories by name: classes, or functions that return a new instance
+            on every call. An instance is accepted too, if no node has used it. None runs those of
+            the cluster file, which are the built-in ones by default.
+        builtins: Also run the configuration store and the task queue, which ``client.config``,
+            locks and tasks need. An existing cluster adds them once every member has them. Like any
+            state machine, they cannot be removed afterwards.
         storage: Overrides the storage in the cluster file. It is closed on exit.
         transport_for: Returns the transport for a URL.
         rng: The only source of randomness. None uses a generator seeded by the operating system.
@@ -109,65 +122,45 @@ async def open_node(
         InvariantBroken: The node detected a violation of its own invariants and stopped.
         TimeoutError: The node did not stop within ``STOP_TIMEOUT_S`` (asyncio only).
     """
-    source = _resolve_node_source(
+    source = resolve_node_source(
         cluster, node, url, data=data, peers=peers, listen=listen, http=http, archive=archive, **tls
     )
-    options: dict[str, Any] = {"machines": machines, "wall_clock_us": wall_clock_us}
-    if storage is not None:
-        if isinstance(source, NodeSettings):
-            raise ConfigurationInvalid("storage needs a cluster file and a node ID; omit it")
-        options["storage"] = storage
+    options = StartOptions(
+        machines=machines,
+        builtins=builtins,
+        storage=storage,
+        transport_for=transport_for,
+        rng=rng,
+        wall_clock_us=wall_clock_us,
+        exit_on_failure=exit_on_failure,
+    )
     async with AsyncExitStack() as stack:
-        with _abort_on_signal(source) as abort_options:
-            node_factory = partial(
-                _open_with_client,
-                source,
-                transport_for,
-                rng,
-                exit_on_failure,
-                **options,
-                **abort_options,
-            )
-            replica: interface.Node
+        with _abort_on_signal(source) as on_wait:
+            node_factory = partial(_open_with_client, source, options, on_wait)
+            context: AbstractAsyncContextManager[interface.Node]
             if in_trio():
-                replica = await stack.enter_async_context(node_factory())
+                context = node_factory()
             else:
                 from paxos.embedding import node_thread  # lazy: trio programs do not need asyncio
 
                 _check_usable_from_thread(source)
-                replica = await stack.enter_async_context(
-                    node_thread.open_asyncio_node(node_factory)
-                )
+                context = node_thread.open_asyncio_node(node_factory)
+            replica: interface.Node = await stack.enter_async_context(context)
         yield replica
 
 
-def open_blocking(
-    cluster: ClusterFile | str | os.PathLike[str] | None = None,
-    node: NodeId | None = None,
-    *,
-    machines: Mapping[str, StateMachine] | None = None,
-    url: str | None = None,
-    exit_on_failure: bool = False,
-    **peer_options: Any,
-) -> BlockingNode:
+def run_in_thread(source: _NodeSource, options: StartOptions) -> BlockingNode:
     """Run a node in a background thread; see ``paxos.blocking.open_node``."""
     from paxos.embedding.node_thread import BlockingNode
 
-    source = _resolve_node_source(cluster, node, url, **peer_options)
     _check_usable_from_thread(source)
-    node_factory = partial(_open_with_client, source, transports.transport_for, None)
-    with _abort_on_signal(source) as options:
-        return BlockingNode(partial(node_factory, exit_on_failure, machines=machines, **options))
+    with _abort_on_signal(source) as on_wait:
+        return BlockingNode(partial(_open_with_client, source, options, on_wait))
 
 
-@contextmanager
-def _abort_on_signal(source: _ClusterFileNode | NodeSettings) -> Iterator[dict[str, Any]]:
-    """Yield the options that end a wait for peers once the process is asked to stop."""
-    if isinstance(source, NodeSettings):
-        with watch_stop_signals() as check:
-            yield {"on_wait": check}
-    else:
-        yield {}
+def _abort_on_signal(source: _NodeSource) -> AbstractContextManager[Callable[[str], None]]:
+    """Provide the callback that ends a wait for peers once the process is asked to stop."""
+    return watch_stop_signals() if isinstance(source, NodeSettings) else nullcontext(lambda _: None)
 
 
 class _ClusterFileNode(NamedTuple):
@@ -179,19 +172,37 @@ class _ClusterFileNode(NamedTuple):
     archive: ArchiveSettings | None
 
 
-def _resolve_node_source(
+_NodeSource = _ClusterFileNode | NodeSettings
+
+
+def resolve_node_source(
     cluster: ClusterFile | str | os.PathLike[str] | None,
     node: NodeId | None,
     url: str | None,
-    archive: str | os.PathLike[str] | None = None,
-    **peer_options: Any,
-) -> _ClusterFileNode | NodeSettings:
+    *,
+    data: str | os.PathLike[str] | None,
+    peers: str | Sequence[str] | None,
+    listen: str | None,
+    http: str | None,
+    archive: str | os.PathLike[str] | None,
+    **tls: Unpack[TlsOptions],
+) -> _NodeSource:
     """Validate the arguments of either way to start a node."""
     if node is None:
         if not isinstance(cluster, str | None) or (cluster or "").endswith(".toml"):
             raise ConfigurationInvalid("a cluster file needs a node ID: open_node(file, 1)")
-        return read_settings(url=url, cluster=cluster, archive=archive, **peer_options)
-    if cluster is None or any(value is not None for value in peer_options.values()):
+        return read_settings(
+            data=data,
+            url=url,
+            peers=peers,
+            listen=listen,
+            cluster=cluster,
+            http=http,
+            archive=archive,
+            **tls,
+        )
+    peer_options = (data, peers, listen, http, *tls.values())
+    if cluster is None or any(value is not None for value in peer_options):
         raise ConfigurationInvalid(
             "pass either data, url and peers, or a cluster file and a node ID. With a peer list,"
             " the cluster assigns the node ID"
@@ -203,39 +214,25 @@ def _resolve_node_source(
     return _ClusterFileNode(file, node, url, settings)
 
 
-def _check_usable_from_thread(source: _ClusterFileNode | NodeSettings) -> None:
+def _check_usable_from_thread(source: _NodeSource) -> None:
     service.load_target_for_thread(
         source.file if isinstance(source, _ClusterFileNode) else source.placement.peers
     )
 
 
 @asynccontextmanager
-async def _open_from_source(
-    source: _ClusterFileNode | NodeSettings, transport_for: service.TransportFor, **options: Any
-) -> AsyncIterator[tuple[Node, ClusterFile]]:
-    if isinstance(source, NodeSettings):
-        async with peer_node.open_node(source, transport_for=transport_for, **options) as handle:
-            yield handle.node, handle.file
-    else:
-        file, node, url, archive = source
-        async with service.open_node(
-            file, node, transport_for=transport_for, url=url, archive=archive, **options
-        ) as replica:
-            yield replica, file
-
-
-@asynccontextmanager
 async def _open_with_client(
-    source: _ClusterFileNode | NodeSettings,
-    transport_for: service.TransportFor,
-    rng: Random | None,
-    exit_on_failure: bool,
-    **options: Any,
+    source: _NodeSource, options: StartOptions, on_wait: Callable[[str], None]
 ) -> AsyncIterator[Node]:
-    # A custom transport may authenticate, record or partition, so it is never bypassed.
-    has_custom_transport = transport_for is not transports.transport_for
-    async with _open_from_source(source, transport_for, rng=rng, **options) as (replica, cluster):
-        transport_for = service.transports_for(cluster, transport_for, replica.id)
+    async with AsyncExitStack() as stack:
+        if isinstance(source, NodeSettings):
+            from_peers = peer_node.run_from_peers(source, options, on_wait)
+            replica, cluster, _ = await stack.enter_async_context(from_peers)
+        else:
+            cluster, node, url, archive = source
+            from_file = service.run_from_file(cluster, node, options, url=url, archive=archive)
+            replica = await stack.enter_async_context(from_file)
+        transport_for = service.transports_for(cluster, options.transport_for, replica.id)
         own_entry = replace(cluster.node(replica.id), url=replica.url)
         others = [entry for entry in cluster.entries if entry.id != replica.id]
         if isinstance(source, NodeSettings):
@@ -244,19 +241,20 @@ async def _open_with_client(
             others = [NodeEntry(replica.id + n, url, "", 0) for n, url in enumerate(peers, 1)]
         target = replace(cluster, nodes=(own_entry, *others), joined=())
         read_replica_url = None if replica.part is Part.WITNESS else replica.url
-        if not has_custom_transport:
+        # A custom transport may authenticate, record or partition, so it is never bypassed.
+        if options.transport_for is transports.transport_for:
             transport_for = with_direct_transport(replica, transport_for)
         async with service.open_client(
-            target, near=read_replica_url, transport_for=transport_for, rng=rng
+            target, near=read_replica_url, transport_for=transport_for, rng=options.rng
         ) as client:
             if read_replica_url is not None:
                 client._set_local_reader(replica.read_nowait)
             replica.client = client
-            replica.lifecycle.on_failure = partial(_report_failure, replica, exit_on_failure)
+            replica.lifecycle.on_failure = partial(_report_failure, replica, options)
             yield replica
 
 
-def _report_failure(node: Node, exit_on_failure: bool, error: BaseException) -> None:
+def _report_failure(node: Node, options: StartOptions, error: BaseException) -> None:
     """Pass a node's error to its client, and log it in case the program makes no further call."""
     node.client._record_node_failure(node.id, error)
     try:
@@ -266,7 +264,7 @@ def _report_failure(node: Node, exit_on_failure: bool, error: BaseException) -> 
             exception="".join(traceback.format_exception(error)).rstrip(),
         )
     finally:
-        if exit_on_failure:
+        if options.exit_on_failure:
             _exit_process()
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from paxos.core.state_machine import UNKNOWN_MACHINE_PREFIX, CommandFailed
+from paxos.core.state_machine import CommandFailed
 from statemachines.common.requests import AnswerInvalid as AnswerInvalid
 from statemachines.common.requests import expect_list, expect_row, unpack_response
 from statemachines.task_log import format as fmt
@@ -488,11 +488,6 @@ def decode_failure(failure: CommandFailed) -> CommandFailed:
         return RegistrationInvalid(*registration)
     if (compaction_info := fmt.parse_compacted_error(text)) is not None:
         return ChangesCompacted(*compaction_info)
-    if text.startswith(UNKNOWN_MACHINE_PREFIX):
-        failure.add_note(
-            'Tasks need a task log: add "tasks": TaskLog() to the machines of every replica. A'
-            " list of machines replaces the default ones."
-        )
     return failure
 
 

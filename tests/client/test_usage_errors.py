@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import subprocess
 import sys
 from collections.abc import Awaitable, Callable
@@ -144,7 +145,7 @@ async def test_unknown_consistency_level_error_lists_the_valid_ones() -> None:
 
 
 async def test_open_local_requires_state_machine_factories() -> None:
-    with pytest.raises(paxos.MachineInvalid, match=r"factory is required.*Counter"):
+    with pytest.raises(paxos.MachineInvalid, match=r"factory is required.*pass lambda: Counter"):
         async with paxos.open_local({"counter": Counter()}):  # type: ignore[dict-item]
             pass
 
@@ -156,8 +157,16 @@ async def test_open_local_rejects_a_state_machine_instance_shared_by_replicas() 
             pass
 
 
-@pytest.mark.parametrize("machine", [Counter, lambda: None], ids=["class", "function"])
-async def test_open_node_requires_state_machine_instances(machine: Any) -> None:
-    with pytest.raises(paxos.MachineInvalid, match="an instance is required"):
+@pytest.mark.parametrize(
+    ("machine", "says"),
+    [
+        (lambda: Counter, "an instance is required"),
+        (lambda: None, "has no method apply"),
+        (functools.cache(Counter.__call__), "same instance"),
+    ],
+    ids=["class", "none", "shared"],
+)
+async def test_open_node_rejects_a_factory_without_a_new_instance(machine: Any, says: str) -> None:
+    with pytest.raises(paxos.MachineInvalid, match=says):
         async with paxos.open_node(paxos.memory_cluster(1), 1, machines={"counter": machine}):
             pass

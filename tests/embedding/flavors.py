@@ -11,7 +11,6 @@ import pytest
 import trio
 
 import paxos
-from paxos import embedding
 from tests.client.flavors import iterated
 
 
@@ -38,7 +37,7 @@ class Awaited:
 
 @asynccontextmanager
 async def open_blocking(*arguments: Any, **named: Any) -> Any:
-    with embedding.open_blocking(*arguments, **named) as node:
+    with paxos.blocking.open_node(*arguments, **named) as node:
         yield Awaited(node)
 
 

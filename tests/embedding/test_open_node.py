@@ -20,7 +20,7 @@ import trio
 
 import paxos
 from paxos import cluster as cluster_file
-from paxos import embedding, service
+from paxos import service
 from paxos.cluster import ClusterFile
 from paxos.core.config import Part
 from paxos.embedding import interface, node_thread
@@ -150,7 +150,7 @@ def test_local_read_from_another_thread_never_overlaps_apply(
             node.client.submit("m", b"x")
             time.sleep(0.002)
 
-    with embedding.open_blocking(file, 1, machines={"m": machine}) as node:
+    with paxos.blocking.open_node(file, 1, machines={"m": machine}) as node:
         writer = threading.Thread(target=write)
         writer.start()
         end = time.monotonic() + 30
@@ -172,7 +172,7 @@ def test_startup_errors_are_raised_to_the_caller(run: Any, file: ClusterFile) ->
                 pytest.fail("it was opened")
         storage.close()
         with pytest.raises(paxos.MachineInvalid):
-            async with open_node(file, 1, machines={"m": Fragile}):
+            async with open_node(file, 1, machines={"m": object}):
                 pytest.fail("it was opened")
 
     run(main)
@@ -251,7 +251,7 @@ def test_pending_calls_in_other_tasks_raise_the_cause_of_a_node_failure(
 
 
 def test_callback_exception_on_the_node_thread_fails_the_node(file: ClusterFile) -> None:
-    with pytest.raises(ZeroDivisionError), embedding.open_blocking(file, 1) as node:
+    with pytest.raises(ZeroDivisionError), paxos.blocking.open_node(file, 1) as node:
         node.client.submit_nowait("m", [b"x"], lambda *_: 1 // 0)
         node.released()
     with pytest.raises(paxos.NodeFailed, match="ZeroDivisionError"):
@@ -370,7 +370,7 @@ def test_node_serves_while_the_application_event_loop_is_blocked(file: ClusterFi
 def test_blocking_calls_report_the_cause_of_a_node_failure(
     file: ClusterFile, caplog: pytest.LogCaptureFixture
 ) -> None:
-    with pytest.raises(MemoryError), embedding.open_blocking(file, 1) as node:
+    with pytest.raises(MemoryError), paxos.blocking.open_node(file, 1) as node:
         with pytest.raises(paxos.OutcomeUnknown):
             node.client.submit("m", b"fail")
         with pytest.raises(MemoryError):
@@ -437,13 +437,13 @@ def test_canceling_open_node_closes_the_node(
 
 def test_blocking_node_rejects_the_in_memory_transport() -> None:
     with pytest.raises(paxos.TransportError, match="memory"):
-        embedding.open_blocking(paxos.memory_cluster(1), 1, machines={})
+        paxos.blocking.open_node(paxos.memory_cluster(1), 1, machines={})
 
 
 PROGRAM = """
 import sys
-from paxos import embedding
-node = embedding.open_blocking(sys.argv[1], 1)
+import paxos
+node = paxos.blocking.open_node(sys.argv[1], 1)
 print(node.client.submit("m", b"x").data)
 """
 

@@ -184,7 +184,7 @@ def test_custom_state_machine_names_are_recorded_and_required_on_reopen(
         ({"cluster": "c/cluster.toml"}, "node ID"),
         ({"node": 1}, "either"),
         ({"http": "9101"}, "host and a port"),
-        ({"machines": {"config": EdgeConfig}}, "instance"),
+        ({"machines": {"config": lambda: EdgeConfig}}, "instance"),
         ({"machines": {}}, "no state machine"),
     ],
 )

@@ -71,14 +71,16 @@ async def test_oversized_result_error_states_whether_the_command_was_applied(
         with pytest.raises(paxos.PaxosError, match=f"WAS applied.*{LIMIT + 1} bytes") as caught:
             await client.submit("sized", size)
         assert isinstance(caught.value, paxos.ResultTooLarge)
+        assert caught.value.applied
         for ask in (
             lambda: client.read("sized", size),
             lambda: client.read("sized", size, level="local"),
             lambda: client.read("sized", size, max_age=5),
             lambda: client.watch_once("sized", size),
         ):
-            with pytest.raises(paxos.ResultTooLarge, match=f"nothing was changed.*{LIMIT}"):
+            with pytest.raises(paxos.ResultTooLarge, match=f"nothing was changed.*{LIMIT}") as read:
                 await ask()
+            assert not read.value.applied
         assert (machine.applied, machine.answered) == (1, 5)  # nothing was retried
         assert len((await client.submit("sized", b"%d" % LIMIT)).data) == LIMIT
         assert len((await client.read("sized", b"%d" % LIMIT, max_age=5)).data) == LIMIT

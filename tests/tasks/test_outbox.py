@@ -130,7 +130,7 @@ def test_enqueue_outside_a_command_names_the_alternative() -> None:
 def test_submission_to_a_cluster_without_a_task_log_names_the_fix() -> None:
     with (
         paxos.blocking.open_local({"shop": machine}, 1) as client,
-        pytest.raises(paxos.CommandFailed, match=r"add .* TaskLog"),
+        pytest.raises(paxos.CommandFailed, match="builtins=True"),
     ):
         client.tasks.submit(mail, 1)
 

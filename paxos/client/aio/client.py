@@ -56,7 +56,7 @@ _DoneCallback = Callable[[Any, BaseException | None], None]
 """A callback that receives a request's result or error, in the asyncio loop."""
 
 
-def _wrap_trio_method(
+def _asyncio_method(
     method: Callable[Concatenate[Client, P], Coroutine[Any, Any, R]],
 ) -> Callable[Concatenate[AsyncioClient, P], Coroutine[Any, Any, R]]:
     """Wrap a trio client method so that it runs in the client thread and asyncio can await it."""
@@ -143,20 +143,20 @@ class AsyncioClient(ClientFacade, RecipesMixin):
         query = validate_payload(machine, query, "query")
         return await self._watch_once(machine, query, timeout=timeout)
 
-    _read_many = _wrap_trio_method(Client.read_many)
-    _watch_once = _wrap_trio_method(Client.watch_once)
-    read_barrier = _wrap_trio_method(Client.read_barrier)
-    status = _wrap_trio_method(Client.status)
-    members_status = _wrap_trio_method(Client.members_status)
-    explain = _wrap_trio_method(Client.explain)
-    latest_configuration = _wrap_trio_method(Client.latest_configuration)
+    _read_many = _asyncio_method(Client.read_many)
+    _watch_once = _asyncio_method(Client.watch_once)
+    read_barrier = _asyncio_method(Client.read_barrier)
+    status = _asyncio_method(Client.status)
+    members_status = _asyncio_method(Client.members_status)
+    explain = _asyncio_method(Client.explain)
+    latest_configuration = _asyncio_method(Client.latest_configuration)
     governing = latest_configuration  # the name in earlier releases
-    reconfigure = _wrap_trio_method(Client.reconfigure)
-    transfer_leader = _wrap_trio_method(Client.transfer_leader)
-    take_snapshot = _wrap_trio_method(Client.take_snapshot)
-    backup = _wrap_trio_method(Client.backup)
-    end_leases = _wrap_trio_method(Client.end_leases)
-    wait_for_cleanup = _wrap_trio_method(Client.wait_for_cleanup)
+    reconfigure = _asyncio_method(Client.reconfigure)
+    transfer_leader = _asyncio_method(Client.transfer_leader)
+    take_snapshot = _asyncio_method(Client.take_snapshot)
+    backup = _asyncio_method(Client.backup)
+    end_leases = _asyncio_method(Client.end_leases)
+    wait_for_cleanup = _asyncio_method(Client.wait_for_cleanup)
 
     async def execute(self, machine: str, command: bytes) -> tuple[Slot, bytes]:
         """Like ``submit``, but return ``(slot, result)``. State machine clients call this."""

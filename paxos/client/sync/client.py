@@ -9,6 +9,7 @@ from functools import partial, update_wrapper
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, cast, overload
 
+from paxos.client.access import Access as AsyncAccess
 from paxos.client.argument_checks import validate_payload, validate_payloads
 from paxos.client.bridge.facade import ClientFacade, invoke_callback
 from paxos.client.bridge.requests import (
@@ -52,7 +53,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-def _wrap_trio_method(
+def _blocking_method(
     method: Callable[Concatenate[TrioClient, P], Coroutine[Any, Any, R]],
 ) -> Callable[Concatenate[Client, P], R]:
     """Wrap a trio client method so that it runs in the client thread and blocks the caller."""
@@ -127,6 +128,11 @@ class Client(ClientFacade):
         from paxos.client.sync.tasks import TaskQueue
 
         return TaskQueue(self)
+
+    @property
+    def access(self) -> Access:
+        """The cluster's access control list (ACL)."""
+        return Access(AsyncAccess(AsyncAdapter(self)))
 
     @property
     def checked_config(self) -> Config:
@@ -237,19 +243,19 @@ class Client(ClientFacade):
         factory = partial(BatchRequest, command_target(machine, timeout), commands)
         return cast("list[Outcome]", self._client_thread().run_request(NO_TARGET, b"", factory))
 
-    read_many = _wrap_trio_method(TrioClient.read_many)
-    watch_once = _wrap_trio_method(TrioClient.watch_once)
-    read_barrier = _wrap_trio_method(TrioClient.read_barrier)
-    status = _wrap_trio_method(TrioClient.status)
-    members_status = _wrap_trio_method(TrioClient.members_status)
-    explain = _wrap_trio_method(TrioClient.explain)
-    latest_configuration = _wrap_trio_method(TrioClient.latest_configuration)
+    read_many = _blocking_method(TrioClient.read_many)
+    watch_once = _blocking_method(TrioClient.watch_once)
+    read_barrier = _blocking_method(TrioClient.read_barrier)
+    status = _blocking_method(TrioClient.status)
+    members_status = _blocking_method(TrioClient.members_status)
+    explain = _blocking_method(TrioClient.explain)
+    latest_configuration = _blocking_method(TrioClient.latest_configuration)
     governing = latest_configuration  # the name in earlier releases
-    reconfigure = _wrap_trio_method(TrioClient.reconfigure)
-    transfer_leader = _wrap_trio_method(TrioClient.transfer_leader)
-    take_snapshot = _wrap_trio_method(TrioClient.take_snapshot)
-    backup = _wrap_trio_method(TrioClient.backup)
-    wait_for_cleanup = _wrap_trio_method(TrioClient.wait_for_cleanup)
+    reconfigure = _blocking_method(TrioClient.reconfigure)
+    transfer_leader = _blocking_method(TrioClient.transfer_leader)
+    take_snapshot = _blocking_method(TrioClient.take_snapshot)
+    backup = _blocking_method(TrioClient.backup)
+    wait_for_cleanup = _blocking_method(TrioClient.wait_for_cleanup)
 
     def execute(self, machine: str, command: bytes) -> tuple[Slot, bytes]:
         """Like ``submit``, but return ``(slot, result)``. State machine clients call this."""
@@ -302,6 +308,15 @@ class Client(ClientFacade):
 def _stop(threads: Mapping[int, ClientThread]) -> None:
     for thread in threads.values():
         thread.stop()
+
+
+class Access(SyncWrapper[AsyncAccess]):
+    """A thread-safe, blocking version of ``paxos.Access``."""
+
+    grant = sync_method(AsyncAccess.grant)
+    revoke = sync_method(AsyncAccess.revoke)
+    get_acl = sync_method(AsyncAccess.get_acl)
+    get_own_grants = sync_method(AsyncAccess.get_own_grants)
 
 
 # --- the configuration store ----------------------------------------------------------------------

@@ -1,0 +1,97 @@
+"""The entry points take the same state machines and variables, and ``builtins`` loses no data."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+
+import paxos
+from paxos import typed
+from paxos.cluster.machines import DEFAULT_MACHINES
+from paxos.service import StartOptions
+from paxos.testing.processes import free_base_port
+from tests.formation import audit
+
+MACHINES = {"audit": audit.machine}
+
+
+@pytest.fixture
+def url():
+    return f"tcp://127.0.0.1:{free_base_port(1)}"
+
+
+@pytest.fixture
+def open_node(tmp_path, url):
+    return partial(paxos.blocking.open_node, data=tmp_path, url=url, machines=MACHINES)
+
+
+def note(client, machine="audit"):
+    return typed.BlockingClient(client, machine).submit(audit.Note("line"))
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_builtins_can_be_added_but_not_removed(open_node, tmp_path, url, has_snapshot):
+    with open_node() as node:
+        assert note(node.client) == 1
+        with pytest.raises(paxos.CommandFailed, match="builtins=True") as caught:
+            node.client.config.put("refused", 1)
+        assert not caught.value.applied
+        with pytest.raises(paxos.CommandFailed, match="builtins=True"), node.client.lock("a"):
+            pass
+    with open_node(builtins=True) as node, node.client.lock("a"):
+        node.client.config.put("kept", 1)
+        if has_snapshot:
+            node.client.take_snapshot(url)
+    with pytest.raises(paxos.ConfigurationInvalid, match="'config'"), open_node():
+        pass
+    with open_node(builtins=True) as node:
+        assert node.client.config.get("kept").value == 1
+        assert node.client.config.get("refused").value is None
+        assert note(node.client) == 2
+    # `paxos restore` and `paxos recover` create the state machines from this table.
+    assert paxos.cluster.load(tmp_path / "cluster.toml").machines == {
+        "audit": "",
+        **DEFAULT_MACHINES,
+    }
+
+
+def test_builtins_do_not_take_over_a_state_machine_of_the_same_name(open_node):
+    machines = {"tasks": audit.machine}
+    with open_node(machines=machines) as node:
+        note(node.client, "tasks")
+    for attempt in (machines, MACHINES):
+        with pytest.raises(paxos.ConfigurationInvalid, match="'tasks'"):
+            open_node(machines=attempt, builtins=True).close()
+    with open_node(machines=machines) as node:
+        assert note(node.client, "tasks") == 2
+
+
+def test_builtins_keep_the_class_that_the_cluster_file_names():
+    classes = StartOptions(machines={}, builtins=True).classes({"tasks": "mine:Log", "config": ""})
+    assert classes == {**DEFAULT_MACHINES, "tasks": "mine:Log"}
+
+
+def test_open_local_runs_the_builtins_by_default_or_on_request():
+    with paxos.blocking.open_local(replicas=1) as client:
+        client.config.put("a", 1)
+        with pytest.raises(paxos.CommandFailed, match="ACLs need a cluster with mutual TLS"):
+            client.access.get_own_grants()
+    with paxos.blocking.open_local(MACHINES, 1, builtins=True) as client, client.lock("a"):
+        assert note(client) == 1
+
+
+async def test_open_client_defaults_to_the_variables_of_a_node(tmp_path, url, monkeypatch):
+    with pytest.raises(paxos.ConfigurationInvalid, match="PAXOS_PEERS"):
+        paxos.blocking.open_client()
+    monkeypatch.setenv("PAXOS_PEERS", url)
+    async with paxos.open_node(data=tmp_path, url=url):
+        async with paxos.open_client() as client:
+            await client.config.put("a", 1)
+            assert isinstance(client.access, paxos.Access)
+        monkeypatch.setenv("PAXOS_CLUSTER", "0" * 32)
+        with paxos.blocking.open_client() as pinned:
+            assert pinned.cluster == "0" * 32
+        monkeypatch.setenv("PAXOS_CONFIG", str(tmp_path / "cluster.toml"))
+        async with paxos.open_client() as from_file:
+            assert from_file.cluster == client.cluster
