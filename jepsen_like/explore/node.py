@@ -157,11 +157,9 @@ class Node:
         if self.durable_record_count < len(self.log) and any(
             isinstance(e, Persist) and e.records for e in out
         ):
-            self.is_disk_stalled, self.log, self.deferred_messages = (
-                True,
-                self.log[: self.durable_record_count],
-                UnorderedTuple(),
-            )
+            self.is_disk_stalled = True
+            self.log = self.log[: self.durable_record_count]
+            self.deferred_messages = UnorderedTuple()
         for effect in out:
             self._execute(effect, checker)
         while not self.crashes and self.durable_record_count < len(self.log):

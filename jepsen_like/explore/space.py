@@ -131,10 +131,8 @@ class StateSpace:
         )
         for node_index, node in enumerate(nodes):
             before, after = nodes[:node_index], nodes[node_index + 1 :]
-            inbox, known = (
-                facts & self._inbox_masks[node_index],
-                facts & self._outbox_masks[node_index],
-            )
+            inbox = facts & self._inbox_masks[node_index]
+            known = facts & self._outbox_masks[node_index]
             for move in self._cached_moves(node, inbox, known, ballots_exhausted):
                 yield node_index, move, (*before, move.node, *after, facts | move.facts)
 

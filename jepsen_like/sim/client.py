@@ -173,10 +173,8 @@ class SimClient(WorkloadClient):
         key, other = (f"site-{rng.randrange(3)}/{name}" for name in ("fps", "codec"))
         kind = rng.randrange(3)
         if kind == 0:
-            command, effect = (
-                put_command(key, unique_value),
-                CommandEffect("", True, {key: unique_value}, {}),
-            )
+            command = put_command(key, unique_value)
+            effect = CommandEffect("", True, {key: unique_value}, {})
         elif kind == 1:  # no value is ever empty
             expected = rng.choice((None, b""))
             command = compare_and_set_command(key, expected, unique_value)

@@ -77,9 +77,8 @@ class SimHost(StepOrder, ABC):
         self._inbox: list[Event] = []
         self._is_syncing = False
         self._has_staged_records = False  # records were staged since the last write attempt
-        self._has_ready_sends = (
-            False  # whether more messages may be sendable after a completed write
-        )
+        # Whether more messages may be sendable after a completed write.
+        self._has_ready_sends = False
         self._sync_failure_pending = False  # an upcoming fsync will fail
         self._is_disk_full_reported = False  # the disk-full status last reported to the replica
 

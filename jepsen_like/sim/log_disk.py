@@ -315,10 +315,8 @@ class LogDisk:
     def mark_as_copy(self) -> None:
         """Release the directory and mark unsynced records as in doubt."""
         self._disk.kill()
-        self._unsynced_records, self._staged_records = (
-            [*self._unsynced_records, *self._staged_records],
-            [],
-        )
+        self._unsynced_records = [*self._unsynced_records, *self._staged_records]
+        self._staged_records = []
 
     # --- snapshots ---
 

@@ -226,11 +226,9 @@ class Network:
     def _release(self, channel: _DirectedLink) -> None:
         """Release the held frames if the link is no longer blocked."""
         if not channel.cuts:
-            buffered_frames, channel.buffered_frames, channel.buffered_bytes = (
-                channel.buffered_frames,
-                [],
-                0,
-            )
+            buffered_frames = channel.buffered_frames
+            channel.buffered_frames = []
+            channel.buffered_bytes = 0
             for messages in buffered_frames:
                 self._transmit(channel, messages)
 

@@ -535,12 +535,10 @@ class SimNode(SimHost):
         """Perform a snapshot or compaction effect."""
         if self._world.tracing:
             self._world.trace(f"{self.voter} . {effect}")
-        replica, facts, invariants, snapshot_io = (
-            self.replica,
-            self.facts,
-            self._invariants,
-            self._snapshot_io,
-        )
+        replica = self.replica
+        facts = self.facts
+        invariants = self._invariants
+        snapshot_io = self._snapshot_io
         if snapshot_io is None:
             raise LookupError(f"{self.voter} is down")
         if isinstance(effect, SaveSnapshot):

@@ -221,11 +221,9 @@ class Rollout:
         self.is_retiring_command = bool(used)
         if not used or max(used) > self._min_snapshot_slot():
             return
-        self._target, self.is_retiring_command, self._will_retire_command = (
-            RELEASE_DROPS_COMMAND,
-            False,
-            False,
-        )
+        self._target = RELEASE_DROPS_COMMAND
+        self.is_retiring_command = False
+        self._will_retire_command = False
         if self._rng.random() < 0.7:  # otherwise one at a time
             self._invariants.coverage.hit("all nodes restarted without a retired command")
             for node in nodes:

@@ -165,12 +165,10 @@ class SnapshotIO:
         self._notify(SnapshotSaved(name))
 
     def _abort_save(self) -> None:
-        snapshot, self._pending_snapshot, self._save_writer, self._is_finishing_save = (
-            self._pending_snapshot,
-            None,
-            None,
-            False,
-        )
+        snapshot = self._pending_snapshot
+        self._pending_snapshot = None
+        self._save_writer = None
+        self._is_finishing_save = False
         if snapshot is not None:
             self._notify(SnapshotNotSaved(snapshot.head.through))
 

@@ -374,13 +374,11 @@ class AccessControlList:
 
     def _replace_grants(self, grants: Iterable[Grant]) -> None:
         self.version += 1
-        self.grants, self.tokens, self._grant_index, self._groups, self._token_names = (
-            {},
-            {},
-            {},
-            {},
-            {},
-        )
+        self.grants = {}
+        self.tokens = {}
+        self._grant_index = {}
+        self._groups = {}
+        self._token_names = {}
         self._permission_counts, self._admin_count = Counter(), 0
         for grant in grants:
             self._add(grant)
@@ -452,10 +450,8 @@ def no_rights(name: str) -> NotAllowed:
         return NotAllowed(
             f"{NOT_ALLOWED}this cluster has rights, and who asks proved no name: show a certificate"
         )
-    who, token_hint = (
-        plain(name),
-        ", or its token was revoked" if NAME_HASH_SEPARATOR in name else "",
-    )
+    who = plain(name)
+    token_hint = ", or its token was revoked" if NAME_HASH_SEPARATOR in name else ""
     return NotAllowed(
         f"{NOT_ALLOWED}{who} has no rights in this cluster{token_hint}; an administrator can grant"
         f" some: paxos access grant {_shell_quote(who)} read"

@@ -930,7 +930,7 @@ class Replica:
                 continue
             if has_acl or submission.needs_name:
                 if not self._supports_acl:
-                    text = f"rights come with feature version {FEATURE_ACL}: run `paxos upgrade`"
+                    text = f"ACLs need feature level {FEATURE_ACL}: run `paxos upgrade`"
                     out.append(Reply(client, Overloaded(session, first, 0, text)))
                     continue
                 identity = self._clients.identities.get(client)
@@ -944,7 +944,7 @@ class Replica:
                 else:
                     self._clients.pending_sessions.add(client, session)
             else:
-                text = "the leader holds too much that waits for a slot"
+                text = "the leader's proposal queue is full (pending_bytes_max)"
                 out.append(Reply(client, Overloaded(session, first, 100, text)))
 
     def _on_results_subscribed(

@@ -77,9 +77,8 @@ class StepOrder:
         self._me = me
         self._now = now
         self._loopback: deque[PeerMessage] = deque()
-        self._thrifty_router: ThriftyRouter | None = (
-            None  # set by a subclass that wakes at its deadline
-        )
+        # Set by a subclass that wakes at its deadline.
+        self._thrifty_router: ThriftyRouter | None = None
 
     def _run_iteration(self) -> bool:
         """Run one event loop iteration.

@@ -293,10 +293,8 @@ class TaskQueue:
                 conflict = re.fullmatch(r"task (\S+) exists with other content", str(failure))
                 if conflict is None:
                     raise
-                call, existing = (
-                    pending[conflict[1]],
-                    (await self.log.get_detailed(conflict[1])).task,
-                )
+                call = pending[conflict[1]]
+                existing = (await self.log.get_detailed(conflict[1])).task
                 if existing is not None:
                     if not call.function._is_same_call(call.spec, existing.spec):
                         raise

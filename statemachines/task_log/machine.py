@@ -417,10 +417,10 @@ class TaskLog:
 
     def _schedule(self, fields: Fields) -> Fields:
         expect_fields(fields, 3)
-        spec, schedules = (
-            validation.check_schedule(fields[2], self._limits, fields[1] == fmt.SCHEDULE_DETAILED),
-            self._transitions.schedules,
+        spec = validation.check_schedule(
+            fields[2], self._limits, fields[1] == fmt.SCHEDULE_DETAILED
         )
+        schedules = self._transitions.schedules
         if spec.task.id not in schedules.by_name and len(schedules.by_name) >= fmt.SCHEDULES_MAX:
             raise CommandFailed(f"too many schedules: the limit is {fmt.SCHEDULES_MAX}")
         keep_overdue = self._transitions.isolates_tasks and spec.missed == "all"

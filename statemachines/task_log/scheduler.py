@@ -214,10 +214,8 @@ class Scheduler:
             placement_views[name] = replace(
                 placement_views[name], closed=self._rejection_reason(worker, task)
             )
-        explanation, chosen = (
-            placement.explain(job, placement_views, self._clock.calendar_now),
-            self.choose_node(task, job),
-        )
+        explanation = placement.explain(job, placement_views, self._clock.calendar_now)
+        chosen = self.choose_node(task, job)
         return replace(explanation, chosen=None if chosen is None else chosen.id)
 
     def _rejection_reason(self, worker: WorkerState, task: Task) -> str:

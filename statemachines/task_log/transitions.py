@@ -649,11 +649,9 @@ class TaskTransitions:
     def _make_node_choice(self, task: Task, name: str) -> NodeChoice:
         record = self._nodes.record(name)
         assert record is not None
-        placement_views, job, now = (
-            self._nodes.placement_views,
-            self.job(task),
-            self._clock.calendar_now,
-        )
+        placement_views = self._nodes.placement_views
+        job = self.job(task)
+        now = self._clock.calendar_now
         candidate = placement.candidate(
             job, placement_views[name], placement_views.get(job.data), now
         )

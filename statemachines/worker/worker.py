@@ -163,9 +163,8 @@ class TaskWorker:
         self._limits = log.limits
         self._heartbeat_interval_s = node.lease / fmt.MICRO / BEATS_PER_LEASE
         self._registration = 0  # 0 if not registered
-        self._has_declared_kinds = (
-            False  # whether the task log knows the kinds, which needs feature level 8
-        )
+        # Whether the task log knows the kinds, which needs feature level 8.
+        self._has_declared_kinds = False
         # Whether one of this worker's register commands had an unknown outcome.
         self._registration_uncertain = False
         # When its handler ends, a claim moves from the slots to the pending reports until the task
@@ -448,10 +447,8 @@ class TaskWorker:
                 self._on_event(WorkerEvent("waiting", run.claim.task.id, token, detail))
 
     async def _send_heartbeat(self, registration: int) -> None:
-        capacity, excess_failures = (
-            self._node.capacity,
-            max(0, self._consecutive_failures - FAILURES_TOLERATED),
-        )
+        capacity = self._node.capacity
+        excess_failures = max(0, self._consecutive_failures - FAILURES_TOLERATED)
         load = max(self._get_external_load(), capacity - (capacity >> excess_failures))
         response = await self._log.report(self._node.name, registration, load)
         now, due = response.until - self._node.lease, response.next_due

@@ -188,7 +188,7 @@ def test_write_is_saved_as_a_conflict_if_its_resolver_returns_an_invalid_value(m
 @pytest.mark.parametrize(
     "error",
     [
-        RequestRefused("it was not taken before the deadline: no leader"),
+        RequestRefused("it was not accepted before the deadline: no leader"),
         CommandFailed(f"{QUOTA_EXCEEDED_PREFIX}the state has reached its limit"),
         RequestForbidden("not allowed: site-7 has no rights in this cluster", 1),
         OutcomeUnknown("no answer"),

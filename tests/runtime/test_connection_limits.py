@@ -64,7 +64,7 @@ async def test_admins_and_new_clients_connect_when_idle_clients_fill_the_quota(
                 await trio.to_thread.run_sync(connect_and_handshake, stack, url)
             assert (await service.node_status(url))["connections"] == PENDING_MAX + 1
             assert (await LiveCluster([url], "", 60).take_snapshot(url)).through > 0
-            with pytest.raises(AdminRefused, match="nobody could lead"):
+            with pytest.raises(AdminRefused, match="no other node can lead"):
                 await LiveCluster([url], "", 60).transfer_leader()
             async with paxos.open_client(file) as client:
                 assert (await client.submit("ledger", b"x")).data == b"2"

@@ -41,7 +41,7 @@ def test_rolling_upgrade_serves_throughout_and_then_raises_the_feature_level(
             # The upgraded node leads two nodes of the older release.
             await rolling.make_leader_new()
             await rolling.step()
-            with pytest.raises(AdminRefused, match="feature version"):
+            with pytest.raises(AdminRefused, match="feature level"):
                 await raise_feature(rolling)
             # A rollback works: nothing was written that the older release cannot read.
             await rolling.go_back(3)

@@ -60,10 +60,8 @@ def isolate_leader(fault: ActiveFault) -> HealCallback | None:
     ids = [other.voter.node for other in others]
     inbound_links = [(other, node.voter.node) for other in ids]
     outbound_links = [(node.voter.node, other) for other in ids]
-    heal_inbound, heal_outbound = (
-        cut(fault, inbound_links, "hold"),
-        cut(fault, outbound_links, "hold"),
-    )
+    heal_inbound = cut(fault, inbound_links, "hold")
+    heal_outbound = cut(fault, outbound_links, "hold")
     for other in others:
         if other.up:
             other.peer_disconnected(node.voter)  # a half-open connection

@@ -77,18 +77,14 @@ class ClockChecker:
 
     def on_chosen(self, slot: Slot, value: Value, configuration: Configuration) -> None:
         """Check that the next batch in the log adds no more time than has really passed."""
-        before, self._last_batch_time = (
-            self._last_batch_time.time,
-            self._last_batch_time.after(value),
-        )
+        before = self._last_batch_time.time
+        self._last_batch_time = self._last_batch_time.after(value)
         self.times[slot] = self._last_batch_time.time
         created = self._stamp_created_at_us.get((value.stamp, value.calendar))
         if created is None:
             return
-        advance, real_elapsed_us = (
-            self._last_batch_time.time - before,
-            max(0, created - self._latest_created_at_us),
-        )
+        advance = self._last_batch_time.time - before
+        real_elapsed_us = max(0, created - self._latest_created_at_us)
         self._latest_created_at_us = max(self._latest_created_at_us, created)
         if before and configuration.feature >= FEATURE_CHAINED_TIME:
             text = "slot {}: replicated time advanced by {} us, but at most {} us have passed"
@@ -135,10 +131,8 @@ class ClockChecker:
 
     def _check_rate(self, ballot: Ballot, stamp: int, elapsed: int) -> None:
         """Check that timestamps within a ballot follow elapsed time despite wall clock changes."""
-        before, self._last_stamp_by_ballot[ballot] = (
-            self._last_stamp_by_ballot.get(ballot),
-            (stamp, elapsed),
-        )
+        before = self._last_stamp_by_ballot.get(ballot)
+        self._last_stamp_by_ballot[ballot] = (stamp, elapsed)
         if before is None:
             return
         advance, local = stamp - before[0], elapsed - before[1]

@@ -36,9 +36,8 @@ class ReadIndexChecker:
     ) -> None:
         self._timeline = timeline
         self._node_states = facts
-        self._response_sequence = (
-            0  # counts sent responses; a response's step is its place in that order
-        )
+        # Counts sent responses; a response's step is its place in that order.
+        self._response_sequence = 0
         # Step of the first response per number.
         self._send_sequences: dict[tuple[NodeId, int], int] = {}
         self._acks: dict[NodeId, dict[Voter, int]] = {}  # send step of each response received

@@ -85,11 +85,9 @@ class ElectionChecker:
         if not heartbeat.connected:
             heartbeats.leader_ballot = BALLOT_ZERO
         elif heartbeat.ballot != heartbeats.leader_ballot:
-            heartbeats.leader_ballot, heartbeats.leader_since, heartbeats.was_leader = (
-                heartbeat.ballot,
-                now,
-                True,
-            )
+            heartbeats.leader_ballot = heartbeat.ballot
+            heartbeats.leader_since = now
+            heartbeats.was_leader = True
         elif facts.is_handling_deadline:
             self._check_leader_quorum(facts, heartbeats, now)
 

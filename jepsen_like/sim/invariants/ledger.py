@@ -36,9 +36,8 @@ class ConsensusLedger:
         self._learned_slots: set[Slot] = set()  # chosen slots that some node has learned
         self._proposals: dict[Slot, dict[Ballot, Value]] = {}
         self._votes: dict[tuple[Ballot, Slot], set[Voter]] = {}
-        self._last_noop_fill_ballot: Ballot | None = (
-            None  # the last ballot that filled a hole with a no-op
-        )
+        # The last ballot that filled a hole with a no-op.
+        self._last_noop_fill_ballot: Ballot | None = None
         self._max_timestamp = 0  # the highest timestamp chosen through ``chosen_through``
 
     # --- proposals ---

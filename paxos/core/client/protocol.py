@@ -290,9 +290,8 @@ class Client:
         self._sessions: dict[SessionId, _Session] = {}  # also expired ones with open requests
         self._nonce = 0  # of the session being opened, or 0
         self._is_opening_session = False  # whether OpenSession was sent on this connection
-        self._needs_resend = (
-            False  # whether a numbered request may need to be sent on this connection
-        )
+        # Whether a numbered request may need to be sent on this connection.
+        self._needs_resend = False
         self._submit_paused_until = -math.inf  # after Overloaded, submit nothing before this time
         # Unfinished reads and watches, by token. Each is in exactly one of these three.
         self._unsent_queries: dict[int, _Query] = {}
@@ -310,15 +309,13 @@ class Client:
         self._probed_at = math.inf  # when a keepalive probe was sent since then
         self._replica_feature_level = FEATURE  # the connected replica's highest feature level
         self._suspended_s = 0.0  # this machine's total suspended time, as last reported
-        self._is_connected_to_leader = (
-            False  # whether the replica is presumed to lead; cleared by a refused read
-        )
+        # Whether the replica is presumed to lead; cleared by a refused read.
+        self._is_connected_to_leader = False
         self._consecutive_failures = 0  # failed connections since the last response
         self._response_timeout_s = options.silence_timeout_s  # the current response timeout
         self._consecutive_redirects = 0  # consecutive redirects without progress
-        self._last_failed_endpoint = (
-            ""  # the last failed endpoint; redirects to it are ignored for a while
-        )
+        # The last failed endpoint; redirects to it are ignored for a while.
+        self._last_failed_endpoint = ""
         self._last_failure_reason = ""
         self._avoid_failed_until = -math.inf
         self._delay_reason = "no replica answered"  # why requests are delayed, for error messages
@@ -797,7 +794,7 @@ class Client:
         elif leader_url == self._last_failed_endpoint and self._last_failure_reason:
             self._delay_reason = f"the leader could not be used: {self._last_failure_reason}"
         else:
-            self._delay_reason = f"the leader, said to be at {leader_url}, did not take it"
+            self._delay_reason = f"the presumed leader at {leader_url} did not accept it"
         if leader_url in (None, self._endpoint) or (
             leader_url == self._last_failed_endpoint and now < self._avoid_failed_until
         ):
@@ -821,7 +818,7 @@ class Client:
         self._is_connected_to_leader = True
         self._consecutive_redirects = 0
         self._response_timeout_s = self._options.silence_timeout_s
-        self._delay_reason = "too much was waiting before it"
+        self._delay_reason = "too many requests were queued ahead of it"
 
     def _response_deadline(self) -> float:
         """Return when the response timeout expires, or infinity if no response is due."""
@@ -963,7 +960,7 @@ class Client:
             return Refused(entry.reason or f"no answer before the deadline: {self._delay_reason}")
         if entry.frame or entry.maybe_applied:
             return Unknown("it was sent, and no answer came before the deadline", entry.name)
-        return Refused(f"it was not taken before the deadline: {self._delay_reason}")
+        return Refused(f"it was not accepted before the deadline: {self._delay_reason}")
 
     def _finish_request(
         self, entry: _Request | _Query, outcome: Outcome, out: list[ClientEffect]
@@ -1011,11 +1008,9 @@ class Client:
         """Queue reads or watches, numbered with the next tokens. Refuse those over the limits."""
         tokens = range(self._next_token, self._next_token + len(messages))
         self._next_token = tokens.stop
-        capacity, outstanding_requests, unsent = (
-            max(self.free_capacity, 0),
-            self._outstanding_requests,
-            self._unsent_queries,
-        )
+        capacity = max(self.free_capacity, 0)
+        outstanding_requests = self._outstanding_requests
+        unsent = self._unsent_queries
         limit = self._options.query_bytes_max
         for message in messages[:capacity]:
             if len(message.query) > limit:
@@ -1031,7 +1026,7 @@ class Client:
 
     def _overload_refusal(self) -> Refused:
         limit = self._options.requests_max
-        return Refused(f"a client may have {limit} requests under way, and these would be more")
+        return Refused(f"a client may have {limit} requests in flight, and these would exceed that")
 
     # --- sending ---
 

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from paxos.core.consensus._old_names import add_old_names
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.records import (
     AcceptedRecord,
@@ -296,17 +297,10 @@ class Acceptor:
     def _clear_unknown_slot(self, slot: Slot) -> None:
         self._unknown_ranges = subtract_range(self._unknown_ranges, slot, slot)
 
-    # Names from earlier releases.
-    held = entry_at
-    kept_from = compaction_point
-    note_watermark = queue_watermark
-    under_watermark = decided_by_watermark
-
 
 def encoded_size(value: Value) -> int:
     """Return the approximate encoded size of a value in bytes."""
     return value.size + 32 + (0 if value.change is None else CONFIG_CHANGE_BYTES_MAX)
 
 
-# Names from earlier releases.
-room = encoded_size
+add_old_names(globals())

@@ -52,9 +52,8 @@ class CatchUpTracker:
         """
         if through <= self._learner.decided_through or sender == self._me:
             if sender == self._source_peer:
-                self._messages_since_request = (
-                    PEER_SWITCH_THRESHOLD  # this peer has nothing more, so allow another
-                )
+                # This peer has nothing more, so allow another.
+                self._messages_since_request = PEER_SWITCH_THRESHOLD
             return
         leader = self._elector.leader(now)
         entry = self._acceptor.entry_at(self._learner.decided_through + 1)

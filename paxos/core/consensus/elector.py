@@ -152,17 +152,15 @@ class Elector:
         self._campaign_retried_at = -math.inf  # when it last campaigned after being preempted
         self._decided_at = now.monotonic  # when this leader last decided a slot or was idle
         self._reads_confirmed_at = now.monotonic  # when it last confirmed reads or had none
-        self._catch_up_progress: tuple[Slot, float] | None = (
-            None  # the last catch-up slot and its time
-        )
+        # The last catch-up slot and its time.
+        self._catch_up_progress: tuple[Slot, float] | None = None
         # Samples of decided_through, one per heartbeat interval, for measuring replication lag.
         self._decided_slot_samples: list[tuple[float, Slot]] = []
         # Peers' Python versions; empty if as on this node.
         self._python_versions: dict[Voter, str] = {}
         self._campaign_deferred_since = math.inf  # when it began to defer to a higher priority
-        self._preferred_successor: tuple[Voter, float] | None = (
-            None  # best successor, and since when
-        )
+        # Best successor, and since when.
+        self._preferred_successor: tuple[Voter, float] | None = None
 
     # --- the current view ---
 
@@ -597,9 +595,8 @@ class Elector:
             self._election_deadline = now.monotonic + self._random_timeout(1.0)
             return ElectionAction.WAIT
         self.is_campaign_due = True
-        if not self._has_campaign_support(decided_through, now) or self._is_lagging(
-            decided_through, now
-        ):
+        has_support = self._has_campaign_support(decided_through, now)
+        if not has_support or self._is_lagging(decided_through, now):
             return ElectionAction.WAIT
         return (
             ElectionAction.WAIT

@@ -49,9 +49,8 @@ class GroupCommit:
         self._recent_decisions: deque[tuple[float, Collection[ClientId]]] = deque(maxlen=4)
         self._expected_clients: set[ClientId] = set()
         self._arrival_deadline = -math.inf
-        self._received_submission = (
-            False  # whether an expected connection has submitted during this wait
-        )
+        # Whether an expected connection has submitted during this wait.
+        self._received_submission = False
         self._consecutive_misses = 0
         self._paused_until = -math.inf
 
@@ -99,10 +98,8 @@ class GroupCommit:
         if not self._expected_clients or now >= self._arrival_deadline:
             return False
         if self.deadline == math.inf:
-            self.deadline, self._received_submission = (
-                now + min(WAIT_MAX_S, 2 * self.slot_latency_s),
-                False,
-            )
+            self.deadline = now + min(WAIT_MAX_S, 2 * self.slot_latency_s)
+            self._received_submission = False
         return now < self.deadline
 
     def expire(self, now: float) -> None:

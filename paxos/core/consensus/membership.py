@@ -46,7 +46,7 @@ class VoterStatus(NamedTuple):
         if not self.is_reachable:
             return "does not answer"
         if not self.can_vote:
-            return "does not vote at present: is its disk full?"
+            return "is not voting: is its disk full?"
         if self.has_higher_promise:
             return "has promised a higher ballot"
         return f"is {self.lag} slots behind" if self.lag > alpha else ""
@@ -96,9 +96,8 @@ def change_error(
     """
     if requested.version != latest.version + 1:
         return (
-            f"configuration {requested.version} was made from {requested.version - 1}, but"
-            " the latest is"
-            f" {latest.version}: read the members again and make the change from them"
+            f"configuration {requested.version} was made from {requested.version - 1}, but the"
+            f" latest is {latest.version}: read the members again and retry"
         )
     return (
         _feature_error(requested, latest, feature_levels)
@@ -112,13 +111,13 @@ def _feature_error(
 ) -> str:
     if not latest.feature <= requested.feature <= FEATURE:
         return (
-            f"feature version {requested.feature}: it is {latest.feature} now, never goes down, and"
-            f" this release understands {FEATURE} at most"
+            f"cannot set feature level {requested.feature}: it is {latest.feature} now and never"
+            f" goes down, and this release supports {FEATURE} at most"
         )
     has_same_members = (requested.members, requested.quorums) == (latest.members, latest.quorums)
     if latest.feature < FEATURE_MEMBERSHIP and not has_same_members:
         return (
-            f"at feature version {latest.feature} the members are fixed:"
+            f"at feature level {latest.feature} the members are fixed:"
             f" raise it to {FEATURE_MEMBERSHIP} first (paxos upgrade)"
         )
     if requested.feature == latest.feature:
@@ -131,10 +130,10 @@ def _feature_error(
         ]
     if outdated_nodes:
         return (
-            f"not known to understand feature version {requested.feature}:"
+            f"nodes that are not known to support feature level {requested.feature}:"
             f" {_format_voters(outdated_nodes)};"
             " start this release there, with the same settings (`paxos status` names those that"
-            " differ), let it connect, and ask again"
+            " differ), let it connect, and retry"
         )
     return ""
 
@@ -145,12 +144,12 @@ def _node_id_error(requested: Configuration, latest: Configuration) -> str:
         if previous is None and member.node < latest.next_node:
             return (
                 f"node id {member.node} was used before, and ids are never used again:"
-                f" make the new node's directory anew (the next id is {latest.next_node})"
+                f" create a new data directory for the node (the next id is {latest.next_node})"
             )
         if previous is not None and previous.incarnation != member.incarnation:
             return (
                 f"n{member.node} has another incarnation than the member of that id: a directory"
-                f" that was made anew is a new node; add it with id {latest.next_node}"
+                f" that was recreated is a new node; add it with id {latest.next_node}"
             )
     if requested.next_node < latest.next_node:
         return f"next_node must not go back: it is {latest.next_node}"
@@ -161,11 +160,10 @@ def _role_error(requested: Configuration, latest: Configuration) -> str:
     urls: dict[str, NodeId] = {}
     for member in requested.members:
         previous = latest.member(member.node)
-        if previous is not None and (previous.part is Part.WITNESS) != (
-            member.part is Part.WITNESS
-        ):
+        is_witness = member.part is Part.WITNESS
+        if previous is not None and (previous.part is Part.WITNESS) != is_witness:
             return (
-                f"n{member.node} cannot become a witness, or stop being one: what it keeps differs;"
+                f"n{member.node} cannot become a witness or stop being one: a witness has no state;"
                 " add a new node and remove this one"
             )
         if member.url and member.url in urls:
@@ -228,15 +226,14 @@ class MembershipChangeTracker:
         text = ""
         if self._requested_config not in (None, requested):
             text = (
-                f"another change is under way, to configuration {requested.version}: wait"
-                " until it is"
-                " done, read the members again and make the change from them"
+                f"another change is in progress, to configuration {requested.version}:"
+                " wait for it, read the members again and retry"
             )
         elif requested not in (latest, self._requested_config):
             text = change_error(requested, latest, feature_levels)
         waiters = self._waiters.get(requested.version, [])
         if len(waiters) >= WAITERS_MAX:
-            text = "too many wait for this change: ask again once it is done"
+            text = "too many waiting requests for this change: retry when it completes"
         if text:
             return AdminAnswer(number, Status.REFUSED, 0, text)
         self._waiters[requested.version] = [*waiters, waiter]
@@ -251,8 +248,8 @@ class MembershipChangeTracker:
             return []
         text = (
             f"configuration {self._requested_config.version} was not proposed:"
-            f" {'; '.join(reasons)}. Start"
-            " what is down, check addresses and network, let new nodes catch up; then ask again"
+            f" {'; '.join(reasons)}. Start the stopped nodes, check addresses and network,"
+            " let new nodes catch up, and retry"
         )
         return self.reject_change(text, slot)
 
@@ -277,7 +274,7 @@ class MembershipChangeTracker:
             return []
         text = (
             f"another change became configuration {latest.version} first:"
-            " read the members again and make the change from them"
+            " read the members again and retry"
         )
         return self._reply_to_waiters(requested.version, Status.REFUSED, slot, text)
 

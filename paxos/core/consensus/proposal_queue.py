@@ -81,9 +81,8 @@ class ProposalQueue:
         self._light_writer_expiry = -math.inf  # a light writer counts as active until this time
         self._last_light_writer: ClientId = 0  # the most recent light writer
         self._heavy_batch: Batch | None = None  # the last heavy batch, until it is decided
-        self._unmeasured_batch: Batch | None = (
-            None  # a decided shared batch that is not yet measured
-        )
+        # A decided shared batch that is not yet measured.
+        self._unmeasured_batch: Batch | None = None
         self._shared_slot_bytes = FAIR_SHARE_BYTES  # the current size limit of the shared slot
         self._baseline_latency_s = math.inf  # the latency of a small slot
         self._group_commit = GroupCommit()
@@ -166,10 +165,8 @@ class ProposalQueue:
         for client in self._client_queues:
             (heavy_writers if self._is_heavy_writer(client, now) else light_writers).append(client)
         if light_writers:
-            self._light_writer_expiry, self._last_light_writer = (
-                now + WRITER_CLASS_TTL_S,
-                light_writers[-1],
-            )
+            self._light_writer_expiry = now + WRITER_CLASS_TTL_S
+            self._last_light_writer = light_writers[-1]
         batch = Batch([], {}, now, is_shared=now < self._light_writer_expiry)
         if heavy_writers and (
             self._heavy_batch is None or not batch.is_shared or not light_writers
@@ -209,12 +206,10 @@ class ProposalQueue:
 
     def _fill_batch(self, batch: Batch, clients: Collection[ClientId], bytes_max: int) -> None:
         """Fill a batch up to ``bytes_max``, taking one submission from each client in turn."""
-        queues, submissions, sizes, round_robin = (
-            self._client_queues,
-            batch.submissions,
-            batch.sizes,
-            deque(clients),
-        )
+        queues = self._client_queues
+        submissions = batch.submissions
+        sizes = batch.sizes
+        round_robin = deque(clients)
         initial_bytes = sum(sizes.values())
         bytes_left = bytes_max - initial_bytes
         while round_robin:

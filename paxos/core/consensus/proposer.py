@@ -24,7 +24,7 @@ from enum import Enum
 from operator import attrgetter
 
 from paxos.core.config import Change, Configuration, Configurations
-from paxos.core.consensus import _proposer_compat
+from paxos.core.consensus._old_names import add_old_names
 from paxos.core.consensus.ballot import BALLOT_ZERO, Ballot
 from paxos.core.consensus.batch_builder import BatchBuilder
 from paxos.core.consensus.proposal_queue import Batch, ProposalQueue
@@ -128,6 +128,7 @@ class Proposer:
     Attributes:
         phase: The state of the current ballot. Treat it as read-only.
         ballot: The current ballot, or the previous one while idle.
+        issuing: Whether the last issued ballot is not yet durable. If so, no new one is issued.
         batches: Builds the values for slots in which any value is safe.
     """
 
@@ -147,7 +148,7 @@ class Proposer:
         self._set_phase(Phase.IDLE)
         self.ballot = BALLOT_ZERO
         self._ballot_state = self._new_ballot_state()
-        self._is_persisting_ballot = False  # whether the last issued ballot is not yet durable
+        self.issuing = False
         self.batches = BatchBuilder(me, configurations)
 
     def _new_ballot_state(self) -> BallotState:
@@ -167,11 +168,6 @@ class Proposer:
     def can_confirm_reads(self) -> bool:
         """Whether this node can confirm reads: it won phase 1 and has seen no higher ballot."""
         return self.phase in (Phase.LEADING, Phase.READING)
-
-    @property
-    def issuing(self) -> bool:
-        """Whether the last issued ballot is not yet durable. If so, no new one is issued."""
-        return self._is_persisting_ballot
 
     @property
     def promised(self) -> Set[Voter]:
@@ -201,11 +197,11 @@ class Proposer:
     @property
     def has_work(self) -> bool:
         """Whether this node leads and has commands or slots that are not yet decided."""
-        ballot_state = self._ballot_state
+        state = self._ballot_state
         return self.leading and bool(
-            ballot_state.in_flight
-            or ballot_state.pending.waiting_bytes > 0
-            or ballot_state.next_slot <= max(ballot_state.highest_reported, self._last_padding_slot)
+            state.in_flight
+            or state.pending.waiting_bytes > 0
+            or state.next_slot <= max(state.highest_reported, self._last_padding_slot)
         )
 
     @property
@@ -228,9 +224,8 @@ class Proposer:
           corrupt.
         - Every slot that those voters reported or compacted is known decided here.
         """
-        is_caught_up = decided_through >= max(
-            self._ballot_state.highest_reported, self._ballot_state.compacted_through
-        )
+        state = self._ballot_state
+        is_caught_up = decided_through >= max(state.highest_reported, state.compacted_through)
         return (
             is_caught_up
             and self._has_promises(decided_through)
@@ -258,7 +253,7 @@ class Proposer:
         self.ballot = self._issued_ballot
         self._set_phase(Phase.PREPARING)
         self._ballot_state.started_at = now
-        self._is_persisting_ballot = self._ballot_state.is_missing_promises = True
+        self.issuing = self._ballot_state.is_missing_promises = True
         for slot, value in ahead.items():
             self._merge_report(Report(slot, None, value))
         sends = self._build_prepares(decided_through, now)
@@ -270,7 +265,7 @@ class Proposer:
     def handle_own_prepare(self, prepare: Prepare) -> None:
         """Handle this node's own Prepare, which shows that the issued ballot is durable."""
         if prepare.ballot == self._issued_ballot:
-            self._is_persisting_ballot = False
+            self.issuing = False
 
     def handle_promise(
         self, sender: Voter, promise: Promise, decided_through: Slot, now: Instant
@@ -281,28 +276,28 @@ class Proposer:
             The reports of decided values if this part completes the promise, otherwise an empty
                 list.
         """
-        ballot_state = self._ballot_state
+        state = self._ballot_state
         if self.phase is Phase.IDLE or promise.ballot != self.ballot:
             return []
-        if sender in ballot_state.promised:
+        if sender in state.promised:
             return []
         parts = self._collect_promise_parts(sender, promise, decided_through)
         if parts is None:
             return []
-        ballot_state.promised.add(sender)
+        state.promised.add(sender)
         # The promise may be for any resent Prepare.
-        waited_us = now.elapsed - ballot_state.started_at.elapsed
+        waited_us = now.elapsed - state.started_at.elapsed
         if waited_us <= self._timing.election_timeout_s * 1e6:
             # An older clock reading may have been queued during a process pause or a suspend.
             self.batches.clock.record_reading(sender, promise.clock, now)
         self.record_compacted(max(part.compacted_through for part in parts))
         unknown = tuple(dict.fromkeys(each for part in parts for each in part.unknown))
         if unknown:
-            ballot_state.unknown[sender] = unknown
+            state.unknown[sender] = unknown
         reports = [report for part in parts for report in part.reports]
         for report in reports:
             self._merge_report(report)
-        ballot_state.is_missing_promises = self._needs_promises(decided_through)
+        state.is_missing_promises = self._needs_promises(decided_through)
         return [report for report in reports if report.ballot is None]
 
     def record_compacted(self, through: Slot) -> None:
@@ -325,16 +320,16 @@ class Proposer:
         Returns:
             Whether a phase-1 quorum of ``configuration`` has already promised.
         """
-        ballot_state = self._ballot_state
-        ballot_state.pending_configuration = configuration
+        state = self._ballot_state
+        state.pending_configuration = configuration
         if configuration is None:
             return False
-        ballot_state.is_missing_promises = self._needs_promises(decided_through)
-        return configuration.quorums.is_phase1(ballot_state.promised)
+        state.is_missing_promises = self._needs_promises(decided_through)
+        return configuration.quorums.is_phase1(state.promised)
 
     def request_promises(self, decided_through: Slot, now: Instant) -> list[Effect]:
         """Send Prepare to each voter of a live or pending configuration that has not promised."""
-        if self.phase is Phase.IDLE or self._is_persisting_ballot:
+        if self.phase is Phase.IDLE or self.issuing:
             return []
         self._ballot_state.is_missing_promises = self._needs_promises(decided_through)
         return self._resend_prepare(decided_through, now)
@@ -345,20 +340,16 @@ class Proposer:
         Returns:
             Whether this call made the node the leader.
         """
-        ballot_state = self._ballot_state
+        state = self._ballot_state
         if self.phase is not Phase.PREPARING:
             return False
-        if decided_through < ballot_state.compacted_through or not self._has_promises(
-            decided_through
-        ):
+        if decided_through < state.compacted_through or not self._has_promises(decided_through):
             return False
         self._set_phase(Phase.LEADING)
-        ballot_state.is_missing_promises = False
-        ballot_state.next_slot = decided_through + 1
-        ballot_state.reports = {
-            s: r for s, r in ballot_state.reports.items() if s > decided_through
-        }
-        ballot_state.announced_through = 0
+        state.is_missing_promises = False
+        state.next_slot = decided_through + 1
+        state.reports = {s: r for s, r in state.reports.items() if s > decided_through}
+        state.announced_through = 0
         return True
 
     def enter_read_only(self) -> None:
@@ -381,12 +372,12 @@ class Proposer:
         Returns:
             False if the queue is full. The client must retry later.
         """
-        ballot_state = self._ballot_state
-        total = ballot_state.pending.waiting_bytes + len(submission)
-        if ballot_state.pending.waiting_bytes and total > self._limits.pending_bytes_max:
+        state = self._ballot_state
+        total = state.pending.waiting_bytes + len(submission)
+        if state.pending.waiting_bytes and total > self._limits.pending_bytes_max:
             return False  # an empty queue admits any size, so large submissions cannot starve
-        ballot_state.pending.add(
-            ballot_state.pending.urgent_queue_id(client) if is_urgent else client, submission
+        state.pending.add(
+            state.pending.urgent_queue_id(client) if is_urgent else client, submission
         )
         return True
 
@@ -427,57 +418,55 @@ class Proposer:
            previous one is durable, from the submissions that arrived in the meantime.
         5. No-ops, until the log reaches the first slot of the latest configuration.
         """
-        ballot_state = self._ballot_state
+        state = self._ballot_state
         accepts: list[Accept] = []
         if self.phase is not Phase.LEADING:
             return accepts
-        ballot_state.pending.tick(now.monotonic)
-        if ballot_state.next_slot <= decided_through:
+        state.pending.tick(now.monotonic)
+        if state.next_slot <= decided_through:
             self._skip_decided(decided_through, now)
         window_end = decided_through + self._configurations.alpha
-        while ballot_state.next_slot <= window_end:
-            slot = ballot_state.next_slot
-            report = ballot_state.reports.get(slot)
+        while state.next_slot <= window_end:
+            slot = state.next_slot
+            report = state.reports.get(slot)
             if report is not None and report.ballot is None:
-                del ballot_state.reports[slot]
+                del state.reports[slot]
                 self.batches.clock.on_recovered_value(report.value, latest_stamp, now)
-                ballot_state.next_slot += 1  # already decided
+                state.next_slot += 1  # already decided
                 continue
-            is_reported = report is not None or slot < ballot_state.highest_reported
+            is_reported = report is not None or slot < state.highest_reported
             if not is_reported and not self._has_new_value(slot, now):
                 break
-            if not is_reported and ballot_state.requester and slot != decided_through + 1:
+            if not is_reported and state.requester and slot != decided_through + 1:
                 break
             configuration = self._configurations.at(slot)
             voters = self._promised_voters(slot)
-            if slot <= ballot_state.compacted_through or not configuration.quorums.is_phase1(
-                voters
-            ):
-                ballot_state.is_missing_promises = True
+            if slot <= state.compacted_through or not configuration.quorums.is_phase1(voters):
+                state.is_missing_promises = True
                 break
             batch = None
             if report is not None:
-                value = ballot_state.reports.pop(slot).value
+                value = state.reports.pop(slot).value
                 self.batches.clock.on_recovered_value(value, latest_stamp, now)
             elif is_reported:
                 value = NOOP
             else:
                 value, batch = self._new_value(slot, decided_through, latest_stamp, now)
-            ballot_state.next_slot += 1
-            ballot_state.in_flight[slot] = InFlight(value, now.monotonic, batch)
+            state.next_slot += 1
+            state.in_flight[slot] = InFlight(value, now.monotonic, batch)
             accepts.append(Accept(self.ballot, slot, value, decided_through))
-            ballot_state.announced_through = decided_through
-            ballot_state.announce_deadline = math.inf
+            state.announced_through = decided_through
+            state.announce_deadline = math.inf
         return accepts
 
     def _skip_decided(self, decided_through: Slot, now: Instant) -> None:
         """Skip the slots that were decided at other ballots, which may not be applied yet."""
-        ballot_state = self._ballot_state
-        for slot in sorted(slot for slot in ballot_state.reports if slot <= decided_through):
-            report = ballot_state.reports.pop(slot)
-            if slot >= ballot_state.next_slot and report.ballot is None:
+        state = self._ballot_state
+        for slot in sorted(slot for slot in state.reports if slot <= decided_through):
+            report = state.reports.pop(slot)
+            if slot >= state.next_slot and report.ballot is None:
                 self.batches.clock.on_recovered_value(report.value, 0, now)
-        ballot_state.next_slot = decided_through + 1
+        state.next_slot = decided_through + 1
 
     def mark_durable(self, ballot: Ballot, slot: Slot) -> None:
         """Record that ``slot`` is durable in the local acceptor, so the next batch can form."""
@@ -519,15 +508,12 @@ class Proposer:
 
         After a pause in the decisions, it is due at once, because no Accept is likely to follow.
         """
-        ballot_state, delay_s = self._ballot_state, self._timing.notice_interval_s
-        if now.monotonic >= ballot_state.decided_at + delay_s:
+        state, delay_s = self._ballot_state, self._timing.notice_interval_s
+        if now.monotonic >= state.decided_at + delay_s:
             delay_s = 0.0
-        ballot_state.decided_at = now.monotonic
-        if (
-            ballot_state.announced_through < decided_through
-            and ballot_state.announce_deadline == math.inf
-        ):
-            ballot_state.announce_deadline = now.monotonic + delay_s
+        state.decided_at = now.monotonic
+        if state.announced_through < decided_through and state.announce_deadline == math.inf:
+            state.announce_deadline = now.monotonic + delay_s
 
     def mark_watermark_sent(self, decided_through: Slot) -> None:
         """Record that heartbeats with this watermark were sent."""
@@ -538,13 +524,13 @@ class Proposer:
 
     def next_deadline(self) -> float:
         """Return when ``resend``, a batch or a watermark heartbeat is due, in monotonic seconds."""
-        ballot_state = self._ballot_state
+        state = self._ballot_state
         interval = self._timing.resend_interval_s
-        due = min(ballot_state.announce_deadline, ballot_state.pending.deadline)
-        if ballot_state.is_missing_promises and not self._is_persisting_ballot:
-            due = min(due, ballot_state.prepare_sent_at.monotonic + interval)
-        if ballot_state.in_flight:
-            oldest = min(map(_get_sent_at, ballot_state.in_flight.values()))
+        due = min(state.announce_deadline, state.pending.deadline)
+        if state.is_missing_promises and not self.issuing:
+            due = min(due, state.prepare_sent_at.monotonic + interval)
+        if state.in_flight:
+            oldest = min(map(_get_sent_at, state.in_flight.values()))
             due = min(due, oldest + interval)
         return due
 
@@ -564,15 +550,15 @@ class Proposer:
             decided_through: The watermark to include.
             now: The node's clocks.
         """
-        ballot_state = self._ballot_state
+        state = self._ballot_state
         # Use the same arithmetic as ``next_deadline``. With different rounding, a deadline could
         # fire forever without anything being due.
         interval = self._timing.resend_interval_s
         sends: list[Effect] = []
-        due = now.monotonic >= ballot_state.prepare_sent_at.monotonic + interval
-        if ballot_state.is_missing_promises and not self._is_persisting_ballot and due:
+        due = now.monotonic >= state.prepare_sent_at.monotonic + interval
+        if state.is_missing_promises and not self.issuing and due:
             sends.extend(self._resend_prepare(decided_through, now))
-        for slot, proposal in ballot_state.in_flight.items():
+        for slot, proposal in state.in_flight.items():
             if now.monotonic >= proposal.sent_at + interval:
                 proposal.sent_at = now.monotonic
                 accept = Accept(self.ballot, slot, proposal.value, decided_through)
@@ -584,13 +570,13 @@ class Proposer:
         self, peer: Voter, votes: Mapping[Slot, Set[Voter]], decided_through: Slot
     ) -> list[Effect]:
         """Retransmit all unanswered requests to a voter that has reconnected."""
-        ballot_state = self._ballot_state
+        state = self._ballot_state
         sends: list[Effect] = []
-        missing = peer in self._voters(decided_through) and peer not in ballot_state.promised
-        if ballot_state.is_missing_promises and missing and not self._is_persisting_ballot:
+        missing = peer in self._voters(decided_through) and peer not in state.promised
+        if state.is_missing_promises and missing and not self.issuing:
             prepare = Send(peer.node, Prepare(self.ballot, decided_through))
             sends.append(Persist((), (prepare,)))
-        for slot, proposal in ballot_state.in_flight.items():
+        for slot, proposal in state.in_flight.items():
             if peer in self._configurations.at(slot).quorums.voters and peer not in votes[slot]:
                 accept = Accept(self.ballot, slot, proposal.value, decided_through)
                 sends.append(Send(peer.node, accept))
@@ -611,21 +597,16 @@ class Proposer:
     def _has_promises(self, decided_through: Slot) -> bool:
         """Whether phase 1 is complete for every live configuration."""
         live = self._configurations.live(decided_through)
-        return all(
-            configuration.quorums.is_phase1(self._ballot_state.promised) for configuration in live
-        )
+        return all(each.quorums.is_phase1(self._ballot_state.promised) for each in live)
 
     def _needs_promises(self, decided_through: Slot) -> bool:
         """Whether promises are missing for a live configuration or the pending one."""
-        pending_configuration = self._ballot_state.pending_configuration
-        new_config_lacks_quorum = (
-            pending_configuration is not None
-            and not pending_configuration.quorums.is_phase1(self._ballot_state.promised)
+        pending = self._ballot_state.pending_configuration
+        return (
+            (pending is not None and not pending.quorums.is_phase1(self.promised))
+            or not self._has_promises(decided_through)
+            or not self._has_intact_quorums(decided_through)
         )
-        is_complete = self._has_promises(decided_through) and self._has_intact_quorums(
-            decided_through
-        )
-        return new_config_lacks_quorum or not is_complete
 
     def _has_intact_quorums(self, decided_through: Slot) -> bool:
         """Whether every slot in the alpha window has a phase-1 quorum despite log corruption.
@@ -643,24 +624,20 @@ class Proposer:
 
     def _promised_voters(self, slot: Slot) -> Set[Voter]:
         """Return the voters that have promised and whose entry for ``slot`` is not corrupt."""
-        ballot_state = self._ballot_state
-        if not ballot_state.unknown:
-            return ballot_state.promised
+        state = self._ballot_state
+        if not state.unknown:
+            return state.promised
         return {
             voter
-            for voter in ballot_state.promised
-            if not any(first <= slot <= last for first, last in ballot_state.unknown.get(voter, ()))
+            for voter in state.promised
+            if not any(first <= slot <= last for first, last in state.unknown.get(voter, ()))
         }
 
     def _build_prepares(self, decided_through: Slot, now: Instant) -> tuple[Send, ...]:
         self._ballot_state.prepare_sent_at = now
         prepare = Prepare(self.ballot, decided_through)
         voters = self._voters(decided_through)
-        return tuple(
-            Send(voter.node, prepare)
-            for voter in voters
-            if voter not in self._ballot_state.promised
-        )
+        return tuple(Send(voter.node, prepare) for voter in voters if voter not in self.promised)
 
     def _resend_prepare(self, decided_through: Slot, now: Instant) -> list[Effect]:
         if self._ballot_state.promised.issuperset(self._voters(decided_through)):
@@ -693,23 +670,23 @@ class Proposer:
 
     def _merge_report(self, report: Report) -> None:
         """Keep the winning report for a slot: a decided value, else the highest ballot."""
-        ballot_state = self._ballot_state
+        state = self._ballot_state
         slot = report.slot
-        ballot_state.highest_reported = max(ballot_state.highest_reported, slot)
-        if slot < ballot_state.next_slot:
+        state.highest_reported = max(state.highest_reported, slot)
+        if slot < state.next_slot:
             return  # already proposed, and a ballot must never propose two values for a slot
-        current = ballot_state.reports.get(slot)
+        current = state.reports.get(slot)
         if current is None or supersedes(report.ballot, current.ballot):
-            ballot_state.reports[slot] = report
+            state.reports[slot] = report
 
     def _has_new_value(self, slot: Slot, now: Instant) -> bool:
         """Whether there is a new value to propose for ``slot``."""
-        ballot_state = self._ballot_state
-        if ballot_state.change is not None:
+        state = self._ballot_state
+        if state.change is not None:
             return True
-        if self.batches.takes_commands(ballot_state.pending):
-            return not ballot_state.slot_awaiting_fsync and ballot_state.pending.is_batch_due(
-                now.monotonic, len(ballot_state.in_flight), self._configurations.alpha
+        if self.batches.takes_commands(state.pending):
+            return not state.slot_awaiting_fsync and state.pending.is_batch_due(
+                now.monotonic, len(state.in_flight), self._configurations.alpha
             )
         return self.batches.needs_batch(slot) or slot < self._configurations.latest_first
 
@@ -717,38 +694,17 @@ class Proposer:
         self, slot: Slot, decided_through: Slot, latest_stamp: int, now: Instant
     ) -> tuple[Value, Batch | None]:
         """Build the value for a slot for which phase 1 reported nothing."""
-        ballot_state, configuration = self._ballot_state, self._configurations.at(slot)
-        if ballot_state.change is not None:
-            change, ballot_state.change = ballot_state.change, None
-            requester, ballot_state.requester = ballot_state.requester.encode(), ""
+        state, configuration = self._ballot_state, self._configurations.at(slot)
+        if state.change is not None:
+            change, state.change = state.change, None
+            requester, state.requester = state.requester.encode(), ""
             return Value(None, requester, change), None
-        if not (
-            self.batches.takes_commands(ballot_state.pending) or self.batches.needs_batch(slot)
-        ):
+        if not (self.batches.takes_commands(state.pending) or self.batches.needs_batch(slot)):
             return NOOP, None
         if self._me in configuration.quorums.voters:
-            ballot_state.slot_awaiting_fsync = slot
+            state.slot_awaiting_fsync = slot
         is_pipelined = slot > decided_through + 1
-        return self.batches.build(slot, ballot_state.pending, is_pipelined, latest_stamp, now)
-
-    # Names from earlier releases.
-    confirms = can_confirm_reads
-    is_outbid_by = is_preempted_by
-    note_compacted = record_compacted
-    notice_due = is_watermark_due
-    only_read = enter_read_only
-    owe_notice = schedule_watermark
-    reach_out = request_promises
-    seek = set_pending_configuration
-    told = mark_watermark_sent
-    written = mark_durable
-    is_activating = property(_proposer_compat.is_activating)
-    note_time = record_applied_time = _proposer_compat.record_applied_time
-    pass_time = request_timer_batch = _proposer_compat.request_timer_batch
-    read_clock = _proposer_compat.read_clock
-    set_pause = _proposer_compat.set_pause
-    set_preamble = _proposer_compat.set_preamble
-    start_clock = _proposer_compat.start_clock
+        return self.batches.build(slot, state.pending, is_pipelined, latest_stamp, now)
 
 
 def covers_next_slot(part: Promise, covered: Slot) -> bool:
@@ -764,6 +720,4 @@ def supersedes(ballot: Ballot | None, known: Ballot | None) -> bool:
     return known is not None and (ballot is None or ballot > known)
 
 
-# Names from earlier releases.
-goes_on = covers_next_slot
-outweighs = supersedes
+add_old_names(globals())

@@ -56,9 +56,8 @@ class ThriftyRouter:
         self._deferred_accepts: dict[NodeId, list[Send]] = {}
         self._send_deadline = math.inf  # when the oldest deferred Accept must be sent
         self._last_accept: Accept | None = None  # the Accept that was routed last
-        self._immediate_recipients: Set[NodeId] | None = (
-            None  # the nodes that get it at once; None for all
-        )
+        # The nodes that get it at once; None for all.
+        self._immediate_recipients: Set[NodeId] | None = None
         # Empty unless the last timed slot was fast.
         self._preferred_quorum: Set[Voter] = frozenset()
         # One slot in flight is timed: its number, when it is overdue, and the learner's set of its
@@ -71,10 +70,8 @@ class ThriftyRouter:
         if type(message) is Accept:
             self.has_work = True
             if message is not self._last_accept:
-                self._last_accept, self._immediate_recipients = (
-                    message,
-                    self._choose_recipients(message, now),
-                )
+                self._last_accept = message
+                self._immediate_recipients = self._choose_recipients(message, now)
             if self._immediate_recipients is not None and send.to not in self._immediate_recipients:
                 self._defer(send, now)
                 return ()
@@ -101,11 +98,9 @@ class ThriftyRouter:
     def _choose_recipients(self, accept: Accept, now: float) -> Set[NodeId] | None:
         """Return the nodes that suffice for ``accept``, or None to send it to all voters."""
         if accept.ballot != self._ballot:
-            self._ballot, self._preferred_quorum, self._sampled_slot = (
-                accept.ballot,
-                frozenset(),
-                None,
-            )
+            self._ballot = accept.ballot
+            self._preferred_quorum = frozenset()
+            self._sampled_slot = None
             self._deferred_accepts.clear()
             self.deadline = self._send_deadline = math.inf
         if self._sampled_slot is not None:

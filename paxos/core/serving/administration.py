@@ -82,9 +82,8 @@ class AdminHandler:
         self._timeout_s = election_timeout_s
         self._requester = ""  # the requester of the current change, in a cluster with ACLs
         self._transfer: LeaderTransfer | None = None
-        self._pending_takeover: tuple[Voter, float] | None = (
-            None  # the TakeOver target and first send time
-        )
+        # The TakeOver target and first send time.
+        self._pending_takeover: tuple[Voter, float] | None = None
         self._feature_levels: dict[Voter, int] = {me: FEATURE}  # each node's highest feature level
         self.last_seen_configuration = agreement.configurations.latest
         """The latest configuration that ``on_reconfigured`` has seen."""
@@ -116,7 +115,7 @@ class AdminHandler:
         requested = self._membership.requested
         if requested is None:
             return ""
-        reasons = "; ".join(self._find_change_blockers(requested, now)) or "on its way"
+        reasons = "; ".join(self._find_change_blockers(requested, now)) or "in progress"
         return f"to configuration {requested.version}: {reasons}"
 
     def is_removed(self) -> bool:
@@ -298,18 +297,18 @@ class AdminHandler:
 
     def _transfer_error(self, requested: NodeId, to: Voter | None, candidates: list[Voter]) -> str:
         if self._configurations.latest.feature < FEATURE_MEMBERSHIP:
-            return f"a lead is handed over from feature version {FEATURE_MEMBERSHIP} on: upgrade"
+            return f"leader transfer needs feature level {FEATURE_MEMBERSHIP}: run `paxos upgrade`"
         if to is None:
             names = ", ".join(f"n{voter.node}" for voter in candidates) or "nobody"
-            problem = f"n{requested} cannot lead now" if requested else "nobody could lead instead"
+            problem = f"n{requested} cannot lead now" if requested else "no other node can lead"
             return (
-                f"{problem}: it takes a full voter that answers, votes, and has caught up"
+                f"{problem}: the leader must be a full voter that responds, votes and has caught up"
                 f" (at present: {names})"
             )
         if self._transfer is not None and self._transfer.target != to:
-            return f"the lead is being handed over to n{self._transfer.target.node} already"
+            return f"leadership is already being transferred to n{self._transfer.target.node}"
         if self._transfer is not None and len(self._transfer.waiters) >= WAITERS_MAX:
-            return "too many wait for the hand-over that is under way"
+            return "too many waiting requests for the leadership transfer: retry later"
         return ""
 
     def transfer_leadership(self, now: Instant) -> list[Effect]:
@@ -321,9 +320,7 @@ class AdminHandler:
         to: Voter | None = None
         if transfer is not None and now.monotonic >= transfer.deadline:
             self._transfer = None
-            text = (
-                f"n{transfer.target.node} did not take over in time: look at its disk and its links"
-            )
+            text = f"n{transfer.target.node} did not take over in time: check its disk and network"
             return build_transfer_replies(transfer, Status.REFUSED, self._decided_through, text)
         if transfer is not None:
             to = transfer.target

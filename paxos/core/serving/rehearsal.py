@@ -125,11 +125,9 @@ class RehearsalCoordinator:
                 return
         except Exception as error:  # noqa: BLE001 - logged, and shown in the status
             raise_if_fatal(error)
-            rehearsal.digest, rehearsal.error, rehearsal.chunks = (
-                FAILED_DIGEST,
-                repr(error),
-                iter(()),
-            )
+            rehearsal.digest = FAILED_DIGEST
+            rehearsal.error = repr(error)
+            rehearsal.chunks = iter(())
             self._executor.on_error(entry.machine, rehearsal.slot, error)
             return
         rehearsal.digest, rehearsal.chunks = rehearsal.result.digest(), iter(())

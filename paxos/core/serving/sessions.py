@@ -94,9 +94,8 @@ class SessionTable:
         self._sessions: dict[SessionId, Session] = {}
         self._last_id: SessionId = 0
         self._last_expiry_slot: Slot = 0
-        self._active_snapshot: SessionTableSnapshot | None = (
-            None  # the capture that is still being read
-        )
+        # The capture that is still being read.
+        self._active_snapshot: SessionTableSnapshot | None = None
 
     def __len__(self) -> int:
         return len(self._sessions)

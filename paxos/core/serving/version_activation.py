@@ -189,10 +189,8 @@ class VersionActivator:
             _, oldest, newest, _ = self._versions.supported.get(name, _default_support(name))
             statuses[name] = MachineStatus(0, oldest, newest, 0, (), "")
         for name, oldest, newest, _ in self._running_machines():
-            active, typed_machine = (
-                self._versions.active.get(name),
-                self._versions.typed_machine(name),
-            )
+            active = self._versions.active.get(name)
+            typed_machine = self._versions.typed_machine(name)
             statuses[name] = MachineStatus(
                 self._versions.version_of(name) if self._executor.has_started else None,
                 oldest,
@@ -231,10 +229,8 @@ class VersionActivator:
         return is_missing_locally or self._has_different_code(peer)
 
     def _has_different_code(self, peer: Voter) -> bool:
-        report, local_support = (
-            self._reports.get(peer),
-            (self._versions.supported, self._roster_names()),
-        )
+        report = self._reports.get(peer)
+        local_support = (self._versions.supported, self._roster_names())
         return report is not None and (report.machines, report.names) != local_support
 
     def on_supports(self, peer: Voter, m: Supports, now: Instant, out: list[Effect]) -> None:
@@ -323,10 +319,8 @@ class VersionActivator:
         member_support = _collect_member_support(
             self._versions.supported.get(name, _default_support(name)), reports
         )
-        oldest, version = (
-            max(s.oldest for s in member_support),
-            min(s.newest for s in member_support),
-        )
+        oldest = max(s.oldest for s in member_support)
+        version = min(s.newest for s in member_support)
         if version < oldest:
             return None
         if self._executor.has_started and not member_support[0].schema:

@@ -186,7 +186,7 @@ def test_rejected_snapshot_request_reports_node_and_reason(tmp_path: Path) -> No
         assert told.exit_code == 1, told.output
         (row,) = json_lines(told)
         assert (row["node"], row["snapshot"]) == (1, None)
-        assert "feature version knows no snapshots" in row["reason"]
+        assert "feature level has no snapshots" in row["reason"]
         assert "node 1 took no snapshot" in told.stderr
 
 

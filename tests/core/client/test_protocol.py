@@ -193,7 +193,7 @@ def test_requests_over_the_in_flight_limit_are_rejected_immediately() -> None:
     refused = [each.token for each in effects if isinstance(each, Ended)]
     assert refused == [2, 3, 4, reading, watching]
     assert effects[-1] == Transmit(Submit(5, 2, 1, "m", (b"a", b"b")))
-    assert "a client may have 2 requests under way" in str(effects[0])
+    assert "a client may have 2 requests in flight" in str(effects[0])
 
 
 @pytest.mark.parametrize("ask", ["submit", "read", "watch"])
@@ -265,7 +265,9 @@ def test_unsent_request_is_refused_at_its_deadline() -> None:
     s.flush()
     assert s.client.next_deadline() == 101.0
     [ended] = s.wake()
-    assert ended == Ended(1, Refused("it was not taken before the deadline: no replica answered"))
+    assert ended == Ended(
+        1, Refused("it was not accepted before the deadline: no replica answered")
+    )
 
 
 def test_sent_request_has_unknown_outcome_at_its_deadline() -> None:
@@ -390,7 +392,7 @@ def test_overload_until_the_deadline_gives_refused_outcome_with_the_reason() -> 
     s.flush()
     s.answer(Overloaded(5, 2, 0, "busy"))
     [ended] = s.wake()
-    assert ended == Ended(2, Refused("it was not taken before the deadline: busy"))
+    assert ended == Ended(2, Refused("it was not accepted before the deadline: busy"))
 
 
 def test_overload_after_an_unanswered_attempt_gives_unknown_outcome() -> None:
@@ -478,7 +480,9 @@ def test_timeout_error_includes_why_the_leader_connection_failed() -> None:
     s.handle(Connected(B))
     s.answer(Redirect(1), A)
     why = "the leader could not be used: its certificate has expired"
-    assert s.pass_time(1.0) == [Ended(1, Refused(f"it was not taken before the deadline: {why}"))]
+    assert s.pass_time(1.0) == [
+        Ended(1, Refused(f"it was not accepted before the deadline: {why}"))
+    ]
 
 
 def test_redirect_loop_backs_off() -> None:

@@ -291,7 +291,7 @@ def test_concurrent_second_change_is_rejected() -> None:
     request_change(cluster, member_roles((1, 2, 3), (4,)))
     answer = change(cluster, member_roles((1, 2, 3), (5,)), seconds=0.001)
     assert answer.status == Status.REFUSED
-    assert "another change is under way" in answer.text
+    assert "another change is in progress" in answer.text
     cluster.run(0.5)
     assert cluster.admin_responses()[-1].status == Status.DONE
     assert [m.node for m in cluster.configuration(leader).members] == [1, 2, 3, 4]

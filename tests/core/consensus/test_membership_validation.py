@@ -41,14 +41,14 @@ def at(seconds: float) -> Instant:
         (lambda: successor(*LATEST.members, version=6), "read the members again"),
         (lambda: successor(*LATEST.members, version=4), "the latest is 4"),
         (lambda: successor(*LATEST.members, feature=1), "never goes down"),
-        (lambda: successor(*LATEST.members, feature=FEATURE + 1), "understands"),
+        (lambda: successor(*LATEST.members, feature=FEATURE + 1), "this release supports"),
         (lambda: successor(*LATEST.members, Member(8, 1)), "ids are never used again"),
         (lambda: successor(MEMBERS[0], Member(2, 7), WITNESS), "another incarnation"),
         (lambda: successor(*MEMBERS, WITNESS, next_node=4), "next_node must not go back"),
-        (lambda: successor(*MEMBERS, Member(3, 103)), "cannot become a witness, or stop"),
+        (lambda: successor(*MEMBERS, Member(3, 103)), "cannot become a witness or stop"),
         (
             lambda: successor(MEMBERS[0], MEMBERS[1]._replace(part=Part.WITNESS), Member(9, 1)),
-            "cannot become a witness, or stop",
+            "cannot become a witness or stop",
         ),
         (
             lambda: successor(*LATEST.members, Member(9, 109, Part.VOTER, "tcp://h2:1")),
@@ -87,7 +87,7 @@ def test_each_unready_new_voter_is_reported_with_the_reason() -> None:
     }
     assert find_change_blockers(wanted, LATEST, standings, 16) == [
         "n9 does not answer",
-        "n10 does not vote at present: is its disk full?",
+        "n10 is not voting: is its disk full?",
         "n11 has promised a higher ballot",
         "n12 is 17 slots behind",
     ]
@@ -121,7 +121,7 @@ def test_blocked_change_is_rejected_only_after_the_timeout() -> None:
     assert membership.expire([], 30, at(6.1)) == []
     ((client, answer),) = membership.expire(["n2 does not answer"], 30, at(6.1))
     assert (client, answer.number, answer.status, answer.slot) == (7, 1, Status.REFUSED, 30)
-    assert "n2 does not answer. Start what is down" in answer.text
+    assert "n2 does not answer. Start the stopped nodes" in answer.text
     assert membership.requested is None
     assert membership.expire(["n2 does not answer"], 30, at(9.0)) == []
 

@@ -92,7 +92,7 @@ def test_transfer_without_an_eligible_target_is_rejected() -> None:
     cluster.run(2.0)
     cluster.send_admin(1, TransferLeader(1, 0))
     (answer,) = cluster.admin_responses()
-    assert "nobody could lead instead" in answer.text
+    assert "no other node can lead" in answer.text
 
 
 def test_timed_out_transfer_fails_and_keeps_the_leader() -> None:
@@ -103,7 +103,7 @@ def test_timed_out_transfer_fails_and_keeps_the_leader() -> None:
     cluster.send_admin(leader, TransferLeader(3, first), client=78)
     (refused,) = cluster.admin_responses()
     assert (refused.number, refused.status) == (2, Status.REFUSED)
-    assert f"handed over to n{first} already" in refused.text
+    assert f"already being transferred to n{first}" in refused.text
     cluster.handle(leader, ClientGone(78))
     cluster.run(5.5, not_take_over)
     late = cluster.admin_responses()[1:]

@@ -103,10 +103,8 @@ class DivergenceDetector:
                 self._compare_snapshots(voter, peer_digests)
         local_digest = get_digest(results.slot) if results.slot else None
         if local_digest is not None:
-            mismatch, matching_slot = (
-                self._first_mismatches.get(voter),
-                self._last_matching_slots.get(voter, 0),
-            )
+            mismatch = self._first_mismatches.get(voter)
+            matching_slot = self._last_matching_slots.get(voter, 0)
             if local_digest != results.digest:
                 if mismatch is None or results.slot < mismatch.slot:
                     self._first_mismatches[voter] = results
@@ -160,10 +158,8 @@ class DivergenceDetector:
             voter, False
         )
         peer = voter if voter in self._first_mismatches else next(iter(self._first_mismatches))
-        matching_slot, diverged_slot = (
-            self._last_matching_slots.get(peer, 0),
-            self._first_mismatches[peer].slot,
-        )
+        matching_slot = self._last_matching_slots.get(peer, 0)
+        diverged_slot = self._first_mismatches[peer].slot
         slot = (matching_slot + diverged_slot) // 2 if is_midpoint_turn else diverged_slot
         while slot < diverged_slot and get_digest(slot) is None:
             slot = (slot + diverged_slot + 1) // 2  # that slot's digest is no longer kept

@@ -195,10 +195,8 @@ class ReadHandler:
         The caller must have checked that this node can confirm reads, and that ``m.promised`` does
         not preempt its ballot.
         """
-        request, through = (
-            RemoteBarrierRequest(sender.node, m.number),
-            self._learner.decided_through,
-        )
+        request = RemoteBarrierRequest(sender.node, m.number)
+        through = self._learner.decided_through
         if self._proposer.may_read(through) and all(
             # The sender read its promised ballot after it recorded the request time, so that
             # promise confirms this node's leadership for this request. It does not do so for other

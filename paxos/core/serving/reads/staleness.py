@@ -109,9 +109,8 @@ class StalenessTracker:
         if age > read.max_age:
             return False
         if 2 * age > read.max_age:
-            self._needs_refresh = (
-                True  # refresh early, so that a steady stream of reads never waits
-            )
+            # Refresh early, so that a steady stream of reads never waits.
+            self._needs_refresh = True
         return True
 
     def wait(self, client: ClientId, read: TimedRead) -> None:

@@ -134,10 +134,8 @@ class CompactionScheduler:
 
     def _schedule_next(self, slot: Slot, log_bytes: int) -> None:
         size = self._snapshot_names[-1].size if self._snapshot_names else 0
-        interval_bytes, interval_slots = (
-            self._limits.snapshot_log_bytes,
-            self._limits.snapshot_entries,
-        )
+        interval_bytes = self._limits.snapshot_log_bytes
+        interval_slots = self._limits.snapshot_entries
         while interval_bytes * WRITE_AMPLIFICATION_MAX < size:
             interval_bytes, interval_slots = 2 * interval_bytes, 2 * interval_slots
         self._next_snapshot_log_bytes = (log_bytes // interval_bytes + 1) * interval_bytes

@@ -90,9 +90,8 @@ class SnapshotCoordinator:
         self._executor = executor
         self._limits = limits
         self.must_stop = False
-        self._captured_snapshot: Snapshot | None = (
-            None  # captured, but not yet passed to the runtime
-        )
+        # Captured, but not yet passed to the runtime.
+        self._captured_snapshot: Snapshot | None = None
         # The requests for a snapshot, each with the slot that the snapshot must reach.
         self._pending_requests: list[tuple[ClientId, TakeSnapshot, Slot]] = []
         self._needs_snapshot = False  # whether an unscheduled snapshot is needed
@@ -216,18 +215,18 @@ class SnapshotCoordinator:
         """Handle an administrator's request for a snapshot."""
         latest, through = self._compaction.latest, self._executor.applied_through
         if not self._is_executor:
-            self._refuse(client, request, "this node runs no state machine: ask another", out)
+            self._refuse(client, request, "this node runs no state machine: use another node", out)
         elif not through:
             self._refuse(client, request, "nothing has been decided yet", out)
         elif not self._has_membership_feature(through):
-            text = (
-                "this cluster's feature version knows no snapshots: raise it with `paxos upgrade`"
-            )
+            text = "this cluster's feature level has no snapshots: raise it with `paxos upgrade`"
             self._refuse(client, request, text, out)
         elif latest is not None and latest.through == through:
             out.append(Reply(client, SnapshotOffer(latest, through)))
         elif len(self._pending_requests) >= PENDING_REQUESTS_MAX:
-            self._refuse(client, request, "too many wait for a snapshot: ask later", out)
+            self._refuse(
+                client, request, "too many waiting requests for a snapshot: retry later", out
+            )
         else:
             self._pending_requests.append((client, request, through))
             self._needs_snapshot = True
@@ -264,7 +263,7 @@ class SnapshotCoordinator:
         self._executor.release_snapshot()
         self._needs_snapshot = False
         waiting, self._pending_requests = self._pending_requests, []
-        reason = "there is no room on its disk, or snapshot() failed; `paxos status` says which"
+        reason = "its disk is full, or snapshot() failed; `paxos status` says which"
         for client, request, _ in waiting:
             self._refuse(client, request, reason, out)
 
