@@ -70,6 +70,8 @@ class Console:
         self._groups: list[int] = []  # of commands that may have left something running
         # Background commands whose output is still to be compared.
         self._owed: list[tuple[Command, subprocess.Popen[str]]] = []
+        # Replicas with a peer list, which are not ready before their peers have started.
+        self._forming: list[tuple[Command, subprocess.Popen[str]]] = []
         self._environment = {
             "COLUMNS": "100",
             "HOME": str(directory),
@@ -127,6 +129,8 @@ class Console:
                     os.killpg(group, signal.SIGKILL)
 
     def _run(self, command: Command, *, may_fail: bool) -> None:
+        while self._forming:
+            self._expect_lines(*self._forming.pop())
         process = self._bash(command.text, stderr=subprocess.STDOUT)
         if "&" in command.text:
             self._groups.append(process.pid)
@@ -147,11 +151,12 @@ class Console:
             process = self._bash(f"exec env {text}", stderr=log)
         self._background.append(process)
         shows_ready = any(line.startswith(READY.removesuffix("...")) for line in command.output)
-        # A node with a peer list is not ready before its peers have started.
-        is_server = text.startswith(("paxos serve", "paxos gateway")) and "--data" not in text
-        if shows_ready or is_server:
-            ready = command.output or (READY,)
-            self._expect_lines(Command(command.line, command.text, ready), process)
+        ready = Command(command.line, command.text, command.output or (READY,))
+        if text.startswith("paxos serve") and "--data" in text and not shows_ready:
+            if " >" not in text:  # otherwise the ready line goes to a file
+                self._forming.append((ready, process))
+        elif shows_ready or text.startswith(("paxos serve", "paxos gateway")):
+            self._expect_lines(ready, process)
         elif command.output:
             self._owed.append((command, process))
 

@@ -2,7 +2,7 @@
 
 A page names a test in backticks, as ``tests/area/file.py::test_name`` or by the name alone. Each
 section of ``docs/guarantees.md``, except those under "Not promised", needs a section with the same
-title in ``docs/verification.md`` that names a test.
+title in ``tests/guarantees.md`` that names a test.
 """
 
 from __future__ import annotations
@@ -13,10 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import ROOT, pages
+from tests.docs.pages import GUARANTEE_TESTS, ROOT, pages
 
 GUARANTEES = ROOT / "docs" / "guarantees.md"
-VERIFICATION = ROOT / "docs" / "verification.md"
 _DEFINED = re.compile(r"^ *(?:async )?def (test_\w+)", re.MULTILINE)
 _NAMED = re.compile(r"`(?:(?P<file>[\w./-]+\.py)::)?(?P<test>test_\w+)(?:\[[^`]*\])?`")
 
@@ -48,9 +47,9 @@ def _sections(text: str) -> list[tuple[str, str]]:
     return list(zip(parts[::2], parts[1::2], strict=True))
 
 
-def sections_without_tests(guarantees: str, verification: str) -> list[str]:
-    """Return the headings in ``guarantees`` for which ``verification`` names no test."""
-    tested = {title.lstrip("#") for title, body in _sections(verification) if _NAMED.search(body)}
+def sections_without_tests(guarantees: str, test_list: str) -> list[str]:
+    """Return the headings in ``guarantees`` for which ``test_list`` names no test."""
+    tested = {title.lstrip("#") for title, body in _sections(test_list) if _NAMED.search(body)}
     unheld = []
     promised_not_at = 7
     for heading, body in _sections(guarantees):
@@ -63,7 +62,9 @@ def sections_without_tests(guarantees: str, verification: str) -> list[str]:
     return unheld
 
 
-@pytest.mark.parametrize("page", pages(), ids=lambda page: str(page.relative_to(ROOT)))
+@pytest.mark.parametrize(
+    "page", [*pages(), GUARANTEE_TESTS], ids=lambda page: str(page.relative_to(ROOT))
+)
 def test_every_test_cited_in_the_manual_exists(page: Path) -> None:
     assert missing_tests(page.read_text(encoding="utf-8"), existing_tests()) == []
 
@@ -71,7 +72,7 @@ def test_every_test_cited_in_the_manual_exists(page: Path) -> None:
 def test_every_guarantee_cites_a_test() -> None:
     text = GUARANTEES.read_text(encoding="utf-8")
     assert "## Durability" in sections_without_tests(text, "")
-    assert sections_without_tests(text, VERIFICATION.read_text(encoding="utf-8")) == []
+    assert sections_without_tests(text, GUARANTEE_TESTS.read_text(encoding="utf-8")) == []
 
 
 def test_citation_of_a_missing_test_is_detected() -> None:

@@ -64,6 +64,15 @@ def test_page_commands_produce_the_documented_output(page: Path, tmp_path: Path)
     run_page(page.read_text(encoding="utf-8"), tmp_path, from_nothing=from_nothing)
 
 
+def test_only_the_cluster_files_page_runs_paxos_init() -> None:
+    assert {
+        page.name
+        for page in pages()
+        for block in blocks_of(page.read_text(encoding="utf-8"))
+        if "$ paxos init" in block.text
+    } == {"cluster-files.md"}
+
+
 @pytest.mark.nightly
 @pytest.mark.processes
 def test_backup_page_finds_and_undoes_an_overdraft_from_an_installed_wheel(tmp_path: Path) -> None:
