@@ -2,4 +2,20 @@
 
 The rules, the wire formats and the order of durable writes are the production code of
 ``paxos.formation``. The disks, the network and Multi-Paxos itself are modeled.
+
+Clusters have 1, 2, 3 or 5 nodes. Processes crash before and after every durable write, answers are
+delayed, and disks are wiped, corrupted, unmounted and mounted late. An operator adds and removes
+nodes, hides logs, copies and swaps directories, changes URLs and peer lists, and starts stray
+nodes. The properties are:
+
+- No second cluster serves while a listed host has a disk of the first.
+- Every quorum holds all acknowledged writes, and no voter runs without its earlier votes.
+- Restarts use up no node IDs, and a removed node does not come back with the same disk.
+- No log with a decision is deleted or overwritten.
+- No copied log is opened, and no copied directory becomes a member elsewhere.
+- A node binds only to a cluster that lists it, or whose majority it lists.
+- The voters grow only if they then tolerate more failures, all are running, and the new ones are
+  neither brief nor stray.
+- A directory that has been used with TLS is never used without it.
+- If a quorum survives, the printed advice makes every host a member, and no other member remains.
 """

@@ -1,4 +1,9 @@
-"""The model checker finds the mutants of the consensus core that fit small bounds."""
+"""The model checker finds the mutants of the consensus core that fit small bounds.
+
+Eight need more: log compaction (A10), a corrupt or full disk (A14, F7), ACLs (R3), two membership
+changes (G18), a progress check (H4), or 3 voters and 2 ballots together with 2 slots and a crash
+(C3) or with a membership change and reads (E23).
+"""
 
 import subprocess
 import sys
