@@ -76,8 +76,8 @@ async def open_client(
         cluster: The expected cluster ID, if ``target`` has none. Empty accepts any cluster.
         timeout: The default request timeout, in seconds.
         watch_silence: The idle timeout of watches, in seconds; 5 if None. A watch moves to another
-            replica if its replica is unresponsive for this long. Set it above the longest stall
-            that a slow disk can cause.
+            replica if its replica is unresponsive for this long, or has lost the leader. Set it
+            above the longest stall that a slow disk can cause.
         near: Enables follower reads. This replica, typically at the caller's site, serves reads and
             watches while it is reachable, and returns the results of commands sooner than a distant
             leader. Pass its URL or, with a cluster file, its node ID. By default, the leader serves
@@ -219,6 +219,8 @@ def _transports_from_file(target: ClusterFile, node: NodeId | None) -> Transport
 
 def _resolve_node_url(url_or_id: str | NodeId | None, target: Target) -> str | None:
     """Resolve ``url_or_id``, which is a URL or a node ID, to a URL."""
+    if url_or_id == "":
+        raise TransportError("near is empty: pass a replica's URL, or None")
     if url_or_id is None or isinstance(url_or_id, str):
         return url_or_id
     if not isinstance(target, ClusterFile):

@@ -40,6 +40,7 @@ from paxos.client.reachability import ReachabilityTracker
 from paxos.client.recipes import RecipesMixin
 from paxos.client.result_subscription import DISTANT_HANDSHAKE_S, ResultSubscription
 from paxos.client.undoable import execute_or_undo
+from paxos.client.watch_failover import find_replica_with_leader
 from paxos.clocks import read_suspended_us
 from paxos.core.acl import NOT_ALLOWED
 from paxos.core.client import protocol as pure
@@ -66,6 +67,7 @@ from paxos.core.config import FEATURE
 from paxos.core.errors import PaxosError
 from paxos.core.ids import NodeId, Slot
 from paxos.core.messages import (
+    KEEPALIVE,
     ClientAnswer,
     Level,
     Overloaded,
@@ -1119,7 +1121,11 @@ class Client(RecipesMixin, AdminMixin):
         if connection is self._connection:
             self._record_response(connection.endpoint, messages[-1])
         if _is_read_response(messages[0]) and connection is self._connection:
-            self._handle(ReadsAnswered(cast("Sequence[ReadAnswer]", messages)))
+            responses = cast("Sequence[ReadAnswer]", messages)
+            if responses[0].number == KEEPALIVE.number and responses[0].status == Status.REFUSED:
+                assert self._nursery is not None
+                self._nursery.start_soon(self._fail_over_watches, connection)
+            self._handle(ReadsAnswered(responses))
             return
         for message in messages:
             if connection is not self._connection:
@@ -1137,6 +1143,17 @@ class Client(RecipesMixin, AdminMixin):
                 urls = connection.follower_urls
                 self._subscription.update(urls, self._cluster, message.session, self._nursery)
             self._handle(Answered(message, leader_url))
+
+    async def _fail_over_watches(self, connection: _Connection) -> None:
+        if connection is not self._connection or connection.is_probing:
+            return
+        others = [url for url in self.urls if url != connection.endpoint]
+        connection.is_probing = True
+        with trio.CancelScope() as connection.dial_scope:
+            url = await find_replica_with_leader(others, self._get_transport, self._cluster)
+            if url is not None and connection is self._connection:
+                self.move(url)
+        connection.is_probing = False
 
     def _record_response(self, url: str, message: ClientAnswer) -> None:
         if isinstance(message, Redirect) or (
@@ -1167,6 +1184,7 @@ class _Connection:
         "follower_urls",
         "hello_sent_at",
         "is_established",
+        "is_probing",
         "is_wide_area",
         "members",
         "outgoing",
@@ -1177,6 +1195,7 @@ class _Connection:
         self.dial_scope = trio.CancelScope()
         self.channel: Channel | None = None
         self.is_established = False
+        self.is_probing = False  # whether the client is looking for a replica with a leader
         self.members: Mapping[NodeId, str] = {}
         """Member URLs by node ID, as reported by the replica."""
         self.outgoing: list[bytes] = []

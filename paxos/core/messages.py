@@ -627,6 +627,10 @@ class Read:
         return f"Read(#{self.number} {self.level.name.lower()} {self.machine})"
 
 
+KEEPALIVE = Read(0, Level.LOCAL, "", b"", 0)
+"""The probe of a client whose watches are idle. A replica that knows no leader refuses it."""
+
+
 @dataclass(slots=True)
 class FreshRead(Read):
     """A bounded-staleness read, which any replica can serve from its own state.

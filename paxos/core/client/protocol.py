@@ -52,6 +52,7 @@ from paxos.core.config import (
 )
 from paxos.core.ids import CLOSE_REQUEST, RequestName, RequestNumber, SessionId, Slot
 from paxos.core.messages import (
+    KEEPALIVE,
     AdminAnswer,
     CancelWatch,
     ClientAnswer,
@@ -89,10 +90,6 @@ WINDOW_BYTES = 2 * 1024 * 1024
 
 _URGENT_RESERVE_DIVISOR = 8
 """Urgent commands may exceed ``requests_max`` and ``window_max`` by one part in this many."""
-
-
-_KEEPALIVE_TOKEN = 0
-"""The read number of a keepalive probe. It is lower than every token."""
 
 
 _LINEARIZABLE = Level.LINEARIZABLE
@@ -714,7 +711,7 @@ class Client:
         self, message: ReadAnswer, now: float, out: list[ClientEffect]
     ) -> None:
         token, status = message.number, message.status
-        if token == _KEEPALIVE_TOKEN:
+        if token == KEEPALIVE.number:  # lower than every token
             self._response_timeout_s = self._options.silence_timeout_s
             return
         if status not in _OUTCOMES_BY_STATUS:
@@ -927,7 +924,7 @@ class Client:
                 self._idle_since, self._probed_at = now, math.inf
             elif now >= self._next_probe_time(self._response_deadline()):
                 self._probed_at = now
-                out.append(Transmit(Read(_KEEPALIVE_TOKEN, Level.LOCAL, "", b"", 0)))
+                out.append(Transmit(KEEPALIVE))
         elif (
             self._state is _ConnectionState.DISCONNECTED
             and self._outstanding_requests

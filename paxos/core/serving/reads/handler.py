@@ -21,9 +21,10 @@ from paxos.core.consensus.ballot import BALLOT_ZERO
 from paxos.core.consensus.elector import Elector
 from paxos.core.effects import Effect, Reply, Send
 from paxos.core.events import ReadsRequested, WatchCancelled, WatchRequested
-from paxos.core.ids import ClientId, Instant, Slot, Voter
+from paxos.core.ids import ClientId, Instant, NodeId, Slot, Voter
 from paxos.core.limits import Timing
 from paxos.core.messages import (
+    KEEPALIVE,
     BarrierAnswer,
     BarrierRequest,
     FreshAnswer,
@@ -118,6 +119,8 @@ class ReadHandler:
                 self._redirect_or_refuse(client, read.number, now, out)
             elif isinstance(read, FreshRead):
                 self._on_fresh_read(client, read, now, out)
+            elif not linearizable and read == KEEPALIVE and not self._leader(now):
+                self._refuse(client, read.number, b"this node knows no leader", out)
             elif not linearizable and self._is_fresh_enough(read):
                 self._serve_read(client, read, out)
             elif not self._clients.admit_read(client):
@@ -127,6 +130,9 @@ class ReadHandler:
             else:
                 self._clients.await_slot(read.at_least, client, read)
         self._redirect(clients_to_redirect, now, out)
+
+    def _leader(self, now: Instant) -> NodeId:
+        return self._me.node if self._proposer.can_confirm_reads else self._elector.leader(now).node
 
     def _is_fresh_enough(self, read: Read) -> bool:
         return read.level is Level.LOCAL or read.at_least <= self._executor.applied_through
@@ -227,9 +233,7 @@ class ReadHandler:
 
         If no leader can provide one in time, refuse or redirect the waiting reads.
         """
-        leader = (
-            self._me.node if self._proposer.can_confirm_reads else self._elector.leader(now).node
-        )
+        leader = self._leader(now)
         may_request_barrier = leader == self._me.node or self._has_follower_reads
         if leader and may_request_barrier and not self.staleness.has_overdue_read(now):
             promised, overlap = self._acceptor.promised, self.barrier.allows_overlap
