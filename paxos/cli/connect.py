@@ -73,8 +73,8 @@ def translate_request_errors() -> Iterator[None]:
         raise CommandError(
             Exit.UNREACHABLE,
             error.reason,
-            "Retrying will not help. Check the certificate or token, and that cluster.toml "
-            "belongs to this cluster.",
+            "Retrying will not help. Check the certificate or token, and that the URLs or the "
+            "cluster file belong to this cluster.",
         ) from error
     except NoReplicaReachable as error:
         raise CommandError(

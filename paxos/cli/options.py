@@ -136,9 +136,7 @@ def config_option(required: bool = True) -> Callable[[F], F]:
         envvar=CONFIG_ENV_VAR if required else None,
         required=required,
         metavar="FILE",
-        help=(
-            f"The cluster file (cluster.toml) written by `paxos init`. Default: ${CONFIG_ENV_VAR}."
-        ),
+        help=f"A cluster file (cluster.toml), instead of a peer list. Default: ${CONFIG_ENV_VAR}.",
     )
 
 
@@ -254,7 +252,7 @@ def raw_client_options(default_timeout_s: float) -> Callable[[F], F]:
             "--endpoints",
             callback=split_endpoints,
             metavar="URL,...",
-            help="Replica URLs, instead of a cluster file. Default: $PAXOS_PEERS.",
+            help="The URLs of the replicas. Default: $PAXOS_PEERS.",
         )
         @config_option(required=False)
         @wraps(command)
@@ -320,8 +318,8 @@ def _target_from_environment(timeout_s: float, as_json: bool) -> Target:
         return replace(target, endpoints=tuple(map(file.member_url, urls)), urls={})
     if not urls:
         raise click.UsageError(
-            "no cluster specified: give --config FILE or --endpoints URL,..., or set "
-            f"{CONFIG_ENV_VAR} to the cluster.toml, or PAXOS_PEERS to the URLs"
+            "no cluster specified: set PAXOS_PEERS to the URLs of the replicas, or give --endpoints"
+            f" URL,...; for a cluster file, give --config FILE or set {CONFIG_ENV_VAR}"
         )
     configure_endpoint_tls(urls)
     return Target(urls, timeout_s, as_json, os.environ.get("PAXOS_CLUSTER") or None, {}, None)

@@ -90,12 +90,6 @@ def _escaped_usage_errors() -> Iterator[None]:
     try:
         yield
     except click.UsageError as error:
-        parameter = error.param if isinstance(error, click.MissingParameter) else None
-        if parameter is not None and parameter.envvar and not error.message:
-            hint = (
-                f"Pass it, or set {parameter.envvar} to the cluster.toml that `paxos init` wrote."
-            )
-            error.message = hint  # type: ignore[misc]
         if sys.stderr.isatty():  # click would print terminal control sequences unescaped
             error.message = escape_multiline(error.message)  # type: ignore[misc]
         raise
@@ -107,13 +101,9 @@ COMMAND_GROUPS = {
             "paxos.cli.demo.command:demo",
             "Run a demo: three replicas survive a leader crash.",
         ),
-        "init": (
-            "paxos.cli.cluster.init:init",
-            "Bootstrap a cluster: cluster.toml and data directories.",
-        ),
-    },
-    "Running nodes": {
         "serve": ("paxos.cli.cluster.serve:serve", "Run one replica until it is stopped."),
+    },
+    "Deployment": {
         "edge": (
             "paxos.cli.cluster.edge:edge",
             "Run an edge: a site's local copy of selected keys.",
@@ -125,6 +115,10 @@ COMMAND_GROUPS = {
         "upgrade": (
             "paxos.cli.cluster.upgrade:upgrade",
             "Show node releases and raise the feature level.",
+        ),
+        "init": (
+            "paxos.cli.cluster.init:init",
+            "Create a cluster file, as an alternative to a peer list.",
         ),
     },
     "Data": {
@@ -225,16 +219,21 @@ COMMAND_GROUPS = {
 }
 """The commands by ``--help`` section, in display order."""
 
-EXAMPLE_CONFIG_PATH = "./cluster/cluster.toml"
-EXAMPLE_SERVE_COMMAND = f"paxos serve --config {EXAMPLE_CONFIG_PATH}"
 EXAMPLES = [
     ("run the demo, which needs no setup and cleans up after itself", "paxos demo"),
-    ("bootstrap a cluster of three replicas on this machine", "paxos init ./cluster --replicas 3"),
-    ("run each replica, in a separate terminal", f"{EXAMPLE_SERVE_COMMAND} --node 1"),
-    ("select the cluster for the commands below", f"export PAXOS_CONFIG={EXAMPLE_CONFIG_PATH}"),
-    ("check the health of the cluster", "paxos status"),
+    (
+        "list the peers, for the replicas and for the commands below",
+        "export PAXOS_PEERS=tcp://127.0.0.1:7001,tcp://127.0.0.1:7002,tcp://127.0.0.1:7003",
+    ),
+    ("start the first replica", "paxos serve --data a --url tcp://127.0.0.1:7001 2>a.log &"),
+    ("start the second", "paxos serve --data b --url tcp://127.0.0.1:7002 2>b.log &"),
+    (
+        "start the third; the replicas now form a cluster",
+        "paxos serve --data c --url tcp://127.0.0.1:7003 2>c.log &",
+    ),
     ("write a key", "paxos config put site-7/cam-3/fps 25"),
     ("read it back", "paxos config get site-7/cam-3/fps"),
+    ("check the health of the cluster", "paxos status"),
 ]
 
 EXIT_STATUS_HELP = """\b

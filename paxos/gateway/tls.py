@@ -27,7 +27,10 @@ from transports.tls.session import NOT_TLS_ERROR, TLS_HANDSHAKE_BYTE, Session
 from transports.tls.stream import READ_BUFFER_BYTES, TlsStream
 from transports.tls_only import is_encrypted
 
-_ISSUE_CERT_HINT = "run `paxos cert issue gateway NAME DIR --host HOST`, and use DIR/cluster.toml"
+_ISSUE_CERT_HINT = (
+    "run `paxos cert issue gateway NAME DIR --host HOST`, and set PAXOS_TLS_CERT to the bundle"
+    " (with a cluster file, use DIR/cluster.toml)"
+)
 
 _NOT_TLS_TEXT = b"this gateway requires TLS: connect with https://\n"
 _NOT_TLS_RESPONSE = (

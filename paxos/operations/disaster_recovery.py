@@ -214,7 +214,7 @@ def merge_sources(file: ClusterFile, sources: Sequence[RecoverySource]) -> Recov
     if not through:
         raise PlanRefused(
             "the directories contain no state: none has slot 1 or a snapshot",
-            "There is nothing to recover; `paxos init` creates an empty cluster.",
+            "There is nothing to recover; start a new cluster on empty directories.",
         )
     return RecoveredState(
         sources=tuple(sources),

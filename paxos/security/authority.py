@@ -142,7 +142,7 @@ class Authority:
         if not self.can_issue:
             raise AuthorityRefused(
                 f"{self.directory / _CA_KEY_FILE}: the CA's private key is missing",
-                "Run this where `paxos init --secure` ran, or where you keep that file. If you use"
+                "Run this where the CA was created, or where you keep that file. If you use"
                 " an external CA, request the certificate from that CA.",
             )
 
@@ -262,7 +262,7 @@ class Authority:
         except FileNotFoundError as error:
             raise AuthorityRefused(
                 f"{self.directory / _ISSUED_LIST_FILE}: no certificates were issued here",
-                "Run this where `paxos init --secure` ran.",
+                "Run this where the CA was created, or create one with `paxos cert init`.",
             ) from error
         revoked = read_revocation_list(self.revoked)
         records = []

@@ -209,4 +209,4 @@ def test_access_on_a_plaintext_cluster_suggests_init_secure(tmp_path: Path) -> N
         refused = cluster("access", "list")
         assert refused.exit_code == 1
         assert "cannot identify this client" in refused.output
-        assert "paxos init --secure" in refused.output
+        assert "paxos cert init" in refused.output

@@ -142,7 +142,7 @@ def test_cert_list_without_a_ca_exits_2_with_a_hint(tmp_path: Path) -> None:
     environment = {CONFIG_ENV_VAR: str(tmp_path / "c" / "cluster.toml")}
     listed = paxos("cert", "list", env=environment)
     assert listed.exit_code == 2
-    assert "Run this where `paxos init --secure` ran" in listed.output
+    assert "Run this where the CA was created" in listed.output
 
 
 def test_restored_cluster_inherits_tls(founded: Path, tmp_path: Path) -> None:

@@ -91,7 +91,6 @@ def home(
     assert task_cluster("report", "site-7", "--program", "any").exit_code == 0
     assert task_cluster("task", "submit", "t-1", "hello", "--kind", "echo").exit_code == 0
     (tmp_path / "cluster").symlink_to(task_cluster.config.parent)
-    (tmp_path / "other.toml").write_text(task_cluster.config.read_text())
     (tmp_path / "logo.png").write_bytes(b"\x89PNG")
     (tmp_path / "fleet.json").write_text('{"site-7": {"cam-3": {"fps": 25}}}')
     (tmp_path / "site-7.yaml").write_text("cam-3:\n  fps: 25\n")
@@ -139,10 +138,12 @@ def test_help_example_runs(line: str, home: Path, task_cluster: Replicas) -> Non
     if words[1] == "member" and CHANGES_MEMBERS & set(words[2:3]):
         config = stopped_cluster(home)
         line += " --timeout 0.3"
-    if words[1] in NEEDS_CERTIFICATES:
+    if "--shared" in words and words[2] != "init":
+        for setup in ("init", "issue client alice alice"):
+            assert run_line(f"paxos cert {setup} --shared ca", config).exit_code == 0
+    elif words[1] in NEEDS_CERTIFICATES:
         is_first = words[2] == "init"  # it makes the certificates of a plain cluster
         config = stopped_cluster(home) if is_first else cluster_of_alice(home)
-        line = line.replace(" issue client alice ./alice", " issue client alice ./alice-2")
         line += " --timeout 0.3" if words[1] == "access" else ""
     if set(NEEDS_BACKUP) & set(words):
         made = task_cluster("backup", "monday.backup")
@@ -152,6 +153,7 @@ def test_help_example_runs(line: str, home: Path, task_cluster: Replicas) -> Non
     # The examples use the default ports, but the test cluster uses free ones.
     for node in task_cluster.nodes:
         line = line.replace(f"tcp://127.0.0.1:700{node}", task_cluster.url(node))
+    line = line.replace("tcp://other.example:7001", task_cluster.url(1))
     result = run_line(line, config)
     # Status 1 (false condition, absent key or revision) still means that the command was valid.
     is_asked = config == task_cluster.config or words[1] == "cert"

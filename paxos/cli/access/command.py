@@ -54,7 +54,7 @@ def access() -> None:
     """Manage permissions in the access control list (ACL).
 
     Permissions are granted to the names in certificates, so they require a cluster with mutual TLS
-    (`paxos init --secure`). While the ACL is empty, every client that can connect has full access.
+    (`paxos cert init`). While the ACL is empty, every client that can connect has full access.
     The permissions are read, write, lease, submit, claim, and administer, which implies them all.
     A gateway needs impersonate to act for callers that present a certificate.
     """
@@ -238,9 +238,9 @@ def token(target: Target, *, name: str) -> None:
     Use a token for a program that cannot have a certificate. A client that presents the token is
     authenticated as NAME. The cluster stores only the token's hash.
 
-    Pass the token in the PAXOS_TOKEN environment variable. The program also needs copies of
-    cluster.toml and tls/authority.pem; neither is secret. The token is valid until `paxos access
-    revoke NAME`.
+    Pass the token in the PAXOS_TOKEN environment variable. The program also needs the CA's
+    certificate, tls/authority.pem, which is not secret: name it in PAXOS_TLS_CA, or copy it with
+    the cluster file. The token is valid until `paxos access revoke NAME`.
     """
     secret = new_token()
     token_grant = Grant(name, BEARER, "", hash_token(secret))
@@ -399,7 +399,7 @@ def _translate_auth_error() -> Iterator[None]:
             Exit.REFUSED,
             "refused: the replica cannot identify this client, and permissions are granted to "
             "names",
-            "ACLs require certificates (`paxos init --secure`) and this release on every node.",
+            "ACLs require certificates (`paxos cert init`) and this release on every node.",
         ) from error
 
 

@@ -38,13 +38,14 @@ from paxos.security.certificates import DEFAULT_VALIDITY_DAYS, check_host
 from paxos.security.credentials import EXPIRY_WARNING_S, format_date
 
 EXAMPLES = [
+    ("create a CA, and one bundle for all nodes", "paxos cert init --shared ca"),
     (
         "issue a client certificate, then copy ./alice to the client's machine",
-        "paxos cert issue client alice ./alice",
+        "paxos cert issue client alice ./alice --shared ca",
     ),
-    ("renew all local certificates for another year", "paxos cert renew"),
-    ("revoke a compromised certificate", "paxos cert revoke client alice"),
-    ("list certificates and their expiry dates", "paxos cert list"),
+    ("renew all local certificates for another year", "paxos cert renew --shared ca"),
+    ("revoke a compromised certificate", "paxos cert revoke client alice --shared ca"),
+    ("list certificates and their expiry dates", "paxos cert list --shared ca"),
 ]
 
 
@@ -52,10 +53,10 @@ EXAMPLES = [
 def cert() -> None:
     """Issue, renew and revoke mutual TLS (mTLS) certificates.
 
-    These commands use the private certificate authority (CA) that `paxos init --secure` or `paxos
-    cert init` created. Run them on the machine that has the CA key: tls/authority.key, next to
-    cluster.toml or in the --shared directory. A certificate identifies a node, a client, a worker,
-    an administrator, a proxy in front of nodes, or an etcd gateway.
+    These commands use the private certificate authority (CA) that `paxos cert init` created. Run
+    them on the machine that has the CA key: tls/authority.key, in the --shared directory or next to
+    a cluster file. A certificate identifies a node, a client, a worker, an administrator, a proxy
+    in front of nodes, or an etcd gateway.
     """
 
 
@@ -83,7 +84,10 @@ def authority_options(command: Callable[..., Any]) -> Callable[..., Any]:
         if shared is not None:
             return command(ca=_CaContext(Authority(shared, WILDCARD_ID), None), **options)
         if not (config_path := config_file or os.environ.get(CONFIG_ENV_VAR)):
-            raise click.UsageError(f"give --config FILE or --shared DIR, or set {CONFIG_ENV_VAR}")
+            raise click.UsageError(
+                "give --shared DIR, the directory of the CA; for a cluster file, give --config FILE"
+                f" or set {CONFIG_ENV_VAR}"
+            )
         cluster = read_cluster_file(Path(config_path))
         return command(
             ca=_CaContext(Authority(Path(config_path).parent, cluster.cluster), cluster), **options
@@ -96,7 +100,7 @@ def authority_options(command: Callable[..., Any]) -> Callable[..., Any]:
     cls=CommandWithExamples,
     examples=[
         ("create one bundle for all nodes of a peer list", "paxos cert init --shared ca"),
-        ("add certificates to an unencrypted cluster", "paxos cert init"),
+        ("add certificates to an unencrypted cluster that has a cluster file", "paxos cert init"),
     ],
 )
 @authority_options
@@ -171,20 +175,20 @@ days_option = click.option(
     cls=CommandWithExamples,
     examples=[
         (
-            "create a client directory with a certificate and a cluster.toml",
-            "paxos cert issue client alice ./alice",
+            "issue a client certificate",
+            "paxos cert issue client alice ./alice --shared ca",
         ),
         (
             "issue a worker certificate that is valid for ten days",
-            "paxos cert issue worker press-7 ./press-7 --days 10",
+            "paxos cert issue worker press-7 ./press-7 --days 10 --shared ca",
         ),
         (
-            "issue a certificate for a node that joined without one",
+            "with a cluster file: issue a certificate for a node that has none",
             "paxos cert issue node 4 ./node-4",
         ),
         (
             "issue a certificate for an etcd gateway",
-            "paxos cert issue gateway gw-1 ./gw-1 --host etcd.example.com",
+            "paxos cert issue gateway gw-1 ./gw-1 --host etcd.example.com --shared ca",
         ),
     ],
 )
@@ -213,9 +217,9 @@ def issue(
 ) -> None:
     """Issue a certificate for NAME into DIR.
 
-    Copy DIR to the machine that needs it, and use DIR/cluster.toml as the cluster file there. If
-    DIR already contains a cluster.toml, only the certificate is written. With --shared, the
-    result is one bundle in DIR/tls.
+    Copy DIR to the machine that needs it. With --shared, the result is one bundle in DIR/tls: name
+    it in PAXOS_TLS_CERT there. With a cluster file, use DIR/cluster.toml there; if that file
+    already exists, only the certificate is written.
     """
     if hosts and Role(role) is not Role.GATEWAY:
         raise click.UsageError("--host is only for a gateway: other roles are identified by name")
@@ -256,8 +260,11 @@ def _create_cert_directory(
 @cert.command(
     cls=CommandWithExamples,
     examples=[
-        ("renew all certificates stored next to cluster.toml", "paxos cert renew"),
-        ("renew the certificates in a client's directory", "paxos cert renew --in ./alice"),
+        ("renew all certificates in the directory of the CA", "paxos cert renew --shared ca"),
+        (
+            "renew the certificates in a client's directory",
+            "paxos cert renew --in ./alice --shared ca",
+        ),
     ],
 )
 @click.option(
@@ -265,7 +272,7 @@ def _create_cert_directory(
     "directory",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     metavar="DIR",
-    help="A directory created by `paxos cert issue`. Default: the directory of cluster.toml.",
+    help="A directory created by `paxos cert issue`. Default: the directory of the CA.",
 )
 @days_option
 @authority_options
@@ -307,7 +314,7 @@ def renew(*, directory: Path | None, days: int, ca: _CaContext, as_json: bool) -
 
 @cert.command(
     cls=CommandWithExamples,
-    examples=[("revoke a compromised certificate", "paxos cert revoke client al")],
+    examples=[("revoke a compromised certificate", "paxos cert revoke client al --shared ca")],
 )
 @_subject_arguments
 @authority_options
@@ -341,8 +348,8 @@ def revoke(*, role: str, name: str, ca: _CaContext, as_json: bool) -> None:
     "list",
     cls=CommandWithExamples,
     examples=[
-        ("list all certificates", "paxos cert list"),
-        ("print JSON", "paxos cert list --json"),
+        ("list all certificates", "paxos cert list --shared ca"),
+        ("print JSON", "paxos cert list --json --shared ca"),
     ],
 )
 @authority_options

@@ -31,7 +31,7 @@ from paxos.runtime.node import Node
 EXAMPLES = [
     (
         "replicate the keys of site 7 and the global keys",
-        "paxos edge --upstream cluster.toml --site site-7 --scope site-7/ --scope global/"
+        "paxos edge --upstream $PAXOS_PEERS --site site-7 --scope site-7/ --scope global/"
         " --data ./edge",
     ),
     (
@@ -41,17 +41,17 @@ EXAMPLES = [
     ),
     (
         "resolve write conflicts on camera settings in favor of the site",
-        "paxos edge --upstream cluster.toml --scope site-7/ --data ./edge"
+        "paxos edge --upstream $PAXOS_PEERS --scope site-7/ --data ./edge"
         " --rule site-7/cams/=site-wins",
     ),
     (
         "act as a relay for edges in other buildings",
-        "paxos edge --upstream cluster.toml --scope site-7/ --data ./edge"
+        "paxos edge --upstream $PAXOS_PEERS --scope site-7/ --data ./edge"
         " --relay-listen tcp://0.0.0.0:7102",
     ),
     (
         "connect through that relay",
-        "paxos edge --upstream cluster.toml --scope site-7/hall-2/ --data ./hall-2"
+        "paxos edge --upstream $PAXOS_PEERS --scope site-7/hall-2/ --data ./hall-2"
         " --via tcp://10.0.7.1:7102",
     ),
 ]
@@ -61,9 +61,9 @@ EXAMPLES = [
 @click.option(
     "--upstream",
     required=True,
-    metavar="FILE|URL,...",
-    help="The cluster to replicate from: a cluster.toml, or replica URLs. With URLs, the "
-    "certificate comes from the cluster file in $PAXOS_CONFIG.",
+    metavar="URL,...|FILE",
+    help="The cluster to replicate from: replica URLs, or a cluster.toml. With URLs, the "
+    "certificate comes from $PAXOS_TLS_CERT, or the cluster file in $PAXOS_CONFIG.",
 )
 @click.option(
     "--scope",

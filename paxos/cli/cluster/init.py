@@ -79,7 +79,10 @@ def init(
     secure: bool,
     as_json: bool,
 ) -> None:
-    """Bootstrap a cluster: cluster.toml and data directories.
+    """Create a cluster file, as an alternative to a peer list.
+
+    Most clusters do not need this command: replicas that start with `paxos serve --peers` form a
+    cluster, and replace lost data automatically.
 
     Writes the cluster file DIR/cluster.toml, and creates a data directory for each node next to it.
     DIR must be empty or not exist.

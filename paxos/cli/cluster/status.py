@@ -50,7 +50,7 @@ OPTIONAL_COLUMNS = ("clients", "snapshot", "ballot", "decided", "digest")
 """Columns to drop on a narrow terminal, in this order."""
 
 EXAMPLES = [
-    ("show every replica", "paxos status --config ./cluster/cluster.toml"),
+    ("show every replica", "paxos status"),
     (
         "query replicas by URL, and print JSON",
         "paxos status --endpoints tcp://127.0.0.1:7001,tcp://127.0.0.1:7002 --json",

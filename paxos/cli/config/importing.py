@@ -43,7 +43,7 @@ from statemachines.edge_config.kv.keys import key_to_text, text_to_key
         ("preview the changes", "paxos config import site-7.yaml --dry-run"),
         (
             "copy all keys to another cluster",
-            "paxos config export | paxos config import - --config other.toml",
+            "paxos config export | paxos config import - --endpoints tcp://other.example:7001",
         ),
         (
             "migrate from etcd, below a prefix",

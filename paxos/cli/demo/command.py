@@ -6,31 +6,27 @@ checks are in ``scenario``.
 
 from __future__ import annotations
 
+import os
 import signal
+import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import contextmanager
 from importlib import resources
 from pathlib import Path
 
 import click
 import trio
 
-from paxos import cluster, service
-from paxos.cli.connect import fetch_statuses, translate_request_errors
+from paxos.cli.connect import fetch_statuses, open_client, translate_request_errors
 from paxos.cli.demo.reporter import DemoReporter
 from paxos.cli.demo.scenario import STEPS, DemoState, ScenarioFailed, Step, run_scenario
 from paxos.cli.exits import Exit
 from paxos.cli.help_examples import CommandWithExamples
-from paxos.cli.options import Target, target_from_cluster
-from paxos.cluster.machines import DEFAULT_MACHINES
+from paxos.cli.options import resolve_target
 from paxos.exception_groups import unwrap_groups
-from paxos.testing.processes import (
-    ReplicaProcessFailed,
-    free_base_port,
-    replica_processes,
-    serve_command,
-)
+from paxos.testing.processes import ReplicaProcessFailed, free_base_port, replica_processes
 from statemachines.edge_config.client import EdgeConfigClient, Put
 from statemachines.edge_config.import_export import parse_document
 
@@ -95,6 +91,7 @@ def run_demo(transport: str, steps: Sequence[Step] = STEPS) -> bool:
     try:
         with (
             tempfile.TemporaryDirectory(prefix="paxos-demo-") as directory,
+            _without_paxos_variables(),
             translate_request_errors(),
             unwrap_groups(),
         ):
@@ -107,30 +104,31 @@ def run_demo(transport: str, steps: Sequence[Step] = STEPS) -> bool:
         raise SystemExit(128 + error.number) from None
     elapsed = time.monotonic() - start
     if passed:
-        reporter.end(f"All checks passed ({elapsed:.0f} s). Next: paxos init --help", success=True)
+        reporter.end(f"All checks passed ({elapsed:.0f} s). Next: paxos serve --help", success=True)
     else:
         reporter.end(f"Some checks FAILED ({elapsed:.0f} s).", success=False)
     return passed
 
 
+@contextmanager
+def _without_paxos_variables() -> Iterator[None]:
+    """Hide the settings of a real cluster, such as its archive, from the demo's processes."""
+    hidden = {name: os.environ.pop(name) for name in list(os.environ) if name.startswith("PAXOS_")}
+    try:
+        yield
+    finally:
+        os.environ.update(hidden)
+
+
 async def _run_demo(
     reporter: DemoReporter, directory: Path, transport: str, steps: Sequence[Step]
 ) -> bool:
-    cluster_file = cluster.bootstrap_cluster(
-        directory / "cluster",
-        replicas=REPLICA_COUNT,
-        machines=DEFAULT_MACHINES,
-        transport=transport,
-        base_port=free_base_port(REPLICA_COUNT),
-    )
-    reporter.info(f"temporary cluster of {REPLICA_COUNT} replicas in {cluster_file.path.parent}")
-    target = target_from_cluster(cluster_file, REQUEST_TIMEOUT_S)
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_stop_on_signal, signals)
             try:
                 with trio.fail_after(SCENARIO_TIMEOUT_S):
-                    passed = await _run_on_cluster(reporter, target, cluster_file.path, steps)
+                    passed = await _run_on_cluster(reporter, directory, transport, steps)
             except trio.TooSlowError:
                 raise ScenarioFailed(
                     f"the demo did not finish within {SCENARIO_TIMEOUT_S:.0f} s"
@@ -140,12 +138,24 @@ async def _run_demo(
 
 
 async def _run_on_cluster(
-    reporter: DemoReporter, target: Target, config_file: Path, steps: Sequence[Step]
+    reporter: DemoReporter, directory: Path, transport: str, steps: Sequence[Step]
 ) -> bool:
-    assert target.file is not None
+    base_port = free_base_port(REPLICA_COUNT)
+    peers = tuple(f"{transport}://127.0.0.1:{base_port + n}" for n in range(REPLICA_COUNT))
+    urls = dict(enumerate(peers, 1))  # a new cluster numbers its nodes in the order of their URLs
+    target = resolve_target(None, peers, REQUEST_TIMEOUT_S, as_json=False)
+    reporter.info(f"temporary cluster of {REPLICA_COUNT} replicas in {directory}:")
+    reporter.info(f"PEERS={','.join(peers)}")
+    for node, url in urls.items():
+        reporter.info(f"paxos serve --data {node} --url {url} --peers $PEERS")
+
+    def serve_command(node: int) -> list[str]:
+        program = [sys.executable, "-m", "paxos.cli", "serve", "--peers", ",".join(peers)]
+        return [*program, "--data", str(directory / str(node)), "--url", urls[node]]
+
     async with (
-        replica_processes(serve_command(config_file), config_file.parent) as processes,
-        service.open_client(target.file, timeout=target.timeout_s) as client,
+        replica_processes(serve_command, directory) as processes,
+        open_client(target) as client,
     ):
         state = DemoState(
             reporter=reporter,
@@ -153,7 +163,7 @@ async def _run_on_cluster(
             store=EdgeConfigClient(client),
             statuses=lambda: fetch_statuses(target),
             fleet_config=sample_config(),
-            nodes=tuple(target.urls),
+            nodes=tuple(urls),
         )
         return await run_scenario(state, steps)
 

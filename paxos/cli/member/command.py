@@ -10,12 +10,12 @@ from paxos.cli.member import changes, listing
 
 EXAMPLES = [
     ("list the members", "paxos member list"),
-    (
-        "add a voter, on this machine or another",
-        "paxos member add --url tcp://127.0.0.1:7004 ./node-4",
-    ),
-    ("replace a failed node", "paxos member replace 3 --url tcp://127.0.0.1:7005 ./node-5"),
     ("remove a node", "paxos member remove 4"),
+    ("with a cluster file: add a voter", "paxos member add --url tcp://127.0.0.1:7004 ./node-4"),
+    (
+        "with a cluster file: replace a failed node",
+        "paxos member replace 3 --url tcp://127.0.0.1:7005 ./node-5",
+    ),
 ]
 
 EPILOG = """\b
@@ -33,6 +33,9 @@ member = GroupWithExamples(
     Voters vote and store the state, witnesses only vote, and learners only store the state.
     Membership changes go through the log, one at a time, while the cluster keeps serving. Node IDs
     are never reused.
+
+    With a peer list, you need neither `add` nor `replace`: start `paxos serve` on an empty
+    directory, and the node joins the cluster, or replaces the member that had its URL.
     """,
 )
 for _command in (

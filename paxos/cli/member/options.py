@@ -148,7 +148,8 @@ def require_cluster_file(target: Target) -> ClusterFile:
     """
     if target.file is None:
         raise click.UsageError(
-            "give --config FILE, the cluster.toml of any member: the new node gets its own from it"
+            "with a peer list, start the new node with `paxos serve`, and it joins automatically;"
+            " otherwise give --config FILE, the cluster.toml of any member"
         )
     return target.file
 

@@ -22,13 +22,19 @@ LIMIT_S = 40.0
 
 
 def start_demo(directory: Path) -> subprocess.Popen[str]:
-    """Start the demo in an empty directory, with a separate TMPDIR."""
+    """Start the demo in an empty directory, with a separate TMPDIR and another cluster's setup."""
     for name in ("empty", "temporary"):
         (directory / name).mkdir()
     return subprocess.Popen(
         [sys.executable, "-m", "paxos.cli", "demo"],
         cwd=directory / "empty",
-        env=os.environ | {"TMPDIR": str(directory / "temporary")},
+        env={
+            **os.environ,
+            "TMPDIR": str(directory / "temporary"),
+            "PAXOS_ARCHIVE": str(directory / "empty" / "archive"),
+            "PAXOS_CLUSTER": "ab" * 16,
+            "PAXOS_TLS_CERT": "absent.pem",
+        },
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
