@@ -19,6 +19,7 @@ from typing import Any, Literal, TextIO
 
 import structlog
 
+from paxos.logging.codes import event_code
 from paxos.logging.escape import escape, escape_multiline
 from paxos.logging.flight_recorder import FlightRecorder
 
@@ -48,7 +49,7 @@ def configure(
 
 def format_log_line(log_format: LogFormat, event: str, **fields: object) -> str:
     """Format a warning as ``configure`` would, for callers that write to the log directly."""
-    line: Any = {"event": event, **fields}
+    line: Any = {"event": event, **fields, "code": event_code(event)}
     for process in _build_processors(log_format, colors=False):
         line = process(None, "warning", line)
     return str(line)
@@ -106,27 +107,28 @@ class NodeLog:
 
     def info(self, event: str, **fields: object) -> None:
         """Log a normal event."""
-        self._record(event, fields)
-        self._log(self._bound_logger.info, event, fields)
+        self._record_and_log(self._bound_logger.info, event, fields)
 
     def warning(self, event: str, **fields: object) -> None:
         """Log an event that an operator should know about."""
-        self._record(event, fields)
-        self._log(self._bound_logger.warning, event, fields)
+        self._record_and_log(self._bound_logger.warning, event, fields)
 
     def error(self, event: str, **fields: object) -> None:
         """Log a problem that an operator should fix."""
-        self._record(event, fields)
-        self._log(self._bound_logger.error, event, fields)
+        self._record_and_log(self._bound_logger.error, event, fields)
 
-    def _record(self, event: str, fields: dict[str, object]) -> None:
+    def _record_and_log(
+        self, log: Callable[..., object], event: str, fields: dict[str, object]
+    ) -> None:
         if self._recorder is not None:
             self._recorder.record(event, **fields)
+        self._log(log, event, {**fields, "code": event_code(event)})
 
     def _log(self, log: Callable[..., object], event: str, fields: dict[str, object]) -> None:
         try:
             if self._lost_lines:
-                self._bound_logger.warning("log lines were lost", lines=self._lost_lines)
+                notice = "log lines were lost"
+                self._bound_logger.warning(notice, lines=self._lost_lines, code=event_code(notice))
                 self._lost_lines = 0
             log(event, **fields)
         except (OSError, ValueError):  # full disk, broken pipe, closed file or encoding error

@@ -42,8 +42,8 @@ def test_unconfigured_logger_forwards_to_standard_logging(
     log.info("leader changed 100 %s", leader=2)
     log.warning("disk full", why="no\nroom")
     assert [(each.levelname, each.getMessage()) for each in caplog.records] == [
-        ("INFO", "leader changed 100 %s: node=1 leader=2"),
-        ("WARNING", "disk full: node=1 why=no\\nroom"),
+        ("INFO", "leader changed 100 %s: node=1 leader=2 code=leader_changed_100_s"),
+        ("WARNING", "disk full: node=1 why=no\\nroom code=disk_full"),
     ]
 
 
@@ -56,7 +56,23 @@ def test_json_logger_prints_one_object_per_event() -> None:
     (line,) = stream.getvalue().splitlines()
     event = json.loads(line)
     assert event.pop("timestamp").endswith("Z")
+    assert event.pop("code") == "leader_changed"
     assert event == {"event": "leader changed", "leader": 2, "level": "info", "node": 1}
+
+
+@pytest.mark.parametrize(
+    ("event", "code"),
+    [
+        ("stood still", "process_stalled"),
+        ("removed from the cluster by configuration 7", "node_removed"),
+        ("NOT ENCRYPTED: any client can read", "not_encrypted"),
+    ],
+)
+def test_event_keeps_its_name_and_has_a_code(event: str, code: str) -> None:
+    with structlog.testing.capture_logs() as captured:
+        log_setup.logger().warning(event)
+    for line in (captured[0], json.loads(log_setup.format_log_line("json", event))):
+        assert (line["event"], line["code"]) == (event, code)
 
 
 def test_console_logger_writes_to_stderr(capsys: pytest.CaptureFixture[str]) -> None:
@@ -105,6 +121,7 @@ def test_failing_log_stream_counts_lost_lines_without_raising():
     log.info("leader changed", leader=3)
     lost, told = (json.loads(line) for line in stream.getvalue().splitlines())
     assert (lost["event"], lost["lines"]) == ("log lines were lost", 2)
+    assert lost["code"] == "log_lines_dropped"
     assert told["leader"] == 3
     stream.close()
     log.info("to a closed file")
