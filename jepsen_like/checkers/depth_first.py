@@ -117,11 +117,8 @@ class _ChoicePriority:
         if mask & self._frame.required_bit and not mask & self._frame.linearized_bit:
             return 2
         search_space = self._search_space
-        table, classes, kinds = (
-            search_space.table,
-            search_space.operations.classes,
-            search_space.table.kinds,
-        )
+        table = search_space.table
+        classes, kinds = search_space.operations.classes, table.kinds
         for index in range(self._response_index, len(classes)):
             class_ = classes[index]
             kind = kinds[class_]

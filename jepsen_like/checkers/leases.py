@@ -27,10 +27,8 @@ def check_leases(history: Sequence[Entry]) -> CheckResult:
     for position, invocation, response in answers(history, "grant", "renew", "take"):
         lease = (response if invocation.f == "grant" else invocation).value["lease"]
         if invocation.f == "grant":
-            trusted_ttl_ns[lease], renewed_at[lease] = (
-                TRUSTED_TTL_FRACTION * invocation.value["seconds"] * 1e9,
-                invocation.time,
-            )
+            trusted_ttl_ns[lease] = TRUSTED_TTL_FRACTION * invocation.value["seconds"] * 1e9
+            renewed_at[lease] = invocation.time
         elif "over" in response.value:
             expired_at.setdefault(lease, response.time)
             due = renewed_at[lease] + trusted_ttl_ns[lease]

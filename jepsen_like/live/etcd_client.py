@@ -115,9 +115,8 @@ class EtcdExecutor:
 
     async def _call(self, op: Op) -> OperationOutcome:
         address, connection = await self._connect()
-        self._idle_connections[address] = (
-            connection  # ``_connect`` closes it if this call does not finish
-        )
+        # ``_connect`` closes it if this call does not finish.
+        self._idle_connections[address] = connection
         status = await connection.post(*etcd_operations.encode_request(op.f, op.key, op.value))
         response = _parse(await connection.read_body())
         if status == 200:

@@ -249,10 +249,8 @@ class Run:
         )
         # Share the nemesis's objects, so that an aborted run keeps its counts.
         self.bands, self.effects = nemesis.bands, nemesis.effects
-        self.in_flight, self.effects_on_leader = (
-            nemesis.effects_under_load,
-            nemesis.effects_on_leader,
-        )
+        self.in_flight = nemesis.effects_under_load
+        self.effects_on_leader = nemesis.effects_on_leader
         self.details = nemesis.details
         with self._record_phase(FAULT_PHASE):
             self._set_faults_active(True)

@@ -43,15 +43,13 @@ HEAT_MAP_COLUMNS, HEAT_MAP_ROWS = 240, 64
 TIME_BUCKETS = 120
 """The number of time buckets for throughput and percentiles."""
 
-FOREGROUND_COLOR, GRID_COLOR, OK_COLOR, FAIL_COLOR, INFO_COLOR, FAULT_COLOR, BACKGROUND_COLOR = (
-    "#010101",
-    "#020202",
-    "#030303",
-    "#040404",
-    "#050505",
-    "#060606",
-    "#070707",
-)
+FOREGROUND_COLOR = "#010101"
+GRID_COLOR = "#020202"
+OK_COLOR = "#030303"
+FAIL_COLOR = "#040404"
+INFO_COLOR = "#050505"
+FAULT_COLOR = "#060606"
+BACKGROUND_COLOR = "#070707"
 """Placeholder colors, replaced by CSS variables so that light and dark themes both work."""
 CSS_VARIABLES = {
     FOREGROUND_COLOR: "var(--ink)",

@@ -26,11 +26,9 @@ from statemachines.edge_config import client as config
 from statemachines.edge_config.client import AnswerInvalid, Put
 
 SITE_KEY_PREFIX = "site/"
-SETTING_KEY, EDGE_WRITE_PREFIX, CONFLICT_KEY_PREFIX = (
-    f"{SITE_KEY_PREFIX}setting",
-    f"{SITE_KEY_PREFIX}offers/",
-    f"{SITE_KEY_PREFIX}contested/",
-)
+SETTING_KEY = f"{SITE_KEY_PREFIX}setting"
+EDGE_WRITE_PREFIX = f"{SITE_KEY_PREFIX}offers/"
+CONFLICT_KEY_PREFIX = f"{SITE_KEY_PREFIX}contested/"
 EDGE_IDS = (0, 1)
 
 MAX_AGES_S = (0.0, 0.05, 0.3, 5.0)

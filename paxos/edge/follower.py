@@ -388,10 +388,8 @@ class Follower:
                     poll_at = self._next_poll_time()
                     continue
                 # A replica has every real revision, so a future revision must have been forged.
-                mode, max_age = (
-                    MODE_REPAIR if isinstance(reason, RevisionInFuture) else MODE_UPDATE,
-                    initial_max_age,
-                )
+                mode = MODE_REPAIR if isinstance(reason, RevisionInFuture) else MODE_UPDATE
+                max_age = initial_max_age
                 position, target = await self._resynchronize(source, position, mode, max_age), None
                 continue
             now = trio.current_time()

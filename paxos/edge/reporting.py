@@ -88,9 +88,8 @@ class Reporter:
         self._status = SyncStatus()
         self._status_changed_at = _now()
         self._covers_all_keys = True  # whether ``_status`` covers the keys that are not paths
-        self._previous_status: tuple[SyncStatus, float] | None = (
-            None  # as of the last run, and since when
-        )
+        # As of the last run, and since when.
+        self._previous_status: tuple[SyncStatus, float] | None = None
 
     async def run(self, upstream: MachineClient, next_change: Callable[[], trio.Event]) -> None:
         """Send reports until the connection fails.

@@ -116,10 +116,8 @@ class _ResyncSource:
             if not isinstance(outcome, Done):
                 raise self._client.error(outcome)
             read_revision, item = decode_item(outcome.data)
-            self.max_revision, size = (
-                max(self.max_revision, read_revision),
-                size + len(outcome.data),
-            )
+            self.max_revision = max(self.max_revision, read_revision)
+            size += len(outcome.data)
             if item is not None:
                 items.append(item)
         return items, size

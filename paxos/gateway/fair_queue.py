@@ -35,9 +35,8 @@ class FairQueue:
     def __init__(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
         self._in_flight_bytes = 0
-        self._virtual_time = (
-            0  # the bytes that a flow with a constant backlog would have sent by now
-        )
+        # The bytes that a flow with a constant backlog would have sent by now.
+        self._virtual_time = 0
         self._last_success_at = -timeout_s
         self._arrival_counter = count()
         self._waiter_heap: list[tuple[int, int, trio.Event]] = []  # a heap
@@ -68,11 +67,9 @@ class FairQueue:
 
     def _enqueue(self, call: Call, size: int) -> trio.Event:
         # A connection has two flows, because a program's locks share it with its bulk writes.
-        state, flow, admit_event = (
-            call.connection.state,
-            (self, size >= BULK_THRESHOLD_BYTES),
-            trio.Event(),
-        )
+        state = call.connection.state
+        flow = (self, size >= BULK_THRESHOLD_BYTES)
+        admit_event = trio.Event()
         state[flow] = max(state.get(flow, 0), self._virtual_time) + size
         heappush(self._waiter_heap, (state[flow], next(self._arrival_counter), admit_event))
         self._queued_write_sizes[admit_event] = size

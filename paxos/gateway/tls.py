@@ -139,9 +139,8 @@ class _CallerStream(TlsStream):
     def __init__(self, stream: trio.SocketStream, session: Session) -> None:
         super().__init__(stream, session)
         self._socket = stream.socket
-        self._has_received_data = (
-            True  # a server has its peer's verdict once the handshake is complete
-        )
+        # A server has its peer's verdict once the handshake is complete.
+        self._has_received_data = True
         self._close_reason = ""
 
     @property

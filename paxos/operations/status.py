@@ -147,10 +147,8 @@ def describe_divergence(nodes: Sequence[dict[str, Any]]) -> str:
         for other, slot in (node["differs"] or {}).items()
     }
     if slots:
-        pairs, first = (
-            ", ".join(f"{one} and {other}" for one, other in sorted(slots)),
-            min(slots.values()),
-        )
+        pairs = ", ".join(f"{one} and {other}" for one, other in sorted(slots))
+        first = min(slots.values())
         text = (
             f"nodes {pairs} returned different results for the same commands, starting at slot"
             f" {first}"

@@ -250,10 +250,8 @@ class ReplayComparison:
                 first = self.last_matching_slots.get(name, self.start) + 1
                 self.state = StateDifference(name, min(first, slot), slot)
                 return
-            self.last_matching_slots[name], self.verified_counts[name] = (
-                slot,
-                self.replayed_counts[name],
-            )
+            self.last_matching_slots[name] = slot
+            self.verified_counts[name] = self.replayed_counts[name]
 
     def _snapshot_digests(self, name: SnapshotName) -> dict[str, bytes]:
         parts = open_snapshot(self._history.directory, name).parts()

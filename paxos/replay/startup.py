@@ -146,11 +146,8 @@ def _can_undo_replay(history: History, name: str, machine: StateMachine) -> bool
 
 def python_version_hint(history: History, comparison: ReplayComparison) -> str:
     """Return sentences to append if another interpreter may have recorded what differs."""
-    result, state, python_versions = (
-        comparison.result,
-        comparison.state,
-        history.record.python_versions,
-    )
+    result, state = comparison.result, comparison.state
+    python_versions = history.record.python_versions
     slot = state.last if state is not None else 0 if result is None else result.slot
     recorded = next((python for python, last in python_versions.items() if last >= slot), "")
     if recorded == PYTHON_VERSION:

@@ -268,10 +268,8 @@ class ConnectionLimits:
                 slowest_client = max(
                     connections, key=lambda connection: connection.channel.unsent_bytes
                 )
-                reason, remote = (
-                    "clients of this address or name do not read their responses",
-                    slowest_client.channel.remote,
-                )
+                reason = "clients of this address or name do not read their responses"
+                remote = slowest_client.channel.remote
                 fields = {"remote": remote, "unsent_bytes": size}
                 self._log_limiter.warn("client cut off", reason, trio.current_time(), **fields)
                 self._drop_connection(slowest_client, reason)

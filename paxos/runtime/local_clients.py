@@ -38,9 +38,8 @@ class LocalClientManager:
         self._accept = accept
         # The clients to run; other threads add to it.
         self._scheduled_clients: dict[_ClientChannel, None] = {}
-        self._ready_channels: list[Channel] | None = (
-            None  # the input of the iteration that is about to run
-        )
+        # The input of the iteration that is about to run.
+        self._ready_channels: list[Channel] | None = None
         self._is_iterating = False
 
     def connect(self, url: str, poller: Poller, credentials: Credentials | None) -> Channel:

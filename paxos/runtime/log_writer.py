@@ -217,10 +217,8 @@ class LogWriter:
         if records or should_compact:
             if records:
                 self._storage.append(records)
-            self._compaction_in_flight, self._compaction_pending = (
-                should_compact,
-                self._compaction_pending and not should_compact,
-            )
+            self._compaction_in_flight = should_compact
+            self._compaction_pending = self._compaction_pending and not should_compact
             self._start_sync(released)
         else:
             self._release_messages(released)  # only barriers were staged, and no write is in flight

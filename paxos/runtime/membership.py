@@ -57,9 +57,8 @@ class MembershipTracker:
         self._me = me
         self._configurations = configurations
         self._entries = dict(entries)
-        self._last_polled_state: tuple[int, bool] | None = (
-            None  # the latest version, and whether it is active
-        )
+        # The latest version, and whether it is active.
+        self._last_polled_state: tuple[int, bool] | None = None
         self._urls: list[str] = []
         self._own_url = ""  # overrides this node's URL in the configurations
         self._last_peer_set: tuple[tuple[int, bool], PeerSet] | None = None

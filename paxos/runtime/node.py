@@ -300,9 +300,8 @@ class Node(StepOrder):
         self._stall_threshold_s = setup.timing.election_timeout_s / 2
         self._membership = MembershipTracker(self._me, setup.configurations, setup.members)
         self._corruption_reports = recovery.diagnostics
-        self._is_state_consistent = (
-            True  # false once an iteration has failed, perhaps inside a command
-        )
+        # False once an iteration has failed, perhaps inside a command.
+        self._is_state_consistent = True
         self._start_replica(recovery, machines)
         recovery.finish()
         self._writer = LogWriter(self._storage, _make_syncer(setup, poller))

@@ -159,11 +159,9 @@ def _certificate_fields(url: str) -> dict[str, Any] | None:
 
 
 def _membership_fields(replica: ReplicaStatus, runtime: RuntimeStatus) -> dict[str, Any]:
-    latest, is_leader, removal = (
-        runtime.latest_configuration,
-        replica.role == "leader",
-        runtime.removal,
-    )
+    latest = runtime.latest_configuration
+    is_leader = replica.role == "leader"
+    removal = runtime.removal
     member = latest.configuration.member(replica.node)
     is_member = member is not None and member.incarnation == runtime.incarnation
     return {
@@ -183,11 +181,8 @@ def _membership_fields(replica: ReplicaStatus, runtime: RuntimeStatus) -> dict[s
 
 
 def _snapshot_fields(replica: ReplicaStatus, runtime: RuntimeStatus) -> dict[str, Any]:
-    name, fetch_progress, save_progress = (
-        runtime.snapshot,
-        runtime.fetch_progress,
-        runtime.save_progress,
-    )
+    name = runtime.snapshot
+    fetch_progress, save_progress = runtime.fetch_progress, runtime.save_progress
     return {
         "snapshot": None
         if name is None

@@ -147,10 +147,8 @@ def _handshake_in_memory(
 ) -> Mapping[str, Any]:
     """Run a handshake in memory, and return the client's certificate as the server sees it."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client_side, server_side = (
-        client.wrap_bio(to_client, to_server),
-        server.wrap_bio(to_server, to_client, server_side=True),
-    )
+    client_side = client.wrap_bio(to_client, to_server)
+    server_side = server.wrap_bio(to_server, to_client, server_side=True)
     try:
         for side in (client_side, server_side, client_side, server_side):
             try:

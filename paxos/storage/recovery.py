@@ -426,9 +426,8 @@ class _BatchChainValidator:
         self._invalid_batches: list[InvalidBatch] = []
         # Their highest slot comes from the next header.
         self._segments_missing_max_slot: list[SegmentScan] = []
-        self._min_compacted_slot = (
-            SLOT_UNBOUNDED  # compaction point when the oldest segment was set
-        )
+        # Compaction point when the oldest segment was set.
+        self._min_compacted_slot = SLOT_UNBOUNDED
 
     def start_segment(self, segment: Segment) -> None:
         """Start processing the next segment."""

@@ -368,11 +368,9 @@ class SegmentStorage(SnapshotFilesMixin):
         """Return a batch without records, whose only purpose is to write a header."""
         batch = StagedBatch()
         high_water = self._high_water
-        batch.highest, batch.promised, batch.issued = (
-            high_water.highest,
-            high_water.promised,
-            high_water.issued,
-        )
+        batch.highest = high_water.highest
+        batch.promised = high_water.promised
+        batch.issued = high_water.issued
         return batch
 
     def reserve(self) -> None:

@@ -82,10 +82,8 @@ class ReaderHistory(Generic[Changes]):
         if pattern in self.pins:
             pin = self.pins[pattern]
             if after < pin.lowest_revision or after < pin.since:
-                pin.since, pin.lowest_revision = (
-                    min(pin.since, after),
-                    min(pin.lowest_revision, after),
-                )
+                pin.since = min(pin.since, after)
+                pin.lowest_revision = min(pin.lowest_revision, after)
             self.pins.move_to_end(pattern)
             return
         self.pins[pattern] = Pin(after)

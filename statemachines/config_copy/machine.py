@@ -132,9 +132,8 @@ class ConfigCopy(EdgeConfig):
         self._staged_items: list[Fields] = []  # items staged by STAGE_PART
         self._staged_part_count = 0
         self._last_forged_revision = 0  # the highest forged revision that clients may have seen
-        self._first_complete_revision: int | None = (
-            None  # the first revision at which the copy is complete
-        )
+        # The first revision at which the copy is complete.
+        self._first_complete_revision: int | None = None
         self._command_hash = b""  # the hash of the current command
         self._outbox = Outbox()
         self._overlays = OverlayCache()
@@ -555,11 +554,8 @@ class ConfigCopy(EdgeConfig):
         parts = [record for _, record in zip(range(item_count), records, strict=False)]
         outbox = Outbox.from_records(records)
         super()._restore_records(records, allow_gaps=allow_gaps)
-        self._cluster_id, self._scope, self._last_forged_revision = (
-            cluster_id,
-            scope,
-            last_forged_revision,
-        )
+        self._cluster_id, self._scope = cluster_id, scope
+        self._last_forged_revision = last_forged_revision
         self._first_complete_revision = None
         if parts and len(parts[-1]) == 3 and parts[-1][0] == _COMPLETE_RECORD_TAG:
             _, first, revision = parts.pop()

@@ -78,9 +78,8 @@ _LINEAR_SEARCH_CHANGES_MAX = 8
 """A revision with more changes than this is indexed by key when one of them is first looked up."""
 
 
-_ENCODED_VALUE_BYTES_MAX = (
-    1024  # for a larger value, encoding saves little and each read would copy it
-)
+# For a larger value, encoding saves little and each read would copy it.
+_ENCODED_VALUE_BYTES_MAX = 1024
 
 
 class EncodedBatch(NamedTuple):

@@ -130,10 +130,8 @@ class LeasedResource(ABC):
         now = self._client.leases.now
         early_expiries, started_at = 0, now()
         while not await self._try_acquire(store):
-            early_expiries, started_at = (
-                (early_expiries + 1 if now() < started_at + 1 else 0),
-                now(),
-            )
+            early_expiries = early_expiries + 1 if now() < started_at + 1 else 0
+            started_at = now()
             if early_expiries == EARLY_EXPIRIES_MAX:
                 raise LeaseLost(
                     f"a lease of {self._ttl_s:g} seconds expires before {self._description}"

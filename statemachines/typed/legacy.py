@@ -292,10 +292,8 @@ class StateDict(Container, MutableMapping[Any, Any]):
             self._switch_to_copy(self.stored())
         if not self._removed_keys:
             return order(self._items)
-        old, new = (
-            filterfalse(self._removed_keys.__contains__, order(self._items)),
-            order(self._added_items),
-        )
+        old = filterfalse(self._removed_keys.__contains__, order(self._items))
+        new = order(self._added_items)
         return chain(old, new) if order is iter else chain(new, old)
 
     def _iter_values(self) -> Iterator[Any]:

@@ -158,10 +158,8 @@ class Machine(Generic[S]):
             if self._repeats_commands:
 
                 def try_command(state: Any) -> bytes:
-                    again, stamp = (
-                        self._decode_command(name, fields, is_format_2),
-                        at.moved_to(at.position),
-                    )
+                    again = self._decode_command(name, fields, is_format_2)
+                    stamp = at.moved_to(at.position)
                     return _apply(state, again, stamp, None, True, outbox) + to_bytes(outbox.staged)
 
                 check_repeatable(store, type(request).__qualname__, try_command)

@@ -172,10 +172,8 @@ class SnapshotServer:
             return  # it disconnected during the read
         now = trio.current_time()
         self._next_send_at = max(self._next_send_at, now) + len(data) / self._bytes_per_s
-        download.sent_at, download.expected = (
-            now,
-            _Request(request.name, request.offset + len(data)),
-        )
+        download.sent_at = now
+        download.expected = _Request(request.name, request.offset + len(data))
         if self._send(fetcher, SnapshotChunk(request.name, request.offset, data)):
             self.bytes_sent += len(data)
         if data and not self._queue and download.expected.offset < request.name.size:
