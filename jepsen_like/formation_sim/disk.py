@@ -54,26 +54,24 @@ class Disk:
     """The contents of a directory.
 
     Attributes:
-        mounted_at: The step at which it was put in place.
         cluster_ids: The ID of every cluster that it was ever bound to.
         is_copy: Whether an operator copied it from the directory of a bound node.
         has_used_tls: Whether a process has listened with TLS on it.
     """
 
-    mounted_at: int
     texts: dict[str, str] = field(default_factory=dict)
     logs: dict[str, Log] = field(default_factory=dict)
     cluster_ids: set[str] = field(default_factory=set)
     is_copy: bool = False
     has_used_tls: bool = False
 
-    def copy(self, now: int) -> Disk:
+    def copy(self) -> Disk:
         """Return a copy, as ``cp -r`` makes it."""
         logs = {
             name: replace(log, texts=dict(log.texts), is_copy=True)
             for name, log in self.logs.items()
         }
-        return Disk(now, dict(self.texts), logs, set(self.cluster_ids), bool(self.cluster_ids))
+        return Disk(dict(self.texts), logs, set(self.cluster_ids), bool(self.cluster_ids))
 
 
 class Mount:

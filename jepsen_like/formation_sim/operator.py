@@ -53,14 +53,14 @@ class Operator:
                 if rng.random() < 0.5:
                     self._corrections.append(partial(self._swap, hosts[0], other))
             case "copy over a peer" if other is not hosts[0]:
-                hosts[0].restart(disk=other.disk.copy(world.now))
+                hosts[0].restart(disk=other.disk.copy())
             case "staging copy":
                 self._start_staging()
             case "new URLs":
                 self._move(hosts)
             case "short peer list":
                 url = hosts[0].placement.url
-                hosts[0].restart(Placement(url, (url,)), rng.choice((None, Disk(world.now))))
+                hosts[0].restart(Placement(url, (url,)), rng.choice((None, Disk())))
                 self._corrections.append(partial(self._list_all_peers, hosts[0]))
             case "stray" | "neighbor":
                 self._start_strays(len(everyone) // 2 if kind == "neighbor" else len(everyone))
@@ -74,7 +74,7 @@ class Operator:
 
     def _hide_disk(self, host: Host, *, is_mount: bool) -> None:
         disk = host.disk
-        host.restart(disk=Disk(self._world.now))
+        host.restart(disk=Disk())
 
         def put_back() -> None:  # while the process runs
             is_unused = not host.disk.logs and not host.disk.cluster_ids
@@ -106,7 +106,7 @@ class Operator:
 
     def _start_staging(self) -> None:
         world = self._world
-        copies = {self._new_url(): each.disk.copy(world.now) for each in world.deployment}
+        copies = {self._new_url(): each.disk.copy() for each in world.deployment}
         for url, disk in copies.items() if len(copies) > 1 else ():
             if self._rng.random() < 0.3:
                 disk.logs = {}
@@ -125,7 +125,7 @@ class Operator:
         for url in [self._new_url() for _ in range(self._rng.choice((1, 2, 3)))] if listed else ():
             is_listed = self._rng.random() < 0.5
             placement = Placement(url, tuple(sorted([*listed, url])), is_listed=is_listed)
-            world.hosts.append(stray := Host(placement, Disk(world.now), is_stray=True))
+            world.hosts.append(stray := Host(placement, Disk(), is_stray=True))
             self._stray_deadlines[stray] = world.time_s + _STRAY_LIFETIMES_S[is_listed]
 
     def end_strays(self, *, of_any_age: bool = False) -> None:
@@ -184,7 +184,7 @@ class Operator:
     def _empty(self, host: Host) -> None:
         self._world.record("advice: empty the directory", host)
         self._world.invariants.new_node_ids_max += 1
-        host.restart(disk=Disk(self._world.now))
+        host.restart(disk=Disk())
 
     def remove_lost_members(self, name: str) -> None:
         """Remove the members that no host will ever run, as ``paxos status`` advises."""

@@ -198,10 +198,9 @@ class _SimulationRun:
             host.disk.logs = {n: each for n, each in host.disk.logs.items() if each is not log}
         elif kind == "remount" and host.unmounted_disk:
             host.disk, host.unmounted_disk = host.unmounted_disk, None
-            host.disk.mounted_at = world.now
         else:
             host.unmounted_disk = host.disk if kind == "unmount" else None
-            host.disk = Disk(world.now)
+            host.disk = Disk()
         host.process = None
         self._fault_count += 1
         world.invariants.new_node_ids_max += 1

@@ -82,7 +82,7 @@ class World:
         new = [f"tcp://{name}:7001" for name in "abcdefg"[len(old) : count]]
         for url in new:
             peers = tuple(sorted([*old, *(new if are_listed else [url])]))
-            self.hosts.append(Host(Placement(url, peers, is_listed=are_listed), Disk(self.now)))
+            self.hosts.append(Host(Placement(url, peers, is_listed=are_listed), Disk()))
 
     def host_at(self, url: str) -> Host | None:
         """Return the host that a URL leads to."""

@@ -102,7 +102,6 @@ class SnapshotSaver:
         self._log = logger(node=node)
         self._pending: Snapshot | None = None
         self._wakeup = trio.Event()
-        self._last_slot: Slot = 0
         self._bytes_done = 0
         self.last_error = ""
         """Why the last snapshot could not be saved, or empty if it was saved."""
