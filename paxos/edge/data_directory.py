@@ -52,7 +52,7 @@ def bootstrap_or_load(data: Path) -> ClusterFile:
     cluster = cluster_file.load(data / FILE_NAME)
     if cluster.machines.get(CONFIG_MACHINE) != EDGE_MACHINE_CLASS:
         raise ConfigurationInvalid(
-            f"{data} holds a replica of a cluster, not an edge: name another directory"
+            f"{data} holds a replica of a cluster, not an edge: use another directory"
         )
     return cluster
 

@@ -269,7 +269,7 @@ def decode_hello_response(frame: bytes) -> Welcome:
         return handshake
     if isinstance(handshake, Rejected):
         raise HandshakeRefused(handshake.reason)
-    raise HandshakeInvalid("the answer to a Hello must be Welcome or Rejected")
+    raise HandshakeInvalid("the response to a Hello must be Welcome or Rejected")
 
 
 def encode_probe(body: bytes) -> bytes:
@@ -298,7 +298,7 @@ def decode_probe_response(frame: bytes) -> bytes:
         return frame[_FRAME_HEADER.size :]
     message = decode(frame)
     if not isinstance(message, Rejected):
-        raise HandshakeInvalid("not the answer to a probe")
+        raise HandshakeInvalid("not a probe response")
     if message.reason == f"unknown kind of handshake {_PROBE}":
         raise HandshakeRefused("its release does not support peer lists; upgrade it")
     raise HandshakeRefused(message.reason)
@@ -547,7 +547,7 @@ def _parse_log_end(raw: object) -> LogEnd:
     except ValueError as error:
         raise HandshakeInvalid(f"malformed: {error}") from error
     if not location_id or not _require_int(raw[0]):
-        raise HandshakeInvalid("malformed: the end of a log without a place or number")
+        raise HandshakeInvalid("malformed: the end of a log without a position or batch number")
     return LogEnd(_require_int(raw[0]), location_id)
 
 
@@ -595,5 +595,5 @@ def _require_int(value: object) -> int:
 
 def _require_str(value: object, chars_max: int) -> str:
     if not isinstance(value, str) or len(value) > chars_max:
-        raise HandshakeInvalid(f"malformed: not a text of at most {chars_max} characters")
+        raise HandshakeInvalid(f"malformed: not a string of at most {chars_max} characters")
     return value

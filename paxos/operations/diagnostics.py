@@ -34,7 +34,7 @@ FOREIGN_PEER_REMEDY = (
 )
 
 _EDGE_REMEDIES = {
-    "unreachable": "check the link and the cluster; the edge reconnects automatically",
+    "unreachable": "check the network and the cluster; the edge reconnects automatically",
     "certificate": "check the edge's clock, or replace its certificate; no restart is needed",
 }
 
@@ -243,7 +243,7 @@ def _diagnose_unreachable(response: NodeResponse, role: str) -> Diagnostic:
         else (
             "start it as before, with its peer list (it replaces lost data itself) or with"
             f" `paxos serve --node {node}` (if its data is lost: `paxos member replace {node} --url"
-            f" URL DIR`); if it is gone for good: `paxos member remove {node}`"
+            f" URL DIR`); if it will not return: `paxos member remove {node}`"
         ),
         is_urgent=role in ("voter", "witness"),
     )

@@ -195,7 +195,7 @@ class ConnectionLimits:
             return None
         node = self._node
         if for_operator:
-            return f"node {node} has {count} connections of operators, none idle: retry later"
+            return f"node {node} has {count} admin connections, none idle: retry later"
         return (
             f"node {node} has {count} client connections, its limit, and none of them is idle:"
             " try another node, or raise clients_max"
@@ -476,9 +476,9 @@ class HandshakeHandler:
         self._emit(LocalRollback(peer, end))
         return self._refuse(
             connection,
-            f"{handshake.ROLLBACK_PREFIX}: node {self._welcome.node} once held batch"
-            f" {end.batch} of its"
-            " log, and lacks it now. It is an older copy, or its disk lost fsynced writes",
+            f"{handshake.ROLLBACK_PREFIX}: batch {end.batch} is missing from the log of node"
+            f" {self._welcome.node}. It was restored from an older copy, or its disk lost fsynced"
+            " writes",
         )
 
     def on_refusal(self, peer: Voter, reason: str) -> None:

@@ -909,8 +909,8 @@ class Node(StepOrder):
             self._storage.append([PeerLogRecord(self._me, end)])
             self._storage.sync()
         except StorageError as error:
-            self._log.warning("could not be noted in the log", what="it went back", why=str(error))
-        raise rollback_error(self._me.node, end, f"node {peer.node} remembers")
+            self._log.warning("could not be noted in the log", what="rollback", why=str(error))
+        raise rollback_error(self._me.node, end, f"node {peer.node} reports")
 
     def _handle_peer_frames(self, channel: Channel, peer: Voter, frames: list[bytes]) -> None:
         for frame in frames:

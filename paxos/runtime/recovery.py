@@ -62,7 +62,7 @@ def recover(storage: Storage, identity: Identity, *, defer_writes: bool = False)
     if storage.identity != identity:
         raise WrongIdentity(
             f"the data directory belongs to {_describe_identity(storage.identity)}, but this is"
-            f" {_describe_identity(identity)}: check the configuration file and the node's number"
+            f" {_describe_identity(identity)}: check the cluster file and the node ID"
         )
     writes: list[Callable[[], None]] = []
 
@@ -127,8 +127,8 @@ def _write_start_marker(storage: Storage, node: NodeId) -> None:
 def rollback_error(node: NodeId, end: LogEnd, source: str) -> WentBack:
     """Return the error that stops a node whose data directory was rolled back."""
     return WentBack(
-        f"the data directory of node {node} went back: its log once held batch {end.batch}, as"
-        f" {source}, and lacks it now. It was restored from an older copy, or its disk lost"
+        f"the data directory of node {node} was rolled back: batch {end.batch} is missing from its"
+        f" log, but was written, as {source}. It was restored from an older copy, or its disk lost"
         f" fsynced writes. Its data is kept; {_replacement_hint(node)}"
     )
 
@@ -136,9 +136,8 @@ def rollback_error(node: NodeId, end: LogEnd, source: str) -> WentBack:
 def _corruption_text(node: NodeId, damage: Damage) -> str:
     unknown_slots_text = ", ".join(f"{first} to {last}" for first, last in damage.unknown) or "none"
     head = (
-        f"the log of node {node} is damaged (slots in doubt: {unknown_slots_text}; a promise may be"
-        " lost);"
-        f" {_replacement_hint(node)}"
+        f"the log of node {node} is corrupt (affected slots: {unknown_slots_text}; a promise may be"
+        f" lost); {_replacement_hint(node)}"
     )
     return "\n  ".join([head, *damage.findings])
 

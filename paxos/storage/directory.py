@@ -87,11 +87,10 @@ def read_identity(disk: ReadableDisk, directory: Path) -> Identity:
         data = disk.read(path)
     except (FileNotFoundError, NotADirectoryError):
         raise WrongIdentity(
-            f"{directory}: not a data directory: it has no file '{IDENTITY_FILE_NAME}'. If"
-            " this node's"
-            " data was lost, do not recreate it under its old identity: the node would forget its"
-            " votes, and decided commands could be lost. Replace the node with one that has a new"
-            " ID; `paxos init` is only for a cluster that has never run"
+            f"{directory}: not a data directory: it has no file '{IDENTITY_FILE_NAME}'. If this"
+            " node's data was lost, do not recreate it under its old identity: the node would"
+            " forget its votes, and decided commands could be lost. Replace the node with one that"
+            " has a new ID; `paxos init` is only for a cluster that has never run"
         ) from None
     except OSError as error:
         raise StorageError(f"{path}: cannot be read: {error.strerror or error}") from error

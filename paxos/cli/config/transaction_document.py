@@ -113,7 +113,7 @@ def _parse_operation(entry: dict[str, Any]) -> Operation:
     if kinds == ["put"]:
         return _parse_put(key, entry)
     if entry:
-        raise RequestInvalid(f'"{kinds[0]}" takes nothing beside its key')
+        raise RequestInvalid(f'"{kinds[0]}" takes only a key')
     return Delete(key) if kinds == ["delete"] else Get(key)
 
 

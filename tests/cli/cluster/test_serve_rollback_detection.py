@@ -70,14 +70,14 @@ def test_rolled_back_node_stops_when_a_reconnecting_peer_reveals_the_rollback(
         assert value(cluster) == "old"  # no running node can detect the rollback
         cluster.start(1)
         assert cluster.wait_end(3) == Exit.CORRUPT
-        assert "went back" in cluster.log(3)
+        assert "was rolled back" in cluster.log(3)
         assert "paxos member replace 3 --url URL" in cluster.log(3)
         assert value(cluster) == "new"
         # The detection is durable: node 3 refuses to run even while node 1 is down.
         cluster.kill(1)
         cluster.spawn(3)
         assert cluster.wait_end(3) == Exit.CORRUPT
-        assert "went back" in cluster.log(3)
+        assert "was rolled back" in cluster.log(3)
 
 
 @pytest.mark.parametrize("storage", STORAGES)
@@ -142,6 +142,6 @@ def test_rollback_is_detected_by_an_idle_peer_that_only_saw_a_restart(
         cluster.start(2)
         cluster.spawn(3)
         assert cluster.wait_end(3) == Exit.CORRUPT
-        assert "went back" in cluster.log(3)
+        assert "was rolled back" in cluster.log(3)
         cluster.start(1)
         assert value(cluster) == "new"

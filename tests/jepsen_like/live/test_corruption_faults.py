@@ -18,7 +18,7 @@ HEALTHY_STATUS: dict[str, Any] = {"damage": [], "unknown": [], "part": "voter", 
 
 def test_replace_command_is_extracted_from_the_exit_message() -> None:
     said = (
-        "node 4 ended with status 5 before it was ready\n    paxos: the log of node 4 is damaged"
+        "node 4 ended with status 5 before it was ready\n    paxos: the log of node 4 is corrupt"
         " ... one command: paxos member replace 4 --url URL NEW_DIRECTORY\n    segment-1: bad\n"
         "    ... in its place: paxos member replace 4 --url URL NEW_DIR\n"
     )
