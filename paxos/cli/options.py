@@ -319,7 +319,8 @@ def _target_from_environment(timeout_s: float, as_json: bool) -> Target:
     if not urls:
         raise click.UsageError(
             "no cluster specified: set PAXOS_PEERS to the URLs of the replicas, or give --endpoints"
-            f" URL,...; for a cluster file, give --config FILE or set {CONFIG_ENV_VAR}"
+            f" URL,...; for a cluster file, give --config FILE or set {CONFIG_ENV_VAR} to the"
+            " cluster.toml"
         )
     configure_endpoint_tls(urls)
     return Target(urls, timeout_s, as_json, os.environ.get("PAXOS_CLUSTER") or None, {}, None)

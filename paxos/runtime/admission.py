@@ -195,7 +195,7 @@ class ConnectionLimits:
             return None
         node = self._node
         if for_operator:
-            return f"node {node} has {count} admin connections, none idle: retry later"
+            return f"node {node} has {count} connections from admins, none idle: retry later"
         return (
             f"node {node} has {count} client connections, its limit, and none of them is idle:"
             " try another node, or raise clients_max"

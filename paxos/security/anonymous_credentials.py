@@ -20,7 +20,8 @@ if TYPE_CHECKING:
 
 NO_CERTIFICATE_MESSAGE = (
     "no certificate is configured, so only a proxy with a publicly trusted certificate can be"
-    " reached; for a node, set PAXOS_TLS_CERT, or a certificate in [tls] of the cluster file"
+    " reached; for a node, set PAXOS_TLS_CERT, or use a cluster.toml that sets a certificate in"
+    " [tls]"
 )
 
 

@@ -140,7 +140,7 @@ def test_clients_write_read_and_watch_a_secure_cluster_through_nginx(
         # Without a certificate nginx rejects the client, which would not trust nginx either.
         refused = paxos("config", "get", "k", "--endpoints", urls, "--timeout", "2s")
         assert refused.exit_code != 0
-        assert "set PAXOS_TLS_CERT, or a certificate in [tls]" in refused.output
+        assert "use a cluster.toml that sets a certificate in [tls]" in refused.output
         # A node never accepts a proxy's certificate as a node's.
         node = {CONFIG_ENV_VAR: str(secure.config.parent / "node.toml")}
         text = secure.config.read_text().replace("administrator-admin", "node-2")
