@@ -42,6 +42,7 @@ class Backlog:
     Attributes:
         missed_since: The monotonic time of the oldest slot that was dropped or never seen, or None.
             The uploader resets it once the archive has a later snapshot.
+        unseen_through: The last slot that this node applied without capturing it.
     """
 
     def __init__(self) -> None:
@@ -50,6 +51,7 @@ class Backlog:
         self._captured_through: Slot = 0
         self._last_removed: Entry | None = None
         self.missed_since: float | None = None
+        self.unseen_through: Slot = 0
 
     @property
     def after(self) -> Slot:
@@ -63,11 +65,12 @@ class Backlog:
         if through == self._captured_through:
             return
         if acceptor.compacted_through > self._captured_through:  # a snapshot has replaced them
-            self._captured_through = min(acceptor.compacted_through, through)
+            self.unseen_through = self._captured_through = min(acceptor.compacted_through, through)
             self.mark_missed(now)
         for slot in range(self._captured_through + 1, through + 1):
             held = acceptor.entry_at(slot)
             if held is None or not held.decided:
+                self.unseen_through = slot
                 self.mark_missed(now)
                 continue
             digest = executor.results_digest_at(slot) or b""

@@ -12,6 +12,7 @@ from typing import Any
 
 from paxos.archive.coverage import RestorableRange, restorable_ranges
 from paxos.archive.errors import HistoryUnavailable
+from paxos.archive.format import Entry
 from paxos.archive.replay import Replay
 from paxos.archive.sources import open_source
 from paxos.archive.timeline import Point, Timeline
@@ -75,6 +76,8 @@ def format_value(value: object) -> str:
 class _ObservedExecutor(Executor):
     """An executor that reports each command, while the state is still the one after it."""
 
+    batch_time = _EPOCH
+    """The time that ``until`` compares. After a failover, ``moment`` can be slightly later."""
     stepped_machine = ""
     """The state machine that gets its commands one by one, even if it has ``apply_all``."""
     on_batch: Callable[[], None] | None = None
@@ -84,6 +87,7 @@ class _ObservedExecutor(Executor):
 
     def _apply_batch(self, slot: Slot, value: Value) -> Applied:
         self._reported: set[tuple[SessionId, RequestNumber]] = set()
+        self.batch_time = _EPOCH + timedelta(microseconds=Entry(slot, value).time)
         if self.on_batch is not None:
             self.on_batch()
         return super()._apply_batch(slot, value)
@@ -144,7 +148,7 @@ class History:
         """Yield the commands in the order in which they were applied, including failed ones."""
         replay, executor, last = self._start(since, until)
         commands: list[LoggedCommand] = []
-        executor.on_command = lambda *arguments: commands.append(_describe(replay, *arguments))
+        executor.on_command = lambda *arguments: commands.append(_describe(executor, *arguments))
         for _ in replay.advance(last):
             yield from commands
             commands.clear()
@@ -175,11 +179,11 @@ class History:
 
         def on_batch() -> None:
             if not found and holds():
-                found.append(LoggedCommand(executor.applied_through, _now(executor), machine))
+                found.append(LoggedCommand(executor.applied_through, executor.batch_time, machine))
 
         def on_command(name: str, sender: str, command: bytes, result: Result) -> None:
             if not found and name == machine and holds():
-                found.append(_describe(replay, name, sender, command, result))
+                found.append(_describe(executor, name, sender, command, result))
 
         if holds():
             raise HistoryUnavailable(
@@ -256,19 +260,17 @@ def _view(machine: StateMachine) -> Any:
     return machine.state if isinstance(machine, typed.Machine) else machine
 
 
-def _now(executor: Executor) -> datetime:
-    return _EPOCH + timedelta(microseconds=executor.moment.calendar)
-
-
-def _describe(replay: Replay, name: str, sender: str, data: bytes, result: Result) -> LoggedCommand:
+def _describe(
+    executor: _ObservedExecutor, name: str, sender: str, data: bytes, result: Result
+) -> LoggedCommand:
     text = result.data.decode(errors="backslashreplace").partition(ERROR_CLASS_SEPARATOR)[0]
     command, outcome = data, None if result.status else result.data
-    machine = replay.machines.get(name)
+    machine = executor.versions.machines.get(name)
     if isinstance(machine, typed.Machine):
         with suppress(Exception):  # a command that is unknown or internal stays as bytes
             kind, fields, _ = parse(data)
             request = KeyedCommand.parse(fields).command if kind == KEYED_COMMAND else data
             command = decoded = decode_request(request, machine._commands)
             outcome = None if result.status else decode_request_result(decoded, result.data)
-    time, error = _now(replay.executor), text if result.status else None
+    time, error = executor.batch_time, text if result.status else None
     return LoggedCommand(result.slot, time, name, plain(sender), command, outcome, error)

@@ -82,6 +82,15 @@ class Replay:
         except ConfigurationInvalid as error:
             raise HistoryDiffers(f"{error}\n{_CODE_HINT}") from error
 
+    def _next_snapshot_hint(self, slot: Slot) -> str:
+        """Return a line that names the first snapshot that includes ``slot``, if there is one."""
+        file = min(
+            (f for f in self._timeline.files if f.is_snapshot and f.last >= slot), default=None
+        )
+        if file is None:
+            return ""
+        return f"\nTimes after {describe_point(file.last, file.latest)} do not need that slot."
+
     def advance(self, through: Slot) -> Iterator[Entry]:
         """Apply the slots up to ``through``, and yield each one once it has been checked.
 
@@ -118,6 +127,7 @@ class Replay:
             raise HistoryDiffers(
                 f"this code does not reproduce the {'state' if is_equal else 'results'} that the"
                 f" cluster had at {describe_point(slot, entry.time)}\n{_CODE_HINT}"
+                + self._next_snapshot_hint(slot)
             )
         self._last_value, self.time = value, entry.time or self.time
         if digest or recorded:

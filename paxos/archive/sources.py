@@ -38,6 +38,7 @@ class Source:
         open_snapshot: Opens one of the snapshots.
         read_log: Reads one of the log files.
         results: The results that a data directory has recorded, by slot.
+        is_corrupt: Whether it is a data directory in which corruption may hide later slots.
     """
 
     location: str
@@ -46,6 +47,7 @@ class Source:
     open_snapshot: Callable[[FileInfo], Snapshot]
     read_log: Callable[[FileInfo], tuple[Header, list[Entry]]]
     results: Mapping[Slot, SlotResults] = field(default_factory=dict)
+    is_corrupt: bool = False
 
 
 def open_source(location: str | os.PathLike[str]) -> Source:
@@ -140,6 +142,7 @@ def _open_data_directory(path: Path) -> Source:
         by_file.__getitem__,
         lambda _: _log_file(entries),
         history.record.entries.results,
+        history.is_corrupt,
     )
 
 

@@ -59,7 +59,7 @@ class Timeline:
         if after := [each for each in ranges if each.first >= slot]:
             point = describe_point(after[0].first, after[0].since)
             lines.append(f"The first time after that which can be restored is {point}.")
-        is_corrupt = self.skipped or (before and slot <= self.last)
+        is_corrupt = self.skipped or self.source.is_corrupt or (before and slot <= self.last)
         return (HistoryCorrupt if is_corrupt else HistoryUnavailable)("\n".join(lines))
 
     def resolve(self, point: Point | None, *, is_start: bool = False) -> Slot:
@@ -72,6 +72,8 @@ class Timeline:
         ranges = restorable_ranges(self.files) if is_start else []
         first = ranges[0].first + all(file.first != 1 for file in self.files) if ranges else 1
         if point is None:
+            if self.source.is_corrupt and not is_start:
+                raise self.unreachable(self.last + 1, "it is corrupt, so its end is unknown")
             return first if is_start else self._check_slot(self.last)
         text = point.isoformat() if isinstance(point, datetime) else str(point)
         if text.isascii() and text.isdigit() and len(text) <= 20:

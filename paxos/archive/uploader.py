@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
@@ -25,8 +25,10 @@ from paxos.archive.backlog import Backlog, HistoryConflict
 from paxos.archive.coverage import restorable_ranges
 from paxos.archive.files import ClusterArchive
 from paxos.archive.format import FileInfo, describe_entries, describe_snapshot, encode_entries
+from paxos.archive.local_snapshot import read_local_snapshot
 from paxos.archive.settings import ArchiveSettings
 from paxos.cluster import ClusterFile, ClusterFileInvalid, dump, parse
+from paxos.codec.snapshot import read_stream
 from paxos.core.consensus.replicated_clock import Moment
 from paxos.core.errors import PaxosError
 from paxos.core.messages import SnapshotName
@@ -34,7 +36,6 @@ from paxos.exception_groups import unwrap_groups
 from paxos.input.quantities import timestamp_text
 from paxos.logging.setup import logger
 from paxos.replay.recorder import DIGEST_TIME_FRACTION, STATE_BYTES_MAX
-from paxos.runtime.snapshots.store import WRITE_CHUNK_BYTES, open_stored_snapshot
 
 if TYPE_CHECKING:
     from paxos.runtime.node import Node
@@ -85,14 +86,16 @@ async def run_uploader(
     try:
         with unwrap_groups():
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(uploader.repeat, "log", uploader.upload_log)
-                nursery.start_soon(uploader.repeat, "snapshots", uploader.maintain)
+                nursery.start_soon(uploader.repeat, "log", uploader.upload_log, POLL_INTERVAL_S)
+                nursery.start_soon(
+                    uploader.repeat, "snapshots", uploader.maintain, RETRY_INTERVAL_S
+                )
+                nursery.start_soon(uploader.repeat, "retention", uploader.expire, CHECK_INTERVAL_S)
                 yield
                 nursery.cancel_scope.cancel()
     finally:
-        if node.failure is None and not uploader.errors.get("log"):
-            with trio.CancelScope(shield=True, deadline=trio.current_time() + STOP_TIMEOUT_S):
-                await uploader.attempt("log", partial(uploader.upload_log, is_stopping=True))
+        if node.failure is None:
+            await uploader.flush()
 
 
 class Uploader:
@@ -106,7 +109,7 @@ class Uploader:
         self, settings: ArchiveSettings, cluster: ClusterFile, node: Node, storage: Storage
     ) -> None:
         self._settings, self._node, self._storage = settings, node, storage
-        self._replica = node.replica
+        self._replica, self._directory = node.replica, cluster.data_directory(node.id)
         self._archive = ClusterArchive(settings.location, cluster.cluster)
         # The URL of a proxy may contain a password.
         text = dump(replace(cluster, serving=replace(cluster.serving, connect_proxy="")))
@@ -118,17 +121,33 @@ class Uploader:
         self._log = logger(node=node.id)
         self._backlog = Backlog()
         self.errors: dict[str, str] = {}
-        self._has_conflict = self._has_compared = self._has_uploaded = False
-        self._next_check_at = self._next_list_at = self._next_digest_at = self._next_request_at = (
-            0.0
-        )
+        self._has_conflict = self._has_compared = False
+        self._uploaded_at: float | None = None
+        self._next_check_at = self._next_list_at = 0.0
+        self._next_digest_at = self._next_request_at = 0.0
         self._snapshot_slot = 0  # of the newest snapshot in the archive
-        self._gaps: deque[list[str]] = deque(maxlen=GAPS_REPORTED_MAX)
+        # The archive needs a snapshot at or after this slot. A deploy may have changed the code
+        # without a new version, so this code may be unable to replay what other processes archived.
+        self._required_slot = self._replica.executor.applied_through
+        self._gaps: deque[tuple[int, int]] = deque(maxlen=GAPS_REPORTED_MAX)
         self.capture(trio.current_time())
 
     def capture(self, now: float) -> None:
         """Take note of the slots that an event loop iteration has applied."""
         self._backlog.capture(self._replica, now)
+        if self._replica.snapshots.diverged_peers:  # they may have uploaded wrong digests
+            self._required_slot = self._replica.executor.applied_through
+
+    @property
+    def _is_uploading(self) -> bool:
+        """Whether this node leads, or has recently had to upload in the leader's place."""
+        recently = trio.current_time() - CHECK_INTERVAL_S
+        return self._node.is_leader or (self._uploaded_at or recently) > recently
+
+    @property
+    def _cutoff(self) -> Moment:
+        """The start of the retention period."""
+        return Moment(*(at - self._settings.retention_us for at in self._replica.executor.moment))
 
     def status(self, now: float) -> dict[str, Any]:
         """Return the ``archive`` field of the node's status."""
@@ -137,15 +156,18 @@ class Uploader:
             "retention_s": self._settings.retention_us // 1_000_000,
             "lag_s": round(max(0.0, self._backlog.lag(now)), 3),
             "error": next(filter(None, self.errors.values()), ""),
-            "gaps": list(self._gaps),
+            "gaps": [
+                list(map(timestamp_text, gap))
+                for gap in self._gaps
+                if gap[1] > self._cutoff.calendar
+            ],
         }
 
-    async def repeat(self, task: str, step: Callable[[], Awaitable[None]]) -> None:
+    async def repeat(self, task: str, step: Callable[[], Awaitable[None]], pause_s: float) -> None:
         """Run a step until it is cancelled, or until the archive turns out to be another's."""
         while not self._has_conflict:
             await self.attempt(task, step)
-            is_slow = self.errors[task] or task == "snapshots"
-            await trio.sleep(RETRY_INTERVAL_S if is_slow else POLL_INTERVAL_S)
+            await trio.sleep(max(pause_s, RETRY_INTERVAL_S) if self.errors[task] else pause_s)
 
     async def attempt(self, task: str, step: Callable[[], Awaitable[None]]) -> None:
         """Run a step once, and report its failure instead of raising it."""
@@ -166,9 +188,18 @@ class Uploader:
 
     # --- the log ---
 
+    async def flush(self) -> None:
+        """Upload the remaining slots of a node that stops, or log that the time ran out."""
+        with trio.CancelScope(shield=True, deadline=trio.current_time() + STOP_TIMEOUT_S) as scope:
+            if not self._has_conflict:
+                await self.attempt("log", partial(self.upload_log, is_stopping=True))
+        if scope.cancelled_caught and self._backlog.lag(trio.current_time()):
+            reason = f"the node stopped before it could upload slot {self._backlog.after + 1}"
+            self._log.error("archiving failed", task="log", why=reason)
+
     async def upload_log(self, *, is_stopping: bool = False) -> None:
         """Upload the slots that are due and that the archive lacks."""
-        backlog = self._backlog
+        backlog, through = self._backlog, self._replica.executor.applied_through
         delay_s = 0 if is_stopping else LEADER_DELAY_S if self._node.is_leader else FOLLOWER_DELAY_S
         while not self._has_compared or backlog.is_due(trio.current_time(), delay_s):
             files = await _in_thread(self._archive.list_log, backlog.after)
@@ -185,7 +216,11 @@ class Uploader:
                     self._archive.write, file, body, self._cluster_file, previous, digest
                 )
                 backlog.remove_archived([file])
-                self._has_uploaded = True
+                if self._uploaded_at is None:
+                    self._required_slot = max(self._required_slot, file.first - 1)
+                self._uploaded_at = trio.current_time()
+            if is_stopping and backlog.after >= through:
+                return  # its peers, which are still deciding slots, upload the rest
 
     def _state_digest(self, file: FileInfo) -> str:
         """Return the digest of a small state, as often as the results record's budget allows."""
@@ -201,43 +236,47 @@ class Uploader:
     # --- snapshots and retention ---
 
     async def maintain(self) -> None:
-        """Check the archive. If this node is uploading, add a snapshot and expire files as due."""
+        """Check the archive. If this node is uploading, add a snapshot when one is due."""
         backlog, executor, now = self._backlog, self._replica.executor, trio.current_time()
-        is_urgent = (
-            backlog.missed_since is not None or executor.versions.changed_at > self._snapshot_slot
+        self._required_slot = max(self._required_slot, executor.versions.changed_at)
+        is_urgent = backlog.missed_since is not None or (
+            self._is_uploading and self._required_slot > self._snapshot_slot
         )
-        if not self._has_compared or now < (
-            self._next_list_at if is_urgent else self._next_check_at
-        ):
+        if not self._has_compared or (not is_urgent and now < self._next_check_at):
             return
+        await trio.sleep_until(self._next_list_at)
+        self._next_check_at = now = trio.current_time()
         needed = backlog.after  # before the listing, which then includes every upload through it
         snapshots = await _in_thread(self._archive.list_snapshots)
         base = snapshots[-1] if snapshots else FileInfo(0, 0, 0, 0, 0)
         log = await _in_thread(self._archive.list_log, base.last)
         # A check may repeat while it waits for a snapshot. A long listing then slows it down.
         pause_s = min(CHECK_INTERVAL_S, (trio.current_time() - now) / LISTING_TIME_FRACTION)
-        self._next_list_at = self._next_check_at = now + pause_s
+        self._next_list_at = now + pause_s
         reach = restorable_ranges([base, *log])[0]
         self._snapshot_slot = base.last
         is_broken = reach.last < needed
         if is_broken:
             backlog.mark_missed(now)
-        elif backlog.after == needed or reach.last >= backlog.after:
+        elif reach.last >= max(backlog.after, backlog.unseen_through):
             backlog.missed_since = None
         if reach.last > executor.applied_through and self._node.is_leader:
             backlog.mark_missed(now)
             raise PaxosError(f"the archive has slots that this leader lacks. {CONFLICT_HINT}")
-        if (self._node.is_leader or self._has_uploaded) and not self._has_conflict:
-            if is_broken or self._is_snapshot_due(base, log):
-                file = await self._upload_snapshot(base)
-                if file and is_broken and reach.until and file.last > reach.last:
-                    self._gaps.append([timestamp_text(t) for t in (reach.until, file.latest)])
-                    self._log.warning("the archive has a gap", between=self._gaps[-1])
-                return  # to check the result
-            self._has_uploaded = False
-            cutoff = Moment(*(each - self._settings.retention_us for each in executor.moment))
-            await _in_thread(self._archive.expire, snapshots, cutoff)
-        self._next_check_at = now + CHECK_INTERVAL_S
+        if not (self._is_uploading and (is_broken or self._is_snapshot_due(base, log))):
+            self._next_check_at = now + CHECK_INTERVAL_S
+        # Until this node has compared the archive's slots with its own, it may be a stale copy.
+        elif backlog.after >= reach.last and not self._has_conflict:
+            file = await self._upload_snapshot(max(base.last + 1, self._required_slot))
+            if file and is_broken and reach.until and file.last > reach.last:
+                self._gaps.append(gap := (reach.until, file.latest))
+                self._log.warning("the archive has a gap", between=list(map(timestamp_text, gap)))
+
+    async def expire(self) -> None:
+        """Delete expired files. It does not wait for uploads, which may need the space."""
+        if self._is_uploading:
+            snapshots = await _in_thread(self._archive.list_snapshots)
+            await _in_thread(self._archive.expire, snapshots, self._cutoff)
 
     def _is_snapshot_due(self, base: FileInfo, log: list[FileInfo]) -> bool:
         """Whether a snapshot would shorten restores, free them of old code, or let files expire."""
@@ -248,17 +287,17 @@ class Uploader:
         age_us = executor.time - base.tag if base.tag else executor.moment.calendar - oldest
         return (
             cost >= max(base.size, REPLAY_BYTES_MIN)
-            or executor.versions.changed_at > base.last
+            or self._required_slot > base.last
             or age_us >= self._settings.retention_us
         )
 
-    async def _upload_snapshot(self, base: FileInfo) -> FileInfo | None:
-        """Upload this node's snapshot if it is newer than ``base``, or else request one."""
+    async def _upload_snapshot(self, slot_min: int) -> FileInfo | None:
+        """Upload this node's snapshot if it includes ``slot_min``, or else request one."""
         coordinator, now = self._replica.snapshots, trio.current_time()
         if coordinator.diverged_peers:
             raise PaxosError("the replicas have diverged, so no snapshot is archived")
         name = coordinator.latest
-        if name is not None and name.through > base.last:
+        if name is not None and name.through >= slot_min:
             self._next_request_at = 0.0
             return await _in_thread(self._copy_snapshot, name)
         if now >= self._next_request_at:  # a snapshot that fails must not be repeated at once
@@ -267,12 +306,7 @@ class Uploader:
         return None
 
     def _copy_snapshot(self, name: SnapshotName) -> FileInfo:
-        def chunks() -> Iterator[bytes]:
-            offset = 0
-            while offset < name.size:
-                yield (chunk := self._storage.read_snapshot(name, offset, WRITE_CHUNK_BYTES))
-                offset += len(chunk)
-
-        file = describe_snapshot(open_stored_snapshot(self._storage, name).head)
+        chunks = partial(read_local_snapshot, self._storage, self._directory, name)
+        file = describe_snapshot(read_stream(chunks).head)
         self._archive.write(file, chunks(), self._cluster_file)
         return file

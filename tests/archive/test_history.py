@@ -102,6 +102,21 @@ def test_data_directory_without_its_cluster_file_is_replayed_and_checked(recorde
         list(paxos.open_history(tmp_path / "node", {"bank": bank.wrong_result}).commands())
 
 
+def test_corrupt_data_directory_does_not_pass_an_earlier_state_for_its_end(recorded, tmp_path):
+    shutil.copytree(recorded.root / "c", tmp_path / "c")
+    for path in (tmp_path / "c/node-1").iterdir():
+        path.write_bytes(path.read_bytes().replace(b"bob", b"rob"))
+    result = run_command("inspect", str(tmp_path / "c"), "--state", "bank")
+    assert result.exit_code == 5 and "can be restored is" in result.stderr
+    assert paxos.open_history(tmp_path / "c").state("bank", recorded.slots[2]).money == {"ann": 6}
+
+
+def test_changed_code_is_told_the_first_time_that_does_not_need_the_old_code(recorded):
+    history = paxos.open_history(recorded.archive, {"bank": bank.wrong_result})
+    with pytest.raises(paxos.HistoryUnavailable, match=rf"after .*\(slot {recorded.slots[2]}\)"):
+        list(history.commands())
+
+
 def test_commands_have_their_classes_and_outcomes(recorded):
     since, last = recorded.times[recorded.slots[2]], recorded.slots[3]
     commands = paxos.open_history(recorded.archive).commands(since, last)

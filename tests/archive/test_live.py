@@ -188,11 +188,12 @@ def test_archive_restores_random_times_after_faults(tmp_path, archive, rounds, o
             shutil.rmtree(tmp_path / name)
 
     required = sum(at < killed_at - LOSS_S_MAX for at in run.acknowledged)
-    assert restored_money(location, tmp_path / "end", *MACHINE)["ann"] >= required
+    assert restored_money(location, tmp_path / "end", *MACHINE)["ann"] >= required > 0
     whole, *rest = paxos.open_history(location).ranges
     # A snapshot of the last second may have arrived before its log.
     assert whole.first == 1 and all(each.since > (killed_at - LOSS_S_MAX) * 1e6 for each in rest)
     assert whole.until > (killed_at - LOSS_S_MAX) * 1e6
+    assert any(file.is_snapshot for file in open_archive(location).files)
     states, seed = run.states(), secrets.randbits(32)
     print(f"seed {seed}")
     for at in random.Random(seed).sample(range(whole.since, whole.until), samples):
@@ -203,7 +204,9 @@ def test_archive_restores_random_times_after_faults(tmp_path, archive, rounds, o
         replay = Replay(timeline, lambda: {"bank": bank.machine()}, slot)
         deque(replay.advance(slot), maxlen=0)
         assert replay.executor.digest().hex() == digest
+        # A new cluster has no sessions, so its digest differs by design.
         assert restored_money(location, tmp_path / "r", "--until", text, *MACHINE) == money
+        assert paxos.open_history(tmp_path / "r").ranges[-1].last == slot
         shutil.rmtree(tmp_path / "r")
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import socket
 import threading
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -13,10 +14,13 @@ import trio
 import paxos
 from paxos import cluster
 from paxos.archive import backlog, settings, store, uploader
+from paxos.archive.local_snapshot import read_local_snapshot
 from paxos.archive.store import DirectoryStore
+from paxos.cluster.storage import open_storage
 from paxos.monitoring.metrics import PrometheusCollector
 from paxos.operations.diagnostics import diagnose
 from paxos.operations.status import NodeResponse, cluster_document
+from paxos.storage import snapshots as snapshot_files
 from tests.archive import bank
 from tests.archive.clusters import (
     add,
@@ -40,6 +44,16 @@ def money(source, until=None):
 def findings(*nodes):
     responses = [NodeResponse(node.url, node.id, node.status(), "") for node in nodes]
     return diagnose(cluster_document(None, responses), responses)
+
+
+async def take_snapshot(node):
+    coordinator, slot = node.replica.snapshots, node.replica.executor.applied_through
+    coordinator.request_snapshot()
+    await until(lambda: coordinator.latest and coordinator.latest.through >= slot)
+
+
+async def snapshot_archived(made, archive, slot):
+    await until(lambda: any(each.last >= slot for each in files_of(made, archive).list_snapshots()))
 
 
 async def test_archive_has_no_gap_after_failovers_and_restarts(tmp_path):
@@ -174,6 +188,7 @@ async def test_rolled_back_copy_does_not_write_into_the_archive(tmp_path, writes
         await add_files(node, [1])
     shutil.copytree(tmp_path / "c", tmp_path / "copy")
     async with running(made, archive) as (node,):
+        await until(files_of(made, archive).list_snapshots)
         await add_files(node, [2, 2, 2])
     before = set(archive.rglob("*"))
     async with running(cluster.load(tmp_path / "copy/cluster.toml"), archive) as (node,):
@@ -208,7 +223,8 @@ async def test_restore_crosses_a_version_switch_or_names_the_version(tmp_path):
     async with running(made, archive) as (node,):
         (early,) = await add_files(node, [1])
     async with running(made, archive, bank.both_versions) as (node,):
-        await until(files_of(made, archive).list_snapshots)
+        await until(lambda: node.replica.executor.versions.changed_at > early)
+        await snapshot_archived(made, archive, node.replica.executor.versions.changed_at)
         await add_files(node, [5])
     new_code = ("--machine", "bank=tests.archive.bank:only_version_2")
     assert restored_money(archive, tmp_path / "new", *new_code) == {"ann": 105}
@@ -220,6 +236,92 @@ async def test_restore_crosses_a_version_switch_or_names_the_version(tmp_path):
     assert [each.result for each in history.commands()] == [1, 105]
     migration = history.find("bank", lambda state: state.money.get("ann") == 100)
     assert migration is not None and migration.command is None
+
+
+async def test_deploy_without_a_new_version_leaves_the_end_restorable(tmp_path):
+    made, archive = create(tmp_path / "c"), tmp_path / "a"
+    async with running(made, archive) as (node,):
+        (slot,) = await add_files(node, [1])
+        await take_snapshot(node)
+    async with running(made, archive, bank.without_add) as (node,):
+        await node.client.config.put("after", "the deploy")
+        await snapshot_archived(made, archive, slot)
+    assert paxos.open_history(archive, {"bank": bank.without_add}).state("bank").money == {"ann": 1}
+
+
+async def test_slots_that_a_diverged_peer_may_have_uploaded_get_a_snapshot(tmp_path):
+    made, archive = create(tmp_path / "c", 3), tmp_path / "a"
+    async with running(made, archive, nodes=(1, 2)) as nodes:
+        await add_files(nodes[0], [1])
+        node = nodes[await nodes[0].wait_leader() - 1]
+        (slot,) = await add_files(node, [1])
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(type(node.replica.snapshots), "diverged_peers", {3: slot})
+            node.archiver.capture(trio.current_time())
+        await snapshot_archived(made, archive, slot)
+
+
+async def test_snapshot_upload_survives_the_deletion_of_the_snapshot(tmp_path, monkeypatch):
+    monkeypatch.setattr(snapshot_files, "IO_CHUNK_BYTES", snapshot_files.BLOCK_PAYLOAD_BYTES)
+    made = create(tmp_path / "c")
+    async with running(made, "") as (node,):
+        await add(node, "a" * 100_000, 1)
+        await take_snapshot(node)
+        name, directory = node.replica.snapshots.latest, made.data_directory(1)
+        chunks = read_local_snapshot(None, directory, name)
+        first = next(chunks)
+        while (directory / snapshot_files.snapshot_file_name(name)).exists():
+            await add(node, "ann", 1)
+            await take_snapshot(node)
+    assert len(first) < len(first + b"".join(chunks)) == name.size
+
+
+async def test_storage_without_files_has_its_snapshots_archived(tmp_path, monkeypatch):
+    monkeypatch.setattr(uploader, "REPLAY_BYTES_MIN", 1)
+    made, archive = create(tmp_path / "c"), tmp_path / "a"
+    storage = open_storage(replace(made, storage="memory"), 1)
+    async with running(made, archive, storage=storage) as (node,):
+        await snapshot_archived(made, archive, await add(node, "ann", 1))
+    assert money(archive) == {"ann": 1}
+
+
+async def test_gap_behind_pending_slots_still_counts_as_lag(tmp_path, monkeypatch):
+    async with running(create(tmp_path / "c"), tmp_path / "a") as (node,):
+        await add_files(node, [1])
+        monkeypatch.setattr(uploader, "LEADER_DELAY_S", 1000)
+        await add(node, "ann", 1)
+        archiver, node.archiver = node.archiver, None
+        slot = await add(node, "ann", 1)
+        installed = SimpleNamespace(compacted_through=slot)  # as by a snapshot from a peer
+        replica = SimpleNamespace(executor=node.replica.executor, acceptor=installed)
+        archiver._backlog.capture(replica, trio.current_time() - 100)
+        await archiver.maintain()
+        assert archiver.status(trio.current_time())["lag_s"] >= 100
+
+
+async def test_stop_uploads_the_rest_although_the_last_attempt_failed(tmp_path, monkeypatch):
+    monkeypatch.setattr(uploader, "RETRY_INTERVAL_S", 1000)
+    async with running(create(tmp_path / "c"), tmp_path / "a") as (node,):
+        with monkeypatch.context() as outage:
+            outage.setattr(store, "FREE_BYTES_MIN", 2**80)
+            await add(node, "ann", 1)
+            await until(lambda: status(node)["error"])
+    assert money(tmp_path / "a") == {"ann": 1}
+
+
+async def test_full_archive_still_expires_files_and_forgets_expired_gaps(tmp_path, monkeypatch):
+    monkeypatch.setattr(uploader, "REPLAY_BYTES_MIN", 1)
+    made, archive = create(tmp_path / "c"), tmp_path / "a"
+    async with running(made, archive) as (node,):
+        await snapshot_archived(made, archive, *await add_files(node, [1]))
+        node.archiver._gaps.append((1, node.replica.executor.moment.calendar))
+        monkeypatch.setattr(store, "FREE_BYTES_MIN", 2**80)
+        await add(node, "ann", 1)
+        assert status(node)["gaps"]
+        node.archiver._settings = node.archiver._settings._replace(retention_us=1)
+        await until(lambda: not files_of(made, archive).list_log())
+        assert not status(node)["gaps"]
+    assert money(archive) == {"ann": 1}
 
 
 async def test_retention_ignores_a_wall_clock_that_jumps_ahead(tmp_path, monkeypatch):
