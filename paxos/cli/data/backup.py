@@ -220,7 +220,7 @@ def _default_template(file: Path, state: Snapshot, spec: ClusterSpec) -> Cluster
         )
         raise CommandError(
             Exit.USAGE,
-            f"{file} was taken without --config, so it holds no cluster.toml",
+            f"{file} was taken without --config or PAXOS_DATA, so it holds no cluster.toml",
             "Give --like FILE, a cluster.toml with the same state machines. Or, for default"
             f" settings without TLS, name every state machine: {' '.join(options)}",
         )
