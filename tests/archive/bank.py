@@ -52,10 +52,6 @@ def wrong_state() -> typed.Machine[Bank]:
     return machine("state")
 
 
-def without_add() -> typed.Machine[Bank]:
-    return typed.Machine(Bank, Read)
-
-
 def _to_cents(bank: Bank, at: paxos.Stamp) -> None:
     for account in list(bank.money):
         bank.money[account] *= 100

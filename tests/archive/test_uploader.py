@@ -243,10 +243,11 @@ async def test_deploy_without_a_new_version_leaves_the_end_restorable(tmp_path):
     async with running(made, archive) as (node,):
         (slot,) = await add_files(node, [1])
         await take_snapshot(node)
-    async with running(made, archive, bank.without_add) as (node,):
-        await node.client.config.put("after", "the deploy")
+    async with running(made, archive, bank.wrong_result) as (node,):
+        await add_files(node, [2])
         await snapshot_archived(made, archive, slot)
-    assert paxos.open_history(archive, {"bank": bank.without_add}).state("bank").money == {"ann": 1}
+    history = paxos.open_history(archive, {"bank": bank.wrong_result})
+    assert history.state("bank").money == {"ann": 3}
 
 
 async def test_slots_that_a_diverged_peer_may_have_uploaded_get_a_snapshot(tmp_path):
