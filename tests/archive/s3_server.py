@@ -52,10 +52,8 @@ def s3_server(directory: Path) -> Iterator[int]:
     command += ["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]
     for index, name in enumerate(("s3", "filer", "master", "volume")):
         command += [f"-{name}.port={base + 2 * index}", f"-{name}.port.grpc={base + 2 * index + 1}"]
-    # By default, a new server blocks the second write for 13 s, while it adds six more volumes.
-    env = os.environ | {"WEED_MASTER_VOLUME_GROWTH_COPY_1": "1"}
     with (directory / "weed.log").open("wb") as log:
-        process = subprocess.Popen(command, cwd=directory, env=env, stdout=log, stderr=log)
+        process = subprocess.Popen(command, cwd=directory, stdout=log, stderr=log)
     try:
         _wait_for_bucket(base, process, directory)
         yield base
@@ -74,6 +72,7 @@ def _wait_for_bucket(port: int, process: subprocess.Popen[bytes], directory: Pat
         while True:
             try:
                 # An administrator's first write creates the bucket. A failure takes a second.
+                # The second write waits until the server has added its volumes.
                 for key in ("created", "ready"):
                     open_store(f"s3://{BUCKET}").write(key, [b"yes"])
                 return
