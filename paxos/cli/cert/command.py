@@ -342,6 +342,7 @@ def revoke(*, role: str, name: str, ca: _CaContext, as_json: bool) -> None:
             print_line(f"revoked: {each} (was valid until {format_date(each.expires_at)})")
     if not as_json:
         print_line(f"copy {authority.revoked} to the machine of every node and gateway")
+        print_line("unless a cluster.toml names it, each must run with PAXOS_TLS_REVOKED=THE_COPY")
 
 
 @cert.command(
