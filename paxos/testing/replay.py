@@ -18,6 +18,8 @@ from paxos.replay.check import (
     ReplayReport,
     check_data_directory,
 )
+from paxos.storage.base import WrongIdentity
+from paxos.storage.directory import find_logs
 
 __all__ = ["NothingToReplay", "ReplayDiffers", "ReplayFailed", "ReplayReport", "check_replay"]
 
@@ -46,4 +48,7 @@ def check_replay(
         name: each if isinstance(each, StateMachine) and not isinstance(each, type) else each()
         for name, each in machines.items()
     }
-    return check_data_directory(Path(directory), instances)
+    log, *others = find_logs(Path(directory)) or [Path(directory)]
+    if others:
+        raise WrongIdentity(f"{directory} holds several nodes; name one, such as {log}")
+    return check_data_directory(log, instances)
