@@ -28,9 +28,7 @@ class _Schedule(NamedTuple):
     interval: int
     missed_policy: str
     overlap_policy: str
-    last_occurrence: (
-        int  # the last occurrence with a task, or the one before the schedule was created
-    )
+    last_occurrence: int  # the last one with a task, or the one before the schedule was created
 
 
 class SchedulerChecker:
