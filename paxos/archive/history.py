@@ -115,8 +115,8 @@ class History:
     """The stored history of a cluster. Create one with ``paxos.open_history``.
 
     ``since`` and ``until`` are inclusive. Each is a slot, a ``datetime`` with a time zone, or the
-    text of either, and defaults to the beginning or the end. A time in ``since`` may precede the
-    beginning. Every call replays the log from the nearest snapshot, and blocks.
+    text of either, and defaults to the beginning or the end. A time or slot 1 in ``since`` may
+    precede the beginning. Every call replays the log from the nearest snapshot, and blocks.
 
     Every method raises ``HistoryUnavailable`` if a time cannot be reached, a file is corrupt, or
     the code does not reproduce the cluster's results.
@@ -204,6 +204,7 @@ class History:
     ) -> tuple[Replay, _ObservedExecutor, Slot]:
         first, last = self._timeline.resolve(since, is_start=True), self._timeline.resolve(until)
         if since is not None and first > last + 1:
+            self._replay_through(last, machine)  # names the cause if the end has expired
             raise HistoryUnavailable(f"the range begins at {since}, after its end at {until}")
         replay = self._replay_through(first - 1, machine)
         assert isinstance(replay.executor, _ObservedExecutor)

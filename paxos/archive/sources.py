@@ -81,10 +81,12 @@ def open_archive(text: str) -> Source:
     if len(listings) > 1:
         lines = [
             f"{archive.location} has {', '.join(map(str, restorable_ranges(files))) or 'nothing'}"
-            for archive, files in listings
+            for archive, files in sorted(listings, key=lambda each: max(f.latest for f in each[1]))
         ]
         raise HistoryUnavailable(
-            "\n".join([f"{location} holds several clusters; name one of them:", *lines])
+            "\n".join(
+                [f"{location} holds several clusters; name one (the latest write is last):", *lines]
+            )
         )
     archive, files = listings[0]
     cluster = _read_newest_cluster_file(archive, files)

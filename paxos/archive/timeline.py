@@ -71,7 +71,7 @@ class Timeline:
         """
         ranges = restorable_ranges(self.files) if is_start else []
         first = ranges[0].first + all(file.first != 1 for file in self.files) if ranges else 1
-        if point is None:
+        if point is None or (is_start and str(point) in ("0", "1")):
             if self.source.is_corrupt and not is_start:
                 raise self.unreachable(self.last + 1, "it is corrupt, so its end is unknown")
             return first if is_start else self._check_slot(self.last)
@@ -79,7 +79,7 @@ class Timeline:
         if text.isascii() and text.isdigit() and len(text) <= 20:
             return self._check_slot(int(text))
         try:
-            if (time := parse_timestamp(text)) < 0:
+            if (time := parse_timestamp(text.replace(" UTC", "Z"))) < 0:
                 raise QuantityInvalid(f"{text!r} is in the future")
         except QuantityInvalid as error:
             reason = error if "time zone" in str(error) else f"{text!r} is not a time or a slot"

@@ -121,7 +121,7 @@ class Uploader:
         self._log = logger(node=node.id)
         self._backlog = Backlog()
         self.errors: dict[str, str] = {}
-        self._has_conflict = self._has_compared = False
+        self._has_conflict = self._has_compared = self._was_restorable = False
         self._uploaded_at: float | None = None
         self._next_check_at = self._next_list_at = 0.0
         self._next_digest_at = self._next_request_at = 0.0
@@ -202,7 +202,10 @@ class Uploader:
         backlog, through = self._backlog, self._replica.executor.applied_through
         delay_s = 0 if is_stopping else LEADER_DELAY_S if self._node.is_leader else FOLLOWER_DELAY_S
         while not self._has_compared or backlog.is_due(trio.current_time(), delay_s):
-            files = await _in_thread(self._archive.list_log, backlog.after)
+            after = backlog.after
+            files = await _in_thread(self._archive.list_log, after - 1)
+            if after > self._snapshot_slot and all(each.first > after for each in files):
+                self._next_check_at = 0.0  # files have vanished, unless a snapshot replaced them
             backlog.remove_archived(files)
             self._has_compared = True
             if self._replica.snapshots.must_stop:
@@ -216,6 +219,7 @@ class Uploader:
                     self._archive.write, file, body, self._cluster_file, previous, digest
                 )
                 backlog.remove_archived([file])
+                self._was_restorable |= file.first == 1
                 if self._uploaded_at is None:
                     self._required_slot = max(self._required_slot, file.first - 1)
                 self._uploaded_at = trio.current_time()
@@ -255,6 +259,7 @@ class Uploader:
         self._next_list_at = now + pause_s
         reach = restorable_ranges([base, *log])[0]
         self._snapshot_slot = base.last
+        self._was_restorable |= reach.last > 0
         is_broken = reach.last < needed
         if is_broken:
             backlog.mark_missed(now)
@@ -268,8 +273,11 @@ class Uploader:
         # Until this node has compared the archive's slots with its own, it may be a stale copy.
         elif backlog.after >= reach.last and not self._has_conflict:
             file = await self._upload_snapshot(max(base.last + 1, self._required_slot))
-            if file and is_broken and reach.until and file.last > reach.last:
-                self._gaps.append(gap := (reach.until, file.latest))
+            if file and is_broken and self._was_restorable and file.last > reach.last:
+                # An archive that was emptied has lost its whole retention period.
+                self._gaps.append(
+                    gap := (reach.until or max(0, self._cutoff.calendar), file.latest)
+                )
                 self._log.warning("the archive has a gap", between=list(map(timestamp_text, gap)))
 
     async def expire(self) -> None:

@@ -148,6 +148,17 @@ async def test_archive_that_was_emptied_gets_a_new_snapshot(tmp_path):
     assert money(archive) == {"ann": 3}
 
 
+async def test_emptied_archive_is_noticed_at_the_next_upload_and_reported(tmp_path, monkeypatch):
+    monkeypatch.setattr(uploader, "CHECK_INTERVAL_S", 1000)
+    async with running(create(tmp_path / "c"), tmp_path / "a") as (node,):
+        await add_files(node, [1, 2])
+        await until(lambda: node.archiver._next_check_at > trio.current_time())
+        (tmp_path / "a").rename(tmp_path / "gone")
+        await add(node, "ann", 4)
+        await until(lambda: status(node)["gaps"])
+    assert money(tmp_path / "a") == {"ann": 7}
+
+
 async def test_hung_directory_delays_neither_writes_nor_the_stop(tmp_path, monkeypatch):
     monkeypatch.setattr(uploader, "STOP_TIMEOUT_S", 0.1)
     entered, release = threading.Event(), threading.Event()
@@ -216,6 +227,11 @@ async def test_restored_cluster_archives_beside_the_old_one(tmp_path):
     result = restore(archive, tmp_path / "again")
     assert result.exit_code == 2
     assert str(old) in result.stderr and str(archive / new.cluster) in result.stderr
+    assert result.stderr.index(made.cluster) < result.stderr.index(new.cluster)
+    history = paxos.open_history(archive / new.cluster)
+    assert [each.result for each in history.commands(since=1)] == [11]
+    with pytest.raises(paxos.HistoryUnavailable, match="first time after that"):
+        list(history.commands(since=1, until=1))
 
 
 async def test_restore_crosses_a_version_switch_or_names_the_version(tmp_path):
