@@ -149,7 +149,9 @@ def require_empty_directory(directory: Path) -> None:
     """Raise ``DirectoryTaken`` unless a new cluster can be created in the directory."""
     if not is_empty_or_absent(directory):
         raise DirectoryTaken(
-            f"{directory} is not an empty directory", "Choose one that is empty or does not exist."
+            f"{directory} is not an empty directory",
+            "Choose one that is empty or does not exist. If it is a node's, stop all nodes and move"
+            " it aside: it may hold writes that no backup has.",
         )
 
 

@@ -79,7 +79,7 @@ def test_state_at_a_time_is_the_state_before_the_first_later_command(recorded):
         recorded.slots[1:], (1, 3, 6, 10, 15), (3, 6, 10, 15, 21), strict=True
     ):
         time = recorded.times[slot]
-        for point in (slot, str(slot), time, time.isoformat()):
+        for point in (slot, str(slot), time, time.isoformat(), f"{time:%F %T.%f} UTC"):
             assert history.state("bank", point).money["ann"] == after
         assert history.state("bank", time - timedelta(microseconds=1)).money["ann"] == before
 
@@ -308,6 +308,16 @@ def test_restore_refuses_bad_arguments(recorded, tmp_path):
         result = restore(source, tmp_path / "r", *options)
         assert result.exit_code == 2 and fact in result.stderr
     assert "not an empty directory" in restore(recorded.archive, recorded.root / "c").stderr
+
+
+def test_restore_explains_the_start_with_a_peer_list_first(recorded, tmp_path):
+    words, url = ("restore", str(recorded.archive), str(tmp_path / "r")), "tcp://127.0.0.1:7001"
+    for options in ((), ("--url", f"{url},tcp://127.0.0.1:7002")):
+        result = run_command(*words, *options)
+        assert result.exit_code == 2 and "one peer" in result.stderr
+    text = run_command(*words, "--url", url).stdout
+    assert text.index("stop all") < text.index(f"PAXOS_URL={url}") < text.index("paxos serve")
+    assert "move it aside" in run_command(*words, "--url", url).stderr
 
 
 def test_reading_changes_no_file(recorded):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -129,10 +129,12 @@ def show_progress(label: str, as_json: bool) -> Iterator[Callable[[int, int], No
     if as_json or not sys.stderr.isatty():
         yield lambda _done, _total: None
         return
-    with click.progressbar(length=1, label=label, file=sys.stderr) as click_bar:
-        progress_bar: Any = click_bar
+    progress_bar: Any = click.progressbar(length=1, label=label, file=sys.stderr)
+    with ExitStack() as stack:
 
         def update(done: int, total: int) -> None:
+            if not progress_bar.entered:  # not earlier, or an empty bar would precede usage errors
+                stack.enter_context(progress_bar)
             progress_bar.length = total
             progress_bar.update(done - progress_bar.pos)
 
@@ -157,8 +159,8 @@ def show_progress(label: str, as_json: bool) -> Iterator[Callable[[int, int], No
 @click.option(
     "--until",
     metavar="TIME",
-    help="Restore an archive to this time, such as 2026-11-21T14:02:59+01:00, or through this "
-    "slot. Default: its end.",
+    help="Restore an archive up to and including this slot or time, such as "
+    "2026-11-21T14:02:59+01:00. To undo a command, give its slot minus one. Default: the end.",
 )
 @click.option(
     "--like",
@@ -177,9 +179,10 @@ def restore(
     cluster. If a file that is needed is corrupt or missing, the command creates nothing, names the
     last time that can be restored, and exits with status 5.
 
-    Revision numbers, slot numbers and timestamps resume from their values in the backup. Writes
-    acknowledged after the backup are lost. Requests still in flight to the old cluster end with an
-    unknown outcome.
+    With a peer list, restore only one node: give its data directory and its --url.
+
+    Writes acknowledged after the restored state are lost, and their revisions are not reused.
+    Requests still in flight to the old cluster end with an unknown outcome.
     """
     from paxos import cluster as cluster_file
 

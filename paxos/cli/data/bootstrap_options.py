@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import wraps
@@ -127,8 +128,7 @@ def new_cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
         "machine use consecutive ports. Default: as in the old cluster.",
     )
     @machines_option(
-        "The class or factory function of a state machine that an application passed as an "
-        "instance. Repeatable."
+        "The class or factory function of a state machine that your application embeds. Repeatable."
     )
     @wraps(command)
     def with_spec(
@@ -147,7 +147,12 @@ def new_cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
         from paxos.operations.bootstrap import loopback_urls
 
         if sum(map(bool, (replicas, hosts, urls))) != 1:
-            raise click.UsageError("give --replicas N, or one --url or --host for each node")
+            raise click.UsageError(
+                "with a peer list, give the --url of one peer; the others join it. Otherwise"
+                " give --replicas N, or one --url or --host for each node"
+            )
+        if any("," in url for url in urls):
+            raise click.UsageError("--url takes one URL: give any one peer; the others join it")
         scheme = transport or ""
         node_urls = urls or tuple(f"{scheme}://{host}:{base_port}" for host in hosts)
         node_urls = node_urls or tuple(loopback_urls(scheme, base_port, replicas or 0))
@@ -180,6 +185,17 @@ def print_new_cluster(
     print_line(
         f"created cluster {file.cluster} in {file.path}; it continues after slot {last_slot}"
     )
+    if len(file.nodes) == 1 and not cluster.host_directories:
+        data = shlex.quote(str(file.path.parent))
+        for line in (
+            "to replace the old cluster, with a peer list:",
+            "  1. stop all old nodes, and move their directories aside; restore no other node",
+            f"  2. if you set a cluster ID, change it: PAXOS_CLUSTER={file.cluster}",
+            f"  3. start this node with PAXOS_DATA={data} PAXOS_URL={file.nodes[0].url}",
+            "  4. start the other nodes on empty directories",
+            "or to start it without a peer list:",
+        ):
+            print_line(line)
     for entry in file.nodes:
         start = serve_command_line(file.path, entry.id)
         if cluster.host_directories:
@@ -190,12 +206,6 @@ def print_new_cluster(
             )
         http = f", monitoring at http://{file.http(entry.id)}" if file.http(entry.id) else ""
         print_line(f"  {start}    # {entry.url}{http}")
-    if len(file.nodes) == 1 and not cluster.host_directories:
-        print_line(
-            f"  with a peer list, make {file.path.parent} the data directory of"
-            f" {file.nodes[0].url}, move those of the other nodes aside, and start all. If they"
-            f" have a cluster ID, change it: PAXOS_CLUSTER={file.cluster}"
-        )
     if acl.grants and file.tls is None:
         print_line(
             "  the ACL was not restored: this cluster has no TLS, so every client has full access"
