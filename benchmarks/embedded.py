@@ -1,4 +1,4 @@
-"""Writes per second of the tutorial's inventory with an embedded replica, and on PySyncObj.
+"""Writes per second of an inventory service with an embedded replica, and on PySyncObj.
 
 Each system runs as three asyncio processes on loopback, and the leader's process generates the
 load. The systems run in turns, each time with new processes. A run takes about three minutes.
@@ -58,7 +58,7 @@ async def measure(system: str, directory: Path, seconds: float) -> Results:
     """Start three processes, and return their writes per second for each number in flight."""
     port = free_base_port(len(NODES))
     if system == OURS:
-        machines = {"inventory": "examples.inventory.inventory:machine"}
+        machines = {"inventory": "benchmarks.inventory:machine"}
         cluster.bootstrap_cluster(directory, replicas=len(NODES), machines=machines, base_port=port)
 
     def command(node: int) -> list[str]:

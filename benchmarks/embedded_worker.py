@@ -1,6 +1,6 @@
 """One process of ``benchmarks.embedded``: an asyncio service with a replica of the inventory.
 
-It answers JSON lines on standard input. Both systems run the tutorial's own ``apply`` methods.
+It answers JSON lines on standard input. Both systems run the same ``apply`` methods.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import paxos
+from benchmarks.inventory import Confirm, Inventory, Reserve, Restock
 from benchmarks.peers.figures import OURS, PYSYNCOBJ
-from examples.inventory.inventory import Confirm, Inventory, Reserve, Restock
 from paxos import typed
 from paxos.service import GC_THRESHOLDS
 

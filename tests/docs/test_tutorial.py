@@ -1,17 +1,18 @@
-"""The tutorial's example stays short. ``test_pages.py`` runs the page itself."""
-
-import ast
+"""The tutorial is short and complete. ``test_pages.py`` runs the page itself."""
 
 from tests.docs.pages import ROOT
 
-EXAMPLE = ROOT / "examples" / "inventory"
+PAGE = (ROOT / "docs" / "tutorial.md").read_text(encoding="utf-8")
+SOURCES = [
+    (ROOT / "examples" / "shop" / name).read_text(encoding="utf-8")
+    for name in ("shop.py", "app.py", "test_shop.py")
+]
 
 
-def test_tutorial_state_machine_has_at_most_60_lines() -> None:
-    assert len((EXAMPLE / "inventory.py").read_text(encoding="utf-8").splitlines()) <= 60
+def test_tutorial_service_and_its_test_have_under_150_lines() -> None:
+    assert "".join(SOURCES).count("\n") < 150
 
 
-def test_tutorial_fault_test_is_one_statement() -> None:
-    module = ast.parse((EXAMPLE / "test_inventory.py").read_text(encoding="utf-8"))
-    statements = [ast.unparse(each) for each in module.body if not isinstance(each, ast.ImportFrom)]
-    assert statements == ["test_inventory = cluster_test(machine)"]
+def test_tutorial_shows_the_whole_service_in_at_most_1400_words() -> None:
+    assert all(source in PAGE for source in SOURCES)
+    assert len(PAGE.split()) <= 1400

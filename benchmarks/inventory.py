@@ -1,3 +1,5 @@
+"""The state machine of ``benchmarks.embedded``: an inventory with expiring reservations."""
+
 from dataclasses import dataclass, field
 
 from paxos import CommandFailed, Stamp, typed

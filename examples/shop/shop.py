@@ -1,0 +1,73 @@
+from dataclasses import dataclass, field
+from uuid import UUID
+
+import paxos
+from paxos import typed
+from paxos.tasks import current_task, task
+
+
+@dataclass
+class Order:
+    email: str
+    sku: str
+    cents: int
+    receipts: int = 0
+
+
+@dataclass
+class Shop(typed.State):
+    stock: dict[str, int] = field(default_factory=dict)
+    orders: dict[UUID, Order] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class Restock(typed.Command[Shop, int]):  # changes a Shop and returns an int
+    sku: str
+    count: int
+
+    def apply(self, shop: Shop, at: paxos.Stamp) -> int:
+        if self.count < 1:
+            raise paxos.CommandFailed("the count must be positive")
+        shop.stock[self.sku] = shop.stock.get(self.sku, 0) + self.count
+        return shop.stock[self.sku]
+
+
+@dataclass(frozen=True)
+class Buy(typed.Command[Shop, UUID]):
+    email: str
+    sku: str
+
+    def apply(self, shop: Shop, at: paxos.Stamp) -> UUID:
+        if not shop.stock.get(self.sku):
+            raise paxos.CommandFailed("out of stock")
+        shop.stock[self.sku] -= 1
+        order_id = at.uuid()
+        shop.orders[order_id] = Order(self.email, self.sku, cents=900)
+        send_receipt.enqueue(order_id, self.email)  # commits with the order
+        return order_id
+
+
+@dataclass(frozen=True)
+class ReceiptSent(typed.Command[Shop, None]):
+    order_id: UUID
+
+    def apply(self, shop: Shop, at: paxos.Stamp) -> None:
+        if order := shop.orders.get(self.order_id):
+            order.receipts += 1
+
+
+@dataclass(frozen=True)
+class Orders(typed.Query[Shop, list[Order]]):
+    def answer(self, shop: Shop) -> list[Order]:
+        return list(shop.orders.values())
+
+
+@task(attempts=10)
+def send_receipt(order_id: UUID, email: str) -> None:
+    print("receipt for", email, flush=True)  # call your mail provider here
+    with paxos.blocking.open_client() as client:  # reads PAXOS_PEERS
+        typed.BlockingClient(client, "shop").submit(ReceiptSent(order_id), key=current_task().id)
+
+
+def machine() -> typed.Machine[Shop]:
+    return typed.Machine(Shop, Restock, Buy, ReceiptSent, Orders, version=1)
