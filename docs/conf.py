@@ -6,6 +6,12 @@ from pathlib import Path
 
 OLD_NAMES = set(re.findall(r"\w+", Path(__file__).with_name("compatibility.md").read_text("utf-8")))
 
+CLIENT_PLUMBING = {
+    *("cancelled_with", "end_leases", "error", "execute_or_undo", "leases", "move", "rest", "run"),
+    *("saw", "start_query", "wait_for_cleanup"),
+}
+"""Client methods that only the library calls. Released programs may too, so they stay."""
+
 project = "multipaxos"
 root_doc = "docs/index"
 include_patterns = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "docs/**"]
@@ -34,9 +40,16 @@ def skip_old_name(app, what, name, member, skip, options):
     return True if is_alias and name in OLD_NAMES else None
 
 
+def skip_client_plumbing(app, what, name, member, skip, options):
+    """Omit ``CLIENT_PLUMBING`` from the async and the blocking client."""
+    module = getattr(getattr(member, "fget", member), "__module__", None) or ""
+    return True if name in CLIENT_PLUMBING and module.startswith("paxos.client.") else None
+
+
 def setup(app):
     from pygments.lexers.special import TextLexer
 
     app.add_lexer("mermaid", TextLexer)  # as text, so that pages load no scripts from the network
     app.connect("autodoc-skip-member", skip_old_name)
+    app.connect("autodoc-skip-member", skip_client_plumbing)
     app.connect("autodoc-process-docstring", drop_generated_docstring)
