@@ -19,14 +19,14 @@ from paxos.client.admin import discovery
 from paxos.client.admin import requests as admin
 from paxos.client.admin.methods import ADMIN_TIMEOUT_S
 from paxos.client.entry_points import async_entry_point
-from paxos.client.event_loops import asyncio_compatible
-from paxos.client.event_loops import in_trio as in_trio
 from paxos.client.follower_reads import open_with_follower_reads
 from paxos.cluster import ClusterFile
 from paxos.core.config import Configuration
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.ids import NodeId
 from paxos.core.messages import SnapshotName
+from paxos.event_loops import asyncio_compatible
+from paxos.event_loops import in_trio as in_trio
 from paxos.security.options import TlsOptions, read_options
 from paxos.transport import Transport, TransportError
 from statemachines.common.requests import check_seconds

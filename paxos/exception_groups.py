@@ -22,11 +22,9 @@ def unwrap_groups() -> Iterator[None]:
         error, *others = _leaf_exceptions(group)
         if not all(_is_duplicate(other, error) for other in others):
             raise
-        cause, context, suppress_context = (
-            error.__cause__,
-            error.__context__,
-            error.__suppress_context__,
-        )
+        cause = error.__cause__
+        context = error.__context__
+        suppress_context = error.__suppress_context__
         try:
             raise error
         finally:

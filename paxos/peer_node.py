@@ -365,10 +365,10 @@ class _MemberSupervisor:
         node, url = self._node, self._settings.placement.url
         view = probes.build_view(node)
         member = view.configuration.member(node.id)
-        if member and address(self.locate(view.configuration, member.voter, member.url)) not in (
-            "",
-            address(url),
-        ):
+        if member is None:
+            return
+        known_address = address(self.locate(view.configuration, member.voter, member.url))
+        if known_address not in ("", address(url)):
             self._log.warning(
                 "the cluster may know this node under another URL",
                 known=member.url,

@@ -281,8 +281,6 @@ def _describe_difference(
         return (
             f"the snapshot{when} is {baseline_state} in one process and {variant_state} in another"
         )
-    one, other = (
-        current_formatter().outcome(request, baseline),
-        current_formatter().outcome(request, variant),
-    )
+    one = current_formatter().outcome(request, baseline)
+    other = current_formatter().outcome(request, variant)
     return f"{what} gives {one} in one process and {other} in another"

@@ -59,10 +59,8 @@ class Deployment:
         return {MACHINE_NAME: self._machine_by_node[node]}
 
     def _position(self, node: SimNode) -> LogPosition:
-        applied, restore_slot = (
-            self._replicas[node.voter].executor.applied_through,
-            node.facts.restoring_snapshot_slot,
-        )
+        applied = self._replicas[node.voter].executor.applied_through
+        restore_slot = node.facts.restoring_snapshot_slot
         return LogPosition(max(applied, restore_slot), restore_slot > applied)
 
     def get_machine(self, node: SimNode) -> InstrumentedMachine:

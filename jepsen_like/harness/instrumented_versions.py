@@ -99,10 +99,9 @@ class InstrumentedTypedMachine(InstrumentedVersionedMachine):
 
     def _new_machine(self) -> StateMachine:
         machine = super()._new_machine()
-        if self._schema_activation is not None and (
-            error := self._schema_activation.run(machine).error
-        ):
-            self._on_error(self._schema_activation, error)
+        activation = self._schema_activation
+        if activation is not None and (error := activation.run(machine).error):
+            self._on_error(activation, error)
         return machine
 
 

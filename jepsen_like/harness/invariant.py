@@ -38,10 +38,10 @@ class Invariant:
     def find_violation(self, machine: object) -> str:
         """Evaluate the invariant. Return a description of the violation, or "" if it holds."""
         argument = machine
-        if isinstance(machine, typed.Machine) and _is_state_class(
-            self._annotation, machine.state.__class__
-        ):
-            argument = machine.state
+        if isinstance(machine, typed.Machine):
+            state = machine.state
+            if _is_state_class(self._annotation, state.__class__):
+                argument = state
         try:
             result = self._predicate(argument)
         except Exception as error:  # noqa: BLE001 - any exception is a violation

@@ -345,9 +345,7 @@ def _validate_scenario(
     _require_number("nodes", nodes, 1, NODES_MAX)
     _require_number("clients", clients, 1, CLIENTS_MAX)
     _require_number("seed", seed, 0, 2**63)
-    if not isinstance(network_faults, list) or not all(
-        each in NETWORK_FAULTS for each in network_faults
-    ):
+    if not isinstance(network_faults, list) or any(f not in NETWORK_FAULTS for f in network_faults):
         raise BadScenario(
             f"weather must be a list of {', '.join(NETWORK_FAULTS)}, not {network_faults!r}"
         )

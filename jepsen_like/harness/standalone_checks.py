@@ -89,10 +89,8 @@ def run_standalone(scenario: Scenario, factory: Factory, location: FactoryLocati
             _record_suite_failure(run, factory, commands, queries, str(violation))
             return run
         except Exception as error:  # noqa: BLE001 - raised by snapshot or restore
-            run.promise, run.text = (
-                properties.SNAPSHOT_SUCCEEDS,
-                f"the state machine raised {error!r}",
-            )
+            run.promise = properties.SNAPSHOT_SUCCEEDS
+            run.text = f"the state machine raised {error!r}"
             run.way = exception_site(error)
             _record_steps(run, commands, [None] * len(commands), ())
             return run
@@ -101,11 +99,9 @@ def run_standalone(scenario: Scenario, factory: Factory, location: FactoryLocati
             check_across_processes(location, commands, queries)
         except PropertyViolation as violation:
             _record_steps(run, commands, [None] * len(commands), queries)
-            run.promise, run.text, run.way = (
-                violation.property_name,
-                violation.text,
-                violation.failure_mode,
-            )
+            run.promise = violation.property_name
+            run.text = violation.text
+            run.way = violation.failure_mode
     return run
 
 

@@ -30,10 +30,8 @@ from statemachines.typed.serialization import unwrap_annotation
 ITEMS_MAX = 3
 """The maximum length of a generated collection."""
 
-_PAST_DATETIME, _FUTURE_DATETIME = (
-    datetime(2001, 2, 3, 4, 5, tzinfo=UTC),
-    datetime(2031, 1, 1, tzinfo=UTC),
-)
+_PAST_DATETIME = datetime(2001, 2, 3, 4, 5, tzinfo=UTC)
+_FUTURE_DATETIME = datetime(2031, 1, 1, tzinfo=UTC)
 _SAMPLE_VALUES: Mapping[object, tuple[object, ...]] = {
     NoneType: (None,),
     bool: (False, True),

@@ -238,9 +238,7 @@ class Client(RecipesMixin, AdminMixin):
         self._reachability = ReachabilityTracker()
         self._member_count = 0  # as last reported
         self._nursery: trio.Nursery | None = None
-        self._background_nursery: trio.Nursery | None = (
-            None  # for background tasks, while ``run`` runs
-        )
+        self._background_nursery: trio.Nursery | None = None  # set while ``run`` runs
         self._leases: Leases | None = None
         self._read_client: Client | None = None  # a second client for follower reads and watches
         self._subscription = ResultSubscription(transport_for, poller)
@@ -1080,9 +1078,8 @@ class Client(RecipesMixin, AdminMixin):
             node: url for node, url in self._proxy_urls.items() if url != connection.endpoint
         }
         advertised_url = hello_response.members.get(hello_response.node, "")
-        if connection.endpoint in self.endpoints and normalize_url(advertised_url) != normalize_url(
-            connection.endpoint
-        ):
+        is_advertised = normalize_url(advertised_url) == normalize_url(connection.endpoint)
+        if connection.endpoint in self.endpoints and not is_advertised:
             self._proxy_urls[hello_response.node] = connection.endpoint
         self._update_members(connection, hello_response.members)
         self._reachability.record_connected(connection.endpoint)

@@ -82,9 +82,8 @@ class ReachabilityTracker:
             now: The current time.
         """
         errors = self._errors
-        if now < self._denied_since + DENIAL_GRACE_S or not all(
-            url in errors for url in known_urls
-        ):
+        in_grace_period = now < self._denied_since + DENIAL_GRACE_S
+        if in_grace_period or not all(url in errors for url in known_urls):
             return ""
         if 2 * sum(map(is_permanent_error, errors.values())) < len(configured_urls):
             return ""

@@ -88,8 +88,8 @@ def load_machines(machines: Mapping[str, str]) -> dict[str, StateMachine]:
 def _load_machine(name: str, location: str) -> StateMachine:
     if not location:
         raise MachineInvalid(
-            f"state machine {name!r} has no class in cluster.toml, because an application passes an"
-            f" instance: add --machine {name}=MODULE:CLASS, or name it in [machines]"
+            f"state machine {name!r} has no class in cluster.toml, because an application passes it"
+            f" to open_node: add --machine {name}=MODULE:CLASS, or name it in [machines]"
         )
     module_name, _, class_name = location.partition(":")
     label = f"state machine {name!r} ({location})"

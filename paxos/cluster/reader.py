@@ -327,7 +327,7 @@ def check_http_address(value: object) -> str:
 
 def _parse_machine_class(value: object) -> str:
     if value == "":
-        return ""  # the application passes an instance
+        return ""  # the application passes it to open_node
     text = _parse_text(value)
     module, _, name = text.partition(":")
     parts = module.split(".")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Mapping
+from functools import partial
 
 import trio
 
@@ -59,9 +60,8 @@ async def _report_nondeterminism(
 ) -> None:
     """Refuse a new state machine. One that is deployed must keep running, so it gets a warning."""
     has_joined = any(entry.id == node for entry in cluster.joined)
-    if cluster.storage == "memory" or not await trio.to_thread.run_sync(
-        may_have_run, cluster.data_directory(node), name, has_joined
-    ):
+    is_deployed = partial(may_have_run, cluster.data_directory(node), name, has_joined)
+    if cluster.storage == "memory" or not await trio.to_thread.run_sync(is_deployed):
         raise MachineInvalid(
             f"state machine {name!r} is not deterministic, so its replicas would diverge:\n"
             + "".join(f"  {each}\n" for each in findings)

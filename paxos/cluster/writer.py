@@ -37,7 +37,7 @@ def dump(cluster: ClusterFile) -> str:
         ]
     lines += ["", '# The replicated state machines: name = "module:Class".']
     if "" in cluster.machines.values():
-        lines.append('# "" means that the application passes an instance.')
+        lines.append('# "" means that the application passes it to open_node.')
     lines.append("[machines]")
     lines += [
         f"{_format_toml(name, is_key=True)} = {_format_toml(kind)}"

@@ -118,10 +118,9 @@ class FormationDriver:
         reason = self.reason = step.reason
         last_reason, since = self._last_logged
         now = trio.current_time()
+        pause_s = WAIT_LOGGING_INTERVAL_S if reason == last_reason else WAIT_LOGGING_DELAY_S
         if not reason or (step.may_serve and reason == last_reason):
             self._last_logged = (reason, now)
-        elif now - since >= (
-            WAIT_LOGGING_INTERVAL_S if reason == last_reason else WAIT_LOGGING_DELAY_S
-        ):
+        elif now - since >= pause_s:
             self._last_logged = (reason, now)
             self._log.warning("waiting", why=reason)

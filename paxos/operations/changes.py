@@ -21,12 +21,12 @@ from typing import Any, Protocol
 
 from paxos.client.admin.discovery import DiscoveryResult
 from paxos.client.admin.requests import AdminDone, AdminRefused
-from paxos.client.event_loops import run_all, sleep
 from paxos.cluster import ClusterFile
 from paxos.core.config import Configuration, Member, Part
 from paxos.core.errors import PaxosError
 from paxos.core.ids import NodeId
 from paxos.errors import NoReplicaReachable, OutcomeUnknown
+from paxos.event_loops import run_all, sleep
 from paxos.operations import membership_plans as plans
 from paxos.operations.join_directory import NewNode, clear_directory, load_directory, make_directory
 from paxos.operations.membership_plans import KEEP_QUORUMS, PlanRefused, QuorumChoice

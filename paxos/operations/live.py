@@ -21,11 +21,11 @@ from paxos.client.admin.discovery import (
 )
 from paxos.client.admin.explain import Explanation, explain_request
 from paxos.client.admin.requests import AdminDone
-from paxos.client.event_loops import asyncio_compatible
 from paxos.core.config import Configuration
 from paxos.core.ids import NodeId, RequestName, Slot
 from paxos.core.messages import Reconfigure, SnapshotName, TransferLeader
 from paxos.errors import NoReplicaReachable
+from paxos.event_loops import asyncio_compatible
 from transports import transport_for
 
 STATUS_TIMEOUT_S = 2.0

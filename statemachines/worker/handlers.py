@@ -16,6 +16,8 @@ from typing import Any, Final, TypeVar
 
 import trio
 
+from paxos.event_loops import in_trio as in_trio
+
 R = TypeVar("R")
 T = TypeVar("T")
 
@@ -30,15 +32,6 @@ to_worker_loop: ContextVar[Callable[[Callable[[], Awaitable[Any]]], Awaitable[An
     ContextVar("to_worker_loop", default=None)
 )
 """In a handler that runs in asyncio, awaits a function in the worker's trio thread."""
-
-
-def in_trio() -> bool:
-    """Return whether the caller runs in a trio task."""
-    try:
-        trio.lowlevel.current_task()
-    except RuntimeError:
-        return False
-    return True
 
 
 async def _run_in_worker_loop(function: Callable[[T], Awaitable[R]], argument: T) -> R:

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 import paxos
-from paxos.client.event_loops import in_trio
+from paxos.event_loops import in_trio
 from tests.client.flavors import FLAVORS, Counter
 
 

@@ -11,7 +11,7 @@ import trio
 
 import paxos
 from paxos import cluster
-from paxos.client.event_loops import asyncio_compatible
+from paxos.event_loops import asyncio_compatible
 from paxos.operations.changes import CatchUpTimeout, Changes, JoinRequest, NullWatcher
 from paxos.operations.live import LiveCluster
 from paxos.testing.processes import free_base_port

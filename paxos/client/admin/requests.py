@@ -264,7 +264,7 @@ class _SnapshotDownload:
 
     def check(self) -> None:
         if self.size != self.name.size or self._digest.digest() != self.name.digest:
-            raise LookupError(f"snapshot {self.name} is damaged on the node: checksum mismatch")
+            raise LookupError(f"snapshot {self.name} is corrupt on the node: checksum mismatch")
 
 
 # Names from earlier releases.

@@ -98,9 +98,7 @@ class ClientThread:
         self._stopping = False
         self._has_exited = False
         self._token: trio.lowlevel.TrioToken | None = None
-        self._nursery: trio.Nursery | None = (
-            None  # for ``CallRequest`` tasks; None when not serving
-        )
+        self._nursery: trio.Nursery | None = None  # for ``CallRequest`` tasks, while serving
         self._stop_event = trio.Event()
         # A daemon thread, so that an unclosed client does not block exit; see ``_stop_all``.
         self._thread = threading.Thread(target=self._run, name="paxos client", daemon=True)
@@ -225,9 +223,8 @@ class ClientThread:
                 else:
                     self._call_soon(self.start_queued)
             except BaseException:
-                self._wake_pending = (
-                    False  # after Ctrl-C, the next caller must not skip the wake-up
-                )
+                # After Ctrl-C, the next caller must not skip the wake-up.
+                self._wake_pending = False
                 raise
 
     def _call_soon(self, function: Callable[[], object]) -> None:
@@ -312,11 +309,9 @@ class ClientThread:
                     await client._release_cluster_state()
                 finally:
                     # No iteration follows, so results must be delivered immediately from now on.
-                    self._nursery, self._client_polls_queue, self._wait_queue.is_open = (
-                        None,
-                        False,
-                        False,
-                    )
+                    self._nursery = None
+                    self._client_polls_queue = False
+                    self._wait_queue.is_open = False
                     self._wait_queue.wake_all()
                     client.close()  # completes the pending requests
                     self.end_iteration()  # the client will not call it again

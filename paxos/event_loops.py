@@ -1,4 +1,4 @@
-"""Adapters that let administrative operations run in trio and in asyncio.
+"""Adapters that let the same code run in trio and in asyncio.
 
 Network code needs trio. In an asyncio program it runs in a trio event loop in a worker thread.
 """
