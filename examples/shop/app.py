@@ -1,7 +1,6 @@
 import asyncio
 from contextlib import asynccontextmanager
 from pathlib import Path
-from uuid import UUID
 
 from fastapi import FastAPI, Header, Request
 from fastapi.responses import JSONResponse
@@ -31,7 +30,7 @@ async def restock(sku: str, count: int, idempotency_key: str | None = Header(Non
 
 
 @app.post("/orders")
-async def buy(email: str, sku: str, idempotency_key: str = Header()) -> UUID:
+async def buy(email: str, sku: str, idempotency_key: str = Header()) -> Order:
     return await app.state.shop.submit(Buy(email, sku), key=idempotency_key)
 
 

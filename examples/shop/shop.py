@@ -8,6 +8,7 @@ from paxos.tasks import current_task, task
 
 @dataclass
 class Order:
+    id: UUID
     email: str
     sku: str
     cents: int
@@ -33,18 +34,18 @@ class Restock(typed.Command[Shop, int]):  # changes a Shop and returns an int
 
 
 @dataclass(frozen=True)
-class Buy(typed.Command[Shop, UUID]):
+class Buy(typed.Command[Shop, Order]):
     email: str
     sku: str
 
-    def apply(self, shop: Shop, at: paxos.Stamp) -> UUID:
+    def apply(self, shop: Shop, at: paxos.Stamp) -> Order:
         if not shop.stock.get(self.sku):
             raise paxos.CommandFailed("out of stock")
         shop.stock[self.sku] -= 1
-        order_id = at.uuid()
-        shop.orders[order_id] = Order(self.email, self.sku, cents=900)
-        send_receipt.enqueue(order_id, self.email)  # commits with the order
-        return order_id
+        order = Order(at.uuid(), self.email, self.sku, cents=900)
+        shop.orders[order.id] = order
+        send_receipt.enqueue(order.id, order.email)  # commits with the order
+        return order
 
 
 @dataclass(frozen=True)
