@@ -9,9 +9,8 @@ from functools import partial
 from jepsen_like.sim.client_driver import ClientDriver
 from jepsen_like.sim.invariants import InvariantMonitor
 from jepsen_like.sim.invariants.orders import OrdersChecker
-from jepsen_like.sim.rng import stream
+from jepsen_like.sim.pacer import WorkloadClient
 from jepsen_like.sim.schedule import Schedule
-from jepsen_like.sim.scheduler_client import SchedulerClient
 from jepsen_like.sim.world import World
 from jepsen_like.workload.orders import KINDS, NumberedOrders, Place
 from jepsen_like.workload.registers import ORDERS_MACHINE, RELAYED_MACHINE, numbered
@@ -22,41 +21,45 @@ from statemachines.task_log.format import COMPLETE, MICRO, Wanted
 from statemachines.typed import outbox, request_bytes
 from statemachines.typed.idempotency import make_key_wrapper
 
-_FIRST_COMMAND_ID = 2**33  # above the numbers of the scheduler's commands
 
+class OrdersClient(WorkloadClient):
+    """The client that plays the customers, the relays and the worker, one step in each turn."""
 
-class OrdersClient(SchedulerClient):
-    """The scheduler's client, which in each turn also takes one step for the orders."""
+    stream_name = "orders"
 
     def __init__(
         self, world: World, driver: ClientDriver, schedule: Schedule, invariants: InvariantMonitor
     ) -> None:
-        super().__init__(world, driver, schedule, invariants)
+        super().__init__(world, driver, schedule, invariants.histories)
         machines = invariants.machines
         orders, log = machines.models[ORDERS_MACHINE], machines.models[RELAYED_MACHINE]
         assert isinstance(orders, NumberedOrders)
         assert isinstance(log, TaskLog)
         self._orders = OrdersChecker(orders, log)
         machines.observers[ORDERS_MACHINE] = machines.observers[RELAYED_MACHINE] = self._orders
-        self._command_id = _FIRST_COMMAND_ID
+        self._command_id = 0
         self._reads: list[tuple[str, list[outbox.Entry]]] = []  # a slow relay uses an old one
         self._registration = 0
         self._claims: tuple[responses.Claim, ...] = ()
 
+    def finish(self) -> None:
+        """Stop the workload."""
+        self.stop()
+
     def _run_turn(self, number: int, rng: random.Random, timeout_s: float) -> None:
-        own_rng = stream(self._world.seed, "orders", self.number, number)
-        send = partial(self._send, timeout_s)
-        sample = own_rng.random()
+        send = partial(self._send, number, timeout_s)
+        sample = rng.random()
         self._reads += self._orders.waiting().items()
         if sample < 0.45 or not self._reads:
-            order = Place(own_rng.choice((0, 0, 0, 1)), own_rng.random() < 0.2)
-            wrap = make_key_wrapper(order, f"k{own_rng.randrange(8)}", own_rng.choice((0.2, 60)))
+            order = Place(rng.choice((0, 0, 0, 1)), rng.random() < 0.2)
+            wrap = make_key_wrapper(order, f"k{rng.randrange(8)}", rng.choice((0.2, 60)))
             send(ORDERS_MACHINE, wrap(request_bytes(order)), lambda _: None)
         elif sample < 0.8:
-            kind, entries = own_rng.choice(self._reads[-own_rng.choice((2, 2, 100)) :])
+            kind, entries = rng.choice(self._reads[-rng.choice((2, 2, 100)) :])
             tasks = {e.number: requests.task_spec(f"t{e.number}", kind, e.payload) for e in entries}
-            remove = partial(send, ORDERS_MACHINE, outbox.removal_command(kind, entries[-1].number))
-            crashes = own_rng.random() < 0.3
+            removal = outbox.removal_command(kind, entries[-1].number)
+            remove = partial(self._send, None, timeout_s, ORDERS_MACHINE, removal)
+            crashes = rng.random() < 0.3
             send(
                 RELAYED_MACHINE,
                 requests.relay_command("orders", tasks),
@@ -69,7 +72,6 @@ class OrdersClient(SchedulerClient):
             reports = [(COMPLETE, each.task.id, each.token, b"") for each in self._claims]
             command = requests.exchange_command("w", self._registration, 0, reports, Wanted(2, 2))
             send(RELAYED_MACHINE, command, self._on_exchanged)
-        super()._run_turn(number, rng, timeout_s)
 
     def _on_registered(self, response: bytes) -> None:
         self._registration = responses.decode_register(response).registration
@@ -78,17 +80,23 @@ class OrdersClient(SchedulerClient):
         self._claims = responses.decode_exchange(response)[0]
 
     def _send(
-        self, timeout_s: float, machine: str, payload: bytes, then: Callable[[bytes], object]
+        self,
+        turn: int | None,
+        timeout_s: float,
+        machine: str,
+        payload: bytes,
+        then: Callable[[bytes], object],
     ) -> None:
         self._command_id += 1
         command = numbered(self._command_id, payload)
 
         def on_outcome(min_slot: Slot, outcome: Outcome) -> None:
             self._report_outcome(command, min_slot, outcome)
-            self.completed = 0  # as in ``SchedulerClient``
             self._count_finished(outcome)
             if isinstance(outcome, Done) and self._is_running:
                 then(outcome.data)
+            if turn is not None:
+                self._next_turn(turn)
 
         self._record_started_ops(1)
         callback = partial(on_outcome, self._history_checker.min_slot())

@@ -35,12 +35,13 @@ ADMIN_TASKS = (
 )
 """Administrative tasks. They are scheduled like faults, but each one succeeds or is refused."""
 
-PROFILES = ("swarm", "churn", "tasks", "locks", "rights", "versions")
+PROFILES = ("swarm", "churn", "tasks", "outbox", "locks", "rights", "versions")
 """Simulation profiles.
 
 "swarm" is the general mix and "churn" changes membership constantly. "tasks", "locks" and "rights"
 replace the register workload with the task log, a leased lock, or ACL checks. "versions" deploys
-and rolls back the releases of a typed state machine.
+and rolls back the releases of a typed state machine. "outbox" sends commands that have idempotency
+keys and enqueue tasks.
 """
 
 CHURN_PROBABILITY = 0.3
@@ -172,6 +173,7 @@ class Plan:
         commands: Target number of completed commands. The healed cluster runs until it is reached,
             or until several times as many operations have started.
         task_log: Whether clients run only the task log workload.
+        outbox: Whether the only client runs the orders workload.
         locks: Whether clients run only the lock workload.
         reader: Whether an extra read-only client reads from any replica.
         subscribers: The number of clients that also get their results from a follower.
@@ -223,6 +225,7 @@ class Plan:
     deliveries: int
     commands: int
     task_log: bool = False
+    outbox: bool = False
     locks: bool = False
     reader: bool = False
     subscribers: int = 0
@@ -234,7 +237,8 @@ class Plan:
     @property
     def has_upgrade(self) -> bool:
         """Whether the administrator raises the feature level during the run."""
-        return (self.kv or self.task_log) and FEATURE_BASELINE < self.feature < FEATURE
+        may_upgrade = self.kv or self.task_log or self.outbox
+        return may_upgrade and FEATURE_BASELINE < self.feature < FEATURE
 
 
 def generate_profile_plan(profile: str, seed: int) -> Plan:
@@ -253,6 +257,18 @@ def generate_profile_plan(profile: str, seed: int) -> Plan:
             watchers=0,
             reader=True,  # the extra client runs the scheduler's workload
             feature=FEATURE_SCHEDULER - 1 if has_upgrade else plan.feature,
+        )
+    if profile == "outbox":
+        return replace(
+            plan,
+            outbox=True,
+            clients=1,
+            outstanding=plan.clients * plan.outstanding,
+            feature=FEATURE_SCHEDULER if seed % 10 == 0 else FEATURE,
+            beyond=False,
+            edge_config=False,
+            watchers=0,
+            reader=False,
         )
     if profile == "locks":
         # Leases need the replicated clock. An evicted session also loses its lease.

@@ -40,6 +40,7 @@ from jepsen_like.sim.recorder import Recorder
 from jepsen_like.sim.rng import stream
 from jepsen_like.sim.rollout import Rollout
 from jepsen_like.sim.schedule import FaultRecord, Schedule, generate_schedule
+from jepsen_like.sim.scheduler_client import SchedulerClient
 from jepsen_like.sim.setup import ReplicaFactory
 from jepsen_like.sim.stock_client import StockClient
 from jepsen_like.sim.task_client import TaskClient, TaskTracker
@@ -165,7 +166,7 @@ class Simulation:
         self._plan = plan
         uses_numbered_store = plan.locks or plan.rights  # both use a store with numbered commands
         machines: MachinesFactory = partial(
-            make_machines, plan.edge_config, plan.task_log, uses_numbered_store
+            make_machines, plan.edge_config, plan.task_log, uses_numbered_store, plan.outbox
         )
         if plan.kv:
             machines = partial(with_kv_store, machines)
@@ -205,10 +206,12 @@ class Simulation:
     def _make_client(self, driver: ClientDriver, schedule: Schedule) -> WorkloadClient:
         histories = self._invariants.histories
         if driver.number > self._plan.clients:
-            extra = OrdersClient if self._plan.task_log else ReadOnlyClient
+            extra = SchedulerClient if self._plan.task_log else ReadOnlyClient
             return extra(self.world, driver, schedule, self._invariants)
         if self._rollout is not None:
             return StockClient(self.world, driver, schedule, histories, self._rollout)
+        if self._plan.outbox:
+            return OrdersClient(self.world, driver, schedule, self._invariants)
         if self._plan.locks:
             return LockClient(
                 self.world,

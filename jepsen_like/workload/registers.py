@@ -170,7 +170,7 @@ RELAYED_MACHINE = "relayed"
 
 
 def make_machines(
-    edge_config: bool, task_log: bool = False, locks: bool = False
+    edge_config: bool, task_log: bool = False, locks: bool = False, outbox: bool = False
 ) -> dict[str, StateMachine]:
     """Return new instances of the state machines that a simulated cluster hosts."""
     machines: dict[str, StateMachine] = {REGISTERS_MACHINE: Registers()}
@@ -179,6 +179,7 @@ def make_machines(
     if task_log:
         machines[TASK_LOG] = NumberedTaskLog()
         machines[SCHEDULER_MACHINE] = NumberedTaskLog(SCHEDULER_LIMITS)
+    if outbox:
         machines[ORDERS_MACHINE] = NumberedOrders(COMMAND_ID_BYTES)
         machines[RELAYED_MACHINE] = NumberedTaskLog(TaskLogLimits(keep_changes=8))
     if locks:
