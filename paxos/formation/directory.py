@@ -109,6 +109,7 @@ class NodeDirectory:
         self._path = defaults.path.parent
         self._boot = rng.getrandbits(62) + 1
         self._home = Home(placement.url)
+        self._is_restored = False
         self.file = files.load() if files.exists(FILE_NAME) else defaults
         self.node: NodeId | None = None
         self.may_open = False
@@ -149,6 +150,7 @@ class NodeDirectory:
             *arguments,
             node=self.node,
             home=self._home,
+            is_restored=self._is_restored,
             is_confirmed=self._is_move_confirmed,
             path=self._path,
         )
@@ -358,15 +360,21 @@ class NodeDirectory:
                 home = Home(member.url)  # an earlier release moved it
             if latest and latest.nodes == (node,) and len(placement.peers) == 1:
                 home = Home(placement.url, is_moving=True)  # it has no cluster to disturb
+        if stored is None and len(self.file.entries) == 1 and len(placement.peers) > 1:
+            latest = self._files.read_configuration(self.file, node)
+            if latest and latest.nodes == (node,):
+                # ``home`` is not written until the log may open, so a restart repeats the check.
+                self._home, self._is_restored = home, True
+                return
         self._write_home(home)
         self.may_open = (
             placement.is_at(home.url) and not home.original and not placement.is_forwarded
         )
 
     def _write_home(self, home: Home) -> None:
-        if home != self._home:
+        if home != self._home or self._is_restored:
             self._files.write(f"{self._log_name}/{HOME_FILE}", encode_home(home))
-            self._home = home
+            self._home, self._is_restored = home, False
 
     def _is_move_confirmed(self) -> bool:
         name = f"{self._log_name}/{MOVED_TO_FILE}"

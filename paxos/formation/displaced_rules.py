@@ -3,6 +3,9 @@
 A directory that was moved looks exactly like a copy, and a copy must never vote: its original may
 have voted since. So a log opens at a new address only on an operator's word, which is ``paxos
 member update``, and never if the original is found running.
+
+A restored log is a quorum by itself, so it first opens only if no peer has another cluster's log.
+Restarts are not checked: a stray node must not keep a cluster that has served from starting.
 """
 
 from __future__ import annotations
@@ -21,6 +24,9 @@ from paxos.formation.survey import Survey, unique_urls
 OWN_URL_TIMEOUT_S = 1.0
 """How long a restart waits to see who answers at its own URL. DNS may still have an old address."""
 
+SILENT_PEER_TIMEOUT_S = 5.0
+"""How long a restored node waits for a silent peer, which may be starting or loading its log."""
+
 
 class DisplacedRules(Survey):
     """The decision whether a log may be opened at this node's URL.
@@ -28,6 +34,7 @@ class DisplacedRules(Survey):
     Args:
         node: The ID of the log's node.
         home: Where the log belongs.
+        is_restored: Whether the node is its cluster's only member, and first starts with peers.
         is_confirmed: Returns whether an operator has confirmed its move to this node's URL.
         path: The node's directory, for messages. The other arguments are those of ``Survey``.
     """
@@ -43,12 +50,15 @@ class DisplacedRules(Survey):
         home: Home,
         is_confirmed: Callable[[], bool],
         path: Path,
+        is_restored: bool = False,
     ) -> None:
         super().__init__(placement, me, boot, now)
         self._node = node
         self._home = home
         self._is_confirmed = is_confirmed
         self._path = path
+        self._is_restored = is_restored
+        self._silence_deadline = now + SILENT_PEER_TIMEOUT_S
 
     def _phase(self, now: float) -> Phase:
         is_home = self._placement.is_at(self._home.url) and not self._home.original
@@ -59,7 +69,7 @@ class DisplacedRules(Survey):
         if self._home.original:
             return ()
         if self._placement.is_at(self._home.url):
-            return (self._placement.url,)
+            return self._placement.peers if self._is_restored else (self._placement.url,)
         return unique_urls(self._home.url, *super().urls_to_probe(now))
 
     def decide(self, now: float, own_view: ClusterView | None = None) -> Step:
@@ -79,10 +89,10 @@ class DisplacedRules(Survey):
         is_checked = address(home.url) in (*self._responses, *self._errors)
         if self._placement.is_at(home.url):
             if is_checked or now >= self._started_at + OWN_URL_TIMEOUT_S:
-                return Open(home.is_moving)
+                return self._wait_for_other_clusters(now) or Open(home.is_moving)
             return Wait("checking its own URL")
         if is_checked and (self._is_confirmed() or self._is_recorded_here()):
-            return Open(is_moving=True)
+            return self._wait_for_other_clusters(now) or Open(is_moving=True)
         file = shlex.quote(str(self._path / FILE_NAME))
         return Wait(
             f"{self._path} has the log of node {self._node}, which belongs at {home.url}, not at"
@@ -90,6 +100,30 @@ class DisplacedRules(Survey):
             f" for good, run `paxos member update {self._node} --url {url} --config {file}` on this"
             f" host. {separate_cluster}"
         )
+
+    def _wait_for_other_clusters(self, now: float) -> Wait | None:
+        """Prevent a split brain: two clusters that acknowledge writes on one peer list."""
+        if not self._is_restored:
+            return None
+        responses = [self._responses.get(address(url)) for url in self._placement.peers]
+        conflicts = ", ".join(
+            f"{each.url} is in cluster {each.record.cluster}"
+            for each in responses
+            if each and each.record and self._is_foreign(each.record.cluster)
+            if each.view or each.phase is not Phase.JOINING  # a candidate has no log to serve
+        )
+        if conflicts:
+            self._silence_deadline = now + SILENT_PEER_TIMEOUT_S
+            return Wait(
+                f"{self._path} holds a new cluster, as after a restore, but its peer {conflicts}."
+                " Serving both would be a split brain. Choose one cluster to keep; one that already"
+                " serves may have newer writes. Stop all nodes that are not in it, move their"
+                " directories aside, and only then start them again. For separate clusters, correct"
+                " the peer lists"
+            )
+        if not all(responses) and now < self._silence_deadline:
+            return Wait("checking that no peer runs another cluster")
+        return None
 
     def _is_recorded_here(self) -> bool:
         """Whether an operator has already given the cluster this node's new URL."""

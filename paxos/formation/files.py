@@ -138,7 +138,7 @@ class _RealFileSystem:
         create_data_directory(replace(file, nodes=(entry,), joined=()), node)
 
     def read_configuration(self, file: ClusterFile, node: NodeId) -> Configuration | None:
-        # Lazy: only a log that is found at a new URL is read here.
+        # Lazy: only a log that was restored, or is found at a new URL, is read here.
         from paxos.operations.disaster_recovery import merge_sources, read_sources
         from paxos.operations.membership_plans import PlanRefused
 

@@ -262,6 +262,24 @@ def test_recovery_accepts_a_copy_of_a_running_node(hosts: Deployment) -> None:
     assert get(hosts, "d") == "kept"
 
 
+def test_restored_node_waits_while_a_peer_has_another_cluster(hosts: Deployment) -> None:
+    old, backup = start_with_a_key(hosts, "a"), hosts.root / "backup"
+    hosts.run("a", "backup", backup, "--endpoints", hosts.urls["a"])
+    for name in "bc":
+        words = ("--url", hosts.urls[name], "--like", hosts.root / "a" / "cluster.toml")
+        hosts.run(name, "restore", backup, hosts.root / name, *words)
+    hosts.start("bc")
+    hosts.waits("bc", "split brain", f"{hosts.urls['a']} is in cluster {old}")
+    hosts.kill("abc")
+    hosts.start("bc")
+    hosts.waits("bc", "split brain")
+    hosts.wipe("ac")
+    hosts.start("ac")
+    hosts.until(lambda: len(hosts.members("b")) == 3)
+    assert get(hosts, "b") == "kept"
+    assert (hosts.root / "b" / "node-1" / "home").exists()  # so a restart is not checked
+
+
 def test_single_node_moves_without_a_command(hosts: Deployment) -> None:
     cluster = start_with_a_key(hosts, "a")
     hosts.kill("a")

@@ -11,7 +11,7 @@ import pytest
 from paxos.core.config import Configuration, Member, Part
 from paxos.core.consensus.quorum import Quorums
 from paxos.formation import messages
-from paxos.formation.displaced_rules import DisplacedRules
+from paxos.formation.displaced_rules import SILENT_PEER_TIMEOUT_S, DisplacedRules
 from paxos.formation.member_rules import PROBATION_S, UNLISTED_PROBATION_S, MemberRules
 from paxos.formation.messages import (
     BootstrapRecord,
@@ -24,7 +24,7 @@ from paxos.formation.messages import (
 )
 from paxos.formation.placement import Placement
 from paxos.formation.rules import CALL_WINDOW_S, UNLISTED_DELAY_S, CandidateRules
-from paxos.formation.steps import Bind, Copied, Propose, Wait
+from paxos.formation.steps import Bind, Copied, Open, Propose, Wait
 from paxos.formation.survey import CALL_EXPIRY_S
 
 CLUSTER = "c" * 32
@@ -216,3 +216,30 @@ def test_settled_node_with_all_connections_sends_no_probes():
 def test_probe_of_release_0_7_has_only_its_flag():
     assert messages.decode_probe(b"\x01") == Probe(may_bootstrap=True)
     assert messages.encode_probe(Probe(True, url("a"))).startswith(b"\x01")
+
+
+@pytest.mark.parametrize("home", "ad")
+def test_restored_node_waits_only_for_foreign_logs_and_briefly_for_silence(home):
+    rules = DisplacedRules(
+        placement("a", "abc"),
+        Candidate(1, RECORD),
+        BOOT,
+        0.0,
+        node=1,
+        home=Home(url(home)),
+        is_confirmed=lambda: True,
+        path=Path("a"),
+        is_restored=True,
+    )
+    rules.record_response(url("d"), 0, "refused")
+    answer(rules, "a", None, boot=BOOT)
+    assert isinstance(rules.decide(SILENT_PEER_TIMEOUT_S - 0.1), Wait)
+    assert isinstance(rules.decide(SILENT_PEER_TIMEOUT_S), Open)
+    other = ProbeResponse(url("b"), 2, record=BootstrapRecord("d" * 32, RECORD.founders, {}))
+    rules.record_response(url("b"), 0, other)
+    assert "split brain" in rules.decide(60.0).reason
+    rules.record_response(url("b"), 0, "refused")  # it may be restarting
+    assert isinstance(rules.decide(61.0), Wait)
+    rules.record_response(url("b"), 0, replace(other, phase=Phase.JOINING))
+    rules.record_response(url("c"), 0, ProbeResponse(url("c"), 3))
+    assert isinstance(rules.decide(61.0), Open)
