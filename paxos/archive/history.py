@@ -25,13 +25,13 @@ from paxos.core.serving.executor import Executor
 from paxos.core.serving.results import Applied
 from paxos.core.state_machine import StateMachine
 from paxos.logging.format_bytes import format_bytes
+from paxos.replay.descriptions import decode_command
 from statemachines import typed
 from statemachines.edge_config.json_client import plain as decode_value
 from statemachines.edge_config.machine import EdgeConfig
 from statemachines.edge_config.mvcc import CONTENT_TYPE, VALUE, decode_version
-from statemachines.typed.idempotency import KEYED_COMMAND, KeyedCommand
 from statemachines.typed.rejections import ERROR_CLASS_SEPARATOR
-from statemachines.typed.requests import decode_request, decode_request_result, parse
+from statemachines.typed.requests import decode_request_result
 
 _EPOCH = datetime.fromtimestamp(0, UTC)
 
@@ -269,9 +269,7 @@ def _describe(
     machine = executor.versions.machines.get(name)
     if isinstance(machine, typed.Machine):
         with suppress(Exception):  # a command that is unknown or internal stays as bytes
-            kind, fields, _ = parse(data)
-            request = KeyedCommand.parse(fields).command if kind == KEYED_COMMAND else data
-            command = decoded = decode_request(request, machine._commands)
+            command = decoded = decode_command(machine, data)
             outcome = None if result.status else decode_request_result(decoded, result.data)
     time, error = executor.batch_time, text if result.status else None
     return LoggedCommand(result.slot, time, name, plain(sender), command, outcome, error)

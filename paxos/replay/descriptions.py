@@ -12,7 +12,8 @@ from paxos.core.state_machine import CRASH_PREFIX, StateMachine
 from paxos.logging.format_bytes import format_bytes, format_differing_bytes
 from paxos.replay.record import VERBATIM_BYTES_MAX
 from statemachines import typed
-from statemachines.typed.requests import decode_request, decode_request_result
+from statemachines.typed.idempotency import KEYED_COMMAND, KeyedCommand
+from statemachines.typed.requests import decode_request, decode_request_result, parse
 
 OUTPUT_CHARS_MAX = 400
 """The maximum length of a decoded command or result, in characters."""
@@ -25,7 +26,7 @@ def describe_command(machine: StateMachine, command: bytes) -> str:
     # Decoding runs the application's code, whose failure must not hide the difference.
     with suppress(Exception):
         if isinstance(machine, typed.Machine):
-            return _short_repr(_decode_command(machine, command))
+            return _short_repr(decode_command(machine, command))
     return format_bytes(command)
 
 
@@ -67,14 +68,17 @@ def _describe_failure(data: bytes) -> str:
     return f"CommandFailed({_short_repr(text)})"
 
 
-def _decode_command(machine: typed.Machine[Any], command: bytes) -> Any:
-    return decode_request(command, machine._commands)
+def decode_command(machine: typed.Machine[Any], command: bytes) -> Any:
+    """Decode a logged command, without its idempotency key."""
+    kind, fields, _ = parse(command)
+    request = KeyedCommand.parse(fields).command if kind == KEYED_COMMAND else command
+    return decode_request(request, machine._commands)
 
 
 def _describe_result(machine: StateMachine, command: bytes, data: bytes) -> str:
     with suppress(Exception):
         if isinstance(machine, typed.Machine):
-            return _short_repr(decode_request_result(_decode_command(machine, command), data))
+            return _short_repr(decode_request_result(decode_command(machine, command), data))
     return ""
 
 
