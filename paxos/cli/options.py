@@ -7,6 +7,7 @@ passed to every command that connects to replicas.
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import wraps
@@ -170,10 +171,18 @@ def machines_option(help_text: str) -> Callable[[F], F]:
         "--machine",
         "machines",
         multiple=True,
-        callback=lambda _ctx, _param, values: dict(map(_parse_machine, values)),
+        callback=lambda _ctx, _param, values: _parse_machines(values),
         metavar="NAME=MODULE:CLASS",
         help=help_text,
     )
+
+
+def _parse_machines(values: Iterable[str]) -> dict[str, str]:
+    # Even without values, because cluster.toml records those of an earlier run. The current
+    # directory comes last, so that a stray file never replaces the deployed code.
+    if "" not in sys.path:
+        sys.path.append("")
+    return dict(map(_parse_machine, values))
 
 
 def _parse_machine(text: str) -> tuple[str, str]:

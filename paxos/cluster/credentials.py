@@ -35,7 +35,7 @@ def credentials_of(cluster: ClusterFile, node: NodeId | None = None) -> Callable
         if cluster.tls is None:
             raise CredentialsInvalid(
                 f"{cluster.path}: no certificates are configured, but a TLS connection needs them;"
-                " `paxos init --secure` creates a cluster file with a [tls] table"
+                " set PAXOS_TLS_CERT, or add a [tls] table as `paxos init --secure` writes it"
             )
         token = os.environ.get(TOKEN_ENV_VAR, "").strip() if node is None else ""
         files = cluster.tls.files(cluster.path, cluster.cluster, node, shows_token=bool(token))

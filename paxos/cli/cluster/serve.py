@@ -61,11 +61,11 @@ EXAMPLES = [
         "paxos serve --data a --url tcp://127.0.0.1:7001"
         " --peers tcp://127.0.0.1:7001,tcp://127.0.0.1:7002,tcp://127.0.0.1:7003",
     ),
-    ("run node 1 of a cluster file", "paxos serve --config c/cluster.toml --node 1"),
     (
-        "log JSON, for example under a service manager",
-        "paxos serve --config c/cluster.toml --node 1 --log-format json",
+        "run a cluster of one, and log JSON",
+        "paxos serve --data a --url tcp://127.0.0.1:7001 --log-format json",
     ),
+    ("run node 1 of a cluster file", "paxos serve --config c/cluster.toml --node 1"),
 ]
 
 
