@@ -25,7 +25,7 @@ from paxos.core.serving.executor import Executor
 from paxos.core.serving.results import Applied
 from paxos.core.state_machine import StateMachine
 from paxos.logging.format_bytes import format_bytes
-from paxos.replay.descriptions import decode_command
+from paxos.replay.descriptions import decode_command, idempotency_key
 from statemachines import typed
 from statemachines.edge_config.json_client import plain as decode_value
 from statemachines.edge_config.machine import EdgeConfig
@@ -38,7 +38,7 @@ _EPOCH = datetime.fromtimestamp(0, UTC)
 
 @dataclass(frozen=True, slots=True)
 class LoggedCommand:
-    """A command that the cluster applied. A retry of it is not listed again.
+    """A command that the cluster applied. The client's own retry is not listed again.
 
     Attributes:
         slot: The slot of its batch.
@@ -49,6 +49,7 @@ class LoggedCommand:
             is None if ``History.find`` has found a timer or a migration instead.
         result: What it returned, in the same form, or None if it failed.
         error: Why it failed, or None.
+        key: Its idempotency key. A repeat with the same key is listed, but changed nothing.
     """
 
     slot: Slot
@@ -58,13 +59,15 @@ class LoggedCommand:
     command: Any = None
     result: Any = None
     error: str | None = None
+    key: str | None = None
 
     def __str__(self) -> str:
         command = "a timer or migration" if self.command is None else format_value(self.command)
         outcome = f"-> {format_value(self.result)}" if self.error is None else self.error
+        key = "" if self.key is None else f" (key {self.key!r})"
         return (
             f"slot {self.slot} {self.time:%Y-%m-%dT%H:%M:%S.%fZ} {self.caller or '-'}"
-            f" {self.machine}: {command} {'failed: ' * (self.error is not None)}{outcome}"
+            f" {self.machine}{key}: {command} {'failed: ' * (self.error is not None)}{outcome}"
         )
 
 
@@ -266,10 +269,11 @@ def _describe(
 ) -> LoggedCommand:
     text = result.data.decode(errors="backslashreplace").partition(ERROR_CLASS_SEPARATOR)[0]
     command, outcome = data, None if result.status else result.data
-    machine = executor.versions.machines.get(name)
+    machine, key = executor.versions.machines.get(name), None
     if isinstance(machine, typed.Machine):
         with suppress(Exception):  # a command that is unknown or internal stays as bytes
+            key = idempotency_key(data)
             command = decoded = decode_command(machine, data)
             outcome = None if result.status else decode_request_result(decoded, result.data)
     time, error = executor.batch_time, text if result.status else None
-    return LoggedCommand(result.slot, time, name, plain(sender), command, outcome, error)
+    return LoggedCommand(result.slot, time, name, plain(sender), command, outcome, error, key)

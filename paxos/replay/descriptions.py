@@ -75,6 +75,12 @@ def decode_command(machine: typed.Machine[Any], command: bytes) -> Any:
     return decode_request(request, machine._commands)
 
 
+def idempotency_key(command: bytes) -> str | None:
+    """Return the key of a logged typed command, if it has one."""
+    kind, fields, _ = parse(command)
+    return KeyedCommand.parse(fields).key if kind == KEYED_COMMAND else None
+
+
 def _describe_result(machine: StateMachine, command: bytes, data: bytes) -> str:
     with suppress(Exception):
         if isinstance(machine, typed.Machine):

@@ -73,6 +73,12 @@ def copy(recorded, tmp_path):
     return SimpleNamespace(archive=tmp_path / "a", files=files, log=by_slot, directory=directory)
 
 
+def test_commands_show_their_idempotency_keys(recorded):
+    [keyed] = [each for each in paxos.open_history(recorded.archive).commands() if each.key]
+    assert (keyed.key, keyed.command) == ("once", Add("cy", 1))
+    assert "(key 'once')" in str(keyed)
+
+
 def test_state_at_a_time_is_the_state_before_the_first_later_command(recorded):
     history = paxos.open_history(recorded.archive, {"bank": bank.machine})
     for slot, before, after in zip(
