@@ -10,11 +10,14 @@ import os
 import random
 import sys
 import time
+from pathlib import Path
 
 import trio
 
 import paxos
 import transports
+from paxos.core.client.events import Ended
+from paxos.core.client.protocol import Client
 
 PROCESS_IDS = itertools.count(time.monotonic_ns())
 """Unique across restarts and nodes, as are the values, which are drawn from it too."""
@@ -34,6 +37,19 @@ class RoutedTransport:
 def record(process, kind, operation, key, value):
     entry = {"process": process, "type": kind, "f": operation, "key": key, "value": value}
     os.write(HISTORY, json.dumps({**entry, "time": time.monotonic_ns()}).encode() + b"\n")
+
+
+def report_follower_results(marker):
+    """Create the file ``marker`` whenever a follower's result arrives before the leader's."""
+    handle = Client.handle
+
+    def observe(self, event, *clocks):
+        effects = handle(self, event, *clocks)
+        if type(event).__name__ == "FollowerAnswered" and Ended in map(type, effects):
+            marker.touch()
+        return effects
+
+    Client.handle = observe
 
 
 async def operate(client, operation):
@@ -68,4 +84,5 @@ async def main():
 if __name__ == "__main__":
     ROUTES = json.loads(sys.argv[3])
     HISTORY = os.open(sys.argv[4], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+    report_follower_results(Path(f"{sys.argv[4]}.learned"))
     trio.run(main)

@@ -53,7 +53,6 @@ class Sites:
         self._proxy = proxy
         self._processes = {}
         self._offsets = dict.fromkeys(NODES, 0)
-        self._invoked_at = {}
         self._rng = random.Random(0)
 
     def url(self, node):
@@ -84,21 +83,16 @@ class Sites:
             self.kill(node)
 
     def _read_writes(self, node):
-        """Read a node's new history entries, and return the durations of its successful writes."""
+        """Read a node's new history entries, and return the number of its successful writes."""
         with (self._directory / f"history-{node}").open("rb") as file:
             file.seek(self._offsets[node])
             lines = file.read().split(b"\n")[:-1]
         self._offsets[node] += sum(len(line) + 1 for line in lines)
-        durations = []
-        for entry in (Entry(**json.loads(line)) for line in lines):
-            self.history.append(entry)
-            if entry.type == "invoke":
-                self._invoked_at[entry.process] = entry.time
-            elif (entry.type, entry.f) == ("ok", "write"):
-                durations.append((entry.time - self._invoked_at[entry.process]) / 1e9)
-        return durations
+        entries = [Entry(**json.loads(line)) for line in lines]
+        self.history += entries
+        return sum((entry.type, entry.f) == ("ok", "write") for entry in entries)
 
-    async def wait_for_writes(self, nodes=NODES, faster_than_s=WAIT_S):
+    async def wait_for_writes(self, nodes=NODES):
         """Wait until each of the nodes has acknowledged ten more writes."""
         for node in nodes:
             self._read_writes(node)
@@ -108,7 +102,7 @@ class Sites:
                 await trio.sleep(0.05)
                 for node in nodes:
                     assert self._processes[node].poll() is None, f"node {node} has ended"
-                    missing[node] -= sum(each < faster_than_s for each in self._read_writes(node))
+                    missing[node] -= self._read_writes(node)
 
     async def inject_faults(self, seconds):
         """Kill and isolate every node in turn, at least once and for ``seconds``."""
@@ -136,8 +130,12 @@ class Sites:
         await self.wait_for_writes()
 
     async def finish(self):
-        # The leader's response to a follower's client takes four delays.
-        await self.wait_for_writes(faster_than_s=4 * DELAY_S)
+        # After all faults, both followers must answer their own clients again.
+        for marker in self._directory.glob("*.learned"):
+            marker.unlink()
+        with trio.fail_after(WAIT_S):
+            while len(list(self._directory.glob("*.learned"))) < 2:
+                await self.wait_for_writes()
         self.close()
         for node in NODES:
             self._read_writes(node)
