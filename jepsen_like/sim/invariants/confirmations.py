@@ -6,6 +6,9 @@ must respond to heartbeats without having promised a higher ballot. The leader c
 quorum only if it had not promised a higher ballot either. The read's result must also reflect every
 slot that any node had applied when the read arrived. The checker uses the observed message order,
 not the replica's round numbers.
+
+The quorum is that of every live configuration at one moment between the arrival and the response. A
+confirmed read may still wait for a slot in flight, and a membership change may be decided by then.
 """
 
 from __future__ import annotations
@@ -41,7 +44,8 @@ class ReadIndexChecker:
         # Step of the first response per number.
         self._send_sequences: dict[tuple[NodeId, int], int] = {}
         self._acks: dict[NodeId, dict[Voter, int]] = {}  # send step of each response received
-        self._read_arrivals: dict[tuple[NodeId, ClientId, int], tuple[int, Slot, Ballot]] = {}
+        self._read_arrivals: dict[tuple[NodeId, ClientId, int], tuple[int, Slot, Slot, Ballot]] = {}
+        self._acks_by_watermark: dict[tuple[NodeId, Slot], dict[Voter, int]] = {}
 
     def on_start(self, facts: ObservedNodeState) -> None:
         """Forget the responses that a node received before it restarted."""
@@ -51,7 +55,13 @@ class ReadIndexChecker:
         """Record the arrival of a linearizable read."""
         applied = max(each.applied_through for each in self._node_states.values())
         key = (facts.voter.node, client, read.number)
-        self._read_arrivals.setdefault(key, (self._response_sequence, applied, facts.promised))
+        arrival = (self._response_sequence, applied, facts.decided_watermark, facts.promised)
+        self._read_arrivals.setdefault(key, arrival)
+        self._record_acks(facts)
+
+    def _record_acks(self, facts: ObservedNodeState) -> None:
+        node = facts.voter.node
+        self._acks_by_watermark[node, facts.decided_watermark] = dict(self._acks.get(node, {}))
 
     def on_heartbeat_response_sent(
         self, facts: ObservedNodeState, response: HeartbeatAnswer, _: Replica
@@ -71,31 +81,33 @@ class ReadIndexChecker:
         send_sequence = self._send_sequences.get((sender.node, response.number), 0)
         acks = self._acks.setdefault(facts.voter.node, {})
         acks[sender] = max(send_sequence, acks.get(sender, 0))
+        self._record_acks(facts)
 
     def on_read_reply(
         self, facts: ObservedNodeState, client: ClientId, read: Read, response: ReadAnswer
     ) -> None:
         """Check the response to a linearizable read."""
         me = facts.voter
-        arrival_sequence, applied, promised = self._read_arrivals.pop(
-            (me.node, client, read.number)
-        )
+        key = (me.node, client, read.number)
+        arrival_sequence, applied, decided, promised = self._read_arrivals.pop(key)
         if response.status != _STATUS_DONE:
             return
-        acks = self._acks.get(me.node, {})
-        acked_voters = [
-            voter for voter, send_sequence in acks.items() if send_sequence > arrival_sequence
-        ]
-        if promised <= facts.issued:  # a leader's ballot is the last one it issued
-            acked_voters.append(me)
-        voters = frozenset(acked_voters)
+        self._record_acks(facts)
+        own_ack = {me} if promised <= facts.issued else set()  # it leads at its last ballot
+        voters_by_watermark = {
+            watermark: own_ack | {voter for voter, sent in acks.items() if sent > arrival_sequence}
+            for watermark in range(decided, facts.decided_watermark + 1)
+            if (acks := self._acks_by_watermark.get((me.node, watermark))) is not None
+        }
+        is_confirmed = any(
+            all(each.quorums.is_phase2(voters) for each in self._timeline.live_configurations(slot))
+            for slot, voters in voters_by_watermark.items()
+        )
         text = (
             "{} serves {} as leader at ballot {} (promised {} when the read arrived); only {}"
             " confirmed its leadership after that"
         )
-        for configuration in self._timeline.live_configurations(facts.decided_watermark):
-            has_quorum = configuration.quorums.is_phase2(voters)
-            names = sorted(map(str, acked_voters))
-            require(has_quorum, 11, text, me, read, facts.issued, promised, names)
+        names = sorted(map(str, own_ack.union(*voters_by_watermark.values())))
+        require(is_confirmed, 11, text, me, read, facts.issued, promised, names)
         text = "{} serves {} at slot {}, but slot {} was already applied when the read arrived"
         require(response.slot >= applied, 11, text, me, read, response.slot, applied)

@@ -213,6 +213,10 @@ def test_churn_regression_seed_passes(seed: int) -> None:
     assert simulate(seed, plan=generate_profile_plan("churn", seed)).number is None
 
 
+def test_confirmed_read_may_wait_across_a_membership_change() -> None:
+    assert simulate(2702).number is None
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "seed",
