@@ -74,6 +74,8 @@ class LocationHistory:
 
     def end(self, batch: int) -> LogEnd:
         """Return the end of a log whose last batch is ``batch``."""
+        if batch and self.locations and self.locations[-1].first <= batch:
+            return LogEnd(batch, self.locations[-1].id)  # fast path: called for every write
         location = _find_location(self.locations, batch)
         return NO_LOG_END if location is None or not batch else LogEnd(batch, location.id)
 
@@ -88,8 +90,6 @@ class LocationHistory:
 
 
 def _find_location(locations: tuple[BatchLocation, ...], batch: int) -> BatchLocation | None:
-    if locations and locations[-1].first <= batch:
-        return locations[-1]  # fast path: called for every write
     return next((location for location in reversed(locations) if location.first <= batch), None)
 
 
