@@ -114,8 +114,8 @@ class Timeline:
         if repeated and max(repeated) - min(repeated) > CLOCK_CORRECTION_US_MAX:
             raise HistoryUnavailable(
                 f"{text} is ambiguous, because the cluster's clock was set back: slot {later} is"
-                f" later, and slot {earlier} is not. Give a slot instead; `paxos inspect --since"
-                f" {later} --until {earlier}` lists the commands"
+                f" later, and slot {earlier} is not. Give a slot instead; `paxos inspect SOURCE"
+                f" --since {later} --until {earlier}` lists the commands"
             )
         before, before_time = max((each for each in points if each[0] < later), default=(0, 0))
         if not before:
