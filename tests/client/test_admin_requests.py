@@ -235,7 +235,7 @@ async def test_snapshot_download_resumes_after_disconnects() -> None:
 async def test_snapshot_with_a_digest_mismatch_is_rejected() -> None:
     async with scripted() as nodes:
         url = await nodes.node(1, serve(DATA[:-1] + b"x"))
-        with pytest.raises(LookupError, match="damaged"):
+        with pytest.raises(LookupError, match="corrupt"):
             await without_endpoints().fetch_snapshot(url, NAME, lambda _: None)
 
 

@@ -120,14 +120,16 @@ async def test_node_that_fetches_a_snapshot_or_was_removed_is_not_ready(
 
 
 async def names_of_metrics(directory: Path, monkeypatch: pytest.MonkeyPatch) -> set[str]:
-    """Return every metric of a node with a certificate whose log is on a disk."""
+    """Return every metric of a node with a certificate, an archive and a log on a disk."""
     async with paxos.open_node(
         paxos.memory_cluster(1), 1, machines={"config": EdgeConfig()}
     ) as running:
         shown = SimpleNamespace(own=Identity(Role.NODE, "1", ends=2e9))
         monkeypatch.setitem(listener_credentials, running.url, shown)
         backlog = {"kind": "k", "node_kind": "any", "labels": "", "ready": 1, "since": 0}
-        text = PrometheusCollector(directory).text(running.metrics(), {"tasks": [backlog]})
+        with monkeypatch.context() as patch:
+            patch.setattr(running, "archiver", SimpleNamespace(status=lambda _: {"lag_s": 0.0}))
+            text = PrometheusCollector(directory).text(running.metrics(), {"tasks": [backlog]})
         told = samples(text.decode())
     assert told["paxos_certificate_end_timestamp_seconds"] == 2e9
     return set(told)

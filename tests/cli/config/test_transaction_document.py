@@ -75,7 +75,7 @@ def test_transaction_without_conditions_has_empty_lists() -> None:
         ('{"then": [{"put": "a", "value": "x", "json": 1}]}', "a value is"),
         ('{"then": [{"put": "a", "value_base64": "?"}]}', "not base64"),
         ('{"then": [{"put": "a", "value": "\\ud800"}]}', "UTF-8"),
-        ('{"else": [{"get": "a", "value": "x"}]}', '"else" entry 1: "get" takes nothing'),
+        ('{"else": [{"get": "a", "value": "x"}]}', '"else" entry 1: "get" takes only a key'),
         ('{"if": [{"value": "x"}]}', '"key" is missing'),
         ('{"if": [{"key": "a"}]}', "a condition has"),
         ('{"if": [{"key": "a", "revision": 1, "value": "x"}]}', "a condition has"),

@@ -210,6 +210,7 @@ EVERYTHING = Scenario(
         *(Watch(2, b"3"), Ask(1, b"add"), Ask(2, b"add", "goes on"), Kill(0), Ask(1, b"add")),
         *(Read(2, b"total", "session"), Snapshot(1), Restart(2), Pause(3), Wait(50), Resume(3)),
         *(Cut(1, "isolate", "hold"), Ask(1, b"fail", "gives up"), Mend(), ClockJump(2, -5)),
+        Wait(250),  # longer than the timeout of the command that gives up
         *(PowerCut(), Kill(1), Kill(1), Resume(2), Snapshot(1), Pause(2), Pause(2), Pause(1)),
     ),
     ("loss", "duplication", "delay", "reordering"),

@@ -17,11 +17,11 @@ from paxos.core.serving.snapshots.fetcher import SnapshotFetcher
 
 class _LaxAcceptor(Acceptor):
     def handle_accept(
-        self, accept: Accept, decided_through: Slot, leader: Ballot
+        self, accept: Accept, decided_through: Slot, leader: Ballot, learners=()
     ) -> list[Effect] | None:
         promised = self._promised
         self._promised = min(promised, accept.ballot)
-        effects = super().handle_accept(accept, decided_through, leader)
+        effects = super().handle_accept(accept, decided_through, leader, learners)
         self._promised = max(promised, self._promised)
         return effects
 
@@ -62,9 +62,9 @@ class PromisesBeforeSync(Replica):
 
 class _TwiceHasty(Acceptor):
     def handle_accept(
-        self, accept: Accept, decided_through: Slot, leader: Ballot
+        self, accept: Accept, decided_through: Slot, leader: Ballot, learners=()
     ) -> list[Effect] | None:
-        effects = super().handle_accept(accept, decided_through, leader)
+        effects = super().handle_accept(accept, decided_through, leader, learners)
         return send_before_sync(effects) if effects and accept.slot > 20 else effects
 
     def handle_prepare(
