@@ -8,7 +8,7 @@ from jepsen_like.sim.coverage import COVERAGE_POINTS
 from jepsen_like.sim.plan import generate_profile_plan
 from jepsen_like.sim.simulation import simulate
 
-SEEDS = (234, 237, 3744, 3761, 3763, 3768, 3772, 3782, 3897, 3972, 4912)
+SEEDS = (234, 237, 324, 3744, 3761, 3763, 3768, 3772, 3782, 3897, 3972, 4912)
 
 
 def rollouts(seeds):
