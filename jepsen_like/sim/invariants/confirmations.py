@@ -107,7 +107,7 @@ class ReadIndexChecker:
             "{} serves {} as leader at ballot {} (promised {} when the read arrived); only {}"
             " confirmed its leadership after that"
         )
-        names = sorted(map(str, own_ack.union(*voters_by_watermark.values())))
+        names = [str(voter) for voter in sorted(own_ack.union(*voters_by_watermark.values()))]
         require(is_confirmed, 11, text, me, read, facts.issued, promised, names)
         text = "{} serves {} at slot {}, but slot {} was already applied when the read arrived"
         require(response.slot >= applied, 11, text, me, read, response.slot, applied)
