@@ -2,8 +2,9 @@
 
     python -m benchmarks.regression tests/golden/multipaxos-0.7.0-py3-none-any.whl
 
-Each turn bootstraps a new cluster of three processes on loopback, at the highest feature level of
-its code. The command fails if this tree is slower than ``RATIO_MIN`` allows in any row.
+Each round bootstraps two clusters of three processes on loopback, each at the highest feature level
+of its code. They take short turns, because the speed of a shared host can halve within seconds.
+The command fails if this tree is slower than ``RATIO_MIN`` allows in any row.
 """
 
 from __future__ import annotations
@@ -12,17 +13,18 @@ import argparse
 import sys
 import tempfile
 import zipfile
-from collections.abc import Iterator, Sequence
-from functools import partial
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import product
 from pathlib import Path
 from statistics import median
 
 import trio
 
 from benchmarks.children import ClusterFailed
-from benchmarks.embedded import NODES, WARM_UP_S, ask, find_leader
+from benchmarks.embedded import NODES, ask, find_leader
 from benchmarks.peers.figures import Samples
-from benchmarks.peers.rounds import Results, run_rounds
+from benchmarks.progress import log_progress
 from paxos.testing.processes import free_base_port, replica_processes
 
 RELEASE, TREE = "release", "this tree"
@@ -31,10 +33,15 @@ LEVELS = (1, 16, 64, 256)
 
 RATIO_MIN = 0.97
 WORKER = Path(__file__).resolve().with_name("regression_worker.py")
+TURN_S = 0.15
+
+Turn = Callable[[str, int], Awaitable[float]]
+"""Writes at the node with a role, with a number in flight, and returns the writes per second."""
 
 
-async def measure(code: Path, directory: Path, seconds: float) -> Results:
-    """Run three replicas of the package below ``code``. Return writes per second, by row."""
+@asynccontextmanager
+async def open_cluster(code: Path, directory: Path) -> AsyncIterator[Turn]:
+    """Run three replicas of the package below ``code``."""
     # -P keeps the working directory, which may be this tree, off the module path.
     python = ["env", f"PYTHONPATH={code}", sys.executable, "-P"]
     port = free_base_port(len(NODES))
@@ -46,24 +53,46 @@ async def measure(code: Path, directory: Path, seconds: float) -> Results:
         config = directory / "cluster" / "cluster.toml"
         return [*python, str(WORKER), str(code), str(config), str(node)]
 
-    rates = {}
     async with replica_processes(command, directory, accepts_requests=True) as processes:
         await processes.start_all(NODES)
         leader = await find_leader(processes)
         follower = next(node for node in NODES if node != leader)
-        for role, node in (("leader", leader), ("follower", follower)):
-            for count in LEVELS:
-                load = partial(ask, processes, node, in_flight=count)
-                await load(seconds=min(WARM_UP_S, seconds))
-                response = await load(seconds=seconds)
-                if await find_leader(processes) != leader:
-                    raise ClusterFailed(f"node {leader} lost the leadership during the load")
-                rates[f"at the {role}, {count} in flight"] = response["writes_per_s"]
-    return rates
+
+        async def turn(role: str, in_flight: int) -> float:
+            node = leader if role == "leader" else follower
+            response = await ask(processes, node, in_flight=in_flight, seconds=TURN_S)
+            if await find_leader(processes) != leader:
+                raise ClusterFailed(f"node {leader} of {code} lost the leadership during the load")
+            return float(response["writes_per_s"])
+
+        yield turn
+
+
+async def measure(
+    code: Mapping[str, Path], parent: Path | None, rounds: int, pairs: int
+) -> Samples:
+    """Return the writes per second of every turn."""
+    samples: Samples = {name: {} for name in code}
+    order = list(code)
+    for number in range(rounds):
+        log_progress(f"round {number + 1} of {rounds}")
+        order.reverse()
+        async with AsyncExitStack() as stack:
+            turns = {}
+            for name in order:
+                directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=parent)))
+                turns[name] = await stack.enter_async_context(open_cluster(code[name], directory))
+            for role, count in product(("leader", "follower"), LEVELS):
+                row = f"at the {role}, {count} in flight"
+                for name in order:
+                    await turns[name](role, count)  # warm-up
+                for name in order * pairs:
+                    samples[name].setdefault(row, []).append(await turns[name](role, count))
+    return samples
 
 
 def ratios(samples: Samples) -> dict[str, float]:
-    """Return the median ratio of this tree to the release. Pairing the rounds cancels drift."""
+    """Return the median ratio of this tree to the release. Pairing the turns cancels drift."""
     return {
         row: median(new / old for new, old in zip(samples[TREE][row], rates, strict=True))
         for row, rates in samples[RELEASE].items()
@@ -84,23 +113,16 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("wheel", type=Path, help="the release's wheel, as in tests/golden")
     parser.add_argument("--rounds", type=int, default=6)
-    parser.add_argument("--seconds", type=float, default=1.5, help="per measurement")
+    parser.add_argument("--pairs", type=int, default=10, help="of turns, per row and round")
     parser.add_argument("--directory", type=Path, help="where to put the logs; not a tmpfs")
     options = parser.parse_args(arguments)
     with tempfile.TemporaryDirectory() as unpacked:
         with zipfile.ZipFile(options.wheel) as wheel:
             wheel.extractall(unpacked)
         code = {RELEASE: Path(unpacked), TREE: WORKER.parents[1]}
-
-        def turn(name: str) -> Iterator[Results]:
-            with tempfile.TemporaryDirectory(dir=options.directory) as directory:
-                yield trio.run(measure, code[name], Path(directory), options.seconds)
-
-        record = run_rounds(tuple(code), turn, options.rounds, options.seconds, options.directory)
-    if record["failures"]:
-        raise SystemExit(f"some turns failed: {record['failures']}")
-    print(f"{table(record['samples'])}\n\nOther processes used {record['other_cores']} cores.")
-    if slow := [row for row, ratio in ratios(record["samples"]).items() if ratio < RATIO_MIN]:
+        samples = trio.run(measure, code, options.directory, options.rounds, options.pairs)
+    print(table(samples))
+    if slow := [row for row, ratio in ratios(samples).items() if ratio < RATIO_MIN]:
         raise SystemExit(f"the ratio is below {RATIO_MIN} {'; '.join(slow)}")
 
 
