@@ -14,7 +14,6 @@ from jepsen_like.checkers.acl import ADMINISTER, AccessAttempt, AclChecker, Perm
 from jepsen_like.sim.client_driver import ClientDriver
 from jepsen_like.sim.invariants import InvariantMonitor
 from jepsen_like.sim.pacer import WorkloadClient
-from jepsen_like.sim.rng import stream
 from jepsen_like.sim.schedule import Schedule
 from jepsen_like.sim.world import World
 from jepsen_like.workload.registers import LOCKS_MACHINE, numbered
@@ -53,7 +52,6 @@ class AclClient(WorkloadClient):
         super().__init__(world, driver, schedule, invariants.histories)
         self._coverage = invariants.coverage
         self._checker = checker
-        self._final_ops_rng = stream(world.seed, "rights finals", self.number)
         self._sequence = 0
         driver.name = client_name(self.number)
 
