@@ -92,7 +92,7 @@ def mutants_command(
             click.echo(
                 "".join(f"      {step}\n" for step in result.shrunk.get("story", ())), nl=False
             )
-    ran, findings = control(results)
+    ran, findings = control(results, order.jobs)
     status = exit_status([result.state for result in results], guilty=bool(findings))
     if as_json:
         click.echo(json.dumps(summary(results, status, ran, len(findings))))

@@ -27,7 +27,10 @@ BASE_STEP = 10_000
 """The distance between the first seeds of two searches for one mutant."""
 
 FIRST_SEEDS = 4
-"""Seeds in the first batch, which detects most mutants. Each next batch is four times larger."""
+"""Seeds in the first batch, which detects most mutants. Each next batch is twice as large."""
+
+BATCH_SEEDS_MAX = 32
+"""A batch runs to its end even after a detection, and must stay far below ``HANG_S``."""
 
 HANG_S = 600
 """A run that takes longer is in an infinite loop."""
@@ -178,7 +181,7 @@ def _search(tree: Path, base: int, patch: Patch) -> tuple[int, list[Detection]]:
             if not patch.expected or finding.check in patch.expected:
                 return seeds.stop - base, [finding]
         strange += found
-        first, count = seeds.stop, 4 * count
+        first, count = seeds.stop, min(2 * count, BATCH_SEEDS_MAX)
     return patch.seeds, strange[:1]
 
 
@@ -247,7 +250,7 @@ def _run(tree: Path, module: str, *words: str) -> subprocess.CompletedProcess[st
 # --- the control ---------------------------------------------------------------------------------
 
 
-def control(results: Sequence[Result]) -> tuple[dict[str, int], list[Detection]]:
+def control(results: Sequence[Result], jobs: int = 1) -> tuple[dict[str, int], list[Detection]]:
     """Run the unmodified code on all tests and seeds that the mutants used.
 
     Returns:
@@ -260,10 +263,13 @@ def control(results: Sequence[Result]) -> tuple[dict[str, int], list[Detection]]
             if isinstance(base, int):
                 key = (result.patch.simulation, base)
                 bases[key] = max(bases.get(key, 0), count)
-    with patched_copy(None) as tree:
-        findings = run_tests(tree, tests) if tests else []
-        for (profile, base), count in bases.items():
-            seeds = range(base, base + count)
-            for each in simulate(tree, seeds, "--profile", profile, "--no-shrink"):
-                findings.append(_finding(each))
+    with patched_copy(None) as tree, ThreadPoolExecutor(jobs) as pool:
+        tested = pool.submit(lambda: run_tests(tree, tests) if tests else [])
+        batches = [
+            pool.submit(simulate, tree, seeds, "--profile", profile, "--no-shrink")
+            for (profile, base), count in bases.items()
+            for first in range(base, base + count, BATCH_SEEDS_MAX)
+            for seeds in [range(first, min(first + BATCH_SEEDS_MAX, base + count))]
+        ]
+        findings = tested.result() + [_finding(each) for run in batches for each in run.result()]
     return {"tests": len(tests), "cluster": sum(bases.values())}, findings
