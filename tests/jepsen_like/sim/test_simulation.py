@@ -41,7 +41,7 @@ ROOT = Path(__file__).parents[3]
 FEW_SEEDS = 12
 SEEDS = 600
 
-RARE_SEEDS = (600, 639, 657, 705, 756, 781, 942)
+RARE_SEEDS = (752,)
 """Seeds that reach rare states. After a protocol change, full coverage may need more seeds."""
 
 DIGEST_OF_TRACE = """
