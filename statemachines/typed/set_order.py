@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ast
 import inspect
+import linecache
 from collections.abc import Collection, Iterator
 from types import FunctionType
 
@@ -34,6 +35,8 @@ def find_set_iterations(
         function: The function.
         set_fields: The names of the attributes that are known to be sets.
     """
+    if not linecache.getlines(function.__code__.co_filename, function.__globals__):
+        return  # generated code, for which ``inspect`` would search every imported module
     try:
         lines, first_line = inspect.getsourcelines(function.__code__)
         is_indented = lines[0][0].isspace()
