@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import fcntl
 import os
 import re
 import subprocess
@@ -49,6 +50,16 @@ def programs():
                     yield pytest.param(recorded, name, id=f"{recorded.version}-{name}", marks=marks)
 
 
+@pytest.fixture
+def one_dask_cluster_at_a_time(example):
+    """Dask binds port 8787 even without a dashboard, so pytest's workers must take turns."""
+    with open(__file__, "rb") as lock:
+        if "dask" in example:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+@pytest.mark.usefixtures("one_dask_cluster_at_a_time")
 @pytest.mark.parametrize(("recorded", "example"), list(programs()))
 def test_released_example_runs_unchanged(recorded, example, tmp_path):
     release.extract(recorded.examples, tmp_path)
