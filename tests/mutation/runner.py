@@ -32,6 +32,9 @@ FIRST_SEEDS = 4
 BATCH_SEEDS_MAX = 32
 """A batch runs to its end even after a detection, and must stay far below ``HANG_S``."""
 
+BATCH_TESTS_MAX = 8
+"""The control's tests run in batches, so that more mutants do not bring it closer to ``HANG_S``."""
+
 HANG_S = 600
 """A run that takes longer is in an infinite loop."""
 
@@ -264,12 +267,16 @@ def control(results: Sequence[Result], jobs: int = 1) -> tuple[dict[str, int], l
                 key = (result.patch.simulation, base)
                 bases[key] = max(bases.get(key, 0), count)
     with patched_copy(None) as tree, ThreadPoolExecutor(jobs) as pool:
-        tested = pool.submit(lambda: run_tests(tree, tests) if tests else [])
+        tested = [
+            pool.submit(run_tests, tree, tests[first : first + BATCH_TESTS_MAX])
+            for first in range(0, len(tests), BATCH_TESTS_MAX)
+        ]
         batches = [
             pool.submit(simulate, tree, seeds, "--profile", profile, "--no-shrink")
             for (profile, base), count in bases.items()
             for first in range(base, base + count, BATCH_SEEDS_MAX)
             for seeds in [range(first, min(first + BATCH_SEEDS_MAX, base + count))]
         ]
-        findings = tested.result() + [_finding(each) for run in batches for each in run.result()]
+        findings = [each for run in tested for each in run.result()]
+        findings += [_finding(each) for run in batches for each in run.result()]
     return {"tests": len(tests), "cluster": sum(bases.values())}, findings
