@@ -69,12 +69,14 @@ class Incident:
         timing: The cluster's timing settings.
         faults: The faults, by start time.
         leaders: The sequence of leaders.
+        unexplained_changes: The times at which the leader changed with no fault nearby.
     """
 
     voters: tuple[int, ...]
     timing: Timing
     faults: tuple[Fault, ...]
     leaders: tuple[int, ...]
+    unexplained_changes: tuple[float, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,10 +145,18 @@ def reconstruct(files: Iterable[Sequence[Event]], lookback_s: float) -> Incident
         and voters.issuperset(fault.nodes)
     ]
     faults = sorted(found, key=lambda fault: fault.start)
-    leaders = _find_leader_sequence(nodes, since)
-    if not leaders:
+    elections = _find_elections(nodes, since)
+    if not elections:
         raise InsufficientEvents("the event logs record no leader in that period")
-    return Incident(tuple(sorted(startup_event["voters"])), timing, tuple(faults), leaders)
+    # Clocks differ, so a fault explains a change if any node logged the change near that fault.
+    margin_s = IDLE_GAP_FACTOR * timing.election_timeout_s
+    unexplained = tuple(
+        min(times)
+        for _, times in elections[1:]
+        if not any(f.start - margin_s <= at <= f.end + margin_s for f in faults for at in times)
+    )
+    leaders = tuple(leader for leader, _ in elections)
+    return Incident(tuple(sorted(voters)), timing, tuple(faults), leaders, unexplained)
 
 
 def _event_time(event: Event) -> float:
@@ -158,18 +168,17 @@ def _parse_ballot(event: Event) -> tuple[int, int]:
     return int(number), int(node)
 
 
-def _find_leader_sequence(nodes: Mapping[int, Sequence[Event]], since: float) -> tuple[int, ...]:
-    """Return the leaders in ballot order, starting with the leader at time ``since``."""
-    first_seen_by_ballot: dict[tuple[int, int], float] = {}
+def _find_elections(
+    nodes: Mapping[int, Sequence[Event]], since: float
+) -> list[tuple[int, list[float]]]:
+    """Return each leader from time ``since`` on, in ballot order, and when the nodes logged it."""
+    times: dict[tuple[int, int], list[float]] = {}
     for event in (each for events in nodes.values() for each in events):
         if event["event"] == "leader changed" and event["leader"]:
-            ballot, at = _parse_ballot(event), _event_time(event)
-            first_seen_by_ballot[ballot] = min(first_seen_by_ballot.get(ballot, at), at)
-    ballots = sorted(first_seen_by_ballot)
-    first = max(
-        (n for n, each in enumerate(ballots) if first_seen_by_ballot[each] <= since), default=0
-    )
-    return tuple(node for _, node in ballots[first:])
+            times.setdefault(_parse_ballot(event), []).append(_event_time(event))
+    ballots = sorted(times)
+    first = max((n for n, each in enumerate(ballots) if min(times[each]) <= since), default=0)
+    return [(ballot[1], times[ballot]) for ballot in ballots[first:]]
 
 
 def _infer_pauses(nodes: Mapping[int, Sequence[Event]]) -> Iterator[Fault]:
@@ -298,6 +307,8 @@ def reproduce(incident: Incident, progress: Callable[[int, int], object]) -> Rep
 
     ``progress`` is called with the number of seeds tried and the maximum.
     """
+    if incident.unexplained_changes:
+        return None  # a simulated leader changes only because of a fault
     incident = _renumber_nodes(incident)
     plan, schedule = _build_plan(incident), _build_schedule(incident)
     for seed in range(SEEDS_MAX):

@@ -98,6 +98,13 @@ def incident_command(
                 "needed": None if reproduction is None else reproduction.fault_count,
             }
         )
+    if timeline.unexplained_changes:
+        raise CommandError(
+            Exit.REFUSED,
+            f"the leader changed at {_format_utc(timeline.unexplained_changes[-1])}, when the logs"
+            " show no crash, pause or partition",
+            "A leadership transfer cannot be simulated. Use a --last that begins after it.",
+        )
     if reproduction is None:
         raise CommandError(
             Exit.REFUSED,

@@ -43,6 +43,15 @@ def missed(at: float) -> tuple[float, str, dict[str, Any]]:
     return (at, "leader changed", {"leader": 0, "ballot": "0.0"})
 
 
+def write_logs(parent, files):
+    """Create a data directory for each node's events, and return their paths."""
+    directories = [parent / f"node-{number}" for number in range(len(files))]
+    for directory, each in zip(directories, files, strict=True):
+        directory.mkdir()
+        (directory / "events.jsonl").write_text("".join(f"{json.dumps(e)}\n" for e in each))
+    return list(map(str, directories))
+
+
 ONE = leads(1.0, "1.6")
 PAUSED_LEADER = [
     events(1, ONE, missed(10.5), leads(11.0, "2.1")),
@@ -107,6 +116,7 @@ def test_faults_and_leaders_are_inferred_from_events(
     happened = reconstruct(files, 600)
     assert [str(fault) for fault in happened.faults] == [str(fault) for fault in faults]
     assert happened.leaders == leaders
+    assert bool(happened.unexplained_changes) == (files is LEADERSHIP_TRANSFER)
 
 
 def test_analysis_covers_only_the_requested_time_window() -> None:
@@ -147,11 +157,7 @@ def test_incident_is_reproduced_with_the_same_elections_and_minimal_faults(
 
 @pytest.mark.slow
 def test_replay_command_describes_the_incident_and_saves_the_run(tmp_path: Path) -> None:
-    for number, each in enumerate(PAUSED_LEADER):
-        (tmp_path / f"node-{number}").mkdir()
-        text = "".join(f"{json.dumps(event)}\n" for event in each)
-        (tmp_path / f"node-{number}" / "events.jsonl").write_text(text)
-    directories = [str(tmp_path / f"node-{number}") for number in range(3)]
+    directories = write_logs(tmp_path, PAUSED_LEADER)
     told = paxos("incident", *directories, "--save", str(tmp_path / "case.json"))
     assert told.exit_code == 0, told.output
     assert "leaders: node 6, then 1" in told.stdout
@@ -173,6 +179,22 @@ def test_replay_command_fails_without_enough_events_or_a_matching_seed(
     monkeypatch.setattr(incident, "reproduce", lambda *_: None)
     monkeypatch.setattr(incident, "reconstruct", lambda *_: reconstruct(PAUSED_LEADER, 600))
     assert paxos("incident", str(tmp_path)).exit_code == 1
+
+
+def test_leadership_transfer_is_reported_without_a_search(tmp_path, monkeypatch):
+    monkeypatch.setattr(incident, "reproduces_elections", lambda *_: pytest.fail("searched"))
+    first, *others = LEADERSHIP_TRANSFER
+    unrelated = {"at": 40.0, "event": "stood still", "for_s": 0.3}
+    result = paxos("incident", *write_logs(tmp_path, [[*first, unrelated], *others]))
+    assert result.exit_code == 1
+    assert "leaders: node 6, then 1" in result.stdout
+    assert "the leader changed at 1970-01-01T00:00:11.000Z" in result.stderr
+
+
+def test_fault_explains_a_leader_change_despite_clock_skew():
+    *others, paused = PAUSED_LEADER
+    skewed = [{**event, "at": event["at"] - 60} for event in paused]
+    assert reconstruct([*others, skewed], 600).unexplained_changes == ()
 
 
 def test_events_can_be_analyzed_after_file_rotation(tmp_path: Path) -> None:
