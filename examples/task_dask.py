@@ -37,7 +37,7 @@ async def main(dask: Client) -> None:
 
 if __name__ == "__main__":  # Dask's worker processes import this file
     with (
-        LocalCluster(n_workers=2, threads_per_worker=1, dashboard_address=None) as cluster,  # pyright: ignore[reportArgumentType]
+        LocalCluster(n_workers=2, threads_per_worker=1, dashboard_address="127.0.0.1:0") as cluster,
         Client(cluster) as dask,
     ):
         trio.run(main, dask)

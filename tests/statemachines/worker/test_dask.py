@@ -38,7 +38,7 @@ def distributed() -> Any:
 
 @pytest.fixture(scope="module")
 def dask(distributed: Any) -> Iterator[Executor]:
-    options = {"n_workers": 2, "threads_per_worker": 1, "dashboard_address": None}
+    options = {"n_workers": 2, "threads_per_worker": 1, "dashboard_address": "127.0.0.1:0"}
     with (
         distributed.LocalCluster(**options) as cluster,
         distributed.Client(cluster) as client,
@@ -114,7 +114,7 @@ def test_closed_dask_cluster_consumes_no_task_attempts(distributed: Any) -> None
 
     with (
         distributed.LocalCluster(
-            n_workers=1, threads_per_worker=2, processes=False, dashboard_address=":0"
+            n_workers=1, threads_per_worker=2, processes=False, dashboard_address="127.0.0.1:0"
         ) as cluster,
         distributed.Client(cluster) as client,
     ):
