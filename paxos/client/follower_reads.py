@@ -7,6 +7,7 @@ leader. They move back when it recovers.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
@@ -61,6 +62,7 @@ async def _fail_back(
     reader: Client, preferred_url: str, transport_for: Callable[[str], Transport], cluster: str
 ) -> None:
     """Move reads back to the nearby replica whenever it can serve them."""
+    has_warned = False
     while True:
         await trio.sleep(FAILBACK_INTERVAL_S)
         if reader.connected_to in (None, preferred_url):
@@ -69,8 +71,14 @@ async def _fail_back(
             status = await node_status(
                 preferred_url, transport_for, cluster=cluster, timeout_s=FAILBACK_INTERVAL_S
             )
-        except NoReplicaReachable:
+        except NoReplicaReachable as error:
+            if not has_warned:
+                logging.getLogger("paxos").warning(
+                    "reads go to another replica until %s is reachable: %s", preferred_url, error
+                )
+            has_warned = True
             continue
+        has_warned = False
         # A replica with no leader, or below the required feature level, would redirect the reads.
         if status["leader"] and status["configuration"]["feature"] >= FEATURE_FOLLOWER_READS:
             reader.move(preferred_url)

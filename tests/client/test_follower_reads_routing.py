@@ -60,6 +60,16 @@ async def test_reads_fail_over_from_the_preferred_replica_and_return_to_it(
             assert cluster.nodes[follower].status()["connections"] == 1
 
 
+async def test_wrong_preferred_url_is_logged_once(memory_cluster, ledger_name, caplog):
+    async with memory_cluster() as cluster:
+        await cluster.start()
+        typo = cluster.file.node(1).url + "0"
+        async with cluster.client(near=typo) as client:
+            assert (await client.read(ledger_name, b"")).data == b"0"
+            await trio.sleep(10 * FAILBACK_INTERVAL_S)
+    assert caplog.text.count(f"reads go to another replica until {typo} is reachable") == 1
+
+
 async def test_follower_reads_fall_back_to_the_leader_at_feature_level_2(
     memory_cluster: Any, ledger_name: str
 ) -> None:
