@@ -109,7 +109,6 @@ class NodeDirectory:
         self._path = defaults.path.parent
         self._boot = rng.getrandbits(62) + 1
         self._home = Home(placement.url)
-        self._is_restored = False
         self.file = files.load() if files.exists(FILE_NAME) else defaults
         self.node: NodeId | None = None
         self.may_open = False
@@ -150,7 +149,7 @@ class NodeDirectory:
             *arguments,
             node=self.node,
             home=self._home,
-            is_restored=self._is_restored,
+            is_restored=self._must_check_peers,
             is_confirmed=self._is_move_confirmed,
             path=self._path,
         )
@@ -189,7 +188,8 @@ class NodeDirectory:
             case Install():
                 self._install(step)
             case Open(is_moving):
-                self._write_home(Home(self._placement.url, is_moving))
+                is_restored = self._home.is_restored and not self._must_check_peers
+                self._write_home(Home(self._placement.url, is_moving, is_restored=is_restored))
                 if self._is_move_confirmed():
                     self._files.remove(f"{self._log_name}/{MOVED_TO_FILE}")
                 self.may_open = True
@@ -360,21 +360,22 @@ class NodeDirectory:
                 home = Home(member.url)  # an earlier release moved it
             if latest and latest.nodes == (node,) and len(placement.peers) == 1:
                 home = Home(placement.url, is_moving=True)  # it has no cluster to disturb
-        if stored is None and len(self.file.entries) == 1 and len(placement.peers) > 1:
+        is_restored = (stored is None or stored.is_restored) and len(self.file.entries) == 1
+        if is_restored and len(placement.peers) > 1:
             latest = self._files.read_configuration(self.file, node)
-            if latest and latest.nodes == (node,):
-                # ``home`` is not written until the log may open, so a restart repeats the check.
-                self._home, self._is_restored = home, True
-                return
-        self._write_home(home)
-        self.may_open = (
-            placement.is_at(home.url) and not home.original and not placement.is_forwarded
-        )
+            is_restored = latest is not None and latest.nodes == (node,)
+        self._write_home(home._replace(is_restored=is_restored))
+        must_wait = home.original or placement.is_forwarded or self._must_check_peers
+        self.may_open = placement.is_at(home.url) and not must_wait
+
+    @property
+    def _must_check_peers(self) -> bool:
+        return self._home.is_restored and len(self._placement.peers) > 1
 
     def _write_home(self, home: Home) -> None:
-        if home != self._home or self._is_restored:
+        if home != self._home:
             self._files.write(f"{self._log_name}/{HOME_FILE}", encode_home(home))
-            self._home, self._is_restored = home, False
+            self._home = home
 
     def _is_move_confirmed(self) -> bool:
         name = f"{self._log_name}/{MOVED_TO_FILE}"

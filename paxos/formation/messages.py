@@ -74,12 +74,14 @@ class Home(NamedTuple):
         is_moving: Whether the cluster has yet to record that URL.
         original: The URL at which its node was found running, if this log is a copy.
         is_replaced: Whether a successor has its place, so that the next start sets it aside.
+        is_restored: Whether it is its cluster's only log, and has never been opened with peers.
     """
 
     url: str
     is_moving: bool = False
     original: str = ""
     is_replaced: bool = False
+    is_restored: bool = False
 
 
 class Phase(StrEnum):
@@ -276,6 +278,7 @@ def decode_home(data: str) -> Home:
             _validate_field(fields["is_moving"], bool),
             _validate_field(fields["original"], str),
             _validate_field(fields["is_replaced"], bool),
+            _validate_field(fields.get("is_restored", False), bool),
         )
 
 

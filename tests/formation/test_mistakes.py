@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 import paxos
+from paxos.formation.messages import decode_home
 from tests.formation.deployment import TIMEOUT_S, Deployment, http_get
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
@@ -268,6 +269,9 @@ def test_restored_node_waits_while_a_peer_has_another_cluster(hosts: Deployment)
     for name in "bc":
         words = ("--url", hosts.urls[name], "--like", hosts.root / "a" / "cluster.toml")
         hosts.run(name, "restore", backup, hosts.root / name, *words)
+    hosts.start("b", peers="")  # a look at the restored data must not disable the check
+    assert get(hosts, "b") == "kept"
+    hosts.kill("b")
     hosts.start("bc")
     hosts.waits("bc", "split brain", f"{hosts.urls['a']} is in cluster {old}")
     hosts.kill("abc")
@@ -277,7 +281,8 @@ def test_restored_node_waits_while_a_peer_has_another_cluster(hosts: Deployment)
     hosts.start("ac")
     hosts.until(lambda: len(hosts.members("b")) == 3)
     assert get(hosts, "b") == "kept"
-    assert (hosts.root / "b" / "node-1" / "home").exists()  # so a restart is not checked
+    home = decode_home((hosts.root / "b" / "node-1" / "home").read_text())
+    assert not home.is_restored  # so a restart is not checked
 
 
 def test_single_node_moves_without_a_command(hosts: Deployment) -> None:
