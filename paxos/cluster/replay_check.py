@@ -148,6 +148,12 @@ def check_values_replayable(
             if ROSTER_NAME in activations and name not in decode_roster(activations[ROSTER_NAME]):
                 continue  # it is pending, or was added with an activation entry
             if previous is not None and name not in previous:
+                if previous and name in machines and ROSTER_NAME not in activations:
+                    raise ConfigurationInvalid(
+                        f"state machine {name!r} is new, and would apply a command that was"
+                        f" rejected in slot {slot} of the log in {directory}. Start without it, run"
+                        " `paxos upgrade` and `paxos snapshot`, and then add it"
+                    )
                 continue
             if previous is not None and name not in machines:
                 raise _replay_error(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import dataclass, field, make_dataclass, replace
 from pathlib import Path
 
@@ -10,8 +11,10 @@ import pytest
 import paxos
 from paxos import cluster as cluster_file
 from paxos import typed
+from paxos.core.serving.roster import ROSTER_NAME
 from paxos.operations import disaster_recovery
 from paxos.testing.processes import free_base_port
+from tests.cli.replicas import paxos as run_cli
 
 pytestmark = pytest.mark.costly
 
@@ -130,6 +133,24 @@ def test_commands_that_were_refused_as_unknown_never_block_a_start(file):
     refuse_unknown_requests(file)
     assert count(file, Restock) == 100
     assert count(file, Restock, command("Other")) == 100
+
+
+def test_added_state_machine_never_applies_commands_that_were_rejected(file):
+    with node_with(file, Restock) as node, pytest.raises(paxos.CommandFailed):
+        node.client.config.put("rejected", 1)
+    machines = {"stock": typed.Machine(Stock, Count, Restock)}
+    with pytest.raises(paxos.ConfigurationInvalid, match=r"'config' is new.*paxos upgrade"):
+        paxos.blocking.open_node(file, 1, machines=machines, builtins=True).close()
+    with node_with(file, Restock) as node:
+        assert run_cli("upgrade", "--endpoints", node.url).exit_code == 0
+        # The leader records the roster at one of its next heartbeats.
+        deadline = time.monotonic() + 30
+        while ROSTER_NAME not in node._node._replica.executor.versions.active:
+            assert time.monotonic() < deadline
+            time.sleep(0.05)
+        node.client.take_snapshot(node.url)
+    with paxos.blocking.open_node(file, 1, machines=machines, builtins=True) as node:
+        assert node.client.config.get("rejected").value is None
 
 
 def test_command_can_be_removed_once_a_snapshot_covers_it(file):
