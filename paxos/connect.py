@@ -27,6 +27,7 @@ from paxos.core.ids import NodeId
 from paxos.core.messages import SnapshotName
 from paxos.event_loops import asyncio_compatible
 from paxos.event_loops import in_trio as in_trio
+from paxos.net.urls import address
 from paxos.security.options import TlsOptions, read_options
 from paxos.transport import Transport, TransportError
 from statemachines.common.requests import check_seconds
@@ -71,8 +72,8 @@ async def open_client(
 
     Args:
         target: Replica URLs, a cluster file or its path. The first URL is tried first. None uses
-            the file in ``PAXOS_CONFIG``, or else ``PAXOS_PEERS``, ``PAXOS_URL`` and
-            ``PAXOS_CLUSTER``.
+            the file in ``PAXOS_CONFIG``, or else ``PAXOS_PEERS`` and ``PAXOS_URL``, and expects
+            the cluster in ``PAXOS_CLUSTER``.
         cluster: The expected cluster ID, if ``target`` has none. Empty accepts any cluster.
         timeout: The default request timeout, in seconds.
         watch_silence: The idle timeout of watches, in seconds; 5 if None. A watch moves to another
@@ -142,17 +143,26 @@ def target_from_environment(cluster: str) -> tuple[Target, str]:
     """Return the default target of a client, and ``cluster`` or else the default cluster ID.
 
     Raises:
-        ConfigurationInvalid: No variable names a cluster.
+        ConfigurationInvalid: The variables name no cluster, or contradict each other.
     """
-    if path := os.environ.get("PAXOS_CONFIG"):
-        return Path(path), cluster
+    cluster = cluster or os.environ.get("PAXOS_CLUSTER", "").strip()
     listed = f"{os.environ.get('PAXOS_PEERS', '')},{os.environ.get('PAXOS_URL', '')}"
-    if not (urls := listed.replace(",", " ").split()):
+    urls = listed.replace(",", " ").split()
+    if path := os.environ.get("PAXOS_CONFIG"):
+        # ``open_node`` follows the peers and ``paxos worker`` the file, so neither may win.
+        file = cluster_file.load(path)
+        if urls and set(map(address, urls)).isdisjoint(address(e.url) for e in file.entries):
+            raise ConfigurationInvalid(
+                f"PAXOS_CONFIG ({path}) lists none of the replicas in PAXOS_PEERS or PAXOS_URL, so"
+                " they may be different clusters: unset the wrong variable, or pass the target"
+            )
+        return file, cluster
+    if not urls:
         raise ConfigurationInvalid(
             "no cluster specified: pass the URLs of the replicas, like tcp://127.0.0.1:7001, or set"
             " PAXOS_PEERS to them"
         )
-    return urls, cluster or os.environ.get("PAXOS_CLUSTER", "").strip()
+    return urls, cluster
 
 
 def transports_for(

@@ -31,11 +31,11 @@ from paxos.formation.driver import FormationDriver
 from paxos.formation.files import open_locked_directory
 from paxos.formation.member_rules import MemberRules
 from paxos.formation.messages import FormatInvalid, decode_probe, encode_response
-from paxos.formation.placement import address
 from paxos.formation.settings import NodeSettings
 from paxos.formation.steps import Bind, Copied, Done, Install, Replaced, Wait
 from paxos.logging.setup import logger
 from paxos.monitoring.systemd import sd_notify
+from paxos.net.urls import address
 from paxos.runtime.node import Node
 from paxos.runtime.removal import Removal
 from paxos.storage.base import DataDamaged, StorageError, StorageFailed

@@ -26,6 +26,7 @@ from paxos.client.entry_points import async_entry_point
 from paxos.cluster import ClusterFile, NodeEntry
 from paxos.cluster.machines import (
     DEFAULT_MACHINES,
+    MachineClaim,
     MachineFactory,
     MachineInvalid,
     call_factory,
@@ -115,13 +116,23 @@ class StartOptions:
         """Return the ``module:Class`` of each state machine to run, or "" if it has none.
 
         ``recorded`` is the ``[machines]`` table of the cluster file.
+
+        Raises:
+            MachineInvalid: A built-in state machine would replace one of the application's.
         """
         names = recorded if self.machines is None else self.machines
         classes = {name: recorded.get(name, "") for name in names}
         for name, location in DEFAULT_MACHINES.items():
             if self.builtins and name not in classes:
                 # The cluster may run a subclass, whose log the default class would misread.
-                classes[name] = recorded.get(name) or location
+                classes[name] = recorded.get(name, location)
+                if not classes[name]:
+                    raise MachineInvalid(
+                        f"the application used to pass the state machine {name!r}, and"
+                        " builtins=True would replay its log with other code: keep passing it in"
+                        " machines. If it was the built-in one without arguments, you can instead"
+                        f' set {name} = "{location}" under [machines] in cluster.toml'
+                    )
         return classes
 
     def make_machines(self, recorded: Mapping[str, str]) -> dict[str, StateMachine]:
@@ -224,6 +235,7 @@ async def run_from_file(
         machines = {}  # a witness runs none, so their code need not be installed on its host
     else:
         machines = options.make_machines(cluster.machines)
+    claim = MachineClaim({} if role is Part.WITNESS else machines)
     storage, recording = options.storage, None
     if storage is None:
         storage, recording = await open_validated_storage(cluster, node, machines)
@@ -233,7 +245,13 @@ async def run_from_file(
     handle_probe = partial(probes.build_probe_response, record_from_file(cluster), *members[node])
     members[node] = members[node]._replace(url=url)
 
+    def before_replay() -> None:
+        claim.acquire()
+        on_loaded()
+
     def after_replay(replica: node_runtime.Node) -> None:
+        # A first start may fail, for example on a busy port, and be retried.
+        cleanup.callback(lambda: None if replica.applied_through else claim.release())
         if recording is not None and recording.observed_machines:
             record_schemas(directory, machines)
         prepare(replica)
@@ -254,11 +272,12 @@ async def run_from_file(
         recorder=FlightRecorder(directory) if directory.is_dir() else None,
         recording=recording,
         prepare=after_replay,
-        on_loaded=on_loaded,
+        on_loaded=before_replay,
         handle_probe=handle_probe,
         node_status=discovery.node_status,
     )
     async with (
+        AsyncExitStack() as cleanup,
         node_runtime.run_node(setup) as replica,
         _run_archiver(archive, cluster, options.classes(cluster.machines), replica, storage),
         _serve_monitoring(replica, cluster, machines, transport_for, why_waiting),

@@ -307,7 +307,7 @@ def resolve_target(
 def _target_from_environment(timeout_s: float, as_json: bool) -> Target:
     """Find the replicas from the variables that ``paxos serve`` reads."""
     from paxos.cluster import FILE_NAME
-    from paxos.formation.placement import address
+    from paxos.net.urls import address
 
     url_list = f"{os.environ.get('PAXOS_PEERS', '')},{os.environ.get('PAXOS_URL', '')}"
     urls = tuple(dict.fromkeys(url_list.replace(",", " ").split()))

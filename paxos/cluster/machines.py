@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import importlib
+import threading
 from collections.abc import Callable, Mapping
 from pkgutil import resolve_name
-from typing import cast
+from typing import ClassVar, cast
+from weakref import WeakValueDictionary
 
 from paxos.core.errors import ConfigurationInvalid
 from paxos.core.state_machine import StateMachine
@@ -22,6 +24,41 @@ MachineFactory = Callable[[], StateMachine]
 
 class MachineInvalid(ConfigurationInvalid):
     """A state machine cannot be loaded. The message gives its name, its class and the problem."""
+
+
+class MachineClaim:
+    """Keeps an instance from a second node, which would apply each command to it again.
+
+    Raises:
+        MachineInvalid: A node has acquired one of ``machines``.
+    """
+
+    _used: ClassVar[WeakValueDictionary[int, StateMachine]] = WeakValueDictionary()
+    _lock = threading.Lock()
+
+    def __init__(self, machines: Mapping[str, StateMachine]) -> None:
+        # Tracking an instance that allows no weak reference would keep its state in memory forever.
+        self._machines = {n: each for n, each in machines.items() if type(each).__weakrefoffset__}
+        self._check_unused()
+
+    def acquire(self) -> None:
+        """Mark the instances as used, or raise ``MachineInvalid`` if another node was first."""
+        with self._lock:
+            self._check_unused()
+            self._used.update({id(each): each for each in self._machines.values()})
+
+    def release(self) -> None:
+        """Let another node use the instances, which must still have their initial state."""
+        for machine in self._machines.values():
+            self._used.pop(id(machine), None)
+
+    def _check_unused(self) -> None:
+        for name, machine in self._machines.items():
+            if id(machine) in self._used:
+                raise MachineInvalid(
+                    f"state machine {name!r}: a node has already used this instance, so commands"
+                    " would be applied twice. Pass its class, or a function that creates a new one"
+                )
 
 
 def make_machine(name: str, source: MachineFactory | StateMachine) -> StateMachine:

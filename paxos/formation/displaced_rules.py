@@ -17,9 +17,10 @@ from pathlib import Path
 from paxos.cluster import FILE_NAME
 from paxos.core.ids import NodeId
 from paxos.formation.messages import Candidate, ClusterView, Home, Phase
-from paxos.formation.placement import Placement, address
+from paxos.formation.placement import Placement
 from paxos.formation.steps import Copied, Open, Step, Wait
 from paxos.formation.survey import Survey, unique_urls
+from paxos.net.urls import address
 
 OWN_URL_TIMEOUT_S = 1.0
 """How long a restart waits to see who answers at its own URL. DNS may still have an old address."""

@@ -13,9 +13,10 @@ from dataclasses import replace
 from paxos.core.config import Configuration, Member, Part
 from paxos.core.ids import Voter
 from paxos.formation.messages import Candidate, ClusterView, Phase, Probe, ProbeResponse
-from paxos.formation.placement import Placement, address
+from paxos.formation.placement import Placement
 from paxos.formation.steps import Copied, Done, Propose, Removed, Replaced, Step, Wait
 from paxos.formation.survey import Survey, member_urls, unique_urls
+from paxos.net.urls import address
 from paxos.operations import membership_plans as plans
 from paxos.operations.diagnostics import FOREIGN_PEER_REMEDY
 

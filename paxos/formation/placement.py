@@ -3,17 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import lru_cache
 from typing import NamedTuple
 
 from paxos.core.config import Member
-from paxos.net.urls import normalize_url
-
-
-@lru_cache(maxsize=1024)
-def address(url: str) -> str:
-    """Return what identifies a node in a URL. A cluster that enables TLS changes only schemes."""
-    return normalize_url(url).partition("://")[2]
+from paxos.net.urls import address
 
 
 class Placement(NamedTuple):

@@ -10,7 +10,7 @@ from paxos.cluster import ClusterFile, NodeEntry, PartName, dump, parse
 from paxos.core.config import Member, Part
 from paxos.core.limits import Limits, Timing
 from paxos.formation.messages import BootstrapRecord, SettingValue
-from paxos.formation.placement import address
+from paxos.net.urls import address
 
 _TOP_LEVEL_KEYS = ("alpha", "feature", "storage")
 _ROLE_NAMES: Mapping[Part, PartName] = {

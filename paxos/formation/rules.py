@@ -22,10 +22,10 @@ from paxos.formation.messages import (
     ProbeResponse,
     SettingValue,
 )
-from paxos.formation.placement import Placement, address
+from paxos.formation.placement import Placement
 from paxos.formation.steps import Bind, Install, Propose, Step, Wait
 from paxos.formation.survey import Survey
-from paxos.net.urls import format_url_errors
+from paxos.net.urls import address, format_url_errors
 from paxos.operations import membership_plans as plans
 
 CALL_WINDOW_S = 0.7

@@ -13,8 +13,8 @@ from paxos.archive.settings import ArchiveSettings, read_archive_setting
 from paxos.cluster import FOUNDERS_MAX
 from paxos.cluster.reader import check_cluster_id, check_http_address, check_url
 from paxos.core.errors import ConfigurationInvalid
-from paxos.formation.placement import Placement, address
-from paxos.net.urls import normalize_url
+from paxos.formation.placement import Placement
+from paxos.net.urls import address, normalize_url
 from paxos.security.options import TlsOptions, read_options
 from paxos.security.settings import TlsSettings
 

@@ -15,9 +15,9 @@ from collections.abc import Iterable
 
 from paxos.core.config import Configuration, Member, Part
 from paxos.formation.messages import Candidate, ClusterView, Phase, Probe, ProbeResponse
-from paxos.formation.placement import Placement, address
+from paxos.formation.placement import Placement
 from paxos.formation.steps import Step, Wait
-from paxos.net.urls import format_url_errors
+from paxos.net.urls import address, format_url_errors
 
 CALL_EXPIRY_S = 10.0
 """How long a node remembers that it was probed. A caller that is still there probes much sooner."""

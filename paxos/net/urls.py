@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from functools import lru_cache
 from urllib.parse import urlsplit
 
 
@@ -35,3 +36,9 @@ def deduplicate_urls(urls: Iterable[str]) -> tuple[str, ...]:
 def format_url_errors(reasons: Mapping[str, str]) -> str:
     """Join the connection error of each URL into one message, without repeating a URL."""
     return "; ".join(f"{url}: {reason.removeprefix(f'{url}: ')}" for url, reason in reasons.items())
+
+
+@lru_cache(maxsize=1024)
+def address(url: str) -> str:
+    """Return what identifies a node in a URL. A cluster that enables TLS changes only schemes."""
+    return normalize_url(url).partition("://")[2]

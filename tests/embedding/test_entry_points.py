@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from functools import partial
 
 import pytest
@@ -11,6 +12,7 @@ from paxos import typed
 from paxos.cluster.machines import DEFAULT_MACHINES
 from paxos.service import StartOptions
 from paxos.testing.processes import free_base_port
+from statemachines.edge_config.machine import EdgeConfigLimits
 from tests.formation import audit
 
 MACHINES = {"audit": audit.machine}
@@ -68,8 +70,43 @@ def test_builtins_do_not_take_over_a_state_machine_of_the_same_name(open_node):
 
 
 def test_builtins_keep_the_class_that_the_cluster_file_names():
-    classes = StartOptions(machines={}, builtins=True).classes({"tasks": "mine:Log", "config": ""})
+    classes = StartOptions(machines={}, builtins=True).classes({"tasks": "mine:Log"})
     assert classes == {**DEFAULT_MACHINES, "tasks": "mine:Log"}
+
+
+def test_builtins_do_not_replace_a_store_with_other_limits(open_node):
+    machines = {"config": lambda: paxos.EdgeConfig(EdgeConfigLimits(value_bytes_max=100))}
+    with open_node(machines=machines) as node:
+        node.client.config.put("k", "acknowledged")
+        with pytest.raises(paxos.CommandFailed):
+            node.client.config.put("k", "rejected" * 50)
+    with pytest.raises(paxos.ConfigurationInvalid, match=r"'config'.*keep passing it"):
+        open_node(machines={}, builtins=True).close()
+    with open_node(machines=machines, builtins=True) as node:
+        assert node.client.config.get("k").value == "acknowledged"
+
+
+def test_instance_serves_only_one_node_once(open_node, tmp_path_factory):
+    machines, other = {"audit": audit.machine()}, tmp_path_factory.mktemp("other")
+    with open_node(machines=machines) as node:
+        with pytest.raises(paxos.ConfigurationInvalid, match="already used"):
+            open_node(data=other, url=f"tcp://127.0.0.1:{free_base_port(1)}", machines=machines)
+        assert note(node.client) == 1
+    with pytest.raises(paxos.ConfigurationInvalid, match="already used"):
+        open_node(machines=machines).close()
+    with open_node() as node:
+        assert note(node.client) == 2
+
+
+def test_instance_can_be_reused_after_a_start_that_applied_nothing(tmp_path):
+    port, machines = free_base_port(1), {"audit": audit.machine()}
+    file = paxos.cluster.bootstrap_cluster(
+        tmp_path / "c", replicas=1, machines={"audit": "a:b"}, base_port=port
+    )
+    with socket.create_server(("127.0.0.1", port)), pytest.raises(paxos.TransportError):
+        paxos.blocking.open_node(file, 1, machines=machines).close()
+    with paxos.blocking.open_node(file, 1, machines=machines) as node:
+        assert note(node.client) == 1
 
 
 def test_open_local_runs_the_builtins_by_default_or_on_request():
@@ -93,5 +130,11 @@ async def test_open_client_defaults_to_the_variables_of_a_node(tmp_path, url, mo
         with paxos.blocking.open_client() as pinned:
             assert pinned.cluster == "0" * 32
         monkeypatch.setenv("PAXOS_CONFIG", str(tmp_path / "cluster.toml"))
+        with paxos.blocking.open_client() as pinned:
+            assert pinned.cluster == "0" * 32
+        monkeypatch.delenv("PAXOS_CLUSTER")
         async with paxos.open_client() as from_file:
             assert from_file.cluster == client.cluster
+        monkeypatch.setenv("PAXOS_PEERS", "tcp://127.0.0.1:1")
+        with pytest.raises(paxos.ConfigurationInvalid, match="different clusters"):
+            paxos.blocking.open_client()

@@ -11,7 +11,7 @@ from paxos.cli.connect import fetch_statuses, run
 from paxos.cli.options import Target
 from paxos.formation.directory import HOME_FILE, MOVED_TO_FILE
 from paxos.formation.messages import FormatInvalid, decode_home
-from paxos.formation.placement import address
+from paxos.net.urls import address
 from paxos.operations.membership_plans import PlanRefused
 from paxos.storage.disk import flush_and_fsync, rename_durably
 from paxos.storage.lock import read_holder_pid
