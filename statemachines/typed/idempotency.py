@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator, Mapping
-from datetime import timedelta
+from datetime import datetime, timedelta
+from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
 from enum import Enum
 from functools import cache
 from hashlib import blake2b
@@ -40,6 +41,7 @@ KEYS_BYTES_MAX: Final = 1024**3
 KEY_REUSED_PREFIX: Final = "the idempotency key was used for another command"
 
 _EXPIRED_PER_COMMAND = 8  # more than one, so that the table shrinks while it is in use
+_EXACT = Context(prec=MAX_PREC, Emax=MAX_EMAX, Emin=MIN_EMIN)  # never rounds
 
 
 class KeyReused(RequestFailed):
@@ -84,7 +86,13 @@ _fields_of: Callable[[type], list[Any]] = cache(record_fields)
 
 
 def _canonical(value: Any) -> Any:
-    """Return plain data that ignores the order of a dictionary, and a new field at its default."""
+    """Return plain data that is the same for equal values, and omits a field at its default."""
+    if isinstance(value, Decimal) and value.is_finite():
+        return value.normalize(_EXACT) or Decimal(0)
+    if isinstance(value, float) and value.is_integer() and abs(value) < 2**63:
+        return int(value)
+    if isinstance(value, datetime) and (offset := value.utcoffset()) is not None:
+        return {"instant": value.replace(tzinfo=None) - value.min - offset}  # cannot overflow
     if isinstance(value, Enum):
         return str(value.name)
     if is_record(type(value)):
