@@ -307,6 +307,7 @@ def resolve_target(
 def _target_from_environment(timeout_s: float, as_json: bool) -> Target:
     """Find the replicas from the variables that ``paxos serve`` reads."""
     from paxos.cluster import FILE_NAME
+    from paxos.formation.settings import resolve_data_path
     from paxos.net.urls import address
 
     url_list = f"{os.environ.get('PAXOS_PEERS', '')},{os.environ.get('PAXOS_URL', '')}"
@@ -317,8 +318,8 @@ def _target_from_environment(timeout_s: float, as_json: bool) -> Target:
         except click.BadParameter as error:
             raise click.UsageError(f"PAXOS_PEERS or PAXOS_URL: {error.message}") from error
     data = os.environ.get("PAXOS_DATA")
-    if data and os.path.exists(Path(data, FILE_NAME)):
-        file = read_cluster_file(Path(data, FILE_NAME))
+    if data and os.path.exists(path := resolve_data_path(data) / FILE_NAME):
+        file = read_cluster_file(path)
         file = _apply_tls_env_vars(file) or file
         target = target_from_cluster(file, timeout_s, as_json)
         if set(map(address, urls)) <= set(map(address, target.endpoints)):

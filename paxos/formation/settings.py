@@ -80,7 +80,7 @@ def read_settings(
         )
     listen = _validate_setting("listen", listen, check_url) if listen else own_url
     return NodeSettings(
-        Path(directory).absolute(),
+        resolve_data_path(directory),
         Placement(
             own_url,
             tuple(urls[key] for key in sorted(urls)),
@@ -91,8 +91,13 @@ def read_settings(
         listen,
         _validate_setting("http", _value_or_env("http", http), check_http_address),
         tls=read_options(tls),
-        archive=read_archive_setting(archive, Path(directory)),
+        archive=read_archive_setting(archive, resolve_data_path(directory)),
     )
+
+
+def resolve_data_path(text: str) -> Path:
+    """Expand ``~``, as an environment file does not, unless release 0.7.0 took it literally."""
+    return Path(text if os.path.lexists(text) else os.path.expanduser(text)).absolute()
 
 
 def _value_or_env(name: str, value: str | None) -> str:

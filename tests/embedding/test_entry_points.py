@@ -10,6 +10,7 @@ import pytest
 import paxos
 from paxos import typed
 from paxos.cluster.machines import DEFAULT_MACHINES
+from paxos.formation.settings import read_settings
 from paxos.service import StartOptions
 from paxos.testing.processes import free_base_port
 from statemachines.edge_config.machine import EdgeConfigLimits
@@ -107,6 +108,14 @@ def test_instance_can_be_reused_after_a_start_that_applied_nothing(tmp_path):
         paxos.blocking.open_node(file, 1, machines=machines).close()
     with paxos.blocking.open_node(file, 1, machines=machines) as node:
         assert note(node.client) == 1
+
+
+def test_tilde_is_expanded_unless_the_literal_directory_exists(tmp_path, url, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    assert read_settings(data="~/d", url=url).data == tmp_path / "home" / "d"
+    (tmp_path / "~" / "d").mkdir(parents=True)
+    assert read_settings(data="~/d", url=url).data == tmp_path / "~" / "d"
 
 
 def test_open_local_runs_the_builtins_by_default_or_on_request():
