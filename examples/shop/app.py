@@ -49,6 +49,7 @@ async def export() -> str:
 
 @app.exception_handler(paxos.PaxosError)
 @app.exception_handler(paxos.RequestInvalid)
+@app.exception_handler(TimeoutError)
 async def explain(request: Request, error: Exception) -> JSONResponse:
     match error:
         case paxos.CommandCrashed() | paxos.ResultTooLarge():  # a bug in the state machine
