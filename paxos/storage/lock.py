@@ -146,8 +146,7 @@ def _lock_error(directory: Path, error: OSError) -> StorageError:
     location = " on this machine or another" if process is None else ""
     return DirectoryInUse(
         f"{directory}: {owner} is using this data directory{location}; stop it first, or use"
-        " another"
-        " directory"
+        " another directory. A web server that embeds a node must run only one worker process"
     )
 
 
