@@ -21,7 +21,7 @@ from paxos.cluster import FILE_NAME, ClusterFile
 from paxos.cluster.machines import DEFAULT_MACHINES, MachineInvalid, make_machine
 from paxos.connect import TransportFor, transports_for
 from paxos.core.config import Configuration
-from paxos.core.errors import ConfigurationInvalid
+from paxos.core.errors import ConfigurationInvalid, PaxosError
 from paxos.core.ids import Voter
 from paxos.directory_pin import DirectoryPin
 from paxos.exception_groups import unwrap_groups
@@ -44,6 +44,9 @@ from transports.tls_only import to_tls_url
 
 CHECK_INTERVAL_S = 0.5
 """The pause between looks at a directory that has changed."""
+
+ARCHIVE_TIMEOUT_S = 10.0
+"""How long a new cluster waits to learn whether its archive has an earlier cluster's data."""
 
 _REJOIN_HINT = "Restart it, and it joins as a new member"
 
@@ -239,9 +242,14 @@ class _MemberSupervisor:
                 directory.record_tls(self._settings.tls)
                 if directory.node is None:
                     self._log.info("no log yet", peers=list(self._settings.placement.peers))
+                unchecked_archive = self._settings.archive
                 while not directory.may_open:
                     record = directory.me.record
                     step = await driver.next_step(rules, record.cluster if record else "", on_wait)
+                    if isinstance(step, Bind) and step.is_new and unchecked_archive:
+                        await self._require_unused_archive(unchecked_archive.location)
+                        unchecked_archive = None
+                        continue  # decide again, because probes were answered meanwhile
                     if isinstance(step, Install):
                         await trio.to_thread.run_sync(directory.execute, step)
                         continue
@@ -253,6 +261,27 @@ class _MemberSupervisor:
             except FilesChanged as error:
                 await self._wait_for_restart(driver, str(error))
             nursery.cancel_scope.cancel()
+
+    async def _require_unused_archive(self, location: str) -> None:
+        """Refuse to form an empty cluster if the archive shows that the disks were lost."""
+        from paxos.archive.sources import list_clusters  # lazy: most starts do not need it
+
+        try:
+            with trio.fail_after(ARCHIVE_TIMEOUT_S):
+                found = await trio.to_thread.run_sync(
+                    list_clusters, location, abandon_on_cancel=True
+                )
+        except (PaxosError, OSError, trio.TooSlowError) as error:
+            # An outage of the archive never stops a node.
+            self._log.error("archiving failed", task="bootstrap", why=str(error) or "timed out")
+            return
+        if found:
+            raise ConfigurationInvalid(
+                f"every peer's directory is empty, but the archive {location} has the data of"
+                f" cluster {', '.join(found)}. Check the volumes and PAXOS_DATA, or move this"
+                " directory aside and run `paxos restore`. To form a new, empty cluster instead,"
+                " give it another archive"
+            )
 
     async def _wait_for_restart(self, driver: FormationDriver, reason: str) -> None:
         """Wait instead of exiting, since a supervisor would restart the node amid the copy."""

@@ -61,6 +61,11 @@ def open_source(location: str | os.PathLike[str]) -> Source:
     return _open_data_directory(logs[0]) if logs else open_archive(os.fspath(location))
 
 
+def list_clusters(location: str) -> list[str]:
+    """Return the IDs of the clusters that have a directory in an archive. Blocking."""
+    return sorted(filter(CLUSTER_ID_PATTERN.fullmatch, open_store(location).directories()))
+
+
 def open_archive(text: str) -> Source:
     """Open one cluster's directory in an archive, or an archive that has only one cluster."""
     location = parse_archive(text).location
@@ -68,8 +73,7 @@ def open_archive(text: str) -> Source:
     if CLUSTER_ID_PATTERN.fullmatch(name):
         archives = [ClusterArchive(parent, name)]
     else:
-        names = filter(CLUSTER_ID_PATTERN.fullmatch, open_store(location).directories())
-        archives = [ClusterArchive(location, name) for name in names]
+        archives = [ClusterArchive(location, name) for name in list_clusters(location)]
     # The log is listed first. A snapshot that appears in between can only add to what it covers.
     listings = [(each, each.list_log() + each.list_snapshots()) for each in archives]
     listings = [(archive, files) for archive, files in listings if files]

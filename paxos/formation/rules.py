@@ -142,7 +142,7 @@ class CandidateRules(Survey):
             )
         if not self._may_bootstrap or now < self._started_at + CALL_WINDOW_S:
             return Wait(f"every peer is empty, and {peers[0]} is about to form the cluster")
-        return Bind(self._new_bootstrap_record())
+        return Bind(self._new_bootstrap_record(), is_new=True)
 
     def _is_named(self, record: BootstrapRecord, members: Sequence[Member]) -> bool:
         """Whether a listed peer's cluster is ours, and not a stranger's at a reused address."""

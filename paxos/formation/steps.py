@@ -12,11 +12,13 @@ from paxos.formation.messages import BootstrapRecord
 class Bind:
     """Store ``record`` durably, before any further probe is answered.
 
-    ``is_successor`` says whether this node has the URL of a voter that has lost its log.
+    ``is_successor`` says whether this node has the URL of a voter that has lost its log, and
+    ``is_new`` whether this step creates the cluster.
     """
 
     record: BootstrapRecord
     is_successor: bool = False
+    is_new: bool = False
 
 
 @dataclass(frozen=True, slots=True)

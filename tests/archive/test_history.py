@@ -13,8 +13,10 @@ import trio
 import paxos
 from paxos import cluster, typed
 from paxos.archive import uploader
+from paxos.archive.errors import ArchiveUnreachable
 from paxos.archive.format import describe_entries, encode_entries
 from paxos.input.quantities import timestamp_text
+from paxos.testing.processes import free_base_port
 from tests.archive import bank
 from tests.archive.bank import Add
 from tests.archive.clusters import (
@@ -193,6 +195,7 @@ def test_restore_with_changed_code_creates_nothing(recorded, tmp_path, edit):
     option = f"bank=tests.archive.bank:wrong_{edit}"
     result = restore(recorded.archive, tmp_path / "r", "--machine", option)
     assert result.exit_code == 7 and f"does not reproduce the {edit}" in result.stderr
+    assert run_command("inspect", str(recorded.archive), "--machine", option).exit_code == 7
     assert not (tmp_path / "r").exists()
 
 
@@ -302,6 +305,27 @@ def test_inspect_prints_ranges_commands_and_a_state(recorded):
     assert (first["name"], first["command"]) == ("Add", {"account": "ann", "amount": 2})
     state = run_command("inspect", source, "--state", "bank", "--until", slot).stdout
     assert json.loads(state) == {"money": {"ann": 3}, "count": 2}
+
+
+def test_empty_node_forms_no_cluster_beside_an_archive_with_data(recorded, copy, tmp_path):
+    node = {"data": tmp_path / "d", "url": f"tcp://127.0.0.1:{free_base_port(1)}"}
+    with pytest.raises(paxos.ConfigurationInvalid, match=f"{recorded.made.cluster}.*paxos restore"):
+        paxos.blocking.open_node(**node, archive=copy.archive).close()
+    node["data"].rename(tmp_path / "aside")
+    result = run_command("restore", str(copy.archive), str(node["data"]), "--url", node["url"])
+    assert result.exit_code == 0, result.output
+    with paxos.blocking.open_node(**node, archive=copy.archive) as restored:
+        assert restored.client.config.get("site/fps").value == 25
+
+
+def test_unreachable_archive_does_not_keep_a_cluster_from_forming(tmp_path, monkeypatch):
+    def fail(location):
+        raise ArchiveUnreachable(location)
+
+    monkeypatch.setattr("paxos.archive.sources.list_clusters", fail)
+    url = f"tcp://127.0.0.1:{free_base_port(1)}"
+    with paxos.blocking.open_node(data=tmp_path / "d", url=url, archive=tmp_path / "a") as node:
+        assert node.client.config.get("k").value is None
 
 
 def test_restore_refuses_bad_arguments(recorded, tmp_path):

@@ -101,6 +101,8 @@ def print_history(
     with _translate_errors(source):
         timeline = Timeline(open_source(source))
         history = History(timeline, {name: partial(_load, name, classes) for name in classes})
+        if classes and (state, since, until) == (None, None, None):
+            history.state(next(iter(classes)))  # replays every machine, as a restore would
         if state is not None:
             value = history.state(state, until)
             if isinstance(value, StateMachine):
