@@ -219,8 +219,7 @@ async def run_from_file(
         TransportError: The node cannot listen on its URL.
     """
     # Imported lazily, because most CLI commands need only a client.
-    from paxos.cluster.replay_check import record_schemas
-    from paxos.cluster.startup import open_validated_storage
+    from paxos.cluster.startup import open_validated_storage, record_machines
     from paxos.formation import probes
     from paxos.formation.records import record_from_file
     from paxos.logging.flight_recorder import FlightRecorder
@@ -253,7 +252,7 @@ async def run_from_file(
         # A first start may fail, for example on a busy port, and be retried.
         cleanup.callback(lambda: None if replica.applied_through else claim.release())
         if recording is not None and recording.observed_machines:
-            record_schemas(directory, machines)
+            record_machines(directory, machines)
         prepare(replica)
 
     setup = node_runtime.NodeSetup(

@@ -5,10 +5,12 @@ from __future__ import annotations
 import secrets
 from collections.abc import Mapping
 from functools import partial
+from pathlib import Path
 
 import trio
 
 from paxos.cluster import ClusterFile
+from paxos.cluster.limits_check import check_limits, record_limits
 from paxos.cluster.machines import MachineInvalid
 from paxos.cluster.replay_check import check_log_replayable, may_have_run, record_schemas
 from paxos.cluster.storage import open_storage
@@ -28,7 +30,7 @@ async def open_validated_storage(
 ) -> tuple[Storage, RecordingConfig | None]:
     """Open the log of ``node``. Return it, and where the node records its results, if at all.
 
-    If the node has a part of the check left to do, call ``record_schemas`` once that has passed.
+    If the node has a part of the check left to do, call ``record_machines`` once that has passed.
 
     Raises:
         ConfigurationInvalid: ``machines`` cannot replay the log, or a new one is not
@@ -46,13 +48,35 @@ async def open_validated_storage(
         if cluster.storage == "memory":
             return storage, None
         await trio.to_thread.run_sync(check_log_replayable, directory, machines)
-        recording = await _check_replay(cluster, node, machines)
+        run = describe_run(cluster, machines)
+        check_limits(directory, run, machines)  # only the node's thread may use a state machine
+        recording = await _check_replay(cluster, node, run, machines)
         if recording is None or not recording.observed_machines:
-            await trio.to_thread.run_sync(record_schemas, directory, machines)
+            await trio.to_thread.run_sync(record_machines, directory, machines)
     except BaseException:
         storage.close()
         raise
     return storage, recording
+
+
+def record_machines(directory: Path, machines: Mapping[str, StateMachine]) -> None:
+    """Record what the next start compares its state machines with. Blocking."""
+    record_schemas(directory, machines)
+    record_limits(directory, machines)
+
+
+def describe_run(cluster: ClusterFile, machines: Mapping[str, StateMachine]) -> NodeRun:
+    """Return the settings that a replay needs, under a new run ID."""
+    return NodeRun(
+        secrets.randbits(62),
+        cluster.cluster,
+        cluster.feature,
+        cluster.alpha,
+        cluster.limits.sessions_max,
+        cluster.limits.session_requests_max,
+        tuple(name for name, machine in machines.items() if not is_built_in(machine)),
+        tuple(name for name, machine in machines.items() if is_built_in(machine)),
+    )
 
 
 async def _report_nondeterminism(
@@ -75,24 +99,10 @@ async def _report_nondeterminism(
 
 
 async def _check_replay(
-    cluster: ClusterFile, node: NodeId, machines: Mapping[str, StateMachine]
+    cluster: ClusterFile, node: NodeId, run: NodeRun, machines: Mapping[str, StateMachine]
 ) -> RecordingConfig | None:
-    built_in_machine_names = tuple(
-        name for name, machine in machines.items() if is_built_in(machine)
-    )
-    custom_machine_names = tuple(name for name in machines if name not in built_in_machine_names)
-    if not custom_machine_names:
+    if not run.app_machines:
         return None
-    run = NodeRun(
-        secrets.randbits(62),
-        cluster.cluster,
-        cluster.feature,
-        cluster.alpha,
-        cluster.limits.sessions_max,
-        cluster.limits.session_requests_max,
-        custom_machine_names,
-        built_in_machine_names,
-    )
     directory = cluster.data_directory(node)
     exact_replay_machines = tuple(
         name for name, machine in machines.items() if requires_exact_replay(machine)

@@ -18,8 +18,10 @@ from pathlib import Path
 
 from paxos import codec
 from paxos.cluster import ClusterFile
+from paxos.cluster.limits_check import check_limits
 from paxos.cluster.machines import load_machines
 from paxos.cluster.replay_check import SCHEMAS_FILE_NAME, check_values_replayable
+from paxos.cluster.startup import describe_run
 from paxos.core.config import Configuration, Governing
 from paxos.core.consensus.records import Held, replay
 from paxos.core.consensus.value import Value
@@ -277,6 +279,7 @@ def build_snapshot(file: ClusterFile, recovered: RecoveredState) -> Snapshot:
     ] or directories[:1]:
         check_values_replayable(directory, machines, recovered.values, snapshot)
     for history in map(read_history, directories):
+        check_limits(history.directory, describe_run(file, machines), machines)
         if history.record.run is not None:
             check_at_startup(history, history.record.run, machines)
     executor = Executor(

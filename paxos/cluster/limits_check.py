@@ -1,0 +1,128 @@
+"""A start-up check that new limits of a built-in state machine do not change what its log did.
+
+The limits are constructor arguments, so the log does not have them. A replay with a lower limit
+would drop acknowledged writes, and one with a higher limit would apply rejected ones. The data
+directory therefore keeps the limits of the last start. If they change, the log is replayed with
+both, and the results must be equal.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import asdict, replace
+from pathlib import Path
+from typing import Any, cast
+
+from paxos.cluster import write_durably
+from paxos.codec.snapshot import SnapshotInvalid
+from paxos.core.errors import MachineIncompatible
+from paxos.core.state_machine import StateMachine
+from paxos.replay.comparison import ReplayComparison
+from paxos.replay.history import History, read_history
+from paxos.replay.record import NodeRun, RecordedEntries
+from paxos.replay.scratch import scratch_machines
+from paxos.replay.startup import requires_exact_replay
+from paxos.storage.base import StorageError
+from statemachines.edge_config.machine import EdgeConfig
+from statemachines.task_log.machine import TaskLog
+
+LIMITS_FILE_NAME = "limits.json"
+
+LimitsByMachine = dict[str, dict[str, int]]
+
+
+def check_limits(directory: Path, run: NodeRun, machines: Mapping[str, StateMachine]) -> None:
+    """Check new state machines against a data directory, and leave both unchanged. Blocking.
+
+    Raises:
+        ConfigurationInvalid: Their limits change a result, or they cannot run the log.
+        StorageError: The directory cannot be read.
+    """
+    recorded, current = _read_limits(directory), _limits_of(machines)
+    previous = {
+        name: {key: recorded.get(name, {}).get(key, value) for key, value in limits.items()}
+        for name, limits in current.items()
+    }
+    if previous == current:
+        return
+    changes = ", ".join(
+        f"{key} of {name!r} from {previous[name][key]} to {value}"
+        for name, limits in current.items()
+        for key, value in limits.items()
+        if value != previous[name][key]
+    )
+    try:
+        history = read_history(directory)
+        # The last slots of a run may be acknowledged although the log does not say so.
+        entries = {slot: replace(each, decided=True) for slot, each in history.entries.items()}
+        history = replace(history, entries=entries, snapshots=())
+        before, after = (_replay(history, run, machines, each) for each in (previous, current))
+    except (StorageError, OSError, SnapshotInvalid) as error:
+        raise StorageError(
+            f"changing {changes} cannot be checked: {error}. Use the previous limits first"
+        ) from error
+    if before != after:
+        raise MachineIncompatible(
+            f"changing {changes} would change the results of commands in the log in {directory},"
+            " so nothing was changed. Use the previous limits; for `paxos serve` and `paxos"
+            " recover`, name a function that sets them under [machines] in cluster.toml. To change"
+            " them, run `paxos snapshot` with the previous limits, and then stop every node"
+        )
+
+
+def record_limits(directory: Path, machines: Mapping[str, StateMachine]) -> None:
+    """Record the limits of state machines that have passed every check. Blocking.
+
+    Raises:
+        StorageError: The file cannot be written.
+    """
+    current, path = _limits_of(machines), directory / LIMITS_FILE_NAME
+    if current == _read_limits(directory):
+        return
+    try:
+        path.with_suffix(".tmp").unlink(missing_ok=True)  # left by an interrupted start
+        write_durably(path, json.dumps(current))
+    except OSError as error:
+        raise StorageError(f"{path}: cannot be written: {error.strerror or error}") from error
+
+
+def _limits_of(machines: Mapping[str, StateMachine]) -> LimitsByMachine:
+    # A subclass is the application's code, and its constructor may take other arguments.
+    return {
+        name: asdict(cast("Any", each)._limits)
+        for name, each in machines.items()
+        if type(each) in (EdgeConfig, TaskLog)
+    }
+
+
+def _read_limits(directory: Path) -> LimitsByMachine:
+    path = directory / LIMITS_FILE_NAME
+    try:
+        recorded: LimitsByMachine = json.loads(path.read_bytes())
+        for limits in recorded.values():
+            if not all(isinstance(value, int | float) for value in limits.values()):
+                raise ValueError("a limit is not a number")
+    except FileNotFoundError:
+        return {}  # a first start, or a directory from before release 0.8.0
+    except (OSError, ValueError, AttributeError) as error:
+        raise StorageError(
+            f"{path} is corrupt or unreadable: {error}. If the limits of the built-in state"
+            " machines have not changed, delete it"
+        ) from error
+    return recorded
+
+
+def _replay(
+    history: History, run: NodeRun, machines: Mapping[str, StateMachine], limits: LimitsByMachine
+) -> bytes:
+    """Return the results digest of a trial replay with ``limits``."""
+    # Versioned state machines take part, because a stub cannot apply their activation entries.
+    others = {n: m for n, m in machines.items() if n not in limits and requires_exact_replay(m)}
+    with scratch_machines(others) as trial_machines:
+        for name, values in limits.items():
+            machine: Any = machines[name]
+            trial_machines[name] = type(machine)(replace(machine._limits, **values))
+        comparison = ReplayComparison(history, run, trial_machines, RecordedEntries())
+        comparison.replay(history.latest)
+        return comparison.executor.results_digest

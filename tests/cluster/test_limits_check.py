@@ -1,0 +1,125 @@
+"""New limits of a built-in state machine never change what the log did."""
+
+import subprocess
+import sys
+from dataclasses import dataclass
+
+import pytest
+
+import paxos
+from paxos import typed
+from paxos.cluster import bootstrap_cluster
+from paxos.cluster.machines import DEFAULT_MACHINES
+from paxos.operations import disaster_recovery
+from paxos.tasks import task
+from paxos.testing.processes import free_base_port
+from statemachines.edge_config.machine import EdgeConfigLimits
+from statemachines.task_log.machine import TaskLogLimits
+
+pytestmark = pytest.mark.costly
+
+LONG = "x" * 500
+
+
+@pytest.fixture(params=["segments", "sqlite"])
+def file(request, tmp_path):
+    port = free_base_port(1)
+    return bootstrap_cluster(
+        tmp_path / "c", replicas=1, machines=DEFAULT_MACHINES, storage=request.param, base_port=port
+    )
+
+
+def start(file, **limits):
+    machines = {"config": paxos.EdgeConfig(EdgeConfigLimits(**limits))} if limits else {}
+    return paxos.blocking.open_node(file, 1, machines=machines, builtins=True)
+
+
+def reject_a_write(file):
+    with start(file, value_bytes_max=100) as node:
+        node.client.config.put("k", "acknowledged")
+        with pytest.raises(paxos.CommandFailed):
+            node.client.config.put("k", LONG)
+
+
+def test_lower_limit_is_refused_until_a_snapshot_covers_the_write(file):
+    with start(file) as node:
+        node.client.config.put("k", LONG)
+    for _ in range(2):  # a refusal must not record the new limits
+        with pytest.raises(paxos.ConfigurationInvalid, match="'config' from 1048576 to 100"):
+            start(file, value_bytes_max=100).close()
+    with start(file) as node:
+        node.client.take_snapshot(node.url)
+        node.client.config.put("short", 1)
+    with start(file, value_bytes_max=100) as node:
+        assert node.client.config.get("k").value == LONG
+        assert node.client.config.get("short").value == 1
+
+
+def test_last_write_before_a_crash_is_checked(file, tmp_path):
+    program = (
+        "import os, sys, paxos; node = paxos.blocking.open_node(sys.argv[1], 1);"
+        " node.client.config.put('k', sys.argv[2]); os._exit(0)"
+    )
+    command = [sys.executable, "-c", program, tmp_path / "c/cluster.toml", LONG]
+    subprocess.run(command, check=True, timeout=60)
+    with pytest.raises(paxos.ConfigurationInvalid, match="value_bytes_max"):
+        start(file, value_bytes_max=100).close()
+
+
+def test_dropped_limit_does_not_apply_a_rejected_write(file):
+    start(file).close()
+    reject_a_write(file)
+    with pytest.raises(paxos.ConfigurationInvalid, match="value_bytes_max"):
+        start(file).close()
+    with start(file, value_bytes_max=200) as node:
+        assert node.client.config.get("k").value == "acknowledged"
+
+
+def test_disaster_recovery_refuses_the_default_limits(file):
+    reject_a_write(file)
+    sources = disaster_recovery.read_sources(file, [file.data_directory(1)])
+    with pytest.raises(paxos.ConfigurationInvalid, match="value_bytes_max"):
+        disaster_recovery.build_snapshot(file, disaster_recovery.merge_sources(file, sources))
+
+
+def test_corrupt_record_is_reported_and_a_missing_one_is_not_taken_for_the_defaults(file):
+    reject_a_write(file)
+    record = file.data_directory(1) / "limits.json"
+    for text in (b"", b"\xff", b"[]", b'{"config": 1}', b'{"config": {"scan_max": "1"}}'):
+        record.write_bytes(text)
+        with pytest.raises(paxos.PaxosError, match=r"limits\.json is corrupt.*delete it"):
+            start(file).close()
+    record.unlink()
+    with start(file, value_bytes_max=100) as node:
+        assert node.client.config.get("k").value == "acknowledged"
+
+
+@task
+def deliver(text: str) -> None:
+    pass
+
+
+@dataclass
+class Counter(typed.State):
+    count: int = 0
+
+
+@dataclass(frozen=True)
+class Add(typed.Command[Counter, int]):
+    def apply(self, counter, at):
+        counter.count += 1
+        return counter.count
+
+
+def test_task_log_is_checked_and_a_machine_beside_it_is_left_unchanged(file):
+    def add(payload_bytes_max):
+        tasks = paxos.TaskLog(TaskLogLimits(payload_bytes_max=payload_bytes_max))
+        machines = {"counter": typed.Machine(Counter, Add, version=2), "tasks": tasks}
+        with paxos.blocking.open_node(file, 1, machines=machines) as node:
+            node.client.tasks.submit(deliver, LONG)
+            return typed.BlockingClient(node.client, "counter").submit(Add())
+
+    assert add(2000) == 1
+    with pytest.raises(paxos.ConfigurationInvalid, match="payload_bytes_max of 'tasks'"):
+        add(100)
+    assert add(1000) == 2
