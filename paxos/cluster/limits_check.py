@@ -3,7 +3,7 @@
 The limits are constructor arguments, so the log does not have them. A replay with a lower limit
 would drop acknowledged writes, and one with a higher limit would apply rejected ones. The data
 directory therefore keeps the limits of the last start. If they change, the log is replayed with
-both, and the results must be equal.
+both, and the results and states must be equal.
 """
 
 from __future__ import annotations
@@ -17,10 +17,11 @@ from typing import Any, cast
 from paxos.cluster import write_durably
 from paxos.codec.snapshot import SnapshotInvalid
 from paxos.core.errors import MachineIncompatible
+from paxos.core.serving.hooks import read_snapshot, restore
 from paxos.core.state_machine import StateMachine
 from paxos.replay.comparison import ReplayComparison
 from paxos.replay.history import History, read_history
-from paxos.replay.record import NodeRun, RecordedEntries
+from paxos.replay.record import NodeRun, RecordedEntries, chunks_digest
 from paxos.replay.scratch import scratch_machines
 from paxos.replay.startup import requires_exact_replay
 from paxos.storage.base import StorageError
@@ -36,7 +37,7 @@ def check_limits(directory: Path, run: NodeRun, machines: Mapping[str, StateMach
     """Check new state machines against a data directory, and leave both unchanged. Blocking.
 
     Raises:
-        ConfigurationInvalid: Their limits change a result, or they cannot run the log.
+        ConfigurationInvalid: Their limits change a result or a state, or they cannot run the log.
         StorageError: The directory cannot be read.
     """
     recorded, current = _read_limits(directory), _limits_of(machines)
@@ -64,10 +65,11 @@ def check_limits(directory: Path, run: NodeRun, machines: Mapping[str, StateMach
         ) from error
     if before != after:
         raise MachineIncompatible(
-            f"changing {changes} would change the results of commands in the log in {directory},"
-            " so nothing was changed. Use the previous limits; for `paxos serve` and `paxos"
-            " recover`, name a function that sets them under [machines] in cluster.toml. To change"
-            " them, run `paxos snapshot` with the previous limits, and then stop every node"
+            f"changing {changes} would change the effect of commands in the log in {directory}, so"
+            " nothing was changed. Use the previous limits; `--machine` and [machines] in"
+            " cluster.toml can name a function that sets them. If it was the last start that had"
+            f" the wrong limits, take no snapshot, and delete {directory / LIMITS_FILE_NAME}."
+            " To change limits on purpose, see docs/storage.md"
         )
 
 
@@ -88,11 +90,11 @@ def record_limits(directory: Path, machines: Mapping[str, StateMachine]) -> None
 
 
 def _limits_of(machines: Mapping[str, StateMachine]) -> LimitsByMachine:
-    # A subclass is the application's code, and its constructor may take other arguments.
+    # A subclass with its own constructor cannot be created with other limits.
     return {
         name: asdict(cast("Any", each)._limits)
         for name, each in machines.items()
-        if type(each) in (EdgeConfig, TaskLog)
+        if type(each).__init__ in (EdgeConfig.__init__, TaskLog.__init__)
     }
 
 
@@ -115,8 +117,8 @@ def _read_limits(directory: Path) -> LimitsByMachine:
 
 def _replay(
     history: History, run: NodeRun, machines: Mapping[str, StateMachine], limits: LimitsByMachine
-) -> bytes:
-    """Return the results digest of a trial replay with ``limits``."""
+) -> list[bytes]:
+    """Return the digests of the results and states of a trial replay with ``limits``."""
     # Versioned state machines take part, because a stub cannot apply their activation entries.
     others = {n: m for n, m in machines.items() if n not in limits and requires_exact_replay(m)}
     with scratch_machines(others) as trial_machines:
@@ -125,4 +127,11 @@ def _replay(
             trial_machines[name] = type(machine)(replace(machine._limits, **values))
         comparison = ReplayComparison(history, run, trial_machines, RecordedEntries())
         comparison.replay(history.latest)
-        return comparison.executor.results_digest
+    digests = [comparison.executor.results_digest]
+    for name in limits:
+        # A snapshot omits quotas that equal the limits, so both states are read with the new ones.
+        machine = machines[name]
+        reloaded = type(machine)(machine._limits)
+        restore(name, reloaded, list(read_snapshot(trial_machines[name])))
+        digests.append(chunks_digest(read_snapshot(reloaded)))
+    return digests

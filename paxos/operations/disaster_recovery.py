@@ -279,7 +279,8 @@ def build_snapshot(file: ClusterFile, recovered: RecoveredState) -> Snapshot:
     ] or directories[:1]:
         check_values_replayable(directory, machines, recovered.values, snapshot)
     for history in map(read_history, directories):
-        check_limits(history.directory, describe_run(file, machines), machines)
+        if not recovered.values.keys().isdisjoint(history.entries):  # it has a slot to replay
+            check_limits(history.directory, describe_run(file, machines), machines)
         if history.record.run is not None:
             check_at_startup(history, history.record.run, machines)
     executor = Executor(

@@ -1,5 +1,6 @@
 """New limits of a built-in state machine never change what the log did."""
 
+import shutil
 import subprocess
 import sys
 from dataclasses import dataclass
@@ -80,6 +81,53 @@ def test_disaster_recovery_refuses_the_default_limits(file):
     sources = disaster_recovery.read_sources(file, [file.data_directory(1)])
     with pytest.raises(paxos.ConfigurationInvalid, match="value_bytes_max"):
         disaster_recovery.build_snapshot(file, disaster_recovery.merge_sources(file, sources))
+
+
+def test_disaster_recovery_ignores_the_limits_of_a_log_that_the_snapshot_covers(file, tmp_path):
+    reject_a_write(file)
+    stale = shutil.copytree(file.data_directory(1), tmp_path / "stale")
+    with start(file, value_bytes_max=100) as node:
+        node.client.config.put("k", "later")
+        node.client.take_snapshot(node.url)
+    with start(file) as node:
+        slot = node.client.config.put("k", LONG).slot
+    directories = stale, file.data_directory(1)
+    sources = [disaster_recovery.read_sources(file, [each])[0] for each in directories]
+    recovered = disaster_recovery.merge_sources(file, sources)
+    assert disaster_recovery.build_snapshot(file, recovered).head.through >= slot
+
+
+def test_limit_that_changes_only_the_state_needs_a_snapshot(file):
+    with start(file) as node:
+        for value in range(30):
+            node.client.config.put("k", value)
+    with pytest.raises(paxos.ConfigurationInvalid, match="keep_revisions"):
+        start(file, keep_revisions=5).close()
+    with start(file) as node:
+        node.client.take_snapshot(node.url)
+    with start(file, keep_revisions=5, state_bytes_max=10**6) as node:
+        assert node.client.config.get("k").value == 29
+
+
+def test_subclass_that_inherits_the_constructor_is_checked(file):
+    class Store(paxos.EdgeConfig):
+        pass
+
+    reject_a_write(file)
+    with pytest.raises(paxos.ConfigurationInvalid, match="value_bytes_max"):
+        paxos.blocking.open_node(file, 1, machines={"config": Store}, builtins=True).close()
+
+
+def test_start_with_the_wrong_limits_can_be_undone(file):
+    reject_a_write(file)
+    record = file.data_directory(1) / "limits.json"
+    record.unlink()  # as in a directory of release 0.7.0
+    start(file).close()
+    with pytest.raises(paxos.ConfigurationInvalid, match=r"no snapshot, and delete .*limits\.json"):
+        start(file, value_bytes_max=100).close()
+    record.unlink()
+    with start(file, value_bytes_max=100) as node:
+        assert node.client.config.get("k").value == "acknowledged"
 
 
 def test_corrupt_record_is_reported_and_a_missing_one_is_not_taken_for_the_defaults(file):
