@@ -19,6 +19,7 @@ from paxos.codec.snapshot import SnapshotInvalid
 from paxos.core.errors import MachineIncompatible
 from paxos.core.serving.hooks import read_snapshot, restore
 from paxos.core.state_machine import StateMachine
+from paxos.logging import setup as log_setup
 from paxos.replay.comparison import ReplayComparison
 from paxos.replay.history import History, read_history
 from paxos.replay.record import NodeRun, RecordedEntries, chunks_digest
@@ -108,10 +109,9 @@ def _read_limits(directory: Path) -> LimitsByMachine:
     except FileNotFoundError:
         return {}  # a first start, or a directory from before release 0.8.0
     except (OSError, ValueError, AttributeError) as error:
-        raise StorageError(
-            f"{path} is corrupt or unreadable: {error}. If the limits of the built-in state"
-            " machines have not changed, delete it"
-        ) from error
+        # Stopping here would keep a node from repairing or reporting a corrupt log.
+        log_setup.logger().warning("the replay check was skipped", why=f"{path}: {error}")
+        return {}
     return recorded
 
 

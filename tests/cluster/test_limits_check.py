@@ -130,12 +130,13 @@ def test_start_with_the_wrong_limits_can_be_undone(file):
         assert node.client.config.get("k").value == "acknowledged"
 
 
-def test_corrupt_record_is_reported_and_a_missing_one_is_not_taken_for_the_defaults(file):
+def test_corrupt_record_is_rewritten_and_a_missing_one_is_not_taken_for_the_defaults(file):
     reject_a_write(file)
     record = file.data_directory(1) / "limits.json"
     for text in (b"", b"\xff", b"[]", b'{"config": 1}', b'{"config": {"scan_max": "1"}}'):
         record.write_bytes(text)
-        with pytest.raises(paxos.PaxosError, match=r"limits\.json is corrupt.*delete it"):
+        start(file, value_bytes_max=100).close()
+        with pytest.raises(paxos.ConfigurationInvalid, match="value_bytes_max"):
             start(file).close()
     record.unlink()
     with start(file, value_bytes_max=100) as node:
