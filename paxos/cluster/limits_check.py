@@ -14,7 +14,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any, cast
 
-from paxos.cluster import write_durably
+from paxos.cluster.replay_check import write_startup_record
 from paxos.codec.snapshot import SnapshotInvalid
 from paxos.core.errors import MachineIncompatible
 from paxos.core.serving.hooks import read_snapshot, restore
@@ -80,14 +80,9 @@ def record_limits(directory: Path, machines: Mapping[str, StateMachine]) -> None
     Raises:
         StorageError: The file cannot be written.
     """
-    current, path = _limits_of(machines), directory / LIMITS_FILE_NAME
-    if current == _read_limits(directory):
-        return
-    try:
-        path.with_suffix(".tmp").unlink(missing_ok=True)  # left by an interrupted start
-        write_durably(path, json.dumps(current))
-    except OSError as error:
-        raise StorageError(f"{path}: cannot be written: {error.strerror or error}") from error
+    current = _limits_of(machines)
+    if current != _read_limits(directory):
+        write_startup_record(directory / LIMITS_FILE_NAME, current)
 
 
 def _limits_of(machines: Mapping[str, StateMachine]) -> LimitsByMachine:

@@ -99,12 +99,20 @@ def record_schemas(directory: Path, machines: Mapping[str, StateMachine]) -> Non
     Raises:
         StorageError: The file cannot be written.
     """
-    current, path = _command_schemas(machines), directory / SCHEMAS_FILE_NAME
-    if current == _read_schemas(directory):
-        return
+    current = _command_schemas(machines)
+    if current != _read_schemas(directory):
+        write_startup_record(directory / SCHEMAS_FILE_NAME, current)
+
+
+def write_startup_record(path: Path, record: Mapping[str, object]) -> None:
+    """Durably replace a JSON file in a locked data directory. Blocking.
+
+    Raises:
+        StorageError: The file cannot be written.
+    """
     try:
         path.with_suffix(".tmp").unlink(missing_ok=True)  # left by an interrupted start
-        write_durably(path, json.dumps(current))
+        write_durably(path, json.dumps(record))
     except OSError as error:
         raise StorageError(f"{path}: cannot be written: {error.strerror or error}") from error
 
