@@ -121,7 +121,9 @@ class Uploader:
         self._log = logger(node=node.id)
         self._backlog = Backlog()
         self.errors: dict[str, str] = {}
-        self._has_conflict = self._has_compared = self._was_restorable = False
+        # A conflict stops every task, so their errors stay. It takes precedence in the status.
+        self._conflict = ""
+        self._has_compared = self._was_restorable = False
         self._uploaded_at: float | None = None
         self._next_check_at = self._next_list_at = 0.0
         self._next_digest_at = self._next_request_at = 0.0
@@ -155,7 +157,7 @@ class Uploader:
             "location": self._settings.location,
             "retention_s": self._settings.retention_us // 1_000_000,
             "lag_s": round(max(0.0, self._backlog.lag(now)), 3),
-            "error": next(filter(None, self.errors.values()), ""),
+            "error": self._conflict or next(filter(None, self.errors.values()), ""),
             "gaps": [
                 list(map(timestamp_text, gap))
                 for gap in self._gaps
@@ -165,7 +167,7 @@ class Uploader:
 
     async def repeat(self, task: str, step: Callable[[], Awaitable[None]], pause_s: float) -> None:
         """Run a step until it is cancelled, or until the archive turns out to be another's."""
-        while not self._has_conflict:
+        while not self._conflict:
             await self.attempt(task, step)
             await trio.sleep(max(pause_s, RETRY_INTERVAL_S) if self.errors[task] else pause_s)
 
@@ -175,12 +177,11 @@ class Uploader:
         try:
             await step()
         except HistoryConflict as error:
-            self._has_conflict = True
             self._backlog.mark_missed(trio.current_time())
-            reason = f"the archive holds another history: {error}. {CONFLICT_HINT}"
+            reason = self._conflict = f"the archive holds another history: {error}. {CONFLICT_HINT}"
         except Exception as error:  # noqa: BLE001 - an archive must never stop its node
             reason = str(error) if isinstance(error, PaxosError) else repr(error)
-        if reason and (self._has_conflict or not self.errors.get(task)):
+        if reason and (self._conflict or not self.errors.get(task)):
             self._log.error("archiving failed", task=task, why=reason)
         elif self.errors.get(task) and not reason:
             self._log.info("archiving resumed", task=task)
@@ -191,7 +192,7 @@ class Uploader:
     async def flush(self) -> None:
         """Upload the remaining slots of a node that stops, or log that the time ran out."""
         with trio.CancelScope(shield=True, deadline=trio.current_time() + STOP_TIMEOUT_S) as scope:
-            if not self._has_conflict:
+            if not self._conflict:
                 await self.attempt("log", partial(self.upload_log, is_stopping=True))
         if scope.cancelled_caught and self._backlog.lag(trio.current_time()):
             reason = f"the node stopped before it could upload slot {self._backlog.after + 1}"
@@ -271,7 +272,7 @@ class Uploader:
         if not (self._is_uploading and (is_broken or self._is_snapshot_due(base, log))):
             self._next_check_at = now + CHECK_INTERVAL_S
         # Until this node has compared the archive's slots with its own, it may be a stale copy.
-        elif backlog.after >= reach.last and not self._has_conflict:
+        elif backlog.after >= reach.last and not self._conflict:
             file = await self._upload_snapshot(max(base.last + 1, self._required_slot))
             if file and is_broken and self._was_restorable and file.last > reach.last:
                 # An archive that was emptied has lost its whole retention period.

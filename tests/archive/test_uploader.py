@@ -7,6 +7,7 @@ import socket
 import threading
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -67,12 +68,12 @@ async def test_archive_has_no_gap_after_failovers_and_restarts(tmp_path):
     assert [money(archive, slot)["ann"] for slot in slots] == list(range(1, 33))
 
 
-async def test_followers_upload_when_the_leader_has_no_archive(tmp_path):
+async def test_followers_upload_when_the_leader_has_no_archive(tmp_path, monkeypatch):
     made, archive = create(tmp_path / "c", 3), tmp_path / "a"
     async with running(made, archive) as nodes:
         await add(nodes[0], "ann", 1)
         leader = await nodes[0].wait_leader()
-        nodes[leader - 1].archiver._has_conflict = True  # ends its tasks
+        monkeypatch.setattr(nodes[leader - 1].archiver, "_conflict", "stopped")  # ends its tasks
         follower = nodes[leader % 3]
         await add_files(follower, [2, 3])
         assert money(archive) == {"ann": 6}
@@ -192,8 +193,10 @@ async def test_unexpected_error_is_reported_and_does_not_stop_the_node(tmp_path,
         await add(node, "ann", 1)
 
 
-@pytest.mark.parametrize("writes", [0, 10])
-async def test_rolled_back_copy_does_not_write_into_the_archive(tmp_path, writes):
+@pytest.mark.parametrize(("writes", "has_earlier_error"), [(0, False), (10, False), (10, True)])
+async def test_rolled_back_copy_does_not_write_into_the_archive(
+    tmp_path, monkeypatch, writes, has_earlier_error
+):
     made, archive = create(tmp_path / "c"), tmp_path / "a"
     async with running(made, archive) as (node,):
         await add_files(node, [1])
@@ -202,6 +205,8 @@ async def test_rolled_back_copy_does_not_write_into_the_archive(tmp_path, writes
         await until(files_of(made, archive).list_snapshots)
         await add_files(node, [2, 2, 2])
     before = set(archive.rglob("*"))
+    if has_earlier_error:  # it must not hide the conflict
+        monkeypatch.setattr(uploader.Uploader, "expire", AsyncMock(side_effect=TimeoutError))
     async with running(cluster.load(tmp_path / "copy/cluster.toml"), archive) as (node,):
         for _ in range(writes):
             await add(node, "ann", 100)
