@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import sys
 import threading
 from collections.abc import Callable, Mapping
 from pkgutil import resolve_name
@@ -34,27 +35,39 @@ class MachineClaim:
     """
 
     _used: ClassVar[WeakValueDictionary[int, StateMachine]] = WeakValueDictionary()
+    # The used instances whose ``__slots__`` allow no weak reference.
+    _retained: ClassVar[dict[int, StateMachine]] = {}
     _lock = threading.Lock()
 
     def __init__(self, machines: Mapping[str, StateMachine]) -> None:
-        # Tracking an instance that allows no weak reference would keep its state in memory forever.
-        self._machines = {n: each for n, each in machines.items() if type(each).__weakrefoffset__}
+        self._machines = dict(machines)
         self._check_unused()
 
     def acquire(self) -> None:
         """Mark the instances as used, or raise ``MachineInvalid`` if another node was first."""
         with self._lock:
             self._check_unused()
-            self._used.update({id(each): each for each in self._machines.values()})
+            self._free_discarded()
+            for machine in self._machines.values():
+                registry = self._used if type(machine).__weakrefoffset__ else self._retained
+                registry[id(machine)] = machine
 
     def release(self) -> None:
         """Let another node use the instances, which must still have their initial state."""
         for machine in self._machines.values():
             self._used.pop(id(machine), None)
+            self._retained.pop(id(machine), None)
+
+    def _free_discarded(self) -> None:
+        """Drop the instances that nothing else refers to, so that restarts do not leak states."""
+        unshared = {0: object()}  # for comparison, as the counts differ between Python versions
+        for key in list(self._retained):
+            if sys.getrefcount(self._retained.get(key)) == sys.getrefcount(unshared.get(0)):
+                self._retained.pop(key, None)
 
     def _check_unused(self) -> None:
         for name, machine in self._machines.items():
-            if id(machine) in self._used:
+            if id(machine) in self._used or id(machine) in self._retained:
                 raise MachineInvalid(
                     f"state machine {name!r}: a node has already used this instance, so commands"
                     " would be applied twice. Pass its class, or a function that creates a new one"

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import gc
 import socket
+import weakref
 from functools import partial
 
 import pytest
@@ -87,8 +89,34 @@ def test_builtins_do_not_replace_a_store_with_other_limits(open_node):
         assert node.client.config.get("k").value == "acknowledged"
 
 
-def test_instance_serves_only_one_node_once(open_node, tmp_path_factory):
-    machines, other = {"audit": audit.machine()}, tmp_path_factory.mktemp("other")
+class Slotted:
+    """A state machine that allows no weak reference, like a dataclass with ``slots=True``."""
+
+    __slots__ = ("inner",)
+
+    def __init__(self):
+        self.inner = audit.machine()
+
+    def __getattr__(self, name):
+        return getattr(self.inner, name)
+
+
+def test_discarded_instance_with_slots_is_freed_by_the_next_start(open_node):
+    machine = Slotted()
+    state = weakref.ref(machine.inner)
+    with open_node(machines={"audit": machine}) as node:
+        assert note(node.client) == 1
+    del machine, node
+    gc.collect()
+    with open_node(machines={"audit": Slotted()}) as node:
+        assert note(node.client) == 2
+    gc.collect()
+    assert state() is None
+
+
+@pytest.mark.parametrize("factory", [audit.machine, Slotted])
+def test_instance_serves_only_one_node_once(open_node, tmp_path_factory, factory):
+    machines, other = {"audit": factory()}, tmp_path_factory.mktemp("other")
     with open_node(machines=machines) as node:
         with pytest.raises(paxos.ConfigurationInvalid, match="already used"):
             open_node(data=other, url=f"tcp://127.0.0.1:{free_base_port(1)}", machines=machines)
@@ -99,8 +127,9 @@ def test_instance_serves_only_one_node_once(open_node, tmp_path_factory):
         assert note(node.client) == 2
 
 
-def test_instance_can_be_reused_after_a_start_that_applied_nothing(tmp_path):
-    port, machines = free_base_port(1), {"audit": audit.machine()}
+@pytest.mark.parametrize("factory", [audit.machine, Slotted])
+def test_instance_can_be_reused_after_a_start_that_applied_nothing(tmp_path, factory):
+    port, machines = free_base_port(1), {"audit": factory()}
     file = paxos.cluster.bootstrap_cluster(
         tmp_path / "c", replicas=1, machines={"audit": "a:b"}, base_port=port
     )
